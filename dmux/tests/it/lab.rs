@@ -18,23 +18,26 @@ const STEPS: [&str; 10] = [
     "wiped_switch",
 ];
 
+/// Runs a lab, which must succeed. Returns its steps.
+fn steps_of(options: &[&str]) -> Vec<Value> {
+    let output = Command::new(env!("CARGO_BIN_EXE_dmux")).args(["lab", "--json"]).args(options).output().unwrap();
+    let log = String::from_utf8_lossy(&output.stderr);
+    let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {log}"));
+    let steps = document["steps"].as_array().expect("steps");
+    // The failed steps come first, because long output may be cut.
+    let failed: Vec<_> = steps.iter().filter(|step| step["ok"] != true).map(|step| step["lines"].to_string()).collect();
+    assert!(failed.is_empty() && output.status.success() && document["ok"] == true, "{failed:#?}\n{log}");
+    steps.clone()
+}
+
+fn names(steps: &[Value]) -> Vec<&str> {
+    steps.iter().map(|step| step["name"].as_str().unwrap_or("")).collect()
+}
+
 #[test]
 fn every_step_of_the_lab_holds() {
     let captures = tempfile::tempdir().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_dmux"))
-        .args(["lab", "--json", "--pcap"])
-        .arg(captures.path())
-        .output()
-        .expect("the lab starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {said}"));
-    let steps = document["steps"].as_array().expect("steps");
-    let failed: Vec<_> = steps.iter().filter(|s| s["ok"] != true).collect();
-    assert!(failed.is_empty(), "{failed:#?}\n{said}");
-    let names: Vec<_> = steps.iter().map(|s| s["name"].as_str().unwrap_or("")).collect();
-    assert_eq!(names, STEPS);
-    assert!(output.status.success(), "{said}");
-    assert_eq!(document["ok"], true);
+    assert_eq!(names(&steps_of(&["--pcap", captures.path().to_str().unwrap()])), STEPS);
 
     // Captures of six hosts and of three links between gateways, all with packets.
     let mut files = 0;
@@ -49,46 +52,23 @@ fn every_step_of_the_lab_holds() {
 
 #[test]
 fn every_step_of_the_lab_of_machines_holds() {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_dmux")).args(["lab", "--hosts", "--json"]).output().expect("it starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {said}"));
-    let steps = document["steps"].as_array().expect("steps");
-    let names: Vec<_> = steps.iter().map(|s| s["name"].as_str().unwrap_or("")).collect();
     let before = ["start", "addresses", "program", "program", "program", "killed_router", "killed_gateway"];
     let programs = ["program"; 5];
     let native = ["native_ipv6", "program", "native_ipv6_lost"];
     let expected = [&before[..], &["narrow_line"], &programs, &native, &programs].concat();
-    assert_eq!(names, expected, "{steps:#?}\n{said}");
-    assert!(output.status.success() && document["ok"] == true, "{steps:#?}\n{said}");
+    assert_eq!(names(&steps_of(&["--hosts"])), expected);
 }
 
 #[test]
 fn every_step_of_the_lab_of_an_anycast_group_holds() {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_dmux")).args(["lab", "--anycast", "--json"]).output().expect("it starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {said}"));
-    let steps = document["steps"].as_array().expect("steps");
-    let names: Vec<_> = steps.iter().map(|s| s["name"].as_str().unwrap_or("")).collect();
-    assert_eq!(
-        names,
-        ["start", "joined", "program", "program", "left", "full", "killed_gateway"],
-        "{steps:#?}\n{said}"
-    );
-    assert!(output.status.success() && document["ok"] == true, "{steps:#?}\n{said}");
+    let expected = ["start", "joined", "program", "program", "left", "full", "killed_gateway"];
+    assert_eq!(names(&steps_of(&["--anycast"])), expected);
 }
 
 #[test]
 fn every_step_of_the_lab_of_autonomous_systems_holds() {
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_dmux")).args(["lab", "--internet", "--json"]).output().expect("it starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {said}"));
-    let steps = document["steps"].as_array().expect("steps");
-    let names: Vec<_> = steps.iter().map(|s| s["name"].as_str().unwrap_or("")).collect();
-    assert_eq!(names, ["start", "announced", "killed_gateway", "drained", "returned"], "{steps:#?}\n{said}");
-    assert!(output.status.success() && document["ok"] == true, "{steps:#?}\n{said}");
+    let steps = steps_of(&["--internet"]);
+    assert_eq!(names(&steps), ["start", "announced", "killed_gateway", "drained", "returned"]);
     // The gateway of each client.
     let gateways = |step: &Value| {
         let clients = step["measured"]["clients"].as_array().expect("clients");

@@ -149,22 +149,26 @@ impl Clients {
 
     /// Records a client of another router with the same prefix.
     pub(super) fn learn(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath) {
-        if let Some(elsewhere) = self.by_identifier.get(&identifier).copied().filter(|other| *other != subnet) {
-            self.remove(elsewhere);
-        }
         self.place(now, subnet, identifier, way, false);
     }
 
     fn place(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath, here: bool) {
+        if let Some(other) = self.of(identifier).filter(|other| *other != subnet) {
+            self.remove(other);
+        }
         let was = self.remove(subnet).filter(|was| was.identifier == Some(identifier));
         let new = Client { identifier: Some(identifier), here, ..Client::new(now, way) };
         self.put(subnet, was.map_or(new, |was| was.moved(now, way, here)));
     }
 
-    /// Assigns a subnet to an identified client: its current one, the one it reports (`had`), or a free one. Its
+    /// The subnet of an identified client.
+    pub(super) fn of(&self, identifier: u64) -> Option<u64> {
+        self.by_identifier.get(&identifier).copied()
+    }
+
+    /// Assigns a subnet to an identified client: the one it reports (`had`), its current one, or a free one. Its
     /// packets return by `way` from now on. `None`: all subnets are in use.
     pub(super) fn assign(&mut self, now: Duration, identifier: u64, way: ReturnPath, had: Option<u64>) -> Option<u64> {
-        let subnet = self.by_identifier.get(&identifier).copied();
         // After a restart of this router, the subnet's user is not identified yet. It is this client if the hash would
         // have given it that subnet.
         let may_be_its = |subnet: &u64| {
@@ -172,7 +176,9 @@ impl Clients {
             let step = (subnet.wrapping_sub(1) + clients - hash(identifier) % clients) % clients;
             step < MAX_PROBES && self.by_subnet.get(subnet).is_some_and(|client| client.identifier.is_none())
         };
-        let subnet = subnet.or_else(|| [had, self.at(&way.origin)].into_iter().flatten().find(may_be_its));
+        // `had` comes first, because a client that has moved before its identification has got a second subnet.
+        let subnet = had.filter(may_be_its).or_else(|| self.of(identifier));
+        let subnet = subnet.or_else(|| self.at(&way.origin).filter(may_be_its));
         let subnet = subnet.or_else(|| self.free(now, hash(identifier)))?;
         self.place(now, subnet, identifier, way, true);
         Some(subnet)

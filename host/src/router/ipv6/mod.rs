@@ -279,7 +279,9 @@ impl FirstHop {
         let before = before.map(|upper| Ipv6Addr::from(u128::from(u64::from_be_bytes(upper)) << 64));
         let had = before.and_then(|address| self.prefix.subnet(address));
         let [.., a, b, c, d, e, f, g, h] = header.src.octets();
-        let Some(subnet) = self.clients.assign(now, u64::from_be_bytes([a, b, c, d, e, f, g, h]), way, had) else {
+        let identifier = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
+        let assigned = self.clients.of(identifier);
+        let Some(subnet) = self.clients.assign(now, identifier, way, had) else {
             self.dropped.no_room += 1;
             return None;
         };
@@ -291,7 +293,8 @@ impl FirstHop {
         if !solicits && before.is_none() {
             return self.refresh(now, subnet, way);
         }
-        let advertisement = self.advertisement(subnet, header.src, before)?;
+        let replaced = assigned.filter(|assigned| *assigned != subnet).map(|assigned| self.prefix.address(assigned, 0));
+        let advertisement = self.advertisement(subnet, header.src, replaced.or(before))?;
         if advertisement.len() > IPV6_LEN + payload.len() && !self.may_answer_longer(now) {
             return None;
         }

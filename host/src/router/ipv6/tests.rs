@@ -151,6 +151,37 @@ fn a_host_that_moves_before_its_identification_keeps_its_address() {
 }
 
 #[test]
+fn a_host_that_moves_before_its_identification_and_solicits_gets_its_address_back() {
+    for solicits in [true, false] {
+        let mut host = Host::new(0xb0b, 1000);
+        host.solicit(&mut hop(), START);
+        let (address, connection) = (host.address, host.packet());
+        let mut hop = hop();
+        // The echo request is lost.
+        assert!(passes(&mut hop, &host, START));
+        host.port = 2000;
+        // Neither a solicitation nor the answer to a keepalive has the host's address.
+        if solicits {
+            host.solicit(&mut hop, START);
+        } else {
+            let answer = host.hear(&host.send(&mut hop, START, &[]).answer.unwrap()).unwrap();
+            host.hear(&host.send(&mut hop, START, &answer).answer.unwrap());
+        }
+        let second = host.address.unwrap();
+        assert_ne!(Some(second), address);
+
+        let answer = host.hear(&host.send(&mut hop, START, &connection).answer.unwrap()).unwrap();
+        let verdict = host.send(&mut hop, START, &answer);
+        assert_eq!(verdict.released, [connection]);
+        let advertisement = verdict.answer.unwrap();
+        assert!(advertisement.windows(8).any(|bytes| bytes == &second.octets()[..8]), "the second one is withdrawn");
+        host.hear(&advertisement);
+        assert_eq!((host.address, hop.clients.len()), (address, 1));
+        assert_eq!(hop.routed(&packet(SERVER, address.unwrap())).unwrap().origin, origin(2000));
+    }
+}
+
+#[test]
 fn a_restarted_router_assigns_no_address_twice() {
     let (mut host, thief) = (Host::new(0xb0b, 1000), Host::new(0xbad, 1001));
     host.solicit(&mut hop(), START);
