@@ -96,11 +96,12 @@ def main():
         target = ROOT / target
     dmux = target / "debug" / "dmux"
 
-    # Tests that are ignored by default require BMv2, or one of these programs, which their names contain.
-    programs = [program for program in ("nginx", "dnsmasq") if shutil.which(program)]
+    # Tests that are ignored by default require BMv2, or what their names contain: one of these programs, or root.
+    needs = {program: bool(shutil.which(program)) for program in ("nginx", "dnsmasq")} | {"as_root": os.geteuid() == 0}
+    met = [need for need, is_met in needs.items() if is_met]
     ignored = ["--", "--include-ignored"] if shutil.which("simple_switch_grpc") else []
     if ignored:
-        ignored += [word for program in ("nginx", "dnsmasq") if program not in programs for word in ("--skip", program)]
+        ignored += [word for need in needs if need not in met for word in ("--skip", need)]
     # Without examples, because clippy has already compiled them.
     kinds = ["--lib", "--bins", "--tests"]
     rust_tests = ["cargo", "test", "--workspace", *kinds, "--locked", "--no-fail-fast", *ignored]
@@ -119,9 +120,8 @@ def main():
         # Uses the stubs that the PTF run has generated.
         ("P4Runtime messages", lambda: [python(), "proto/check_descriptors.py", "ptf-tests/build/stubs", str(PUBLISHED)], True),
     ]
-    if programs and not ignored:
-        tests = ["cargo", "test", "-p", "dmux", "--test", "it", "--locked", "--", "--ignored", *programs]
-        steps.append((", ".join(programs), lambda: tests, True))
+    if met and not ignored:
+        steps.append((", ".join(met), lambda: [*rust_tests, "--", "--ignored", *met], True))
     if shutil.which("promtool"):
         steps.append(("alert rules", lambda: ["promtool", "test", "rules", "monitoring/alerts_test.yml"], False))
     if os.geteuid() == 0 and all(map(shutil.which, ["cargo-deb", "debootstrap", "systemd-nspawn"])):

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use dmux_conformance::program::on_path;
+use dmux_softswitch::pipeline::FlowCaching;
 
 mod commands;
 
@@ -14,6 +15,17 @@ mod commands;
 struct Options {
     #[command(subcommand)]
     command: Command,
+    /// The embedded switch's flow cache in packet tests and the differential test.
+    #[arg(long, global = true, value_enum, default_value = "on")]
+    flow_cache: FlowCache,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum FlowCache {
+    Off,
+    On,
+    /// Compile the path of each packet as a hot one.
+    Forced,
 }
 
 #[derive(Debug, Subcommand)]
@@ -49,6 +61,11 @@ impl Bmv2 {
 
 fn main() -> Result<std::process::ExitCode> {
     let options = Options::parse();
+    dmux_conformance::target::set_flow_cache(match options.flow_cache {
+        FlowCache::Off => FlowCaching::Off,
+        FlowCache::On => FlowCaching::On,
+        FlowCache::Forced => FlowCaching::Forced,
+    });
     // One thread, because BMv2 ends with the thread that started it.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let fine = match options.command {

@@ -53,7 +53,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | [`pipeline`] | the compiler from BMv2 JSON to machine code, the packet pipeline, the tables |
-//! | [`ports`] | ports: AF_PACKET, TAP, UDP, memory, files; emulated links; captures |
+//! | [`ports`] | ports: AF_PACKET, AF_XDP, TAP, UDP, memory, files; emulated links; captures |
 //! | [`trace`] | selection and output of packet traces |
 //! | `entities` | P4Runtime entities: a program with its P4Info, reads and writes |
 //! | `shared` | state shared by threads: the running program, port states, the primaries' streams |

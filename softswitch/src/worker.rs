@@ -122,6 +122,7 @@ pub(crate) struct PacketWorker {
     injected: Option<Receiver<Vec<u8>>>,
     /// Index of the worker in the switch.
     number: usize,
+    caching: pipeline::FlowCaching,
     /// Counters of pipelines that have been replaced.
     replaced_stats: pipeline::WorkerStats,
     rx: Vec<RxPort>,
@@ -136,7 +137,7 @@ pub(crate) struct PacketWorker {
 }
 
 impl PacketWorker {
-    pub(crate) fn new(shared: Arc<Shared>, number: usize, channels: Channels) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, number: usize, channels: Channels, caching: pipeline::FlowCaching) -> Self {
         let waker = Arc::clone(&shared.wakers[number]);
         let before = pipeline::WorkerStats::default();
         let Channels { new_ports, handed, injected } = channels;
@@ -147,6 +148,7 @@ impl PacketWorker {
             handed,
             injected,
             number,
+            caching,
             replaced_stats: before,
             rx: Vec::new(),
             ports,
@@ -275,9 +277,8 @@ impl PacketWorker {
     fn add_new_receivers(&mut self) {
         self.ports.add_new_ports();
         for port in self.ports.arrived.drain(..) {
-            if let Some(fd) = port.device.readiness() {
-                self.poll.push(libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
-            }
+            let descriptors = port.device.descriptors().into_iter();
+            self.poll.extend(descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }));
             self.rx.push(port);
         }
     }
@@ -308,7 +309,7 @@ impl PacketWorker {
             self.queued = 0;
             self.current = live.clone().map(|live| {
                 let machine = pipeline::Worker::new(&live.dataplane).with_queues(Arc::clone(&self.shared.queues));
-                (live, machine)
+                (live, machine.with_flow_cache(self.caching))
             });
         }
     }
@@ -333,7 +334,7 @@ impl PacketWorker {
             if poll.revents & (libc::POLLERR | libc::POLLNVAL) == 0 {
                 continue;
             }
-            if let Some(port) = self.rx.iter_mut().find(|p| p.device.readiness() == Some(poll.fd)) {
+            if let Some(port) = self.rx.iter_mut().find(|p| p.device.descriptors().contains(&poll.fd)) {
                 port.device.clear_error();
             }
         }

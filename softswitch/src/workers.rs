@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::JoinHandle;
 
+use crate::pipeline::FlowCaching;
 use crate::ports::handoff::{HANDOFF_QUEUE, HandoffFrame, HandoffTransmit};
 use crate::ports::observer::Observer;
 use crate::ports::tx::{PortCounters, TxPort};
@@ -40,14 +41,14 @@ impl Drop for EndNotifier {
 
 impl Workers {
     /// Starts a worker for each waker of the switch. The first one processes packet-outs.
-    pub(crate) fn start(shared: &Arc<Shared>, injected: Receiver<Vec<u8>>) -> io::Result<Self> {
+    pub(crate) fn start(shared: &Arc<Shared>, injected: Receiver<Vec<u8>>, caching: FlowCaching) -> io::Result<Self> {
         let mut injected = Some(injected);
         let start = |(number, waker): (usize, &Arc<Waker>)| {
             let (new_ports, new_ports_out) = mpsc::sync_channel(PORT_QUEUE);
             let (handed, handed_out) = mpsc::sync_channel(HANDOFF_QUEUE);
             let channels = Channels { new_ports: new_ports_out, handed: handed_out, injected: injected.take() };
             let end = EndNotifier(Arc::clone(shared));
-            let worker = PacketWorker::new(Arc::clone(shared), number, channels);
+            let worker = PacketWorker::new(Arc::clone(shared), number, channels, caching);
             let thread = std::thread::Builder::new().name(format!("dmux-packets-{number}")).spawn(move || {
                 let _end = end;
                 worker.run();

@@ -1,10 +1,10 @@
 //! Fuzzer of the packet path: no frame may cause a panic, and a program must give the same results with and without the
-//! optimizer.
+//! optimizer and the flow cache.
 
 use std::sync::Arc;
 
 use dmux_softswitch::pipeline::{
-    ActionCall, Dataplane, EntrySpec, MatchKind, MatchValue, Program, TableIx, Worker, pieces,
+    ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Worker, pieces,
 };
 use serde_json::Value;
 
@@ -14,8 +14,10 @@ use crate::generate::{ConstantPool, Frames, PORTS, ones};
 use crate::seeded_rng::SeededRng;
 use crate::stf::expect::hex;
 
-/// Frames per set of entries.
-const FRAMES: usize = 24;
+/// Frames of a round. Half of them repeat an earlier one, so that they find its record in the flow cache.
+const FRAMES: usize = 48;
+/// Frames between two writes to the tables.
+const FRAMES_PER_WRITE: usize = 16;
 /// Maximum length of a random frame.
 const MAX_BYTES: usize = 300;
 /// Width of v1model's port numbers.
@@ -39,43 +41,47 @@ impl Subject {
     }
 }
 
-/// One round: entries, then frames, through both forms of a program.
+/// One round: entries and frames, through all forms of a program.
 ///
 /// # Errors
 /// The difference or the panic, and the frame.
 pub fn round(subjects: &[Subject], dice: &mut SeededRng) -> Result<(), (String, Vec<u8>)> {
     let Some(subject) = dice.pick(subjects) else { return Ok(()) };
     let fail = |what: String| (format!("{}: {what}", subject.name), Vec::new());
-    let load = |p: Result<Arc<Program>, _>| match p {
-        Ok(p) => Ok(Dataplane::new(p, Arc::new(FrozenClock))),
-        Err(e) => Err(fail(format!("it does not load: {e}"))),
-    };
-    let fast = load(Program::compile(&subject.json))?;
-    let plain = load(Program::compile_plainly(&subject.json))?;
-    fill(&[&fast, &plain], &subject.pool, 6, dice).map_err(fail)?;
-    let mut workers = [Worker::new(&fast), Worker::new(&plain)];
-    for _ in 0..FRAMES {
-        let (port, frame) = frame(subject, dice);
-        let mut outs = [Vec::new(), Vec::new()];
-        for ((worker, dp), out) in workers.iter_mut().zip([&fast, &plain]).zip(&mut outs) {
-            let run = || worker.process(dp, port, &frame, 1_000_000, &mut |p, f: &[u8]| out.push((p, f.to_vec())));
-            without_panic("a frame", run)
-                .map_err(|what| (format!("{}, port {port}: {what}", subject.name), frame.clone()))?;
+    let loaded = |p: Result<Arc<Program>, _>| p.map_err(|e| fail(format!("it does not load: {e}")));
+    let (plain, fast) = (loaded(Program::compile_plainly(&subject.json))?, loaded(Program::compile(&subject.json))?);
+    let forms = [
+        ("without the optimizer", plain, FlowCaching::Off),
+        ("without the flow cache", Arc::clone(&fast), FlowCaching::Off),
+        ("with records", Arc::clone(&fast), FlowCaching::On),
+        ("with hot paths", fast, FlowCaching::Forced),
+    ];
+    let mut forms = forms.map(|(name, program, caching)| {
+        let dp = Dataplane::new(program, Arc::new(FrozenClock));
+        (name, Worker::new(&dp).with_flow_cache(caching), dp)
+    });
+    let mut earlier: Vec<(u16, Vec<u8>)> = Vec::new();
+    for n in 0..FRAMES {
+        if n % FRAMES_PER_WRITE == 0 {
+            fill(&forms.each_ref().map(|(_, _, dp)| dp), &subject.pool, 3, dice).map_err(fail)?;
         }
-        if outs[0] != outs[1] {
-            let shown =
-                |out: &[(u16, Vec<u8>)]| out.iter().map(|(p, f)| format!("{p}:{} ", hex(f))).collect::<String>();
-            let what = format!(
-                "{}, port {port}: it sends {}and without the optimizer {}",
-                subject.name,
-                shown(&outs[0]),
-                shown(&outs[1])
-            );
-            return Err((what, frame));
+        let (port, frame) = match dice.pick(&earlier).cloned().filter(|_| dice.one_in(2)) {
+            Some((port, frame)) => (port, damaged(frame, dice)),
+            None => frame(subject, dice),
+        };
+        let failed = |what: String| (format!("{}, port {port}: {what}", subject.name), frame.clone());
+        let mut results = Vec::new();
+        for (name, worker, dp) in &mut forms {
+            let mut sent = String::new();
+            let run =
+                || worker.process(dp, port, &frame, 1_000_000, &mut |p, f: &[u8]| sent += &format!("{p}:{} ", hex(f)));
+            without_panic("a frame", run).map_err(failed)?;
+            results.push((*name, sent, worker.stats()));
         }
-    }
-    if workers[0].stats() != workers[1].stats() {
-        return Err(fail(format!("the workers count {:?} and {:?}", workers[0].stats(), workers[1].stats())));
+        if results.iter().any(|(_, sent, stats)| (sent, stats) != (&results[0].1, &results[0].2)) {
+            return Err(failed(format!("the results differ: {results:#?}")));
+        }
+        earlier.push((port, frame));
     }
     Ok(())
 }
@@ -86,14 +92,19 @@ fn frame(subject: &Subject, dice: &mut SeededRng) -> (u16, Vec<u8>) {
         let length = dice.below(MAX_BYTES);
         return (dice.pick(&PORTS).copied().unwrap_or(0), dice.bytes(length));
     }
-    let (port, mut frame) = subject.frames.frame(dice);
+    let (port, frame) = subject.frames.frame(dice);
+    (port, damaged(frame, dice))
+}
+
+/// The frame, sometimes with a few other bytes.
+fn damaged(mut frame: Vec<u8>, dice: &mut SeededRng) -> Vec<u8> {
     if dice.one_in(4) && !frame.is_empty() {
         for _ in 0..1 + dice.below(3) {
             let at = dice.below(frame.len());
             frame[at] = dice.next_u64() as u8;
         }
     }
-    (port, frame)
+    frame
 }
 
 /// Generates entries for every table and writes them to each data plane. All must give the same answers.

@@ -1,16 +1,27 @@
 //! The embedded switch, in this process.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dmux_softswitch::pipeline::FlowCaching;
 use dmux_softswitch::ports::LinkConfig;
 use dmux_softswitch::{MemoryPort, Switch};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::{CPU_PORT, DEVICE_ID, Frame, PATIENCE};
+
+thread_local! {
+    static CACHING: Cell<FlowCaching> = const { Cell::new(FlowCaching::On) };
+}
+
+/// Sets the use of the flow cache for the embedded switches that this thread starts from now on.
+pub fn set_flow_cache(caching: FlowCaching) {
+    CACHING.set(caching);
+}
 
 /// A switch with ports in memory.
 pub(super) struct EmbeddedSwitch {
@@ -24,7 +35,7 @@ pub(super) struct EmbeddedSwitch {
 impl EmbeddedSwitch {
     /// Starts the switch. Returns the address of its P4Runtime server.
     pub(super) async fn start(ports: &[u16]) -> Result<(Self, String)> {
-        let switch = Arc::new(Switch::builder(DEVICE_ID, CPU_PORT).start()?);
+        let switch = Arc::new(Switch::builder(DEVICE_ID, CPU_PORT).flow_cache(CACHING.get()).start()?);
         let mut ends = BTreeMap::new();
         for port in ports.iter().filter(|p| **p != CPU_PORT) {
             ends.insert(*port, switch.add_memory_port(*port, &LinkConfig::default())?);

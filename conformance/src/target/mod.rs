@@ -24,6 +24,7 @@ use dmux_p4rt::p4::v1::{DigestList, ForwardingPipelineConfig, Update};
 use dmux_p4rt::status::UpdateResult;
 
 use crate::program::Program;
+pub use embedded_switch::set_flow_cache;
 use packet_io::PacketIo;
 
 /// The port of packet-in and packet-out.

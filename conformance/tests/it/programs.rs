@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 
 use dmux_conformance::program::{Program, on_path};
 use dmux_conformance::stf::{parse, run};
-use dmux_conformance::target::Kind;
+use dmux_conformance::target::{Kind, set_flow_cache};
+use dmux_softswitch::pipeline::FlowCaching;
+
+const CACHING: [FlowCaching; 3] = [FlowCaching::Off, FlowCaching::On, FlowCaching::Forced];
 
 /// Programs that BMv2's server cannot load or write, and one whose results depend on thread scheduling (queue depths).
 const NOT_ON_BMV2: [&str; 3] = ["digest_types", "value_set", "intrinsic"];
@@ -51,7 +54,10 @@ fn every_program_has_a_test() {
 
 #[tokio::test]
 async fn the_embedded_switch_passes_all_packet_tests() {
-    assert_eq!(failures(&directory(), &Kind::Ours, &[]).await, [""; 0]);
+    for caching in CACHING {
+        set_flow_cache(caching);
+        assert_eq!(failures(&directory(), &Kind::Ours, &[]).await, [""; 0], "{caching:?}");
+    }
 }
 
 /// Indices out of bounds and failed assertions, which crash BMv2 (docs/bmv2-differences.md).
@@ -59,7 +65,10 @@ async fn the_embedded_switch_passes_all_packet_tests() {
 async fn the_embedded_switch_survives_behaviour_that_bmv2_leaves_undefined() {
     let undefined = directory().join("undefined");
     assert!(tests(&undefined).len() >= 2, "the folder has no tests");
-    assert_eq!(failures(&undefined, &Kind::Ours, &[]).await, [""; 0]);
+    for caching in CACHING {
+        set_flow_cache(caching);
+        assert_eq!(failures(&undefined, &Kind::Ours, &[]).await, [""; 0], "{caching:?}");
+    }
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use dmux_softswitch::pipeline::{DEFAULT_DROP_PORT, MAX_PRIORITIES};
+use dmux_softswitch::pipeline::{DEFAULT_DROP_PORT, FlowCaching, MAX_PRIORITIES};
 use dmux_softswitch::ports::{Device, Observe, PortSpec};
 use dmux_softswitch::switch::Switch;
 use dmux_softswitch::trace::TraceConfig;
@@ -66,7 +66,8 @@ pub struct SwitchArgs {
     /// Add a port: NUMBER@INTERFACE, NUMBER@tap:NAME, NUMBER@udp:LOCAL>REMOTE or NUMBER@pcap:IN>OUT, with options after
     /// commas. Repeat for more ports.
     ///
-    /// INTERFACE is opened with AF_PACKET (needs CAP_NET_RAW). A TAP interface is created if it is missing (needs
+    /// INTERFACE is opened with AF_XDP if its driver has zero copy, else with AF_PACKET (needs CAP_NET_RAW);
+    /// xdp:INTERFACE and packet:INTERFACE select one of them. A TAP interface is created if it is missing (needs
     /// CAP_NET_ADMIN). udp exchanges frames in UDP datagrams. pcap reads frames from one file and writes to another.
     ///
     /// Options: delay=5ms, loss=0.1%, rate=10mbit, queue=1000 and seed=7 emulate a link for sent frames.
@@ -81,6 +82,9 @@ pub struct SwitchArgs {
     /// packet are atomic. Ports that replay capture files use one thread.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=MAX_WORKERS as i64))]
     workers: Option<u16>,
+    /// Turn off the flow cache and the compilation of hot paths. Affects speed only.
+    #[arg(long)]
+    no_flow_cache: bool,
     /// Capture all frames of every port: DIR/NAME_in.pcap and DIR/NAME_out.pcap.
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = ".")]
     pcap: Option<PathBuf>,
@@ -107,7 +111,7 @@ pub struct SwitchArgs {
     trace_file: Option<PathBuf>,
     /// Serve Prometheus metrics at http://IP:PORT/metrics.
     ///
-    /// Counters per port, per table (hits and misses, which cost some nanoseconds a lookup) and per drop reason. There
+    /// Counters per port, per table (hits and misses) and per drop reason. There
     /// is no authentication: use a loopback address.
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
@@ -134,6 +138,7 @@ pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     let mut builder = Switch::builder(args.device_id, args.cpu_port)
         .drop_port(args.drop_port)
         .priority_queues(args.priority_queues)
+        .flow_cache(if args.no_flow_cache { FlowCaching::Off } else { FlowCaching::On })
         .workers(workers(args.workers, args.use_files.is_some()))
         .observe(Observe { capture_dir: args.pcap, dump_bytes: args.dump_packet_data });
     let ports = args.ports.len();
@@ -203,7 +208,7 @@ fn workers(asked: Option<u16>, use_files: bool) -> usize {
 
 /// The port with the capture files of `--use-files` as its device.
 fn port_of_files(mut port: PortSpec) -> anyhow::Result<PortSpec> {
-    let Device::Interface(name) = &port.device else {
+    let (Device::Interface(_), Some(name)) = (&port.device, port.device.interface()) else {
         return Err(PortError::Grammar {
             text: port.to_string(),
             reason: "with --use-files a port is NUMBER@NAME, for the files NAME_in.pcap and NAME_out.pcap".to_owned(),

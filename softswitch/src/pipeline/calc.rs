@@ -116,6 +116,11 @@ fn byte_at(buf: &[u8], bit: usize) -> u8 {
 
 /// Appends the low `width` bits of `value`, most significant first; the last byte is padded with zeros.
 fn put_bits(buf: &mut Vec<u8>, bits: &mut u32, value: u128, width: u32) {
+    if bits.is_multiple_of(8) && width.is_multiple_of(8) {
+        *bits += width;
+        // Byte by byte, because a call of `memcpy` takes longer than a few bytes.
+        return buf.extend((0..width / 8).rev().map(|n| (value >> (8 * n)) as u8));
+    }
     let mut left = width;
     while left > 0 {
         let used = *bits % 8;

@@ -51,6 +51,12 @@ impl Algo {
         })
     }
 
+    /// Whether the value depends on parameters or on earlier calls, too.
+    pub(crate) fn has_state(self) -> bool {
+        use Algo::{Crc16, Crc32, CrcCcitt, Csum16, Identity, Xor16, Xor32, Xxh64};
+        !matches!(self, Csum16 | Crc16 | Crc32 | CrcCcitt | Xxh64 | Identity | Xor16 | Xor32)
+    }
+
     /// The value over a buffer. An algorithm with parameters or state uses its initial ones.
     pub(crate) fn over(self, buf: &[u8]) -> u64 {
         match self {

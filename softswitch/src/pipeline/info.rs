@@ -184,3 +184,10 @@ pub(crate) enum Member {
     Field(super::layout::Field),
     Constant(u128),
 }
+
+impl RegisterInfo {
+    /// Whether the register has cells, and each is one word.
+    pub(crate) fn is_narrow(&self) -> bool {
+        self.size > 0 && (1..=64).contains(&self.width)
+    }
+}

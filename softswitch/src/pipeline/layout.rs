@@ -2,7 +2,7 @@
 //!
 //! A field has a slot for each 64 bits, low word first. Signed fields are kept sign-extended. A varbit is stored as the
 //! position of its contents in the frame and their length, because a program can move and compare varbits but not
-//! compute them. The slots of all fields and validity bits come first, so that one `fill(0)` initialises a packet.
+//! compute them. The slots of all fields and validity bits come first. They are 0 when a packet starts.
 
 mod stacks;
 

@@ -2,52 +2,101 @@
 
 use cranelift_jit::JITModule;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::ffi::c_void;
 
-/// `run(machine, slots, frame, frame length, entry)`
-pub(super) type Run = extern "C" fn(*mut c_void, *mut u64, *const u8, u64, u32);
+/// The instruction to start at for a packet that was just received.
+pub(crate) const RECEIVED: u32 = u32::MAX;
+
+/// `run(machine, slots, frame, frame length, flow's record, instruction to start at)`
+pub(super) type Run = extern "C" fn(*mut c_void, *mut u64, *const u8, u64, *mut u64, u64);
 /// `emit(slots, frame, frame length, out) -> bytes of all emitted headers`
 pub(super) type Emit = extern "C" fn(*const u64, *const u8, u64, *mut u8) -> u64;
 
 /// The machine code of one program.
+#[derive(Debug)]
 pub(crate) struct MachineCode {
     pub(super) run: Run,
     /// `None` if an emitted header may have a varbit.
     pub(super) emit: Option<Emit>,
-    /// The numbers that `run` takes for the instructions at which a packet may start or continue.
-    pub(super) entries: HashMap<u32, u32>,
-    /// Owns the memory of the code.
-    pub(super) module: Mutex<Option<JITModule>>,
+    /// The instructions at which a packet may continue, in ascending order.
+    pub(super) entries: Vec<u32>,
+    /// Number of slots that need not be cleared for a [`RECEIVED`] packet.
+    pub(crate) lazy_slots: usize,
+    pub(super) _memory: CodeMemory,
 }
 
-impl std::fmt::Debug for MachineCode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MachineCode").field("entries", &self.entries).finish_non_exhaustive()
+/// The result of [`HotCode::run`] for a packet that takes another path.
+pub(crate) const MISSED: u64 = u64::MAX;
+
+/// `run(machine, slots, frame, frame length, flow's record, out) -> bytes of all emitted headers, or MISSED`
+pub(super) type RunHot = extern "C" fn(*mut c_void, *mut u64, *const u8, u64, *mut u64, *mut u8) -> u64;
+
+/// The machine code of a program's [hot paths](super::hot_paths).
+#[derive(Debug)]
+pub(crate) struct HotCode {
+    pub(super) run: RunHot,
+    pub(super) _memory: CodeMemory,
+}
+
+impl HotCode {
+    /// Runs a received packet without slow-path flags, and writes its emitted headers into `out`. Returns their length
+    /// in bytes; `None` if the packet takes another path. Only the machine and the slots have changed then.
+    ///
+    /// # Safety
+    /// As for [`MachineCode::run`]. `out` has room for all headers of the program.
+    #[inline]
+    pub(crate) unsafe fn run(
+        &self,
+        machine: *mut c_void,
+        slots: *mut u64,
+        frame: &[u8],
+        record: *mut u64,
+        out: &mut [u8],
+    ) -> Option<usize> {
+        let length = (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, out.as_mut_ptr());
+        (length != MISSED).then_some(length as usize)
     }
 }
 
-impl Drop for MachineCode {
+/// The owner of the memory of generated code.
+pub(super) struct CodeMemory(pub Mutex<Option<JITModule>>);
+
+impl std::fmt::Debug for CodeMemory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CodeMemory").finish_non_exhaustive()
+    }
+}
+
+impl Drop for CodeMemory {
     fn drop(&mut self) {
-        let module = self.module.get_mut().take();
+        let module = self.0.get_mut().take();
         if let Some(module) = module {
-            // SAFETY: the code is called through `self` only, and `self` is being dropped.
+            // SAFETY: the code is called only through the owner of `self`, which is being dropped.
             unsafe { module.free_memory() };
         }
     }
 }
 
 impl MachineCode {
-    /// Runs a packet from an instruction to its end. False if `from` is not an entry point.
+    /// Runs a packet from an instruction or [`RECEIVED`] to its end. False if `from` is not an entry point.
     ///
     /// # Safety
     /// `machine` is the [`Machine`](super::exec::interpreter::Machine) that runs the packet, with those slots and that
-    /// frame.
+    /// frame, and `record` is the cursor that its flow cache has returned for the packet.
     #[inline]
-    pub(crate) unsafe fn run(&self, machine: *mut c_void, slots: *mut u64, frame: &[u8], from: u32) -> bool {
-        let Some(entry) = self.entries.get(&from) else { return false };
-        (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, *entry);
-        true
+    pub(crate) unsafe fn run(
+        &self,
+        machine: *mut c_void,
+        slots: *mut u64,
+        frame: &[u8],
+        record: *mut u64,
+        from: u32,
+    ) -> bool {
+        let is_entry = from == RECEIVED || self.entries.binary_search(&from).is_ok();
+        if is_entry {
+            (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, from.into());
+        }
+        is_entry
     }
 
     /// Writes the emitted headers into `out`, which has room for all headers of the program. Returns their length in

@@ -18,11 +18,14 @@ mod effects;
 mod entry;
 mod error;
 mod exec;
+mod folding;
 mod hashes;
+mod hot_paths;
 mod info;
 mod json;
 mod layout;
 mod link_states;
+mod liveness;
 mod machine_code;
 mod marks;
 mod native;
@@ -32,6 +35,7 @@ mod program;
 pub mod queue;
 mod queues;
 pub mod replication;
+mod steps;
 mod tables;
 mod target;
 mod tree;
@@ -41,7 +45,10 @@ pub use entry::{
     IndirectAction, MatchValue, MeterConfig, Outcome, ProfileLimits, Selection, SizeBy, Watch, WeightedCall,
 };
 pub use error::{LoadError, TableError};
-pub use exec::{Batch, MAX_COPIES, MAX_FRAME, MAX_PASSES, MAX_TRACE_BYTES, PREFETCH_DISTANCE, Worker, WorkerStats};
+pub use exec::{
+    Batch, FlowCacheStats, FlowCaching, MAX_CACHED_FLOWS, MAX_COPIES, MAX_FRAME, MAX_PASSES, MAX_TRACE_BYTES,
+    PREFETCH_DISTANCE, Worker, WorkerStats,
+};
 pub use hashes::CrcParams;
 pub use info::{
     ActionInfo, ActionIx, CounterInfo, HeaderType, KeyField, LearnList, MatchKind, MeterInfo, MeterUnit, ParamInfo,

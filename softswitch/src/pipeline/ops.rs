@@ -391,6 +391,42 @@ impl Op {
         }
     }
 
+    /// Whether the instruction has no effect except its result.
+    pub(crate) fn is_pure(&self) -> bool {
+        matches!(
+            self,
+            Self::Mov { .. }
+                | Self::Copy { .. }
+                | Self::Add { .. }
+                | Self::Sub { .. }
+                | Self::Mul { .. }
+                | Self::And { .. }
+                | Self::Or { .. }
+                | Self::Xor { .. }
+                | Self::Not { .. }
+                | Self::Shl { .. }
+                | Self::Shr { .. }
+                | Self::Sar { .. }
+                | Self::ShlI { .. }
+                | Self::ShrI { .. }
+                | Self::SarI { .. }
+                | Self::Div { .. }
+                | Self::Rem { .. }
+                | Self::Sext { .. }
+                | Self::Set { .. }
+                | Self::WMov { .. }
+                | Self::WBin { .. }
+                | Self::WShift { .. }
+                | Self::WNot { .. }
+                | Self::WSext { .. }
+                | Self::WSet { .. }
+                | Self::ZExt { .. }
+                | Self::SExt { .. }
+                | Self::WSat { .. }
+                | Self::WSatU { .. }
+        )
+    }
+
     /// Whether the instruction never continues with the next one.
     pub(crate) fn ends(&self) -> bool {
         matches!(

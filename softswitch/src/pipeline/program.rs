@@ -2,6 +2,7 @@
 
 use super::calc::Calc;
 use super::entry::{ActionCall, EntrySpec};
+use super::hot_paths::HotPaths;
 use super::info::{
     ActionInfo, CounterInfo, HeaderType, LearnList, MeterInfo, ProfileInfo, RegisterInfo, TableInfo, TableIx,
     ValueSetInfo,
@@ -10,8 +11,10 @@ use super::layout::{Field, Header, Named, Slot, Stack};
 use super::machine_code::MachineCode;
 use super::marks::Mark;
 use super::ops::{ActionTargets, ChecksumOp, HashOp, KeyPart, Lookahead, Op, Select, TableRuntime};
+use super::steps::Steps;
 use super::target::Target;
 use super::tree::{Slow, SlowExtract};
+use std::collections::HashSet;
 
 /// The default action of a table in the program.
 #[derive(Debug, Clone, Default)]
@@ -155,8 +158,11 @@ pub struct Program {
     pub(crate) checksum_slot: Slot,
     /// Slots that hold constants.
     pub(crate) consts: Vec<(Slot, u64)>,
+    /// The layout of lookups and hashes in the records of the flow cache.
+    pub(crate) steps: Steps,
     /// The machine code, where it could be generated.
     pub(crate) native: Option<MachineCode>,
+    pub(crate) hot_paths: HotPaths,
     /// The target that the program was compiled for.
     pub(crate) target: Target,
     pub(crate) marks: Vec<Mark>,
@@ -170,18 +176,36 @@ impl Program {
         self.target
     }
 
-    /// The instructions at which packets start or continue.
+    /// The instructions at which packets start or continue, in ascending order.
     pub(crate) fn entries(&self) -> Vec<u32> {
-        let mut all = vec![self.start, self.restart, self.reparse];
-        // Entry points of copies. Queued packets continue after a `ToEgress`, which has no entry point: they are rare,
-        // and interpreted.
-        all.extend(self.code.iter().filter_map(|op| match op {
-            Op::Multicast { t } | Op::Cloned { t } | Op::CloneEgress { t } => Some(*t),
-            _ => None,
-        }));
+        let mut all: Vec<u32> =
+            [self.start, self.restart, self.reparse].into_iter().chain(self.copy_entries()).collect();
         all.sort_unstable();
         all.dedup();
         all
+    }
+
+    /// The instructions at which copies continue, with the slots of their packet. Queued packets continue after a
+    /// `ToEgress`, which has no entry point: they are rare, and interpreted.
+    pub(crate) fn copy_entries(&self) -> impl Iterator<Item = u32> {
+        self.code.iter().filter_map(|op| match op {
+            Op::Multicast { t } | Op::Cloned { t } | Op::CloneEgress { t } => Some(*t),
+            _ => None,
+        })
+    }
+
+    /// Slots that are 0 at `start`: all fields, except for those that the target sets.
+    pub(crate) fn zero_at_start(&self) -> Vec<Slot> {
+        let set = [self.std.ingress_port, self.std.packet_length, self.std.ingress_ts];
+        (0..self.field_slots as Slot).filter(|s| !set.iter().flatten().any(|f| f.slot == *s)).collect()
+    }
+
+    /// Slots that are 0 at `restart`, where preserved fields may have any value. `None` if no packet restarts.
+    pub(crate) fn zero_at_restart(&self) -> Option<Vec<Slot>> {
+        self.asked.resubmit.or(self.asked.recirculate)?;
+        let set = self.field_lists.iter().flatten().chain(&self.std.instance_type);
+        let set: HashSet<Slot> = set.flat_map(Field::slots).collect();
+        Some(self.zero_at_start().into_iter().filter(|s| !set.contains(s)).collect())
     }
 
     /// The tables, including those that p4c generates from plain statements (they have no key and cannot be changed).

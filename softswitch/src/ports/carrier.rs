@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::mem;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread};
@@ -16,93 +15,21 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::PortId;
+use super::interface::Interface;
 use super::kernel_share::LocalAddressFilter;
+use super::xdp::XdpPort;
 
 /// Polling interval of the link state.
 pub const LINK_POLL: Duration = Duration::from_millis(50);
-/// Link polls for each poll of the interface's IPv4 addresses.
+/// Link polls for each poll of the interface's addresses.
 const POLLS_PER_ADDRESS_POLL: u32 = 20;
 
-/// An ioctl request for the interface of this name.
-pub(super) fn interface_request(interface: &str) -> libc::ifreq {
-    // SAFETY: a plain C structure for which all-zero bytes are valid.
-    let mut request: libc::ifreq = unsafe { mem::zeroed() };
-    // The zeroed rest terminates the name.
-    for (to, from) in request.ifr_name.iter_mut().take(libc::IFNAMSIZ - 1).zip(interface.bytes()) {
-        *to = from as libc::c_char;
-    }
-    request
-}
-
-fn control_socket() -> io::Result<OwnedFd> {
-    // SAFETY: no pointers; a non-negative result is a descriptor that nothing else owns.
-    unsafe {
-        let fd = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);
-        if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(OwnedFd::from_raw_fd(fd)) }
-    }
-}
-
-fn flags(socket: &OwnedFd, interface: &str) -> io::Result<libc::c_int> {
-    let mut request = interface_request(interface);
-    // SAFETY: the request is live and has a terminated name; the kernel fills in the flags, which are read after.
-    unsafe {
-        if libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFFLAGS, &raw mut request) < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(libc::c_int::from(request.ifr_ifru.ifru_flags))
-    }
-}
-
-/// Sets an interface administratively up, as `ip link set … up` does.
-pub(super) fn set_up(interface: &str) -> io::Result<()> {
-    let socket = control_socket()?;
-    let flags = flags(&socket, interface)?;
-    if flags & libc::IFF_UP != 0 {
-        return Ok(());
-    }
-    let mut request = interface_request(interface);
-    request.ifr_ifru.ifru_flags = (flags | libc::IFF_UP) as libc::c_short;
-    // SAFETY: the request is live. The call reads its terminated name and its flags.
-    if unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw mut request) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
-}
-
-/// The interface's MTU if it accepts coalesced packets (generic segmentation offload; `ethtool -K … gso on`, the
-/// default), else 0.
-fn max_coalesced_packet(socket: &OwnedFd, interface: &str) -> io::Result<usize> {
-    /// `ETHTOOL_GGSO` of linux/ethtool.h, and `struct ethtool_value`.
-    const GET_GSO: u32 = 0x23;
-    let mut value = [GET_GSO, 0];
-    let mut request = interface_request(interface);
-    request.ifr_ifru.ifru_data = value.as_mut_ptr().cast();
-    // SAFETY: the request is live, has a terminated name, and points to a live value. The kernel writes its second
-    // word.
-    if unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    if value[1] == 0 {
-        return Ok(0);
-    }
-    let mut request = interface_request(interface);
-    // SAFETY: the request is live and has a terminated name; the kernel fills in the MTU, which is read after.
-    let mtu = unsafe {
-        if libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFMTU, &raw mut request) < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        request.ifr_ifru.ifru_mtu
-    };
-    Ok(usize::try_from(mtu).unwrap_or(0))
-}
-
 /// Reads the state of an interface in this network namespace.
-#[derive(Debug)]
 pub(crate) struct Carrier {
-    socket: OwnedFd,
-    interface: String,
+    interface: Interface,
     outlet: InterfaceState,
     kernel: LocalAddressFilter,
+    xdp: Option<Arc<XdpPort>>,
 }
 
 /// The state of an interface that transmitting halves need, as of the last poll.
@@ -111,14 +38,19 @@ pub(crate) struct InterfaceState(Arc<PolledState>);
 
 #[derive(Debug, Default)]
 struct PolledState {
-    longest: AtomicUsize,
+    mtu: AtomicUsize,
+    has_gso: AtomicBool,
     down: AtomicBool,
 }
 
 impl InterfaceState {
     /// Maximum length of packets that may be coalesced; 0 if the interface has no segmentation offload.
     pub(super) fn longest(&self) -> usize {
-        self.0.longest.load(Ordering::Relaxed)
+        if self.0.has_gso.load(Ordering::Relaxed) { self.mtu() } else { 0 }
+    }
+
+    pub(super) fn mtu(&self) -> usize {
+        self.0.mtu.load(Ordering::Relaxed)
     }
 
     /// Whether the interface is down. Linux accepts frames for an interface without a carrier, and drops them.
@@ -130,7 +62,7 @@ impl InterfaceState {
 impl Carrier {
     pub(crate) fn of(interface: &str) -> io::Result<Self> {
         let (outlet, kernel) = (InterfaceState::default(), LocalAddressFilter::default());
-        Ok(Self { socket: control_socket()?, interface: interface.to_owned(), outlet, kernel })
+        Ok(Self { interface: Interface::new(interface)?, outlet, kernel, xdp: None })
     }
 
     pub(super) fn outlet(&self) -> InterfaceState {
@@ -140,15 +72,29 @@ impl Carrier {
     /// Makes these receiving sockets leave packets for the interface's own addresses to the kernel.
     pub(super) fn exclude_local_packets(&mut self, sockets: Vec<OwnedFd>) -> io::Result<()> {
         self.kernel = LocalAddressFilter::new(sockets);
-        self.kernel.refresh(&self.socket, &self.interface)
+        self.follow_addresses()
+    }
+
+    /// Makes the XDP program of this port leave frames for the interface's own Ethernet address to the kernel.
+    pub(super) fn exclude_local_frames(&mut self, xdp: Arc<XdpPort>) {
+        self.xdp = Some(xdp);
+    }
+
+    /// Updates the filters to the interface's current addresses.
+    fn follow_addresses(&mut self) -> io::Result<()> {
+        if let Some(xdp) = &self.xdp {
+            xdp.program.set_own_address(self.interface.address()?)?;
+        }
+        self.kernel.refresh(&self.interface.socket, &self.interface.name)
     }
 
     /// Polls the interface. A missing interface is down.
     pub(crate) fn is_up(&self) -> bool {
         let last = &self.outlet.0;
-        last.longest.store(max_coalesced_packet(&self.socket, &self.interface).unwrap_or(0), Ordering::Relaxed);
+        last.mtu.store(self.interface.mtu().unwrap_or(0), Ordering::Relaxed);
+        last.has_gso.store(self.interface.has_gso(), Ordering::Relaxed);
         let wanted = libc::IFF_UP | libc::IFF_RUNNING;
-        let is_up = flags(&self.socket, &self.interface).is_ok_and(|flags| flags & wanted == wanted);
+        let is_up = self.interface.flags().is_ok_and(|flags| flags & wanted == wanted);
         last.down.store(!is_up, Ordering::Relaxed);
         is_up
     }
@@ -270,12 +216,12 @@ fn watch(watched: &PolledPorts, states: &PortStates) {
         for (port, carrier) in watched.ports.lock().iter_mut() {
             let up = carrier.is_up();
             if states.set(*port, up) {
-                tracing::info!(port, interface = carrier.interface, up, "link");
+                tracing::info!(port, interface = carrier.interface.name, up, "link");
             }
             if polls.is_multiple_of(POLLS_PER_ADDRESS_POLL)
-                && let Err(error) = carrier.kernel.refresh(&carrier.socket, &carrier.interface)
+                && let Err(error) = carrier.follow_addresses()
             {
-                tracing::debug!(port, interface = carrier.interface, %error, "the interface's addresses cannot be read");
+                tracing::debug!(port, interface = carrier.interface.name, %error, "the interface's addresses cannot be read");
             }
         }
         std::thread::park_timeout(LINK_POLL);

@@ -1,7 +1,7 @@
 //! Ports: the switch's interfaces to networks, files and programs.
 //!
 //! A port has a receiving half and a transmitting half, so that a worker can forward a frame to any port, including the
-//! one that received it, directly from the receive buffer. The kinds of ports (in memory, AF_PACKET, TAP, UDP)
+//! one that received it, directly from the receive buffer. The kinds of ports (in memory, AF_PACKET, AF_XDP, TAP, UDP)
 //! implement neither link emulation nor captures nor statistics: [`tx::TxPort`] does this for all sent frames, and the
 //! worker for all received ones.
 
@@ -10,6 +10,7 @@ pub mod error;
 mod fanout;
 pub mod files;
 pub mod handoff;
+mod interface;
 mod kernel_share;
 pub mod link;
 pub mod memory;
@@ -24,6 +25,7 @@ pub mod tap;
 pub mod tx;
 pub mod udp;
 pub mod wake;
+mod xdp;
 
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
@@ -32,6 +34,8 @@ use carrier::Carrier;
 use dmux_wire::WireError;
 use files::Replay;
 use packet::PacketReceive;
+use spec::SocketKind;
+use xdp::XdpPort;
 
 pub use carrier::PortStates;
 pub use error::PortError;
@@ -89,6 +93,11 @@ pub trait Receive: Send {
 
     /// A descriptor that becomes readable when a frame arrives; `None` if the port wakes the worker itself.
     fn readiness(&self) -> Option<RawFd>;
+
+    /// All such descriptors, for a port with several.
+    fn descriptors(&self) -> Vec<RawFd> {
+        self.readiness().into_iter().collect()
+    }
 
     /// Clears an asynchronous error of the descriptor, which would wake the worker again and again.
     fn clear_error(&mut self) {}
@@ -189,14 +198,27 @@ pub(crate) fn open(device: &Device, replay: &Replay, receive: usize, transmit: u
         Ok(carrier)
     };
     Ok(match device {
-        Device::Interface(name) => {
+        Device::Interface(text) => {
+            let (kind, name) = SocketKind::split(text);
             let mut carrier = carrier(name)?;
             let (receive, transmit) = packet::open(name, receive, transmit, &carrier.outlet())?;
             let sockets = receive.iter().map(PacketReceive::socket).collect::<Result<_, _>>();
             sockets.and_then(|sockets| carrier.exclude_local_packets(sockets)).map_err(|e| {
                 PortError::io(format!("interface {name}: the filter for packets to its own addresses cannot be set"), e)
             })?;
-            let (receive, transmit) = (receiving(receive), transmitting(transmit));
+            let xdp = match kind {
+                SocketKind::Automatic => XdpPort::open_if_zero_copy(name),
+                SocketKind::Packet => None,
+                SocketKind::Xdp => Some(XdpPort::open(name)?),
+            };
+            let (receive, transmit) = match xdp {
+                None => (receiving(receive), transmitting(transmit)),
+                Some(xdp) => {
+                    let halves = (xdp.receiving(receive), xdp.transmitting(transmit, &carrier.outlet()));
+                    carrier.exclude_local_frames(xdp);
+                    halves
+                }
+            };
             Opened { receive, transmit, address: None, carrier: Some(carrier) }
         }
         Device::Tap(name) => {

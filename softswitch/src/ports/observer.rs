@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::pcap::PcapWriter;
-use super::{Device, PortError, PortId, PortSpec};
+use super::{PortError, PortId, PortSpec};
 
 /// Observation settings for every port with a [`PortSpec`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,10 +43,7 @@ impl Observer {
         let files = match (&spec.pcap, &observe.capture_dir) {
             (Some(path), _) => Files::One(create(path)?),
             (None, Some(dir)) => {
-                let name = match &spec.device {
-                    Device::Interface(name) | Device::Tap(name) => name.clone(),
-                    Device::Udp { .. } | Device::Files { .. } => format!("port{}", spec.number),
-                };
+                let name = spec.device.interface().map_or_else(|| format!("port{}", spec.number), str::to_owned);
                 let file = |direction| create(&dir.join(format!("{name}_{direction}.pcap")));
                 Files::Two { received: file("in")?, sent: file("out")? }
             }

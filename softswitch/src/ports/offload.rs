@@ -1,8 +1,9 @@
 //! Undoes the kernel's receive offloads, so that frames are as on the wire: inserts the VLAN tag, completes checksums,
 //! and splits coalesced packets into segments.
 
-use dmux_wire::WireError;
-use dmux_wire::offload::{OFFLOAD_LEN, Offload};
+use dmux_wire::checksum::Sum;
+use dmux_wire::offload::{OFFLOAD_LEN, Offload, PartialChecksum};
+use dmux_wire::{WireError, ethernet};
 
 use super::{Deliver, RxErrors};
 
@@ -43,6 +44,39 @@ fn wire_frames(bytes: &mut [u8], tag: Option<Tag>, each: impl FnMut(&[u8])) -> R
         checksum.start += tag.len();
     }
     offload.wire_frames(&mut bytes[start..], each)
+}
+
+/// Completes the checksum of an untagged TCP or UDP frame that has no offload metadata, if its field has the sum of the
+/// pseudo-header, as Linux leaves it to an interface.
+#[inline]
+pub(super) fn complete_partial_checksum(frame: &mut [u8]) {
+    if let Some(checksum) = partial_checksum(frame) {
+        // The field has been read, so it is within the frame.
+        let _ = checksum.complete(frame);
+    }
+}
+
+#[inline]
+fn partial_checksum(frame: &[u8]) -> Option<PartialChecksum> {
+    let word = |at: usize| Some(u16::from_be_bytes(*frame.get(at..)?.first_chunk()?));
+    let (addresses, protocol, start) = match word(MAC_ADDRESSES)? {
+        // Fragments have complete checksums.
+        ethernet::IPV4 if word(20)? & 0x3fff == 0 => {
+            (frame.get(26..34)?, frame[23], 14 + 4 * usize::from(frame[14] & 0xf))
+        }
+        ethernet::IPV6 => (frame.get(22..54)?, frame[20], 54),
+        _ => return None,
+    };
+    let offset = match protocol.into() {
+        libc::IPPROTO_TCP => 16,
+        libc::IPPROTO_UDP => 6,
+        _ => return None,
+    };
+    let covered = frame.get(start..)?;
+    let pseudo = Sum::default().bytes(addresses).word(protocol.into()).word(u16::try_from(covered.len()).ok()?);
+    // A complete checksum may equal that sum by chance.
+    let is_partial = word(start + offset)? == !pseudo.finish() && pseudo.bytes(covered).finish() != 0;
+    is_partial.then_some(PartialChecksum { start, offset })
 }
 
 #[cfg(test)]
@@ -92,6 +126,30 @@ mod tests {
         assert_eq!(handed_on(with_header(Some((14, 0)), &frame), None).0, [&done[..]]);
         let tagged = [&done[..12], &TAG, &done[12..]].concat();
         assert_eq!(handed_on(with_header(Some((14, 0)), &frame), Some(TAG)).0, [tagged]);
+    }
+
+    #[test]
+    fn only_the_sum_of_the_pseudo_header_is_completed_without_metadata() {
+        let frame = |checksum: u16, payload: u16| {
+            let ip = [0x45, 0, 0, 30, 0, 0, 0, 0, 64, 17, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
+            let udp = [7, 9, 10, checksum, payload].map(u16::to_be_bytes).concat();
+            [&[2; 12][..], &[8, 0], &ip, &udp].concat()
+        };
+        let completed = |mut frame: Vec<u8>| {
+            complete_partial_checksum(&mut frame);
+            frame
+        };
+        let pseudo = 0x0a00 + 1 + 0x0a00 + 2 + 17 + 10;
+        let right = |payload: u16| !(pseudo + 7 + 9 + 10 + payload);
+        assert_eq!(completed(frame(pseudo, 5)), frame(right(5), 5));
+        // With this payload, the right checksum is that sum.
+        let chance = right(0) - pseudo;
+        for unchanged in [frame(right(5), 5), frame(right(5) + 1, 5), frame(0, 5), frame(pseudo, chance)] {
+            assert_eq!(completed(unchanged.clone()), unchanged);
+        }
+        for length in 0..42 {
+            assert_eq!(completed(frame(pseudo, 5)[..length].to_vec()), frame(pseudo, 5)[..length]);
+        }
     }
 
     #[test]

@@ -19,14 +19,14 @@ use crate::pipeline::PREFETCH_DISTANCE;
 use super::carrier::InterfaceState;
 use super::offload::{Tag, deliver_wire_frames};
 use super::ring::{self, FrameLocation, Ring, SLOTS};
-use super::socket::{Unbound, interface_index};
+use super::socket::{Unbound, clear_error, interface_index};
 use super::udp::{SEND_BATCH, send_all};
 use super::{Deliver, PortError, Receive, RxErrors, Transmit, TxReport, fanout};
 
 /// Socket buffer, for received frames longer than a slot of the ring, and for sent frames in a queueing discipline.
 const SOCKET_BUFFER: libc::c_int = 8 << 20;
 /// Length of an Ethernet header.
-const ETHERNET_LEN: usize = 14;
+pub(super) const ETHERNET_LEN: usize = 14;
 
 /// `PACKET_IGNORE_OUTGOING` of linux/if_packet.h. The libc crate does not have it for every target.
 const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
@@ -175,18 +175,7 @@ impl Receive for PacketReceive {
     }
 
     fn clear_error(&mut self) {
-        let mut error: libc::c_int = 0;
-        let mut length = mem::size_of::<libc::c_int>() as libc::socklen_t;
-        // SAFETY: both point at live integers of the lengths given. Reading the error clears it.
-        unsafe {
-            libc::getsockopt(
-                self.socket.as_raw_fd(),
-                libc::SOL_SOCKET,
-                libc::SO_ERROR,
-                (&raw mut error).cast(),
-                &raw mut length,
-            );
-        }
+        clear_error(self.socket.as_raw_fd());
     }
 
     fn take_losses(&mut self) -> RxErrors {

@@ -3,7 +3,7 @@
 use std::ffi::CString;
 use std::io;
 use std::mem;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use super::PortError;
 
@@ -19,6 +19,14 @@ pub(super) fn set_option<T>(socket: &OwnedFd, level: libc::c_int, option: libc::
         )
     };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Clears the asynchronous error of a socket.
+pub(super) fn clear_error(socket: RawFd) {
+    let mut error: libc::c_int = 0;
+    let mut length = mem::size_of::<libc::c_int>() as libc::socklen_t;
+    // SAFETY: both point at live integers of the lengths given. Reading the error clears it.
+    unsafe { libc::getsockopt(socket, libc::SOL_SOCKET, libc::SO_ERROR, (&raw mut error).cast(), &raw mut length) };
 }
 
 /// The index of the interface in this network namespace.

@@ -12,8 +12,8 @@ use super::link::{DEFAULT_QUEUE_FRAMES, LinkConfig, MAX_DELAY, MAX_QUEUE_FRAMES}
 use super::{PortError, PortId};
 
 /// The grammar in one sentence, included in every error message.
-pub const GRAMMAR: &str = "A port is NUMBER@DEVICE[,OPTION]..., where DEVICE is an interface name, tap:NAME, udp:LOCAL>REMOTE or \
-pcap:IN>OUT, \
+pub const GRAMMAR: &str = "A port is NUMBER@DEVICE[,OPTION]..., where DEVICE is an interface name, xdp:NAME, packet:NAME, \
+tap:NAME, udp:LOCAL>REMOTE or pcap:IN>OUT, \
 and OPTION is delay=5ms, loss=0.1%, rate=10mbit, queue=1000, egress-rate=1000, egress-link=100mbit, egress-depth=64, seed=7 or pcap=FILE; \
 for example 1@veth0,delay=5ms or 2@udp:127.0.0.1:5001>127.0.0.1:5002,loss=1%";
 
@@ -23,7 +23,8 @@ const MAX_INTERFACE_NAME: usize = 15;
 /// The device of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Device {
-    /// An existing network interface, opened with AF_PACKET.
+    /// An existing network interface: its name, which may follow `xdp:` for AF_XDP or `packet:` for AF_PACKET. Without
+    /// either, AF_XDP is used where the driver has zero copy.
     Interface(String),
     /// A TAP interface, created if it does not exist.
     Tap(String),
@@ -38,6 +39,37 @@ pub enum Device {
     },
 }
 
+impl Device {
+    /// The name of the network interface, if the device is one.
+    #[must_use]
+    pub fn interface(&self) -> Option<&str> {
+        match self {
+            Self::Interface(text) => Some(SocketKind::split(text).1),
+            Self::Tap(name) => Some(name),
+            Self::Files { .. } | Self::Udp { .. } => None,
+        }
+    }
+}
+
+/// The kind of socket with which an interface is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SocketKind {
+    Automatic,
+    Packet,
+    Xdp,
+}
+
+impl SocketKind {
+    /// The kind and the name in a [`Device::Interface`]. Linux has no interface names with a colon.
+    pub(super) fn split(text: &str) -> (Self, &str) {
+        match text.split_once(':') {
+            Some(("packet", name)) => (Self::Packet, name),
+            Some(("xdp", name)) => (Self::Xdp, name),
+            _ => (Self::Automatic, text),
+        }
+    }
+}
+
 /// A port description: number, device, emulated link, egress queues and an optional capture.
 ///
 /// The text form is
@@ -45,7 +77,8 @@ pub enum Device {
 /// ```text
 /// PORT   := NUMBER "@" DEVICE { "," OPTION }
 /// NUMBER := 0 to 65535, but not the drop port (v1model's is 511)
-/// DEVICE := interface name
+/// DEVICE := NAME                             an interface: by AF_XDP if its driver has zero copy, else by AF_PACKET
+///         | "xdp:" NAME | "packet:" NAME     an interface: by AF_XDP, or by AF_PACKET
 ///         | "tap:" NAME                      a TAP interface, created if missing and set up
 ///         | "udp:" LOCAL ">" REMOTE          addresses with ports: 127.0.0.1:5001, [::1]:5001
 ///         | "pcap:" IN ">" OUT               capture files for received and sent frames
@@ -161,7 +194,8 @@ fn parse_device(text: &str) -> Result<Device, String> {
     if let Some(name) = text.strip_prefix("tap:") {
         return Ok(Device::Tap(interface_name(name)?));
     }
-    Ok(Device::Interface(interface_name(text)?))
+    interface_name(SocketKind::split(text).1)?;
+    Ok(Device::Interface(text.to_owned()))
 }
 
 fn interface_name(text: &str) -> Result<String, String> {

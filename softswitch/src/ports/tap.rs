@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use dmux_wire::offload::{MAX_GSO_SIZE, OFFLOAD_LEN};
 
-use super::carrier::{interface_request, set_up};
+use super::interface::{Interface, interface_request};
 use super::offload::deliver_wire_frames;
 use super::{Deliver, PortError, Receive, RxErrors, Transmit, TxReport};
 
@@ -43,7 +43,7 @@ pub(crate) fn open(name: &str) -> Result<(TapReceive, TapTransmit), PortError> {
         return Err(refused(what, io::Error::last_os_error()));
     }
     set_offloads(&file).map_err(|e| refused("its offloads cannot be set", e))?;
-    set_up(name).map_err(|e| refused("it cannot be set up", e))?;
+    Interface::new(name).and_then(|tap| tap.set_up()).map_err(|e| refused("it cannot be set up", e))?;
     let file = Arc::new(file);
     let buffer = vec![0; OFFLOAD_LEN + MAX_GSO_SIZE];
     let receive = TapReceive { file: Arc::clone(&file), buffer, losses: RxErrors::default() };

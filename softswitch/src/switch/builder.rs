@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Switch, SwitchError};
-use crate::pipeline::{MAX_PRIORITIES, Marking, Target};
+use crate::pipeline::{FlowCaching, MAX_PRIORITIES, Marking, Target};
 use crate::ports::carrier::LinkPoller;
 use crate::ports::files::Replay;
 use crate::ports::{Observe, PortId, PortSpec};
@@ -22,6 +22,7 @@ pub struct SwitchBuilder {
     workers: usize,
     target: Target,
     count_tables: bool,
+    caching: FlowCaching,
     trace: Option<TraceConfig>,
 }
 
@@ -35,6 +36,7 @@ impl SwitchBuilder {
             workers: 1,
             target: Target::default(),
             count_tables: false,
+            caching: FlowCaching::On,
             trace: None,
         }
     }
@@ -77,7 +79,14 @@ impl SwitchBuilder {
         self
     }
 
-    /// Counts hits and misses of each table, at a cost of some nanoseconds per lookup.
+    /// The use of the workers' flow caches: on by default.
+    #[must_use]
+    pub fn flow_cache(mut self, caching: FlowCaching) -> Self {
+        self.caching = caching;
+        self
+    }
+
+    /// Counts hits and misses of each table, at a cost of about a nanosecond per lookup.
     #[must_use]
     pub fn count_tables(mut self) -> Self {
         self.count_tables = true;
@@ -113,7 +122,7 @@ impl SwitchBuilder {
         let (shared, packet_outs) = Shared::new(self.cpu_port, target, self.trace, workers)?;
         let switch = Switch {
             control: Arc::new(Control::new(self.device_id, Arc::clone(&shared))),
-            workers: Workers::start(&shared, packet_outs)?,
+            workers: Workers::start(&shared, packet_outs, self.caching)?,
             shared,
             links: LinkPoller::default(),
             observe: self.observe,

@@ -13,15 +13,25 @@ const THROUGH: &str = "all checks passed";
 /// separate process. The machine's own network is not changed. Without root or unprivileged user namespaces the test
 /// fails with a message.
 pub fn alone(test: &str, inside: impl FnOnce()) {
+    unshared(&["--user", "--map-root-user", "--net"], test, inside);
+}
+
+/// As [`alone`], without a user namespace, in which no BPF programs can be loaded.
+pub fn alone_as_root(test: &str, inside: impl FnOnce()) {
+    unshared(&["--net"], test, inside);
+}
+
+fn unshared(namespaces: &[&str], test: &str, inside: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         inside();
         println!("{THROUGH}");
         return;
     }
     let inner = Command::new("unshare")
-        .args(["--user", "--map-root-user", "--net", "--"])
+        .args(namespaces)
+        .arg("--")
         .arg(std::env::current_exe().unwrap())
-        .args(["--nocapture", test])
+        .args(["--nocapture", "--include-ignored", test])
         .env(INSIDE, "1")
         .output()
         .expect("`unshare` (util-linux) is needed to test ports over interfaces");

@@ -3,7 +3,9 @@
 
 use crate::pipeline_support;
 use crate::pipeline_support::{Still, gateway};
-use dmux_softswitch::pipeline::{ActionCall, Dataplane, EntrySpec, MatchKind, MatchValue, Program, TableIx, Worker};
+use dmux_softswitch::pipeline::{
+    ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Worker,
+};
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -127,8 +129,9 @@ fn frame(c: &mut Choices) -> Vec<u8> {
     f
 }
 
-fn run(dps: &[Dataplane; 2], c: &mut Choices, frames: usize) -> usize {
-    let mut workers = [Worker::new(&dps[0]), Worker::new(&dps[1])];
+fn run(dps: &[Dataplane; 2], c: &mut Choices, frames: usize, caching: FlowCaching) -> usize {
+    let mut workers =
+        [Worker::new(&dps[0]).with_flow_cache(caching), Worker::new(&dps[1]).with_flow_cache(FlowCaching::Off)];
     for n in 0..frames {
         let (port, f) = ([1, 1, 1, 2, 510, 0][c.below(6)], frame(c));
         let sent = [0, 1].map(|i| {
@@ -167,6 +170,8 @@ const PORTAL: &[u8] = include_bytes!("../p4runtime_programs/portal.json");
 
 /// Number of times that entries are added to a loaded program, because loading takes longer than processing all frames.
 const ROUNDS: usize = 6;
+/// Frames whose paths are compiled, which takes milliseconds for each.
+const FORCED_FRAMES: usize = 40;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
@@ -177,8 +182,9 @@ proptest! {
             let (dps, mut c) = (both(json), Choices(seed));
             for _ in 0..ROUNDS {
                 fill(&dps, &mut c, per_table);
-                run(&dps, &mut c, 150);
+                run(&dps, &mut c, 150, FlowCaching::On);
             }
+            run(&dps, &mut c, FORCED_FRAMES, FlowCaching::Forced);
             same(&dps);
         }
     }
@@ -196,7 +202,8 @@ proptest! {
             pipeline_support::insert(dp, "service_source", &[exact(7)], 0, "set_service_source", &source);
             pipeline_support::insert(dp, "probe_peer", &[exact(gateway::CLIENT)], 0, "known_peer", &[]);
         }
-        let sent = run(&dps, &mut Choices(seed), 400 * ROUNDS);
+        run(&dps, &mut Choices(!seed), FORCED_FRAMES, FlowCaching::Forced);
+        let sent = run(&dps, &mut Choices(seed), 400 * ROUNDS, FlowCaching::On);
         prop_assert!(sent > 5 * ROUNDS, "only {} frames were sent, which is too few for a comparison", sent);
         same(&dps);
     }

@@ -12,7 +12,7 @@ use dmux_softswitch::ports::files::PcapReader;
 use dmux_softswitch::{PortSpec, Switch};
 use dmux_wire::checksum::Sum;
 
-use crate::namespace::{alone, ip};
+use crate::namespace::{alone, alone_as_root, ip};
 use crate::p4runtime_support::*;
 
 /// Bytes sent over TCP in each direction: hundreds of coalesced packets.
@@ -31,6 +31,21 @@ fn hosts_behind_interfaces_reach_each_other_as_by_a_cable() {
     });
 }
 
+#[test]
+#[ignore = "needs root; make test runs it there"]
+fn hosts_reach_each_other_through_af_xdp_as_root() {
+    alone_as_root("hosts_reach_each_other_through_af_xdp_as_root", || {
+        for (workers, kinds) in [(1, ["xdp:", "xdp:"]), (2, ["xdp:", "packet:"])] {
+            let switch = cable(workers);
+            let [a, b] = [0, 1].map(|n| Host::behind_by(&switch, n as u8 + 1, kinds[n], ""));
+            stream(&a, &b, false);
+            stream(&b, &a, true);
+            datagrams(&a, &b);
+            check_statistics(&switch);
+        }
+    });
+}
+
 /// A host with the addresses 10.0.0.NUMBER and fd00::NUMBER, in a network namespace.
 struct Host {
     number: u8,
@@ -40,6 +55,11 @@ struct Host {
 impl Host {
     /// Connects a new host to a new port. `options` are those of a port description.
     fn behind(switch: &Switch, number: u8, options: &str) -> Self {
+        Self::behind_by(switch, number, "", options)
+    }
+
+    /// As [`behind`](Self::behind), with the kind of socket before the interface's name.
+    fn behind_by(switch: &Switch, number: u8, kind: &str, options: &str) -> Self {
         // Names are used once, because the kernel deletes the interfaces of a removed namespace asynchronously.
         static LAST: AtomicU32 = AtomicU32::new(0);
         let cable = LAST.fetch_add(1, Ordering::Relaxed);
@@ -48,7 +68,7 @@ impl Host {
         // Disables IPv6 because the kernel would send packets such as router solicitations.
         let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{near}/disable_ipv6"), "1");
         ip(&format!("link set {near} up"));
-        let spec: PortSpec = format!("{number}@{near}{options}").parse().unwrap();
+        let spec: PortSpec = format!("{number}@{kind}{near}{options}").parse().unwrap();
         switch.add_port(&spec).unwrap();
         let unshare = || {
             // SAFETY: no pointers. Only the calling thread changes its namespace.

@@ -22,6 +22,16 @@ fn an_interface_by_itself_is_a_plain_port() {
 }
 
 #[test]
+fn an_interface_may_name_its_kind_of_socket() {
+    for text in ["1@xdp:fifteen-letters", "1@packet:fifteen-letters,delay=5ms", "1@fifteen-letters"] {
+        assert_eq!((parse(text).device.interface(), parse(text).to_string().as_str()), (Some("fifteen-letters"), text));
+    }
+    for text in ["1@xdp:", "1@packet:", "1@xdp:sixteen--letters", "1@xdp:a b"] {
+        assert!(text.parse::<PortSpec>().is_err(), "{text}");
+    }
+}
+
+#[test]
 fn a_port_may_have_egress_queues() {
     let queues = |text: &str| parse(text).egress.unwrap();
     let config = |rate, depth| QueueConfig { packets_per_second: Some(rate), depth, ..QueueConfig::default() };

@@ -159,6 +159,7 @@ fn compile(json: &[u8], optimize: bool, target: Target) -> Result<Arc<Program>, 
     }
     check::check(&out)?;
     if optimize {
+        out.steps = super::steps::Steps::of(&out);
         out.native = super::native::machine_code(&out);
     }
     Ok(Arc::new(out))

@@ -159,7 +159,7 @@ impl Worker {
             Start::Egress { slots, .. } => self.slots.copy_from_slice(slots),
             Start::Again { .. } | Start::Copy { .. } => self.slots[..p.field_slots].fill(0),
         }
-        // SAFETY: as in `Batch::process`.
+        // SAFETY: as in `Worker::machine`.
         let s = unsafe { Slots::new(&mut self.slots) };
         let at = match start {
             Start::Again { instance, kept } => {
@@ -211,6 +211,6 @@ impl Worker {
                 at
             }
         };
-        self.run(dp, side, pkt, at)
+        self.run_resumed(dp, side, pkt, at)
     }
 }

@@ -8,6 +8,12 @@ use super::{Packet, bytes};
 pub(super) fn deparse(p: &Program, s: Slots<'_>, pkt: &Packet<'_>, out: &mut [u8]) -> usize {
     let native = p.native.as_ref().and_then(|native| native.emit(s.address(), pkt.frame, out));
     let at = native.unwrap_or_else(|| emit(p, s, pkt.frame, out));
+    append_payload(pkt, out, at)
+}
+
+/// Appends the unparsed bytes to the headers in `out`, which end at `at`. Returns the frame's length.
+#[inline]
+pub(super) fn append_payload(pkt: &Packet<'_>, out: &mut [u8], at: usize) -> usize {
     let payload = &pkt.frame[pkt.parsed..];
     let end = at + payload.len();
     out[at..end].copy_from_slice(payload);

@@ -1,16 +1,18 @@
 //! The interpreter.
 
+use super::super::machine_code::{HotCode, RECEIVED};
 use super::super::ops::{Op, Select, SelectFrom};
 use super::super::program::Program;
-use super::super::tables::{Dataplane, LookupResult, MemberSelection, Side};
+use super::super::tables::{Dataplane, LookupResult, Side};
 use super::bytes::{bits, extract, extract_field, sign64};
 use super::copies::DeferredQueue;
-use super::scratch::{Scratch, table_bit};
+use super::flow_cache::FlowCache;
+use super::scratch::Scratch;
 use super::slots::Slots;
 use super::trace::Trace;
 use super::{ASSERT_FAILED, MAX_PARSER_STATES, Packet, Verdict, mask, wide_mask};
 use std::ptr;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::MutexGuard;
 
@@ -25,21 +27,39 @@ pub(crate) struct Machine<'a, 'f> {
     pub work: &'a mut DeferredQueue,
     /// Locked from the first access to a register of [`Program::shared_registers`] until this run of the packet ends.
     pub turn: Option<MutexGuard<'a, ()>>,
+    pub cache: &'a mut FlowCache,
+    /// Whether `turn` is locked. This and the following fields have the forms that machine code can read.
+    pub has_turn: bool,
+    /// The stamp of each table.
+    pub stamps: *const u64,
+    /// The address of each register's cells.
+    pub registers: *const usize,
+    /// This worker's misses and hits of each table.
+    pub tallies: *const [AtomicU64; 2],
 }
 
 /// The result of [`Machine::interpret`] at the end of a packet.
 pub(crate) const STOP: u32 = u32::MAX;
 
 impl Machine<'_, '_> {
-    /// Runs a packet from an instruction to its end, as machine code if there is any. The result is in `pkt.verdict`.
+    /// Runs a packet from an instruction or [`RECEIVED`] to its end, as machine code if there is any. `record` is from
+    /// the flow cache. The result is in `pkt.verdict`.
     #[inline]
-    pub(super) fn run(&mut self, from: u32) {
+    pub(super) fn run(&mut self, from: u32, record: *mut u64) {
         let (slots, frame) = (self.s.address(), self.pkt.frame);
         match &self.p.native {
-            // SAFETY: the slots and the frame are this machine's.
-            Some(native) if unsafe { native.run(ptr::from_mut(self).cast(), slots, frame, from) } => {}
-            _ => drop(self.interpret::<false>(from)),
+            // SAFETY: the slots, the frame and the record are this machine's.
+            Some(native) if unsafe { native.run(ptr::from_mut(self).cast(), slots, frame, record, from) } => {}
+            _ => drop(self.interpret::<false>(if from == RECEIVED { self.p.start } else { from })),
         }
+    }
+
+    /// Runs a received packet if it takes one of the hot paths; see [`HotCode::run`].
+    #[inline]
+    pub(super) fn run_hot(&mut self, code: Option<&HotCode>, record: *mut u64, out: &mut [u8]) -> Option<usize> {
+        let (slots, frame) = (self.s.address(), self.pkt.frame);
+        // SAFETY: as in `run`, and `out` is the worker's.
+        unsafe { code?.run(ptr::from_mut(self).cast(), slots, frame, record, out) }
     }
 
     /// Interprets the code from an instruction until the packet ends, or one instruction only. Returns the next one, or
@@ -268,7 +288,7 @@ impl Machine<'_, '_> {
 
     /// Writes the arguments of an action to its parameter slots, and returns the position of its code.
     #[inline(always)]
-    fn enter_action(&self, t: usize, ways: usize, found: LookupResult<'_>) -> u32 {
+    pub(super) fn enter_action(&self, t: usize, ways: usize, found: LookupResult<'_>) -> u32 {
         let (rt, ways) = (&self.p.table_rt[t], &self.p.ways[ways]);
         let (action, args) = (found.action, found.args);
         let action = action as usize;
@@ -347,45 +367,5 @@ impl Machine<'_, '_> {
             return true;
         }
         false
-    }
-}
-
-impl<'a> Machine<'a, '_> {
-    /// Looks up a table, and writes the colour of its direct meter.
-    #[inline(always)]
-    pub(crate) fn find(&mut self, t: usize) -> LookupResult<'a> {
-        self.scratch.applied |= table_bit(t);
-        let found = self.dp.lookup(self.side, t, self.s.all(), self.pkt.frame.len() as u64, self.pkt.now_us);
-        self.store_colour(t, found)
-    }
-
-    /// Looks up a table by a packed key; see [`Dataplane::lookup_packed`].
-    #[inline(always)]
-    pub(crate) fn find_packed(&mut self, t: usize, key: [u64; 2]) -> LookupResult<'a> {
-        self.scratch.applied |= table_bit(t);
-        let len = self.pkt.frame.len() as u64;
-        let found = self.dp.lookup_packed(self.side, t, key, self.s.all(), len, self.pkt.now_us);
-        self.store_colour(t, found)
-    }
-
-    #[inline(always)]
-    fn store_colour(&mut self, t: usize, found: LookupResult<'a>) -> LookupResult<'a> {
-        if let (Some(colour), Some((d, w))) = (found.colour, self.p.table_rt[t].meter) {
-            self.s.set(d, colour & mask(w));
-        }
-        found
-    }
-
-    /// Looks up an indirect table, and resolves the entry's member or group.
-    pub(crate) fn find_via(&mut self, t: usize) -> LookupResult<'a> {
-        let found = self.find(t);
-        let (dp, side) = (self.dp, self.side);
-        match &self.p.table_rt[t].via {
-            Some(via) => dp.resolve(side, via, found, |draw| match draw {
-                MemberSelection::Hash(calc) => self.calculate(calc),
-                MemberSelection::Chance(most) => self.scratch.random(0, most),
-            }),
-            None => found,
-        }
     }
 }

@@ -11,10 +11,15 @@ mod copies;
 mod deferred;
 mod deparse;
 mod digest;
+pub(crate) mod flow_cache;
+mod flow_hash;
 pub(crate) mod interpreter;
+mod lookups;
 mod matched;
 mod prefetch;
 mod rare;
+mod run;
+mod sampling;
 mod scratch;
 pub(crate) mod slots;
 mod slow;
@@ -24,11 +29,13 @@ mod tree;
 
 use super::program::Program;
 use super::queues::EgressQueues;
-use super::tables::{Dataplane, Side};
+use super::tables::{Dataplane, Side, WorkerTallies};
 use copies::DeferredQueue;
-use deparse::deparse;
+use flow_cache::FlowCache;
+pub use flow_cache::{FlowCacheStats, FlowCaching, MAX_CACHED_FLOWS};
 pub use prefetch::PREFETCH_DISTANCE;
 use prefetch::Prefetcher;
+use sampling::Sampler;
 use scratch::Scratch;
 use slots::Slots;
 use std::ops::Range;
@@ -47,7 +54,7 @@ pub const MAX_PASSES: u32 = 1024;
 /// Maximum packets made from one frame.
 pub const MAX_COPIES: usize = 16_384;
 
-/// The packet processor of one thread. It has buffers and counters, but no state of packets.
+/// The packet processor of one thread. It has buffers, counters and a flow cache, but no state of packets.
 pub struct Worker {
     program: Arc<Program>,
     slots: Vec<u64>,
@@ -58,6 +65,12 @@ pub struct Worker {
     trace: Trace,
     work: DeferredQueue,
     ahead: Prefetcher,
+    cache: FlowCache,
+    caching: FlowCaching,
+    sampler: Sampler,
+    /// The slots to clear before each packet. Machine code clears the others if it needs them.
+    cleared: Range<usize>,
+    tallies: WorkerTallies,
     stats: WorkerStats,
 }
 
@@ -96,6 +109,7 @@ pub(crate) struct Packet<'a> {
 
 /// The result of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
 pub(crate) enum Verdict {
     Dropped,
     NoGroup,
@@ -126,6 +140,11 @@ impl Worker {
         }
         Self {
             ahead: Prefetcher::new(&program),
+            cache: FlowCache::new(program.steps.record_words),
+            caching: FlowCaching::On,
+            sampler: Sampler::new(&program, FlowCaching::On),
+            cleared: program.native.as_ref().map_or(0, |native| native.lazy_slots)..program.field_slots,
+            tallies: dp.tallies.for_worker(),
             program,
             slots,
             out: vec![0; MAX_FRAME + headers].into_boxed_slice(),
@@ -146,6 +165,19 @@ impl Worker {
     pub fn with_queues(mut self, queues: Arc<EgressQueues>) -> Self {
         self.work.queues = Some(queues);
         self
+    }
+
+    /// Sets the use of the flow cache, and empties it.
+    #[must_use]
+    pub fn with_flow_cache(mut self, caching: FlowCaching) -> Self {
+        self.cache = FlowCache::new(if caching == FlowCaching::Off { 0 } else { self.program.steps.record_words });
+        (self.caching, self.sampler) = (caching, Sampler::new(&self.program, caching));
+        self
+    }
+
+    /// The state of the flow cache since the current program was loaded.
+    pub fn flow_cache_stats(&self) -> FlowCacheStats {
+        FlowCacheStats { hot_packets: self.sampler.hits, ..self.cache.stats() }
     }
 
     /// Counters since the worker was created.
@@ -172,22 +204,27 @@ impl Worker {
     pub fn batch<'w, 'd>(&'w mut self, dp: &'d Dataplane) -> Batch<'w, 'd> {
         if !Arc::ptr_eq(&self.program, dp.program()) {
             let (stats, work) = (self.stats, std::mem::take(&mut self.work));
-            *self = Self::new(dp);
+            *self = Self::new(dp).with_flow_cache(self.caching);
             (self.stats, self.work) = (stats, work);
+        } else if !self.tallies.belongs_to(&dp.tallies) {
+            self.tallies = dp.tallies.for_worker();
         }
         let flags = if self.work.queues.as_ref().is_some_and(|q| q.any()) { QUEUES } else { 0 };
-        self.ahead.begin();
+        self.sampler.follow(&self.program);
+        let side = dp.read();
+        self.ahead.begin(&side);
         self.scratch.applied = 0;
-        Batch { side: dp.read(), worker: self, dp, flags }
+        Batch { side, worker: self, dp, flags }
     }
 }
 
 impl Batch<'_, '_> {
     /// Prefetches memory for a frame, which must be processed later in the same order. Call it [`PREFETCH_DISTANCE`]
     /// frames in advance, or for as many frames as the batch has. It affects speed only, and is useful with large
-    /// tables.
+    /// tables or many flows.
     #[inline]
     pub fn prefetch(&mut self, frame: &[u8]) {
+        self.worker.cache.prefetch(frame);
         self.worker.ahead.prefetch(&self.side, frame);
     }
 
@@ -200,19 +237,9 @@ impl Batch<'_, '_> {
             w.stats.oversize += 1;
             return;
         }
-        w.slots[..w.program.field_slots].fill(0);
-        // SAFETY: `slots` has `p.slots` elements, and `compile::check` has verified that no instruction uses a higher
-        // one.
-        let s = unsafe { Slots::new(&mut w.slots) };
-        let p = w.program.as_ref();
-        s.set_field(p.std.ingress_port, u64::from(ingress_port));
-        s.set_field(p.std.packet_length, frame.len() as u64);
-        s.set_field(p.std.ingress_ts, now_us);
-        let start = p.start;
-        let pkt = Packet { flags: self.flags, ..Packet::new(frame, ingress_port, now_us) };
-        let done = w.run(self.dp, &self.side, pkt, start);
+        let done = w.run_received(self.dp, &self.side, frame, ingress_port, now_us, self.flags);
         if w.ahead.should_update() {
-            // SAFETY: as above.
+            // SAFETY: as in `Worker::machine`.
             w.ahead.update_predictions(&self.side, w.scratch.applied, unsafe { Slots::new(&mut w.slots) });
         }
         w.count_and_send(&done, out);
@@ -249,29 +276,6 @@ impl RunResult {
 }
 
 impl Worker {
-    /// Runs one packet from an instruction. The deparsed frame is in `self.out`.
-    #[inline]
-    fn run(&mut self, dp: &Dataplane, side: &Side, pkt: Packet<'_>, start: u32) -> RunResult {
-        let p = self.program.as_ref();
-        // SAFETY: as in `Batch::process`.
-        let s = unsafe { Slots::new(&mut self.slots) };
-        let mut m = interpreter::Machine {
-            p,
-            dp,
-            side,
-            s,
-            pkt,
-            scratch: &mut self.scratch,
-            trace: &mut self.trace,
-            work: &mut self.work,
-            turn: None,
-        };
-        m.run(start);
-        let pkt = m.pkt;
-        let len = if pkt.verdict == Verdict::Sent { deparse(p, s, &pkt, &mut self.out) } else { 0 };
-        RunResult { sent: 0..len, ..RunResult::without_frame(&pkt) }
-    }
-
     /// Counts the result of a packet, and passes its frame to `out`.
     #[inline]
     fn count_and_send(&mut self, done: &RunResult, out: &mut impl FnMut(u16, &[u8])) {

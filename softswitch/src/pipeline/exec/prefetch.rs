@@ -91,9 +91,9 @@ impl Prefetcher {
 
     /// Begins a batch. The predictions of the previous batch are used until the first packet is processed.
     #[inline]
-    pub(super) fn begin(&mut self) {
+    pub(super) fn begin(&mut self, side: &Side) {
         (self.cells_prefetched, self.records_prefetched, self.processed) = (0, 0, 0);
-        self.learnt = self.known.is_empty();
+        self.learnt = self.predictions.is_empty() && !self.known.iter().any(|key| side.exceeds_cache(key.table));
     }
 
     /// Whether to update the predictions from the packet just processed: the first of a batch with several frames.

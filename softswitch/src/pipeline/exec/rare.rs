@@ -26,12 +26,7 @@ impl Machine<'_, '_> {
                 let v = self.calculate(h.calc) % size;
                 self.s.store(h.dst, u128::from(v.wrapping_add(base)));
             }
-            Op::Count { counter, index } => {
-                let index = self.s.get(index) as usize;
-                if let Some(c) = self.dp.counters[usize::from(counter)].get(index) {
-                    c.count(self.pkt.frame.len() as u64);
-                }
-            }
+            Op::Count { counter, index } => self.count(counter, self.s.get(index)),
             Op::Meter { meter, index, d, w } => {
                 let (unit, cells) = &self.dp.meters[usize::from(meter)];
                 // The result for an index beyond the array is undefined (v1model.p4). It is green here, for any
@@ -87,13 +82,23 @@ impl Machine<'_, '_> {
             }
             Op::Mark { ix } => {
                 if let Some(mark) = p.marks.get(ix as usize) {
-                    if let Mark::Way { table, hit, .. } = mark {
-                        self.dp.count_lookup(*table, *hit);
+                    if let Mark::Way { table, hit, .. } = mark
+                        && *table < p.tables.len()
+                    {
+                        // SAFETY: the worker has counts for each table of the program.
+                        let count = unsafe { &(*self.tallies.add(*table))[usize::from(*hit)] };
+                        count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
                     }
                     self.trace.add_mark(self.dp, self.side, self.s.all(), mark);
                 }
             }
             ref wide_op => self.wide_op(wide_op),
+        }
+    }
+
+    pub(crate) fn count(&self, counter: u16, index: u64) {
+        if let Some(c) = self.dp.counters[usize::from(counter)].get(index as usize) {
+            c.count(self.pkt.frame.len() as u64);
         }
     }
 

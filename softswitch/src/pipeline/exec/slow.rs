@@ -16,9 +16,10 @@ impl Machine<'_, '_> {
     /// Locks the shared registers before the first access, until the run ends: no other worker's packet can come
     /// between a read and a write. BMv2 JSON has no `@atomic` annotations, so every such access is atomic; BMv2 runs
     /// ingress in one thread.
-    pub(super) fn lock_shared_registers(&mut self, reg: u16) {
+    pub(crate) fn lock_shared_registers(&mut self, reg: u16) {
         if self.turn.is_none() && self.p.shared_registers[usize::from(reg)] {
             self.turn = Some(self.dp.lock_registers());
+            self.has_turn = true;
         }
     }
 

@@ -1,26 +1,28 @@
 //! Translation of Internet checksums over fields.
 
 use super::super::calc::InternetChecksum;
+use super::super::layout::Field;
 use super::super::ops::Op;
 use super::flow::{Gen, NONE};
+use super::header::Run;
 use cranelift_codegen::ir::condcodes::IntCC;
-use cranelift_codegen::ir::{InstBuilder, Value, types};
+use cranelift_codegen::ir::{InstBuilder, Type, Value, types};
 
 impl Gen<'_, '_> {
-    /// Translates the checksum if it covers fields only, without a payload. If it returns false, the interpreter runs
-    /// it.
-    pub(super) fn checksum(&mut self, op: &Op) -> bool {
+    /// Translates a checksum that covers fields only, without a payload, and returns true. `None` for any other
+    /// instruction.
+    pub(super) fn checksum(&mut self, op: &Op) -> Option<bool> {
         let (ix, verify) = match *op {
             Op::VerifyChecksum { ix } => (ix, true),
             Op::UpdateChecksum { ix } => (ix, false),
-            _ => return false,
+            _ => return None,
         };
         let p = self.p;
         let c = &p.checksums[usize::from(ix)];
         let calc = &p.calcs[usize::from(c.calc)];
-        let Some(fast) = calc.fast().filter(|_| !calc.payload) else { return false };
-        if c.target.wide() || c.target.signed {
-            return false;
+        let fast = calc.fast().filter(|_| !calc.payload && !c.target.wide() && !c.target.signed)?;
+        if self.tree.is_some() {
+            return self.hot_checksum(fast, c.target, verify);
         }
         let (slow, done) = (self.cold(), self.b.create_block());
         // Read before any branch, because a value that is used after both branches must be computed before them.
@@ -30,7 +32,7 @@ impl Gen<'_, '_> {
             self.b.ins().brif(v, on, NONE, slow, NONE);
             self.b.switch_to_block(on);
         }
-        let (known, parsed) = (self.known(), self.parsed_if_known());
+        let known = self.known.clone();
         let sum = self.sum(fast);
         if verify {
             let kept = self.get(c.target.slot);
@@ -48,9 +50,57 @@ impl Gen<'_, '_> {
         self.call_step();
         self.b.ins().jump(done, NONE);
         self.b.switch_to_block(done);
-        self.resume(known, parsed);
+        self.known = known;
+        self.after_call();
         self.forget(op);
-        true
+        Some(true)
+    }
+
+    /// Translates a checksum on a hot path, unless one of its headers may be invalid. A wrong one leaves the path.
+    fn hot_checksum(&mut self, fast: &InternetChecksum, target: Field, verify: bool) -> Option<bool> {
+        if fast.valid().iter().any(|valid| self.constant_in(*valid) != Some(1)) {
+            return None;
+        }
+        let sum = self.sum(fast);
+        if verify {
+            let received = self.get(target.slot);
+            let is_wrong = self.b.ins().icmp(IntCC::NotEqual, sum, received);
+            self.miss_if(is_wrong);
+        } else {
+            let sum = self.cut(sum, target.width as u8);
+            self.set(target.slot, sum);
+        }
+        Some(true)
+    }
+
+    /// The values of the plain terms, with their left shifts. Adjacent fields with their extracted values are read from
+    /// the frame together, up to 32 bits.
+    fn plain_terms(&mut self, fast: &InternetChecksum) -> Vec<(Value, u8)> {
+        let mut terms = Vec::new();
+        let mut rest = fast.plain().iter().peekable();
+        while let Some(&(slot, mut up)) = rest.next() {
+            let Some((bit, first)) = self.position_in_frame(slot) else {
+                terms.push((self.get(slot), up));
+                continue;
+            };
+            let mut width = first;
+            while let Some(&&(next, next_up)) = rest.peek()
+                && let Some((next_bit, more)) = self.position_in_frame(next)
+                && next_bit == bit + width
+                && width + more <= 32
+                && (u32::from(next_up) + more) % 16 == u32::from(up)
+            {
+                (width, up) = (width + more, next_up);
+                rest.next();
+            }
+            // The frame has at least the bytes up to the last of these fields.
+            let end = (bit + width).div_ceil(8);
+            terms.push((
+                if width == first { self.get(slot) } else { self.run(self.frame, end, Run { bit, width }) },
+                up,
+            ));
+        }
+        terms
     }
 
     /// The complement of the sum of 16-bit words, folded.
@@ -69,9 +119,8 @@ impl Gen<'_, '_> {
             let v = self.shift_left(v, *up);
             add(self, v);
         }
-        for (slot, up) in fast.plain() {
-            let v = self.get(*slot);
-            let v = self.shift_left(v, *up);
+        for (v, up) in self.plain_terms(fast) {
+            let v = self.shift_left(v, up);
             add(self, v);
         }
         // The constant may use all 64 bits.
@@ -85,23 +134,18 @@ impl Gen<'_, '_> {
             }
             None => constant,
         };
-        let s = self.halves(sum, 32, 0xffff_ffff);
-        let low = self.b.ins().band_imm_u(s, 0xffff);
-        let middle = self.b.ins().ushr_imm_u(s, 16);
-        let middle = self.b.ins().band_imm_u(middle, 0xffff);
-        let high = self.b.ins().ushr_imm_u(s, 32);
-        let s = self.b.ins().iadd(low, middle);
-        let s = self.b.ins().iadd(s, high);
-        let s = self.halves(s, 16, 0xffff);
-        let s = self.halves(s, 16, 0xffff);
+        let s = self.fold_halves(sum, types::I32);
+        let s = self.fold_halves(s, types::I16);
         let s = self.b.ins().bnot(s);
-        self.b.ins().band_imm_u(s, 0xffff)
+        self.b.ins().uextend(types::I64, s)
     }
 
-    /// The sum of the lower and the upper part.
-    fn halves(&mut self, v: Value, shift: i64, mask: i64) -> Value {
-        let low = self.b.ins().band_imm_u(v, mask);
-        let high = self.b.ins().ushr_imm_u(v, shift);
-        self.b.ins().iadd(low, high)
+    /// The one's complement sum of both halves of a value: the upper half of its sum with itself rotated, which gets
+    /// the carry of the lower half.
+    fn fold_halves(&mut self, v: Value, half: Type) -> Value {
+        let rotated = self.b.ins().rotl_imm_u(v, i64::from(half.bits()));
+        let sum = self.b.ins().iadd(v, rotated);
+        let upper = self.b.ins().ushr_imm_u(sum, i64::from(half.bits()));
+        self.b.ins().ireduce(half, upper)
     }
 }

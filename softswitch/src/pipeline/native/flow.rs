@@ -1,21 +1,19 @@
-//! Translation of the control flow to blocks, with the known values of slots.
+//! Translation of the control flow to blocks.
 
-use super::super::effects::Access;
-use super::super::exec::Packet;
-use super::super::exec::interpreter::{Machine, STOP};
+use super::super::exec::interpreter::STOP;
 use super::super::layout::Slot;
 use super::super::ops::Op;
 use super::super::program::Program;
 use super::calls;
+use super::hot::Tree;
+use super::values::Known;
+use super::zeros::Zeros;
 use cranelift_codegen::ir::condcodes::IntCC;
-use cranelift_codegen::ir::{
-    AbiParam, Block, BlockArg, InstBuilder, JumpTableData, MemFlagsData, SigRef, Signature, Type, Value, types,
-};
-use cranelift_frontend::{FunctionBuilder, FunctionBuilderContext};
+use cranelift_codegen::ir::{AbiParam, Block, BlockArg, InstBuilder, MemFlagsData, SigRef, Signature, Value, types};
+use cranelift_frontend::{FunctionBuilder, FunctionBuilderContext, Switch, Variable};
 use cranelift_jit::JITModule;
 use cranelift_module::{FuncId, Linkage, Module, ModuleError};
 use std::collections::{BTreeMap, HashMap};
-use std::mem::offset_of;
 
 /// No arguments for a block.
 pub(super) const NONE: &[BlockArg] = &[];
@@ -27,94 +25,138 @@ pub(super) fn own_memory() -> MemFlagsData {
 pub(super) fn bytes() -> MemFlagsData {
     MemFlagsData::new().with_notrap()
 }
-
-/// Offset in `Machine` of the number of parsed bytes.
-const PARSED: i32 = (offset_of!(Machine<'static, 'static>, pkt) + offset_of!(Packet<'static>, parsed)) as i32;
+/// Flags of reads of the received frame on hot paths. cranelift merges these, omits unused ones, and moves the others
+/// to their first use, which is after the check of the frame's length, because there are no loops.
+pub(super) fn frame_bytes() -> MemFlagsData {
+    bytes().with_readonly().with_can_move()
+}
 
 /// The function being generated.
 pub(super) struct Gen<'a, 'f> {
     pub p: &'a Program,
+    pub zeros: &'a Zeros,
     pub b: FunctionBuilder<'f>,
     pub m: Value,
     pub slots: Value,
     pub frame: Value,
     pub frame_len: Value,
-    entry: Value,
+    /// The address of the next step in the flow's record.
+    pub cursor: Variable,
     /// Slots that hold constants.
-    consts: HashMap<Slot, u64>,
-    /// Values of slots that are available in this block.
-    known: HashMap<Slot, Value>,
-    parsed: Option<Value>,
+    pub consts: HashMap<Slot, u64>,
+    pub known: Known,
+    /// The hot paths; `None` for the general code, which the next four fields are for.
+    pub tree: Option<Tree>,
     /// Blocks by instruction, for those reached by anything but the previous instruction.
     blocks: Vec<Option<Block>>,
     /// Number of predecessors of each instruction.
     ways: Vec<u32>,
-    /// Values available at the start of blocks with a single predecessor.
-    inherited: HashMap<u32, (HashMap<Slot, Value>, Option<Value>)>,
-    step: SigRef,
-    pub find: SigRef,
-    pub find_packed: SigRef,
+    /// Facts at the start of blocks with a single predecessor.
+    inherited: HashMap<u32, Known>,
+    /// Blocks that clear slots and then jump to an instruction. They are filled at the end.
+    edges: BTreeMap<(u32, Vec<Slot>), Block>,
+    /// The signature of the functions in [`calls`] with one result, and with two.
+    signatures: [SigRef; 2],
     pub pc: u32,
 }
 
-/// Translates the program's code. Returns the function, and the entry number of each instruction where packets may
-/// start.
-pub(super) fn run(p: &Program, module: &mut JITModule) -> Result<(FuncId, HashMap<u32, u32>), ModuleError> {
+/// Defines a [`Run`](super::super::machine_code::Run), or with a result a [`RunHot`](super::super::machine_code::RunHot).
+/// `body` gets its last parameter.
+pub(super) fn define(
+    p: &Program,
+    zeros: &Zeros,
+    module: &mut JITModule,
+    has_result: bool,
+    body: impl for<'f> FnOnce(Gen<'_, 'f>, Value) -> FunctionBuilder<'f>,
+) -> Result<FuncId, ModuleError> {
     let mut context = module.make_context();
-    let pointer = module.target_config().pointer_type();
-    for t in [pointer, pointer, pointer, types::I64, types::I32] {
-        context.func.signature.params.push(AbiParam::new(t));
-    }
+    context.func.signature.params = vec![AbiParam::new(types::I64); 6];
+    context.func.signature.returns = vec![AbiParam::new(types::I64); has_result.into()];
     let id = module.declare_function("run", Linkage::Local, &context.func.signature)?;
-    let mut step = module.make_signature();
-    step.params.extend([AbiParam::new(pointer), AbiParam::new(types::I32)]);
-    step.returns.push(AbiParam::new(types::I32));
-    let mut find = module.make_signature();
-    find.params.extend([AbiParam::new(pointer), AbiParam::new(types::I32)]);
-    find.returns.extend([AbiParam::new(pointer), AbiParam::new(types::I64)]);
+    let signatures = [1, 2].map(|results| Signature {
+        params: vec![AbiParam::new(types::I64); 3],
+        returns: vec![AbiParam::new(types::I64); results],
+        ..module.make_signature()
+    });
     let mut scratch = FunctionBuilderContext::new();
-    let entries: BTreeMap<u32, u32> = p.entries().into_iter().zip(0..).collect();
-    let mut find_packed = find.clone();
-    find_packed.params.extend([AbiParam::new(types::I64), AbiParam::new(types::I64)]);
     let b = FunctionBuilder::new(&mut context.func, &mut scratch);
-    Gen::new(p, b, [step, find, find_packed]).all(&entries).finalize(module.target_config());
+    let (generator, last) = Gen::new(p, zeros, b, signatures);
+    body(generator, last).finalize(module.target_config());
     module.define_function(id, &mut context)?;
     module.clear_context(&mut context);
-    Ok((id, entries.into_iter().collect()))
+    Ok(id)
 }
 
 impl<'a, 'f> Gen<'a, 'f> {
-    fn new(p: &'a Program, mut b: FunctionBuilder<'f>, calls: [Signature; 3]) -> Self {
+    /// A generator in the function's first block, and the function's last parameter.
+    fn new(p: &'a Program, zeros: &'a Zeros, mut b: FunctionBuilder<'f>, calls: [Signature; 2]) -> (Self, Value) {
         let start = b.create_block();
         b.append_block_params_for_function_params(start);
         b.switch_to_block(start);
-        let [step, find, find_packed] = calls.map(|s| b.import_signature(s));
-        let params = b.block_params(start);
-        let (m, slots, frame, frame_len, entry) = (params[0], params[1], params[2], params[3], params[4]);
-        Self {
+        let [m, slots, frame, frame_len, record, from] = std::array::from_fn(|n| b.block_params(start)[n]);
+        let cursor = b.declare_var(types::I64);
+        b.def_var(cursor, record);
+        let generator = Self {
             p,
+            zeros,
             m,
             slots,
             frame,
             frame_len,
-            entry,
+            cursor,
             consts: p.consts.iter().copied().collect(),
-            known: HashMap::new(),
-            parsed: None,
-            blocks: vec![None; p.code.len()],
-            ways: vec![0; p.code.len()],
+            known: Known::default(),
+            tree: None,
+            blocks: Vec::new(),
+            ways: Vec::new(),
             inherited: HashMap::new(),
-            step,
-            find,
-            find_packed,
+            edges: BTreeMap::new(),
+            signatures: calls.map(|s| b.import_signature(s)),
             pc: 0,
             b,
-        }
+        };
+        (generator, from)
     }
 
-    fn all(mut self, entries: &BTreeMap<u32, u32>) -> FunctionBuilder<'f> {
+    /// Translates the whole code. Packets start at the instruction `from`.
+    pub(super) fn all(mut self, from: Value) -> FunctionBuilder<'f> {
+        let p = self.p;
+        self.create_blocks();
+        self.dispatch(from);
+        let mut open = false;
+        for pc in 0..p.code.len() as u32 {
+            if let Some(block) = self.blocks[pc as usize] {
+                if open {
+                    self.jump(pc);
+                }
+                self.b.switch_to_block(block);
+                self.known = self.inherited.remove(&pc).unwrap_or_default();
+                open = true;
+            } else if open {
+                self.clear(&self.zeros.to_store(&self.known.zero, pc));
+            }
+            // Unreachable code is omitted.
+            if open {
+                self.pc = pc;
+                self.known.zero.clone_from(self.zeros.before(pc));
+                open = self.op(p.code[pc as usize]);
+            }
+        }
+        for ((t, slots), block) in std::mem::take(&mut self.edges) {
+            self.b.switch_to_block(block);
+            self.clear(&slots);
+            let to = self.block(t);
+            self.b.ins().jump(to, NONE);
+        }
+        self.b.seal_all_blocks();
+        self.b
+    }
+
+    /// Counts the predecessors of each instruction, and creates the blocks.
+    fn create_blocks(&mut self) {
         let p = self.p;
         let mut leader = vec![false; p.code.len()];
+        self.ways = vec![0; p.code.len()];
         for pc in 0..p.code.len() {
             p.successors(pc, &mut |t| {
                 self.ways[t as usize] += 1;
@@ -125,67 +167,49 @@ impl<'a, 'f> Gen<'a, 'f> {
             if let Some(t) = op.target() {
                 leader[*t as usize] = true;
             }
+            if let Op::Apply { ways, .. } | Op::ApplyVia { ways, .. } = op {
+                // An action with the same code for hit and miss has one jump to it.
+                let same = p.ways[ways as usize].actions.iter().filter(|(hit, miss)| hit == miss);
+                same.for_each(|(t, _)| self.ways[*t as usize] -= 1);
+            }
         }
-        for pc in entries.keys() {
-            leader[*pc as usize] = true;
+        for pc in p.entries() {
+            leader[pc as usize] = true;
             // Packets start here with any values. Counting two predecessors prevents the use of values from a single
             // one.
-            self.ways[*pc as usize] += 2;
+            self.ways[pc as usize] += 2;
         }
-        for (pc, is) in leader.iter().enumerate() {
-            if *is {
-                self.blocks[pc] = Some(self.b.create_block());
-            }
-        }
-        self.dispatch(entries);
-        let mut open = false;
-        for pc in 0..p.code.len() {
-            self.pc = pc as u32;
-            if let Some(block) = self.blocks[pc] {
-                if open {
-                    self.jump(pc as u32);
-                }
-                self.b.switch_to_block(block);
-                (self.known, self.parsed) = self.inherited.remove(&(pc as u32)).unwrap_or_default();
-                open = true;
-            }
-            // Unreachable code is omitted.
-            if open {
-                open = self.op(p.code[pc]);
-            }
-        }
-        self.b.seal_all_blocks();
-        self.b
+        self.blocks = leader.into_iter().map(|is| is.then(|| self.b.create_block())).collect();
     }
 
-    /// Generates the jump from an entry number to its block.
-    fn dispatch(&mut self, entries: &BTreeMap<u32, u32>) {
-        let mut blocks: Vec<Block> = Vec::new();
-        for pc in entries.keys() {
-            blocks.extend(self.blocks[*pc as usize]);
+    /// Generates the jump to the instruction `from`, or to the start of a received packet.
+    fn dispatch(&mut self, from: Value) {
+        let resumed = self.cold();
+        let is_resumed = self.b.ins().icmp_imm_u(IntCC::NotEqual, from, i64::from(super::RECEIVED));
+        self.leave_if(is_resumed, resumed);
+        self.known.zero = self.zeros.at_start(self.p);
+        self.jump(self.p.start);
+        // The slots of a resumed packet are all in memory.
+        self.b.switch_to_block(resumed);
+        let mut switch = Switch::new();
+        for pc in self.p.entries() {
+            switch.set_entry(pc.into(), self.block(pc));
         }
-        let Some(first) = blocks.first().copied() else { return };
-        let entry = self.entry;
-        if blocks.len() == 1 {
-            self.b.ins().jump(first, NONE);
-            return;
-        }
-        let call = |b: &mut FunctionBuilder<'f>, t: Block| b.func.dfg.block_call(t, NONE);
-        let default = call(&mut self.b, first);
-        let all: Vec<_> = blocks.iter().map(|t| call(&mut self.b, *t)).collect();
-        let table = self.b.create_jump_table(JumpTableData::new(default, &all));
-        self.b.ins().br_table(entry, table);
+        let other = self.cold();
+        switch.emit(&mut self.b, from, other);
+        self.b.switch_to_block(other);
+        self.stop();
     }
 
     /// Translates one instruction. False if it never continues with the next one.
-    fn op(&mut self, op: Op) -> bool {
-        if let Some(goes_on) = self.arithmetic(&op).or_else(|| self.header(&op)).or_else(|| self.table(&op)) {
-            return goes_on;
+    pub(super) fn op(&mut self, op: Op) -> bool {
+        if self.tree.is_none() && !matches!(op, Op::Extract { .. }) {
+            self.clear_optional_results(&op);
         }
-        if let Op::VerifyChecksum { .. } | Op::UpdateChecksum { .. } = op
-            && self.checksum(&op)
-        {
-            return true;
+        let groups: [fn(&mut Self, &Op) -> Option<bool>; 6] =
+            [Self::arithmetic, Self::header, Self::table, Self::checksum, Self::externs, Self::stage];
+        if let Some(goes_on) = groups.into_iter().find_map(|group| group(self, &op)) {
+            return goes_on;
         }
         match op {
             Op::Jmp { t } => {
@@ -193,6 +217,10 @@ impl<'a, 'f> Gen<'a, 'f> {
                 false
             }
             Op::End => {
+                // The deparser reads the slots from memory.
+                let mut read = self.known.zero.clone();
+                read.retain_all(self.zeros.live.before(self.pc));
+                self.clear(&read.iter().collect::<Vec<_>>());
                 self.stop();
                 false
             }
@@ -201,7 +229,7 @@ impl<'a, 'f> Gen<'a, 'f> {
     }
 
     /// Generates a call of the interpreter for the instruction.
-    pub(super) fn interpret(&mut self, op: &Op) -> bool {
+    fn interpret(&mut self, op: &Op) -> bool {
         let next = self.call_step();
         self.forget(op);
         let mut ways = Vec::new();
@@ -222,58 +250,100 @@ impl<'a, 'f> Gen<'a, 'f> {
         falls
     }
 
-    /// Calls the interpreter for this instruction.
+    /// Calls the interpreter for this instruction. Returns the next one.
     pub(super) fn call_step(&mut self) -> Value {
-        let pc = self.b.ins().iconst(types::I32, i64::from(self.pc));
-        let (signature, m) = (self.step, self.m);
-        self.call(signature, calls::step as *const () as usize, &[m, pc])[0]
+        self.store_operands();
+        let unused = self.number(0);
+        self.call(calls::step, self.pc.into(), unused)
     }
 
-    /// Calls a Rust function.
-    pub(super) fn call(&mut self, signature: SigRef, address: usize, args: &[Value]) -> Vec<Value> {
-        let callee = self.b.ins().iconst(types::I64, address as i64);
-        let call = self.b.ins().call_indirect(signature, callee, args);
-        self.b.inst_results(call).to_vec()
+    /// Calls a function of [`calls`].
+    pub(super) fn call(&mut self, function: calls::Call<u64>, index: u64, argument: Value) -> Value {
+        self.call_address(self.signatures[0], function as usize, index, argument)[0]
     }
 
-    fn unless_stopped(&mut self, next: Value) {
-        let (end, on) = (self.b.create_block(), self.b.create_block());
-        self.b.set_cold_block(end);
+    /// Calls a function of [`calls`] that looks up a table. Returns the fields of its result.
+    pub(super) fn call_lookup(&mut self, function: calls::Call<calls::Hit>, t: u16) -> [Value; 2] {
+        let unused = self.number(0);
+        let results = self.call_address(self.signatures[1], function as usize, t.into(), unused);
+        [results[0], results[1]]
+    }
+
+    fn call_address(&mut self, signature: SigRef, address: usize, index: u64, argument: Value) -> &[Value] {
+        let (callee, index) = (self.number(address as u64), self.number(index));
+        let call = self.b.ins().call_indirect(signature, callee, &[self.m, index, argument]);
+        self.b.inst_results(call)
+    }
+
+    /// Ends the run of a packet if the interpreter has returned `STOP`.
+    pub(super) fn unless_stopped(&mut self, next: Value) {
         let stopped = self.b.ins().icmp_imm_u(IntCC::Equal, next, i64::from(STOP));
-        self.b.ins().brif(stopped, end, NONE, on, NONE);
+        self.stop_if(stopped);
+    }
+
+    /// Ends the run of a packet if the condition is not 0.
+    pub(super) fn stop_if(&mut self, condition: Value) {
+        let (end, on) = (self.cold(), self.b.create_block());
+        self.b.ins().brif(condition, end, NONE, on, NONE);
         self.b.switch_to_block(end);
-        self.b.ins().return_(&[]);
+        self.stop();
         self.b.switch_to_block(on);
     }
 
     /// Ends the run of a packet.
     pub(super) fn stop(&mut self) {
+        if self.tree.is_some() {
+            return self.finish(0);
+        }
         self.b.ins().return_(&[]);
     }
 
     /// Jumps to an instruction, which must have a block.
     pub(super) fn jump(&mut self, t: u32) {
-        let block = self.target(t);
+        let block = self.hot_target(t).unwrap_or_else(|| {
+            self.clear(&self.zeros.to_store(&self.known.zero, t));
+            self.pass_on(t);
+            self.block(t)
+        });
         self.b.ins().jump(block, NONE);
     }
 
     /// Jumps to an instruction if the condition is not 0, else continues in a following block.
     pub(super) fn branch(&mut self, condition: Value, t: u32) {
-        let (block, on) = (self.target(t), self.b.create_block());
+        let block = self.target(t);
+        self.leave_if(condition, block);
+    }
+
+    /// Jumps to a block if the condition is not 0, else continues in a following block.
+    pub(super) fn leave_if(&mut self, condition: Value, block: Block) {
+        let on = self.b.create_block();
         self.b.ins().brif(condition, block, NONE, on, NONE);
         self.b.switch_to_block(on);
     }
 
-    /// The block of an instruction that this position jumps to.
+    /// The block through which this position jumps to an instruction.
     pub(super) fn target(&mut self, t: u32) -> Block {
+        if let Some(block) = self.hot_target(t) {
+            return block;
+        }
+        self.pass_on(t);
+        let slots = self.zeros.to_store(&self.known.zero, t);
+        if slots.is_empty() {
+            return self.block(t);
+        }
+        *self.edges.entry((t, slots)).or_insert_with(|| self.b.create_block())
+    }
+
+    /// Gives the facts of this position to an instruction that has no other predecessor.
+    fn pass_on(&mut self, t: u32) {
         if self.ways[t as usize] == 1 {
-            self.inherited.insert(t, (self.known.clone(), self.parsed));
+            self.inherited.insert(t, self.known.clone());
         }
-        match self.blocks[t as usize] {
-            Some(block) => block,
-            // `all` creates a block for every target. cranelift would reject an empty block, so it would never run.
-            None => self.b.create_block(),
-        }
+    }
+
+    fn block(&mut self, t: u32) -> Block {
+        // Every target has a block. cranelift would reject an empty one, so it would never run.
+        self.blocks[t as usize].unwrap_or_else(|| self.b.create_block())
     }
 
     /// A separate, rarely executed block, for code that belongs to a single jump.
@@ -281,85 +351,5 @@ impl<'a, 'f> Gen<'a, 'f> {
         let block = self.b.create_block();
         self.b.set_cold_block(block);
         block
-    }
-
-    /// Removes the values that an instruction run by the interpreter may have changed.
-    pub(super) fn forget(&mut self, op: &Op) {
-        self.parsed = None;
-        let known = &mut self.known;
-        self.p.for_each_access(op, &mut |s, access| {
-            if access != Access::Read {
-                known.remove(&s);
-            }
-        });
-    }
-
-    /// A copy of the available values, to restore in another successor of this block.
-    pub(super) fn known(&self) -> HashMap<Slot, Value> {
-        self.known.clone()
-    }
-
-    pub(super) fn parsed_if_known(&self) -> Option<Value> {
-        self.parsed
-    }
-
-    pub(super) fn resume(&mut self, known: HashMap<Slot, Value>, parsed: Option<Value>) {
-        (self.known, self.parsed) = (known, parsed);
-    }
-
-    pub(super) fn restore(&mut self, known: HashMap<Slot, Value>, parsed: Value) {
-        (self.known, self.parsed) = (known, Some(parsed));
-    }
-
-    /// The value of a slot.
-    pub(super) fn get(&mut self, s: Slot) -> Value {
-        if let Some(v) = self.consts.get(&s) {
-            return self.b.ins().iconst(types::I64, *v as i64);
-        }
-        if let Some(v) = self.known.get(&s) {
-            return *v;
-        }
-        let v = self.b.ins().load(types::I64, own_memory(), self.slots, i32::from(s) * 8);
-        self.known.insert(s, v);
-        v
-    }
-
-    pub(super) fn set(&mut self, s: Slot, v: Value) {
-        self.b.ins().store(own_memory(), v, self.slots, i32::from(s) * 8);
-        self.known.insert(s, v);
-    }
-
-    /// A constant, valid in this block and its successors.
-    pub(super) fn number(&mut self, v: u64) -> Value {
-        self.b.ins().iconst(types::I64, v as i64)
-    }
-
-    /// The low `w` bits.
-    pub(super) fn cut(&mut self, v: Value, w: u8) -> Value {
-        if w >= 64 { v } else { self.b.ins().band_imm_u(v, ((1u64 << w) - 1) as i64) }
-    }
-
-    /// The number of parsed bytes.
-    pub(super) fn parsed(&mut self) -> Value {
-        match self.parsed {
-            Some(v) => v,
-            None => {
-                let v = self.b.ins().load(types::I64, own_memory(), self.m, PARSED);
-                self.parsed = Some(v);
-                v
-            }
-        }
-    }
-
-    pub(super) fn set_parsed(&mut self, v: Value) {
-        self.b.ins().store(own_memory(), v, self.m, PARSED);
-        self.parsed = Some(v);
-    }
-
-    /// Loads big-endian bytes of the frame.
-    pub(super) fn load_be(&mut self, t: Type, base: Value, at: i32) -> Value {
-        let v = self.b.ins().load(t, bytes(), base, at);
-        let v = if t == types::I8 { v } else { self.b.ins().bswap(v) };
-        if t == types::I64 { v } else { self.b.ins().uextend(types::I64, v) }
     }
 }

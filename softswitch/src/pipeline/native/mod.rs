@@ -6,11 +6,15 @@
 //! and keys are unrolled.
 //!
 //! ```text
-//!   Program::code ──flow──▶ blocks ─┬─ arith    numbers, moves, branches
-//!                                   ├─ header   extraction, deparser
-//!                                   ├─ table    lookups, selects
+//!   Program::code ──flow──▶ blocks ─┬─ arith     numbers, moves, branches
+//!     values: slots as values       ├─ header    extraction, validity
+//!     zeros: fields that are 0      ├─ table     lookups, selects  ─┬─ cached: steps of the flow cache
+//!                                   ├─ externs   hashes, registers ─┘
 //!                                   ├─ checksum
-//!                                   └─ calls    everything else: the interpreter runs that one instruction
+//!                                   ├─ stage     to ingress, to egress, to the deparser
+//!                                   └─ calls     everything else: the interpreter runs that one instruction
+//!   Program::deparse ──deparser──▶ a second function
+//!   hot paths ──hot──▶ a third one, by the same translations
 //! ```
 //!
 //! The interpreter in `exec` defines the meaning of all instructions, and runs those without a translation. On a target
@@ -19,13 +23,22 @@
 #![allow(clippy::result_large_err, reason = "an error of cranelift's, met once when a program is loaded")]
 
 mod arith;
+mod cached;
 mod calls;
 mod checksum;
+mod deparser;
+mod externs;
+mod fields;
 mod flow;
 mod header;
+mod hot;
+mod stage;
 mod table;
+mod values;
+mod zeros;
 
-use super::machine_code::{Emit, MachineCode, Run};
+use super::hot_paths::Path;
+use super::machine_code::{CodeMemory, Emit, HotCode, MachineCode, RECEIVED, Run, RunHot};
 use super::program::Program;
 use cranelift_jit::{JITBuilder, JITModule};
 use cranelift_module::{FuncId, ModuleError, default_libcall_names};
@@ -48,13 +61,31 @@ pub(crate) fn machine_code(p: &Program) -> Option<MachineCode> {
     .ok()
 }
 
-fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
+/// Translates hot paths of a program that has machine code. `None` if that fails; the reason is logged.
+pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
+    let made = module().and_then(|mut module| {
+        let zeros = zeros::Zeros::without_analysis(p);
+        let run = flow::define(p, &zeros, &mut module, true, |generator, out| generator.hot_paths(paths, out))?;
+        module.finalize_definitions()?;
+        // SAFETY: the function was compiled with these parameters and this result, for this system's calling convention.
+        let run = unsafe { std::mem::transmute::<*const u8, RunHot>(module.get_finalized_function(run)) };
+        Ok(HotCode { run, _memory: CodeMemory(Mutex::new(Some(module))) })
+    });
+    debug_assert!(made.is_ok(), "{made:?}");
+    made.inspect_err(|error| tracing::warn!(%error, "hot paths cannot be compiled, so packets are slower")).ok()
+}
+
+fn module() -> Result<JITModule, ModuleError> {
     // The verifier takes milliseconds at load. With it, a bug in the translation costs speed, not packets.
     let flags = [("opt_level", "speed"), ("enable_verifier", "true")];
-    let builder = JITBuilder::with_flags(&flags, default_libcall_names())?;
-    let mut module = JITModule::new(builder);
-    let (run, entries) = flow::run(p, &mut module)?;
-    let emit = header::emit(p, &mut module)?;
+    Ok(JITModule::new(JITBuilder::with_flags(&flags, default_libcall_names())?))
+}
+
+fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
+    let mut module = module()?;
+    let zeros = zeros::Zeros::of(p);
+    let run = flow::define(p, &zeros, &mut module, false, |generator, from| generator.all(from))?;
+    let emit = deparser::emit(p, &mut module)?;
     module.finalize_definitions()?;
     let address = |id: FuncId| module.get_finalized_function(id);
     let (run, emit) = (address(run), address(emit));
@@ -63,7 +94,13 @@ fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
         unsafe { (std::mem::transmute::<*const u8, Run>(run), std::mem::transmute::<*const u8, Emit>(emit)) };
     let varbits = p.deparse.iter().any(|h| p.headers[*h].varbit.is_some());
     let emit = (!varbits).then_some(emit);
-    Ok(MachineCode { run, emit, entries, module: Mutex::new(Some(module)) })
+    Ok(MachineCode {
+        run,
+        emit,
+        entries: p.entries(),
+        lazy_slots: zeros.lazy_slots,
+        _memory: CodeMemory(Mutex::new(Some(module))),
+    })
 }
 
 #[cfg(all(test, any(target_arch = "x86_64", target_arch = "aarch64")))]

@@ -1,14 +1,15 @@
 //! Translation of table lookups and selects.
 
-use super::super::ops::Op;
-use super::super::tables::Packing;
-use super::calls;
-use super::flow::{Gen, NONE, own_memory};
+use super::super::ops::{ActionTargets, Op, TableAction};
+use super::super::steps::{EntryState, Step};
+use super::flow::{Gen, NONE};
+use super::hot::Effect;
+use super::{calls, fields};
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, JumpTableData, Value, types};
 
 /// Maximum actions for which comparisons are generated instead of a jump table.
-const FEW: usize = 3;
+const FEW: usize = 6;
 
 impl Gen<'_, '_> {
     /// Translates the instruction, or returns `None` if it is of another group. None of them continues with the next
@@ -50,35 +51,48 @@ impl Gen<'_, '_> {
     }
 
     fn apply(&mut self, op: &Op, t: u16, ways: u32) {
-        let p = self.p;
-        let (rt, ways) = (&p.table_rt[usize::from(t)], &p.ways[ways as usize]);
-        let number = self.b.ins().iconst(types::I32, i64::from(t));
-        let m = self.m;
-        let packing = Packing::of(&p.tables[usize::from(t)], &rt.key);
-        let found = if rt.via.is_some() {
-            let signature = self.find;
-            self.call(signature, calls::find_via as *const () as usize, &[m, number])
-        } else if (1..=2).contains(&packing.words) {
-            let [low, high] = self.pack(&packing);
-            let signature = self.find_packed;
-            self.call(signature, calls::find_packed as *const () as usize, &[m, number, low, high])
-        } else {
-            let signature = self.find;
-            self.call(signature, calls::find as *const () as usize, &[m, number])
+        let (args, found) = match self.p.steps.table(usize::from(t)) {
+            Some(step) => self.cached_lookup(t, step),
+            None => {
+                self.store_operands();
+                self.call_lookup(calls::find, t).into()
+            }
         };
-        let args = found[0];
         self.forget(op);
-        let hit = self.b.ins().band_imm_u(found[1], 1);
-        let action = self.b.ins().ushr_imm_u(found[1], 1);
+        let ways = &self.p.ways[ways as usize];
+        if self.tree.is_some() {
+            self.enter_hot_action(t, ways, args, found);
+        } else {
+            self.enter_action(t, ways, args, found);
+        }
+    }
+
+    /// Generates a lookup through the flow cache. Returns the address of the arguments, and action and hit.
+    fn cached_lookup(&mut self, t: u16, step: &Step) -> (Value, Value) {
+        let stamps = self.machine(types::I64, fields::STAMPS);
+        let stamp = self.word(stamps, t.into());
+        let (address, found) = self.cached(step, stamp, calls::record_lookup, t);
+        if step.state != EntryState::None {
+            let (state, condition) = (self.word(address, step.state_at()), self.b.ins().band_imm_u(found, 1));
+            self.effect(match step.state {
+                EntryState::Counter => Effect::DirectCounter(state),
+                _ => Effect::Call { function: calls::count_hit, index: t, argument: state, condition },
+            });
+        }
+        (self.b.ins().iadd_imm_u(address, 8 * step.result_at() as i64), found)
+    }
+
+    /// Generates the jump to the code of an action, with its arguments. `found` is twice its index, plus 1 for a hit.
+    fn enter_action(&mut self, t: u16, ways: &ActionTargets, args: Value, found: Value) {
+        let rt = &self.p.table_rt[usize::from(t)];
+        let action = self.b.ins().ushr_imm_u(found, 1);
         // One block for each action, which then separates hits from misses.
         let blocks: Vec<_> = ways.actions.iter().map(|_| self.b.create_block()).collect();
         let none = self.target(ways.none);
         if blocks.len() <= FEW {
             for (n, block) in blocks.iter().enumerate() {
-                let on = self.b.create_block();
                 let is = self.b.ins().icmp_imm_u(IntCC::Equal, action, n as i64);
-                self.b.ins().brif(is, *block, NONE, on, NONE);
-                self.b.switch_to_block(on);
+                self.leave_if(is, *block);
             }
             self.b.ins().jump(none, NONE);
         } else {
@@ -93,68 +107,45 @@ impl Gen<'_, '_> {
             let table = self.b.create_jump_table(JumpTableData::new(default, &all));
             self.b.ins().br_table(number, table);
         }
-        let (known, parsed) = (self.known(), self.parsed_if_known());
-        for ((block, (on_hit, on_miss)), action) in blocks.into_iter().zip(ways.actions.iter()).zip(&rt.actions) {
+        let known = self.known.clone();
+        for ((block, targets), action) in blocks.into_iter().zip(&ways.actions).zip(&rt.actions) {
             self.b.switch_to_block(block);
-            self.resume(known.clone(), parsed);
-            for n in 0..action.param_words {
-                let v = self.b.ins().load(types::I64, own_memory(), args, 8 * i32::from(n));
-                self.set(action.param_base + n, v);
-            }
-            let on_hit = self.target(*on_hit);
-            let on_miss = self.target(*on_miss);
-            if on_hit == on_miss {
-                self.b.ins().jump(on_hit, NONE);
-            } else {
-                self.b.ins().brif(hit, on_hit, NONE, on_miss, NONE);
-            }
+            self.known.clone_from(&known);
+            self.begin_action(action, *targets, args, found);
         }
     }
 
-    /// Generates the packed key of the packet, of at most two words.
-    fn pack(&mut self, packing: &Packing) -> [Value; 2] {
-        let mut words: [Option<Value>; 2] = [None; 2];
-        for part in &packing.packed {
-            let mut pieces = vec![(part.slot, part.mask as u64, part.pos)];
-            if part.width > 64 {
-                pieces.push((part.slot + 1, (part.mask >> 64) as u64, part.pos + 64));
-            }
-            let valid = part.valid.map(|v| {
-                let v = self.get(v);
-                self.b.ins().icmp_imm_u(IntCC::NotEqual, v, 0)
-            });
-            for (slot, mask, pos) in pieces {
-                let mut v = self.get(slot);
-                if mask != u64::MAX {
-                    v = self.b.ins().band_imm_u(v, mask as i64);
-                }
-                if let Some(valid) = valid {
-                    let zero = self.number(0);
-                    v = self.b.ins().select(valid, v, zero);
-                }
-                let (word, up) = ((pos / 64) as usize, (pos % 64) as u8);
-                let low = self.shift_left(v, up);
-                self.or_into(&mut words, word, low);
-                // Bits that are shifted out at the top belong to the next word.
-                let over = mask.leading_zeros() < u32::from(up);
-                if over {
-                    let high = self.shift_right(v, 64 - up);
-                    self.or_into(&mut words, word + 1, high);
-                }
+    /// As [`enter_action`](Self::enter_action), with comparisons for the actions of hot paths only.
+    fn enter_hot_action(&mut self, t: u16, ways: &ActionTargets, args: Value, found: Value) {
+        let is_hot = |g: &Self, t: u32| g.tree.as_ref().is_some_and(|tree| tree.leads_to(t));
+        let (number, known) = (self.b.ins().ushr_imm_u(found, 1), self.known.clone());
+        for (n, (targets, action)) in ways.actions.iter().zip(&self.p.table_rt[usize::from(t)].actions).enumerate() {
+            if is_hot(self, targets.0) || is_hot(self, targets.1) {
+                let (is_other, other) =
+                    (self.b.ins().icmp_imm_u(IntCC::NotEqual, number, n as i64), self.b.create_block());
+                self.leave_if(is_other, other);
+                self.begin_action(action, *targets, args, found);
+                self.b.switch_to_block(other);
+                self.known.clone_from(&known);
             }
         }
-        words.map(|w| match w {
-            Some(w) => w,
-            None => self.number(0),
-        })
+        if is_hot(self, ways.none) {
+            let is_none = self.b.ins().icmp_imm_u(IntCC::UnsignedGreaterThanOrEqual, number, ways.actions.len() as i64);
+            self.branch(is_none, ways.none);
+        }
+        self.miss();
     }
 
-    fn or_into(&mut self, words: &mut [Option<Value>; 2], at: usize, v: Value) {
-        if let Some(word) = words.get_mut(at) {
-            *word = Some(match *word {
-                Some(o) => self.b.ins().bor(o, v),
-                None => v,
-            });
+    /// Loads the arguments of an action, and jumps to its code after a hit or after a miss.
+    fn begin_action(&mut self, action: &TableAction, (on_hit, on_miss): (u32, u32), args: Value, found: Value) {
+        for n in 0..action.param_words {
+            let v = self.word(args, n.into());
+            self.set(action.param_base + n, v);
         }
+        if on_hit != on_miss {
+            let hit = self.b.ins().band_imm_u(found, 1);
+            self.branch(hit, on_hit);
+        }
+        self.jump(on_miss);
     }
 }

@@ -71,18 +71,12 @@ impl Index {
         each!(self, m => m.lookup(records, pack(parts, s), ranges, s))
     }
 
-    /// The entry that matches a packed key of at most two words.
+    /// The entry that matches a packed key of at most two words, in a table without range fields.
     #[inline]
-    pub(crate) fn lookup_packed<'r>(
-        &self,
-        records: &'r Records,
-        key: [u64; 2],
-        ranges: &[KeyPart],
-        s: &[u64],
-    ) -> Option<Entry<'r>> {
+    pub(crate) fn lookup_packed<'r>(&self, records: &'r Records, key: [u64; 2]) -> Option<Entry<'r>> {
         match self {
-            Self::K64(m) => m.lookup(records, key[0], ranges, s),
-            Self::K128(m) => m.lookup(records, u128::from(key[0]) | u128::from(key[1]) << 64, ranges, s),
+            Self::K64(m) => m.lookup(records, key[0], &[], &[]),
+            Self::K128(m) => m.lookup(records, u128::from(key[0]) | u128::from(key[1]) << 64, &[], &[]),
             Self::K256(_) | Self::K512(_) => None,
         }
     }

@@ -22,6 +22,7 @@ mod hash_parameters;
 mod idle;
 mod index;
 mod indirect;
+mod lookup;
 mod map;
 mod memory;
 mod packing;
@@ -31,6 +32,7 @@ mod read;
 mod record;
 mod slab;
 mod state;
+mod tallies;
 mod trie;
 mod tuple_space;
 mod txn;
@@ -45,10 +47,14 @@ use super::numbers::pieces;
 use super::ops::KeyPart;
 use super::program::Program;
 use super::replication::Replication;
+use super::steps::new_stamp;
 use crate::prefetch::prefetch;
+pub(crate) use bits::Key;
 pub use idle::Idled;
 use idle::{Idle, LastHit};
-use index::{Entry, Index, Search};
+use index::{Index, Search};
+pub(crate) use lookup::LookupResult;
+pub(crate) use memory::zeroed;
 pub(crate) use packing::Packing;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use profile_allocator::ProfileAllocator;
@@ -61,15 +67,14 @@ pub(crate) use state::{Counter, Meter, Register};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tallies::Tallies;
+pub(crate) use tallies::WorkerTallies;
 pub use txn::Txn;
 pub(crate) use value_set::ValueSet;
 
 /// Record 0 of every table has no action, for a missing default action. No entry has this number.
 const NO_ENTRY: u32 = 0;
-
-/// Maximum entries with counters that fit the processor's cache, so that they need no prefetch.
-const CACHED: u32 = 16_384;
 
 /// The clock for packet timestamps.
 pub trait Clock: Send + Sync {
@@ -89,10 +94,16 @@ pub(crate) struct Side {
     /// The side's number, 0 or 1.
     number: usize,
     tables: Vec<Table>,
+    /// The [stamp](super::steps) of each table's contents.
+    stamps: Box<[u64]>,
     profiles: Vec<SideProfile>,
 }
 
 impl Side {
+    pub(crate) fn stamps(&self) -> &[u64] {
+        &self.stamps
+    }
+
     /// Whether lookups in the table miss the processor's cache, so that prefetching pays.
     pub(crate) fn exceeds_cache(&self, t: usize) -> bool {
         self.tables.get(t).is_some_and(|t| t.index.exceeds_cache())
@@ -155,24 +166,6 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Updates the counter, the meter and the last hit of the entry with this cell. The default entry has none of
-    /// these, because BMv2 counts, meters and times hits only.
-    #[inline]
-    fn update_hit_state(&self, cell: u32, frame_len: u64, now_us: u64) -> Option<u64> {
-        if self.counted
-            && let Some(c) = self.counters.get(cell).first()
-        {
-            c.count(frame_len);
-        }
-        if let Some(rests) = &self.last_hits
-            && let Some(r) = rests.get(cell).first()
-        {
-            r.hit(now_us);
-        }
-        let unit = self.unit?;
-        self.meters.get(cell).first().map(|m| m.execute(unit, frame_len, now_us))
-    }
-
     /// Resets the counter and the meter of a cell, and restarts the idle time of its entry.
     fn reset(&self, cell: u32, now_us: u64) {
         if self.counted {
@@ -239,37 +232,29 @@ pub struct Dataplane {
     pub(crate) counters: Vec<Box<[Counter]>>,
     pub(crate) meters: Vec<(MeterUnit, Box<[Meter]>)>,
     pub(crate) registers: Vec<Register>,
+    /// The address of each register's first cell, for machine code.
+    pub(crate) register_cells: Box<[usize]>,
     /// Held during a read-modify-write of a register.
     turn: Mutex<()>,
     pub(crate) value_sets: Vec<ValueSet>,
     /// Run-time state by the index of the calculation.
     pub(crate) hash_states: Vec<State>,
     /// Misses and hits of each table, if the program has marks.
-    tallies: Vec<[AtomicU64; 2]>,
+    pub(crate) tallies: Arc<Tallies>,
     replication: Replication,
     digests: Digests,
-}
-
-/// The result of a table lookup.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LookupResult<'a> {
-    pub hit: bool,
-    /// Index among the table's actions. A larger value means no action.
-    pub action: u64,
-    pub args: &'a [AtomicU64],
-    /// The colour set by the direct meter.
-    pub colour: Option<u64>,
 }
 
 impl Dataplane {
     /// A data plane with empty tables, except for the program's constant entries.
     pub fn new(program: Arc<Program>, clock: Arc<dyn Clock>) -> Self {
         let shared: Vec<Shared> = (0..program.tables.len()).map(|t| shared(&program, t)).collect();
+        let stamps: Box<[u64]> = shared.iter().map(|_| new_stamp()).collect();
         let side = |number| {
             let table =
                 |s: &Shared| Table { index: Index::new(s.search, s.records.key_words(), &s.ranges), default: NO_ENTRY };
             let profiles = program.profiles.iter().map(|_| SideProfile::default()).collect();
-            RwLock::new(Side { number, tables: shared.iter().map(table).collect(), profiles })
+            RwLock::new(Side { number, tables: shared.iter().map(table).collect(), stamps: stamps.clone(), profiles })
         };
         let accounts = || EntryAllocator {
             entries: 0,
@@ -279,6 +264,7 @@ impl Dataplane {
             fresh_cells: 1,
         };
         let cells = |n: usize| -> Box<[Counter]> { (0..n).map(|_| Counter::default()).collect() };
+        let registers: Vec<Register> = program.registers.iter().map(|r| Register::new(r.size, r.width)).collect();
         let dp = Self {
             sides: [side(0), side(1)],
             active: AtomicUsize::new(0),
@@ -293,10 +279,11 @@ impl Dataplane {
             counters: program.counters.iter().map(|c| cells(c.size)).collect(),
             meters: program.meters.iter().map(|m| (m.unit, (0..m.size).map(|_| Meter::default()).collect())).collect(),
             turn: Mutex::new(()),
-            registers: program.registers.iter().map(|r| Register::new(r.size, r.width)).collect(),
+            register_cells: registers.iter().map(Register::address).collect(),
+            registers,
             hash_states: program.calcs.iter().map(|c| State::new(c.algo)).collect(),
             value_sets: program.value_sets.iter().map(|_| ValueSet::default()).collect(),
-            tallies: (0..program.tables.len()).map(|_| Default::default()).collect(),
+            tallies: Tallies::new(program.tables.len()),
             replication: Replication::new(),
             digests: Digests::new(&program),
             program,
@@ -320,18 +307,10 @@ impl Dataplane {
         self.shared.get(t).map_or(0, |table| table.capacity)
     }
 
-    /// Counts a hit or a miss.
-    pub(crate) fn count_lookup(&self, table: usize, hit: bool) {
-        if let Some(tally) = self.tallies.get(table) {
-            tally[usize::from(hit)].fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
     /// Hits and misses of a table since the program was loaded; `None` if they are not counted
     /// ([`Marking::None`](super::Marking::None)).
     pub fn hits_and_misses(&self, TableIx(t): TableIx) -> Option<(u64, u64)> {
-        let tally = self.tallies.get(t).filter(|_| self.program.target.marking != super::Marking::None)?;
-        Some((tally[1].load(Ordering::Relaxed), tally[0].load(Ordering::Relaxed)))
+        self.tallies.read(t).filter(|_| self.program.target.marking != super::Marking::None)
     }
 
     /// The program that the data plane runs.
@@ -373,56 +352,6 @@ impl Dataplane {
 
     fn lock_side(&self, side: usize) -> RwLockWriteGuard<'_, Side> {
         self.sides[side].write()
-    }
-
-    /// Looks up a packet in a table. A hit updates the entry's counter and meter.
-    #[inline]
-    pub(crate) fn lookup(&self, side: &Side, t: usize, s: &[u64], frame_len: u64, now_us: u64) -> LookupResult<'_> {
-        let (shared, table) = (&self.shared[t], &side.tables[t]);
-        let found =
-            if shared.keyless { None } else { table.index.lookup(&shared.records, &shared.packed, &shared.ranges, s) };
-        self.found(table, shared, found, frame_len, now_us)
-    }
-
-    /// As [`lookup`](Self::lookup), by a packed key of at most two words.
-    #[inline]
-    pub(crate) fn lookup_packed(
-        &self,
-        side: &Side,
-        t: usize,
-        key: [u64; 2],
-        s: &[u64],
-        frame_len: u64,
-        now_us: u64,
-    ) -> LookupResult<'_> {
-        let (shared, table) = (&self.shared[t], &side.tables[t]);
-        let found = table.index.lookup_packed(&shared.records, key, &shared.ranges, s);
-        self.found(table, shared, found, frame_len, now_us)
-    }
-
-    #[inline]
-    fn found<'s>(
-        &'s self,
-        table: &Table,
-        shared: &'s Shared,
-        found: Option<Entry<'s>>,
-        frame_len: u64,
-        now_us: u64,
-    ) -> LookupResult<'s> {
-        let (number, record) = found.unwrap_or_else(|| (table.default, shared.records.record(table.default)));
-        if shared.counted
-            && number > CACHED
-            && let Some(c) = shared.counters.get(number).first()
-        {
-            // The counter's cell number equals the record number unless the entry was modified.
-            prefetch(c);
-        }
-        let (action, args, cell) = shared.records.action_of(record);
-        let mut colour = None;
-        if shared.has_hit_state && found.is_some() {
-            colour = shared.update_hit_state(cell, frame_len, now_us);
-        }
-        LookupResult { hit: found.is_some(), action, args, colour }
     }
 }
 

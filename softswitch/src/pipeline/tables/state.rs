@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
-    packets: AtomicU64,
-    bytes: AtomicU64,
+    pub(crate) packets: AtomicU64,
+    pub(crate) bytes: AtomicU64,
 }
 
 impl Counter {
@@ -224,6 +224,11 @@ impl Register {
     #[inline]
     pub(crate) fn get(&self, i: usize) -> Option<&AtomicU64> {
         self.cells.get(i)
+    }
+
+    /// The address of the first cell. It stays valid if the register is moved.
+    pub(crate) fn address(&self) -> usize {
+        self.cells.as_ptr().expose_provenance()
     }
 
     /// Sets all cells to 0.

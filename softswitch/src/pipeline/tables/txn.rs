@@ -3,6 +3,7 @@
 use super::super::entry::{ActionCall, CounterValue, EntrySpec, MatchValue, MeterConfig};
 use super::super::error::TableError;
 use super::super::info::TableIx;
+use super::super::steps::new_stamp;
 use super::encode::{check_action, encode};
 use super::profiles::ProfileChange;
 use super::read::check_rates;
@@ -19,6 +20,8 @@ struct Change {
     new: u32,
     /// Whether the change is of the default action.
     default: bool,
+    /// The table's stamp after the change.
+    stamp: u64,
 }
 
 /// A batch of writes; see [`Dataplane::write`].
@@ -66,7 +69,7 @@ impl Dataplane {
             }
             side.profiles[*profile].apply(change);
         }
-        for Change { table, old, new, default } in log {
+        for Change { table, old, new, default, .. } in log {
             if old == NO_ENTRY {
                 continue;
             }
@@ -82,7 +85,8 @@ impl Dataplane {
 
     /// Applies a change to one side.
     fn apply_change(&self, side: &mut Side, change: &Change) {
-        let Change { table, old, new, default } = *change;
+        let Change { table, old, new, default, stamp } = *change;
+        side.stamps[table as usize] = stamp;
         let (records, table) = (&self.shared[table as usize].records, &mut side.tables[table as usize]);
         match (default, old, new) {
             (true, ..) => table.default = new,
@@ -257,7 +261,7 @@ impl Txn<'_> {
     /// Applies a change to this side, and logs it for the other.
     fn change(&mut self, table: usize, old: u32, new: u32, default: bool) {
         // A program has fewer than 2³² tables.
-        let change = Change { table: table as u32, old, new, default };
+        let change = Change { table: table as u32, old, new, default, stamp: new_stamp() };
         self.dp.apply_change(self.side, &change);
         self.log.push(change);
     }

@@ -3,7 +3,7 @@
 //! p4c compiles a stage to "if no error has occurred, and the packet is of this path, then…", so most instructions are
 //! branches with a result that follows from earlier ones: which headers were parsed, which action a table has run.
 //! [`Specializer`](specialize) follows the code from its start with the known slot values, creates a copy of the code
-//! for each different set of known values, and omits the branches that they decide. [`liveness`] then removes
+//! for each different set of known values, and omits the branches that they decide. [`dead_code`] then removes
 //! instructions if their results are never read.
 //!
 //! ```text
@@ -12,25 +12,21 @@
 //!        └─ else ─┘                     └─ else ─ (valid: no) ──▶ …
 //! ```
 
-mod facts;
-mod liveness;
+mod dead_code;
 mod specialize;
 mod survey;
 
+use super::super::liveness::{Liveness, MAX_ANALYSIS};
 use super::super::program::Program;
-use liveness::Liveness;
-
-/// Maximum program size (instructions times slots) that is optimised, because the analysis takes memory in proportion.
-const MAX_WORK: usize = 1 << 28;
 
 /// Optimises the program without changing its behaviour.
 pub(super) fn optimize(p: &mut Program) {
-    if p.code.len().saturating_mul(p.slots) > MAX_WORK {
+    if p.code.len().saturating_mul(p.slots) > MAX_ANALYSIS {
         return;
     }
     let live = Liveness::of(p);
     specialize::specialize(p, &live);
-    if p.code.len().saturating_mul(p.slots) <= MAX_WORK {
-        liveness::remove_dead(p);
+    if p.code.len().saturating_mul(p.slots) <= MAX_ANALYSIS {
+        dead_code::remove_dead(p);
     }
 }

@@ -1,11 +1,11 @@
 //! Specialisation of the code for known slot values; see the parent module.
 
 use super::super::super::effects::{Access, header};
+use super::super::super::folding::{BranchPrediction, KnownValues, condition, fold, implied_value, predict_branch};
 use super::super::super::layout::{MAX_SLOTS, Slot};
+use super::super::super::liveness::Liveness;
 use super::super::super::ops::{ActionTargets, Op, Select};
 use super::super::super::program::Program;
-use super::facts::{BranchPrediction, KnownValues, fold, implied_value, predict_branch};
-use super::liveness::Liveness;
 use super::survey::{block_starts, count_branch_reads, max_bits};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -62,13 +62,14 @@ pub(super) fn specialize(p: &mut Program, live: &Liveness) {
         p,
         live,
     };
-    // A packet starts with all fields 0, except for those that the target sets.
-    let mut start = KnownValues((0..p.field_slots as Slot).map(|s| (s, 0)).collect());
-    for f in [p.std.ingress_port, p.std.packet_length, p.std.ingress_ts].into_iter().flatten() {
-        start.0.remove(&f.slot);
-    }
-    let (fresh, again, copy) = (s.label(p.start, &start), restart(p, &start), reparse(p, &start));
-    let [again, copy] = [(p.restart, again), (p.reparse, copy)].map(|(pc, facts)| facts.map(|f| s.label(pc, &f)));
+    let zeros = |slots: Vec<Slot>| KnownValues(slots.into_iter().map(|s| (s, 0)).collect());
+    let fresh = s.label(p.start, &zeros(p.zero_at_start()));
+    let again = p.zero_at_restart().map(|slots| s.label(p.restart, &zeros(slots)));
+    let copy = p.asked.cloned.map(|cloned| {
+        let mut facts = zeros(p.zero_at_start());
+        facts.0.insert(cloned, 1);
+        s.label(p.reparse, &facts)
+    });
     while let Some((pc, facts, label)) = s.todo.pop_front() {
         if s.places[label as usize].is_none() {
             s.block(pc, facts, label);
@@ -90,26 +91,6 @@ pub(super) fn specialize(p: &mut Program, live: &Liveness) {
     p.consts.extend(new_consts);
 }
 
-/// Known values where a resubmitted or recirculated packet starts. Preserved fields are unknown.
-fn restart(p: &Program, start: &KnownValues) -> Option<KnownValues> {
-    (p.asked.resubmit.is_some() || p.asked.recirculate.is_some()).then(|| {
-        let mut facts = start.clone();
-        for f in p.field_lists.iter().flatten().chain(&p.std.instance_type) {
-            f.slots().for_each(|s| {
-                facts.0.remove(&s);
-            });
-        }
-        facts
-    })
-}
-
-/// Known values where a copy is parsed again.
-fn reparse(p: &Program, start: &KnownValues) -> Option<KnownValues> {
-    let mut facts = start.clone();
-    facts.0.insert(p.asked.cloned?, 1);
-    Some(facts)
-}
-
 impl Specializer<'_> {
     /// The label of the code at `pc` for these known values. Queues its generation if it does not exist.
     fn label(&mut self, pc: u32, facts: &KnownValues) -> u32 {
@@ -122,7 +103,7 @@ impl Specializer<'_> {
         let full = self.code.len() > self.p.code.len() * MAX_GROWTH.0 + MAX_GROWTH.1;
         let copies = if full { u32::MAX } else { self.copies.get(&pc).copied().unwrap_or(0) };
         let least = COPY_LIMITS.iter().find(|(n, _)| copies < *n).map_or(u32::MAX, |(_, least)| *least);
-        let worth = |s: Slot| self.decides[usize::from(s)] >= least && self.live.before(pc, s);
+        let worth = |s: Slot| self.decides[usize::from(s)] >= least && self.live.before(pc).contains(s);
         let known = KnownValues(facts.0.iter().filter(|(s, _)| worth(**s)).map(|(s, v)| (*s, *v)).collect());
         if let Some(l) = self.labels.get(&(pc, known.clone())) {
             return (*l, known);
@@ -257,7 +238,7 @@ impl Specializer<'_> {
             return Some(pc + 1);
         };
         // A branch, or a parser instruction.
-        let one_bit = super::facts::condition(&op).is_some_and(|(_, a, _)| self.bits[usize::from(a)] == 1);
+        let one_bit = condition(&op).is_some_and(|(_, a, _)| self.bits[usize::from(a)] == 1);
         let (yes, no) = (implied_value(&op, true, &get, one_bit), implied_value(&op, false, &get, one_bit));
         let error = get(self.p.error_slot);
         let mut there = facts.clone();

@@ -1,11 +1,11 @@
 //! Analyses of a program before its code is specialised.
 
 use super::super::super::effects::Access;
+use super::super::super::folding::condition;
 use super::super::super::layout::words;
 use super::super::super::ops::Op;
 use super::super::super::program::Program;
 use super::super::super::tree::{LValue, Slow};
-use super::facts::condition;
 
 /// For each slot, the number of instructions that a known value can remove: branches, selects and others.
 pub(super) fn count_branch_reads(p: &Program) -> Vec<u32> {

@@ -1,16 +1,16 @@
 //! Known slot values at a code position, and their consequences (constant folding).
 
-use super::super::super::layout::Slot;
-use super::super::super::ops::{Cc, Op};
+use super::layout::Slot;
+use super::ops::{Cc, Op};
 use std::collections::BTreeMap;
 
 /// Slots with known values, except for slots of constants.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct KnownValues(pub BTreeMap<Slot, u64>);
+pub(crate) struct KnownValues(pub BTreeMap<Slot, u64>);
 
 /// The predicted result of a branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BranchPrediction {
+pub(crate) enum BranchPrediction {
     Taken,
     Passed,
     Open,
@@ -21,7 +21,7 @@ fn cut(w: u8) -> u64 {
 }
 
 /// Constant folding: the destination and the value that an instruction writes, if `get` has its operands.
-pub(super) fn fold(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> Option<(Slot, u64)> {
+pub(crate) fn fold(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> Option<(Slot, u64)> {
     let two = |a: Slot, b: Slot| Some((get(a)?, get(b)?));
     Some(match *op {
         Op::Mov { d, a, w } => (d, get(a)? & cut(w)),
@@ -58,7 +58,7 @@ pub(super) fn fold(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> Option<(Slot,
 }
 
 /// The comparison of a branch, and its operands. A second operand of `None` is 0.
-pub(super) fn condition(op: &Op) -> Option<(Cc, Slot, Option<Slot>)> {
+pub(crate) fn condition(op: &Op) -> Option<(Cc, Slot, Option<Slot>)> {
     Some(match *op {
         Op::BrZ { a, .. } => (Cc::Eq, a, None),
         Op::BrNz { a, .. } => (Cc::Ne, a, None),
@@ -73,7 +73,7 @@ pub(super) fn condition(op: &Op) -> Option<(Cc, Slot, Option<Slot>)> {
 }
 
 /// Predicts a branch from its known operands.
-pub(super) fn predict_branch(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> BranchPrediction {
+pub(crate) fn predict_branch(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> BranchPrediction {
     let Some((cc, a, b)) = condition(op) else { return BranchPrediction::Open };
     match (get(a), b.map_or(Some(0), get)) {
         (Some(a), Some(b)) if cc.holds(a, b) => BranchPrediction::Taken,
@@ -83,7 +83,7 @@ pub(super) fn predict_branch(op: &Op, get: &impl Fn(Slot) -> Option<u64>) -> Bra
 }
 
 /// The slot value that follows from a branch being `taken` or not.
-pub(super) fn implied_value(
+pub(crate) fn implied_value(
     op: &Op,
     taken: bool,
     get: &impl Fn(Slot) -> Option<u64>,

@@ -1,0 +1,272 @@
+//! A worker's flow cache: for each flow a record with the [steps](super::super::steps) of its last packet, that is the
+//! keys and results of its table lookups and hashes.
+//!
+//! ```text
+//!   frame ─ hash ─▶ set of 4 ways ─▶ record:  step ─ step ─ step ─ 0
+//!                                              ▲ cursor: same stamp and key as the lookup? ─ yes ─▶ its result
+//!                                                                                          └ no ──▶ search, and record
+//! ```
+//! Each lookup compares its own key, so any record gives correct results for any packet: the hash of the flow only
+//! selects a likely one. The rest of the program runs for each packet, with its counters, meters and registers.
+//!
+//! Flows without a record share one, in which lookups with a common key still hit. A full cache admits few new flows,
+//! so packets that all differ do not move records through the processor's caches.
+
+use super::super::steps::{LINE_WORDS, MAX_STEP_WORDS, STAMP_UNIT, Step};
+use super::super::tables::zeroed;
+use super::flow_hash::flow_hash;
+use crate::prefetch::prefetch;
+
+/// Maximum flows with a record in one worker's cache.
+pub const MAX_CACHED_FLOWS: usize = 1 << RECORD_BITS;
+/// Bits of a way for the number of its record. The other bits are a tag from the flow's hash.
+const RECORD_BITS: u32 = 15;
+const WAYS: usize = 4;
+const SETS: usize = MAX_CACHED_FLOWS / WAYS;
+/// Records at first: few enough for the processor's cache, so they need no prefetch.
+const FIRST_RECORDS: usize = 128;
+/// Factor by which the number of records grows.
+const GROWTH: usize = 16;
+/// One of this many packets of flows with a full set replaces another flow.
+const ADMISSION_INTERVAL: u32 = 64;
+/// Words before the shared record, for a step that fits no record. The comparison with the word 0 after it may read
+/// the length of another step.
+const OVERFLOW_WORDS: usize = 2 * MAX_STEP_WORDS;
+
+/// The state of a flow cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct FlowCacheStats {
+    /// Flows with a record, at most [`MAX_CACHED_FLOWS`]. A record stays until another flow needs it.
+    pub flows: u64,
+    /// Lookups and hashes that were not in their packet's record.
+    pub misses: u64,
+    /// Packets that took the code for a hot path.
+    pub hot_packets: u64,
+}
+
+/// The use of the flow cache, and of machine code for the paths that many packets take. It affects speed only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum FlowCaching {
+    Off,
+    #[default]
+    On,
+    /// For tests: the path of each packet is compiled before the packet runs, which takes milliseconds.
+    Forced,
+}
+
+/// The ways of a set: tag and record of a flow; 0 if free.
+#[derive(Clone, Copy)]
+#[repr(align(16))]
+struct Set([u32; WAYS]);
+
+pub(crate) struct FlowCache {
+    /// The key of the step that has missed. Machine code writes it.
+    pub(crate) key: [u64; MAX_STEP_WORDS],
+    /// Empty until the first packet, and while the cache is off.
+    sets: Box<[Set]>,
+    /// From `first` on: the overflow area, the shared record, the flows' records, and padding of one step.
+    words: Box<[u64]>,
+    /// Index of the first word that begins a cache line.
+    first: usize,
+    record_words: usize,
+    /// Number of records for flows that `words` has room for.
+    capacity: usize,
+    /// The end of the current packet's record.
+    end: usize,
+    /// Packets of flows with a full set.
+    refused: u32,
+    stats: FlowCacheStats,
+}
+
+impl FlowCache {
+    /// A cache with records of this length; 0 turns it off.
+    pub(super) fn new(record_words: usize) -> Self {
+        let mut cache = Self {
+            key: [0; MAX_STEP_WORDS],
+            sets: Box::default(),
+            words: Box::default(),
+            first: 0,
+            record_words,
+            capacity: 0,
+            end: 0,
+            refused: 0,
+            stats: FlowCacheStats::default(),
+        };
+        cache.allocate(0);
+        cache
+    }
+
+    pub(super) fn stats(&self) -> FlowCacheStats {
+        self.stats
+    }
+
+    /// Replaces all records with this many empty ones. Flows keep their numbers, and fill them again.
+    #[cold]
+    fn allocate(&mut self, capacity: usize) {
+        self.words = zeroed(LINE_WORDS + OVERFLOW_WORDS + (1 + capacity) * self.record_words + MAX_STEP_WORDS);
+        self.first = self.words.as_ptr().addr().wrapping_neg() / size_of::<u64>() % LINE_WORDS;
+        self.capacity = capacity;
+        if capacity > 0 && self.sets.is_empty() {
+            self.sets = vec![Set([0; WAYS]); SETS].into();
+        }
+    }
+
+    #[inline]
+    fn shared_record(&self) -> usize {
+        self.first + OVERFLOW_WORDS
+    }
+
+    /// The start of a way's record.
+    #[inline]
+    fn record(&self, way: u32) -> usize {
+        self.shared_record() + (1 + way as usize % MAX_CACHED_FLOWS) * self.record_words
+    }
+
+    /// The set of a frame's flow, and its tag, which is never 0.
+    #[inline]
+    fn place(frame: &[u8]) -> (usize, u32) {
+        let hash = flow_hash(frame);
+        ((hash >> 32) as usize % SETS, (hash as u32 | 1) << RECORD_BITS)
+    }
+
+    /// The way with this tag; 0 if there is none.
+    #[inline]
+    fn find(&self, set: usize, tag: u32) -> u32 {
+        let Some(Set(ways)) = self.sets.get(set) else { return 0 };
+        // No early exit, because the processor cannot predict the way. At most one has the tag.
+        ways.iter().fold(0, |found, way| found | if (way ^ tag) >> RECORD_BITS == 0 { *way } else { 0 })
+    }
+
+    /// Prefetches the record of a frame's flow.
+    #[inline]
+    pub(super) fn prefetch(&self, frame: &[u8]) {
+        if self.capacity > FIRST_RECORDS {
+            let (set, tag) = Self::place(frame);
+            let way = self.find(set, tag);
+            if way != 0 {
+                self.words[self.record(way)..][..self.record_words].iter().step_by(LINE_WORDS).for_each(prefetch);
+            }
+        }
+    }
+
+    /// Selects the record for a packet, and returns the cursor at its start.
+    #[inline]
+    pub(super) fn begin(&mut self, frame: &[u8]) -> *mut u64 {
+        if self.record_words == 0 {
+            return self.begin_shared();
+        }
+        let (set, tag) = Self::place(frame);
+        let start = match self.find(set, tag) {
+            0 => self.admit(set, tag),
+            way => self.record(way),
+        };
+        self.begin_at(start)
+    }
+
+    /// As [`begin`](Self::begin), with the shared record.
+    #[inline]
+    pub(super) fn begin_shared(&mut self) -> *mut u64 {
+        self.begin_at(self.shared_record())
+    }
+
+    #[inline]
+    fn begin_at(&mut self, start: usize) -> *mut u64 {
+        self.end = start + self.record_words;
+        self.words[start..].as_mut_ptr()
+    }
+
+    /// The record for a flow that has none: a new one, that of another flow, or the shared one.
+    fn admit(&mut self, set: usize, tag: u32) -> usize {
+        let flows = self.stats.flows as usize;
+        if flows == self.capacity && flows < MAX_CACHED_FLOWS {
+            self.allocate((flows * GROWTH).clamp(FIRST_RECORDS, MAX_CACHED_FLOWS));
+        }
+        let Set(ways) = &mut self.sets[set];
+        let way = if let Some(free) = ways.iter_mut().find(|way| **way == 0) {
+            self.stats.flows += 1;
+            *free = tag | flows as u32;
+            *free
+        } else {
+            self.refused = self.refused.wrapping_add(1);
+            if !self.refused.is_multiple_of(ADMISSION_INTERVAL) {
+                return self.shared_record();
+            }
+            let replaced = &mut ways[(self.refused / ADMISSION_INTERVAL) as usize % WAYS];
+            *replaced = tag | (*replaced % MAX_CACHED_FLOWS as u32);
+            *replaced
+        };
+        self.record(way)
+    }
+
+    /// Writes the head and the key of a step that has missed at the address `cursor`. Returns the step, for its other words.
+    ///
+    /// The word after a step is always a head or 0, so that no key or argument is ever taken for a head.
+    #[inline]
+    pub(crate) fn record_step(&mut self, cursor: usize, step: &Step, head: u64) -> &mut [u64] {
+        self.stats.misses += 1;
+        let words = step.words();
+        let mut at = (cursor - self.words.as_ptr().addr()) / size_of::<u64>();
+        // After a step in the overflow area, the rest of the packet stays there.
+        let fits = at >= self.shared_record() && at + words < self.end;
+        if !fits {
+            at = self.first;
+        }
+        let place = &mut self.words[at..=at + words];
+        // With the same stamp, the step has the same length as before, so the following ones may still hit.
+        if place[0] ^ head >= STAMP_UNIT {
+            place[words] = 0;
+        }
+        place[0] = head;
+        place[1..].iter_mut().zip(&self.key[..step.key_words]).for_each(|(to, from)| *to = *from);
+        &mut place[..words]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RECORD_WORDS: usize = 16;
+
+    fn frame(flow: usize) -> [u8; 14] {
+        let mut frame = [0; 14];
+        frame[..8].copy_from_slice(&(flow as u64).to_be_bytes());
+        frame
+    }
+
+    fn has_record(cache: &FlowCache, flow: usize) -> bool {
+        let (set, tag) = FlowCache::place(&frame(flow));
+        cache.find(set, tag) != 0
+    }
+
+    #[test]
+    fn flows_get_separate_records_with_their_first_packet() {
+        let mut cache = FlowCache::new(RECORD_WORDS);
+        (0..10_000).for_each(|flow| _ = cache.begin(&frame(flow)));
+        let mut records: Vec<_> = (0..10_000)
+            .filter(|flow| has_record(&cache, *flow))
+            .collect::<Vec<_>>()
+            .into_iter()
+            .map(|flow| cache.begin(&frame(flow)))
+            .collect();
+        records.sort_unstable();
+        records.dedup();
+        assert!(records.len() > 9800, "{}", records.len());
+        assert_eq!(records.len() as u64, cache.stats().flows);
+        assert!(records.iter().all(|record| record.addr() % crate::prefetch::CACHE_LINE == 0));
+    }
+
+    #[test]
+    fn a_full_cache_admits_busy_flows_and_few_single_packets() {
+        let mut cache = FlowCache::new(RECORD_WORDS);
+        let many = 20 * MAX_CACHED_FLOWS;
+        (0..many).for_each(|flow| _ = cache.begin(&frame(flow)));
+        assert_eq!(cache.stats().flows, MAX_CACHED_FLOWS as u64);
+        let admitted = (many - 6400..many).filter(|flow| has_record(&cache, *flow)).count();
+        assert!((90..=110).contains(&admitted), "{admitted}");
+        (0..ADMISSION_INTERVAL).for_each(|_| _ = cache.begin(&frame(many)));
+        assert!(has_record(&cache, many));
+    }
+}

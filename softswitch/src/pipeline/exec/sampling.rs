@@ -1,0 +1,109 @@
+//! A worker's use of [hot paths](super::super::hot_paths), and its samples of the packets that take other paths.
+
+use super::super::hot_paths::MAX_PATH_LENGTH;
+use super::super::machine_code::HotCode;
+use super::super::ops::Op;
+use super::super::program::Program;
+use super::interpreter::{Machine, STOP};
+use super::{FlowCaching, Packet};
+use std::sync::Arc;
+
+/// Packets outside of hot paths for each sample, while samples find new paths. A sample takes as long as ten packets.
+const MIN_INTERVAL: u32 = 256;
+/// The interval doubles up to this with each sample that finds none.
+const MAX_INTERVAL: u32 = 1 << 20;
+
+pub(super) struct Sampler {
+    caching: FlowCaching,
+    /// The code of the hot paths, and its version.
+    pub(super) code: Option<Arc<HotCode>>,
+    version: u64,
+    interval: u32,
+    /// Packets outside of hot paths since the last sample.
+    skipped: u32,
+    path: Vec<u32>,
+    /// Packets that took a hot path.
+    pub(super) hits: u64,
+}
+
+impl Sampler {
+    pub(super) fn new(p: &Program, caching: FlowCaching) -> Self {
+        // Hot paths assume that no field has to be cleared.
+        let is_possible = p.native.as_ref().is_some_and(|native| native.lazy_slots == p.field_slots);
+        let caching = if is_possible { caching } else { FlowCaching::Off };
+        Self { caching, code: None, version: 0, interval: MIN_INTERVAL, skipped: 0, path: Vec::new(), hits: 0 }
+    }
+
+    /// Takes the program's latest code.
+    #[inline]
+    pub(super) fn follow(&mut self, p: &Program) {
+        let version = p.hot_paths.version();
+        if version != self.version && self.caching != FlowCaching::Off {
+            let (code, has_room) = p.hot_paths.code();
+            (self.code, self.version) = (code, version);
+            if has_room {
+                self.interval = MIN_INTERVAL;
+            }
+        }
+    }
+
+    /// Counts a packet outside of hot paths, and samples it if that is due. Returns whether there is new code for it.
+    #[inline]
+    pub(super) fn missed(&mut self, program: &Arc<Program>, m: &mut Machine<'_, '_>) -> bool {
+        self.skipped += 1;
+        (self.skipped >= self.interval || self.caching == FlowCaching::Forced) && self.sample(program, m)
+    }
+
+    #[cold]
+    fn sample(&mut self, program: &Arc<Program>, m: &mut Machine<'_, '_>) -> bool {
+        self.skipped = 0;
+        let may_be_hot = self.caching != FlowCaching::Off && m.dry_run(&mut self.path);
+        if may_be_hot && self.caching == FlowCaching::Forced {
+            program.force_path(&self.path);
+            self.follow(program);
+            return true;
+        }
+        if !(may_be_hot && program.note_path(&self.path)) {
+            self.interval = (2 * self.interval).min(MAX_INTERVAL);
+        }
+        false
+    }
+}
+
+impl Machine<'_, '_> {
+    /// Restores the state of a received packet, after a run without effects.
+    #[inline]
+    pub(super) fn restart(&mut self) {
+        self.pkt =
+            Packet { flags: self.pkt.flags, ..Packet::new(self.pkt.frame, self.pkt.ingress_port, self.pkt.now_us) };
+        let (s, std) = (self.s, &self.p.std);
+        s.set_field(std.ingress_port, self.pkt.ingress_port.into());
+        s.set_field(std.packet_length, self.pkt.length);
+        s.set_field(std.ingress_ts, self.pkt.now_us);
+    }
+
+    /// Finds the path of a received packet, without its effects. False if it cannot be a hot path.
+    fn dry_run(&mut self, path: &mut Vec<u32>) -> bool {
+        let p = self.p;
+        (0..p.field_slots).for_each(|slot| self.s.set(slot as u16, 0));
+        self.restart();
+        path.clear();
+        let mut pc = p.start;
+        while pc != STOP {
+            let op = &p.code[pc as usize];
+            if !p.may_be_hot(op) || path.len() == MAX_PATH_LENGTH {
+                return false;
+            }
+            path.push(pc);
+            pc = match *op {
+                Op::Count { .. } | Op::RegWrite { .. } | Op::Mark { .. } => pc + 1,
+                Op::Apply { t, ways } => {
+                    let found = self.dp.lookup(self.side, t.into(), self.s.all());
+                    self.enter_action(t.into(), ways as usize, found)
+                }
+                _ => self.interpret::<true>(pc),
+            };
+        }
+        true
+    }
+}

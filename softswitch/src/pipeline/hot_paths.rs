@@ -1,0 +1,134 @@
+//! Hot paths: the sequences of instructions that many packets take. They are compiled a second time, together as a tree
+//! without joins ([`native::hot`](super::native)), where most branches are decided and fields stay in registers.
+//!
+//! ```text
+//!   packet ─▶ code of the hot paths ─ takes another path ─▶ general code
+//!                    ▲                       │ a sample of these packets: dry run in the interpreter
+//!                    └── compiler thread ◀───┘ a path that was seen twice
+//! ```
+
+use super::machine_code::HotCode;
+use super::ops::Op;
+use super::program::Program;
+use parking_lot::Mutex;
+use std::collections::{HashSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Maximum hot paths of a program. A further one replaces the oldest, which returns if it is still hot.
+const MAX_PATHS: usize = 32;
+/// The same with [`FlowCaching::Forced`](super::FlowCaching::Forced), which compiles them for almost every packet.
+const MAX_FORCED_PATHS: usize = 3;
+/// Maximum instructions of a path.
+pub(crate) const MAX_PATH_LENGTH: usize = 4096;
+/// Maximum paths that were seen once. All are forgotten then.
+const MAX_CANDIDATES: usize = 1024;
+
+/// The positions of a packet's instructions, in order.
+pub(crate) type Path = Arc<[u32]>;
+
+/// The hot paths of a program, shared by its workers.
+#[derive(Debug, Default)]
+pub(crate) struct HotPaths {
+    state: Mutex<State>,
+    /// Number of times that the code was replaced.
+    version: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    paths: VecDeque<Path>,
+    /// Hashes of the paths that were seen once.
+    candidates: HashSet<u64>,
+    hasher: RandomState,
+    code: Option<Arc<HotCode>>,
+    /// Whether the paths have changed since their compilation began.
+    is_outdated: bool,
+    is_compiling: bool,
+}
+
+impl HotPaths {
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// The current code, and whether there is room for further paths.
+    pub(crate) fn code(&self) -> (Option<Arc<HotCode>>, bool) {
+        let state = self.state.lock();
+        (state.code.clone(), state.paths.len() < MAX_PATHS)
+    }
+}
+
+impl State {
+    fn add(&mut self, path: &[u32], max: usize) {
+        self.paths.drain(..(self.paths.len() + 1).saturating_sub(max));
+        self.paths.push_back(path.into());
+        self.is_outdated = true;
+    }
+}
+
+impl Program {
+    /// Whether an instruction may be on a hot path. A packet that leaves the path starts again, so the instruction must
+    /// have no effects, or only such that can wait until the end. A meter's cannot, because its colour decides the path.
+    pub(crate) fn may_be_hot(&self, op: &Op) -> bool {
+        let is_pure = |calc: u16| !self.calcs[usize::from(calc)].algo.has_state();
+        match *op {
+            Op::Apply { t, .. } => {
+                self.steps.table(t.into()).is_some() && self.tables[usize::from(t)].direct_meter.is_none()
+            }
+            Op::Hash { ix } => is_pure(self.hashes[usize::from(ix)].calc),
+            Op::VerifyChecksum { ix } | Op::UpdateChecksum { ix } => is_pure(self.checksums[usize::from(ix)].calc),
+            Op::Extract { h, .. } | Op::AddHeader { h } | Op::RemoveHeader { h } | Op::CopyHeader { d: h, .. } => {
+                self.headers[usize::from(h)].varbit.is_none()
+            }
+            Op::RegRead { reg, .. } | Op::RegWrite { reg, .. } => self.registers[usize::from(reg)].is_narrow(),
+            Op::Jmp { .. } | Op::Select { .. } | Op::Lookahead { .. } | Op::Count { .. } | Op::Mark { .. } => true,
+            Op::ToIngress | Op::ToEgress | Op::Leave | Op::End => true,
+            _ => op.is_pure() || super::folding::condition(op).is_some(),
+        }
+    }
+
+    /// Notes the path of a sampled packet, and has it compiled if it was seen before. Returns whether further samples
+    /// are likely to find more.
+    pub(crate) fn note_path(self: &Arc<Self>, path: &[u32]) -> bool {
+        let mut state = self.hot_paths.state.lock();
+        if state.paths.iter().any(|known| **known == *path) {
+            return false;
+        }
+        let hash = state.hasher.hash_one(path);
+        if state.candidates.remove(&hash) {
+            state.add(path, MAX_PATHS);
+        } else if state.candidates.len() < MAX_CANDIDATES {
+            state.candidates.insert(hash);
+        } else {
+            state.candidates.clear();
+        }
+        if state.is_outdated && !state.is_compiling {
+            // A compilation takes milliseconds, for which packets must not wait. Without a thread they stay slower.
+            let program = Arc::clone(self);
+            let thread = std::thread::Builder::new().name("dmux-compiler".to_owned());
+            state.is_compiling = thread.spawn(move || program.compile_hot_paths()).is_ok();
+        }
+        state.paths.len() < MAX_PATHS
+    }
+
+    /// Compiles a path at once.
+    pub(crate) fn force_path(&self, path: &[u32]) {
+        self.hot_paths.state.lock().add(path, MAX_FORCED_PATHS);
+        self.compile_hot_paths();
+    }
+
+    /// Compiles the paths until the code has all of them.
+    fn compile_hot_paths(&self) {
+        let mut state = self.hot_paths.state.lock();
+        while std::mem::take(&mut state.is_outdated) {
+            let paths: Vec<Path> = state.paths.iter().cloned().collect();
+            let code = parking_lot::MutexGuard::unlocked(&mut state, || super::native::hot_code(self, &paths));
+            state.code = code.map(Arc::new);
+            self.hot_paths.version.fetch_add(1, Ordering::Release);
+        }
+        state.is_compiling = false;
+    }
+}

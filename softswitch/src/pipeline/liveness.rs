@@ -1,0 +1,118 @@
+//! Liveness analysis: which slots are still read after each instruction.
+
+use super::effects::Access;
+use super::layout::Slot;
+use super::ops::Op;
+use super::program::Program;
+
+/// Maximum size of an analysis (instructions times slots), because it takes memory in proportion.
+pub(crate) const MAX_ANALYSIS: usize = 1 << 28;
+
+/// The accesses of an instruction, as [`Program::for_each_access`] reports them.
+pub(crate) type Accesses<'a> = dyn Fn(&Op, &mut dyn FnMut(Slot, Access)) + 'a;
+
+/// A set of the slots below a limit. Other slots are never in it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SlotSet(Box<[u64]>);
+
+impl SlotSet {
+    /// An empty set for at least `slots` slots.
+    pub(crate) fn new(slots: usize) -> Self {
+        Self(vec![0; slots.div_ceil(64)].into())
+    }
+
+    pub(crate) fn contains(&self, s: Slot) -> bool {
+        self.0.get(usize::from(s) / 64).is_some_and(|word| word >> (s % 64) & 1 != 0)
+    }
+
+    pub(crate) fn insert(&mut self, s: Slot) {
+        if let Some(word) = self.0.get_mut(usize::from(s) / 64) {
+            *word |= 1 << (s % 64);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, s: Slot) {
+        if let Some(word) = self.0.get_mut(usize::from(s) / 64) {
+            *word &= !(1 << (s % 64));
+        }
+    }
+
+    pub(crate) fn insert_all(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own |= other);
+    }
+
+    pub(crate) fn remove_all(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&other.0).for_each(|(own, other)| *own &= !other);
+    }
+
+    /// Intersection with a set of the same limit. Returns whether a slot was removed.
+    pub(crate) fn retain_all(&mut self, other: &Self) -> bool {
+        let mut changed = false;
+        for (own, other) in self.0.iter_mut().zip(&other.0) {
+            changed |= *own & !other != 0;
+            *own &= other;
+        }
+        changed
+    }
+
+    /// The slots in ascending order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.0.iter().enumerate().flat_map(|(n, word)| {
+            let rests = std::iter::successors(Some(*word), |rest| Some(rest & rest.wrapping_sub(1)));
+            rests.take_while(|rest| *rest != 0).map(move |rest| (n * 64) as Slot + rest.trailing_zeros() as Slot)
+        })
+    }
+}
+
+/// For each instruction, the slots that are live before it.
+#[derive(Default)]
+pub(crate) struct Liveness {
+    slots: usize,
+    before: Vec<SlotSet>,
+}
+
+impl Liveness {
+    pub(crate) fn of(p: &Program) -> Self {
+        Self::by(p, p.slots, &|op, f| p.for_each_access(op, f))
+    }
+
+    /// The liveness of the first `slots` slots, if instructions have these accesses.
+    pub(crate) fn by(p: &Program, slots: usize, accesses: &Accesses<'_>) -> Self {
+        let mut live = Self { slots, before: vec![SlotSet::new(slots); p.code.len()] };
+        // Code mostly goes forward, so usually one pass from the end suffices, and a second one finds no change.
+        let mut changed = true;
+        while changed {
+            changed = false;
+            for pc in (0..p.code.len()).rev() {
+                let mut row = live.after(p, pc);
+                // Writes first, because an instruction reads its operands before it writes.
+                accesses(&p.code[pc], &mut |s, a| {
+                    if a == Access::Write {
+                        row.remove(s);
+                    }
+                });
+                accesses(&p.code[pc], &mut |s, a| {
+                    if a == Access::Read {
+                        row.insert(s);
+                    }
+                });
+                if live.before[pc] != row {
+                    live.before[pc] = row;
+                    changed = true;
+                }
+            }
+        }
+        live
+    }
+
+    pub(crate) fn before(&self, pc: u32) -> &SlotSet {
+        &self.before[pc as usize]
+    }
+
+    /// The slots that are live after an instruction, in any of its successors.
+    pub(crate) fn after(&self, p: &Program, pc: usize) -> SlotSet {
+        let mut row = SlotSet::new(self.slots);
+        p.successors(pc, &mut |t| row.insert_all(self.before(t)));
+        row
+    }
+}

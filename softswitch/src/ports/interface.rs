@@ -1,0 +1,128 @@
+//! Settings of a network interface, by ioctl and ethtool.
+
+use std::ffi::CStr;
+use std::io;
+use std::mem;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+
+/// Commands of linux/ethtool.h.
+const GET_DRIVER: u32 = 0x03;
+const GET_GSO: u32 = 0x23;
+const GET_FLAGS: u32 = 0x25;
+const SET_FLAGS: u32 = 0x26;
+const GET_CHANNELS: u32 = 0x3c;
+/// `ETH_FLAG_RXVLAN`
+const STRIPS_VLAN: u32 = 1 << 8;
+
+/// An ioctl request for the interface of this name.
+pub(super) fn interface_request(interface: &str) -> libc::ifreq {
+    // SAFETY: a plain C structure for which all-zero bytes are valid.
+    let mut request: libc::ifreq = unsafe { mem::zeroed() };
+    // The zeroed rest terminates the name.
+    for (to, from) in request.ifr_name.iter_mut().take(libc::IFNAMSIZ - 1).zip(interface.bytes()) {
+        *to = from as libc::c_char;
+    }
+    request
+}
+
+/// An interface, by its name in the network namespace of the thread that has created this value.
+#[derive(Debug)]
+pub(super) struct Interface {
+    pub(super) socket: OwnedFd,
+    pub(super) name: String,
+}
+
+impl Interface {
+    pub(super) fn new(name: &str) -> io::Result<Self> {
+        // SAFETY: no pointers.
+        let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
+        if fd < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: just opened, and nothing else owns it.
+        Ok(Self { socket: unsafe { OwnedFd::from_raw_fd(fd) }, name: name.to_owned() })
+    }
+
+    /// Runs an ioctl with the request that `fill` completes, and returns the answer.
+    ///
+    /// # Safety
+    /// If the command reads a pointer from the request, it must be to live memory of the command's size.
+    unsafe fn ioctl(&self, command: libc::c_ulong, fill: impl FnOnce(&mut libc::ifreq)) -> io::Result<libc::ifreq> {
+        let mut request = interface_request(&self.name);
+        fill(&mut request);
+        // SAFETY: the request is live and has a terminated name.
+        if unsafe { libc::ioctl(self.socket.as_raw_fd(), command as _, &raw mut request) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(request)
+    }
+
+    /// Runs an ethtool command with one argument. Returns the words of its answer, after the command.
+    fn ethtool(&self, command: u32, argument: u32) -> io::Result<[u32; 63]> {
+        let mut words = [0; 64];
+        (words[0], words[1]) = (command, argument);
+        // SAFETY: the structures of all commands above are shorter than `words`.
+        unsafe { self.ioctl(libc::SIOCETHTOOL, |request| request.ifr_ifru.ifru_data = words.as_mut_ptr().cast()) }?;
+        let [_, answer @ ..] = words;
+        Ok(answer)
+    }
+
+    pub(super) fn flags(&self) -> io::Result<libc::c_int> {
+        // SAFETY: the command has no pointer, and writes this member of the union.
+        unsafe { Ok(self.ioctl(libc::SIOCGIFFLAGS, |_| {})?.ifr_ifru.ifru_flags.into()) }
+    }
+
+    /// Sets the interface administratively up, as `ip link set … up` does.
+    pub(super) fn set_up(&self) -> io::Result<()> {
+        let flags = self.flags()?;
+        if flags & libc::IFF_UP == 0 {
+            let up = (flags | libc::IFF_UP) as libc::c_short;
+            // SAFETY: the command has no pointer.
+            unsafe { self.ioctl(libc::SIOCSIFFLAGS, |request| request.ifr_ifru.ifru_flags = up) }?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn mtu(&self) -> io::Result<usize> {
+        // SAFETY: the command has no pointer, and writes this member of the union.
+        let mtu = unsafe { self.ioctl(libc::SIOCGIFMTU, |_| {})?.ifr_ifru.ifru_mtu };
+        Ok(usize::try_from(mtu).unwrap_or(0))
+    }
+
+    /// The Ethernet address.
+    pub(super) fn address(&self) -> io::Result<[u8; 6]> {
+        // SAFETY: the command has no pointer, and writes this member of the union.
+        let data = unsafe { self.ioctl(libc::SIOCGIFHWADDR, |_| {})?.ifr_ifru.ifru_hwaddr.sa_data };
+        Ok(std::array::from_fn(|n| data[n] as u8))
+    }
+
+    /// Whether the interface accepts coalesced packets (generic segmentation offload; `ethtool -K … gso on`, the
+    /// default).
+    pub(super) fn has_gso(&self) -> bool {
+        self.ethtool(GET_GSO, 0).is_ok_and(|[is_on, ..]| is_on != 0)
+    }
+
+    /// Whether the interface is an end of a veth pair.
+    pub(super) fn is_veth(&self) -> bool {
+        let driver = self.ethtool(GET_DRIVER, 0).map(|words| words.map(u32::to_ne_bytes));
+        driver.is_ok_and(|driver| CStr::from_bytes_until_nul(driver.as_flattened()) == Ok(c"veth"))
+    }
+
+    /// Number of receive queues, and how many of them have a transmit queue. A driver that does not report them has
+    /// one.
+    pub(super) fn queues(&self) -> (u32, u32) {
+        let Ok([_, _, _, _, rx, tx, _, combined, ..]) = self.ethtool(GET_CHANNELS, 0) else { return (1, 1) };
+        ((rx + combined).max(1), (rx.min(tx) + combined).max(1))
+    }
+
+    /// Turns the removal of VLAN tags from received frames on or off (`ethtool -K … rxvlan`). Returns whether the
+    /// setting has changed.
+    pub(super) fn set_vlan_stripping(&self, is_on: bool) -> io::Result<bool> {
+        let [flags, ..] = self.ethtool(GET_FLAGS, 0)?;
+        let changes = (flags & STRIPS_VLAN != 0) != is_on;
+        if changes {
+            self.ethtool(SET_FLAGS, flags ^ STRIPS_VLAN)?;
+        }
+        Ok(changes)
+    }
+}

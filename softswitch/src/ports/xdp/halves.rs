@@ -1,0 +1,154 @@
+//! The receiving and transmitting halves of an AF_XDP port. Both lock a queue once for a batch of frames, and not while
+//! the pipeline runs, because it may send on the same port.
+
+use std::mem;
+use std::os::fd::RawFd;
+use std::sync::Arc;
+
+use dmux_wire::ethernet;
+use xdp::slab::{HeapSlab, Slab};
+
+use super::XdpPort;
+use super::queue::Buffers;
+use crate::pipeline::PREFETCH_DISTANCE;
+use crate::ports::carrier::InterfaceState;
+use crate::ports::offload::complete_partial_checksum;
+use crate::ports::packet::{ETHERNET_LEN, PacketReceive};
+use crate::ports::socket::clear_error;
+use crate::ports::{Deliver, RECEIVE_BUDGET, Receive, RxErrors, Transmit, TxReport};
+use crate::prefetch::{CACHE_LINE, prefetch};
+
+/// Maximum frames that are sent together.
+const SEND_BATCH: usize = 64;
+const VLAN_TAG_LEN: usize = 4;
+
+/// One worker's queues, and its share of the frames that pass to the kernel.
+pub(super) struct XdpReceive {
+    port: Arc<XdpPort>,
+    queues: Vec<usize>,
+    passed: PacketReceive,
+    buffers: Buffers,
+}
+
+impl XdpReceive {
+    pub(super) fn new(port: Arc<XdpPort>, queues: Vec<usize>, passed: PacketReceive) -> Self {
+        Self { port, queues, passed, buffers: Buffers(HeapSlab::with_capacity(RECEIVE_BUDGET)) }
+    }
+
+    /// Delivers a batch of one queue's frames, and returns their number.
+    fn receive_from(&mut self, queue: usize, deliver: &mut dyn Deliver) -> usize {
+        let queue = &self.port.queues[queue];
+        queue.lock().receive(&mut self.buffers);
+        if self.buffers.0.is_empty() {
+            return 0;
+        }
+        let mut frames = [const { None }; RECEIVE_BUDGET];
+        let count = self.buffers.0.len().min(RECEIVE_BUDGET);
+        for place in &mut frames[..count] {
+            *place = self.buffers.0.pop_back();
+            // Another processor or the device has written the headers.
+            place.iter().flat_map(|frame| frame.iter().step_by(CACHE_LINE).take(2)).for_each(prefetch);
+        }
+        deliver.arrived();
+        frames.iter().take(PREFETCH_DISTANCE).flatten().for_each(|frame| deliver.prefetch(frame));
+        for n in 0..count {
+            if let Some(Some(later)) = frames.get(n + PREFETCH_DISTANCE) {
+                deliver.prefetch(later);
+            }
+            let Some(mut frame) = frames[n].take() else { continue };
+            if self.port.is_veth {
+                complete_partial_checksum(&mut frame);
+            }
+            deliver.deliver(&frame);
+            self.buffers.0.push_front(frame);
+        }
+        queue.lock().release(&mut self.buffers);
+        count
+    }
+}
+
+impl Receive for XdpReceive {
+    fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
+        let redirected: usize = (0..self.queues.len()).map(|n| self.receive_from(self.queues[n], deliver)).sum();
+        redirected + self.passed.receive(budget, deliver)
+    }
+
+    fn readiness(&self) -> Option<RawFd> {
+        self.passed.readiness()
+    }
+
+    fn descriptors(&self) -> Vec<RawFd> {
+        self.queues.iter().map(|queue| self.port.queues[*queue].lock().descriptor()).chain(self.readiness()).collect()
+    }
+
+    fn clear_error(&mut self) {
+        self.descriptors().into_iter().for_each(clear_error);
+    }
+
+    fn take_losses(&mut self) -> RxErrors {
+        let mut losses = self.passed.take_losses();
+        losses.overruns += self.queues.iter().map(|queue| self.port.queues[*queue].lock().take_drops()).sum::<u64>();
+        losses
+    }
+}
+
+/// The transmitting half of one queue.
+pub(super) struct XdpTransmit {
+    port: Arc<XdpPort>,
+    queue: usize,
+    empty: Buffers,
+    waiting: Buffers,
+    waiting_bytes: usize,
+    outlet: InterfaceState,
+    sent: TxReport,
+}
+
+impl XdpTransmit {
+    pub(super) fn new(port: Arc<XdpPort>, queue: usize, outlet: InterfaceState) -> Self {
+        let [empty, waiting] = [(); 2].map(|()| Buffers(HeapSlab::with_capacity(SEND_BATCH)));
+        Self { port, queue, empty, waiting, waiting_bytes: 0, outlet, sent: TxReport::default() }
+    }
+
+    /// Whether the interface can send the frame now. AF_XDP does not check this, and would keep frames for an
+    /// interface that is down.
+    fn is_sendable(&self, frame: &[u8]) -> bool {
+        let is_tagged = frame.get(ETHERNET_LEN - 2..ETHERNET_LEN) == Some(&ethernet::VLAN.to_be_bytes());
+        let longest = ETHERNET_LEN + self.outlet.mtu() + if is_tagged { VLAN_TAG_LEN } else { 0 };
+        (ETHERNET_LEN..=longest.min(self.port.max_frame)).contains(&frame.len()) && !self.outlet.is_down()
+    }
+
+    /// Sends the waiting frames, and takes new buffers.
+    fn send_batch(&mut self) {
+        let (count, bytes) = (self.waiting.0.len(), mem::take(&mut self.waiting_bytes));
+        let mut queue = self.port.queues[self.queue].lock();
+        let dropped = queue.send(&mut self.waiting);
+        queue.allocate(&mut self.empty);
+        // The kernel does not report which frames it has dropped, so they count with the mean length.
+        self.sent.note_many(count - dropped, bytes - bytes * dropped / count.max(1), true);
+        self.sent.note_many(dropped, 0, false);
+    }
+}
+
+impl Transmit for XdpTransmit {
+    fn transmit(&mut self, frame: &[u8]) {
+        if self.empty.0.is_empty() {
+            self.send_batch();
+        }
+        let Some(mut buffer) = self.is_sendable(frame).then(|| self.empty.0.pop_back()).flatten() else {
+            return self.sent.note(frame, false);
+        };
+        // The frame fits, because it is not longer than `max_frame`.
+        let _ = buffer.append(frame);
+        self.waiting.0.push_front(buffer);
+        self.waiting_bytes += frame.len();
+    }
+
+    fn flush(&mut self) -> u64 {
+        self.flush_counted().failures
+    }
+
+    fn flush_counted(&mut self) -> TxReport {
+        self.send_batch();
+        mem::take(&mut self.sent)
+    }
+}
