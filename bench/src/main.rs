@@ -2,10 +2,12 @@
 //!
 //! ```text
 //!   main ── sections in turn ──▶ one table on the terminal, docs/benchmarks.md
-//!             pipeline      the programs in memory, no IO
+//!             pipeline      the programs in memory, no IO          beside an earlier commit
+//!             flow-cache    the same with and without the flow cache
 //!             scale         tables of up to a million entries
 //!             meters        accepted bytes against the configured rate
 //!             veth          packets through a switch process, of the gateway and of a router: beside BMv2
+//!             capacity      the highest rate, by AF_PACKET and AF_XDP: beside BMv2 and Open vSwitch
 //!             nat           packets to a group's member            beside nftables
 //!             writes        table writes over P4Runtime            beside BMv2
 //!             raft          durable replicated writes              beside etcd
@@ -25,6 +27,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `gateway`, `router` | the measured P4 programs, with their entries and frames |
+//! | `baseline` | the section pipeline of an earlier commit |
 //! | `test_network` | a test network of three gateways |
 //! | `switches`, `etcd`, `raft_node`, `process` | the measured processes |
 //! | `generator`, `load`, `search` | frames at a given rate; requests in a closed loop; the highest rate without loss |
@@ -38,10 +41,12 @@
 //! run. The row of a figure that cannot be measured contains the reason.
 
 mod anycast;
+mod baseline;
 mod churn;
 mod etcd;
 mod failover;
 mod flood;
+mod flow_cache;
 #[cfg(test)]
 mod flow_lifetime_tests;
 mod gateway;
@@ -83,7 +88,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::gateway::Pipeline;
 use crate::table::Section;
-use crate::veth::Subject;
+use crate::veth::{Subject, capacity};
 
 /// The allocator of dmux, because the client of table writes is part of their measurement.
 #[global_allocator]
@@ -114,6 +119,9 @@ pub struct Options {
     /// Output file of the table [default: docs/benchmarks.md]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// A checkout of an earlier commit, after `cargo build --release` in it: the peer of the section pipeline
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
     /// Duration of the busy machine in the section routing
     #[arg(long, value_name = "MINUTES", default_value_t = 10.0)]
     busy_minutes: f64,
@@ -161,6 +169,15 @@ enum Command {
 enum Internal {
     /// The section veth, inside a network namespace.
     Veth {
+        #[arg(long, value_enum, default_value = "gateway")]
+        subject: Subject,
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// A section capacity, inside a network namespace.
+    Capacity {
         #[arg(long, value_enum, default_value = "gateway")]
         subject: Subject,
         #[arg(long)]
@@ -222,6 +239,8 @@ enum Internal {
 enum Name {
     /// The program in memory, without IO
     Pipeline,
+    /// The programs in memory, with and without the flow cache
+    FlowCache,
     /// Lookups among up to a million entries, and their memory
     Scale,
     /// Accuracy of meters
@@ -230,6 +249,10 @@ enum Name {
     Veth,
     /// Packets of the router through a switch process, over veth
     VethRouter,
+    /// The highest rate of the gateway over veth: by AF_PACKET and AF_XDP, with one and two workers (needs root)
+    Capacity,
+    /// The highest rate of the router over veth, beside Open vSwitch (needs root)
+    CapacityRouter,
     /// Packets to a group's member over veth, through the switch and through the kernel's NAT
     Nat,
     /// Table writes over P4Runtime
@@ -257,10 +280,15 @@ enum Name {
 }
 
 fn main() -> Result<()> {
-    let cli = Cli::parse();
+    let mut cli = Cli::parse();
+    // A controller takes a relative path from the folder of its configuration.
+    cli.options.pipeline = std::path::absolute(&cli.options.pipeline).context("--pipeline")?;
     match cli.command {
         None => bench(&cli.options),
         Some(Command::Internal(Internal::Veth { subject, pipeline, quick })) => veth::run(subject, &pipeline, quick),
+        Some(Command::Internal(Internal::Capacity { subject, pipeline, quick })) => {
+            capacity::run(subject, &pipeline, quick)
+        }
         Some(Command::Internal(Internal::Nat { pipeline, quick })) => nat::run(&pipeline, quick),
         Some(Command::Internal(Internal::Memory)) => groups::measure_memory(),
         Some(Command::Internal(Internal::Hosts { pipeline, dir, quick })) => hosts::run(&pipeline, &dir, quick),
@@ -309,12 +337,17 @@ fn bench(options: &Options) -> Result<()> {
             continue;
         }
         let veth = |subject, pipeline: &Path| veth::measure(options, subject, pipeline);
+        let capacity =
+            |subject, pipeline: &Path| (capacity::title(subject), capacity::measure(options, subject, pipeline));
         let (title, measured) = match name {
             Name::Pipeline => ("pipeline in memory", pipeline::measure(options, &pipeline, &plain)),
+            Name::FlowCache => (flow_cache::TITLE, flow_cache::measure(options, &pipeline, &plain)),
             Name::Scale => ("table lookups by table size", scale::measure(options)),
             Name::Meters => ("meters", meters::measure(options)),
             Name::Veth => ("packets over veth, gateway", veth(Subject::Gateway, &options.pipeline)),
             Name::VethRouter => ("packets over veth, router", veth(Subject::Router, &programs().join("router"))),
+            Name::Capacity => capacity(Subject::Gateway, &options.pipeline),
+            Name::CapacityRouter => capacity(Subject::Router, &programs().join("router")),
             Name::Nat => ("packets over veth, anycast group", nat::measure(options)),
             Name::Writes => ("table writes over P4Runtime", writes::measure(options, &pipeline, dir.path())),
             Name::Raft => ("durable Raft writes, three nodes", raft::measure(options, dir.path())),

@@ -16,6 +16,7 @@ use dmux_softswitch::pipeline::{
 };
 
 use crate::Options;
+use crate::baseline::Baseline;
 use crate::gateway::{Exchange, ForwardingPath, PORTS, Pipeline, ROUTERS, entries, exchange};
 use crate::process::thread_cpu_time;
 use crate::router;
@@ -24,9 +25,12 @@ use crate::table::{Better, Cell, Row, Section, number};
 /// Frames per lock of the tables; about as many as a port receives at once under load.
 const BATCH: usize = 32;
 /// Size of the frames. One size is enough, because a pipeline does not read the payload.
-const FRAME_BYTES: usize = 128;
+pub(crate) const FRAME_BYTES: usize = 128;
 /// Frames between two readings of the clock.
 const ROUND: usize = 8192;
+
+/// Repetitions for each run of the baseline, which has repetitions of its own.
+const BASELINE_INTERVAL: usize = 3;
 
 /// Frames of one kind, and their ingress port.
 struct Case {
@@ -65,7 +69,8 @@ impl Clock for FrozenClock {
 
 /// Measures the section: the gateway and the router.
 pub fn measure(options: &Options, gateway: &Pipeline, plain: &Pipeline) -> Result<Section> {
-    let mut section = Section::new("pipeline in memory", "");
+    let mut baseline = options.baseline.as_deref().map(Baseline::new).transpose()?;
+    let mut section = Section::new("pipeline in memory", baseline.as_ref().map_or("", Baseline::name));
     let entries = entries()?;
     let routes = router::entries(&plain.info, router::ROUTES)?;
     let counts = (entries.len(), routes.len());
@@ -89,14 +94,21 @@ pub fn measure(options: &Options, gateway: &Pipeline, plain: &Pipeline) -> Resul
         subjects.iter().flat_map(|s| s.cases.iter().map(|c| (&s.dataplane, c))).collect();
     let mut samples = vec![Vec::new(); cases.len()];
     // Round robin, so that a disturbance of some seconds affects one repetition of each case.
-    for _ in 0..repetitions {
+    for repetition in 0..repetitions {
+        if let Some(baseline) = baseline.as_mut().filter(|_| repetition % BASELINE_INTERVAL == 0) {
+            baseline.run(options.quick)?;
+        }
         for ((dataplane, case), samples) in cases.iter().zip(&mut samples) {
             let frames: Vec<&[u8]> = case.exchanges.iter().map(|e| e.sent.as_slice()).collect();
             samples.push(nanoseconds(dataplane, case.ingress, &frames, length)?);
         }
     }
     for ((_, case), samples) in cases.iter().zip(samples) {
-        section.rows.push(Row::alone(&case.what, "ns/packet", Better::Lower, Cell::samples(samples)));
+        // Releases without anycast groups are compared by their forward path.
+        let forward = case.what.replace("to a group's member", "forward, named provider");
+        let peer = baseline.as_ref().and_then(|baseline| baseline.row(&case.what).or_else(|| baseline.row(&forward)));
+        let row = Row::alone(&case.what, "ns/packet", Better::Lower, Cell::samples(samples));
+        section.rows.push(Row { peer: peer.unwrap_or(Cell::None), ..row });
     }
     let mut rounds = 1..;
     let fresh =
@@ -107,6 +119,13 @@ pub fn measure(options: &Options, gateway: &Pipeline, plain: &Pipeline) -> Resul
         Better::Lower,
         Cell::samples(fresh),
     ));
+    if let Some((dataplane, case)) = cases.iter().find(|(_, case)| case.exchanges.len() > 1) {
+        for (what, workers) in [("1 worker", 1), ("2 workers", 2)] {
+            let rates = (0..repetitions).map(|_| rate(dataplane, case, workers, length)).collect::<Result<_>>()?;
+            let what = format!("{}, {what}", case.what);
+            section.rows.push(Row::alone(what, "packets/s", Better::Higher, Cell::samples(rates)));
+        }
+    }
     section.notes.push(format!(
         "`Worker::batch` of `softswitch/`, {BATCH} frames of {FRAME_BYTES} bytes a batch, one thread; its CPU time. {} \
          entries in the gateway ({ROUTERS} routers and registrations), {} in the router ({} prefixes of four lengths). \
@@ -117,6 +136,13 @@ pub fn measure(options: &Options, gateway: &Pipeline, plain: &Pipeline) -> Resul
         router::ROUTES,
         number(length.as_secs_f64())
     ));
+    if let Some(baseline) = &baseline {
+        section.notes.push(format!(
+            "The peer is this section of {} (`--baseline`), with its own programs, run before every third repetition. If \
+             it has no anycast groups, packets to a member are compared with its forward path.",
+            baseline.name()
+        ));
+    }
     section.notes.append(&mut notes);
     Ok(section)
 }
@@ -178,8 +204,24 @@ pub(crate) fn nanoseconds(dataplane: &Dataplane, ingress: u16, frames: &[&[u8]],
     Ok(took.as_nanos() as f64 / processed as f64)
 }
 
+/// Packets per second of several threads, each with its share of the flows.
+fn rate(dataplane: &Dataplane, case: &Case, workers: usize, length: Duration) -> Result<f64> {
+    let run = |n: usize| {
+        let frames: Vec<&[u8]> = case.exchanges.iter().skip(n).step_by(workers).map(|e| e.sent.as_slice()).collect();
+        let (mut worker, began) = (Worker::new(dataplane), Instant::now());
+        while began.elapsed() < length {
+            pass(&mut worker, dataplane, case.ingress, &frames, 1);
+        }
+        worker.stats().sent as f64 / began.elapsed().as_secs_f64()
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..workers).map(|n| scope.spawn(move || run(n))).collect();
+        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a worker has panicked"))).sum()
+    })
+}
+
 /// Processes frames as a worker of the switch does. Returns the total length of the output.
-fn pass(worker: &mut Worker, dataplane: &Dataplane, ingress: u16, frames: &[&[u8]], now_us: u64) -> usize {
+pub(crate) fn pass(worker: &mut Worker, dataplane: &Dataplane, ingress: u16, frames: &[&[u8]], now_us: u64) -> usize {
     let mut bytes = 0;
     for frames in frames.chunks(BATCH) {
         let mut batch = worker.batch(dataplane);

@@ -56,6 +56,16 @@ pub fn entries(info: &P4Info, routes: u32) -> Result<Vec<TableEntry>> {
     Ok(all)
 }
 
+/// The same routes as OpenFlow flows, in the syntax of `ovs-ofctl`.
+pub fn flows(routes: u32) -> String {
+    let flow = |route| {
+        let ((network, length), port) = (prefix(route), PORTS[1]);
+        let (network, hop) = (Ipv4Addr::from(network), hop_mac(route % NEXTHOPS));
+        format!("ip,nw_dst={network}/{length},actions=mod_dl_src:{ROUTER_MAC},mod_dl_dst:{hop},dec_ttl,output:{port}\n")
+    };
+    (0..routes).map(flow).collect()
+}
+
 fn hop_mac(hop: u32) -> MacAddr {
     let [_, _, high, low] = hop.to_be_bytes();
     MacAddr([2, 0, 0, 1, high, low])

@@ -85,19 +85,20 @@ pub struct Switch {
 impl Switch {
     /// Starts a switch and loads `pipeline`. Its log goes to `dir`.
     pub async fn start(kind: Kind, ports: &[(u16, String)], pipeline: &Pipeline, dir: &Path) -> Result<Self> {
-        Self::start_program(kind, &kind.program()?, ports, pipeline, dir).await.context(kind.title())
+        Self::start_with(kind, &[], ports, pipeline, dir).await.context(kind.title())
     }
 
-    async fn start_program(
+    /// As [`start`](Self::start), with further command-line options.
+    pub async fn start_with(
         kind: Kind,
-        program: &Path,
+        options: &[&str],
         ports: &[(u16, String)],
         pipeline: &Pipeline,
         dir: &Path,
     ) -> Result<Self> {
         let address = free_address()?.to_string();
         let name = if kind == Kind::Dmux { "dmux-switch" } else { "bmv2" };
-        let mut daemon = Daemon::spawn(name, &mut kind.command(program, &address, ports), dir)?;
+        let mut daemon = Daemon::spawn(name, kind.command(&kind.program()?, &address, ports).args(options), dir)?;
         let mut target = Target::new(format!("http://{address}"), DEVICE_ID);
         target.call_timeout = CALL_TIMEOUT;
         target.pipeline_timeout = CALL_TIMEOUT;

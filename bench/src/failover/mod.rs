@@ -107,9 +107,9 @@ fn section(
 
 impl Stage {
     /// Waits until only the router of a site has answered the client for [`SETTLED`].
-    async fn settled(&self, stream: &Stream, site: u8) -> Result<()> {
+    async fn settled(&mut self, stream: &Stream, site: u8) -> Result<()> {
         let router = router_ipv6(site);
-        wait(&format!("the client uses the router of site {site} only"), async || {
+        let outcome = wait(&format!("the client uses the router of site {site} only"), async || {
             let from = Instant::now().checked_sub(SETTLED + ANSWERED_WITHIN)?;
             let recent = stream.since(from);
             let due = recent.iter().filter(|sent| sent.at.elapsed() > ANSWERED_WITHIN);
@@ -121,7 +121,8 @@ impl Stage {
             // On a busy machine, some packets are late without a failure.
             (count > 200 && wrong == 0).then_some(())
         })
-        .await
+        .await;
+        self.world.check().and(outcome)
     }
 
     /// Kills all of site 2 and restarts it. Returns the time until site 3's router served the client, ms, and the
@@ -196,7 +197,7 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
     let stop = Arc::new(AtomicBool::new(false));
     let outcome = runtime.block_on(async {
         let link = Arc::new(world.client()?);
-        let stage = Stage { world, link };
+        let mut stage = Stage { world, link };
         let stream = Stream::start(stage.link.clone(), ProviderId::ANY);
         stage.settled(&stream, 2).await?;
         let accusations = |world: &World| -> usize {

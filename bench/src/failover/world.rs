@@ -160,6 +160,11 @@ impl World {
         Ok(())
     }
 
+    /// Fails with the end of its log if a process has ended.
+    pub fn check(&mut self) -> Result<()> {
+        self.daemons.values_mut().try_for_each(Daemon::check)
+    }
+
     /// The client, at site 1. Call it within a runtime.
     pub fn client(&self) -> Result<ClientLink> {
         let own = self.sockets(1)?;

@@ -9,36 +9,32 @@
 //! The sink is the interface's counter, which needs no CPU time. Before and after each measurement, the output is
 //! compared byte by byte. Frames have valid checksums, so the kernel's offloads have no effect.
 
+mod bench;
+pub mod capacity;
+mod ovs;
+
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use dmux_p4rt::p4::v1::TableEntry;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::bench::{Bench, CHECKED_FRAMES, Cables, FLOWS};
+pub use self::bench::{drain, long, trial_of};
 use crate::Options;
 use crate::churn::{self, WriteLoad};
-use crate::gateway::{Exchange, ForwardingPath, PORTS, Pipeline, entries, exchange};
-use crate::generator::{Generator, Rate, Sink};
+use crate::gateway::{Exchange, ForwardingPath, Pipeline, entries, exchange};
 use crate::netns;
-use crate::process::{cpu_time, send_signal};
 use crate::router;
-use crate::search::{SearchResult, TOLERATED_LOSS, Trial, TrialRequest, search};
+use crate::search::{SearchResult, TOLERATED_LOSS};
 use crate::switches::{Kind, Switch};
 use crate::table::{Better, Cell, Figure, Row, Section, number};
 
 const SIZES: [usize; 3] = [64, 128, 1400];
 /// Size of the frames during table writes; one of [`SIZES`].
 const CHURN_BYTES: usize = 128;
-/// Number of flows, each to another router or prefix.
-const FLOWS: u32 = 1024;
-/// Number of frames that are compared byte by byte.
-const CHECKED_FRAMES: u32 = 64;
-/// After the last frame, the sink must receive nothing for this long before it is read.
-const DRAIN_QUIET: Duration = Duration::from_millis(40);
-const DRAIN_AT_MOST: Duration = Duration::from_secs(2);
-const DRAIN_POLL: Duration = Duration::from_millis(10);
 
 /// The measured program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -89,11 +85,16 @@ enum Side {
     Found { pps: Vec<f64>, cpu_ns: Vec<f64>, flood: Vec<f64>, sender_limited: bool },
 }
 
-/// Measures the section in a child process, because entering a namespace affects the whole process.
+/// Measures the section.
 pub fn measure(options: &Options, subject: Subject, pipeline: &Path) -> Result<Section> {
+    Ok(section(subject, &in_child("veth", options, subject, pipeline)?, options.quick))
+}
+
+/// Runs an internal command in a child process, because entering a namespace affects the whole process.
+fn in_child<T: DeserializeOwned>(name: &str, options: &Options, subject: Subject, pipeline: &Path) -> Result<T> {
     let own = std::env::current_exe().context("cannot find the path of this program")?;
     let mut command = Command::new(own);
-    command.args(["internal", "veth", "--pipeline"]).arg(pipeline);
+    command.args(["internal", name, "--pipeline"]).arg(pipeline);
     if subject == Subject::Router {
         command.args(["--subject", "router"]);
     }
@@ -104,8 +105,7 @@ pub fn measure(options: &Options, subject: Subject, pipeline: &Path) -> Result<S
     if !output.status.success() {
         bail!("{}", String::from_utf8_lossy(&output.stdout).trim());
     }
-    let measured: Measured = serde_json::from_slice(&output.stdout).context("the child's answer")?;
-    Ok(section(subject, &measured, options.quick))
+    serde_json::from_slice(&output.stdout).context("the child's answer")
 }
 
 fn section(subject: Subject, measured: &Measured, quick: bool) -> Section {
@@ -204,31 +204,18 @@ impl Side {
     }
 }
 
-/// Rate and duration of a trial.
-pub fn trial_of(ask: TrialRequest, quick: bool) -> (Rate, Duration) {
-    match ask {
-        TrialRequest::Flood => (Rate::Flood, short(quick)),
-        TrialRequest::Short(rate) => (Rate::Paced(rate), short(quick)),
-        TrialRequest::Long(rate) => (Rate::Paced(rate), long(quick)),
-    }
-}
-
 const fn repetitions(quick: bool) -> usize {
     if quick { 1 } else { 3 }
 }
 
-const fn short(quick: bool) -> Duration {
-    Duration::from_millis(if quick { 200 } else { 500 })
-}
-
-pub const fn long(quick: bool) -> Duration {
-    Duration::from_millis(if quick { 500 } else { 2000 })
-}
-
 /// Entry point of the child process: prints [`Measured`], or fails with the reason.
 pub fn run(subject: Subject, pipeline: &Path, quick: bool) -> Result<()> {
-    let measured = netns::enter().and_then(|()| measure_here(subject, &Pipeline::load(pipeline)?, quick));
-    match measured {
+    as_child(|| measure_here(subject, &Pipeline::load(pipeline)?, quick))
+}
+
+/// Measures in a network namespace, and prints the result for [`in_child`].
+fn as_child<T: Serialize>(measure: impl FnOnce() -> Result<T>) -> Result<()> {
+    match netns::enter().and_then(|()| measure()) {
         Ok(measured) => println!("{}", serde_json::to_string(&measured)?),
         Err(error) => {
             println!("{error:#}");
@@ -248,8 +235,10 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Me
             Err(why) => Err(why.to_string()),
             Ok(_) => {
                 eprintln!("{}: installing {} entries", kind.title(), entries.len());
-                let bench = Bench::start(&runtime, kind, n, pipeline, dir.path())?;
-                runtime.block_on(bench.switch.install(&entries))?;
+                let cables = Cables::create(n)?;
+                let switch = runtime.block_on(Switch::start(kind, &cables.ports(""), pipeline, dir.path()))?;
+                runtime.block_on(switch.install(&entries))?;
+                let bench = Bench::new(Box::new(switch), cables)?;
                 bench.pause()?;
                 Ok(bench)
             }
@@ -287,7 +276,7 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Me
                 (Ok(_), None) => Err("no rate without loss".to_owned()),
                 (Ok(bench), Some(rate)) => {
                     bench.resume()?;
-                    let churn = bench.churn(&runtime, subject, rate * churn::RATE_SHARE)?;
+                    let churn = bench.churn(&runtime, subject, CHURN_BYTES, rate * churn::RATE_SHARE)?;
                     bench.pause()?;
                     Ok(churn)
                 }
@@ -299,126 +288,4 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Me
         bench.resume()?;
     }
     Ok(Measured { sizes, churn, entries: entries.len() })
-}
-
-/// A switch between a generator and a sink.
-struct Bench {
-    switch: Switch,
-    generator: Generator,
-    sink: String,
-}
-
-impl Bench {
-    fn start(runtime: &tokio::runtime::Runtime, kind: Kind, n: usize, pipeline: &Pipeline, dir: &Path) -> Result<Self> {
-        let name = |role: &str| format!("{role}{n}");
-        let (near, sink) = (name("gen"), name("sink"));
-        let ports = [(PORTS[0], name("in")), (PORTS[1], name("out"))];
-        netns::veth(&near, &ports[0].1)?;
-        netns::veth(&ports[1].1, &sink)?;
-        let switch = runtime.block_on(Switch::start(kind, &ports, pipeline, dir))?;
-        Ok(Self { switch, generator: Generator::open(&near)?, sink })
-    }
-
-    /// Searches the rate without loss for frames of one size.
-    fn rate(&mut self, subject: Subject, bytes: usize, quick: bool) -> Result<SearchResult> {
-        let exchanges = (0..FLOWS).map(|flow| subject.exchange(flow, bytes)).collect::<Result<Vec<_>>>()?;
-        self.verify(&exchanges)?;
-        let frames: Vec<_> = exchanges.iter().map(|e| e.sent.clone()).collect();
-        let found = search(|ask| {
-            let (rate, length) = trial_of(ask, quick);
-            self.trial(&frames, rate, length)
-        })?;
-        self.verify(&exchanges)?;
-        let rate = found
-            .at
-            .map_or_else(|| "no rate without loss".to_owned(), |at| format!("{} packets/s", number(at.delivered)));
-        eprintln!(
-            "{}: {bytes} bytes: {rate}, {} under a flood, {} ns CPU",
-            self.switch.kind.title(),
-            number(found.flood.delivered),
-            number(found.cpu_ns())
-        );
-        Ok(found)
-    }
-
-    /// Sends frames during table writes, and counts the lost ones.
-    fn churn(&mut self, runtime: &tokio::runtime::Runtime, subject: Subject, rate: f64) -> Result<WriteLoad> {
-        let exchanges = (0..FLOWS).map(|flow| subject.exchange(flow, CHURN_BYTES)).collect::<Result<Vec<_>>>()?;
-        let frames: Vec<_> = exchanges.iter().map(|e| e.sent.clone()).collect();
-        let before = netns::received(&self.sink)?;
-        let Self { switch, generator, .. } = self;
-        let send = |length| Ok(generator.send(&frames, Rate::Paced(rate), length)?.frames);
-        let churn = churn::write_while(runtime, &switch.session, send)?;
-        let delivered = drain(&self.sink)? - before;
-        self.switch.check()?;
-        self.verify(&exchanges)?;
-        Ok(WriteLoad { lost: churn.sent.saturating_sub(delivered), ..churn })
-    }
-
-    fn trial(&mut self, frames: &[Vec<u8>], rate: Rate, length: Duration) -> Result<Trial> {
-        let (before, cpu_before) = (netns::received(&self.sink)?, cpu_time(self.switch.pid())?);
-        let sent = self.generator.send(frames, rate, length)?;
-        let after = drain(&self.sink)?;
-        self.switch.check()?;
-        let cpu = cpu_time(self.switch.pid())?.saturating_sub(cpu_before);
-        let delivered = (after - before) as f64;
-        let seconds = sent.took.as_secs_f64();
-        Ok(Trial {
-            offered: sent.frames as f64 / seconds,
-            delivered: delivered / seconds,
-            loss: 1.0 - delivered / sent.frames as f64,
-            cpu_ns: cpu.as_nanos() as f64 / delivered,
-        })
-    }
-
-    /// Sends some frames one by one and compares the output with the expected one.
-    fn verify(&self, exchanges: &[Exchange]) -> Result<()> {
-        let sink = Sink::open(&self.sink)?;
-        for exchange in exchanges.iter().take(CHECKED_FRAMES as usize) {
-            self.generator.send_one(&exchange.sent)?;
-            let got =
-                sink.receive()?.with_context(|| format!("{}: no frame was received", self.switch.kind.title()))?;
-            let expected = exchange.expected.as_ref().context("a path without an expected frame")?;
-            ensure!(
-                &got == expected,
-                "{}: wrong frame\n  sent     {}\n  expected {}\n  got      {}",
-                self.switch.kind.title(),
-                hex(&exchange.sent),
-                hex(expected),
-                hex(&got)
-            );
-        }
-        Ok(())
-    }
-
-    /// Stops the switch, so that it uses no CPU time while another one is measured.
-    fn pause(&self) -> Result<()> {
-        self.signal(libc::SIGSTOP)
-    }
-
-    fn resume(&self) -> Result<()> {
-        self.signal(libc::SIGCONT)
-    }
-
-    fn signal(&self, signal: libc::c_int) -> Result<()> {
-        send_signal(self.switch.pid(), signal).context("the switch cannot be stopped or continued")
-    }
-}
-
-/// Waits until the sink receives nothing more, and returns its counter.
-pub fn drain(sink: &str) -> Result<u64> {
-    let deadline = Instant::now() + DRAIN_AT_MOST;
-    let mut last = (netns::received(sink)?, Instant::now());
-    while last.1.elapsed() < DRAIN_QUIET && Instant::now() < deadline {
-        std::thread::sleep(DRAIN_POLL);
-        let now = netns::received(sink)?;
-        if now != last.0 {
-            last = (now, Instant::now());
-        }
-    }
-    Ok(last.0)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
