@@ -11,8 +11,11 @@ use crate::entities::key::EntryKey;
 use crate::pipeline::Idled;
 use crate::shared::Shared;
 
-/// Interval at which idle timeouts are checked.
+/// Minimum interval at which idle timeouts are checked. Checks at this rate take 1 % of a processor.
 const SCAN_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Maximum interval, for entries that a program with an embedded switch writes without P4Runtime.
+const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum entries of one notification.
 const MAX_ENTRIES: usize = 256;
@@ -27,11 +30,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
     scan.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         scan.tick().await;
-        let Some(pipeline) = shared.live.load_full() else { continue };
-        let now_us = pipeline.dataplane.clock().now_us();
-        if !pipeline.has_idle_timeouts || pipeline.dataplane.next_idle_us().is_none_or(|due| due > now_us) {
+        let wait = until_next_timeout(&shared).unwrap_or(MAX_SCAN_INTERVAL).min(MAX_SCAN_INTERVAL);
+        if !wait.is_zero() {
+            let _ = tokio::time::timeout(wait, shared.entries_changed.notified()).await;
             continue;
         }
+        let Some(pipeline) = shared.live.load_full() else { continue };
+        let now_us = pipeline.dataplane.clock().now_us();
         for _ in 0..MAX_NOTIFICATIONS {
             let idled = pipeline.dataplane.idled(now_us, MAX_ENTRIES);
             let last = idled.len() < MAX_ENTRIES;
@@ -47,6 +52,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
             }
         }
     }
+}
+
+/// The time until an idle timeout may pass; `None` if no entry has one.
+fn until_next_timeout(shared: &Shared) -> Option<Duration> {
+    let pipeline = shared.live.load_full().filter(|pipeline| pipeline.has_idle_timeouts)?;
+    let due = pipeline.dataplane.next_idle_us()?;
+    Some(Duration::from_micros(due.saturating_sub(pipeline.dataplane.clock().now_us())))
 }
 
 /// The entries in their reported form: key fields, priority and metadata.

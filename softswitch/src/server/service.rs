@@ -117,6 +117,7 @@ impl P4Runtime for Service {
         let request = request.into_inner();
         let _gate = self.0.gate.write().await;
         let written = write(&self.0, request);
+        self.0.shared.entries_changed.notify_one();
         self.0.writes.add(written.as_ref().map_or_else(Status::code, |()| Code::Ok), 1);
         written.map(|()| Response::new(v1::WriteResponse {}))
     }

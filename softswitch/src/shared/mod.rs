@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::stream_message_response::Update;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::Code;
 
 use crate::entities::config::ForwardingPipeline;
@@ -86,6 +86,8 @@ pub(crate) struct Shared {
     pub(crate) cpu_port: PortId,
     /// The live pipeline.
     pub(crate) live: ArcSwapOption<ForwardingPipeline>,
+    /// Notified after a write or a commit, which may have brought an earlier idle timeout.
+    pub(crate) entries_changed: Notify,
     /// The primaries' streams, which receive packet-ins and notifications.
     pub(crate) primaries: ArcSwap<Vec<PrimaryStream>>,
     /// The target options for programs.
@@ -130,6 +132,7 @@ impl Shared {
             started: Instant::now(),
             cpu_port,
             live: ArcSwapOption::empty(),
+            entries_changed: Notify::new(),
             primaries: ArcSwap::default(),
             target,
             tracer: trace.map(Tracer::new).transpose()?.map(Mutex::new),
@@ -178,6 +181,7 @@ impl Shared {
         let _ = pipeline.carried.set(self.carried.clone());
         self.live.store(Some(pipeline));
         drop(telling);
+        self.entries_changed.notify_one();
         self.wake_all();
     }
 
