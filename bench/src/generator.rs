@@ -152,7 +152,9 @@ impl Sink {
         }
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
-            Some(libc::EAGAIN | libc::EINTR) => Ok(None),
+            Some(libc::EAGAIN) => Ok(None),
+            // A socket with a timeout does not restart by itself, as after the SIGCHLD of a switch that continues.
+            Some(libc::EINTR) => self.receive(),
             _ => Err(error).context("no frames can be received"),
         }
     }
