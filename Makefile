@@ -8,7 +8,7 @@ export CARGO_INCREMENTAL = 0
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
 	@echo 'make test   all checks that need no special machine: format, lints, unit, property, PTF and system tests'
-	@echo 'make bench  benchmarks, compared with BMv2 and etcd if they are on PATH; rewrites docs/benchmarks.md'
+	@echo 'make bench  benchmarks, compared with BMv2, Open vSwitch and etcd if they are on PATH; rewrites docs/benchmarks.md'
 	@echo '            MAPS=DIR: also evaluate network coordinates and anycast groups on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
