@@ -24,7 +24,7 @@ use serde_json::json;
 use super::operator::{Operator, until};
 use super::report::{Report, human, ms};
 use super::setup::{Lab, words};
-use super::steps::PATIENCE;
+use super::steps::{LOAD_PATIENCE, PATIENCE};
 use super::topology::{Host, LAPTOP, PHONE, PROTOCOL, PROVIDERS, ROUTER, SERVICE};
 
 /// Environment variable that marks the process in its own network namespace.
@@ -128,7 +128,7 @@ pub(super) async fn start(lab: &mut Lab, report: &mut Report) -> anyhow::Result<
     for gateway in &gateways {
         let operator = Operator::new(gateway.api)?;
         let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
-        until(PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await?;
+        until(LOAD_PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await?;
     }
     let took = began.elapsed();
     let line = format!("berlin, paris and oslo are up in {}: each a P4 switch and a controller", human(took));

@@ -16,6 +16,8 @@ use super::topology::{LINKS, PROVIDERS, Role};
 
 /// Timeout of a step's condition.
 pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+/// The same if it waits for switches that load the program. All compile it at once, for seconds each in a debug build.
+pub(super) const LOAD_PATIENCE: Duration = Duration::from_secs(90);
 /// Ping timeout, longer than the longest round trip.
 const LOST: Duration = Duration::from_millis(250);
 /// Pause between rounds of pings.
@@ -75,7 +77,8 @@ impl LabState<'_> {
         for &gateway in gateways {
             let operator = self.operator(gateway)?;
             let what = format!("the switch of gateway {gateway} holds its plan");
-            until(PATIENCE, &what, async || Ok((operator.own_switch().await?.state == "synced").then_some(()))).await?;
+            until(LOAD_PATIENCE, &what, async || Ok((operator.own_switch().await?.state == "synced").then_some(())))
+                .await?;
         }
         Ok(began.elapsed())
     }
@@ -364,13 +367,13 @@ impl LabState<'_> {
         self.lab.process("switch1")?.restart()?;
         let began = Instant::now();
         let answered = async || client.ping(address, ProviderId::ANY, LOST / 5).await;
-        let (_, took) = until(PATIENCE, "c1 is answered again", answered).await?;
+        let (_, took) = until(LOAD_PATIENCE, "c1 is answered again", answered).await?;
         let operator = self.operator(1)?;
         let resynced = async || {
             let switch = operator.own_switch().await?;
             Ok((switch.state == "synced" && switch.resyncs > before.resyncs).then_some(switch))
         };
-        let (switch, _) = until(PATIENCE, "the switch of berlin holds its plan", resynced).await?;
+        let (switch, _) = until(LOAD_PATIENCE, "the switch of berlin holds its plan", resynced).await?;
         let whole = began.elapsed();
         // On a busy machine r1's registration may expire while the switch is down, because its keepalives pass through
         // the switch.

@@ -18,8 +18,8 @@ use dmux_host::namespace::{self, NetNamespace};
 use serde_json::json;
 
 use super::{
-    CLIENTS, EchoConnection, FILE_SIZE, Lab, Machines, Operator, PATIENCE, Report, SERVER, attach, human, is_installed,
-    ms, program, skip, until, words,
+    CLIENTS, EchoConnection, FILE_SIZE, LOAD_PATIENCE, Lab, Machines, Operator, Report, SERVER, attach, human,
+    is_installed, ms, program, skip, until, words,
 };
 use crate::lab::anycast::text_record;
 use crate::lab::topology::LAPTOP;
@@ -147,7 +147,7 @@ async fn narrow_line(
     lab.process("switch1")?.restart()?;
     let operator = Operator::new(lab.topology.gateway(1).api)?;
     let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
-    until(PATIENCE, "the switch of berlin holds its plan", synced).await?;
+    until(LOAD_PATIENCE, "the switch of berlin holds its plan", synced).await?;
     let [berlin, paris] = LAPTOP;
     namespace::ip(&format!("link set {berlin} mtu {NARROW}"))?;
     let began = Instant::now();

@@ -29,7 +29,7 @@ use self::topology::{CLIENTS, PREFIX, as_number, nearest};
 use super::operator::{Operator, until};
 use super::report::{Report, human, ms};
 use super::setup::Lab;
-use super::steps::PATIENCE;
+use super::steps::{LOAD_PATIENCE, PATIENCE};
 use super::topology::Role;
 
 /// Systems with a gateway.
@@ -197,7 +197,7 @@ impl Internet<'_> {
             let served = |client| self.served_by(client).map(|(system, _)| system);
             Ok(clients.all(|(&system, client)| served(client) == nearest(system, announcing)).then_some(()))
         };
-        until(PATIENCE, "each client reaches the nearest gateway", arrived).await.map(drop)
+        until(LOAD_PATIENCE, "each client reaches the nearest gateway", arrived).await.map(drop)
     }
 
     /// Reports the path and the router of each client, and its losses since an event. Fails if a path ends at another

@@ -8,7 +8,7 @@ use super::network::wan;
 use super::topology::{as_number, gateway, router, site_as};
 use crate::lab::operator::{Operator, until};
 use crate::lab::setup::{Lab, site_config};
-use crate::lab::steps::PATIENCE;
+use crate::lab::steps::LOAD_PATIENCE;
 use crate::lab::topology::Gateway;
 
 /// Port of the switch to the system's router.
@@ -31,7 +31,7 @@ pub async fn start(lab: &mut Lab, sites: &[u8]) -> anyhow::Result<Duration> {
     for Gateway { name, api, .. } in &lab.topology.gateways {
         let operator = Operator::new(*api)?;
         let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
-        until(PATIENCE, &format!("the switch of {name} holds its plan"), synced).await?;
+        until(LOAD_PATIENCE, &format!("the switch of {name} holds its plan"), synced).await?;
     }
     for router in lab.topology.hosts.clone() {
         lab.start_router(router.name)?;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 pub use api::Api;
 
 /// Timeout of all conditions, long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Lines of each process's log that are printed when a test fails.
 const LAST_LINES: usize = 30;
 /// The gateway's address.
