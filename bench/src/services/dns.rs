@@ -13,7 +13,6 @@ use crate::table::Better;
 
 const PORT: u16 = 53;
 const GROUP_PORT: &str = "53/udp";
-/// Questions on each path, in all repetitions.
 const QUESTIONS: u64 = 10_000_000;
 const QUICK_QUESTIONS: u64 = 20_000;
 const REPETITIONS: usize = 4;
@@ -30,14 +29,19 @@ pub fn measure(network: &mut Network, plan: Plan) -> Result<Measured> {
         ("answers to a wrong client", "", Better::Lower),
         ("CPU time of the switch", "µs/question", Better::Lower),
     ];
-    let questions = if plan.quick { QUICK_QUESTIONS } else { QUESTIONS / REPETITIONS as u64 };
+    let questions = questions(plan) / plan.repetitions(REPETITIONS) as u64;
     let paths = [Via::Group, Via::Kernel, Via::Direct];
     Ok(compare(network, "DNS", &paths, plan.repetitions(REPETITIONS), quantities, |network, via| {
-        let before = network.switch_time()?;
+        let (before, questions) = (network.switch_time()?, via.share_of(questions));
         let Outcome { answered, lost, strayed, took } = ask(network, via, questions)?;
         let switch = (network.switch_time()? - before).as_secs_f64() * 1e6 / questions as f64;
         Ok([answered as f64 / took.as_secs_f64(), lost as f64, strayed as f64, switch])
     }))
+}
+
+/// Questions on each path, in all repetitions.
+pub fn questions(plan: Plan) -> u64 {
+    if plan.quick { QUICK_QUESTIONS } else { QUESTIONS }
 }
 
 fn ask(network: &Network, via: Via, questions: u64) -> Result<Outcome> {

@@ -176,24 +176,26 @@ fn notes(plan: Plan) -> Vec<String> {
             "Client, servers, two gateways (`dmux switch`, `dmux controller`) and a kernel with nftables in network \
              namespaces, connected by veth pairs with default offloads; all share the processors. Each server is the \
              only member of its group, with health checks as by default. Both sides translate both addresses. The \
-             paths are measured in turn: group, nftables, and the server itself. TCP congestion control: {}.",
+             paths are measured in turn: group, nftables, and the server itself, which gets a tenth of the time or \
+             questions. TCP congestion control: {}.",
             congestion_control.trim(),
         ),
         format!(
             "Short connections: `ab -c 50` and nginx with one process, a new TCP connection for each request of 6 \
-             bytes, {} s without a pause. To a server at another gateway: {} s, through two switches, but one hop with \
+             bytes, one run of {} s without a pause. To a server at another gateway: {} s, through two switches, but one hop with \
              nftables. Failed: `ab` counts refused and reset connections.",
             plan.seconds(plan.minutes * 60.0),
             plan.seconds(30.0),
         ),
         format!(
             "DNS: {} clients with {} programs each, which have {} open questions and use a new port after {}, and Knot \
-             DNS with one thread. Each question has its own name. An answer counts if it repeats the program's \
-             question, and a question is lost after 5 s.",
+             DNS with one thread. {} questions in all repetitions, each with its own name. An answer counts if it \
+             repeats the program's question, and a question is lost after 5 s.",
             network::CLIENTS,
             dns::PROGRAMS,
             questions::WINDOW,
             questions::PER_PORT,
+            number(dns::questions(plan) as f64),
         ),
         "The time of 100 downloads is that of the last one (`ab -c 100 -n 100`).".to_owned(),
     ]

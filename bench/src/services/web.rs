@@ -32,8 +32,8 @@ pub fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
         ("CPU time of the switch", "µs/request", Better::Lower),
     ];
     let (seconds, paths) = (plan.seconds(plan.minutes * 60.0), [Via::Group, Via::Kernel, Via::Direct]);
-    Ok(compare(network, "short connections", &paths, plan.repetitions(3), quantities, |network, via| {
-        request_repeatedly(network, Server::Near, via, seconds)
+    Ok(compare(network, "short connections", &paths, 1, quantities, |network, via| {
+        request_repeatedly(network, Server::Near, via, via.share_of(seconds))
     }))
 }
 
