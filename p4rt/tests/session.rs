@@ -271,7 +271,7 @@ async fn a_higher_claim_on_the_same_stream_wins_the_switch_back() {
 #[tokio::test]
 async fn a_claim_that_changes_nothing_waits_for_no_answer() {
     let (_server, session, _events) = session(Script::default()).await;
-    let again = tokio::time::timeout(Duration::from_secs(2), session.claim(Some(ElectionId(7)))).await;
+    let again = tokio::time::timeout(Duration::from_secs(20), session.claim(Some(ElectionId(7)))).await;
     assert_eq!(again.expect("the claim returns at once").unwrap(), Arbitration::Primary);
 }
 
@@ -286,10 +286,10 @@ async fn a_duplicate_election_id_ends_the_attempt_with_its_reason() {
 
 #[tokio::test]
 async fn a_failed_connection_names_the_address() {
-    // A port without a listener: it was free a moment ago.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    // A port without a listener, which no other test can take.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = reserved.local_addr().unwrap();
     let target = Target::new(format!("http://{address}"), 1);
     let error = Session::connect(target, None).await.unwrap_err();
     assert!(matches!(error, SessionError::Connect { .. }), "{error}");

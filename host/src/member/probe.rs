@@ -286,7 +286,8 @@ mod tests {
             unseen += u32::from(listener.accept().is_err());
         }
         assert!(unseen > 0, "the server has accepted each check");
-        drop(listener);
+        // Not closed, because a program that another test is starting holds a copy, and the port could be taken.
+        SockRef::from(&listener).shutdown(std::net::Shutdown::Read).unwrap();
         assert_eq!(run("tcp", ["", ""], server, PATIENCE).await, refused(server, "tcp"));
     }
 
@@ -329,7 +330,9 @@ mod tests {
         let why = format!("{server} does not answer a UDP question within 100ms");
         let unanswered = Err(Failure { kind: FailureKind::Silent, why });
         assert_eq!(run("udp", ["ping", ""], server, SHORT).await, unanswered);
-        drop(silent);
+        // The port now refuses all other senders. Closing it is not reliable: a program that another test is starting
+        // holds a copy of the socket.
+        silent.connect(server).unwrap();
         for question in ["", "ping"] {
             assert_eq!(run("udp", [question, ""], server, PATIENCE).await, refused(server, "udp"));
         }
