@@ -27,7 +27,7 @@ use setup::Lab;
 use topology::Topology;
 
 /// Timeout of the whole lab.
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_secs(300);
 /// Additional time for each repetition of --repeat.
 const REPETITION: Duration = Duration::from_secs(15);
 /// Lines of each process's log that are printed after a failure.

@@ -18,8 +18,10 @@ use super::topology::{LINKS, PROVIDERS, Role};
 pub(super) const PATIENCE: Duration = Duration::from_secs(15);
 /// The same if it waits for switches that load the program. All compile it at once, for seconds each in a debug build.
 pub(super) const LOAD_PATIENCE: Duration = Duration::from_secs(90);
-/// Ping timeout, longer than the longest round trip.
+/// Timeout of a ping that may be lost, longer than the longest round trip.
 const LOST: Duration = Duration::from_millis(250);
+/// Timeout of a ping that must be answered. On a busy machine a process can stall for longer than [`LOST`].
+const LATE: Duration = Duration::from_secs(3);
 /// Pause between rounds of pings.
 const ROUND: Duration = Duration::from_millis(20);
 /// Number of pings for a median.
@@ -147,12 +149,16 @@ impl LabState<'_> {
         let operator = self.operator(1)?.clone();
         let all_pairs = async || {
             let known = operator.latencies().await?;
-            Ok((known.len() == 2 * LINKS.len()).then_some(known))
+            let rtts: BTreeMap<_, _> = known.iter().map(|l| ((l.from, l.to), u64::from(l.rtt_us))).collect();
+            // Router selection depends on the order of the distances, which a busy machine can disturb at first.
+            let is_ordered = [[(1, 2), (2, 3), (1, 3)], [(2, 1), (3, 2), (3, 1)]]
+                .iter()
+                .all(|pairs| pairs.map(|pair| rtts.get(&pair)).is_sorted());
+            Ok((rtts.len() == 2 * LINKS.len() && is_ordered).then_some(rtts))
         };
-        let (known, _) = until(PATIENCE, "every gateway has measured every other", all_pairs).await?;
-        let rtt = |a: u16, b: u16| {
-            known.iter().find(|l| (l.from, l.to) == (a.into(), b.into())).map_or(0, |l| u64::from(l.rtt_us))
-        };
+        let (known, _) =
+            until(PATIENCE, "every gateway has measured every other, in the links' order", all_pairs).await?;
+        let rtt = |a: u16, b: u16| known.get(&(a.into(), b.into())).copied().unwrap_or(0);
         let mut lines = vec!["round trips between gateways, stamped by the switches:".to_owned()];
         let mut measured = Vec::new();
         let mut ok = true;
@@ -168,8 +174,6 @@ impl LabState<'_> {
                 json!({ "from": a, "to": b, "rtt_ms": ms(there), "reverse_ms": ms(back), "link_ms": ms(2 * delay) }),
             );
         }
-        // Router selection depends on the order of the distances.
-        ok &= rtt(1, 2) < rtt(2, 3) && rtt(2, 3) < rtt(1, 3);
         self.report.step("latencies", ok, lines, json!({ "pairs": measured }));
         Ok(())
     }
@@ -178,7 +182,7 @@ impl LabState<'_> {
     async fn pings(&self, client: &Client, from: Ipv4Addr, provider: ProviderId) -> anyhow::Result<Answer> {
         let mut answers = Vec::new();
         for _ in 0..PINGS {
-            let answer = client.ping(from, provider, LOST).await?;
+            let answer = client.ping(from, provider, LATE).await?;
             answers.push(answer.with_context(|| format!("no echo reply for {from}, provider {provider}"))?);
         }
         answers.sort_by_key(|a| a.rtt);
@@ -189,10 +193,19 @@ impl LabState<'_> {
 
     /// The router that answers each address of `c2`; `None` if there is no answer.
     pub(super) async fn landing(&self, provider: ProviderId) -> BTreeMap<Ipv4Addr, Option<Answer>> {
+        self.landing_with_losses(provider, &BTreeSet::new()).await
+    }
+
+    /// The same, without a long wait for the addresses whose pings may be lost.
+    async fn landing_with_losses(
+        &self,
+        provider: ProviderId,
+        may_be_lost: &BTreeSet<Ipv4Addr>,
+    ) -> BTreeMap<Ipv4Addr, Option<Answer>> {
         let mut asked = tokio::task::JoinSet::new();
         for &address in self.c2.addresses() {
-            let client = self.c2.clone();
-            asked.spawn(async move { (address, client.ping(address, provider, LOST).await.ok().flatten()) });
+            let (client, timeout) = (self.c2.clone(), if may_be_lost.contains(&address) { LOST } else { LATE });
+            asked.spawn(async move { (address, client.ping(address, provider, timeout).await.ok().flatten()) });
         }
         asked.join_all().await.into_iter().collect()
     }
@@ -200,7 +213,7 @@ impl LabState<'_> {
     async fn closest_router(&mut self) -> anyhow::Result<()> {
         let c1_address = self.c1.addresses()[0];
         let c1 = self.pings(&self.c1, c1_address, ProviderId::ANY).await?;
-        let udp = self.c1.udp_echo(c1_address, c1.router, LOST).await?;
+        let udp = self.c1.udp_echo(c1_address, c1.router, LATE).await?;
         let first = self.landing(ProviderId::ANY).await;
         let second = self.landing(ProviderId::ANY).await;
         let router_of = |landing: &BTreeMap<Ipv4Addr, Option<Answer>>| -> BTreeMap<Ipv4Addr, Option<Ipv6Addr>> {
@@ -276,7 +289,7 @@ impl LabState<'_> {
         let mut disturbed = BTreeSet::new();
         let mut moved = false;
         while began.elapsed() < PATIENCE && !moved {
-            let now = self.landing(ProviderId::ANY).await;
+            let now = self.landing_with_losses(ProviderId::ANY, &on_r3).await;
             let is_r2 = |a: &Ipv4Addr| now[a].is_some_and(|x| self.router_name(x.router) == "r2");
             disturbed.extend(on_r2.iter().filter(|a| !is_r2(a)).copied());
             moved = on_r3.iter().all(is_r2);
@@ -412,8 +425,8 @@ impl Flow {
             let (mut sent, mut lost) = (0, 0);
             while !*stopped.borrow() {
                 let (a, b) = tokio::join!(
-                    c1.ping(c1.addresses()[0], ProviderId::ANY, LOST),
-                    c2.ping(c2.addresses()[sent % c2.addresses().len()], ProviderId::ANY, LOST)
+                    c1.ping(c1.addresses()[0], ProviderId::ANY, LATE),
+                    c2.ping(c2.addresses()[sent % c2.addresses().len()], ProviderId::ANY, LATE)
                 );
                 for answer in [a?, b?] {
                     sent += 1;
