@@ -16,6 +16,7 @@
 //!             joining       a controller joins a cluster with 100,000 registrations
 //!             groups        a million flows to anycast groups, and joins of members
 //!             metalinks     10,000 on one gateway: connecting, and renewing their leases
+//!             sockets       a metanet's sockets: CPU, queues, 10,000 of them: beside UDP
 //!             hosts         programs of two hosts, over dmux: beside wireguard-go
 //!             failover      connectivity after the failure of a site, a gateway, a router
 //!             routing       routes of FRR and BIRD to a gateway that fails, restarts, is drained
@@ -75,6 +76,7 @@ mod routing;
 mod scale;
 mod search;
 mod services;
+mod sockets;
 mod switches;
 mod table;
 mod test_network;
@@ -116,7 +118,7 @@ pub struct Options {
     /// The gateway program: path without .json and .p4info.txtpb [default: bmv2-configs/gateway]
     #[arg(long, value_name = "PREFIX", default_value_os_t = root().join("bmv2-configs/gateway"), hide_default_value = true)]
     pipeline: PathBuf,
-    /// Output file of the table [default: docs/benchmarks.md]
+    /// Output file of the table; the section sockets draws sockets.svg beside it [default: docs/benchmarks.md]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// A checkout of an earlier commit, after `cargo build --release` in it: the peer of the section pipeline
@@ -269,6 +271,8 @@ enum Name {
     Groups,
     /// 10,000 metalinks on one gateway: connecting, and renewing their leases
     Metalinks,
+    /// Sockets of a metanet beside UDP sockets: CPU, isolation, 10,000 sockets (needs root)
+    Sockets,
     /// Programs of two hosts over dmux, and over wireguard-go
     Hosts,
     /// Client connectivity after the failure of a site, a gateway or a router
@@ -329,6 +333,8 @@ fn bench(options: &Options) -> Result<()> {
     let beside = own.parent().context("cannot find this program's folder")?;
     let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(beside)?;
 
+    let is_whole = options.only.is_empty() && !options.quick;
+    let out = options.out.clone().or_else(|| is_whole.then(|| root.join("docs/benchmarks.md")));
     let mut about = machine::describe(&root);
     let disturbed = machine::wait_until_calm();
     let mut sections = Vec::new();
@@ -357,6 +363,10 @@ fn bench(options: &Options) -> Result<()> {
             }
             Name::Groups => ("anycast groups", groups::measure(options, dir.path())),
             Name::Metalinks => ("10 000 metalinks on one gateway", metalinks::measure(options, dir.path())),
+            Name::Sockets => {
+                let svg = out.as_ref().map(|out| out.with_file_name("sockets.svg"));
+                (sockets::TITLE, sockets::measure(options, svg.as_deref()))
+            }
             Name::Hosts => ("two hosts over dmux", hosts::measure(options, dir.path())),
             Name::Failover => ("failover, three sites", failover::measure(options, dir.path())),
             Name::Routing => (routing::TITLE, routing::measure(options)),
@@ -377,11 +387,7 @@ fn bench(options: &Options) -> Result<()> {
     if let Some(note) = &disturbed {
         println!("{note}");
     }
-    let out = match &options.out {
-        Some(out) => out.clone(),
-        None if options.only.is_empty() && !options.quick => root.join("docs/benchmarks.md"),
-        None => return Ok(()),
-    };
+    let Some(out) = out else { return Ok(()) };
     let kept = std::fs::read_to_string(&out).ok().and_then(|old| old.find(KEPT).map(|at| old[at..].to_owned()));
     let written = document(&about, disturbed.as_deref(), &sections) + kept.as_deref().unwrap_or_default();
     std::fs::write(&out, written).with_context(|| format!("{} cannot be written", out.display()))?;

@@ -1,5 +1,7 @@
 //! `dmux endpoint`: an endpoint on an access LAN, with metalinks to metanets.
 
+mod sockets;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -8,7 +10,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::LeaseKind;
 use dmux_host::credentials::{ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
@@ -23,6 +25,7 @@ use dmux_wire::metalink::{Lease, MetanetId, Offer};
 use dmux_wire::{MacAddr, Rate};
 use serde_json::{Value, json};
 
+use self::sockets::{Sockets, SocketsArgs};
 use crate::api_client::Format;
 use crate::credentials::Files;
 use crate::input::network_address;
@@ -36,12 +39,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Run an endpoint on an access LAN: attach to the gateway, and lease metalinks to metanets.
 ///
 /// Prints one line for each event. Without --connect it only shows which metanets the gateway offers. Packets of a
-/// metanet are exchanged with a program as UDP datagrams (--carry), and sent no faster than the granted rate. SIGTERM
-/// and SIGINT release the metalinks and stop.
+/// metanet are exchanged with programs through sockets (--sockets), or with one program as UDP datagrams (--carry), and
+/// sent no faster than the granted rate. SIGTERM and SIGINT release the metalinks and stop.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("port").args(["interface", "link"]))]
+#[command(group = ArgGroup::new("packets").args(["connect", "sockets"]).multiple(true))]
 pub struct EndpointArgs {
     /// Network interface on the access LAN. Requires root or CAP_NET_RAW.
-    #[arg(long, value_name = "NAME", required_unless_present = "link", conflicts_with = "link")]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["link", "sockets"])]
     interface: Option<String>,
     /// Connect to a port of a `dmux switch` by frames in UDP datagrams, instead of an interface: udp:LOCAL>REMOTE.
     #[arg(long, value_name = "LINK", requires = "mac")]
@@ -51,14 +56,14 @@ pub struct EndpointArgs {
     mac: Option<MacAddr>,
     /// Lease a metalink to a metanet, at a rate, for a short (default) or long lease: 41@15M or 41:7@15M:long. Repeat
     /// for more.
-    #[arg(long, value_name = "PROTOCOL[:PROVIDER]@RATE[:LEASE]")]
+    #[arg(long, value_name = "PROTOCOL[:PROVIDER]@RATE[:LEASE]", requires = "port")]
     connect: Vec<Connect>,
     /// Exchange the packets of a metanet with a program on this machine, one in each UDP datagram: 41=udp:LOCAL>REMOTE.
     #[arg(long, value_name = "PROTOCOL[:PROVIDER]=LINK", requires = "connect")]
     carry: Vec<Carry>,
     /// Service address of the dmux network, or its name, to which packets are tunnelled while there is no metalink. The
     /// port is 51700 unless given.
-    #[arg(long, value_name = "ADDRESS[:PORT]", requires = "connect", value_parser = network_address)]
+    #[arg(long, value_name = "ADDRESS[:PORT]", requires = "packets", value_parser = network_address)]
     tunnel: Option<SocketAddrV4>,
     /// Directory with endpoint.crt and endpoint.key, as written by `dmux ca endpoint`, for access links that require
     /// certificates.
@@ -73,6 +78,8 @@ pub struct EndpointArgs {
     /// Output format: text, or one JSON object a line.
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
+    #[command(flatten)]
+    sockets: SocketsArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,12 +168,15 @@ impl EndpointArgs {
 /// Runs `dmux endpoint` until SIGTERM or SIGINT.
 pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     let wanted = args.wanted()?;
+    if args.sockets.are_enabled() && wanted.is_empty() {
+        return sockets::run_through_tunnel(&args).await;
+    }
     let carriers = args.carriers(&wanted)?;
     let mut users = Vec::new();
     for link in carriers {
         users.push(link.map(FrameLink::open).transpose().context("--carry")?);
     }
-    let tunnel = match args.tunnel {
+    let tunnel = match args.tunnel.filter(|_| !args.sockets.are_enabled()) {
         Some(service) => Some(Tunnel::open(service).await.context("--tunnel")?),
         None => None,
     };
@@ -178,6 +188,7 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     let config = EndpointConfig { mac, wanted: wanted.clone(), timers: RetryPolicy::default() };
     let core = EndpointCore::new(config, credentials.clone(), rand::random());
     let told = signals::terminated().context("signals cannot be waited for")?;
+    let mut sockets = Sockets::start_on(&args, &port, mac)?;
     let seen = tokio::sync::Notify::new();
     let has_gateway = Cell::new(false);
     let stop = async {
@@ -193,6 +204,9 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     }
     let carried = daemon
         .run(stop, |now, event| {
+            if let Some(sockets) = &mut sockets {
+                sockets.on(event);
+            }
             say(&line(now, event, args.output));
             match event {
                 Event::Found(_) => has_gateway.set(true),
@@ -204,8 +218,12 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
             }
         })
         .await
-        .context("the access LAN failed; start the endpoint again")?;
-    for (wanted, carried) in wanted.iter().zip(carried) {
+        .context("the access LAN failed; start the endpoint again");
+    if let Some(sockets) = sockets {
+        sockets.stop().await;
+        return carried.map(drop);
+    }
+    for (wanted, carried) in wanted.iter().zip(carried?) {
         let metanet = shown(wanted.metanet);
         let MetaframeCounters { sent, received, tunnelled, dropped } = carried;
         let sums = match args.output {
@@ -411,6 +429,11 @@ mod tests {
             "--interface eth0 --certificate a",
             "--interface eth0 --credentials a --certificate b --key c",
             "--interface eth0 --carry 41=udp:127.0.0.1:3>127.0.0.1:4",
+            "--interface eth0 --tunnel 198.51.100.1",
+            "--sockets --connect 41@1M",
+            "--sockets --interface eth0 --connect 41@1M --carry 41=udp:127.0.0.1:3>127.0.0.1:4",
+            "--sockets --tunnel 198.51.100.1 --link-rate 100M",
+            "--interface eth0 --connect 41@1M --socket-group users",
         ] {
             assert!(parse(bad).is_err(), "{bad}");
         }

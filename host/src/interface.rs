@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::ptr;
 
 use dmux_wire::offload::{OFFLOAD_LEN, Offload};
-use dmux_wire::{MacAddr, ethernet};
+use dmux_wire::{MLI_DISCOVERY, MLI_MAX, MacAddr, PROVISIONED_MLI_MAX, ethernet};
 use socket2::{Domain, MaybeUninitSlice, MsgHdrMut, SockAddr, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
@@ -53,7 +53,8 @@ impl Interface {
         };
         set_packet_option(&socket, libc::PACKET_ADD_MEMBERSHIP, &promiscuous)
             .map_err(|e| fail("cannot enable promiscuous mode", e))?;
-        socket.bind(&address_of(index)?).map_err(|e| fail("cannot bind the socket", e))?;
+        // All protocols, because VLAN tags are reported only to such sockets.
+        socket.bind(&packet_address(index, libc::ETH_P_ALL as u16)?).map_err(|e| fail("cannot bind the socket", e))?;
         let mac = hardware_address(&socket)?.ok_or_else(|| fail("not Ethernet", io::ErrorKind::Unsupported.into()))?;
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
@@ -64,6 +65,13 @@ impl Interface {
     /// Its Ethernet address.
     pub fn mac(&self) -> MacAddr {
         self.mac
+    }
+
+    /// Leaves the frames of metalinks to the kernel, and sends with this priority in the interface's queues. Requires
+    /// CAP_NET_ADMIN.
+    pub fn restrict_to_control_messages(&self, priority: u32) -> io::Result<()> {
+        self.socket.get_ref().attach_filter(&control_only())?;
+        self.socket.get_ref().set_priority(priority)
     }
 
     /// Sends a frame. It is dropped if the interface has no carrier or a full queue.
@@ -156,14 +164,34 @@ fn insert_vlan_tag(buffer: &mut [u8], length: usize, tag: Option<[u8; 4]>) -> us
 
 /// A BPF filter for the substrate's EtherType. The kernel has stripped the VLAN tag before it runs.
 fn substrate_only() -> [SockFilter; 4] {
-    let statement = |code: u32, k| SockFilter::new(code as u16, 0, 0, k);
-    let jump = |code: u32, k, yes, no| SockFilter::new(code as u16, yes, no, k);
     [
         statement(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, ADDRESSES as u32),
         jump(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, ethernet::SUBSTRATE.into(), 0, 1),
         statement(libc::BPF_RET | libc::BPF_K, u32::MAX),
         statement(libc::BPF_RET | libc::BPF_K, 0),
     ]
+}
+
+/// A BPF filter for substrate frames whose MLI is that of no provisioned metalink.
+fn control_only() -> [SockFilter; 8] {
+    [
+        statement(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, ADDRESSES as u32),
+        jump(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, ethernet::SUBSTRATE.into(), 0, 5),
+        statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, ADDRESSES as u32 + 2),
+        statement(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, MLI_MAX),
+        jump(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, MLI_DISCOVERY, 1, 0),
+        jump(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, PROVISIONED_MLI_MAX, 0, 1),
+        statement(libc::BPF_RET | libc::BPF_K, u32::MAX),
+        statement(libc::BPF_RET | libc::BPF_K, 0),
+    ]
+}
+
+fn statement(code: u32, k: u32) -> SockFilter {
+    jump(code, k, 0, 0)
+}
+
+fn jump(code: u32, k: u32, yes: u8, no: u8) -> SockFilter {
+    SockFilter::new(code as u16, yes, no, k)
 }
 
 /// `T` is the option's type; for most options a `c_int`.
@@ -175,14 +203,14 @@ fn set_packet_option<T>(socket: &Socket, option: c_int, value: &T) -> io::Result
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// The address of one interface and all protocols, because VLAN tags are reported only to sockets of all protocols.
-fn address_of(index: c_int) -> io::Result<SockAddr> {
+/// The address of a packet socket: an interface and an EtherType.
+pub(crate) fn packet_address(index: c_int, ether_type: u16) -> io::Result<SockAddr> {
     let init = |storage: *mut socket2::SockAddrStorage, length: *mut libc::socklen_t| {
         let address = storage.cast::<libc::sockaddr_ll>();
         // SAFETY: the storage is zeroed, and large enough and aligned for every kind of address.
         unsafe {
             (*address).sll_family = libc::AF_PACKET as u16;
-            (*address).sll_protocol = (libc::ETH_P_ALL as u16).to_be();
+            (*address).sll_protocol = ether_type.to_be();
             (*address).sll_ifindex = index;
             *length = mem::size_of::<libc::sockaddr_ll>() as libc::socklen_t;
         }

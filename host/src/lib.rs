@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`router`] | the IPvN router adaptor: registers, sends keepalives, de-tunnels packets, sends answers |
 //! | [`endpoint`] | an endpoint on an access LAN: discovers, attaches, connects to metanets by metalinks |
+//! | [`sockets`] | sockets of metanets' protocols, whose packets the kernel moves |
 //! | [`member`] | a server's membership in an anycast group (pure) |
 //! | [`dsr`] | direct server return (DSR): a server with the group's own address |
 //! | [`tunnel`] | a client for the programs of this machine: tunnels what the kernel routes to a TUN device |
@@ -41,6 +42,7 @@ mod retry_policy;
 pub mod router;
 pub mod secure;
 pub mod silence_reports;
+pub mod sockets;
 pub mod station;
 pub mod status;
 mod transport;

@@ -20,7 +20,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "dmux-controller",
         &["dmux-api", "dmux-raft-store", "dmux-tables", "dmux-metrics", "dmux-p4rt", "dmux-tls", "dmux-wire"],
     ),
-    ("dmux-host", &["dmux-wire"]),
+    ("dmux-metanet", &[]),
+    ("dmux-host", &["dmux-metanet", "dmux-wire"]),
+    ("dmux-mdp", &["dmux-host", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
     ("dmux-conformance", &["dmux-softswitch", "dmux-p4rt", "dmux-wire"]),
 ];

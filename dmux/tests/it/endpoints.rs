@@ -49,7 +49,7 @@ fn events(endpoint: &Process) -> Vec<Value> {
 }
 
 /// Waits for an event of a kind, after `skip` others of that kind.
-fn event(endpoint: &Process, kind: &str, skip: usize) -> Value {
+pub fn event(endpoint: &Process, kind: &str, skip: usize) -> Value {
     wait(&format!("event {kind}"), || events(endpoint).into_iter().filter(|e| e["event"] == kind).nth(skip))
 }
 

@@ -46,6 +46,7 @@ mod registry;
 mod rejoin;
 mod remote;
 mod sites;
+mod sockets;
 mod standby;
 mod support;
 mod switch_flags;

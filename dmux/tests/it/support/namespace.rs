@@ -14,12 +14,23 @@ const PASSED: &str = "all checks passed";
 /// Runs `body` in a network namespace. For this the test binary is started again in `unshare`, with `test`, the name of
 /// the calling test.
 pub fn inside(test: &str, body: impl FnOnce()) {
+    run_again(namespace::apart(&std::env::current_exe().expect("this binary")), test, body);
+}
+
+/// As [`inside`], without a user namespace, in which no BPF programs can be loaded.
+pub fn inside_as_root(test: &str, body: impl FnOnce()) {
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--"]).arg(std::env::current_exe().expect("this binary"));
+    run_again(command, test, body);
+}
+
+fn run_again(mut this_binary: Command, test: &str, body: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         body();
         println!("{PASSED}");
         return;
     }
-    let inner = namespace::apart(&std::env::current_exe().expect("this binary"))
+    let inner = this_binary
         .args(["--nocapture", "--include-ignored", test])
         .env(INSIDE, "1")
         .output()

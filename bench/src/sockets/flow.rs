@@ -1,0 +1,108 @@
+//! A flow of full datagrams, as fast as its socket takes them: a sending and a receiving thread.
+
+use std::io::{self, ErrorKind};
+use std::net::UdpSocket;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use dmux_mdp::{Address, HEADER, MAX_DATA, Socket};
+
+/// Silence after which a stopped flow's queue is empty.
+const DRAINED: Duration = Duration::from_millis(100);
+/// Enough for 20 ms at 1 Gbit/s, in which a receiver may have no processor.
+const RECEIVE_BUFFER: libc::c_int = 4 << 20;
+/// Bytes of a frame besides its data.
+const MDP_HEADERS: usize = 14 + 4 + 4 + HEADER;
+const UDP_HEADERS: usize = 14 + 20 + 8;
+
+pub enum Sender {
+    Mdp(Socket, Address),
+    /// A connected socket.
+    Udp(UdpSocket),
+}
+
+pub enum Receiver {
+    Mdp(Socket),
+    Udp(UdpSocket),
+}
+
+#[derive(Default)]
+struct Shared {
+    is_stopped: AtomicBool,
+    bits: AtomicU64,
+}
+
+pub struct Flow {
+    shared: Arc<Shared>,
+    threads: [JoinHandle<io::Result<()>>; 2],
+}
+
+impl Flow {
+    pub fn start((sender, receiver): (Sender, Receiver)) -> Result<Self> {
+        match &receiver {
+            Receiver::Mdp(socket) => socket.packets.set_read_timeout(Some(DRAINED)).and(enlarge(socket.as_raw_fd()))?,
+            Receiver::Udp(socket) => socket.set_read_timeout(Some(DRAINED)).and(enlarge(socket.as_raw_fd()))?,
+        }
+        let shared = Arc::new(Shared::default());
+        let (sending, receiving) = (shared.clone(), shared.clone());
+        let threads =
+            [thread::spawn(move || send(&sender, &sending)), thread::spawn(move || receive(&receiver, &receiving))];
+        Ok(Self { shared, threads })
+    }
+
+    /// Bits of all received frames.
+    pub fn received_bits(&self) -> u64 {
+        self.shared.bits.load(Relaxed)
+    }
+
+    /// Stops sending, without waiting for the queued packets.
+    pub fn stop_sending(&self) {
+        self.shared.is_stopped.store(true, Relaxed);
+    }
+
+    pub fn stop(self) -> Result<()> {
+        self.stop_sending();
+        self.threads
+            .into_iter()
+            .try_for_each(|thread| Ok(thread.join().map_err(|_| anyhow!("a flow has panicked"))??))
+    }
+}
+
+fn send(sender: &Sender, shared: &Shared) -> io::Result<()> {
+    let data = [7; MAX_DATA];
+    while !shared.is_stopped.load(Relaxed) {
+        match sender {
+            Sender::Mdp(socket, to) => socket.send_to(&data, *to)?,
+            Sender::Udp(socket) => drop(socket.send(&data)?),
+        }
+    }
+    Ok(())
+}
+
+fn receive(receiver: &Receiver, shared: &Shared) -> io::Result<()> {
+    let mut data = [0; MAX_DATA];
+    loop {
+        let frame = match receiver {
+            Receiver::Mdp(socket) => socket.recv_from(&mut data).map(|(length, _)| MDP_HEADERS + length),
+            Receiver::Udp(socket) => socket.recv(&mut data).map(|length| UDP_HEADERS + length),
+        };
+        match frame {
+            Ok(bytes) => drop(shared.bits.fetch_add(bytes as u64 * 8, Relaxed)),
+            Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Err(error),
+            Err(_) if shared.is_stopped.load(Relaxed) => return Ok(()),
+            Err(_) => {}
+        }
+    }
+}
+
+fn enlarge(socket: RawFd) -> io::Result<()> {
+    let (size, length) = (RECEIVE_BUFFER, size_of::<libc::c_int>() as libc::socklen_t);
+    // SAFETY: the value is live, and its size is given.
+    let result =
+        unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, (&raw const size).cast(), length) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}

@@ -1,0 +1,111 @@
+//! A connection of a program or a control daemon to the endpoint, and its user's permissions.
+
+use std::ffi::CString;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+use dmux_metanet::messages::{Addresses, Answer};
+use dmux_metanet::{Refusal, RefusalCode, User, channel};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use socket2::Socket;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use super::private_namespace::check;
+
+const SO_PEERGROUPS: libc::c_int = 59;
+/// The kernel's maximum number of supplementary groups.
+const MAX_GROUPS: usize = 65_536;
+/// Buffer for a group's entry with all its members.
+const MAX_GROUP_ENTRY: usize = 1 << 20;
+
+/// A non-blocking connection.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) connection: Socket,
+    pub(super) user: User,
+}
+
+impl Client {
+    pub(super) fn new(connection: Socket) -> io::Result<Self> {
+        connection.set_nonblocking(true)?;
+        let mut peer = [libc::ucred { pid: 0, uid: 0, gid: 0 }];
+        peer_option(&connection, libc::SO_PEERCRED, &mut peer)?;
+        let [libc::ucred { pid, uid, gid }] = peer;
+        Ok(Self { connection, user: User { uid, gid, pid } })
+    }
+
+    /// Sends the only answer of a connection, for which its buffer has room. The client may have gone.
+    pub(super) fn answer(&self, answer: Result<Addresses, Refusal>, descriptor: Option<BorrowedFd<'_>>) {
+        if let Err(error) = channel::send(self.connection.as_fd(), &Answer::from(answer), descriptor) {
+            tracing::debug!(%error, "cannot answer a request");
+        }
+    }
+
+    pub(super) fn refuse(&self, refusal: Refusal) {
+        self.answer(Err(refusal), None);
+    }
+
+    /// Checks that the user is root, the endpoint's own, or in a group, given by name or number. The name is resolved
+    /// each time, so a new group needs no restart. May block.
+    pub(super) fn require_group(&self, group: &str, purpose: &str) -> Result<(), Refusal> {
+        let uid = self.user.uid;
+        // SAFETY: takes no arguments.
+        if uid == 0 || uid == unsafe { libc::geteuid() } {
+            return Ok(());
+        }
+        let remedy = match group_id(group) {
+            Some(gid) if gid == self.user.gid || self.groups().contains(&gid) => return Ok(()),
+            Some(_) => String::new(),
+            None => format!("`groupadd --system {group}` and "),
+        };
+        let why = format!(
+            "user {uid} may not {purpose}, because it is not in the group {group}: run {remedy}`usermod -aG {group} USER` \
+             as root, and log in again"
+        );
+        Err(Refusal::new(RefusalCode::Denied, why))
+    }
+
+    fn groups(&self) -> Vec<libc::gid_t> {
+        let mut groups = vec![0; MAX_GROUPS];
+        let count = peer_option(&self.connection, SO_PEERGROUPS, &mut groups).unwrap_or(0);
+        groups.truncate(count);
+        groups
+    }
+}
+
+/// The next message of a connection. Cancel safe.
+pub(super) async fn receive<T: DeserializeOwned>(
+    from: &AsyncFd<impl AsRawFd + AsFd>,
+) -> io::Result<(T, Option<OwnedFd>)> {
+    from.async_io(Interest::READABLE, |from| channel::receive(from.as_fd())).await
+}
+
+/// Sends a message. Cancel safe.
+pub(super) async fn send(to: &AsyncFd<Socket>, message: &impl Serialize) -> io::Result<()> {
+    to.async_io(Interest::WRITABLE, |to| channel::send(to.as_fd(), message, None)).await
+}
+
+/// Reads an option whose value is an array of integers or of structures of them. Returns the number of elements.
+fn peer_option<T>(socket: &Socket, name: libc::c_int, values: &mut [T]) -> io::Result<usize> {
+    let mut length = size_of_val(values) as libc::socklen_t;
+    // SAFETY: the values are live, their size is given, and any bytes are valid for them.
+    let result = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, values.as_mut_ptr().cast(), &raw mut length)
+    };
+    check(result).map(|()| length as usize / size_of::<T>())
+}
+
+fn group_id(group: &str) -> Option<libc::gid_t> {
+    if let Ok(number) = group.parse() {
+        return Some(number);
+    }
+    let (name, mut buffer) = (CString::new(group).ok()?, vec![0; MAX_GROUP_ENTRY]);
+    // SAFETY: zero is valid for the entry. All pointers are live, and the buffer's size is given.
+    unsafe {
+        let (mut entry, mut found) = (std::mem::zeroed::<libc::group>(), std::ptr::null_mut());
+        libc::getgrnam_r(name.as_ptr(), &raw mut entry, buffer.as_mut_ptr(), buffer.len(), &raw mut found);
+        (!found.is_null()).then_some(entry.gr_gid)
+    }
+}

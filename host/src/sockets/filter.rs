@@ -1,0 +1,273 @@
+//! A control daemon's filter in classic BPF: its check, and its translation into a part of an eBPF program. Pure.
+//!
+//! A checked filter ends, because it only jumps forwards, and reads nothing but the packet and its own scratch memory.
+
+use dmux_metanet::Instruction;
+use thiserror::Error;
+
+use super::bpf::assembler::Register::{self, R0, R1, R2, R3, R4, R6, R7, R8, R9, R10};
+use super::bpf::assembler::{ADD, AND, Assembler, JEQ, JGT, JNE, LSH, Label, MOV, Operand, Size};
+
+/// Maximum number of instructions of a filter.
+pub const MAX_FILTER: usize = 512;
+/// Words of scratch memory.
+const MEMORY_WORDS: u32 = 16;
+/// Maximum offset of a load. Above it are the kernel's extensions, which read more than the packet.
+const MAX_OFFSET: u32 = 0xffff;
+/// Bytes at the top of the stack that a filter uses: its scratch memory, and the result of a load.
+pub(super) const STACK: i16 = 72;
+/// The helper function `bpf_skb_load_bytes`.
+pub(super) const LOAD_BYTES: i32 = 26;
+
+/// The registers of classic BPF, and the packet's length.
+const A: Register = R7;
+const X: Register = R8;
+const LENGTH: Register = R9;
+const DIV: u8 = 0x30;
+const RSH: u8 = 0x70;
+const NEG: u8 = 0x80;
+const MOD: u8 = 0x90;
+
+/// Reason why a filter is refused. Instructions count from 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub(super) enum FilterError {
+    #[error("the filter has {0} instructions: shorten it to {MAX_FILTER}")]
+    TooLong(usize),
+    #[error("the filter does not end after instruction {0}: let all jumps go forwards, and all paths end with `ret`")]
+    Endless(usize),
+    #[error("instruction {0} of the filter has an unknown code: use classic BPF")]
+    Unknown(usize),
+    #[error("instruction {0} of the filter reads outside the packet and M[0] to M[15]: use no extensions of Linux")]
+    Outside(usize),
+    #[error("instruction {0} of the filter divides by zero or shifts by more than 31: correct its operand")]
+    Undefined(usize),
+    #[error("the filter accepts no packet: return another value than 0 for a valid header")]
+    AcceptsNothing,
+}
+
+/// A decoded instruction. Jumps have the positions of their targets.
+#[derive(Debug, Clone, Copy)]
+enum Operation {
+    Move(Register, Operand),
+    Load {
+        bytes: u8,
+        offset: u32,
+        indexed: bool,
+    },
+    /// X = 4 × the lower half of a byte: the length of an IPv4 header.
+    LoadHeaderLength(u32),
+    LoadMemory(Register, u32),
+    StoreMemory(Register, u32),
+    Arithmetic(u8, Operand),
+    Jump(usize),
+    Branch {
+        condition: u8,
+        operand: Operand,
+        yes: usize,
+        no: usize,
+    },
+    Return(bool),
+    ReturnA,
+}
+
+/// A checked filter. Unreachable instructions are `None`, because the kernel refuses programs that have any.
+#[derive(Debug, Clone)]
+pub(super) struct Filter(Vec<Option<Operation>>);
+
+impl Filter {
+    pub(super) fn check(instructions: &[Instruction]) -> Result<Self, FilterError> {
+        if instructions.is_empty() {
+            return Ok(Self(vec![Some(Operation::Return(true))]));
+        }
+        if instructions.len() > MAX_FILTER {
+            return Err(FilterError::TooLong(instructions.len()));
+        }
+        let mut reachable = vec![false; instructions.len()];
+        reachable[0] = true;
+        let mut operations = Vec::new();
+        for (at, &instruction) in instructions.iter().enumerate() {
+            let operation = decode(at, instruction)?;
+            let successors = match operation {
+                Operation::Return(_) | Operation::ReturnA => vec![],
+                Operation::Jump(to) => vec![to],
+                Operation::Branch { yes, no, .. } => vec![yes, no],
+                _ => vec![at + 1],
+            };
+            let is_reachable = reachable[at];
+            for next in successors {
+                *reachable.get_mut(next).ok_or(FilterError::Endless(at))? |= is_reachable;
+            }
+            operations.push(is_reachable.then_some(operation));
+        }
+        let accepts = operations.iter().flatten().any(|o| matches!(o, Operation::Return(true) | Operation::ReturnA));
+        if accepts { Ok(Self(operations)) } else { Err(FilterError::AcceptsNothing) }
+    }
+
+    /// Appends the filter. It continues after its end for a valid packet, and jumps to `invalid` for any other. R6 must
+    /// hold the context and R9 the length of the packet, which begins at `start`. Overwrites R7 and R8.
+    pub(super) fn emit(&self, code: &mut Assembler, start: u32, invalid: Label) {
+        let valid = code.label();
+        let labels: Vec<_> = self.0.iter().map(|_| code.label()).collect();
+        let memory = |word: u32| (R10, -4 * (word as i16 + 1));
+        code.alu32(MOV, A, 0);
+        code.alu32(MOV, X, 0);
+        for word in 0..MEMORY_WORDS {
+            if self.0.iter().flatten().any(|o| matches!(o, Operation::LoadMemory(_, read) if *read == word)) {
+                code.store(Size::U32, memory(word), 0);
+            }
+        }
+        for (operation, &label) in self.0.iter().zip(&labels) {
+            let Some(operation) = *operation else { continue };
+            code.place(label);
+            match operation {
+                Operation::Move(to, from) => code.alu32(MOV, to, from),
+                Operation::Load { bytes, offset, indexed } => load(code, A, bytes, start + offset, indexed, invalid),
+                Operation::LoadHeaderLength(offset) => {
+                    load(code, X, 1, start + offset, false, invalid);
+                    code.alu32(AND, X, 0xf);
+                    code.alu32(LSH, X, 2);
+                }
+                Operation::LoadMemory(to, word) => code.load(Size::U32, to, memory(word)),
+                Operation::StoreMemory(from, word) => code.store(Size::U32, memory(word), from),
+                Operation::Arithmetic(operation, operand) => {
+                    if matches!((operation, operand), (DIV | MOD, Operand::Register(_))) {
+                        code.jump32(JEQ, X, 0, invalid);
+                    }
+                    code.alu32(operation, A, operand);
+                }
+                Operation::Jump(to) => code.jump(labels[to]),
+                Operation::Branch { condition, operand, yes, no } => {
+                    code.jump32(condition, A, operand, labels[yes]);
+                    code.jump(labels[no]);
+                }
+                Operation::Return(is_valid) => code.jump(if is_valid { valid } else { invalid }),
+                Operation::ReturnA => {
+                    code.jump32(JEQ, A, 0, invalid);
+                    code.jump(valid);
+                }
+            }
+        }
+        code.place(valid);
+    }
+}
+
+fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Operation, FilterError> {
+    let code = u8::try_from(code).map_err(|_| FilterError::Unknown(at))?;
+    let immediate = Operand::Immediate(k.cast_signed());
+    let (operation, is_immediate) = (code & 0xf0, code & 0x08 == 0);
+    let operand = if is_immediate { immediate } else { X.into() };
+    let offset = || if k <= MAX_OFFSET { Ok(k) } else { Err(FilterError::Outside(at)) };
+    let word = || if k < MEMORY_WORDS { Ok(k) } else { Err(FilterError::Outside(at)) };
+    let target = |distance: u32| (at + 1).saturating_add(distance as usize);
+    Ok(match code {
+        0x00 => Operation::Move(A, immediate),
+        0x01 => Operation::Move(X, immediate),
+        0x80 => Operation::Move(A, LENGTH.into()),
+        0x81 => Operation::Move(X, LENGTH.into()),
+        0x07 => Operation::Move(X, A.into()),
+        0x87 => Operation::Move(A, X.into()),
+        0x20 | 0x28 | 0x30 | 0x40 | 0x48 | 0x50 => {
+            Operation::Load { bytes: 4 >> (code >> 3 & 3), offset: offset()?, indexed: code >= 0x40 }
+        }
+        0xb1 => Operation::LoadHeaderLength(offset()?),
+        0x60 => Operation::LoadMemory(A, word()?),
+        0x61 => Operation::LoadMemory(X, word()?),
+        0x02 => Operation::StoreMemory(A, word()?),
+        0x03 => Operation::StoreMemory(X, word()?),
+        0x05 => Operation::Jump(target(k)),
+        0x15 | 0x1d | 0x25 | 0x2d | 0x35 | 0x3d | 0x45 | 0x4d => {
+            Operation::Branch { condition: operation, operand, yes: target(yes.into()), no: target(no.into()) }
+        }
+        0x06 => Operation::Return(k != 0),
+        0x16 => Operation::ReturnA,
+        0x84 => Operation::Arithmetic(NEG, 0.into()),
+        _ if code & 0x07 == 0x04 && operation <= 0xa0 && operation != NEG => match (operation, k) {
+            (DIV | MOD, 0) | (LSH | RSH, 32..) if is_immediate => return Err(FilterError::Undefined(at)),
+            _ => Operation::Arithmetic(operation, operand),
+        },
+        _ => return Err(FilterError::Unknown(at)),
+    })
+}
+
+/// Loads a number from the frame. A load beyond its end makes the packet invalid.
+fn load(code: &mut Assembler, to: Register, bytes: u8, offset: u32, indexed: bool, invalid: Label) {
+    code.alu32(MOV, R2, offset.cast_signed());
+    if indexed {
+        // Otherwise the sum could wrap around, and reach the headers before the packet.
+        code.jump32(JGT, X, MAX_OFFSET.cast_signed(), invalid);
+        code.alu32(ADD, R2, X);
+    }
+    code.alu64(MOV, R1, R6);
+    code.stack_address(R3, -STACK);
+    code.alu32(MOV, R4, i32::from(bytes));
+    code.call(LOAD_BYTES);
+    code.jump64(JNE, R0, 0, invalid);
+    let size = match bytes {
+        1 => Size::U8,
+        2 => Size::U16,
+        _ => Size::U32,
+    };
+    code.load(size, to, (R10, -STACK));
+    if bytes > 1 {
+        code.network_order(to, i32::from(bytes) * 8);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const ACCEPT: Instruction = Instruction(0x06, 0, 0, 1);
+
+    #[test]
+    fn filters_that_do_not_end_or_read_beyond_the_packet_are_refused() {
+        use FilterError::*;
+        for (filter, error) in [
+            (vec![Instruction(0x30, 0, 0, 0)], Endless(0)),
+            (vec![Instruction(0x05, 0, 0, u32::MAX), ACCEPT], Endless(0)),
+            (vec![Instruction(0x00, 0, 0, 0), Instruction(0x15, 0, 1, 0), ACCEPT], Endless(1)),
+            (vec![Instruction(0x20, 0, 0, 0xffff_f000), ACCEPT], Outside(0)),
+            (vec![Instruction(0x02, 0, 0, 16), ACCEPT], Outside(0)),
+            (vec![Instruction(0x34, 0, 0, 0), ACCEPT], Undefined(0)),
+            (vec![Instruction(0x64, 0, 0, 32), ACCEPT], Undefined(0)),
+            (vec![Instruction(0x85, 0, 0, 1), ACCEPT], Unknown(0)),
+            (vec![Instruction(0x106, 0, 0, 1)], Unknown(0)),
+            (vec![Instruction(0x06, 0, 0, 0), ACCEPT], AcceptsNothing),
+            (vec![ACCEPT; MAX_FILTER + 1], TooLong(MAX_FILTER + 1)),
+        ] {
+            assert_eq!(Filter::check(&filter).unwrap_err(), error);
+        }
+    }
+
+    #[test]
+    fn jumps_reach_across_the_longest_filter() {
+        let mut longest = vec![Instruction(0x40, 0, 0, MAX_OFFSET); MAX_FILTER - 1];
+        longest.push(ACCEPT);
+        assert!(assemble(&Filter::check(&longest).unwrap()) > MAX_FILTER);
+    }
+
+    fn assemble(filter: &Filter) -> usize {
+        let mut code = Assembler::default();
+        let invalid = code.label();
+        filter.emit(&mut code, 42, invalid);
+        code.place(invalid);
+        code.finish().len()
+    }
+
+    proptest! {
+        /// The assembler panics on a jump that goes backwards or has no target.
+        #[test]
+        fn a_checked_filter_only_jumps_forwards(
+            instructions in prop::collection::vec((prop::sample::select(&[0x05, 0x15, 0x4d, 0x06, 0x16, 0x48, 0x3c][..]), 0u8..3, 0u8..3, 0u32..3), 0..12),
+        ) {
+            let mut filter: Vec<_> = instructions.into_iter().map(|(code, yes, no, k)| Instruction(code, yes, no, k)).collect();
+            filter.extend([ACCEPT; 3]);
+            match Filter::check(&filter) {
+                Ok(filter) => prop_assert!(assemble(&filter) > 2),
+                Err(error) => prop_assert_eq!(error, FilterError::AcceptsNothing),
+            }
+        }
+    }
+}

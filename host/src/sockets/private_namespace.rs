@@ -1,0 +1,219 @@
+//! The private network namespace of a protocol, its veth pair to the host's, and its UDP sockets.
+//!
+//! A program's descriptor is a UDP socket of this namespace. So it has the kernel's buffers, back-pressure and hash table
+//! of ports, and reaches nothing but the programs on the veth pair, whatever options its holder sets.
+
+use std::ffi::{CStr, c_int};
+use std::fs::File;
+use std::io;
+use std::net::SocketAddrV4;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+use socket2::{Domain, Socket, Type};
+
+use super::programs::{INNER_MAC, LOCAL, PEER};
+use crate::interface::index_of;
+use crate::netlink::{self, attribute, nested};
+
+const INNER: &str = "inner";
+/// MTU of the veth pair. It is above all packets, so that the programs refuse long ones, and not IPv4.
+const MTU: u32 = 9216;
+/// Timeout and interval of the wait for the veth pair's carrier.
+const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+const CARRIER_INTERVAL: Duration = Duration::from_millis(1);
+const VETH_INFO_PEER: u16 = 1;
+const SO_COOKIE: c_int = 57;
+const SO_NETNS_COOKIE: c_int = 71;
+const REQUEST: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
+const CREATE: u16 = REQUEST | (libc::NLM_F_CREATE | libc::NLM_F_EXCL) as u16;
+
+/// A network namespace without processes.
+#[derive(Debug)]
+pub(super) struct PrivateNamespace {
+    own: File,
+    host: File,
+}
+
+impl PrivateNamespace {
+    /// Requires CAP_SYS_ADMIN.
+    pub(super) fn new() -> io::Result<Self> {
+        let current = || File::open("/proc/thread-self/ns/net");
+        let host = current()?;
+        // SAFETY: takes no pointers.
+        check(unsafe { libc::unshare(libc::CLONE_NEWNET) })?;
+        let own = current();
+        switch_to(&host)?;
+        Ok(Self { own: own?, host })
+    }
+
+    /// Runs a function in the namespace, on this thread.
+    pub(super) fn run<T>(&self, body: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        switch_to(&self.own)?;
+        let result = body();
+        switch_to(&self.host).and(result)
+    }
+
+    /// An unbound UDP socket.
+    pub(super) fn socket(&self) -> io::Result<Socket> {
+        self.run(|| Socket::new(Domain::IPV4, Type::DGRAM, None))
+    }
+
+    /// A socket for a program. Fails with [`io::ErrorKind::AddrInUse`] if the port is in use.
+    pub(super) fn program_socket(&self, port: u16) -> io::Result<Socket> {
+        let socket = self.socket()?;
+        socket.bind(&SocketAddrV4::new(LOCAL, port).into())?;
+        socket.connect(&PEER.into())?;
+        set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)?;
+        // Only with this option does `send` report that a program has dropped the packet.
+        set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, 1)?;
+        Ok(socket)
+    }
+
+    /// The ports among these that no socket has.
+    pub(super) fn free_ports(&self, ports: impl IntoIterator<Item = u16>) -> io::Result<Vec<u16>> {
+        let (mut free, mut probe) = (Vec::new(), self.socket()?);
+        for port in ports {
+            if probe.bind(&SocketAddrV4::new(LOCAL, port).into()).is_ok() {
+                free.push(port);
+                probe = self.socket()?;
+            }
+        }
+        Ok(free)
+    }
+}
+
+/// The veth pair between a private namespace and the host's. Dropping it removes both devices.
+#[derive(Debug)]
+pub(super) struct VethPair {
+    pub(super) inner: i32,
+    pub(super) outer: i32,
+}
+
+impl VethPair {
+    /// `name` is that of the outer device.
+    pub(super) fn new(namespace: &PrivateNamespace, name: &str) -> io::Result<Self> {
+        let named = |name: &str| attribute(libc::IFLA_IFNAME, format!("{name}\0").as_bytes());
+        let mtu = attribute(libc::IFLA_MTU, &MTU.to_ne_bytes());
+        let inner = [
+            link_header(0, 0),
+            named(INNER),
+            mtu.clone(),
+            attribute(libc::IFLA_ADDRESS, &INNER_MAC.0),
+            attribute(libc::IFLA_NET_NS_FD, &namespace.own.as_raw_fd().to_ne_bytes()),
+        ];
+        let data = nested(libc::IFLA_INFO_DATA, &[attribute(VETH_INFO_PEER, &inner.concat())]);
+        let kind = nested(libc::IFLA_LINKINFO, &[attribute(libc::IFLA_INFO_KIND, b"veth\0"), data]);
+        route_request(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), &[named(name), mtu, kind])?;
+        let index = |name| index_of(name).ok_or_else(|| io::Error::other(format!("{name} has disappeared")));
+        let mut pair = Self { inner: 0, outer: index(name)? };
+        pair.inner = namespace.run(|| index(INNER))?;
+
+        set_up(name, pair.outer)?;
+        namespace.run(|| set_up(INNER, pair.inner).and_then(|()| wait_for_carrier(INNER)))?;
+        wait_for_carrier(name)?;
+        // `struct ifaddrmsg`.
+        let header = [[libc::AF_INET as u8, 32, 0, 0], pair.inner.to_ne_bytes()].concat();
+        let addresses =
+            [attribute(libc::IFA_LOCAL, &LOCAL.octets()), attribute(libc::IFA_ADDRESS, &PEER.ip().octets())];
+        namespace.run(|| route_request(libc::RTM_NEWADDR, CREATE, &header, &addresses))?;
+        Ok(pair)
+    }
+
+    /// Removes the pairs whose outer device has a name with this prefix. Those of a killed endpoint stay as long as
+    /// programs keep their sockets.
+    pub(super) fn remove_all(prefix: &str) {
+        // SAFETY: the list ends with index 0, its other entries have terminated names, and it is freed once.
+        unsafe {
+            let list = libc::if_nameindex();
+            if list.is_null() {
+                return;
+            }
+            for device in (0..).map(|n| &*list.add(n)).take_while(|device| device.if_index != 0) {
+                if CStr::from_ptr(device.if_name).to_bytes().starts_with(prefix.as_bytes()) {
+                    drop(Self { inner: 0, outer: device.if_index.cast_signed() });
+                }
+            }
+            libc::if_freenameindex(list);
+        }
+    }
+}
+
+impl Drop for VethPair {
+    fn drop(&mut self) {
+        if let Err(error) = route_request(libc::RTM_DELLINK, REQUEST, &link_header(self.outer, 0), &[]) {
+            tracing::debug!(%error, "cannot remove a veth pair");
+        }
+    }
+}
+
+/// The kernel's number of a socket, which it never reuses.
+pub(super) fn cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
+    option(socket, SO_COOKIE)
+}
+
+/// The kernel's number of a socket's network namespace.
+pub(super) fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
+    option(socket, SO_NETNS_COOKIE)
+}
+
+fn option(socket: BorrowedFd<'_>, name: c_int) -> io::Result<u64> {
+    let (mut value, mut length) = (0_u64, size_of::<u64>() as libc::socklen_t);
+    // SAFETY: the value is live, and its size is given.
+    check(unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, (&raw mut value).cast(), &raw mut length)
+    })
+    .map(|()| value)
+}
+
+pub(super) fn set_option(socket: &Socket, level: c_int, name: c_int, value: c_int) -> io::Result<()> {
+    let length = size_of::<c_int>() as libc::socklen_t;
+    // SAFETY: the value is live, and its size is given.
+    check(unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), length) })
+}
+
+fn set_up(name: &str, index: i32) -> io::Result<()> {
+    // Without IPv6 the device has no address and sends nothing itself. A kernel without IPv6 lacks the file.
+    let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
+    route_request(libc::RTM_NEWLINK, REQUEST, &link_header(index, libc::IFF_UP | libc::IFF_NOARP), &[])
+}
+
+/// The kernel detects the carrier with a delay, and drops frames until then.
+fn wait_for_carrier(name: &str) -> io::Result<()> {
+    let (socket, deadline) = (Socket::new(Domain::IPV4, Type::DGRAM, None)?, Instant::now() + CARRIER_TIMEOUT);
+    // SAFETY: the structure consists of integers and pointers, for which zero is valid.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes().take(libc::IFNAMSIZ - 1)) {
+        *to = byte as libc::c_char;
+    }
+    while Instant::now() < deadline {
+        // SAFETY: the request is live and has a terminated name. The call sets the union's flags.
+        let flags = unsafe {
+            check(libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFFLAGS as _, &raw mut request))?;
+            request.ifr_ifru.ifru_flags
+        };
+        if c_int::from(flags) & libc::IFF_RUNNING != 0 {
+            return Ok(());
+        }
+        std::thread::sleep(CARRIER_INTERVAL);
+    }
+    Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} has no carrier")))
+}
+
+/// `struct ifinfomsg`, which sets these flags and keeps all others.
+fn link_header(index: i32, flags: c_int) -> Vec<u8> {
+    [0, index, flags, flags].map(i32::to_ne_bytes).concat()
+}
+
+fn route_request(kind: u16, flags: u16, header: &[u8], attributes: &[Vec<u8>]) -> io::Result<()> {
+    netlink::request(&netlink::open(libc::NETLINK_ROUTE)?, &netlink::message(kind, flags, header, attributes))
+}
+
+fn switch_to(namespace: &File) -> io::Result<()> {
+    // SAFETY: takes no pointers.
+    check(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) })
+}
+
+pub(super) fn check(result: c_int) -> io::Result<()> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}

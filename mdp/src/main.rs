@@ -1,0 +1,106 @@
+//! The command `mdp`: the control daemon, a router, and two programs.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, UdpSocket};
+use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
+
+use clap::Parser;
+use dmux_mdp::daemon::{Ports, registration};
+use dmux_mdp::{Address, MAX_DATA, NAME, Socket};
+use dmux_metanet::{ControlDaemon, Endpoint};
+
+/// A protocol number for experiments (RFC 3692).
+const PROTOCOL: u16 = 253;
+/// Interval of the datagrams by which the router learns the return path to a host, and of a client's repetitions.
+const INTERVAL: Duration = Duration::from_secs(1);
+const ATTEMPTS: usize = 10;
+/// Length of the return path that `dmux router` puts before each packet.
+const RETURN_PATH: usize = 22;
+/// Hosts that the router knows. It starts anew beyond them, because hosts announce themselves again.
+const MAX_HOSTS: usize = 1_000_000;
+
+/// MDP, a minimal datagram protocol over dmux.
+#[derive(Parser)]
+enum Command {
+    /// Run the control daemon of the host with this number.
+    Daemon { host: u32 },
+    /// Forward packets between hosts, at the address of `dmux router --socket`.
+    Router { listen: SocketAddr },
+    /// Return each datagram to its sender.
+    Echo { port: u16 },
+    /// Send a text to HOST:PORT, and print the answer.
+    Send { to: Address, text: String },
+}
+
+fn main() -> ExitCode {
+    let endpoint = Endpoint::from_env();
+    let outcome = match Command::parse() {
+        Command::Daemon { host } => daemon(endpoint, host),
+        Command::Router { listen } => router(listen),
+        Command::Echo { port } => echo(&endpoint, port),
+        Command::Send { to, text } => send(&endpoint, to, &text),
+    };
+    outcome.inspect_err(|error| eprintln!("mdp: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn daemon(endpoint: Endpoint, host: u32) -> io::Result<()> {
+    let daemon = ControlDaemon::register(&endpoint, registration(NAME, PROTOCOL))?;
+    println!("host {host} of protocol {PROTOCOL}");
+    thread::spawn(move || {
+        announce(&endpoint).inspect_err(|error| eprintln!("mdp: the host is not announced: {error}"))
+    });
+    match daemon.serve(&mut Ports::new(host))? {}
+}
+
+/// Sends empty datagrams to host 0, which does not exist.
+fn announce(endpoint: &Endpoint) -> io::Result<()> {
+    let socket = Socket::bind(endpoint, NAME, 0)?;
+    loop {
+        socket.send_to(&[], Address { host: 0, port: 0 })?;
+        thread::sleep(INTERVAL);
+    }
+}
+
+fn router(listen: SocketAddr) -> io::Result<()> {
+    let (socket, mut buffer) = (UdpSocket::bind(listen)?, [0; 2000]);
+    let mut paths: HashMap<u32, [u8; RETURN_PATH]> = HashMap::new();
+    loop {
+        let (length, dmux) = socket.recv_from(&mut buffer)?;
+        let Some((path, packet)) = buffer[..length].split_first_chunk_mut() else { continue };
+        let Some((to, from)) = Address::of_packet(packet).filter(|(_, from)| from.host != 0) else { continue };
+        if paths.len() >= MAX_HOSTS {
+            paths.clear();
+        }
+        paths.insert(from.host, *path);
+        if let Some(onward) = paths.get(&to.host) {
+            *path = *onward;
+            socket.send_to(&buffer[..length], dmux)?;
+        }
+    }
+}
+
+fn echo(endpoint: &Endpoint, port: u16) -> io::Result<()> {
+    let (socket, mut data) = (Socket::bind(endpoint, NAME, port)?, [0; MAX_DATA]);
+    println!("listening at {}", socket.local);
+    loop {
+        let (length, from) = socket.recv_from(&mut data)?;
+        socket.send_to(&data[..length], from)?;
+    }
+}
+
+fn send(endpoint: &Endpoint, to: Address, text: &str) -> io::Result<()> {
+    let (socket, mut data) = (Socket::bind(endpoint, NAME, 0)?, [0; MAX_DATA]);
+    socket.packets.connect(&to.to_string())?;
+    socket.packets.set_read_timeout(Some(INTERVAL))?;
+    for _ in 0..ATTEMPTS {
+        socket.send_to(text.as_bytes(), to)?;
+        match socket.recv_from(&mut data) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            answer => return answer.map(|(length, from)| println!("{from}: {}", data[..length].escape_ascii())),
+        }
+    }
+    Err(io::Error::other(format!("{to} does not answer: check its program, its control daemon and the router")))
+}
