@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::Hosts;
-use super::flow::Flow;
+use super::flow::{Calls, Flow};
 use crate::table::{Better, Cell, Row};
 
 /// Rate of the link, Mbit/s.
@@ -44,7 +44,7 @@ pub fn measure(interval: Duration, svg: Option<&Path>) -> Result<Vec<Row>> {
         if step % SAMPLES == 0 {
             let now = step / SAMPLES;
             if let Some((_, metalink, _)) = FLOWS.get(now) {
-                flows.push(Flow::start(hosts.pair(metalink.map(|(protocol, _)| protocol))?)?);
+                flows.push(Flow::start(hosts.pair(metalink.map(|(protocol, _)| protocol))?, Calls::Single)?);
             }
             now.checked_sub(INTERVALS_OF_A_FLOW).and_then(|n| flows.get(n)).inspect(|flow| flow.stop_sending());
         }

@@ -1,6 +1,7 @@
 //! Sockets of a metanet beside UDP sockets, on two hosts with one cable: figures 2 and 3a of "Network Access in a
 //! Diversified Internet", and the cost of many sockets.
 
+mod batches;
 mod flow;
 mod isolation;
 
@@ -16,14 +17,15 @@ use dmux_mdp::{MAX_DATA, Socket};
 use dmux_metanet::ControlDaemon;
 use dmux_wire::{DMUX_PORT, Rate};
 
-use self::flow::{Flow, Receiver, Sender};
+use self::flow::{Calls, Flow, Receiver, Sender};
 use crate::Options;
 use crate::table::{Better, Cell, Row, Section};
 
 pub const TITLE: &str = "sockets of a metanet";
 const PROTOCOL: u16 = 253;
-/// Rates of figure 2, Mbit/s.
-const RATES: [u64; 5] = [10, 100, 300, 600, 1000];
+/// Rates of figure 2, bit/s.
+const RATES: [u64; 5] = [10_000_000, 100_000_000, 300_000_000, 600_000_000, HIGHEST_LIMIT];
+const HIGHEST_LIMIT: u64 = 1_000_000_000;
 /// A rate that no sender reaches, bit/s.
 const UNLIMITED: u64 = 100_000_000_000;
 const WARM_UP: Duration = Duration::from_millis(300);
@@ -92,8 +94,11 @@ pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
     ensure!(unsafe { libc::geteuid() } == 0, "needs root");
     let (repetitions, time) = if options.quick { (1, Duration::from_secs(1)) } else { (3, Duration::from_secs(3)) };
     let mut section = Section::new(TITLE, "UDP sockets");
-    for rate in RATES.map(|megabits| megabits * 1_000_000).into_iter().chain([UNLIMITED]) {
-        section.rows.extend(cpu_at(rate, repetitions, time)?);
+    for rate in RATES.into_iter().chain([UNLIMITED]) {
+        section.rows.extend(cpu_at(rate, Calls::Single, repetitions, time)?);
+    }
+    for rate in [HIGHEST_LIMIT, UNLIMITED] {
+        section.rows.extend(cpu_at(rate, Calls::Batched, repetitions, time)?);
     }
     section.rows.push(through_tunnel(repetitions, time)?);
     section.rows.extend(many_sockets(repetitions * 3, time / 6)?);
@@ -106,9 +111,11 @@ pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
              checksum to the veth pair, which skips it. Datagrams have {MAX_DATA} bytes of data, and rates count whole frames."
         ),
         format!(
-            "CPU (figure 2): one sending and one receiving thread, with a system call for each datagram. The queues limit \
+            "CPU (figure 2): one sending and one receiving thread, with a system call for each datagram, or for batches of \
+             up to {} (`sendmmsg`, `recvmmsg`). The sender's processor does the kernel's work of both hosts. The queues limit \
              both protocols to the rate. The figure is the whole machine's time that is not idle, in % of one processor; \
-             {repetitions} × {time:?}, in turn. Through the tunnel, a UDP socket in place of a gateway receives."
+             {repetitions} × {time:?}, in turn. Through the tunnel, a UDP socket in place of a gateway receives.",
+            batches::BATCH,
         ),
         format!(
             "Many sockets: one thread sends {SHORT_DATA} bytes and receives them, at one socket or at all in turn. The time \
@@ -123,23 +130,24 @@ pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
     Ok(section)
 }
 
-fn cpu_at(rate: u64, repetitions: usize, time: Duration) -> Result<Vec<Row>> {
+fn cpu_at(rate: u64, calls: Calls, repetitions: usize, time: Duration) -> Result<Vec<Row>> {
     let hosts = Hosts::start(&[(PROTOCOL, rate)], rate)?;
     let mut samples = [Vec::new(), Vec::new()];
     for _ in 0..repetitions {
         for (protocol, samples) in [Some(PROTOCOL), None].into_iter().zip(&mut samples) {
-            samples.push(run(hosts.pair(protocol)?, time)?);
+            samples.push(run(hosts.pair(protocol)?, calls, time)?);
         }
     }
     let row = |what: String, unit: &str, better, figure: usize| {
         let [ours, peer] = samples.each_ref().map(|samples| Cell::samples(samples.iter().map(|s| s[figure]).collect()));
+        let what = if calls == Calls::Batched { what + ", batches" } else { what };
         Row { what, unit: unit.to_owned(), better, ours, peer }
     };
     if rate == UNLIMITED {
         return Ok(vec![row("highest rate".into(), "Mbit/s", Better::Higher, 0)]);
     }
     let mut rows = vec![row(format!("CPU at {}", Rate(rate)), "%", Better::Lower, 1)];
-    if RATES.last() == Some(&(rate / 1_000_000)) {
+    if rate == HIGHEST_LIMIT {
         rows.push(row(format!("received of {}", Rate(rate)), "Mbit/s", Better::Higher, 0));
     }
     Ok(rows)
@@ -150,15 +158,15 @@ fn through_tunnel(repetitions: usize, time: Duration) -> Result<Row> {
     hosts.hosts[0].set_metalinks(&[]);
     let once = || {
         let (sender, _) = hosts.pair(Some(PROTOCOL))?;
-        Ok(run((sender, Receiver::Udp(hosts.one_udp(2, DMUX_PORT)?)), time)?[0])
+        Ok(run((sender, Receiver::Udp(hosts.one_udp(2, DMUX_PORT)?)), Calls::Single, time)?[0])
     };
     let samples = (0..repetitions).map(|_| once()).collect::<Result<_>>()?;
     Ok(Row::alone("highest rate through the tunnel", "Mbit/s", Better::Higher, Cell::samples(samples)))
 }
 
 /// The received rate in Mbit/s, and the machine's CPU time in % of one processor.
-fn run(pair: (Sender, Receiver), time: Duration) -> Result<[f64; 2]> {
-    let flow = Flow::start(pair)?;
+fn run(pair: (Sender, Receiver), calls: Calls, time: Duration) -> Result<[f64; 2]> {
+    let flow = Flow::start(pair, calls)?;
     thread::sleep(WARM_UP);
     let read = || Ok::<_, anyhow::Error>((Instant::now(), flow.received_bits(), idle_time()?));
     let (began, bits, (idle, processors)) = read()?;
