@@ -122,7 +122,7 @@ fn line(event: &SocketsEvent, format: Format) -> Option<String> {
         SocketsEvent::Unregistered { metanet, name, sockets, counters } => {
             let PacketCounters { sent, received, tunnelled, rejected, dropped, .. } = counters;
             let text = format!(
-                "metanet {}: {name} has ended, with {sockets} sockets: {sent} packets sent, {received} received, \
+                "metanet {}: {name} has ended (open sockets: {sockets}): {sent} packets sent, {received} received, \
                  {tunnelled} tunnelled, {rejected} rejected, {dropped} dropped",
                 shown(*metanet)
             );

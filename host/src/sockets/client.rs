@@ -12,7 +12,7 @@ use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::private_namespace::check;
+use super::system::get_option;
 
 const SO_PEERGROUPS: libc::c_int = 59;
 /// The kernel's maximum number of supplementary groups.
@@ -31,7 +31,7 @@ impl Client {
     pub(super) fn new(connection: Socket) -> io::Result<Self> {
         connection.set_nonblocking(true)?;
         let mut peer = [libc::ucred { pid: 0, uid: 0, gid: 0 }];
-        peer_option(&connection, libc::SO_PEERCRED, &mut peer)?;
+        get_option(connection.as_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, &mut peer)?;
         let [libc::ucred { pid, uid, gid }] = peer;
         Ok(Self { connection, user: User { uid, gid, pid } })
     }
@@ -69,7 +69,7 @@ impl Client {
 
     fn groups(&self) -> Vec<libc::gid_t> {
         let mut groups = vec![0; MAX_GROUPS];
-        let count = peer_option(&self.connection, SO_PEERGROUPS, &mut groups).unwrap_or(0);
+        let count = get_option(self.connection.as_fd(), libc::SOL_SOCKET, SO_PEERGROUPS, &mut groups).unwrap_or(0);
         groups.truncate(count);
         groups
     }
@@ -85,16 +85,6 @@ pub(super) async fn receive<T: DeserializeOwned>(
 /// Sends a message. Cancel safe.
 pub(super) async fn send(to: &AsyncFd<Socket>, message: &impl Serialize) -> io::Result<()> {
     to.async_io(Interest::WRITABLE, |to| channel::send(to.as_fd(), message, None)).await
-}
-
-/// Reads an option whose value is an array of integers or of structures of them. Returns the number of elements.
-fn peer_option<T>(socket: &Socket, name: libc::c_int, values: &mut [T]) -> io::Result<usize> {
-    let mut length = size_of_val(values) as libc::socklen_t;
-    // SAFETY: the values are live, their size is given, and any bytes are valid for them.
-    let result = unsafe {
-        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, values.as_mut_ptr().cast(), &raw mut length)
-    };
-    check(result).map(|()| length as usize / size_of::<T>())
 }
 
 fn group_id(group: &str) -> Option<libc::gid_t> {

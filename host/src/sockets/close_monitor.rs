@@ -8,8 +8,7 @@ use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::polled;
-use super::private_namespace::{check, set_option};
+use super::system::{check, polled, set_option};
 use crate::netlink;
 
 /// The multicast group `SKNLGRP_INET_UDP_DESTROY`, as a bit.

@@ -20,6 +20,7 @@ use super::programs::{self, COUNTER_BYTES, Counter, ENTRY, INNER_MAC, LOCAL, Map
 use super::protocol::{Protocol, key};
 use super::queues::{MetalinkClasses, Queues};
 use super::relay::Relay;
+use super::system::set_option;
 use super::table::{Entry, MAX_SOCKETS};
 
 /// Counters of a protocol, in packets.
@@ -34,7 +35,8 @@ pub struct PacketCounters {
     pub tunnelled: u64,
     /// Not sent, because of an invalid header or a foreign source.
     pub rejected: u64,
-    /// Incoming packets without a socket; outgoing ones without a way, or too long for the metalink.
+    /// Incoming packets without a socket; outgoing ones without a way, too long for the metalink, or beyond the relay's
+    /// buffers.
     pub dropped: u64,
 }
 
@@ -135,7 +137,7 @@ impl Datapath {
     pub(super) fn lock_filter(protocol: &Protocol, socket: BorrowedFd<'_>, local: &Address) -> io::Result<()> {
         let socket = SockRef::from(&socket);
         socket.attach_filter(&programs::socket_filter(&protocol.destination, &local.bytes))?;
-        private_namespace::set_option(&socket, libc::SOL_SOCKET, libc::SO_LOCK_FILTER, 1)
+        set_option(&socket, libc::SOL_SOCKET, libc::SO_LOCK_FILTER, 1)
     }
 
     /// Makes the kernel treat a socket as `new` instead of `old`. Unbound sockets have no state there.

@@ -9,6 +9,7 @@
 //! | `programs`, `filter` | the eBPF programs that move packets, with a control daemon's filter in them (pure) |
 //! | `relay` | the way through the tunnel |
 //! | `metalinks` | the endpoint's metalinks (pure) |
+//! | `system` | socket options and other calls that several modules use |
 //! | [`lab`] | two hosts on one cable, for tests and benchmarks |
 
 mod actor;
@@ -26,6 +27,7 @@ mod protocol;
 mod queues;
 mod relay;
 mod server;
+mod system;
 mod table;
 
 use std::collections::BTreeMap;
@@ -54,6 +56,7 @@ use self::private_namespace::VethPair;
 pub use self::queues::CONTROL_PRIORITY;
 use self::queues::Queues;
 use self::server::Server;
+use self::system::polled;
 pub use self::table::{MAX_SOCKETS, MAX_SOCKETS_PER_USER};
 use crate::interface::index_of;
 
@@ -213,11 +216,4 @@ fn raise_file_limit() {
             libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
         }
     }
-}
-
-/// Registers a socket with this thread's tokio runtime.
-fn polled(socket: Socket) -> io::Result<AsyncFd<Socket>> {
-    socket.set_nonblocking(true)?;
-    // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
-    unsafe { AsyncFd::register(socket) }.map_err(|error| io::Error::other(error.to_string()))
 }

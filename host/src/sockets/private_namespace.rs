@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 use super::programs::{INNER_MAC, LOCAL, PEER};
+use super::system::{check, get_option, set_option};
 use crate::interface::index_of;
 use crate::netlink::{self, attribute, nested};
 
@@ -158,18 +159,8 @@ pub(super) fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
 }
 
 fn option(socket: BorrowedFd<'_>, name: c_int) -> io::Result<u64> {
-    let (mut value, mut length) = (0_u64, size_of::<u64>() as libc::socklen_t);
-    // SAFETY: the value is live, and its size is given.
-    check(unsafe {
-        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, (&raw mut value).cast(), &raw mut length)
-    })
-    .map(|()| value)
-}
-
-pub(super) fn set_option(socket: &Socket, level: c_int, name: c_int, value: c_int) -> io::Result<()> {
-    let length = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the value is live, and its size is given.
-    check(unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), length) })
+    let mut value = [0];
+    get_option(socket, libc::SOL_SOCKET, name, &mut value).map(|_| value[0])
 }
 
 fn set_up(name: &str, index: i32) -> io::Result<()> {
@@ -212,8 +203,4 @@ fn route_request(kind: u16, flags: u16, header: &[u8], attributes: &[Vec<u8>]) -
 fn switch_to(namespace: &File) -> io::Result<()> {
     // SAFETY: takes no pointers.
     check(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) })
-}
-
-pub(super) fn check(result: c_int) -> io::Result<()> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,8 +18,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use super::polled;
 use super::programs::{CLASS, FRAME_HEADERS, frame_headers};
+use super::system::{get_option, polled};
 use crate::interface::packet_address;
 
 /// Buffers for outgoing packets, which are served in turn. A program's class selects one, so a flood fills only that.
@@ -34,6 +35,7 @@ const SHIM: usize = FRAME_HEADERS - SHIM_LEN;
 #[derive(Debug)]
 pub(super) struct Relay {
     shared: Arc<Shared>,
+    buffers: Vec<Arc<AsyncFd<Socket>>>,
     _tasks: JoinSet<()>,
 }
 
@@ -62,13 +64,15 @@ impl Relay {
             tunnelled: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
         });
-        let mut tasks = JoinSet::new();
+        let (mut tasks, mut buffers) = (JoinSet::new(), Vec::new());
         for buffer in 0..BUFFERS {
-            tasks.spawn(outgoing(shared.clone(), polled(frame_socket(outer, &classes_of(buffer))?)?));
+            let frames = Arc::new(polled(frame_socket(outer, &classes_of(buffer))?)?);
+            tasks.spawn(outgoing(shared.clone(), frames.clone()));
+            buffers.push(frames);
         }
         tasks.spawn(incoming(shared.clone(), metanet));
         tasks.spawn(keep_alive(shared.clone()));
-        Ok(Self { shared, _tasks: tasks })
+        Ok(Self { shared, buffers, _tasks: tasks })
     }
 
     /// Keepalives pause while there is a metalink.
@@ -83,6 +87,14 @@ impl Relay {
 
     /// Numbers of outgoing packets that were tunnelled, and dropped.
     pub(super) fn counters(&self) -> (u64, u64) {
+        for buffer in &self.buffers {
+            // `struct tpacket_stats`: received and dropped frames. Reading resets them.
+            let mut statistics = [0_u32; 2];
+            if get_option(buffer.get_ref().as_fd(), libc::SOL_PACKET, libc::PACKET_STATISTICS, &mut statistics).is_ok()
+            {
+                self.shared.dropped.fetch_add(statistics[1].into(), Relaxed);
+            }
+        }
         (self.shared.tunnelled.load(Relaxed), self.shared.dropped.load(Relaxed))
     }
 }
@@ -94,7 +106,7 @@ impl Shared {
     }
 }
 
-async fn outgoing(shared: Arc<Shared>, frames: AsyncFd<Socket>) {
+async fn outgoing(shared: Arc<Shared>, frames: Arc<AsyncFd<Socket>>) {
     let mut buffer = [0; FRAME_HEADERS + MAX_PACKET];
     loop {
         let received = frames.async_io(Interest::READABLE, |mut frames| frames.read(&mut buffer)).await;

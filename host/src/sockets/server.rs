@@ -25,7 +25,8 @@ use super::datapath::{Datapath, Uplinks};
 use super::metalinks::Metalink;
 use super::private_namespace::namespace_cookie;
 use super::protocol::Protocol;
-use super::{SocketsConfig, SocketsEvent, polled};
+use super::system::polled;
+use super::{SocketsConfig, SocketsEvent};
 use crate::endpoint::{MAX_CONNECTIONS, shown};
 use crate::retry_policy::printable;
 

@@ -6,7 +6,8 @@ use std::net::{SocketAddrV4, UdpSocket};
 use std::time::Instant;
 
 use dmux_host::sockets::lab;
-use dmux_mdp::{Address, HEADER, MAX_DATA, Socket};
+use dmux_mdp::daemon::{Ports, registration};
+use dmux_mdp::{Address, HEADER, MAX_DATA, NAME, Socket};
 use dmux_metanet::MAX_PACKET;
 use dmux_wire::SHIM_LEN;
 use socket2::SockRef;
@@ -137,4 +138,27 @@ fn sockets_move_between_the_metalink_and_the_tunnel_as_root() {
         client.send_to(b"on the metalink", server.local).unwrap();
         server.recv_from(&mut [0; MAX_DATA]).ok().filter(|(length, _)| *length == 15)
     });
+}
+
+#[test]
+#[ignore = "needs root; make test runs it there"]
+fn each_packet_of_a_flood_into_the_tunnel_is_counted_as_root() {
+    const FLOOD: u64 = 20_000;
+    let service = SocketAddrV4::new(lab::address(2), 51700);
+    let mut lab = Lab::new(FAST, |config| (config.access_lan, config.tunnel) = (None, Some(service)));
+    lab.serve(1, registration(NAME, PROTOCOL), Ports::new(1));
+    let (client, to) = (lab.bind(1, 0), Address { host: 2, port: 7 });
+    (0..FLOOD).for_each(|_| client.send_to(&[0; MAX_DATA], to).unwrap());
+    // A later packet shows that the relay is through with the flood.
+    let gateway = lab.host(2).namespace.run(move || UdpSocket::bind(service).unwrap()).unwrap();
+    gateway.set_nonblocking(true).unwrap();
+    let mut later = 0;
+    wait(|| {
+        client.send_to(b"", to).unwrap();
+        later += 1;
+        std::iter::from_fn(|| gateway.recv(&mut [0; 100]).ok()).find(|length| *length == SHIM_LEN + HEADER)
+    });
+    lab.hosts[0].stop();
+    let (_, counters) = lab.unregistered(1);
+    assert!((FLOOD + 1..=FLOOD + later).contains(&(counters.tunnelled + counters.dropped)), "{counters:?}");
 }
