@@ -84,7 +84,7 @@ fn programs_use_a_metalink_and_the_tunnel_as_root() {
         // The same sockets go on through the tunnel when the metalink is revoked.
         let _daemon = started(run("daemon1-again", &alice, &at_alice, "mdp daemon 1"), "host 1");
         let _echo = started(run("echo1", &alice, &at_alice, "mdp echo 7"), "listening at 1:7");
-        operator(&gateway, "metanet create 253 --by-owner");
+        operator(&gateway, "metanet create 253 --name mdp --by-owner");
         operator(&gateway, &format!("metalink remove {} --gateway 1", event(&alices, "connected", 0)["mli"]));
         event(&alices, "gone", 0);
         wait("alice answers", || {
