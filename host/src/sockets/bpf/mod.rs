@@ -13,6 +13,7 @@ const MAP_UPDATE_ELEM: i32 = 2;
 const MAP_DELETE_ELEM: i32 = 3;
 const PROG_LOAD: i32 = 5;
 const LINK_CREATE: i32 = 28;
+const LINK_DETACH: i32 = 34;
 const MAP_TYPE_HASH: u32 = 1;
 const MAP_TYPE_ARRAY: u32 = 2;
 /// `BPF_F_NO_PREALLOC`: memory grows with the entries.
@@ -82,7 +83,7 @@ impl<const K: usize, const V: usize> Map<K, V> {
 
 /// A program at a hook. Dropping it detaches the program.
 #[derive(Debug)]
-pub struct Link(#[expect(dead_code, reason = "the link lasts as long as its descriptor")] OwnedFd);
+pub struct Link(OwnedFd);
 
 impl Link {
     /// Loads a program, which the kernel verifies, and attaches it to a device of this thread's network namespace.
@@ -106,6 +107,14 @@ impl Link {
         };
         // SAFETY: the attributes contain no pointer.
         unsafe { create(LINK_CREATE, &[program.as_raw_fd(), device, hook as i32]) }.map(Self)
+    }
+}
+
+impl Drop for Link {
+    /// Closing is not enough while a forked child has a copy of the descriptor.
+    fn drop(&mut self) {
+        // SAFETY: the attributes contain no pointer.
+        let _ = unsafe { bpf(LINK_DETACH, &self.0.as_raw_fd()) };
     }
 }
 
