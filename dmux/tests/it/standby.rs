@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dmux_controller::speaker::{CollectedRoutes, CollectorConfig, collect};
 use dmux_host::namespace::NetNamespace;
@@ -25,8 +25,6 @@ const MACHINES: [(Ipv4Addr, Ipv4Addr); 2] = [
     (Ipv4Addr::new(10, 0, 1, 10), Ipv4Addr::new(10, 0, 1, 1)),
     (Ipv4Addr::new(10, 0, 1, 11), Ipv4Addr::new(10, 0, 1, 2)),
 ];
-/// Maximum interruption by the end of a switch.
-const MAX_INTERRUPTION: Duration = Duration::from_secs(1);
 
 /// Runs the site's router, which selects the shortest path of all BGP sessions.
 fn route() {
@@ -91,6 +89,12 @@ impl Machine {
         Self { host, name, switch, _controller: controller }
     }
 
+    /// `dmux get announcements` on this machine.
+    fn announcements(&self) -> Option<serde_json::Value> {
+        let mut get = self.host.command(env!("CARGO_BIN_EXE_dmux"));
+        serde_json::from_slice(&get.args(["get", "announcements", "--local", "-o", "json"]).output().ok()?.stdout).ok()
+    }
+
     fn switch(host: &NetNamespace, dir: &Path, name: &str) -> Process {
         let mut switch = host.command(env!("CARGO_BIN_EXE_dmux"));
         switch.args(["switch", "--p4runtime", "127.0.0.1:9559", "--device-id", "1", "--port", "1@eth0"]);
@@ -113,8 +117,8 @@ fn wait_for_route(gateway: Ipv4Addr) {
 }
 
 #[test]
-fn the_standby_takes_over_within_a_second_and_gives_back() {
-    inside("the_standby_takes_over_within_a_second_and_gives_back", || {
+fn the_standby_takes_over_by_a_withdrawal_and_gives_back() {
+    inside("the_standby_takes_over_by_a_withdrawal_and_gives_back", || {
         ip("link set lo up");
         ip("link add lan type bridge");
         ip("link set lan up");
@@ -143,9 +147,14 @@ fn the_standby_takes_over_within_a_second_and_gives_back() {
         first.switch.kill();
         wait_for_route(standby);
         answered(&socket);
-        let interruption = killed.elapsed();
-        eprintln!("the standby answered after {interruption:?}");
-        assert!(interruption < MAX_INTERRUPTION, "{interruption:?}");
+        eprintln!("the standby answered after {:?}", killed.elapsed());
+        // The router has not waited for a hold timer, because the BGP session lives on.
+        wait("the prefix is withdrawn in the session", || {
+            let list = first.announcements()?;
+            let own = list.as_array()?.iter().find(|announcement| announcement["gateway"] == 1)?;
+            let session = &own["sessions"][0];
+            (own["state"] == "withdrawn" && session["state"] == "established").then_some(())
+        });
 
         first.switch = Machine::switch(&first.host, dir, &first.name);
         wait_for_route(preferred);

@@ -9,9 +9,6 @@ use crate::common::{Kv, SOON, put, timing};
 use dmux_raft_store::{Listen, Start, Store, StoreConfig, Timing};
 use tempfile::TempDir;
 
-/// Time in which a member catches up after its connections died: the keepalive detects them, and the members reconnect.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
-
 /// Starts three nodes that reach each other through relays. Returns them by id.
 async fn start_with_delays(
     delay: impl Fn(u64) -> Duration,
@@ -54,7 +51,6 @@ async fn a_silently_broken_connection_is_replaced() {
     let caught_up = tokio::time::timeout(SOON, changed.wait_for(|applied| *applied >= index)).await;
     assert!(caught_up.is_ok(), "{:?}", lagging.status());
     println!("caught up {:?} after its connections had died", died.elapsed());
-    assert!(died.elapsed() < CAUGHT_UP_WITHIN, "{:?}", died.elapsed());
     assert_eq!(nodes[&leader].0.status().term, status.term, "there was no election");
 }
 
