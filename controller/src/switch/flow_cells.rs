@@ -77,6 +77,8 @@ async fn read_into(
                 set(&mut cells[index], value);
             }
         }
+        // Parts that have arrived are decoded without a wait, which would keep the actor from this thread.
+        tokio::task::yield_now().await;
     }
     Ok(())
 }

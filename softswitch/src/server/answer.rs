@@ -13,7 +13,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use dmux_p4rt::p4::v1;
 use prost::Message;
@@ -72,6 +72,9 @@ impl Drop for QueuedMessage {
 pub(crate) struct Answer {
     pieces: mpsc::UnboundedReceiver<AnswerPart>,
     waiting: Arc<AtomicUsize>,
+    /// A turn for other tasks after a full message. Without it, a long answer holds the server's thread, and with it
+    /// the packet-ins: the controller would take its routers and peers for dead.
+    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     _room: OwnedSemaphorePermit,
 }
 
@@ -94,7 +97,7 @@ pub(crate) fn answer(
         writer.produce(&pipeline, &filter, &requests);
         drop(gate);
     });
-    Answer { pieces, waiting, _room: room }
+    Answer { pieces, waiting, pause: None, _room: room }
 }
 
 struct AnswerWriter {
@@ -171,19 +174,22 @@ impl Stream for Answer {
     type Item = Result<v1::ReadResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let piece = match self.pieces.poll_recv(context) {
-            Poll::Ready(piece) => piece,
-            Poll::Pending => return Poll::Pending,
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
+        }
+        let Some(piece) = ready!(self.pieces.poll_recv(context)) else { return Poll::Ready(None) };
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        let message = match piece {
+            AnswerPart::Plain(message) => Ok(message),
+            AnswerPart::Encoded(waiting) => v1::ReadResponse::decode(waiting.bytes.as_slice())
+                .map_err(|e| Status::internal(format!("an answer could not be decoded again: {e}"))),
+            AnswerPart::Failed(status) => Err(status),
         };
-        self.waiting.fetch_sub(usize::from(piece.is_some()), Ordering::Relaxed);
-        Poll::Ready(piece.map(|piece| {
-            match piece {
-                AnswerPart::Plain(message) => Ok(message),
-                AnswerPart::Encoded(waiting) => v1::ReadResponse::decode(waiting.bytes.as_slice())
-                    .map_err(|e| Status::internal(format!("an answer could not be decoded again: {e}"))),
-                AnswerPart::Failed(status) => Err(status),
-            }
-        }))
+        if message.as_ref().is_ok_and(|message| message.entities.len() >= CHUNK_ENTITIES) {
+            self.pause = Some(Box::pin(tokio::task::yield_now()));
+        }
+        Poll::Ready(Some(message))
     }
 }
 
@@ -202,5 +208,19 @@ mod tests {
         assert!(QueuedMessage::new(vec![0; 100], &all).is_some());
         drop(second);
         assert_eq!(all.load(Ordering::Relaxed), MAX_WAITING_BYTES - 200, "what was refused is not counted");
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_messages_of_a_long_answer() {
+        let (sender, pieces) = mpsc::unbounded_channel();
+        let full = || v1::ReadResponse { entities: vec![v1::Entity::default(); CHUNK_ENTITIES] };
+        assert!((0..2).all(|_| sender.send(AnswerPart::Plain(full())).is_ok()));
+        let room = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().expect("a permit");
+        let mut answer = Answer { pieces, waiting: Arc::new(AtomicUsize::new(2)), pause: None, _room: room };
+        let other = tokio::spawn(async {});
+        for _ in 0..2 {
+            assert!(tokio_stream::StreamExt::next(&mut answer).await.is_some_and(|message| message.is_ok()));
+        }
+        assert!(other.is_finished());
     }
 }
