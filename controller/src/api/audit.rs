@@ -143,6 +143,7 @@ impl DryRun {
         };
         let (before, applied) = store.read(|r| (r.clone(), *store.changed().borrow()));
         let site: SiteConfig = self.config.site.clone();
+        let description: String = describe(&before, &command).chars().take(MAX_DESCRIPTION).collect();
         let tried = tokio::task::spawn_blocking(move || {
             let mut after = before.clone();
             let reply = after.0.apply(applied + 1, &command);
@@ -155,7 +156,7 @@ impl DryRun {
         });
         match tried.await {
             Ok(Ok(changes)) => {
-                let mut status = Status::aborted(self.summary(&changes));
+                let mut status = Status::aborted(format!("{}\nchange: {description}", self.summary(&changes)));
                 status.metadata_mut().insert(TRIED_KEY, MetadataValue::from_static("yes"));
                 status
             }

@@ -81,6 +81,7 @@ fn a_dry_run_changes_nothing_and_changes_are_in_the_audit_log() {
         tried.contains("the cluster would accept it") && tried.contains("the switch of g1 would get 0 entries"),
         "{tried}"
     );
+    assert!(tried.contains("\nchange: access link") && tried.contains("10 Mbit/s"), "{tried}");
     assert!(!does(&gateway, "get capacity -o json").contains("10000000"), "nothing was done");
     does(&gateway, link);
     does(&gateway, "metanet create --protocol 41 --name video --admit-up-to 10M");
