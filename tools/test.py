@@ -17,6 +17,7 @@ import venv
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+DASHBOARD = ROOT / "dashboard"
 VENV = ROOT / ".venv"
 REQUIREMENTS = ROOT / "ptf-tests" / "requirements.txt"
 # The published stubs of P4Runtime, for comparison with the messages in this repository. They are not imported, because they do
@@ -26,6 +27,10 @@ PUBLISHED_PACKAGE = "p4runtime==1.6.0"
 # Summary lines of cargo test and of the PTF runner.
 CARGO_RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed; (\d+) ignored")
 PLAIN_RESULT = re.compile(r"^(?:\w+: )?(\d+) passed, (\d+) failed(?:, (\d+) skipped)?$")
+
+# Summary lines of the test runner of Node.js, and the field of Counts that each adds to.
+NODE_RESULT = re.compile(r"^# (pass|fail|cancelled|skipped) (\d+)$")
+NODE_FIELDS = {"pass": "passed", "fail": "failed", "cancelled": "failed", "skipped": "skipped"}
 
 
 class Counts:
@@ -37,6 +42,10 @@ class Counts:
 
     def read(self, line):
         """Adds the counts of a test runner's summary line. Returns whether the line was one."""
+        if found := NODE_RESULT.match(line):
+            field = NODE_FIELDS[found[1]]
+            setattr(self, field, getattr(self, field) + int(found[2]))
+            return True
         found = CARGO_RESULT.match(line) or PLAIN_RESULT.match(line)
         if not found:
             return False
@@ -60,6 +69,17 @@ def python():
         subprocess.run([*pip, "--no-deps", "--target", str(PUBLISHED), PUBLISHED_PACKAGE], check=True)
         stamp.write_text(want)
     return str(interpreter)
+
+
+def npm(*arguments: str) -> list[str]:
+    """A command of npm in dashboard/. Installs the packages if they do not match package-lock.json."""
+    command = ["npm", "--prefix", "dashboard", "--silent"]
+    stamp = DASHBOARD / "node_modules" / "package-lock.sha256"
+    want = hashlib.sha256((DASHBOARD / "package-lock.json").read_bytes()).hexdigest()
+    if not (stamp.exists() and stamp.read_text() == want):
+        subprocess.run([*command, "ci", "--ignore-scripts"], cwd=ROOT, check=True)
+        stamp.write_text(want)
+    return [*command, *arguments]
 
 
 def step(name, command, counts, needs_counts=False):
@@ -122,6 +142,10 @@ def main():
     ]
     if met and not ignored:
         steps.append((", ".join(met), lambda: [*rust_tests, "--", "--ignored", *met], True))
+    if shutil.which("npm"):
+        steps.append(("dashboard, lints and types", lambda: npm("run", "check"), False))
+    if shutil.which("npm") and shutil.which("chromium"):
+        steps.append(("dashboard in a browser", lambda: ["env", f"DMUX={dmux}", *npm("test")], True))
     if shutil.which("promtool"):
         steps.append(("alert rules", lambda: ["promtool", "test", "rules", "monitoring/alerts_test.yml"], False))
     if os.geteuid() == 0 and all(map(shutil.which, ["cargo-deb", "debootstrap", "systemd-nspawn"])):

@@ -21,6 +21,7 @@
 //!             failover      connectivity after the failure of a site, a gateway, a router
 //!             routing       routes of FRR and BIRD to a gateway that fails, restarts, is drained
 //!             services      nginx and a DNS server in anycast groups: beside nftables
+//!             dashboard     1,000 gateways and 100,000 routers in a browser
 //! ```
 //!
 //! Modules that sections share, and others:
@@ -44,6 +45,7 @@
 mod anycast;
 mod baseline;
 mod churn;
+mod dashboard;
 mod etcd;
 mod failover;
 mod flood;
@@ -281,6 +283,8 @@ enum Name {
     Routing,
     /// nginx and a DNS server in anycast groups, behind nftables, and directly
     Services,
+    /// The dashboard with 1,000 gateways and 100,000 routers (needs Chromium, Node.js and `npm ci` in dashboard/)
+    Dashboard,
 }
 
 fn main() -> Result<()> {
@@ -371,6 +375,7 @@ fn bench(options: &Options) -> Result<()> {
             Name::Failover => ("failover, three sites", failover::measure(options, dir.path())),
             Name::Routing => (routing::TITLE, routing::measure(options)),
             Name::Services => (services::TITLE, services::measure(options, dir.path())),
+            Name::Dashboard => (dashboard::TITLE, dashboard::measure(options, &root, dir.path())),
             Name::Registration => ("registration, three gateways", registration::measure(options, dir.path())),
         };
         // If a section fails, the others are still reported.

@@ -156,7 +156,7 @@ pub fn registration(spread: ProtocolDistribution, n: u32) -> Registration {
     }
 }
 
-fn apply(model: &mut Model, command: &Command) -> Result<()> {
+pub fn apply(model: &mut Model, command: &Command) -> Result<()> {
     match model.apply(model.applied() + 1, command).refusal() {
         Some(refusal) => bail!("{refusal}"),
         None => Ok(()),

@@ -19,7 +19,9 @@ use dmux_api::v1::metanet_service_client::MetanetServiceClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::registry_client::RegistryClient;
 use dmux_api::{DRY_RUN_PACKAGE, PACKAGE, TRIED_KEY};
-use dmux_controller::certificates::{Expiry, Pem, check_pair};
+use dmux_controller::certificates::{Expiry, Operator, Pem, check_pair};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use thiserror::Error;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -36,6 +38,9 @@ const DEFAULT_API: &str = "127.0.0.1:51710";
 
 /// Timeout of a call. The controller queries its peers within that time.
 pub const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Interval of pings during a call, so that a stream of events ends when its controller is gone.
+const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -146,6 +151,32 @@ impl ApiArgs {
         }
     }
 
+    /// The same controller, regardless of a later `dmux context use`.
+    pub fn pinned(&self) -> anyhow::Result<Self> {
+        Ok(match self.context()? {
+            None => Self::at(self.address()),
+            Some(_) if self.context.is_some() => Self { api: None, context: self.context.clone(), dry_run: false },
+            Some(_) => Self { api: None, context: Contexts::read()?.current, dry_run: false },
+        })
+    }
+
+    /// The option that selects this controller on a command line.
+    pub fn option(&self) -> String {
+        match &self.context {
+            Some(name) => format!("--context={name}"),
+            None => format!("--api={}", self.address()),
+        }
+    }
+
+    /// The holder of the context's certificate. `None` for a controller of this machine, which permits everything.
+    pub fn operator(&self) -> anyhow::Result<Option<Operator>> {
+        let Some(context) = self.context()? else { return Ok(None) };
+        let path = context.credentials.join(OPERATOR_CERTIFICATE_FILE);
+        let text = read_text(&path).with_context(|| format!("{}: cannot be read", path.display()))?;
+        let operator = CertificateDer::from_pem_slice(text.as_bytes()).ok().and_then(|der| Operator::read(&der));
+        operator.map(Some).with_context(|| format!("{}: this is not a certificate", path.display()))
+    }
+
     /// API address of the controller, for messages.
     pub fn address(&self) -> String {
         let context = self.context().ok().flatten().map(|context| context.api);
@@ -194,6 +225,7 @@ impl ApiArgs {
         let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
             .with_context(|| format!("--api {address}: give HOST:PORT of a controller's API"))?
             .connect_timeout(DEADLINE)
+            .http2_keep_alive_interval(KEEPALIVE)
             .timeout(DEADLINE);
         let Some(remote) = remote else {
             return endpoint.connect().await.with_context(|| {

@@ -162,7 +162,7 @@ pub fn text(answer: &Explanation) -> String {
 }
 
 /// Whether a client stays with a draining router or moves to the router that replaces it, and why.
-fn draining_text(draining: &Draining) -> String {
+pub fn draining_text(draining: &Draining) -> String {
     let name = |r: &Option<Considered>| r.as_ref().map_or_else(|| "a removed router".into(), router);
     let [leaves, heir] = [&draining.router, &draining.heir].map(name);
     let seconds = |ms: u64| format!("{:.0} s", ms as f64 / 1000.0);
@@ -184,7 +184,7 @@ fn draining_text(draining: &Draining) -> String {
 }
 
 /// Lease of a metalink, and the rates in the switch's meters.
-fn metalink_text(explained: &ExplainedMetalink) -> String {
+pub fn metalink_text(explained: &ExplainedMetalink) -> String {
     let metalink = explained.metalink.clone().unwrap_or_default();
     let id = metalink.id.unwrap_or_default();
     let metanet = metalink.metanet.as_ref().map_or_else(String::new, shown);

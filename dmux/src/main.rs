@@ -14,6 +14,7 @@ mod context_cmd;
 mod contexts;
 mod controller_cmd;
 mod credentials;
+mod dashboard;
 mod encryption;
 mod endpoint_cmd;
 mod explain_cmd;
@@ -23,6 +24,7 @@ mod group_cmd;
 mod input;
 mod kernel_conflicts;
 mod lab;
+mod listing;
 mod manual_cmd;
 mod member_cmd;
 mod metanet;
@@ -90,6 +92,7 @@ enum Command {
     Get(get_cmd::GetArgs),
     Explain(explain_cmd::ExplainArgs),
     Watch(watch_cmd::WatchArgs),
+    Dashboard(dashboard::DashboardArgs),
     Ping(ping_cmd::PingArgs),
     Config(config_cmd::ConfigArgs),
     Drain(registry_cmd::DrainArgs),
@@ -165,6 +168,7 @@ fn main() -> ExitCode {
             Command::Get(args) => get_cmd::run(args).await,
             Command::Explain(args) => explain_cmd::run(args).await,
             Command::Watch(args) => watch_cmd::run(args).await,
+            Command::Dashboard(args) => dashboard::run(args).await,
             Command::Ping(args) => ping_cmd::run(args).await,
             Command::Backup(args) => backup_cmd::backup(args).await,
             Command::Restore(args) => backup_cmd::restore(&args),

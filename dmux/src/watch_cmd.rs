@@ -49,8 +49,12 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<()> {
 }
 
 fn text(event: &Event) -> String {
-    let what = event.what.as_ref().map_or_else(|| "an event that this release of dmux does not support".into(), what);
-    format!("{}  gateway {}  {what}", clock(event.at_ms), event.gateway)
+    format!("{}  gateway {}  {}", clock(event.at_ms), event.gateway, description(event))
+}
+
+/// An event as text, without its time and gateway.
+pub fn description(event: &Event) -> String {
+    event.what.as_ref().map_or_else(|| "an event that this release of dmux does not support".into(), what)
 }
 
 /// Time of day in UTC.

@@ -11,6 +11,7 @@ mod operator;
 mod process;
 mod report;
 mod setup;
+mod showcase;
 mod steps;
 mod topology;
 
@@ -21,7 +22,9 @@ use anyhow::Context;
 use clap::Args;
 
 use crate::api_client::Format;
+use crate::dashboard::{self, DashboardArgs};
 use crate::output::{error_text, print_line, print_warning};
+use client::Client;
 use report::Report;
 use setup::Lab;
 use topology::Topology;
@@ -47,6 +50,9 @@ pub struct LabArgs {
     /// Keep the processes running afterwards until Ctrl-C, for `dmux get … --api …`.
     #[arg(long)]
     hold: bool,
+    /// With --hold: add an anycast group, a metalink and steady traffic, and show the lab in `dmux dashboard`.
+    #[arg(long, requires = "hold")]
+    dashboard: bool,
     /// Run another lab: machines without IPv6 in their networks get it through dmux, and use ping and curl. Requires
     /// `ip` and `unshare`.
     #[arg(long, conflicts_with_all = ["pcap", "hold", "metalinks"])]
@@ -111,6 +117,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         Topology::for_anycast()
     } else if args.internet {
         Topology::for_internet()
+    } else if args.dashboard {
+        Topology::for_dashboard()
     } else {
         Topology::new()
     }?;
@@ -118,6 +126,7 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
 
     let interrupted = crate::signals::terminated()?;
     let limit = LIMIT + REPETITION * args.repeat;
+    let mut clients = None;
     let outcome = tokio::select! {
         outcome = tokio::time::timeout(limit, async {
             if args.hosts {
@@ -127,7 +136,7 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
             } else if args.internet {
                 internet::all(&mut lab, &mut report, args.repeat).await
             } else {
-                steps::all(&mut lab, &mut report).await
+                steps::all(&mut lab, &mut report).await.map(|attached| clients = Some(attached))
             }
         }) => {
             outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("the lab did not finish within {} s", limit.as_secs())))
@@ -157,17 +166,28 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         print_line(report.json()?)?;
     }
     if args.hold && outcome.is_ok() {
-        hold(&lab, &report).await?;
+        hold(&mut lab, &report, clients.filter(|_| args.dashboard)).await?;
     }
     anyhow::ensure!(report.ok(), "{} of {all} steps failed", all - held);
     Ok(())
 }
 
-async fn hold(lab: &Lab, report: &Report) -> anyhow::Result<()> {
+/// Waits for Ctrl-C. With `showcase`, these clients send traffic meanwhile, and the dashboard is served.
+async fn hold(lab: &mut Lab, report: &Report, showcase: Option<[Client; 2]>) -> anyhow::Result<()> {
     report.say("\nThe lab stays up until Ctrl-C. In another terminal:");
     for gateway in &lab.topology.gateways {
         report.say(&format!("  dmux get switches --api {}    # the controller of {}", gateway.api, gateway.name));
     }
-    crate::signals::terminated()?.await;
-    Ok(())
+    let Some(clients) = showcase else {
+        crate::signals::terminated()?.await;
+        return Ok(());
+    };
+    let metrics = lab.topology.gateways.iter().flat_map(|gateway| gateway.metrics).flatten();
+    report.say(&format!("Prometheus can scrape {}", metrics.map(|a| a.to_string()).collect::<Vec<_>>().join(" ")));
+    let mut traffic = showcase::start(lab, clients).await?;
+    let args = DashboardArgs::at(lab.topology.gateway(topology::ACCESS_GATEWAY).api.to_string());
+    tokio::select! {
+        outcome = dashboard::run(args) => outcome,
+        Some(ended) = traffic.join_next() => ended?.map(drop).context("the lab's traffic has ended"),
+    }
 }

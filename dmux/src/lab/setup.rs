@@ -9,7 +9,9 @@ use dmux_controller::config::ConfigBuilder;
 use dmux_host::namespace::NetNamespace;
 
 use super::process::Process;
-use super::topology::{Gateway, Host, PROTOCOL, PROVIDERS, REGISTRATION, Role, Topology};
+use super::topology::{
+    ACCESS_GATEWAY, ACCESS_LINK, ACCESS_PORT, Gateway, Host, PROTOCOL, PROVIDERS, REGISTRATION, Role, Topology,
+};
 use crate::ca_cmd;
 
 /// P4 program of the lab's switches.
@@ -64,6 +66,9 @@ impl Lab {
         let g = self.topology.gateway(gateway);
         let mut arguments = words(&["switch", "--device-id", "1", "--cpu-port", "510", "--p4runtime"]);
         arguments.push(g.p4runtime.to_string());
+        if let Some([_, metrics]) = g.metrics {
+            arguments.extend(["--metrics".into(), metrics.to_string()]);
+        }
         for port in ports.iter().cloned().chain(self.topology.ports(gateway, self.pcap.as_deref())) {
             arguments.extend(["--port".into(), port]);
         }
@@ -195,6 +200,12 @@ fn controller_config(topology: &Topology, gateway: &Gateway) -> String {
         let mut prefixes = vec![format!("{}/32", peer.address())];
         prefixes.extend(hosts_of(topology, peer.id).map(Host::prefix));
         draft = draft.neighbour(10 + peer.id, gateway.mac(), peer.name, peer.mac(), &prefixes);
+    }
+    if topology.lan.is_some() && gateway.id == ACCESS_GATEWAY {
+        draft = draft.access_lan(ACCESS_LINK, [ACCESS_PORT], gateway.mac(), 0);
+    }
+    if let Some([metrics, _]) = gateway.metrics {
+        draft = draft.set("metrics.listen", metrics.to_string());
     }
     draft.to_string()
 }

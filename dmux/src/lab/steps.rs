@@ -36,8 +36,8 @@ pub(super) struct LabState<'a> {
     pub(super) c2: Client,
 }
 
-/// Runs all steps.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
+/// Runs all steps. Returns the clients, which stay attached.
+pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<[Client; 2]> {
     report.say("dmux lab: three gateways, IPv6 as the new protocol, four routers of two providers, two clients\n");
     let gateways = lab.topology.gateways.clone();
     let operators = gateways.iter().map(|g| Ok((g.id, Operator::new(g.api)?))).collect::<anyhow::Result<_>>()?;
@@ -53,7 +53,8 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     stage.killed_router().await?;
     let leader = stage.killed_leader().await?;
     stage.returned_leader(leader).await?;
-    stage.wiped_switch().await
+    stage.wiped_switch().await?;
+    Ok([stage.c1, stage.c2])
 }
 
 impl LabState<'_> {

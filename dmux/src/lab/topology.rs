@@ -33,6 +33,12 @@ pub const PHONE: &str = "phone";
 pub const ROUTER: &str = "router";
 /// Servers of the anycast group, at the second and the third gateway.
 pub const SERVERS: [&str; 2] = ["server2", "server3"];
+/// Client of the anycast group in `--dashboard`.
+pub const GROUP_CLIENT: &str = "c3";
+/// Gateway, name and switch port of the access link in `--dashboard`.
+pub const ACCESS_GATEWAY: u16 = 1;
+pub const ACCESS_LINK: &str = "lan";
+pub const ACCESS_PORT: u16 = 5;
 
 /// One-way delays between gateways: (a, b, delay).
 pub const LINKS: [(u16, u16, Duration); 3] =
@@ -51,6 +57,8 @@ pub struct Gateway {
     pub api: SocketAddr,
     /// P4Runtime address of the switch.
     pub p4runtime: SocketAddr,
+    /// Prometheus addresses of the controller and of the switch, if they serve metrics.
+    pub metrics: Option<[SocketAddr; 2]>,
 }
 
 impl Gateway {
@@ -144,6 +152,8 @@ pub struct Topology {
     pub hosts: Vec<Host>,
     /// Links between gateways.
     pub links: Vec<Link>,
+    /// The endpoint's end of the access link, if there is one.
+    pub lan: Option<LinkSpec>,
 }
 
 impl Topology {
@@ -166,6 +176,20 @@ impl Topology {
             hosts.push(Host { name, gateway, port, address, role, cable });
         }
         Self::between(gateways, hosts)
+    }
+
+    /// The topology of `--dashboard`: the default one with metrics, an access link, and servers and a client for a group.
+    pub fn for_dashboard() -> anyhow::Result<Self> {
+        let link = || Ok::<_, anyhow::Error>(LinkSpec { local: free_address()?, remote: free_address()? });
+        let mut topology = Self { lan: Some(link()?), ..Self::new()? };
+        for (name, gateway, port, last) in [(GROUP_CLIENT, 1, 3, 13), (SERVERS[0], 2, 4, 74), (SERVERS[1], 3, 2, 203)] {
+            let (address, cable) = (Ipv4Addr::new(203, 0, 113, last), Cable::Link(link()?));
+            topology.hosts.push(Host { name, gateway, port, address, role: Role::Client(1), cable });
+        }
+        for gateway in &mut topology.gateways {
+            gateway.metrics = Some([free_address()?, free_address()?]);
+        }
+        Ok(topology)
     }
 
     /// The topology of `--hosts`: hosts with kernels of their own. The laptop can use two gateways.
@@ -203,7 +227,7 @@ impl Topology {
             let address = Ipv4Addr::new(10, gateway as u8, 2, 1);
             hosts.push(Host { name, gateway, port: 2, address, role, cable });
         }
-        Ok(Self { gateways: gateways()?, hosts, links: Vec::new() })
+        Ok(Self { gateways: gateways()?, hosts, links: Vec::new(), lan: None })
     }
 
     fn between(gateways: Vec<Gateway>, hosts: Vec<Host>) -> anyhow::Result<Self> {
@@ -211,7 +235,7 @@ impl Topology {
         for (a, b, delay) in LINKS {
             links.push(Link { a: (a, free_address()?), b: (b, free_address()?), delay });
         }
-        Ok(Self { gateways, hosts, links })
+        Ok(Self { gateways, hosts, links, lan: None })
     }
 
     /// A host by name.
@@ -237,6 +261,10 @@ impl Topology {
             };
             ports.push(format!("{}@{device}{file}", h.port));
         }
+        if let Some(LinkSpec { local, remote }) = self.lan.filter(|_| gateway == ACCESS_GATEWAY) {
+            let file = capture(format!("{}-{ACCESS_LINK}.pcap", self.gateway(gateway).name));
+            ports.push(format!("{ACCESS_PORT}@udp:{remote}>{local}{file}"));
+        }
         for l in &self.links {
             let delay = format!("delay={}us", l.delay.as_micros());
             if l.a.0 == gateway {
@@ -252,7 +280,8 @@ impl Topology {
 
 fn gateways() -> anyhow::Result<Vec<Gateway>> {
     let names = [(1, "berlin"), (2, "paris"), (3, "oslo")];
-    let gateway =
-        |(id, name)| Ok(Gateway { id, name, raft: free_address()?, api: free_address()?, p4runtime: free_address()? });
+    let gateway = |(id, name)| {
+        Ok(Gateway { id, name, raft: free_address()?, api: free_address()?, p4runtime: free_address()?, metrics: None })
+    };
     names.into_iter().map(gateway).collect()
 }

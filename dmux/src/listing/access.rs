@@ -8,14 +8,14 @@ use dmux_api::v1::{
     AccessLink, DirectionUse, EndpointUse, GetRequest, ListMetalinksRequest, Metalink, MetalinkUse, Metanet, Uses,
 };
 use dmux_wire::Rate;
-use serde::Serialize;
+use serde::ser::Error as _;
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::{Columns, age};
 use crate::api_client::{ApiArgs, Connection, status_error};
 use crate::input::in_time;
 use crate::metanet::shown;
-use crate::output::print_warning;
 
 /// Two clients of the same connection: for streamed answers, and for the fallback on controllers without them.
 pub async fn clients(api: &ApiArgs) -> anyhow::Result<(AccessClient<Connection>, AccessClient<Connection>)> {
@@ -23,21 +23,20 @@ pub async fn clients(api: &ApiArgs) -> anyhow::Result<(AccessClient<Connection>,
     Ok((client.clone(), client))
 }
 
-/// Traffic counters of endpoints and metalinks. Controllers that do not answer are reported on standard error.
+/// Traffic counters of endpoints and metalinks.
 pub async fn uses(api: &ApiArgs, request: GetRequest) -> anyhow::Result<Uses> {
     let (mut client, mut older) = clients(api).await?;
-    let uses = collect_stream(client.stream_use(request), older.get_use(request)).await.map_err(status_error)?;
-    uses.silent.iter().for_each(print_warning);
-    Ok(uses)
+    collect_stream(client.stream_use(request), older.get_use(request)).await.map_err(status_error)
 }
 
 /// A metalink with its state in the switch. Serialised as one JSON object with the fields of both messages.
 #[derive(Debug, Default, Serialize)]
+#[serde(remote = "Self")]
 pub struct MetalinkState {
     #[serde(flatten)]
     pub metalink: Metalink,
-    rx: Option<DirectionUse>,
-    tx: Option<DirectionUse>,
+    pub rx: Option<DirectionUse>,
+    pub tx: Option<DirectionUse>,
     /// `None` if the gateway did not answer, as `lent`.
     violations: Option<u64>,
     lent: Option<u64>,
@@ -50,20 +49,19 @@ impl MetalinkState {
     }
 }
 
-/// The metalinks as JSON objects.
-pub fn documents(list: &[MetalinkState]) -> anyhow::Result<Vec<Value>> {
-    let document = |known: &MetalinkState| {
-        let mut document = serde_json::to_value(known)?;
-        if known.is_unknown() {
+impl Serialize for MetalinkState {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // The derived function, which `remote` makes an inherent one.
+        let mut document = Self::serialize(self, serde_json::value::Serializer).map_err(S::Error::custom)?;
+        if self.is_unknown() {
             document["programmed"] = Value::Null;
         }
-        Ok(document)
-    };
-    list.iter().map(document).collect()
+        document.serialize(serializer)
+    }
 }
 
-/// All metalinks of the cluster, with their state in the switches.
-pub async fn metalink_states(api: &ApiArgs, request: GetRequest) -> anyhow::Result<Vec<MetalinkState>> {
+/// All metalinks of the cluster, with their state in the switches, and the gateways that did not answer.
+pub async fn metalink_states(api: &ApiArgs, request: GetRequest) -> anyhow::Result<(Vec<MetalinkState>, Vec<String>)> {
     let mut client = api.access().await?;
     let mut all = Vec::new();
     let mut page = ListMetalinksRequest { gateway: request.gateway, ..ListMetalinksRequest::default() };
@@ -75,7 +73,9 @@ pub async fn metalink_states(api: &ApiArgs, request: GetRequest) -> anyhow::Resu
         }
         page.after = metalinks.next;
     }
-    Ok(with_use(all, uses(api, request).await?))
+    let mut uses = uses(api, request).await?;
+    let silent = std::mem::take(&mut uses.silent);
+    Ok((with_use(all, uses), silent))
 }
 
 fn with_use(metalinks: Vec<Metalink>, uses: Uses) -> Vec<MetalinkState> {
@@ -95,9 +95,8 @@ fn with_use(metalinks: Vec<Metalink>, uses: Uses) -> Vec<MetalinkState> {
     metalinks.into_iter().map(known).collect()
 }
 
-pub fn metanets(list: &[Metanet], wide: bool) -> String {
-    let mut t =
-        Columns::new(&["METANET", "NAME", "ADMITS", "METALINKS", "PROMISED"], &["SHARED-MLI", "ALLOW", "DENY"], wide);
+pub fn metanets(list: &[Metanet]) -> Columns {
+    let mut t = Columns::new(&["METANET", "NAME", "ADMITS", "METALINKS", "PROMISED"], &["SHARED-MLI", "ALLOW", "DENY"]);
     let macs = |list: &[String]| if list.is_empty() { "-".into() } else { list.join(", ") };
     for m in list {
         t.row([
@@ -111,7 +110,7 @@ pub fn metanets(list: &[Metanet], wide: bool) -> String {
             macs(&m.deny),
         ]);
     }
-    t.text()
+    t
 }
 
 const METALINK: [&str; 9] = ["GATEWAY", "MLI", "LINK", "PORT", "ENDPOINT", "METANET", "RATE", "LEASE", "ENDS"];
@@ -133,10 +132,10 @@ fn metalink(m: &Metalink) -> [String; 9] {
 
 /// Table of metalinks and their programmed rates. The wide format adds loans, the deviation of the programmed rate from
 /// promise and loan, and the traffic counters.
-pub fn metalinks(list: &[MetalinkState], wide: bool) -> String {
+pub fn metalinks(list: &[MetalinkState]) -> Columns {
     let header: Vec<_> = METALINK.into_iter().chain(["PROGRAMMED"]).collect();
     let more = ["LENT", "OFF-BY", "SENT", "RECEIVED", "OUT-OF-PROFILE", "VIOLATIONS", "CELL", "AGE", "REQUEST"];
-    let mut t = Columns::new(&header, &more, wide);
+    let mut t = Columns::new(&header, &more);
     for known in list {
         let MetalinkState { metalink: m, rx, tx, violations, lent } = known;
         let of = |direction: &Option<DirectionUse>, what: fn(&DirectionUse) -> String| {
@@ -156,7 +155,7 @@ pub fn metalinks(list: &[MetalinkState], wide: bool) -> String {
             m.request.to_string(),
         ]));
     }
-    t.text()
+    t
 }
 
 /// The rate that is programmed, or why there is none.
@@ -188,9 +187,9 @@ fn rate_deviation(wanted: u64, directions: [Option<DirectionUse>; 2]) -> String 
 }
 
 /// Table of leases, in the order of `list`.
-pub fn leases(list: &[MetalinkState], wide: bool) -> String {
+pub fn leases(list: &[MetalinkState]) -> Columns {
     let header = ["ENDS", "GATEWAY", "MLI", "ENDPOINT", "METANET", "LEASE", "RATE", "RENEWABLE"];
-    let mut t = Columns::new(&header, &["LINK", "PORT", "AGE", "REQUEST"], wide);
+    let mut t = Columns::new(&header, &["LINK", "PORT", "AGE", "REQUEST"]);
     for MetalinkState { metalink: m, .. } in list {
         let [gateway, mli, link, port, endpoint, metanet, rate, _, ends] = metalink(m);
         let renewable = if m.yields { "no: it yields to a long-term claim" } else { "yes" };
@@ -198,12 +197,12 @@ pub fn leases(list: &[MetalinkState], wide: bool) -> String {
         let lease = m.lease.clone();
         t.row([ends, gateway, mli, endpoint, metanet, lease, rate, renewable.into(), link, port, age, request]);
     }
-    t.text()
+    t
 }
 
-pub fn endpoints(list: &[EndpointUse], wide: bool) -> String {
+pub fn endpoints(list: &[EndpointUse]) -> Columns {
     let header = ["GATEWAY", "LINK", "PORT", "ENDPOINT", "ATTACHED", "METALINKS", "PROMISED", "VIOLATIONS"];
-    let mut t = Columns::new(&header, &["SENT", "RECEIVED", "OUT-OF-PROFILE"], wide);
+    let mut t = Columns::new(&header, &["SENT", "RECEIVED", "OUT-OF-PROFILE"]);
     for e in list {
         t.row([
             e.gateway.to_string(),
@@ -219,25 +218,26 @@ pub fn endpoints(list: &[EndpointUse], wide: bool) -> String {
             e.out_of_profile.to_string(),
         ]);
     }
-    t.text()
+    t
 }
 
-/// Warns of access links that have a capacity but are not in their gateway's site configuration.
-pub fn warn_of_unconfigured_links(links: &[AccessLink]) {
-    for link in links.iter().filter(|link| link.in_site == "no") {
+/// Warnings of access links that have a capacity but are not in their gateway's site configuration.
+pub fn unconfigured_links(links: &[AccessLink]) -> Vec<String> {
+    let warning = |link: &AccessLink| {
         let id = link.id.clone().unwrap_or_default();
-        print_warning(format_args!(
+        format!(
             "gateway {}: its site configuration has no access link {:?}, so metalinks on it are rolled back",
             id.gateway, id.name
-        ));
-    }
+        )
+    };
+    links.iter().filter(|link| link.in_site == "no").map(warning).collect()
 }
 
-pub fn capacity(list: &[AccessLink], wide: bool) -> String {
+pub fn capacity(list: &[AccessLink]) -> Columns {
     let header = ["GATEWAY", "LINK", "CAPACITY", "LONG-TERM", "SHORT-TERM", "FREE", "LENT", "METALINKS"];
     let more =
         ["ENDPOINT-MAXIMUM", "YIELDING", "WAITING", "SHORT-LEASE", "LONG-LEASE", "CERTIFICATES", "OUT-OF-PROFILE"];
-    let mut t = Columns::new(&header, &more, wide);
+    let mut t = Columns::new(&header, &more);
     for l in list {
         let id = l.id.clone().unwrap_or_default();
         // Capacity reserved for waiting claims is not free.
@@ -263,7 +263,7 @@ pub fn capacity(list: &[AccessLink], wide: bool) -> String {
             l.out_of_profile.clone(),
         ]);
     }
-    t.text()
+    t
 }
 
 #[cfg(test)]
@@ -290,11 +290,11 @@ mod tests {
 
     #[test]
     fn the_rate_in_the_switch_is_shown_with_its_difference() {
-        let text = metalinks(&known(used(0, 15_000_008)), true);
+        let text = metalinks(&known(used(0, 15_000_008))).text(true);
         for word in ["15000001 bit/s", "15000008 bit/s", "+7 bit/s", "300 B", "1 from it, 1 to it"] {
             assert!(text.contains(word), "{text}");
         }
-        let text = metalinks(&known(used(5_000_000, 20_000_008)), true);
+        let text = metalinks(&known(used(5_000_000, 20_000_008))).text(true);
         for word in ["15000001 bit/s", " 5 Mbit/s", "20000008 bit/s", "+7 bit/s"] {
             assert!(text.contains(word), "{text}");
         }
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn whether_a_metalink_is_in_the_switch_is_the_same_in_each_format() {
-        let json = |known: &[MetalinkState]| documents(known).expect("JSON")[0].clone();
+        let json = |known: &[MetalinkState]| serde_json::to_value(&known[0]).expect("JSON");
         let there = known(used(0, 15_000_008));
         let document = json(&there);
         assert_eq!(
@@ -310,26 +310,26 @@ mod tests {
             (&true.into(), &15_000_008.into()),
             "{document}"
         );
-        assert!(metalinks(&there, false).contains("15000008 bit/s"), "the narrow table, too");
+        assert!(metalinks(&there).text(false).contains("15000008 bit/s"), "the narrow table, too");
 
         let missing =
             known(MetalinkUse { id: Some(ID), not_programmed: "table is full".into(), ..MetalinkUse::default() });
         let document = json(&missing);
         assert_eq!((&document["programmed"], &document["not_programmed"]), (&false.into(), &"table is full".into()));
-        assert!(metalinks(&missing, false).contains("no: table is full"));
+        assert!(metalinks(&missing).text(false).contains("no: table is full"));
 
         // Controllers of earlier releases do not send `programmed`.
         assert_eq!(json(&known(MetalinkUse { programmed: false, ..used(0, 8) }))["programmed"], true);
         assert_eq!(json(&known(MetalinkUse { id: Some(ID), ..MetalinkUse::default() }))["programmed"], false);
         let silent = with_use(promised(), Uses::default());
-        assert!(metalinks(&silent, true).contains(" ? ") && json(&silent)["programmed"].is_null());
+        assert!(metalinks(&silent).text(true).contains(" ? ") && json(&silent)["programmed"].is_null());
     }
 
     #[test]
     fn capacity_reserved_for_a_pending_claim_is_not_free() {
         let link =
             AccessLink { capacity: 10, long_promised: 3, short_promised: 2, waiting: 4, ..AccessLink::default() };
-        let text = capacity(&[link], false);
+        let text = capacity(&[link]).text(false);
         assert!(text.lines().nth(1).is_some_and(|row| row.contains(" 1 bit/s")), "{text}");
     }
 }

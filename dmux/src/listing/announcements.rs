@@ -1,14 +1,14 @@
-//! `dmux get announcements`.
+//! Table of announcements.
 
 use dmux_api::v1::{Announcement, RoutingSession};
 
 use super::{Columns, age};
 
 /// One row for each BGP session, and one for a gateway without any.
-pub(super) fn announcements(list: &[Announcement], wide: bool) -> String {
+pub(super) fn announcements(list: &[Announcement]) -> Columns {
     let header = ["GATEWAY", "PREFIXES", "STATE", "SINCE", "WHY", "NEIGHBOUR", "BGP", "BFD"];
     let more = ["VIA", "AS", "SESSION SINCE", "ESTABLISHED", "REJECTED", "LAST ERROR"];
-    let mut t = Columns::new(&header, &more, wide);
+    let mut t = Columns::new(&header, &more);
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     for a in list {
         let row = |session: Option<&RoutingSession>| {
@@ -30,14 +30,12 @@ pub(super) fn announcements(list: &[Announcement], wide: bool) -> String {
                 or_dash(session.map_or("", |s| &s.last_error)),
             ]
         };
-        if a.sessions.is_empty() {
-            t.row(row(None));
-        }
-        for session in &a.sessions {
-            t.row(row(Some(session)));
+        t.row(row(a.sessions.first()));
+        for session in a.sessions.iter().skip(1) {
+            t.further_row(row(Some(session)));
         }
     }
-    t.text()
+    t
 }
 
 #[cfg(test)]
@@ -61,7 +59,7 @@ mod tests {
         };
         let silent = Announcement { gateway: 2, state: "not configured".into(), ..Announcement::default() };
         let all = [announced, silent];
-        let [narrow, wide] = [false, true].map(|wide| announcements(&all, wide));
+        let [narrow, wide] = [false, true].map(|wide| announcements(&all).text(wide));
         assert_eq!(narrow.lines().count(), 4, "{narrow}");
         assert!(narrow.contains("10.0.1.253  established") && narrow.contains("not configured"), "{narrow}");
         assert!(!narrow.contains("wrong AS") && wide.contains("wrong AS"), "{wide}");

@@ -7,11 +7,10 @@ use tonic::Code;
 use super::Columns;
 use crate::api_client::{Connection, status_error};
 
-pub(super) fn groups(list: &[Group], wide: bool) -> String {
+pub(super) fn groups(list: &[Group]) -> Columns {
     let mut t = Columns::new(
         &["GROUP", "NAME", "MEMBERS HERE", "ELSEWHERE", "CLIENTS GO TO"],
         &["BACKUPS", "POLICY", "SCOPES"],
-        wide,
     );
     for g in list {
         let here = g.serving.len() < 2 && g.proxy.is_none() && g.members > 0;
@@ -27,7 +26,7 @@ pub(super) fn groups(list: &[Group], wide: bool) -> String {
         let [here, elsewhere, backups] = [g.members, g.elsewhere, g.backups].map(|n| n.to_string());
         t.row([g.address.clone(), g.name.clone(), here, elsewhere, to, backups, policy(g), scopes(g)]);
     }
-    t.text()
+    t
 }
 
 fn scopes(group: &Group) -> String {
@@ -35,14 +34,14 @@ fn scopes(group: &Group) -> String {
     if all.is_empty() { "-".into() } else { all.join(", ") }
 }
 
-pub(super) fn prefixes(list: &[AnycastPrefix], wide: bool) -> String {
-    let mut t = Columns::new(&["PREFIX", "GATEWAYS", "OTHER GATEWAYS"], &["SERVERS JOIN AT"], wide);
+pub(super) fn prefixes(list: &[AnycastPrefix]) -> Columns {
+    let mut t = Columns::new(&["PREFIX", "GATEWAYS", "OTHER GATEWAYS"], &["SERVERS JOIN AT"]);
     for p in list {
         let gateways: Vec<_> = p.gateways.iter().map(u32::to_string).collect();
         let others = if p.shared { "also serve it" } else { "-" };
         t.row([p.prefix.clone(), gateways.join(", "), others.into(), p.registration.clone()]);
     }
-    t.text()
+    t
 }
 
 fn policy(group: &Group) -> String {
@@ -82,9 +81,9 @@ pub(super) async fn list_members(
     Ok(all)
 }
 
-pub(super) fn members(list: &[Member], wide: bool) -> String {
+pub(super) fn members(list: &[Member]) -> Columns {
     let header = ["GROUP", "MEMBER", "GATEWAY", "STATE", "WEIGHT", "FLOWS", "NEW/S", "PACKETS"];
-    let mut t = Columns::new(&header, &["BYTES", "RETURN"], wide);
+    let mut t = Columns::new(&header, &["BYTES", "RETURN"]);
     let count = |n: Option<u64>| n.map_or_else(|| "-".into(), |n| n.to_string());
     for m in list {
         t.row([
@@ -101,7 +100,7 @@ pub(super) fn members(list: &[Member], wide: bool) -> String {
             if m.direct { "direct" } else { "translated" }.into(),
         ]);
     }
-    t.text()
+    t
 }
 
 fn state(member: &Member) -> String {

@@ -4,8 +4,8 @@ use dmux_api::v1::NextHop;
 
 use super::{Columns, age};
 
-pub(super) fn next_hops(list: &[NextHop], wide: bool) -> String {
-    let mut t = Columns::new(&["GATEWAY", "NAME", "ADDRESS", "MAC", "STATE", "SINCE"], &["PORT"], wide);
+pub(super) fn next_hops(list: &[NextHop]) -> Columns {
+    let mut t = Columns::new(&["GATEWAY", "NAME", "ADDRESS", "MAC", "STATE", "SINCE"], &["PORT"]);
     for hop in list {
         let or_none = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
         t.row([
@@ -18,5 +18,5 @@ pub(super) fn next_hops(list: &[NextHop], wide: bool) -> String {
             hop.port.to_string(),
         ]);
     }
-    t.text()
+    t
 }

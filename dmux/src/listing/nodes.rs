@@ -1,29 +1,56 @@
-//! `dmux get nodes`.
+//! Tables of the nodes and of their certificates.
 
-use dmux_api::v1::{Node, NodeList};
+use dmux_api::v1::{Certificate, Node, NodeList};
+use serde::Serialize;
 
 use super::{Columns, silent_for};
 use crate::input::unix_now;
-use crate::output::print_warning;
 
-/// Prints warnings: no quorum, wrong clocks, certificates that expire soon.
-pub fn warn(list: &NodeList) {
+/// Warnings: no quorum, wrong clocks, certificates that expire soon.
+pub fn warnings(list: &NodeList) -> Vec<String> {
+    let mut all = Vec::new();
     if !list.quorum {
-        print_warning(format_args!("no quorum: a majority of the voters does not answer, so nothing can be changed"));
+        all.push("no quorum: a majority of the voters does not answer, so nothing can be changed".to_owned());
     }
     for node in &list.nodes {
-        if let Some(clock) = node.clock.as_ref().filter(|clock| !clock.warning.is_empty()) {
-            print_warning(format_args!("node {}: {}", node.id, clock.warning));
-        }
-        for certificate in node.certificates.iter().filter(|certificate| !certificate.warning.is_empty()) {
-            print_warning(format_args!("node {}: {}", node.id, certificate.warning));
-        }
+        let clock = node.clock.iter().map(|clock| &clock.warning);
+        let own = clock.chain(node.certificates.iter().map(|certificate| &certificate.warning));
+        all.extend(own.filter(|warning| !warning.is_empty()).map(|warning| format!("node {}: {warning}", node.id)));
     }
+    all
 }
 
-pub fn nodes(list: &[Node], wide: bool) -> String {
+/// A certificate file of a node's controller.
+#[derive(Debug, Serialize)]
+pub struct NodeCertificate {
+    node: u64,
+    #[serde(flatten)]
+    certificate: Certificate,
+}
+
+/// The certificates of all nodes, the next to expire first.
+pub fn by_expiry(nodes: Vec<Node>) -> Vec<NodeCertificate> {
+    let own = |node: Node| {
+        node.certificates.into_iter().map(move |certificate| NodeCertificate { node: node.id, certificate })
+    };
+    let mut all: Vec<_> = nodes.into_iter().flat_map(own).collect();
+    all.sort_by_key(|known| known.certificate.ends_at_ms);
+    all
+}
+
+pub fn certificates(list: &[NodeCertificate]) -> Columns {
+    let mut t = Columns::new(&["NODE", "STATE", "FILE"], &["ENDS"]);
+    let now = unix_now().as_millis() as u64;
+    for NodeCertificate { node, certificate } in list {
+        let end = certificate.ends_at_ms;
+        t.row([node.to_string(), validity_left(end, now), certificate.file.clone(), format!("{end} ms")]);
+    }
+    t
+}
+
+pub fn nodes(list: &[Node]) -> Columns {
     let header = ["NODE", "ROLE", "VOTES", "GATEWAY", "BEHIND"];
-    let mut t = Columns::new(&header, &["ADDRESS", "CERTIFICATES", "CLOCK"], wide);
+    let mut t = Columns::new(&header, &["ADDRESS", "CERTIFICATES", "CLOCK"]);
     for n in list {
         let gateway = if n.gateway == 0 { "-".into() } else { format!("{} ({})", n.gateway, n.name) };
         let behind = n.behind.map_or_else(|| "?".into(), |behind| behind.to_string());
@@ -39,7 +66,7 @@ pub fn nodes(list: &[Node], wide: bool) -> String {
             n.clock.as_ref().map_or_else(|| "?".into(), |clock| format!("{:+.1} s", clock.offset_ms as f64 / 1000.0)),
         ]);
     }
-    t.text()
+    t
 }
 
 /// Time left until a certificate expires.
@@ -53,7 +80,7 @@ fn validity_left(end: u64, now: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dmux_api::v1::{Certificate, ClockOffset};
+    use dmux_api::v1::ClockOffset;
 
     use super::*;
 
@@ -63,7 +90,7 @@ mod tests {
         let certificate =
             |days: u64| Certificate { ends_at_ms: now + days * 86_400_000 + 60_000, ..Certificate::default() };
         let node = |certificates| Node { id: 1, role: "leader".into(), certificates, ..Node::default() };
-        let last = |node: Node| nodes(&[node], true).lines().nth(1).unwrap_or_default().trim_end().to_owned();
+        let last = |node: Node| nodes(&[node]).text(true).lines().nth(1).unwrap_or_default().trim_end().to_owned();
         assert!(last(node(vec![certificate(300), certificate(20), certificate(90)])).contains("valid for 20 days"));
         assert!(!last(node(Vec::new())).contains("valid for"));
         assert_eq!(validity_left(now - 1, now), "expired");

@@ -4,9 +4,9 @@ use dmux_api::v1::{Change, Port};
 
 use super::{Columns, age};
 
-pub(super) fn ports(list: &[Port], wide: bool) -> String {
+pub(super) fn ports(list: &[Port]) -> Columns {
     let header = ["GATEWAY", "PORT", "ROLE", "LINK", "NEIGHBOURS", "RECEIVED", "SENT", "ERRORS"];
-    let mut t = Columns::new(&header, &["RECEIVED/B", "SENT/B", "VIOLATIONS", "MAC"], wide);
+    let mut t = Columns::new(&header, &["RECEIVED/B", "SENT/B", "VIOLATIONS", "MAC"]);
     for p in list {
         let counted = |of: fn(&dmux_api::v1::PortCounts) -> u64| {
             p.counts.as_ref().map_or_else(|| "?".to_owned(), |counts| of(counts).to_string())
@@ -26,11 +26,11 @@ pub(super) fn ports(list: &[Port], wide: bool) -> String {
             p.mac.clone(),
         ]);
     }
-    t.text()
+    t
 }
 
-pub(super) fn changes(list: &[Change], wide: bool) -> String {
-    let mut t = Columns::new(&["AGE", "BY", "CALL", "CHANGE", "RESULT"], &["GATEWAY"], wide);
+pub(super) fn changes(list: &[Change]) -> Columns {
+    let mut t = Columns::new(&["AGE", "BY", "CALL", "CHANGE", "RESULT"], &["GATEWAY"]);
     for c in list {
         t.row([
             age(c.at_ms),
@@ -41,5 +41,5 @@ pub(super) fn changes(list: &[Change], wide: bool) -> String {
             c.gateway.to_string(),
         ]);
     }
-    t.text()
+    t
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::endpoints::{create_access_link, operator};
 use crate::hosts::{SERVER, connect, router, serve, talk};
 use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, Process, PATIENCE, host_address, wait};
+use crate::support::{Gateway, PATIENCE, Process, host_address, wait};
 
 /// Sends a datagram every millisecond, and counts the echoes.
 struct Stream {

@@ -1,0 +1,285 @@
+// The picture of the map: marks and links, moved and zoomed by pointer and keyboard.
+
+import { counted, fill, html, milliseconds, set, svg, sync, write } from "./dom.js";
+import { bounds, layout } from "./layout.js";
+
+/** Outline of each condition's mark around the current point, so that colour is not the only sign. */
+export const SHAPES = {
+  healthy: "m-10 0a10 10 0 1 0 20 0a10 10 0 1 0-20 0",
+  degraded: "m0-12 12 21h-24z",
+  down: "m-11-6 5-5 6 6 6-6 5 5-6 6 6 6-5 5-6-6-6 6-5-5 6-6z",
+  drained: "m-9-9h18v18h-18z",
+  unknown: "m0-12 12 12-12 12-12-12z",
+};
+/** Widths of a grid cell from which marks have full size and names, and from which they have summaries, px. */
+const NAMES_FROM = 56;
+const SUMMARIES_FROM = 80;
+/** Maximum width of a grid cell, px. */
+const MAX_CELL = 320;
+/** Room for labels around the outermost gateways, px. */
+const MARGIN = { x: 90, top: 30, bottom: 70 };
+/** Maximum length of a name on the map, in characters. */
+const MAX_NAME = 20;
+/** Movement from which a press is a drag, px. */
+const DRAG_FROM = 4;
+/** @type {Record<string, Point>} */
+const ARROWS = {
+  ArrowLeft: { x: -1, y: 0 },
+  ArrowRight: { x: 1, y: 0 },
+  ArrowUp: { x: 0, y: -1 },
+  ArrowDown: { x: 0, y: 1 },
+};
+
+/**
+ * Lines below a gateway's name.
+ * @param {Site} site
+ */
+export function summary(site) {
+  const objects = [counted(site.routers, "router")];
+  if (site.groups) objects.push(counted(site.groups, "group"));
+  if (site.access_links) objects.push(counted(site.access_links, "LAN"));
+  const sessions = site.neighbours ? `, BGP ${site.established}/${site.neighbours}` : "";
+  const isAnnouncing = site.announcement && site.announcement !== "not configured";
+  return [objects.join(" · "), isAnnouncing ? site.announcement + sessions : ""];
+}
+
+/**
+ * Draws the map. Marks are elements of their own only while they are large enough for names; otherwise there is one
+ * path for each condition, because a browser takes too long to move a thousand elements.
+ * @param {(id: number) => void} select called for a click on a gateway, or an arrow key
+ */
+export function drawing(select) {
+  const [measured, estimated] = [svg("path", { class: "link" }), svg("path", { class: "link estimated" })];
+  const [roundTrips, small, marks] = [svg("g", { class: "round-trips" }), svg("g"), svg("g")];
+  const ring = svg("circle", { class: "ring", r: 17 });
+  const picture = svg("svg", { "aria-hidden": "true" }, measured, estimated, roundTrips, ring, small, marks);
+  const label = "Map of the gateways. Arrow keys select a gateway; plus and minus zoom.";
+  const element = html("div", { class: "drawing", tabindex: 0, role: "application", "aria-label": label }, picture);
+
+  /** @type {MapData | null} */
+  let data = null;
+  /** @type {Map<number, Point>} */
+  let places = new Map();
+  let layoutKey = "";
+  let selected = 0;
+  /** @type {(site: Site) => boolean} */
+  let isFound = () => true;
+  /** Size of the picture, px. */
+  let size = { x: 0, y: 0 };
+  /** The cell in the middle of the picture, and the zoom beyond a picture of all gateways. */
+  let camera = { x: 0, y: 0, zoom: 1 };
+  let whole = { x: 0, y: 0, width: 0, height: 0 };
+
+  /** Size of a cell, px. */
+  function cell() {
+    const x = Math.max(1, size.x - 2 * Math.min(MARGIN.x, size.x / 4.5)) / (whole.width || 1);
+    const y = Math.max(1, size.y - MARGIN.top - MARGIN.bottom) / (whole.height || 1);
+    return { x: Math.min(MAX_CELL, x * camera.zoom), y: Math.min(MAX_CELL / 2, y * camera.zoom) };
+  }
+
+  /** @returns {Map<number, Point>} places in the picture, px */
+  function project() {
+    const { x, y } = cell();
+    const middle = { x: size.x / 2, y: (size.y + MARGIN.top - MARGIN.bottom) / 2 };
+    const pixels = (/** @type {Point} */ p) => ({
+      x: Math.round(middle.x + (p.x - camera.x) * x),
+      y: Math.round(middle.y + (p.y - camera.y) * y),
+    });
+    return new Map([...places].map(([id, place]) => [id, pixels(place)]));
+  }
+
+  /** @param {Point | undefined} p */
+  const isVisible = (p) => !!p && p.x > -NAMES_FROM && p.x < size.x + NAMES_FROM && p.y > -60 && p.y < size.y + 20;
+
+  function draw() {
+    if (!data || !size.x) return;
+    const [at, { x: width }] = [project(), cell()];
+    const place = (/** @type {number} */ id) => at.get(id) ?? { x: 0, y: 0 };
+    const sites = data.sites.filter((site) => isVisible(at.get(site.id)));
+    const isFew = data.sites.length <= 6;
+    const [hasNames, hasSummaries] = [isFew || width >= NAMES_FROM, isFew || width >= SUMMARIES_FROM];
+    const links = data.links.filter(({ from, to }) => at.has(from) && at.has(to));
+    const shown = links.filter(({ from, to }) => isVisible(at.get(from)) || isVisible(at.get(to)));
+    const line = (/** @type {Link} */ { from, to }) =>
+      `M${place(from).x} ${place(from).y} ${place(to).x} ${place(to).y}`;
+    const lines = (/** @type {boolean} */ kind) => shown.filter((link) => link.estimated === kind).map(line);
+    set(measured, { d: lines(false).join("") });
+    set(estimated, { d: lines(true).join("") });
+    sync(
+      roundTrips,
+      hasSummaries ? shown : [],
+      () => svg("text"),
+      (text, { from, to, rtt_us }) => {
+        set(text, { x: (place(from).x + place(to).x) / 2, y: (place(from).y + place(to).y) / 2 + 4 });
+        write(text, milliseconds(rtt_us));
+      },
+    );
+    drawMarks(hasNames ? sites : [], place, hasSummaries && !data.outline);
+    drawSmallMarks(hasNames ? [] : sites, place, Math.max(0.25, Math.min(1, width / 36)));
+    set(ring, { cx: place(selected).x, cy: place(selected).y, visibility: !at.has(selected) && "hidden" });
+  }
+
+  /**
+   * @param {Site[]} sites
+   * @param {(id: number) => Point} place
+   * @param {boolean} hasSummaries
+   */
+  function drawMarks(sites, place, hasSummaries) {
+    const create = () => svg("g", {}, svg("path"), ...[33, 48, 62].map((y) => svg("text", { y })));
+    sync(marks, sites, create, (mark, site) => {
+      const { x, y } = place(site.id);
+      const kind = `gateway ${site.condition}${isFound(site) ? "" : " faint"}`;
+      set(mark, { class: kind, transform: `translate(${x} ${y})`, "data-id": site.id });
+      const [shape, ...lines] = mark.children;
+      set(shape, { d: SHAPES[site.condition] });
+      const letters = [...site.name];
+      const name = letters.length > MAX_NAME ? `${letters.slice(0, MAX_NAME - 1).join("")}…` : site.name;
+      const texts = [name, ...(hasSummaries ? summary(site) : [])];
+      for (const [n, line] of lines.entries()) write(line, texts[n] ?? "");
+    });
+  }
+
+  /**
+   * @param {Site[]} sites
+   * @param {(id: number) => Point} place
+   * @param {number} scale
+   */
+  function drawSmallMarks(sites, place, scale) {
+    /** @type {Map<string, string>} */
+    const paths = new Map();
+    for (const site of sites) {
+      const kind = `gateway ${site.condition}${isFound(site) ? "" : " faint"}`;
+      const { x, y } = place(site.id);
+      paths.set(
+        kind,
+        `${paths.get(kind) ?? ""}M${Math.round(x / scale)} ${Math.round(y / scale)}${SHAPES[site.condition]}`,
+      );
+    }
+    const path = (/** @type {[string, string]} */ [kind, d]) => svg("g", { class: kind }, svg("path", { d }));
+    fill(set(small, { transform: `scale(${scale})` }), ...[...paths].map(path));
+  }
+
+  /**
+   * @param {number} factor
+   * @param {Point} around the point that stays in place, px from the middle
+   */
+  function zoom(factor, around = { x: 0, y: 0 }) {
+    const before = cell();
+    if (factor > 1 && before.x >= MAX_CELL && before.y >= MAX_CELL / 2) return;
+    camera.zoom = Math.max(1, camera.zoom * factor);
+    const after = cell();
+    camera.x += around.x / before.x - around.x / after.x;
+    camera.y += around.y / before.y - around.y / after.y;
+    if (camera.zoom === 1) fit();
+    else draw();
+  }
+
+  function fit() {
+    camera = { x: whole.x, y: whole.y, zoom: 1 };
+    draw();
+  }
+
+  /**
+   * Selects the gateway with the lowest cost, if that is finite.
+   * @param {(place: Point, id: number) => number} cost
+   */
+  function selectBest(cost) {
+    let best = { id: 0, cost: Infinity };
+    for (const [id, place] of project()) if (cost(place, id) < best.cost) best = { id, cost: cost(place, id) };
+    if (best.id) select(best.id);
+  }
+
+  /** @param {MouseEvent} event */
+  function pointOf({ clientX, clientY }) {
+    const { left, top } = element.getBoundingClientRect();
+    return { x: clientX - left, y: clientY - top };
+  }
+
+  element.addEventListener("keydown", (event) => {
+    if (event.altKey || event.ctrlKey || event.metaKey) return;
+    const [arrow, from] = [ARROWS[event.key], project().get(selected)];
+    if (arrow && from) {
+      selectBest(({ x, y }) => {
+        const along = (x - from.x) * arrow.x + (y - from.y) * arrow.y;
+        return along > 0 ? along + 2 * Math.abs((x - from.x) * arrow.y - (y - from.y) * arrow.x) : Infinity;
+      });
+    } else if (arrow || event.key === "Enter") selectBest((_, id) => (from ? Infinity : id));
+    else if (["+", "=", "-"].includes(event.key)) zoom(event.key === "-" ? 1 / 2 : 2);
+    else return;
+    event.preventDefault();
+  });
+
+  /** @type {{last: Point, moved: number} | null} */
+  let press = null;
+  element.addEventListener("pointerdown", (event) => {
+    if (event.button !== 0) return;
+    press = { last: pointOf(event), moved: 0 };
+    element.setPointerCapture(event.pointerId);
+  });
+  element.addEventListener("pointermove", (event) => {
+    if (!press) return;
+    const [now, { x, y }] = [pointOf(event), cell()];
+    const [dx, dy] = [now.x - press.last.x, now.y - press.last.y];
+    press = { last: now, moved: press.moved + Math.hypot(dx, dy) };
+    camera = { ...camera, x: camera.x - dx / x, y: camera.y - dy / y };
+    draw();
+  });
+  element.addEventListener("pointerup", (event) => {
+    const pointer = pointOf(event);
+    if (press && press.moved < DRAG_FROM) {
+      // Labels are below their marks.
+      const isNear = (/** @type {Point} */ p) => Math.abs(pointer.x - p.x) < 50 && Math.abs(pointer.y - p.y - 20) < 45;
+      selectBest((p) => (isNear(p) ? Math.hypot(pointer.x - p.x, pointer.y - p.y) : Infinity));
+    }
+    press = null;
+  });
+  element.addEventListener("pointercancel", () => {
+    press = null;
+  });
+  element.addEventListener("wheel", (event) => {
+    // A map that is shown whole lets the wheel scroll the page.
+    if (event.deltaY > 0 && camera.zoom === 1) return;
+    event.preventDefault();
+    const { x, y } = pointOf(event);
+    zoom(2 ** (-Math.max(-100, Math.min(100, event.deltaY)) / 200), { x: x - size.x / 2, y: y - size.y / 2 });
+  });
+  const resized = new ResizeObserver(([{ contentRect }]) => {
+    size = { x: contentRect.width, y: contentRect.height };
+    draw();
+  });
+  resized.observe(element);
+
+  return {
+    element,
+    zoom,
+    fit,
+    close: () => resized.disconnect(),
+    /** @param {MapData} next */
+    update(next) {
+      data = next;
+      const ids = next.sites.map((site) => site.id);
+      // Gateways move only if the network has changed, and not with each measurement.
+      const known = [next.links.length, Object.keys(next.positions).length].map((n) => Math.ceil(Math.log2(n + 1)));
+      const key = `${ids} ${known}`;
+      if (key !== layoutKey && ids.length) {
+        [layoutKey, places] = [key, layout(ids, next.links, next.positions)];
+        const { left, top, width, height } = bounds([...places.values()]);
+        whole = { x: left + width / 2, y: top + height / 2, width, height };
+        if (camera.zoom === 1) return fit();
+      }
+      draw();
+    },
+    /**
+     * Marks a gateway, and moves it into the picture.
+     * @param {number} id 0: none
+     * @param {(site: Site) => boolean} found the others are faint
+     */
+    highlight(id, found) {
+      const [place, at] = [places.get(id), project().get(id)];
+      const isOutside = at && (at.x < 0 || at.x > size.x || at.y < 0 || at.y > size.y);
+      if (id !== selected && place && isOutside) camera = { ...camera, ...place };
+      [selected, isFound] = [id, found];
+      draw();
+    },
+  };
+}

@@ -1,0 +1,230 @@
+// Messages of the dashboard's server (dmux/src/dashboard/requests.rs), and the objects of proto/dmux/api/v1 in them.
+
+/** The pairs of request and answer, by name. */
+interface Requests {
+  about: [object, About];
+  events: [{ after: number | null }, Feed];
+  map: [{ outline: boolean; freshness: Freshness }, MapData];
+  list: [ListRequest, Page];
+  chart: [{ name: string; filter: string; span_s: number }, Chart];
+  trace: [Record<string, string>, Trace];
+  "dry-run": [Change, { command: string; output: string; confirmation: string }];
+  apply: [{ confirmation: string }, { output: string }];
+}
+
+/** A part of the page that the address selects. */
+interface View {
+  element: HTMLElement;
+  /** Shows the parameters of the address. */
+  show(parameters: URLSearchParams): Promise<void>;
+  /** Reads the data again. */
+  refresh(): Promise<void>;
+  /** Releases what the garbage collector would not. */
+  close?(): void;
+}
+
+type Freshness = "current" | "recent";
+
+interface About {
+  controller: string;
+  operator: string | null;
+  role: string | null;
+  /** The role that each forbidden command requires. */
+  forbidden: Record<string, string>;
+  resources: { name: string; help: string }[];
+  prometheus: boolean;
+}
+
+interface Age {
+  ms: number;
+  old_after_ms: number;
+  error: string | null;
+}
+
+interface Feed {
+  version: number;
+  events: { at_ms: number; text: string }[];
+  error: string | null;
+}
+
+type Condition = "healthy" | "unknown" | "drained" | "degraded" | "down";
+
+interface Site {
+  id: number;
+  name: string;
+  address: string;
+  role: string;
+  condition: Condition;
+  faults: string[];
+  announcement: string;
+  drained: boolean;
+  neighbours: number;
+  established: number;
+  routers: number;
+  groups: number;
+  access_links: number;
+}
+
+interface Link {
+  from: number;
+  to: number;
+  rtt_us: number;
+  estimated: boolean;
+}
+
+interface MapData {
+  outline: boolean;
+  sites: Site[];
+  links: Link[];
+  /** Trusted network coordinates by gateway. */
+  positions: Record<number, number[]>;
+  warnings: string[];
+  age: Age;
+}
+
+interface Point {
+  x: number;
+  y: number;
+}
+
+interface RowSelection {
+  resource: string;
+  gateway?: number;
+  filter?: string;
+  sort?: string;
+  descending?: boolean;
+  wide?: boolean;
+  offset?: number;
+  limit: number;
+}
+
+interface ListRequest extends RowSelection {
+  freshness: Freshness;
+}
+
+interface Row {
+  cells: string[];
+  /** As in `dmux get -o json`. */
+  object: Record<string, unknown>;
+}
+
+interface Page {
+  header: string[];
+  rows: Row[];
+  offset: number;
+  matched: number;
+  total: number;
+  warnings: string[];
+  age: Age;
+}
+
+interface Chart {
+  title: string;
+  unit: string;
+  plot: { times: number[]; series: [string, (number | null)[]][]; left_out: number };
+}
+
+interface Change {
+  command: string;
+  options: [string, string | null][];
+  operands: string[];
+}
+
+/** A change that the operator can choose. */
+interface Action {
+  label: string;
+  command: string;
+  /** Fields of its form: label, name, initial value, and the permitted values if there are few. */
+  fields?: { label: string; name: string; value: string; choices?: string[] }[];
+  /** Options and operands, from the values of all fields and of the changed ones. */
+  parts(values: Record<string, string>, changed: [string, string][]): Partial<Change>;
+}
+
+interface Router {
+  protocol: number;
+  address: string;
+  draining_since_ms: number | null;
+  penalty: number;
+}
+
+interface Member {
+  group: string;
+  member: string;
+  weight: number;
+  drained: boolean;
+}
+
+interface Group {
+  address: string;
+  name: string;
+  policy: { by: string; margin_ms: number; within_ms: number | null; affinity: boolean; copies: number } | null;
+}
+
+interface Metanet {
+  id: { protocol: number; provider: number };
+  name: string;
+  admit_up_to: number | null;
+  allow: string[];
+  deny: string[];
+  multipoint: boolean;
+}
+
+interface Considered {
+  address: string;
+  name: string;
+  provider: number;
+  gateway: number;
+}
+
+interface Proof {
+  table: string;
+  key: string;
+  in_switch: string;
+  in_plan: string;
+  differs: boolean;
+}
+
+interface Explanation {
+  gateway: number;
+  gateway_name: string;
+  client: string;
+  protocol: number;
+  provider: number;
+  bucket: number | null;
+  chosen: Considered | null;
+  distance_us: number | null;
+  suspect: boolean;
+  rejected: { router: Considered | null; reason: string; detail: string }[];
+  left_out: number;
+  proof: Proof[];
+  no_proof: string;
+  outcome: string;
+  planned_outcome: string;
+  differs: boolean;
+  switch_state: string;
+  next_gateway: number | null;
+  policy: string;
+  metalink: { metalink: { mac: string } | null; back: Proof[]; outcome: string; planned_outcome: string } | null;
+}
+
+interface FlowEnd {
+  member: string;
+  proxy: number;
+}
+
+interface ExplainedFlow {
+  gateway: number;
+  next: FlowEnd | null;
+  flow: { end: FlowEnd | null; port: number; closing: boolean } | null;
+  proof: Proof[];
+  no_proof: string;
+  differs: boolean;
+}
+
+interface FlowName {
+  client: string;
+  client_port: number;
+  group: string;
+}
+
+type Trace = { explanation: Explanation; notes: string[] } | { name: FlowName; flow: ExplainedFlow };

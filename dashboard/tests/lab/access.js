@@ -1,0 +1,164 @@
+// Who gets data from the dashboard, and who may change something.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { writeFileSync } from "node:fs";
+import { createServer, request } from "node:http";
+import { join } from "node:path";
+import { test } from "node:test";
+import { ADDRESS, DMUX, dmux, eventually, freePorts, rowsOf, says, start, visit } from "../support.js";
+
+const DRAIN = JSON.stringify({ command: "gateway drain", options: [], operands: ["1"] });
+
+/** Sends a request to a dashboard, with its token unless `headers` has another. */
+async function post(address, name, body, headers = {}) {
+  const { origin, hash } = new URL(address);
+  const authorization = `Bearer ${hash.split("=")[1]}`;
+  const sent = request(`${origin}/api/${name}`, {
+    method: "POST",
+    agent: false,
+    headers: { authorization, ...headers },
+  });
+  const [response] = await once(sent.end(body), "response");
+  return { status: response.statusCode, ...JSON.parse((await response.toArray()).join("")) };
+}
+
+export function access(lab) {
+  test("the browser that is opened signs in once, and no other one does without the token", async () => {
+    assert(!lab.opened.includes(new URL(lab.address).hash.split("=")[1]));
+    await visit(lab.browser, lab.opened, async (page) => {
+      await says(page.locator("#status"), /^live/);
+      assert.equal(new URL(page.url()).hash, "#/map");
+    });
+    for (const address of [lab.opened, new URL(lab.address).origin, `${lab.address}x`]) {
+      await visit(lab.browser, address, async (page) => {
+        await says(page.getByRole("alert"), /not signed in: open the address/);
+        await page.goto(lab.address);
+        await says(page.locator("#status"), /^live/);
+      });
+    }
+  });
+
+  test("Host, Origin, token and size of a request are checked", async () => {
+    const status = async (...parts) => (await post(lab.address, ...parts)).status;
+    const { origin, port } = new URL(lab.address);
+    assert.equal(await status("about", "{}", { origin }), 200);
+    assert.equal(await status("dry-run", DRAIN, { host: `rebound.example:${port}` }), 403);
+    assert.equal(await status("dry-run", DRAIN, { origin: "http://127.0.0.1:1" }), 403);
+    assert.equal(await status("dry-run", DRAIN, { authorization: "" }), 401);
+    assert.equal(await status("dry-run", "{"), 400);
+    assert.equal(await status("about", " ".repeat(65_537)), 400);
+    assert.equal(await status("nothing", "{}"), 404);
+    assert.match((await post(lab.address, "apply", '{"confirmation":""}')).error, /make a new one/);
+  });
+
+  test("another site in the browser changes nothing, even with the token, and cannot frame the page", async () => {
+    const site = createServer((_, response) => response.end("<!doctype html><title>elsewhere</title>"));
+    await once(site.listen(0, "127.0.0.1"), "listening");
+    const { confirmation } = await eventually(async () => {
+      const answer = await post(lab.address, "dry-run", DRAIN);
+      assert.equal(answer.status, 200, answer.error);
+      return answer;
+    });
+    const { origin, hash } = new URL(lab.address);
+    try {
+      await lab.visit(async (page) => {
+        const other = await page.context().newPage();
+        await other.goto(`http://127.0.0.1:${site.address().port}/`);
+        const attempt = async ([origin, token, body]) => {
+          const options = { method: "POST", body, headers: { authorization: `Bearer ${token}` } };
+          const send = (mode) =>
+            fetch(`${origin}/api/apply`, { ...options, mode }).then(
+              (response) => response.type,
+              () => "refused",
+            );
+          const frame = document.body.appendChild(Object.assign(document.createElement("iframe"), { src: origin }));
+          await new Promise((resolve) => frame.addEventListener("load", resolve));
+          return [await send("cors"), (await send("no-cors")) !== "cors"];
+        };
+        const outcome = await other.evaluate(attempt, [origin, hash.split("=")[1], JSON.stringify({ confirmation })]);
+        assert.deepEqual(outcome, ["refused", true]);
+        assert.equal(await other.frames()[1].locator("#view").count(), 0);
+      });
+    } finally {
+      site.close();
+    }
+    assert(!(await lab.json("get", "changes")).some(({ call }) => call === "DrainGateway"));
+  });
+
+  test("an operator has the role of the context's certificate, and is named in the audit log", async (t) => {
+    const path = (name) => join(lab.dir, name);
+    const env = { DMUX_CONTEXTS: path("contexts.toml") };
+    const [raft, local, remote, p4runtime] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
+    const ca = ["--ca", path("operators")];
+    await dmux(["ca", "init", "--out", path("operators")]);
+    await dmux(["ca", "controller", ...ca, "--host", "127.0.0.1", "--name", "rome", "--out", path("shown")]);
+    writeFileSync(
+      path("rome.toml"),
+      `node = 1
+data = "rome"
+authority = "lab/authority/ca.crt"
+[gateway]
+id = 1
+name = "rome"
+address = "192.0.2.1"
+[cluster]
+listen = "${raft}"
+members.1 = "${raft}"
+[api]
+listen = "${local}"
+[api.remote]
+listen = "${remote}"
+cert = "shown/controller.crt"
+key = "shown/controller.key"
+ca = "operators/ca.crt"
+[switch]
+p4runtime = "${p4runtime}"
+[[site.ports]]
+number = 1
+role = "wan"
+mac = "02:00:00:00:00:01"
+[dmux]
+prefix = "198.51.100.0/24"
+registration = "198.51.100.2"
+services.1 = "198.51.100.1"
+`,
+    );
+    const controller = start(DMUX, ["controller", "--bootstrap", "--config", path("rome.toml")]);
+    t.after(controller.stop);
+    await controller.prints(/owns its switch/);
+    await dmux(["metanet", "create", "41", "--name", "video", "--by-owner", "--api", local]);
+    const addresses = {};
+    for (const [name, role] of Object.entries({ alice: "read", bob: "operate" })) {
+      await dmux(["ca", "operator", ...ca, "--role", role, "--name", name, "--out", path(name)]);
+      await dmux(["context", "create", name, "--api", remote, "--credentials", path(name)], env);
+      await dmux(["context", "use", name], env);
+      const dashboard = start(DMUX, ["dashboard", "--port", "0"], env);
+      t.after(dashboard.stop);
+      addresses[name] = await dashboard.prints(ADDRESS);
+    }
+
+    // Her dashboard keeps her context, although his is now the current one.
+    await visit(lab.browser, addresses.alice, async (page, go) => {
+      await says(page.locator("#operator"), /^alice \(read\) at 127/);
+      await go("#/map?gateway=1");
+      assert(await page.getByRole("button", { name: "Drain the gateway (requires the role operate)" }).isDisabled());
+    });
+    assert.match((await post(addresses.alice, "dry-run", DRAIN)).error, /"alice" has the role read/);
+
+    await visit(lab.browser, addresses.bob, async (page, go) => {
+      await go("#/lists?of=metanets");
+      await page.locator(".scroller tbody button").click();
+      assert(await page.getByRole("button", { name: "Change the metanet (requires the role admin)" }).isDisabled());
+      await go("#/map?gateway=1");
+      await page.getByRole("button", { name: "Drain the gateway" }).click();
+      await page.getByRole("button", { name: "Apply" }).click();
+      await page.locator("dialog .notice").waitFor();
+      await go("#/lists?of=changes");
+      await eventually(async () => {
+        const [{ BY, CALL, RESULT }] = await rowsOf(page.locator("#view"));
+        assert.deepEqual([BY, CALL, RESULT], ["bob", "DrainGateway", "done"]);
+      });
+    });
+  });
+}

@@ -1,0 +1,289 @@
+//! The map: the gateways with their condition and the number of their objects, and the links between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dmux_api::v1::{AccessLink, Announcement, Gateway, Latency, Member, Router, Switch};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::cache::{Cache, Cached, Freshness, Query};
+use crate::listing::Resource;
+use crate::output::error_text;
+
+/// Maximum number of gateways with a link for each pair.
+const MAX_FULL_MESH: usize = 6;
+/// Number of links to its nearest neighbours that each gateway has on a larger map.
+const NEAREST: usize = 2;
+
+/// Whether a switch in this state works as planned. It passes these states at each change and each audit.
+pub fn is_working(state: &str) -> bool {
+    ["synced", "writing", "verifying"].contains(&state)
+}
+
+/// Selects the data of the map.
+#[derive(Deserialize)]
+pub struct MapRequest {
+    /// Only gateways and links, from the controller's own state: a first picture that waits for no other controller and
+    /// no long list.
+    outline: bool,
+    freshness: Freshness,
+}
+
+/// Condition of a gateway, the best first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Condition {
+    #[default]
+    Healthy,
+    Unknown,
+    Drained,
+    Degraded,
+    Down,
+}
+
+/// A gateway on the map.
+#[derive(Debug, Default, Serialize)]
+struct Site {
+    id: u32,
+    name: String,
+    address: String,
+    role: String,
+    condition: Condition,
+    /// Reasons for the condition.
+    faults: Vec<String>,
+    /// As `Announcement.state`. Empty if unknown.
+    announcement: String,
+    drained: bool,
+    neighbours: usize,
+    established: usize,
+    routers: usize,
+    /// Number of groups with members at the gateway.
+    groups: usize,
+    access_links: usize,
+}
+
+impl Site {
+    fn new(gateway: &Gateway) -> Self {
+        let (name, address, role) = (gateway.name.clone(), gateway.address.clone(), gateway.role.clone());
+        let mut site = Self { id: gateway.id, name, address, role, ..Self::default() };
+        match gateway.switch.as_str() {
+            // Controllers of earlier releases send only the flags.
+            "" if !gateway.unasked && gateway.reachable => {}
+            "" if !gateway.unasked => site.fault(Condition::Down, "switch: unreachable".into()),
+            "" | "unknown" => site.fault(Condition::Unknown, "switch: state unknown".into()),
+            "reachable" => {}
+            state => site.fault(Condition::Down, format!("switch: {state}")),
+        }
+        if ["silent", "cut off", "candidate"].contains(&gateway.role.as_str()) {
+            site.fault(Condition::Degraded, format!("controller: {}", gateway.role));
+        }
+        site
+    }
+
+    fn fault(&mut self, condition: Condition, reason: String) {
+        self.condition = self.condition.max(condition);
+        self.faults.push(reason);
+    }
+
+    fn add_switch(&mut self, switch: &Switch) {
+        // Without an endpoint the controller did not answer, which the gateway's role reports.
+        if !switch.endpoint.is_empty() && (!is_working(&switch.state) || !switch.detail.is_empty()) {
+            let detail = if switch.detail.is_empty() { &switch.state } else { &switch.detail };
+            self.fault(Condition::Degraded, format!("switch: {detail}"));
+        }
+    }
+
+    fn add_announcement(&mut self, announcement: &Announcement) {
+        self.announcement = announcement.state.clone();
+        self.drained = announcement.drained;
+        self.neighbours = announcement.sessions.len();
+        if announcement.drained {
+            self.fault(Condition::Drained, "drained by an operator".into());
+        } else if announcement.state == "withdrawn" {
+            self.fault(Condition::Degraded, format!("anycast prefixes withdrawn: {}", announcement.detail));
+        }
+        for session in &announcement.sessions {
+            match session.state.as_str() {
+                "established" => self.established += 1,
+                state => self.fault(Condition::Degraded, format!("BGP session with {}: {state}", session.address)),
+            }
+        }
+    }
+}
+
+/// The objects at the gateways.
+#[derive(Default)]
+struct Objects<'a> {
+    switches: &'a [Switch],
+    announcements: &'a [Announcement],
+    routers: &'a [Router],
+    members: &'a [Member],
+    access_links: &'a [AccessLink],
+}
+
+fn sites(gateways: &[Gateway], objects: &Objects<'_>) -> Vec<Site> {
+    let mut sites: BTreeMap<_, _> = gateways.iter().map(|gateway| (gateway.id, Site::new(gateway))).collect();
+    let mut at = |gateway: u32, change: &dyn Fn(&mut Site)| sites.get_mut(&gateway).into_iter().for_each(change);
+    for switch in objects.switches {
+        at(switch.gateway, &|site| site.add_switch(switch));
+    }
+    for announcement in objects.announcements {
+        at(announcement.gateway, &|site| site.add_announcement(announcement));
+    }
+    for router in objects.routers {
+        at(router.gateway, &|site| site.routers += 1);
+    }
+    for (gateway, _) in objects.members.iter().map(|member| (member.gateway, &member.group)).collect::<BTreeSet<_>>() {
+        at(gateway, &|site| site.groups += 1);
+    }
+    for id in objects.access_links.iter().filter_map(|link| link.id.as_ref()) {
+        at(id.gateway, &|site| site.access_links += 1);
+    }
+    sites.into_values().collect()
+}
+
+/// A link between two gateways.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Link {
+    from: u32,
+    to: u32,
+    rtt_us: u32,
+    /// The round trip is computed from network coordinates.
+    estimated: bool,
+}
+
+/// The links that are drawn, each pair once, with the lower round trip of both directions.
+fn links(latencies: &[Latency], gateways: usize) -> Vec<Link> {
+    let is_full_mesh = gateways <= MAX_FULL_MESH;
+    let is_estimated = |latency: &Latency| latency.source == "reckoned";
+    let mut by_distance: Vec<_> = latencies.iter().filter(|latency| is_full_mesh || !is_estimated(latency)).collect();
+    by_distance.sort_unstable_by_key(|latency| latency.rtt_us);
+    let mut degrees = BTreeMap::<u32, usize>::new();
+    let mut links = BTreeMap::new();
+    for latency in by_distance {
+        let (from, to) = (latency.from.min(latency.to), latency.from.max(latency.to));
+        let is_wanted = is_full_mesh || [from, to].iter().any(|id| degrees.get(id).is_none_or(|n| *n < NEAREST));
+        if is_wanted && !links.contains_key(&(from, to)) {
+            links.insert((from, to), Link { from, to, rtt_us: latency.rtt_us, estimated: is_estimated(latency) });
+            for id in [from, to] {
+                *degrees.entry(id).or_default() += 1;
+            }
+        }
+    }
+    links.into_values().collect()
+}
+
+fn objects_of<T: 'static>(list: &Option<anyhow::Result<Cached>>) -> &[T] {
+    list.iter().flatten().next().map_or(&[], |cached| cached.snapshot.listing.objects())
+}
+
+/// Answers a request for the map. Only the gateways are required; other lists that cannot be read cause warnings.
+pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRequest) -> anyhow::Result<Value> {
+    let get = async |resource, is_wanted: bool| match is_wanted {
+        true => Some(cache.get(Query::all(resource), freshness).await),
+        false => None,
+    };
+    let (gateways, latencies, nodes, switches, announcements, routers, members, access_links) = tokio::join!(
+        cache.get(Query { local: outline, ..Query::all(Resource::Gateways) }, freshness),
+        get(Resource::Latencies, true),
+        get(Resource::Nodes, !outline),
+        get(Resource::Switches, !outline),
+        get(Resource::Announcements, !outline),
+        get(Resource::Routers, !outline),
+        get(Resource::Members, !outline),
+        get(Resource::AccessLinks, !outline),
+    );
+    let gateways = gateways?;
+    let mut warnings: BTreeSet<_> = gateways.warnings().into_iter().collect();
+    warnings.extend(nodes.iter().flatten().flat_map(Cached::warnings));
+    let others = [&latencies, &nodes, &switches, &announcements, &routers, &members, &access_links];
+    let errors = others.into_iter().flatten().filter_map(|list| match list {
+        Ok(cached) => cached.error.clone(),
+        Err(error) => Some(error_text(error)),
+    });
+    if gateways.error.is_none() {
+        warnings.extend(errors.map(|error| format!("the map is incomplete: {error}")));
+    }
+    let objects = Objects {
+        switches: objects_of(&switches),
+        announcements: objects_of(&announcements),
+        routers: objects_of(&routers),
+        members: objects_of(&members),
+        access_links: objects_of(&access_links),
+    };
+    let sites = sites(gateways.snapshot.listing.objects(), &objects);
+    let coordinates = latencies.iter().flatten().flat_map(|cached| &cached.snapshot.listing.coordinates);
+    let positions: BTreeMap<_, _> =
+        coordinates.filter(|known| known.trusted).map(|known| (known.gateway, &known.position_us)).collect();
+    Ok(json!({
+        "outline": outline,
+        "links": links(objects_of(&latencies), sites.len()),
+        "sites": sites,
+        "positions": positions,
+        "warnings": warnings,
+        "age": gateways.age(),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use dmux_api::v1::RoutingSession;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_has_the_condition_of_its_worst_fault() {
+        let gateway = |id, role: &str, switch: &str| Gateway {
+            id,
+            role: role.into(),
+            switch: switch.into(),
+            ..Gateway::default()
+        };
+        let gateways = [
+            gateway(1, "leader", "reachable"),
+            gateway(2, "silent", "reachable"),
+            gateway(3, "silent", "unreachable"),
+            gateway(4, "follower", "unknown"),
+            gateway(5, "follower", "reachable"),
+            gateway(6, "follower", "reachable"),
+        ];
+        let session = |state: &str| RoutingSession {
+            address: "10.0.1.254".into(),
+            state: state.into(),
+            ..RoutingSession::default()
+        };
+        let announcements = [
+            Announcement { gateway: 5, state: "withdrawn".into(), drained: true, ..Announcement::default() },
+            Announcement {
+                gateway: 6,
+                sessions: vec![session("established"), session("idle")],
+                ..Announcement::default()
+            },
+            Announcement { gateway: 7, ..Announcement::default() },
+        ];
+        let sites = sites(&gateways, &Objects { announcements: &announcements, ..Objects::default() });
+        let conditions: Vec<_> = sites.iter().map(|site| site.condition).collect();
+        use Condition::{Degraded, Down, Drained, Healthy, Unknown};
+        assert_eq!(conditions, [Healthy, Degraded, Down, Unknown, Drained, Degraded]);
+        assert_eq!((sites[5].established, sites[5].neighbours), (1, 2));
+        assert_eq!(sites[5].faults, ["BGP session with 10.0.1.254: idle"]);
+    }
+
+    #[test]
+    fn a_large_map_links_each_gateway_to_its_nearest_neighbours() {
+        // Gateways on a line.
+        let on_a_line = |count: u32| {
+            let pairs =
+                (1..=count).flat_map(|from| (1..=count).filter(move |to| *to != from).map(move |to| (from, to)));
+            let latency =
+                |(from, to): (u32, u32)| Latency { from, to, rtt_us: from.abs_diff(to), ..Latency::default() };
+            links(&pairs.map(latency).collect::<Vec<_>>(), count as usize)
+        };
+        assert_eq!(on_a_line(6).len(), 15);
+        let links = on_a_line(100);
+        assert_eq!(links.iter().filter(|link| link.rtt_us == 1).count(), 99);
+        let others: Vec<_> = links.iter().filter(|link| link.rtt_us > 1).map(|link| (link.from, link.to)).collect();
+        assert_eq!(others, [(1, 3), (98, 100)]);
+    }
+}

@@ -1,0 +1,107 @@
+//! Tables of gateways and of their switches.
+
+use dmux_api::v1::{Gateway, Switch, TableUse};
+
+use super::{Columns, silent_for};
+use crate::api_client::micros;
+
+pub(super) fn gateways(list: &[Gateway]) -> Columns {
+    let header = ["ID", "NAME", "ADDRESS", "CONTROLLER", "SWITCH", "RTT"];
+    let mut t = Columns::new(&header, &["NODE", "EPOCH", "API"]);
+    for g in list {
+        t.row([
+            g.id.to_string(),
+            g.name.clone(),
+            g.address.clone(),
+            silent_for(if g.role.is_empty() { "?" } else { &g.role }, g.silent_ms),
+            match (g.switch.as_str(), g.switch_by) {
+                ("", _) if g.unasked => "?".into(),
+                ("", _) => if g.reachable { "reachable" } else { "unreachable" }.into(),
+                ("unknown", _) => "?".into(),
+                (switch, 0) => switch.into(),
+                (switch, by) => format!("{switch} (seen by {by})"),
+            },
+            g.rtt_us.map_or_else(|| "-".into(), micros),
+            g.node.to_string(),
+            g.epoch.to_string(),
+            g.api.clone(),
+        ]);
+    }
+    t
+}
+
+pub(super) fn switches(list: &[Switch]) -> Columns {
+    let header = ["GATEWAY", "SWITCH", "STATE", "ENTRIES", "REFUSED", "RESYNCS", "LAST RESYNC", "FULLEST", "DROPS"];
+    let more = ["EPOCH", "APPLIED", "PACKET-INS", "PACKET-OUTS", "ATTACHED", "ENDPOINTS", "TABLES"];
+    let mut t = Columns::new(&header, &more);
+    let usage = |u: &TableUse| format!("{} {}/{}", u.table, u.entries, u.size);
+    for s in list {
+        // Without an endpoint the switch could not be queried, so the counters are unknown, not 0.
+        let known = |text: String| if s.endpoint.is_empty() { "?".into() } else { text };
+        let fuller = |a: &&TableUse, b: &&TableUse| (a.entries * b.size).cmp(&(b.entries * a.size));
+        let fullest = s.tables.iter().filter(|u| u.size > 0).max_by(fuller).map_or_else(|| "-".into(), usage);
+        let drops = s.drops.iter().map(|d| format!("{} {}", d.reason, d.packets)).collect::<Vec<_>>().join(", ");
+        let told = s.endpoints.iter().map(|e| format!("{} {}", e.what, e.count)).collect::<Vec<_>>().join(", ");
+        t.row([
+            s.gateway.to_string(),
+            if s.endpoint.is_empty() { "-".into() } else { format!("{} #{}", s.endpoint, s.device_id) },
+            match (silent_for(&s.state, s.silent_ms), s.detail.as_str()) {
+                (state, "") => state,
+                (state, detail) => format!("{state}: {detail}"),
+            },
+            known(s.planned.to_string()),
+            known(s.refused.to_string()),
+            known(s.resyncs.to_string()),
+            known(format!("{:.1} ms", s.resync_us as f64 / 1000.0)),
+            known(fullest),
+            if ["disconnected", "no answer"].contains(&s.state.as_str()) {
+                "?".into()
+            } else {
+                known(if drops.is_empty() { "none".into() } else { drops })
+            },
+            known(s.epoch.to_string()),
+            known(s.applied.to_string()),
+            known(s.packet_ins.to_string()),
+            known(s.packet_outs.to_string()),
+            known(s.attached.to_string()),
+            if told.is_empty() { "-".into() } else { told },
+            s.tables.iter().filter(|u| u.entries > 0).map(usage).collect::<Vec<_>>().join(", "),
+        ]);
+    }
+    t
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wide_table_of_switches_names_all_tables_in_use() {
+        let table = |table: &str, entries, size| TableUse { table: table.into(), entries, size };
+        let switch = Switch {
+            endpoint: "127.0.0.1:9559".into(),
+            tables: vec![table("router", 3, 10), table("bucket", 0, 5), table("demux", 1, 9)],
+            ..Switch::default()
+        };
+        let wide = switches(&[switch]).text(true);
+        assert!(wide.contains("router 3/10, demux 1/9") && !wide.contains("bucket"), "{wide}");
+    }
+
+    #[test]
+    fn unavailable_values_are_shown_as_unknown_instead_of_zero() {
+        let switch = Switch { gateway: 2, state: "controller unreachable".into(), ..Switch::default() };
+        let wide = switches(&[switch]).text(true);
+        let row = wide.lines().nth(1).unwrap_or_default();
+        assert!(row.contains("controller unreachable") && row.contains('?'), "{wide}");
+        assert!(!row.contains(" 0 ") && !row.contains("none"), "{wide}");
+    }
+
+    #[test]
+    fn a_dead_controller_is_distinguished_from_its_working_switch() {
+        let gateway =
+            Gateway { id: 2, name: "paris".into(), role: "silent".into(), reachable: true, ..Gateway::default() };
+        let text = gateways(&[gateway]).text(false);
+        let row: Vec<_> = text.lines().nth(1).unwrap_or_default().split_whitespace().collect();
+        assert_eq!(row, ["2", "paris", "silent", "reachable", "-"], "{text}");
+    }
+}
