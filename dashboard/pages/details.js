@@ -58,7 +58,11 @@ export function gatewayDetails(about, close) {
         const trace = html("a", { href: link("trace", { gateway: site.id }) }, "Trace a packet from here");
         fill(actions, ...actionButtons(about, gatewayActions(site.id, site.drained)), trace);
       }
-      const loads = sections.map(({ resource, key, heading, rows }) => {
+      /** @type {Record<string, number>} */
+      const counts = { routers: site.routers, members: site.groups, "access-links": site.access_links };
+      const loads = sections.map(({ resource, key, heading, rows, element }) => {
+        element.hidden = counts[resource] === 0;
+        if (element.hidden) return null;
         const filter = `${key}=${site.id}`;
         set(heading, { href: link("lists", { of: resource, filter }) });
         return rows.load({ resource, filter, sort: resource === "latencies" ? "RTT" : "", limit: MAX_ROWS }, freshness);

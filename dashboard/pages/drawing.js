@@ -61,6 +61,7 @@ export function drawing(select) {
   /** @type {Map<number, Point>} */
   let places = new Map();
   let layoutKey = "";
+  let drawnContent = "";
   let selected = 0;
   /** @type {(site: Site) => boolean} */
   let isFound = () => true;
@@ -145,18 +146,20 @@ export function drawing(select) {
    * @param {number} scale
    */
   function drawSmallMarks(sites, place, scale) {
-    /** @type {Map<string, string>} */
+    /** @type {Map<string, {size: number, d: string}>} */
     const paths = new Map();
     for (const site of sites) {
       const kind = `gateway ${site.condition}${isFound(site) ? "" : " faint"}`;
+      // Faults are larger, so that one among a thousand gateways is seen.
+      const size = ["down", "degraded"].includes(site.condition) ? Math.max(scale, 0.6) : scale;
       const { x, y } = place(site.id);
-      paths.set(
-        kind,
-        `${paths.get(kind) ?? ""}M${Math.round(x / scale)} ${Math.round(y / scale)}${SHAPES[site.condition]}`,
-      );
+      const mark = `M${Math.round(x / size)} ${Math.round(y / size)}${SHAPES[site.condition]}`;
+      paths.set(kind, { size, d: (paths.get(kind)?.d ?? "") + mark });
     }
-    const path = (/** @type {[string, string]} */ [kind, d]) => svg("g", { class: kind }, svg("path", { d }));
-    fill(set(small, { transform: `scale(${scale})` }), ...[...paths].map(path));
+    const bySize = [...paths].sort(([, a], [, b]) => a.size - b.size);
+    const group = (/** @type {(typeof bySize)[0]} */ [kind, { size, d }]) =>
+      svg("g", { class: kind, transform: `scale(${size})` }, svg("path", { d }));
+    fill(small, ...bySize.map(group));
   }
 
   /**
@@ -256,7 +259,10 @@ export function drawing(select) {
     close: () => resized.disconnect(),
     /** @param {MapData} next */
     update(next) {
+      const content = JSON.stringify([next.outline, next.sites, next.links]);
       data = next;
+      if (content === drawnContent) return;
+      drawnContent = content;
       const ids = next.sites.map((site) => site.id);
       // Gateways move only if the network has changed, and not with each measurement.
       const known = [next.links.length, Object.keys(next.positions).length].map((n) => Math.ceil(Math.log2(n + 1)));

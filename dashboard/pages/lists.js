@@ -6,7 +6,7 @@ import { amend, link } from "./route.js";
 import { reportAge } from "./status.js";
 import { table } from "./table.js";
 
-const ROWS = 50;
+const ROWS = 25;
 /** Charts below each list. */
 const CHARTS = new Map([
   ["switches", ["drops", "tables"]],

@@ -42,7 +42,7 @@ const INTERACTIONS = [
   ["routers: open", `location.hash = "#/lists?of=routers"`, `/of 100,000/.test($(".lists .count")?.textContent)`],
   ["routers: sort", `button("NAME").click()`, `$("[aria-sort=ascending]")`],
   ["routers: reverse", `button("NAME").click()`, `firstRow().includes("router-99999.")`],
-  ["routers: next page", `button("Next").click()`, `firstRow().includes("router-99949.")`],
+  ["routers: next page", `button("Next").click()`, `firstRow().includes("router-99974.")`],
   ["routers: filter", `enter("[type=search]", "router-777")`, `firstRow().includes("router-77799.")`],
 ];
 

@@ -10,7 +10,7 @@ import { eventually, ROOT, rowsOf, says } from "../support.js";
 
 /** The address of each view, and an element that appears when it has its data. */
 const VIEWS = [
-  ["#/map?gateway=2", "aside tbody tr"],
+  ["#/map?gateway=2", "aside tbody tr:visible"],
   ["#/trace?client=203.0.113.12&protocol=41", ".stage"],
   ["#/lists?of=switches&wide=true", ".scroller tbody tr"],
   ["#/charts", ".uplot"],
@@ -160,7 +160,7 @@ export function usability(lab) {
         await go("#/map?gateway=2");
         await eventually(async () => {
           assert.equal(await page.locator(".drawing .gateway.healthy").count(), 3);
-          assert.equal(await page.locator("aside table:not([hidden])").count(), 4);
+          assert.equal(await page.locator("aside table:visible").count(), 4);
         });
         const [image, stamp, pages] = ["docs/dashboard.png", "dashboard/tests/screenshot.sha256", "dashboard/pages"];
         const hash = createHash("sha256");

@@ -76,8 +76,9 @@ const CHARTS: [Chart; 5] = [
         unit: "%",
         resource: Resource::Members,
         values: |list, counters, now| shares(list.objects(), counters, now),
-        prometheus_title: "Members' shares of their group's flows",
-        query: "100 * sum by (group, member) (dmux_member_flows) / on (group) group_left sum by (group) (dmux_member_flows)",
+        prometheus_title: "Members' shares of their group's new flows",
+        query: "100 * sum by (group, member) (rate(dmux_member_new_flows_total[WINDOW])) \
+                / on (group) group_left sum by (group) (rate(dmux_member_new_flows_total[WINDOW]))",
     },
     Chart {
         name: "metalinks",

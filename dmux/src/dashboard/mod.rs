@@ -26,7 +26,7 @@ use std::net::Ipv4Addr;
 use std::process::Stdio;
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 use tokio::net::TcpListener;
 
@@ -68,6 +68,7 @@ impl DashboardArgs {
 /// Runs `dmux dashboard` until SIGTERM or SIGINT.
 pub async fn run(args: DashboardArgs) -> anyhow::Result<()> {
     let stop = crate::signals::terminated().context("signals cannot be waited for")?;
+    ensure!(!args.api.is_dry_run(), "omit --dry-run: the dashboard shows a dry run before each change");
     // Not parsed by clap, whose errors would repeat a password.
     let prometheus = args.prometheus.as_deref().map(Prometheus::new).transpose().context("--prometheus")?;
     let api = args.api.pinned()?;

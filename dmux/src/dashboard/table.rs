@@ -10,6 +10,8 @@ use crate::listing::{Columns, Row};
 
 /// Maximum number of rows of a page.
 const MAX_ROWS: usize = 200;
+/// Maximum number of matching rows that are sorted for each request. More use the stored order of all rows.
+const MAX_SORTED_AGAIN: usize = 2_000;
 /// Maximum number of words of a filter.
 const MAX_WORDS: usize = 16;
 
@@ -84,10 +86,16 @@ impl Table {
         let terms = self.terms(&selection.filter)?;
         // In the order of the rows in memory, which is several times faster than in the selected order.
         let matches: Vec<_> = (0..self.len()).map(|row| self.matches(row, &terms, selection.wide)).collect();
-        let mut rows: Vec<_> = match selection.sort.as_str() {
-            "" => (0..self.len()).filter(|row| matches[*row]).collect(),
-            name => self.order(self.column(name)?).iter().copied().filter(|row| matches[*row]).collect(),
-        };
+        let mut rows: Vec<_> = (0..self.len()).filter(|row| matches[*row]).collect();
+        if !selection.sort.is_empty() {
+            let column = self.column(&selection.sort)?;
+            rows = if rows.len() <= MAX_SORTED_AGAIN {
+                self.sorted(rows, column)
+            } else {
+                let order = self.orders[column].get_or_init(|| self.sorted((0..self.len()).collect(), column));
+                order.iter().copied().filter(|row| matches[*row]).collect()
+            };
+        }
         if selection.descending {
             rows.reverse();
         }
@@ -132,19 +140,17 @@ impl Table {
         })
     }
 
-    fn order(&self, column: usize) -> &[usize] {
-        self.orders[column].get_or_init(|| {
-            // One buffer for all keys, because an allocation for each row would take longer than the sorting.
-            let mut keys = Vec::new();
-            let mut ends = vec![0];
-            for row in &self.columns.rows {
-                push_sort_key(&row.cells[column], &mut keys);
-                ends.push(keys.len());
-            }
-            let mut keyed: Vec<_> = ends.windows(2).map(|span| &keys[span[0]..span[1]]).zip(0..).collect();
-            keyed.sort_by_key(|(key, _)| *key);
-            keyed.into_iter().map(|(_, row)| row).collect()
-        })
+    fn sorted(&self, rows: Vec<usize>, column: usize) -> Vec<usize> {
+        // One buffer for all keys, because an allocation for each row would take longer than the sorting.
+        let mut keys = Vec::new();
+        let mut ends = vec![0];
+        for row in &rows {
+            push_sort_key(&self.columns.rows[*row].cells[column], &mut keys);
+            ends.push(keys.len());
+        }
+        let mut keyed: Vec<_> = ends.windows(2).map(|span| &keys[span[0]..span[1]]).zip(rows).collect();
+        keyed.sort_by_key(|(key, _)| *key);
+        keyed.into_iter().map(|(_, row)| row).collect()
     }
 }
 
@@ -227,6 +233,18 @@ mod tests {
         assert_eq!(found("gateway=", false).len(), 3, "it is still being typed");
         assert_eq!(found("last-error=wrong", false), ["İstanbul"]);
         assert!(found("timeout", false).is_empty() && found("timeout", true) == ["Köln"]);
+    }
+
+    #[test]
+    fn many_and_few_matching_rows_have_the_same_order() {
+        let numbers: Vec<_> = (0..3 * MAX_SORTED_AGAIN).rev().map(|n| n.to_string()).collect();
+        let gateway = |name: &str| if name.len() < 3 { "1" } else { "2" };
+        let table = table(&numbers.iter().map(|name| [name, gateway(name), ""]).collect::<Vec<_>>());
+        let first = |filter: &str| {
+            names(&table, Selection { filter: filter.into(), sort: "name".into(), ..Selection::default() })[..2]
+                .to_vec()
+        };
+        assert_eq!([first(""), first("gateway=1"), first("gateway=2")], [["0", "1"], ["0", "1"], ["100", "101"]]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -22,8 +23,8 @@ use crate::api_client::{ApiArgs, LINEARIZABLE_READ, status_error};
 
 /// Address of the anycast group: UDP echo (RFC 862).
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 7);
-/// Number of the client's ports, each a flow to the group.
-const FLOWS: u16 = 1_000;
+/// The client's ports, each a flow to the group.
+const CLIENT_PORTS: RangeInclusive<u16> = 40_000..=u16::MAX;
 const ENDPOINT: MacAddr = MacAddr([2, 0, 0, 0, 3, 1]);
 /// A provider without routers, whose packets are dropped.
 const UNKNOWN_PROVIDER: ProviderId = ProviderId(99);
@@ -47,9 +48,9 @@ pub async fn start(lab: &mut Lab, clients: [Client; 2]) -> anyhow::Result<JoinSe
         }
     }
     let mut tasks = JoinSet::new();
-    for (weight, name) in (1..).zip(SERVERS) {
+    for name in SERVERS {
         let server = topology.host(name);
-        tasks.spawn(stay_joined(api(server.gateway), SocketAddrV4::new(server.address, GROUP.port()), weight));
+        tasks.spawn(stay_joined(api(server.gateway), SocketAddrV4::new(server.address, GROUP.port())));
         tasks.spawn(echo(FrameLink::open(server.link()?)?));
     }
     let client = topology.host(GROUP_CLIENT);
@@ -98,8 +99,8 @@ fn ticks(period: Duration) -> Interval {
     ticks
 }
 
-async fn stay_joined(api: ApiArgs, server: SocketAddrV4, weight: u32) -> anyhow::Result<Infallible> {
-    let join = JoinRequest { group: group_address(), member: server.to_string(), weight, ..JoinRequest::default() };
+async fn stay_joined(api: ApiArgs, server: SocketAddrV4) -> anyhow::Result<Infallible> {
+    let join = JoinRequest { group: group_address(), member: server.to_string(), ..JoinRequest::default() };
     let (mut groups, mut ticks) = (api.groups().await?, ticks(RENEWAL));
     loop {
         ticks.tick().await;
@@ -121,7 +122,7 @@ async fn echo(link: FrameLink) -> anyhow::Result<Infallible> {
 async fn use_group(client: Host, gateway: MacAddr) -> anyhow::Result<Infallible> {
     let (link, mut ticks) = (FrameLink::open(client.link()?)?, ticks(INTERVAL));
     loop {
-        for port in (40_000..).take(FLOWS.into()) {
+        for port in CLIENT_PORTS {
             ticks.tick().await;
             link.send(&udp_frame(client.mac(), gateway, SocketAddrV4::new(client.address, port), GROUP, b"dmux lab")?)
                 .await?;

@@ -175,6 +175,8 @@ fn invalid_arguments_are_refused_with_a_hint() {
     let nearest = ["--credentials", "member", "--registration", "127.0.0.1:9"];
     refused(&[&member[..], &nearest].concat(), &["has no dry run"]);
     refused(&["metanet", "serve", "--protocol", "41", "--approve-up-to", "10M", "--dry-run"], &["have no dry run"]);
+    refused(&["dashboard", "--dry-run"], &["omit --dry-run"]);
+    refused(&["dashboard", "--prometheus", "localhost:9090"], &["--prometheus", "http://HOST:PORT"]);
     refused(&["explain", "--client", "203.0.113.9"], &["--protocol"]);
     refused(&["explain", "--metalink", "1", "--protocol", "41"], &["--metalink", "cannot be used with", "--protocol"]);
     let full = tempfile::tempdir().unwrap();
