@@ -90,6 +90,23 @@ async fn channel(store: &Store<Kv>, id: u64) -> MemberChannel {
     store.channel(id, SOON).await.unwrap().unwrap()
 }
 
+/// A channel that has answered a call. The server with the old certificate closes a connection that it accepts while it
+/// stops, so a caller may have to connect again.
+async fn channel_after_renewal(store: &Store<Kv>, id: u64) -> MemberChannel {
+    let answered = async {
+        loop {
+            if let Ok(Some(channel)) = store.channel(id, SOON).await
+                && call(channel, ECHO, nothing()).await.is_ok()
+            {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(SOON, answered).await.expect("the new certificates work");
+    channel(store, id).await
+}
+
 /// Sends messages one by one, and checks that each is echoed before the next is sent.
 async fn check_echo(channel: MemberChannel) {
     let (messages, request) = mpsc::channel(1);
@@ -238,7 +255,7 @@ async fn a_stream_outlives_a_renewal_of_the_certificates() {
         for node in &nodes {
             node.renew_tls(&authority.member(&authority)).unwrap();
         }
-        check_echo(channel(&nodes[0], 2).await).await;
+        check_echo(channel_after_renewal(&nodes[0], 2).await).await;
     }
 }
 
