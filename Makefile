@@ -20,7 +20,7 @@ lab:
 	cargo run --bin dmux -- lab $(ARGS)
 
 test:
-	python3 tools/test.py $(ARGS)
+	python3 testing/test.py $(ARGS)
 
 bench:
 	cargo build --release --bin dmux --bin dmux-bench

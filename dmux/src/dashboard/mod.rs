@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   browser ─▶ server ─▶ guard ─▶ map, table ◀─ cache ◀─ listing ◀──┐
-//!   (dashboard/pages)             charts ◀─ history ◀─┘, prometheus ├─ a controller's API
+//!   (dmux/dashboard/pages)             charts ◀─ history ◀─┘, prometheus ├─ a controller's API
 //!                                 events, trace ◀───────────────────┤
 //!                                 changes ─▶ `dmux …` ──────────────┘
 //! ```

@@ -1,8 +1,8 @@
-//! The files of dashboard/pages, embedded in the binary.
+//! The files of dmux/dashboard/pages, embedded in the binary.
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../../../dashboard/pages/", $name)))),*]
+        &[$(($name, include_str!(concat!("../../dashboard/pages/", $name)))),*]
     };
 }
 
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn each_file_of_the_folder_is_served_and_nothing_else() {
-        let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../dashboard/pages")).expect("a folder");
+        let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/dashboard/pages")).expect("a folder");
         for entry in folder.map(|entry| entry.expect("a file")).filter(|entry| entry.path().is_file()) {
             let name = entry.file_name().into_string().expect("UTF-8");
             assert_eq!(file(&format!("/{name}")).is_some(), !name.ends_with(".d.ts"), "{name}");

@@ -1,4 +1,4 @@
-//! The requests of the pages, and the state that answers them. dashboard/pages/types.d.ts has the same messages.
+//! The requests of the pages, and the state that answers them. dmux/dashboard/pages/types.d.ts has the same messages.
 
 use std::sync::Arc;
 

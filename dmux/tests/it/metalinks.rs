@@ -199,8 +199,10 @@ fn metalink_traffic_and_excess_frames_are_reported() {
         "dmux_raft_role{role=\"leader\"} 1",
     ];
     prometheus::has(&text, &lines);
-    let monitoring =
-        [include_str!("../../../monitoring/alerts.yml"), include_str!("../../../monitoring/dashboard.json")];
+    let monitoring = [
+        include_str!("../../../deploy/monitoring/alerts.yml"),
+        include_str!("../../../deploy/monitoring/dashboard.json"),
+    ];
     for file in monitoring {
         let words = file.split(|c: char| c != '_' && !c.is_ascii_lowercase());
         let metrics = words.filter(|word| word.starts_with("dmux_"));

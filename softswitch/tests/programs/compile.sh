@@ -31,7 +31,7 @@ with open(sys.argv[1], "w") as target:
 PYTHON
 done
 {
-    echo '# Hashes of the programs and their JSON and P4Info. Written by compile.sh, checked by conformance/tests/it/lock.rs.'
+    echo '# Hashes of the programs and their JSON and P4Info. Written by compile.sh, checked by testing/conformance/tests/it/lock.rs.'
     "$p4c" --version 2>&1 | awk '/[Vv]ersion/ { print "p4c " $2; exit }'
     sha256sum -- *.p4 include/*.p4 *.json *.p4info.txtpb undefined/*.p4 undefined/*.json undefined/*.p4info.txtpb
 } > programs.lock

@@ -1,0 +1,417 @@
+//! `make bench`: the speed of dmux, compared with similar programs, in one run on one machine.
+//!
+//! ```text
+//!   main ── sections in turn ──▶ one table on the terminal, docs/benchmarks.md
+//!             pipeline      the programs in memory, no IO          beside an earlier commit
+//!             flow-cache    the same with and without the flow cache
+//!             scale         tables of up to a million entries
+//!             meters        accepted bytes against the configured rate
+//!             veth          packets through a switch process, of the gateway and of a router: beside BMv2
+//!             capacity      the highest rate, by AF_PACKET and AF_XDP: beside BMv2 and Open vSwitch
+//!             nat           packets to a group's member            beside nftables
+//!             writes        table writes over P4Runtime            beside BMv2
+//!             raft          durable replicated writes              beside etcd
+//!             registration  router accepted → all switches programmed
+//!             registrations 100,000 of them: memory, one more, planning, filling a switch
+//!             joining       a controller joins a cluster with 100,000 registrations
+//!             groups        a million flows to anycast groups, and joins of members
+//!             metalinks     10,000 on one gateway: connecting, and renewing their leases
+//!             sockets       a metanet's sockets: CPU, queues, 10,000 of them: beside UDP
+//!             hosts         programs of two hosts, over dmux: beside wireguard-go
+//!             failover      connectivity after the failure of a site, a gateway, a router
+//!             routing       routes of FRR and BIRD to a gateway that fails, restarts, is drained
+//!             services      nginx and a DNS server in anycast groups: beside nftables
+//!             dashboard     1,000 gateways and 100,000 routers in a browser
+//! ```
+//!
+//! Modules that sections share, and others:
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `gateway`, `router` | the measured P4 programs, with their entries and frames |
+//! | `baseline` | the section pipeline of an earlier commit |
+//! | `test_network` | a test network of three gateways |
+//! | `switches`, `etcd`, `raft_node`, `process` | the measured processes |
+//! | `generator`, `load`, `search` | frames at a given rate; requests in a closed loop; the highest rate without loss |
+//! | `netns` | a network namespace with veth pairs |
+//! | `churn`, `keepalives`, `flood`, `meters_live` | parts of the sections veth, registrations and meters |
+//! | `table`, `machine` | the results, and the conditions of a run |
+//! | `anycast`, `rocketfuel`, `learners` | research runs, with their results in docs/evaluation.md |
+//! | `flow_lifetime_tests` | tests of the lifetime of flows in the switch |
+//!
+//! No time makes a run fail: figures are medians with their spread, and ratios to a peer that was measured in the same
+//! run. The row of a figure that cannot be measured contains the reason.
+
+mod anycast;
+mod baseline;
+mod churn;
+mod dashboard;
+mod etcd;
+mod failover;
+mod flood;
+mod flow_cache;
+#[cfg(test)]
+mod flow_lifetime_tests;
+mod gateway;
+mod generator;
+mod groups;
+mod hosts;
+mod joining;
+mod keepalives;
+mod learners;
+mod load;
+mod machine;
+mod metalinks;
+mod meters;
+mod meters_live;
+mod nat;
+mod netns;
+mod pipeline;
+mod process;
+mod raft;
+mod raft_node;
+mod registration;
+mod registrations;
+mod rocketfuel;
+mod router;
+mod routing;
+mod scale;
+mod search;
+mod services;
+mod sockets;
+mod switches;
+mod table;
+mod test_network;
+mod veth;
+mod writes;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use crate::gateway::Pipeline;
+use crate::table::Section;
+use crate::veth::{Subject, capacity};
+
+/// The allocator of dmux, because the client of table writes is part of their measurement.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[derive(Debug, Parser)]
+#[command(version, about = "The speed of dmux, beside BMv2 and etcd where they are on PATH")]
+struct Cli {
+    #[command(flatten)]
+    options: Options,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+/// Selection and duration of the measurements.
+#[derive(Debug, Clone, Args)]
+pub struct Options {
+    /// Measure only these sections; docs/benchmarks.md is then left alone unless --out is given
+    #[arg(long, value_enum, value_name = "SECTION", value_delimiter = ',')]
+    only: Vec<Name>,
+    /// Short runs, one repetition, to check that everything works; docs/benchmarks.md is left alone unless --out is
+    /// given
+    #[arg(long)]
+    quick: bool,
+    /// The gateway program: path without .json and .p4info.txtpb [default: bmv2-configs/gateway]
+    #[arg(long, value_name = "PREFIX", default_value_os_t = root().join("bmv2-configs/gateway"), hide_default_value = true)]
+    pipeline: PathBuf,
+    /// Output file of the table; the section sockets draws sockets.svg beside it [default: docs/benchmarks.md]
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// A checkout of an earlier commit, after `cargo build --release` in it: the peer of the section pipeline
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
+    /// Duration of the busy machine in the section routing
+    #[arg(long, value_name = "MINUTES", default_value_t = 10.0)]
+    busy_minutes: f64,
+    /// Duration of each run with short connections in the section services
+    #[arg(long, value_name = "MINUTES", default_value_t = 5.0)]
+    service_minutes: f64,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Error of network coordinates on the Rocketfuel maps
+    Rocketfuel {
+        /// Folder with ASN.latencies files
+        maps: PathBuf,
+    },
+    /// Messages of a large anycast group that grows and shrinks, and path stretch through two gateways
+    Anycast {
+        /// Folder with ASN.latencies files, for the path stretch
+        maps: Option<PathBuf>,
+        /// Output file for the diagram of the messages
+        #[arg(long, value_name = "FILE")]
+        svg: Option<PathBuf>,
+    },
+    /// Cost of a change in a cluster with many learners, in simulated time
+    Learners {
+        /// Maximum number of learners
+        #[arg(long, default_value_t = 1000)]
+        most: usize,
+    },
+    /// Keep the machine busy and check that no controller marks a running gateway as unreachable
+    Quiet {
+        /// Duration in minutes
+        #[arg(long, default_value_t = 10)]
+        minutes: u64,
+        /// Number of spinning threads
+        #[arg(long, default_value_t = 4)]
+        load: usize,
+    },
+    /// Parts of a run that need a separate process.
+    #[command(subcommand, hide = true)]
+    Internal(Internal),
+}
+
+#[derive(Debug, Subcommand)]
+enum Internal {
+    /// The section veth, inside a network namespace.
+    Veth {
+        #[arg(long, value_enum, default_value = "gateway")]
+        subject: Subject,
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// A section capacity, inside a network namespace.
+    Capacity {
+        #[arg(long, value_enum, default_value = "gateway")]
+        subject: Subject,
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// The section nat, inside a network namespace.
+    Nat {
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// The memory measurements of the section groups.
+    Memory,
+    /// The section hosts, inside a network namespace.
+    Hosts {
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// A part of the section routing, inside a network namespace.
+    Routing {
+        #[arg(value_enum)]
+        part: routing::Part,
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        busy_minutes: f64,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// The section services, inside a network namespace.
+    Services {
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        minutes: f64,
+        #[arg(long)]
+        quick: bool,
+    },
+    /// A Raft node.
+    RaftNode {
+        #[arg(long)]
+        id: u64,
+        #[arg(long)]
+        dir: PathBuf,
+    },
+}
+
+/// The sections, in the order of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Name {
+    /// The program in memory, without IO
+    Pipeline,
+    /// The programs in memory, with and without the flow cache
+    FlowCache,
+    /// Lookups among up to a million entries, and their memory
+    Scale,
+    /// Accuracy of meters
+    Meters,
+    /// Packets of the gateway through a switch process, over veth
+    Veth,
+    /// Packets of the router through a switch process, over veth
+    VethRouter,
+    /// The highest rate of the gateway over veth: by AF_PACKET and AF_XDP, with one and two workers (needs root)
+    Capacity,
+    /// The highest rate of the router over veth, beside Open vSwitch (needs root)
+    CapacityRouter,
+    /// Packets to a group's member over veth, through the switch and through the kernel's NAT
+    Nat,
+    /// Table writes over P4Runtime
+    Writes,
+    /// Durable replicated writes
+    Raft,
+    /// Time from a router's registration until all switches are programmed
+    Registration,
+    /// 100,000 registrations: memory, one more, planning, filling a switch
+    Registrations,
+    /// A controller joins a cluster that has 100,000 registrations
+    Joining,
+    /// A million flows to anycast groups, and the controller's cost of members
+    Groups,
+    /// 10,000 metalinks on one gateway: connecting, and renewing their leases
+    Metalinks,
+    /// Sockets of a metanet beside UDP sockets: CPU, isolation, 10,000 sockets (needs root)
+    Sockets,
+    /// Programs of two hosts over dmux, and over wireguard-go
+    Hosts,
+    /// Client connectivity after the failure of a site, a gateway or a router
+    Failover,
+    /// Routes of FRR and BIRD to a gateway that fails, restarts or is drained, and on a busy machine
+    Routing,
+    /// nginx and a DNS server in anycast groups, behind nftables, and directly
+    Services,
+    /// The dashboard with 1,000 gateways and 100,000 routers (needs Chromium, Node.js and `npm ci` in dmux/dashboard/)
+    Dashboard,
+}
+
+fn main() -> Result<()> {
+    let mut cli = Cli::parse();
+    // A controller takes a relative path from the folder of its configuration.
+    cli.options.pipeline = std::path::absolute(&cli.options.pipeline).context("--pipeline")?;
+    match cli.command {
+        None => bench(&cli.options),
+        Some(Command::Internal(Internal::Veth { subject, pipeline, quick })) => veth::run(subject, &pipeline, quick),
+        Some(Command::Internal(Internal::Capacity { subject, pipeline, quick })) => {
+            capacity::run(subject, &pipeline, quick)
+        }
+        Some(Command::Internal(Internal::Nat { pipeline, quick })) => nat::run(&pipeline, quick),
+        Some(Command::Internal(Internal::Memory)) => groups::measure_memory(),
+        Some(Command::Internal(Internal::Hosts { pipeline, dir, quick })) => hosts::run(&pipeline, &dir, quick),
+        Some(Command::Internal(Internal::Routing { part, pipeline, busy_minutes, quick })) => {
+            routing::run(part, &pipeline, quick, busy_minutes)
+        }
+        Some(Command::Internal(Internal::Services { pipeline, dir, minutes, quick })) => {
+            services::run(&pipeline, &dir, minutes, quick)
+        }
+        Some(Command::Internal(Internal::RaftNode { id, dir })) => raft_node::run(id, dir),
+        Some(Command::Rocketfuel { maps }) => rocketfuel::run(&maps),
+        Some(Command::Anycast { maps, svg }) => anycast::run(maps.as_deref(), svg.as_deref()),
+        Some(Command::Learners { most }) => learners::run(most),
+        Some(Command::Quiet { minutes, load }) => failover::no_false_alarms(&cli.options.pipeline, minutes, load),
+    }
+}
+
+/// The workspace's folder: from cargo, or else the current one.
+fn root() -> PathBuf {
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
+    package.and_then(|p| p.ancestors().nth(2).map(Path::to_path_buf)).unwrap_or_else(|| PathBuf::from("."))
+}
+
+/// Folder of the small P4 programs that are measured beside the gateway.
+fn programs() -> PathBuf {
+    root().join("softswitch/tests/programs")
+}
+
+/// The line of docs/benchmarks.md that separates the generated part from figures of other runs, which are kept.
+const KEPT: &str = "\n<!-- `make bench` replaces everything above this line and keeps everything below. -->\n";
+
+fn bench(options: &Options) -> Result<()> {
+    let root = root();
+    let pipeline = Pipeline::load(&options.pipeline)?;
+    let plain = Pipeline::load(&programs().join("router"))?;
+    // Beside this binary, because /tmp may be on another disk than the project.
+    let own = std::env::current_exe().context("cannot find the path of this program")?;
+    let beside = own.parent().context("cannot find this program's folder")?;
+    let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(beside)?;
+
+    let is_whole = options.only.is_empty() && !options.quick;
+    let out = options.out.clone().or_else(|| is_whole.then(|| root.join("docs/benchmarks.md")));
+    let mut about = machine::describe(&root);
+    let disturbed = machine::wait_until_calm();
+    let mut sections = Vec::new();
+    for name in Name::value_variants() {
+        if !options.only.is_empty() && !options.only.contains(name) {
+            continue;
+        }
+        let veth = |subject, pipeline: &Path| veth::measure(options, subject, pipeline);
+        let capacity =
+            |subject, pipeline: &Path| (capacity::title(subject), capacity::measure(options, subject, pipeline));
+        let (title, measured) = match name {
+            Name::Pipeline => ("pipeline in memory", pipeline::measure(options, &pipeline, &plain)),
+            Name::FlowCache => (flow_cache::TITLE, flow_cache::measure(options, &pipeline, &plain)),
+            Name::Scale => ("table lookups by table size", scale::measure(options)),
+            Name::Meters => ("meters", meters::measure(options)),
+            Name::Veth => ("packets over veth, gateway", veth(Subject::Gateway, &options.pipeline)),
+            Name::VethRouter => ("packets over veth, router", veth(Subject::Router, &programs().join("router"))),
+            Name::Capacity => capacity(Subject::Gateway, &options.pipeline),
+            Name::CapacityRouter => capacity(Subject::Router, &programs().join("router")),
+            Name::Nat => ("packets over veth, anycast group", nat::measure(options)),
+            Name::Writes => ("table writes over P4Runtime", writes::measure(options, &pipeline, dir.path())),
+            Name::Raft => ("durable Raft writes, three nodes", raft::measure(options, dir.path())),
+            Name::Registrations => ("100 000 registrations", registrations::measure(options, &pipeline, dir.path())),
+            Name::Joining => {
+                ("a controller joins a cluster with 100 000 registrations", joining::measure(options, dir.path()))
+            }
+            Name::Groups => ("anycast groups", groups::measure(options, dir.path())),
+            Name::Metalinks => ("10 000 metalinks on one gateway", metalinks::measure(options, dir.path())),
+            Name::Sockets => {
+                let svg = out.as_ref().map(|out| out.with_file_name("sockets.svg"));
+                (sockets::TITLE, sockets::measure(options, svg.as_deref()))
+            }
+            Name::Hosts => ("two hosts over dmux", hosts::measure(options, dir.path())),
+            Name::Failover => ("failover, three sites", failover::measure(options, dir.path())),
+            Name::Routing => (routing::TITLE, routing::measure(options)),
+            Name::Services => (services::TITLE, services::measure(options, dir.path())),
+            Name::Dashboard => (dashboard::TITLE, dashboard::measure(options, &root, dir.path())),
+            Name::Registration => ("registration, three gateways", registration::measure(options, dir.path())),
+        };
+        // If a section fails, the others are still reported.
+        sections.push(measured.unwrap_or_else(|error| Section::absent(title, format!("{error:#}"))));
+    }
+    if let Some(load) = machine::load() {
+        about.push(("load average after".to_owned(), table::number(load)));
+    }
+
+    println!("{}", table::terminal(&sections));
+    for (name, value) in &about {
+        println!("{name}: {value}");
+    }
+    if let Some(note) = &disturbed {
+        println!("{note}");
+    }
+    let Some(out) = out else { return Ok(()) };
+    let kept = std::fs::read_to_string(&out).ok().and_then(|old| old.find(KEPT).map(|at| old[at..].to_owned()));
+    let written = document(&about, disturbed.as_deref(), &sections) + kept.as_deref().unwrap_or_default();
+    std::fs::write(&out, written).with_context(|| format!("{} cannot be written", out.display()))?;
+    println!("written to {}", out.display());
+    Ok(())
+}
+
+fn document(about: &[(String, String)], disturbed: Option<&str>, sections: &[Section]) -> String {
+    let run: Vec<_> = about.iter().map(|(name, value)| format!("{name} {value}")).collect();
+    let mut out = format!(
+        "# Benchmarks\n\n\
+         The speed of dmux beside other programs, measured by `make bench`: medians, with (lowest–highest) of the repetitions. Both sides of \
+         a ratio are measured in the same run; compare ratios, because the other figures depend on the machine.\n\n\
+         This run: {}.{}{}\n\n",
+        run.join(", "),
+        if disturbed.is_some() { " " } else { "" },
+        disturbed.unwrap_or_default(),
+    );
+    out += &table::markdown(sections);
+    out += "\n## Method\n\nCommon to all sections: [How benchmarks measure](design.md#how-benchmarks-measure).\n";
+    out + &table::methods(sections)
+}

@@ -1,0 +1,82 @@
+//! Features that a program uses, from its BMv2 JSON.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+/// Fields and operations in a program's code. Its declarations contain more than it uses.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Features {
+    operations: BTreeSet<String>,
+    /// Standard metadata fields, including those of copies in functions and actions.
+    standard: BTreeSet<String>,
+}
+
+impl Features {
+    pub(super) fn of(tree: &Value) -> Self {
+        let headers = tree["headers"].as_array().into_iter().flatten();
+        let standard = headers.filter(|h| h["header_type"] == "standard_metadata").filter_map(|h| h["name"].as_str());
+        let mut features = Self::default();
+        features.collect(tree, &standard.collect());
+        features
+    }
+
+    fn collect(&mut self, node: &Value, standard: &BTreeSet<&str>) {
+        match node {
+            Value::Object(map) => {
+                self.operations.extend(map.get("op").and_then(Value::as_str).map(str::to_owned));
+                // The field is the value of an operand, or the target of a key.
+                let field = map.get("value").or_else(|| map.get("target")).and_then(Value::as_array);
+                if let Some([Value::String(header), Value::String(field)]) = field.map(Vec::as_slice)
+                    && standard.contains(header.as_str())
+                {
+                    self.standard.insert(field.clone());
+                }
+                map.values().for_each(|v| self.collect(v, standard));
+            }
+            Value::Array(all) => all.iter().for_each(|v| self.collect(v, standard)),
+            _ => {}
+        }
+    }
+
+    /// Whether the program uses a primitive with this prefix.
+    pub(super) fn primitive(&self, begin: &str) -> bool {
+        self.operations.iter().any(|op| op.starts_with(begin))
+    }
+
+    /// Whether the program reads or writes a standard metadata field.
+    pub(super) fn standard_metadata(&self, field: &str) -> bool {
+        self.standard.contains(field)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::program::Program;
+
+    fn tree(name: &str) -> Value {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../softswitch/tests/programs");
+        Program::load(&directory.join(name)).unwrap().tree().unwrap()
+    }
+
+    #[test]
+    fn unused_definitions_do_not_count() {
+        let [router, multicast, intrinsic, clone] =
+            ["router", "multicast", "intrinsic", "clone"].map(|p| Features::of(&tree(p)));
+        assert!(multicast.standard_metadata("mcast_grp") && !router.standard_metadata("mcast_grp"));
+        assert!(intrinsic.standard_metadata("deq_qdepth") && !router.standard_metadata("deq_qdepth"));
+        assert!(clone.primitive("clone_") && !multicast.primitive("clone_"));
+    }
+
+    #[test]
+    fn a_copy_of_the_standard_metadata_counts() {
+        let features = Features::of(&serde_json::json!({
+            "headers": [{"name": "s_1", "header_type": "standard_metadata"}],
+            "actions": [{"primitives": [{"op": "assign", "parameters": [{"type": "field", "value": ["s_1", "mcast_grp"]}]}]}],
+        }));
+        assert!(features.standard_metadata("mcast_grp"));
+    }
+}
