@@ -24,7 +24,7 @@
 //! | [`site`] | the ports, links and routes of a site, and the rates of its meters |
 //! | `observed` | this controller's own observations |
 //! | `replicated` | the adapter between the model and the replicated log |
-//! | `hashing`, `messages` | deterministic hashes; conversions that several gRPC calls share |
+//! | `messages` | conversions that several gRPC calls share |
 //! | `random` | random numbers of the operating system |
 //! | `switch` | the P4Runtime client |
 //! | `speaker` | sockets of the BGP and BFD sessions, and routes in the kernel |
@@ -49,7 +49,6 @@ pub mod coordinates;
 pub mod events;
 pub mod explain;
 pub mod groups;
-mod hashing;
 pub mod lending;
 pub mod mac_table;
 mod messages;

@@ -1,6 +1,7 @@
 //! Random entries from a seed, for property tests of all tables.
 
 use crate::{Prefix, Priority, Ternary, Value};
+use dmux_wire::splitmix;
 
 /// A type with random values for tests.
 pub trait Sample {
@@ -16,11 +17,7 @@ impl Source {
     }
 
     fn word(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        splitmix::next(&mut self.0)
     }
 
     pub fn below(&mut self, end: usize) -> usize {

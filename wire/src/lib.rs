@@ -26,6 +26,8 @@ mod probe;
 mod rate;
 mod reason;
 mod shim;
+#[doc(hidden)]
+pub mod splitmix;
 mod substrate;
 pub mod text;
 pub mod udp;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
+use dmux_wire::splitmix::mix;
 
 /// Number of closest neighbours. They make short distances accurate, on which selection depends.
 pub const NEAR: usize = 16;
@@ -31,12 +32,4 @@ pub(super) fn choose(seed: u64, others: &[(GatewayId, Option<u64>)]) -> BTreeSet
         chosen.insert(id);
     }
     chosen
-}
-
-/// SplitMix64's finaliser.
-fn mix(mut z: u64) -> u64 {
-    z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

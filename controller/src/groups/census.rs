@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use super::flow::{Cell, FLOWS, FLOWS_PER_ADDRESS};
-use crate::hashing::mix;
 use crate::model::{GroupAddress, Transport};
+use dmux_wire::splitmix::mix;
 
 /// Time between two readings.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(10);

@@ -8,13 +8,13 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_tables::{AnyEntry, ForwardingMethod, GroupBucketAction, GroupBucketKey};
+use dmux_wire::splitmix::mix;
 use thiserror::Error;
 
 use super::{
     GRACE, LEASE, MAX_MEMBERS, MAX_SAMPLED_MEMBERS, MemberChange, MemberState, MemberStatus, SHORTEST_LEASE, Share,
     Shares,
 };
-use crate::hashing::mix;
 use crate::model::{GroupAddress, MemberSettings, Transport};
 
 /// Extension of all leases for each member. It limits all members together to 2,000 renewals a second, at four renewals

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
+use dmux_wire::splitmix::mix;
 
 use super::{Share, Shares};
-use crate::hashing::mix;
 use crate::model::{AnycastPrefix, GroupAddress};
 
 /// Number of rendezvous proxies for each group.

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
+use dmux_wire::splitmix;
 
 use super::peer::{Peer, ProbeSchedule};
 use super::{
@@ -98,7 +99,8 @@ impl Prober {
             }
             let Some(peer) = self.peers.get_mut(&to) else { continue };
             self.room_at = self.room_at.max(now) + Duration::from_secs(1) / self.timers.per_second.max(1);
-            self.sequence = splitmix(self.sequence);
+            // A secret seed makes the numbers unpredictable enough, because an attacker does not see the path.
+            self.sequence = splitmix::mix(self.sequence);
             let sequence = (self.sequence >> 32) as u32;
             peer.sent(now, sequence);
             peer.next_probe = now + if peer.watched { fast.interval } else { slow.interval };
@@ -262,13 +264,4 @@ impl Prober {
     pub(super) fn outstanding(&self, peer: GatewayId) -> usize {
         self.peers[&peer].outstanding()
     }
-}
-
-/// One step of SplitMix64. With a secret seed the result is unpredictable enough for sequence numbers, which only match
-/// replies on paths that an attacker does not see.
-fn splitmix(state: u64) -> u64 {
-    let mut z = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

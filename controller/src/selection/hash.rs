@@ -1,7 +1,7 @@
 //! Pseudorandom numbers for the assignment of buckets, identical on every machine.
 
-use crate::hashing::mix;
 use crate::model::RegistrationKey;
+use dmux_wire::splitmix::mix;
 
 /// The seed of a router. It depends on the key, not on the index, so a router that registers again gets the same
 /// numbers.

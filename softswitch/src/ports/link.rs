@@ -2,6 +2,7 @@
 //!
 //! Without IO: time is an argument, in nanoseconds of any clock, and losses are from a seeded generator.
 
+use dmux_wire::splitmix;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -168,11 +169,7 @@ struct SplitMix64(u64);
 
 impl SplitMix64 {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        splitmix::next(&mut self.0)
     }
 }
 

@@ -6,6 +6,7 @@ use crate::pipeline_support::{Still, gateway};
 use dmux_softswitch::pipeline::{
     ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Worker,
 };
+use dmux_wire::splitmix;
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -42,11 +43,7 @@ struct Choices(u64);
 
 impl Choices {
     fn below(&mut self, n: usize) -> usize {
-        // splitmix64
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ z >> 31) % n as u64) as usize
+        (splitmix::next(&mut self.0) % n as u64) as usize
     }
     fn value(&mut self, width: u32) -> u128 {
         let all = if width >= 128 { u128::MAX } else { (1 << width) - 1 };

@@ -1,5 +1,7 @@
 //! Pseudorandom numbers that a seed determines, in this and every later version.
 
+use dmux_wire::splitmix;
+
 /// A random generator (SplitMix64, Steele et al. 2014).
 #[derive(Debug, Clone)]
 pub struct SeededRng(u64);
@@ -19,11 +21,7 @@ impl SeededRng {
 
     /// 64 bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        splitmix::next(&mut self.0)
     }
 
     /// A number below `n`; 0 if `n` is 0.

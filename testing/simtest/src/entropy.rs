@@ -9,6 +9,7 @@
 //! .cargo/config.toml). Old versions of the crate getrandom, which ring and openraft use, call the kernel directly: but
 //! a simulated store leaves no random choice to openraft, and controllers do not use ring's.
 
+use dmux_wire::splitmix::next;
 use std::cell::Cell;
 
 thread_local! {
@@ -18,15 +19,6 @@ thread_local! {
 /// Sets the seed of this thread. Call it on a new thread, because earlier random numbers stay in use.
 pub fn seed_thread(seed: u64) {
     STATE.with(|state| state.set(Some(seed)));
-}
-
-/// One step of SplitMix64.
-fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 /// The seeded replacement of getrandom(2).

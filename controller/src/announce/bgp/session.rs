@@ -14,6 +14,7 @@ use super::open::{GracefulRestart, IPV4_UNICAST, Open};
 use super::{ReceivedRoute, SessionError};
 use crate::announce::Announcement;
 use crate::model::Ipv4Prefix;
+use dmux_wire::splitmix;
 
 /// Time for the TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -354,10 +355,7 @@ impl Session {
 
     /// 75 to 100 % of a time (RFC 4271 §10).
     fn jittered(&mut self, time: Duration) -> Duration {
-        // splitmix64.
-        self.jitter = self.jitter.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.jitter ^ self.jitter >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let permille = 750 + u32::try_from((mixed ^ mixed >> 27) % 251).unwrap_or(0);
+        let permille = 750 + (splitmix::next(&mut self.jitter) % 251) as u32;
         time * permille / 1000
     }
 }

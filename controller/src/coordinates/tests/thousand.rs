@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
+use dmux_wire::splitmix::mix;
 
 use super::super::{Mapper, NEAR, PUBLISH_EVERY, RANDOM};
 use crate::model::{Command, Gateway, Model};
@@ -14,24 +15,18 @@ use crate::selection::{Distance, Distances, LocalState};
 const LIMIT: usize = 64;
 const COUNT: u16 = 1000;
 
-fn hash(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9).wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
-
 /// Round-trip times of a synthetic Internet: towns on a map of 120 by 60 ms, access links of up to 5 ms, and paths up
 /// to 30 % longer than on the map, which violate the triangle inequality.
 fn rtt_us(a: GatewayId, b: GatewayId) -> u64 {
     let place = |id: GatewayId| {
-        let town = hash(u64::from(id.0) / 8);
-        let offset = hash(u64::from(id.0) + 7_000);
+        let town = mix(u64::from(id.0) / 8);
+        let offset = mix(u64::from(id.0) + 7_000);
         let (x, y) = (town % 120_000 + offset % 2_000, (town >> 20) % 60_000 + (offset >> 20) % 2_000);
         (x as f64, y as f64, 200 + (offset >> 40) % 5_000)
     };
     let ((ax, ay, ah), (bx, by, bh)) = (place(a), place(b));
     let ground = ((ax - bx).powi(2) + (ay - by).powi(2)).sqrt() as u64;
-    let detour = hash(u64::from(a.0.min(b.0)) << 16 | u64::from(a.0.max(b.0))) % 300;
+    let detour = mix(u64::from(a.0.min(b.0)) << 16 | u64::from(a.0.max(b.0))) % 300;
     ground + ground * detour / 1000 + ah + bh
 }
 
@@ -68,7 +63,7 @@ impl World {
                 let chosen = mapper.neighbours(self.now, &all, LIMIT);
                 self.probes += chosen.len() as u64;
                 for to in chosen {
-                    let noise = hash(self.now.as_secs() << 32 | u64::from(id.0) << 16 | u64::from(to.0));
+                    let noise = mix(self.now.as_secs() << 32 | u64::from(id.0) << 16 | u64::from(to.0));
                     // One answer in ten is slow.
                     let delay = if noise.is_multiple_of(10) { (noise >> 8) % 80_000 } else { (noise >> 8) % 500 };
                     let rtt = Duration::from_micros(rtt_us(id, to) + delay);

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use dmux_wire::Origin;
+use dmux_wire::splitmix;
 
 use crate::router::ReturnPath;
 
@@ -110,11 +111,9 @@ pub(super) struct Clients {
     by_origin: HashMap<Origin, u64>,
 }
 
-/// A hash that is the same after a restart and at all routers (finaliser of SplitMix64).
+/// A hash that is the same after a restart and at all routers.
 fn hash(identifier: u64) -> u64 {
-    let z = (identifier ^ identifier >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ z >> 31
+    splitmix::finalise(identifier)
 }
 
 impl Clients {

@@ -1,5 +1,6 @@
 //! A worker's state that programs cannot see: buffers, the random number generator, and the rate limit of log messages.
 
+use dmux_wire::splitmix;
 use std::hash::{BuildHasher, Hasher};
 
 /// Maximum `log_msg` messages of one worker per second.
@@ -33,11 +34,7 @@ impl Scratch {
 
     /// A number from `low` to `high`, both included.
     pub(super) fn random(&mut self, low: u64, high: u64) -> u64 {
-        // splitmix64
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let z = z ^ z >> 31;
+        let z = splitmix::next(&mut self.random);
         let span = u128::from(high - low) + 1;
         low + ((u128::from(z) * span) >> 64) as u64
     }

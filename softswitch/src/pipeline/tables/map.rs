@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn many_entries_are_all_found() {
         let mut table = Map::default();
-        let hash = |k: u32| u64::from(k).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let hash = |k: u32| dmux_wire::splitmix::mix(k.into());
         (1..50_000).for_each(|k| table.insert(hash(k), k));
         (1..50_000).filter(|k| k % 3 == 0).for_each(|k| table.remove(hash(k), k));
         for k in 1..50_000 {

@@ -191,7 +191,7 @@ pub fn busy(pipeline: &Path, minutes: f64) -> Result<PartResults> {
         thread::spawn(move || {
             let mut x = 1_u64;
             while !stop.load(Ordering::Relaxed) {
-                x = std::hint::black_box(x.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+                x = std::hint::black_box(x.wrapping_add(1));
             }
         });
     }

@@ -5,11 +5,10 @@
 //! addresses get buckets until each has its share by weight. Without quotas, three equal members would have 64 buckets
 //! with a standard deviation of a sixth.
 
+use dmux_wire::splitmix::mix;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
-
-use crate::hashing::mix;
 
 /// Buckets whose numbers are equal modulo this have the same scores, so that clients keep their member when the table
 /// is doubled for more members. The size of the smallest table.
