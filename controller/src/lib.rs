@@ -6,8 +6,6 @@
 //! | [`registration`] | registration, keepalives and failure detection of routers |
 //! | [`attachment`] | endpoints of access LANs: discovery, attachment, requests for metalinks |
 //! | [`groups`] | members of anycast groups at this gateway, and the gateways with further members |
-//! | `admission` | requests from the network: cookies, certificates, rate limits, pending requests, refusals |
-//! | [`certificates`] | checks of certificates and keys when they are loaded |
 //! | [`probing`] | round-trip times between gateways, and their reachability |
 //! | [`coordinates`] | distances between gateways that do not probe each other |
 //! | [`arp_icmp`] | ARP replies and ICMP errors |
@@ -22,7 +20,7 @@
 //! | [`announce`] | announcement of the anycast prefixes: BGP and BFD sessions, and when they are withdrawn |
 //! | [`config`] | the configuration file |
 //! | [`site`] | the ports, links and routes of a site, and the rates of its meters |
-//! | `observed` | this controller's own observations |
+//! | [`certificates`] | checks of certificates and keys when they are loaded |
 //! | `replicated` | the adapter between the model and the replicated log |
 //! | `messages` | conversions that several gRPC calls share |
 //! | `random` | random numbers of the operating system |
@@ -33,39 +31,28 @@
 //! | [`api`] | the operator API's services |
 //! | [`runtime`] | starts and connects all tasks |
 //!
-//! All but the last seven are pure: they take `now` and do no IO, except that [`config`] reads its file.
+//! The modules up to [`site`] are pure: they take `now` and do no IO, except that [`config`] reads its file. They are
+//! compiled in an inner crate, `dmux-controller-core`.
 
 mod actor;
-mod admission;
-pub mod announce;
 pub mod api;
-pub mod arp_icmp;
-pub mod attachment;
 mod calls;
 pub mod certificates;
 mod compat;
-pub mod config;
-pub mod coordinates;
-pub mod events;
-pub mod explain;
-pub mod groups;
-pub mod lending;
-pub mod mac_table;
 mod messages;
-pub mod model;
-pub mod next_hops;
-mod observed;
-pub mod plan;
-pub mod probing;
-pub mod provisioning;
 mod random;
-pub mod registration;
 mod replicated;
 pub mod runtime;
-pub mod selection;
-pub mod site;
 pub mod speaker;
 mod switch;
+
+use dmux_controller_core::internal;
+
+#[doc(inline)]
+pub use dmux_controller_core::{
+    announce, arp_icmp, attachment, config, coordinates, events, explain, groups, lending, mac_table, model, next_hops,
+    plan, probing, provisioning, registration, selection, site,
+};
 
 #[doc(hidden)]
 pub use compat::*;

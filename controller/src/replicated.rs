@@ -6,7 +6,8 @@ use dmux_raft_store::{Application, RestoreError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::model::{self, Command, Level, Model, Reply};
+use crate::internal;
+use crate::model::{Command, Level, Model, Reply};
 
 /// The replicated state of dmux.
 #[derive(Debug, Clone, Default)]
@@ -56,10 +57,10 @@ impl Application for Replicated {
     }
 
     fn encode<T: Serialize + DeserializeOwned>(value: &T, level: u8, out: Vec<u8>) -> Result<Vec<u8>, String> {
-        model::encode(value, Level(level), out).map_err(|e| e.to_string())
+        internal::encode(value, Level(level), out).map_err(|e| e.to_string())
     }
 
     fn decode<T: DeserializeOwned>(bytes: &[u8], level: u8) -> Result<T, String> {
-        model::decode(bytes, Level(level)).map_err(|e| e.to_string())
+        internal::decode(bytes, Level(level)).map_err(|e| e.to_string())
     }
 }

@@ -34,9 +34,9 @@ use crate::actor::clocks::{self, Comparison};
 use crate::actor::gateway_ownership::gateway_to_inherit;
 use crate::actor::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
 use crate::actor::{Actor, ActorChannels, event_bus, gateway_claim, leases, probes, renewals};
-use crate::api::announcements::OwnAnnouncement;
+use crate::api::own_announcement::OwnAnnouncement;
 use crate::api::remote::Remote;
-use crate::api::{self, metrics, operator};
+use crate::api::{self, DmuxService, metrics};
 use crate::calls::PeerServices;
 use crate::certificates::{self, CertificateError, Endings};
 use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig, RoutingConfig};
@@ -48,7 +48,8 @@ use crate::switch::session::SwitchTask;
 
 pub use self::preflight::{check, preflight_check};
 pub use crate::actor::clock::WallClock;
-pub use crate::actor::simulated::{ActorView, Parts, SimulatedController, SwitchInputs};
+pub use crate::actor::inspection::ActorView;
+pub use crate::actor::simulated::{Parts, SimulatedController, SwitchInputs};
 pub use crate::api::{FITS_KEY, REFUSAL_KEY, RETRY_AFTER_KEY, RETRY_AT_KEY};
 pub use crate::replicated::Replicated;
 pub use crate::switch::{
@@ -134,7 +135,7 @@ impl Controller {
     /// and the switch are reachable.
     pub async fn start(config: impl Into<ConfigFile>, start: Start) -> Result<Self, ControllerError> {
         let started_by = start.clone();
-        let ConfigFile { controller: config, routing } = config.into();
+        let ConfigFile { controller: config, routing, .. } = config.into();
         let config = Arc::new(config);
         let wall = WallClock::system();
         let certificates = renewal::watch(&config);
@@ -249,7 +250,7 @@ impl Controller {
         let (session_states, neighbours) = watch::channel(speaker::Sessions::default());
         let via = routing.announce.as_ref().map(|announce| announce.via);
         let announcement = OwnAnnouncement { via, status, sessions: neighbours };
-        let service = operator::DmuxService {
+        let service = DmuxService {
             config: config.clone(),
             store: store.clone(),
             session,
@@ -319,7 +320,8 @@ impl Controller {
     pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), ControllerError> {
         tokio::pin!(shutdown);
         while self.serve(&mut shutdown).await? == AfterStop::StartAgain {
-            let file = ConfigFile { controller: ControllerConfig::clone(&self.config), routing: self.routing.clone() };
+            let mut file = ConfigFile::from(ControllerConfig::clone(&self.config));
+            file.routing = self.routing.clone();
             self = Self::start(file, self.started_by.clone()).await?;
         }
         Ok(())

@@ -22,6 +22,7 @@ pub mod metalink;
 pub mod ndp;
 mod now;
 pub mod offload;
+mod prefix;
 mod probe;
 mod rate;
 mod reason;
@@ -39,6 +40,7 @@ pub use ids::{DMUX_PORT, GatewayId, MacAddr, ParseMacError, ProtocolId, Provider
 pub use ipv4::Ipv4;
 pub use ipv6::Ipv6;
 pub use now::Now;
+pub use prefix::{Ipv4Prefix, PrefixError};
 pub use probe::{PROBE_LEN, Probe, ProbeType};
 pub use rate::Rate;
 pub use reason::{DropReason, PuntReason};

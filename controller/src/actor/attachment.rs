@@ -9,7 +9,6 @@ use dmux_wire::PuntReason;
 
 use super::context::Context;
 use super::inbox::Input;
-use super::lending::MetalinkLending;
 use super::metanet_owners::{MetanetOwnerId, MetanetOwners, OwnerMessage};
 use super::provisioning::{Caller, Provisioning};
 use super::renewals::LeaseRenewals;
@@ -115,10 +114,15 @@ impl EndpointAttachment {
     }
 
     /// Answers endpoints and callers whose entries the switch has, and rolls back claims that cannot be programmed.
-    /// Returns when to call again.
-    pub fn provision(&mut self, cx: &mut Context, lending: &mut MetalinkLending, now: Now) -> Option<Duration> {
+    /// `revoke_loans` runs first, so that a refused loan does not cost its claim. Returns when to call again.
+    pub fn provision(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        revoke_loans: impl FnOnce(&mut Context, &mut Self),
+    ) -> Option<Duration> {
         if self.provisioning.tick(cx, now.mono) {
-            lending.revoke_refused(cx, self, now);
+            revoke_loans(cx, self);
             for (caller, outcome) in self.provisioning.answers(cx, now.mono) {
                 match caller {
                     // The receiver may have been dropped.

@@ -1,4 +1,4 @@
-//! The two clocks of a controller: a monotonic clock for timers, and the wall clock for time stamps.
+//! The clocks of a controller: a monotonic clock for timers, the wall clock for time stamps, and the switch's clock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -101,5 +101,21 @@ impl Clock {
     /// Converts a monotonic time to an instant to sleep until.
     pub(crate) fn at(&self, moment: Duration) -> Instant {
         self.start + moment
+    }
+}
+
+/// A reading of the switch's clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SwitchClock {
+    /// µs, 48 bits, since an epoch that the switch chooses.
+    pub(crate) us: u64,
+    /// When the reading arrived.
+    pub(crate) heard: Instant,
+}
+
+impl SwitchClock {
+    /// The present time of the switch's clock, extrapolated with this machine's clock.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.us.wrapping_add(self.heard.elapsed().as_micros() as u64)
     }
 }

@@ -7,9 +7,9 @@ use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
 use tokio::sync::mpsc;
 
-use super::clock::Clock;
+use super::clock::{Clock, SwitchClock};
 use super::event_bus::EventBus;
-use super::inbox::{Input, SwitchClock};
+use super::inbox::Input;
 use crate::arp_icmp::Outgoing;
 use crate::config::ControllerConfig;
 use crate::events::{self, Choices};

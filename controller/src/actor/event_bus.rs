@@ -64,10 +64,10 @@ impl EventBus {
             return;
         }
         let mut sequence = self.sequence.lock();
-        for happening in happened {
+        for what in happened.into_iter().filter_map(to_message) {
             *sequence += 1;
             // Fails if the last subscriber has just disconnected.
-            let _ = self.events.send(Arc::new(self.event(*sequence, to_message(happening))));
+            let _ = self.events.send(Arc::new(self.event(*sequence, what)));
         }
     }
 
@@ -165,11 +165,12 @@ impl ChangeFeed {
     }
 }
 
-fn to_message(event: ClusterEvent) -> What {
+#[deny(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive, and each variant needs an arm")]
+fn to_message(event: ClusterEvent) -> Option<What> {
     let gateway = |kind: &str, id: dmux_wire::GatewayId, name: String| {
         What::GatewayEvent(v1::GatewayEvent { kind: kind.into(), id: id.0.into(), name })
     };
-    match event {
+    Some(match event {
         ClusterEvent::Registered(now) => registration("registered", &now, String::new()),
         ClusterEvent::Changed(now, detail) => registration("changed", &now, detail),
         ClusterEvent::Adopted { from, now } => registration("adopted", &now, format!("previously at gateway {from}")),
@@ -178,8 +179,9 @@ fn to_message(event: ClusterEvent) -> What {
         ClusterEvent::GatewayAdded(g) => gateway("added", g.id, g.name),
         ClusterEvent::GatewayChanged(g) => gateway("changed", g.id, g.name),
         ClusterEvent::GatewayRemoved(g) => gateway("removed", g.id, g.name),
-        ClusterEvent::Reachable(id, true) => gateway("reachable", id, String::new()),
-        ClusterEvent::Reachable(id, false) => gateway("unreachable", id, String::new()),
+        ClusterEvent::Reachable(id, is_reachable) => {
+            gateway(if is_reachable { "reachable" } else { "unreachable" }, id, String::new())
+        }
         ClusterEvent::Choice { destination, before, now } => {
             let at = |choice: &Option<Choice>| choice.as_ref().map(|choice| choice.gateway.0.into());
             What::Choice(v1::ChoiceEvent {
@@ -196,7 +198,7 @@ fn to_message(event: ClusterEvent) -> What {
         ClusterEvent::Announcement { before, now, detail } => {
             What::Announcement(v1::AnnouncementEvent { before: before.to_string(), now: now.to_string(), detail })
         }
-        ClusterEvent::Member(MemberChange { group, member, before, now }) => {
+        ClusterEvent::Member(MemberChange { group, member, before, now, .. }) => {
             let text = |state: Option<MemberState>| state.map_or_else(String::new, |state| state.to_string());
             let (group, member) = (group.to_string(), member.to_string());
             What::Member(v1::MemberEvent { group, member, before: text(before), now: text(now) })
@@ -218,7 +220,8 @@ fn to_message(event: ClusterEvent) -> What {
         ClusterEvent::Violation { metalink, endpoint, times } => {
             metalink_event("violation", metalink, endpoint, format!("{times} times since this controller started"))
         }
-    }
+        _ => return None,
+    })
 }
 
 fn metalink_event(kind: &str, metalink: Option<MetalinkId>, endpoint: Endpoint, detail: String) -> What {

@@ -1,85 +1,27 @@
 //! Anycast groups: members at this gateway join, renew their leases and leave.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tables::{GroupTable, Table};
-use dmux_wire::GatewayId;
 use dmux_wire::control::RefusalCode;
-use tokio::sync::oneshot;
 
 use super::context::Context;
-use super::inbox::SwitchClock;
+use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
 use super::peer_exchange::PeerExchange;
-use crate::admission::Refused;
 use crate::events::ClusterEvent;
-use crate::groups::census::FlowCounts;
-use crate::groups::change_log::ChangeLog;
-use crate::groups::messages::MemberQuery;
-use crate::groups::statistics::{GroupStatistics, ListedMember, Statistics};
-use crate::groups::{MemberState, MemberStatus, Members, Share, TooManyMembers};
-use crate::model::{Change, GroupAddress, Model, NodeId, Refusal};
-use crate::plan::{Entry, Key};
+use crate::groups::{MemberState, MemberStatus, Members, Share};
+use crate::internal::Refused;
+use crate::internal::census::FlowCounts;
+use crate::internal::change_log::ChangeLog;
+use crate::internal::messages::MemberQuery;
+use crate::internal::statistics::{GroupStatistics, ListedMember, Statistics};
+use crate::model::{Change, GroupAddress, Model, Refusal};
+use crate::plan::Entry;
 use crate::random::random_u64;
 use crate::registration::{MemberRequest, Registrar};
-
-/// A request about the members of anycast groups.
-#[derive(Debug)]
-pub(crate) enum Membership {
-    /// Adds a member or renews its lease. The answer is the lease: how long the member may be silent.
-    Join {
-        group: GroupAddress,
-        member: SocketAddrV4,
-        share: Share,
-        /// The server's health checks fail.
-        is_failing: bool,
-        reply: oneshot::Sender<Result<Duration, JoinError>>,
-    },
-    /// Removes a member. The answer is whether it was one.
-    Leave { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },
-    /// Returns all members, by group, to the operator API.
-    ListMembers(oneshot::Sender<Vec<ListedMember>>),
-    /// Returns the switch's clock for a count of flows, if there are members here and the clock is known.
-    FlowClock(oneshot::Sender<Option<SwitchClock>>),
-    /// The number of flows of each member, or `None` if the switch does not show them.
-    FlowsCounted(Option<Arc<FlowCounts>>),
-    /// Returns the planned entries of these keys, and the switch's clock, to the operator API.
-    Planned(Vec<Key>, oneshot::Sender<(Vec<Option<Entry>>, Option<SwitchClock>)>),
-    /// Returns a random sample of the members here, and the controllers of gateways with further members, the closest
-    /// first, to the operator API.
-    Sample(MemberQuery, oneshot::Sender<(Vec<SocketAddrV4>, Vec<NodeId>)>),
-    /// Returns the destinations of new flows, for each group that has members, to the operator API.
-    Serving(oneshot::Sender<BTreeMap<GroupAddress, FlowTargets>>),
-}
-
-/// Destinations of the new flows of a group's clients at this gateway.
-#[derive(Debug, Clone)]
-pub(crate) struct FlowTargets {
-    /// Approximate number of members at other gateways, including backups.
-    pub elsewhere: u32,
-    /// Gateways at which members get new flows.
-    pub gateways: BTreeSet<GatewayId>,
-    /// The closest other gateway with members; `None` if members here get new flows.
-    pub proxy: Option<GatewayId>,
-}
-
-/// Reason why a host cannot join a group.
-#[derive(Debug)]
-pub(crate) enum JoinError {
-    Refused(Refusal),
-    TooMany(TooManyMembers),
-    /// The switch's program has no tables for groups.
-    NoGroupsHere,
-    /// Other gateways serve the group's prefix. Members join at this address.
-    Elsewhere(Ipv4Addr),
-}
-
-/// Error text for a server that joins at a gateway that does not serve the group's prefix.
-pub(crate) fn wrong_gateway_text(registration: Ipv4Addr) -> String {
-    format!("other gateways serve the group's prefix; join at {registration}")
-}
 
 /// Anycast groups' members at this gateway. `listening` is the registrar's clock that stands still while no messages can
 /// arrive.

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use dmux_api::v1;
 use dmux_wire::GatewayId;
 use dmux_wire::control::Kind;
+use prost::bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::clock::SwitchClock;
 use super::explain::PathQuestion;
-use super::groups::Membership;
+use super::inspection::Inspection;
+use super::membership::Membership;
 use super::metanet_owners::{MetanetOwnerId, OwnerMessage};
-use super::peer_exchange;
-use super::simulated::Inspection;
-use crate::groups::statistics::GroupStatistics;
-use crate::model::{Endpoint, MetalinkId, Mli, Reply};
+use crate::internal::statistics::GroupStatistics;
+use crate::model::{Endpoint, MetalinkId, Mli, NodeId, Reply};
 use crate::probing::PeerView;
 use crate::provisioning::Violations;
 use crate::registration::{Authorities, ProposalFailed, Token};
@@ -62,7 +63,7 @@ pub(crate) enum Input {
     /// Anycast groups: a request about members.
     Membership(Membership),
     /// Anycast groups: a message from another gateway's controller.
-    Controller(peer_exchange::PeerMessage),
+    Controller(PeerMessage),
     /// Registration: a request through the `Registry` service, and the channel for its answer.
     RegistryCall(Box<Kind>, oneshot::Sender<Kind>),
     /// Probing: the outcome of a latency report, as its peers and whether the cluster accepted it.
@@ -78,6 +79,19 @@ pub(crate) enum Input {
     /// The operator API requests the planned path of a packet.
     Explain(PathQuestion),
 }
+
+/// Messages from the controllers of other gateways.
+#[derive(Debug)]
+pub(crate) enum PeerMessage {
+    /// A request.
+    Request { from: NodeId, question: Bytes, reply: PeerReply },
+    /// The answer to a report of this gateway's members: by how much later counts may be off, or an error.
+    ReportAnswer(GatewayId, Result<Bytes, String>),
+    /// The answer to a long poll: changed members, no change, or an error.
+    LongPollAnswer(GatewayId, Result<Bytes, String>),
+}
+
+pub(crate) type PeerReply = oneshot::Sender<Result<Bytes, String>>;
 
 /// State of the actor that the operator API shows.
 #[derive(Debug, Clone)]
@@ -126,22 +140,6 @@ impl Snapshot {
             switch_clock: None,
             silent_since: None,
         }
-    }
-}
-
-/// A reading of the switch's clock.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SwitchClock {
-    /// µs, 48 bits, since an epoch that the switch chooses.
-    pub(crate) us: u64,
-    /// When the reading arrived.
-    pub(crate) heard: tokio::time::Instant,
-}
-
-impl SwitchClock {
-    /// The present time of the switch's clock, extrapolated with this machine's clock.
-    pub(crate) fn now_us(&self) -> u64 {
-        self.us.wrapping_add(self.heard.elapsed().as_micros() as u64)
     }
 }
 

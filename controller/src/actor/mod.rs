@@ -13,15 +13,17 @@ pub(crate) mod event_bus;
 pub(crate) mod explain;
 pub(crate) mod gateway_claim;
 pub(crate) mod gateway_ownership;
-pub(crate) mod groups;
+mod groups;
 pub(crate) mod inbox;
+pub(crate) mod inspection;
 pub(crate) mod leases;
 mod lending;
 mod mac_learning;
+pub(crate) mod membership;
 pub(crate) mod metanet_owners;
 mod next_hops;
 mod observations;
-pub(crate) mod peer_exchange;
+mod peer_exchange;
 pub(crate) mod probes;
 mod probing;
 mod provisioning;
@@ -43,11 +45,12 @@ use tokio::time::Instant;
 
 use self::announcement::{AnnouncementStatus, PrefixAnnouncement};
 use self::attachment::EndpointAttachment;
-use self::clock::{Clock, WallClock};
+use self::clock::{Clock, SwitchClock, WallClock};
 use self::context::Context;
 use self::event_bus::EventBus;
 use self::groups::AnycastGroups;
-use self::inbox::{Input, Snapshot, SwitchClock};
+use self::inbox::{Input, Snapshot};
+use self::inspection::ActorView;
 use self::lending::MetalinkLending;
 use self::mac_learning::MacLearning;
 use self::next_hops::NextHops;
@@ -60,15 +63,14 @@ use self::punts::PuntReplies;
 use self::reconciliation::Reconciliation;
 use self::registration::RouterRegistration;
 use self::renewals::LeaseRenewals;
-use self::simulated::ActorView;
 use self::status::StatusPublisher;
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
 use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::explain::all_not_programmed;
+use crate::internal::ClockUnit;
 use crate::plan::{Planner, Reconciler, ReconcilerOptions};
-use crate::probing::ClockUnit;
 use crate::random::random_u64;
 use crate::registration::{Authorities, LISTEN_EVERY, Now};
 use crate::replicated::Replicated;
@@ -248,7 +250,7 @@ impl Actor {
             wake.add(groups.tick(cx, &registration.registrar, peers, now.mono));
             wake.add(peers.tick(cx, now.mono));
             wake.add(lending.tick(cx, attachment, now));
-            wake.add(attachment.provision(cx, lending, now));
+            wake.add(attachment.provision(cx, now, |cx, attachment| lending.revoke_refused(cx, attachment, now)));
             wake.add(reconciliation.tick(cx, now.mono));
         }
         wake.add(announcement.tick(cx, now.mono));
@@ -283,7 +285,7 @@ impl Actor {
             Input::Membership(request) => {
                 self.groups.on(cx, self.registration.registrar.listening_clock(now.mono), request);
             }
-            Input::Controller(message) => self.peers.on(cx, &self.groups, now.mono, message),
+            Input::Controller(message) => self.peers.on(cx, now.mono, message, |query| self.groups.sample(query)),
             Input::Reported(peers, accepted) => {
                 if !accepted {
                     self.probing.prober.report_failed(peers);

@@ -12,10 +12,10 @@ use dmux_wire::MacAddr;
 use super::context::Context;
 use super::observations::Observations;
 use crate::config::ControllerConfig;
+use crate::internal::{Reachability, own_cells};
 use crate::next_hops::{Ignored, Resolver, State, Status};
 use crate::plan::Entry;
 use crate::site::SiteConfig;
-use crate::site::next_hop_cells::{Reachability, own_cells};
 use crate::switch::links::silent_next_hop;
 
 /// Resolves the next hops.

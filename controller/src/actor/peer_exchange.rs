@@ -4,20 +4,19 @@
 //! [`LONG_POLL_TIMEOUT`]. So changes arrive at once, and idle gateways cost little. Nothing is sent while no group is defined.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tables::{AnyEntry, GroupScopeTable, ProxySourceTable, Table};
 use dmux_wire::GatewayId;
-use prost::bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::context::Context;
-use super::groups::AnycastGroups;
-use super::inbox::Input;
+use super::inbox::{Input, PeerMessage, PeerReply};
 use crate::calls::PeerServices;
-use crate::groups::messages::{self, PeerRequest};
 use crate::groups::{Count, Proxies, Shares};
+use crate::internal::messages::{self, MemberQuery, PeerRequest};
 use crate::model::{GroupAddress, NodeId};
 use crate::switch::io::Sizes;
 
@@ -27,19 +26,6 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_GRACE: Duration = Duration::from_secs(5);
 /// Pause before the next request to a gateway that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// Messages from the controllers of other gateways.
-#[derive(Debug)]
-pub(crate) enum PeerMessage {
-    /// A request.
-    Request { from: NodeId, question: Bytes, reply: Reply },
-    /// The answer to a report of this gateway's members: by how much later counts may be off, or an error.
-    ReportAnswer(GatewayId, Result<Bytes, String>),
-    /// The answer to a long poll: changed members, no change, or an error.
-    LongPollAnswer(GatewayId, Result<Bytes, String>),
-}
-
-pub(crate) type Reply = oneshot::Sender<Result<Bytes, String>>;
 
 /// Requests in flight to one other gateway.
 #[derive(Debug, Default)]
@@ -55,7 +41,7 @@ struct PeerState {
 struct LongPoll {
     seen: (u64, u64),
     until: Duration,
-    reply: Reply,
+    reply: PeerReply,
 }
 
 /// State of the exchange with other gateways' controllers.
@@ -149,8 +135,14 @@ impl PeerExchange {
         self.is_dirty = true;
     }
 
-    /// Handles a message from another gateway's controller. `groups` has the members here.
-    pub fn on(&mut self, cx: &Context, groups: &AnycastGroups, now: Duration, message: PeerMessage) {
+    /// Handles a message from another gateway's controller. `sample` draws members at this gateway.
+    pub fn on(
+        &mut self,
+        cx: &Context,
+        now: Duration,
+        message: PeerMessage,
+        sample: impl FnOnce(&MemberQuery) -> Vec<SocketAddrV4>,
+    ) {
         self.is_dirty = true;
         match message {
             PeerMessage::Request { from, question, reply } => {
@@ -166,7 +158,7 @@ impl PeerExchange {
                         self.followers.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
                     }
                     Ok((_, PeerRequest::Draw(query))) => {
-                        let _ = reply.send(Ok(messages::encode_drawn(&groups.sample(&query))));
+                        let _ = reply.send(Ok(messages::encode_drawn(&sample(&query))));
                     }
                     Err(why) => drop(reply.send(Err(why))),
                 }

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 use super::context::Context;
 use super::groups::AnycastGroups;
 use super::inbox::Input;
-use crate::admission::Refused;
 use crate::events::ClusterEvent;
+use crate::internal::Refused;
 use crate::model::{Command, Reply};
 use crate::registration::{CallId, Effect, Level, Now, ProposalFailed, Registrar, RegistrarConfig, Token};
 use crate::switch::packets;
@@ -108,6 +108,7 @@ impl RouterRegistration {
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive, and each variant needs an arm")]
     fn perform(&mut self, cx: &mut Context, groups: &mut AnycastGroups, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
@@ -135,8 +136,11 @@ impl RouterRegistration {
                     let answers = self.registrar.joined(now, &request, outcome);
                     self.perform(cx, groups, answers);
                 }
-                Effect::Log { level: Level::Info, text } => tracing::info!("{text}"),
-                Effect::Log { level: Level::Warn, text } => tracing::warn!("{text}"),
+                Effect::Log { level, text } => match level {
+                    Level::Info => tracing::info!("{text}"),
+                    Level::Warn => tracing::warn!("{text}"),
+                },
+                _ => {}
             }
         }
     }

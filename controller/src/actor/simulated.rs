@@ -2,7 +2,6 @@
 //! store, a switch and a wall clock that the caller provides.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use tokio::task::JoinSet;
 use super::clock::WallClock;
 use super::event_bus::EventBus;
 use super::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
+use super::inspection::{ActorView, Inspection};
 use super::metanet_owners::{MetanetOwnerId, OwnerMessage};
 use super::probes::Probes;
 use super::renewals::LeaseRenewals;
@@ -22,49 +22,11 @@ use super::{Actor, ActorChannels, gateway_claim, leases};
 use crate::attachment::{ApprovalRequestId, MAX_APPROVAL_REQUESTS, Verdict};
 use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
+use crate::internal::ClockUnit;
 use crate::model::Destination;
-use crate::plan::{Planner, Reconciler};
-use crate::probing::ClockUnit;
-use crate::registration::{Authorities, Registrar};
+use crate::registration::Authorities;
 use crate::replicated::Replicated;
 use crate::switch::session::{PacketOutSink, SwitchAction, SwitchInput};
-
-/// Inspection of the actor's state, run between two inputs.
-pub(crate) struct Inspection(Box<dyn FnOnce(ActorView<'_>) + Send>);
-
-impl Inspection {
-    /// Sends the result of `f` to `answer`.
-    pub(crate) fn new<T: Send + 'static>(
-        f: impl FnOnce(ActorView<'_>) -> T + Send + 'static,
-        answer: tokio::sync::oneshot::Sender<T>,
-    ) -> Self {
-        Self(Box::new(move |inside| {
-            // The receiver may have been dropped.
-            let _ = answer.send(f(inside));
-        }))
-    }
-
-    pub(crate) fn at(self, inside: ActorView<'_>) {
-        (self.0)(inside);
-    }
-}
-
-impl fmt::Debug for Inspection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Look")
-    }
-}
-
-/// State machines of the actor, for inspection.
-#[derive(Debug, Clone, Copy)]
-pub struct ActorView<'a> {
-    /// Registration and keepalives of routers.
-    pub registrar: &'a Registrar,
-    /// The planned entries.
-    pub planner: &'a Planner,
-    /// The entries that the switch is believed to hold.
-    pub reconciler: &'a Reconciler,
-}
 
 /// Parts of a simulated controller.
 pub struct Parts {

@@ -14,7 +14,7 @@ use super::context::Context;
 use super::inbox::Snapshot;
 use crate::attachment::Counts;
 use crate::events::ClusterEvent;
-use crate::groups::statistics::GroupStatistics;
+use crate::internal::statistics::GroupStatistics;
 use crate::plan::{State, Status};
 use crate::probing::{PeerView, Prober};
 use crate::switch::io;

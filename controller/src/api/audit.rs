@@ -1,7 +1,7 @@
 //! Audit log and dry runs of operators' changes.
 //!
 //! ```text
-//!   call ─▶ audit layer ─▶ service ─▶ backend::propose ─▶ the cluster
+//!   call ─▶ audit layer ─▶ service ─▶ proposal::propose ─▶ the cluster
 //!              │  ▲                    │ dry run: a copy of the state, and the plan that follows from it
 //!              ▼  └────────────────────┘
 //!      DATA/changes.jsonl
@@ -16,10 +16,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use dmux_api::v1::dmux_client::DmuxClient;
-use dmux_api::v1::{self, GetRequest};
 use dmux_api::{DRY_RUN_PACKAGE, PACKAGE, TRIED_KEY};
 use dmux_raft_store::Store;
 use parking_lot::Mutex;
@@ -34,7 +31,6 @@ use tonic::metadata::MetadataValue;
 use descriptions::describe;
 
 use super::backend;
-use super::operator::DmuxService;
 use super::refusals::status_of;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
@@ -47,7 +43,7 @@ use crate::selection::Selection;
 use crate::site::SiteConfig;
 
 /// The audit log, in the data directory.
-const FILE: &str = "changes.jsonl";
+pub(super) const FILE: &str = "changes.jsonl";
 /// Calls that support a dry run: they propose one command and have no other effect.
 const DRY_RUN_CALLS: [&str; 22] = [
     "AdjustMetalink",
@@ -84,9 +80,7 @@ const MAX_FILE: u64 = 4 << 20;
 /// Maximum length of a change's description, in characters.
 const MAX_DESCRIPTION: usize = 400;
 /// Maximum number of changes in an answer.
-const MAX_CHANGES: usize = 1000;
-/// Deadline for another controller's changes.
-const PEER_DEADLINE: Duration = Duration::from_secs(1);
+pub(super) const MAX_CHANGES: usize = 1000;
 
 tokio::task_local! {
     static ACTIVE_CALL: Arc<ActiveCall>;
@@ -190,15 +184,15 @@ impl DryRun {
 
 /// A line of the audit log.
 #[derive(Debug, Serialize, Deserialize)]
-struct LogEntry {
-    at_ms: u64,
+pub(super) struct LogEntry {
+    pub at_ms: u64,
     #[serde(default)]
-    by: String,
-    call: String,
+    pub by: String,
+    pub call: String,
     #[serde(default)]
-    what: String,
+    pub what: String,
     #[serde(default)]
-    refused: String,
+    pub refused: String,
 }
 
 /// Middleware for the services that operators call.
@@ -237,7 +231,7 @@ impl AuditLayer {
 }
 
 /// The last changes that were requested at this controller, the oldest first.
-fn read_log(file: &std::path::Path) -> Vec<LogEntry> {
+pub(super) fn read_log(file: &std::path::Path) -> Vec<LogEntry> {
     let texts = [file.with_extension("old.jsonl"), file.to_owned()]
         .map(|file| std::fs::read_to_string(file).unwrap_or_default());
     // Skips a line that was cut off by a crash.
@@ -245,31 +239,6 @@ fn read_log(file: &std::path::Path) -> Vec<LogEntry> {
     let mut lines: Vec<LogEntry> = lines.collect();
     lines.drain(..lines.len().saturating_sub(MAX_CHANGES));
     lines
-}
-
-impl DmuxService {
-    /// The changes that were requested at this controller and at the others that answer, the latest first.
-    pub(crate) async fn changes(&self, local: bool) -> v1::Changes {
-        let gateway = self.config.gateway.id.into();
-        let change =
-            |LogEntry { at_ms, by, call, what, refused }| v1::Change { at_ms, by, gateway, call, what, refused };
-        let file = self.config.data.join(FILE);
-        let own = tokio::task::spawn_blocking(move || read_log(&file)).await.unwrap_or_default();
-        let mut changes: Vec<_> = own.into_iter().map(change).collect();
-        let mut silent = Vec::new();
-        if !local {
-            let request = GetRequest { local: true, ..Default::default() };
-            let others = self.peer_answers(PEER_DEADLINE, move |peer| async move {
-                DmuxClient::new(peer).get_changes(request).await
-            });
-            let (others, missing) = others.await;
-            changes.extend(others.into_iter().flat_map(|answer| answer.changes));
-            silent = missing;
-        }
-        changes.sort_by_key(|change| std::cmp::Reverse(change.at_ms));
-        changes.truncate(MAX_CHANGES);
-        v1::Changes { changes, silent }
-    }
 }
 
 /// Services with the middleware.

@@ -1,4 +1,4 @@
-//! The services' access to the cluster and to this controller's actor.
+//! The services' reads of the cluster's state, and their requests to this controller's actor.
 
 use std::time::Duration;
 
@@ -6,28 +6,8 @@ use dmux_raft_store::Store;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use super::audit;
-use super::refusals::status_of;
 use crate::actor::inbox::Input;
-use crate::model::{Command, Reply};
 use crate::replicated::Replicated;
-
-/// Proposes a command. Returns the log index at which it was applied, and its reply.
-pub(crate) async fn propose(
-    store: &Store<Replicated>,
-    command: Command,
-    within: Duration,
-) -> Result<(u64, Reply), Status> {
-    audit::describe_command(store, &command);
-    if let Some(trial) = audit::dry_run() {
-        return Err(trial.of(store, command).await);
-    }
-    match store.propose(command, within).await {
-        Ok((_, Reply::Refused(refusal))) => Err(status_of(&refusal)),
-        Ok(applied) => Ok(applied),
-        Err(error) => Err(Status::unavailable(error.to_string())),
-    }
-}
 
 /// Waits until this replica has all changes that any controller has acknowledged before.
 pub(crate) async fn up_to_date(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {

@@ -7,7 +7,8 @@ use dmux_raft_store::Store;
 use dmux_wire::{ProtocolId, ServiceIndex};
 use tonic::Status;
 
-use super::backend::{propose, up_to_date};
+use super::backend::up_to_date;
+use super::proposal::propose;
 use crate::actor::clock::WallClock;
 use crate::model::{Command, Config, Policy, Timers};
 use crate::replicated::Replicated;

@@ -8,10 +8,10 @@ use dmux_p4rt::client::Session;
 use dmux_wire::GatewayId;
 use tonic::{Response, Status};
 
-use super::operator::DmuxService;
+use super::services::DmuxService;
 use super::{audit, backend};
 use crate::actor::inbox::Input;
-use crate::actor::simulated::{ActorView, Inspection};
+use crate::actor::inspection::{ActorView, Inspection};
 use crate::calls::PeerChannel;
 use crate::plan::Difference;
 use crate::switch::io;

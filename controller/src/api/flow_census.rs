@@ -7,10 +7,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::backend;
-use super::groups::GroupsService;
-use crate::actor::groups::Membership;
+use super::services::GroupsService;
 use crate::actor::inbox::Input;
-use crate::groups::census::{FlowCensus, FlowCounts, INTERVAL};
+use crate::actor::membership::Membership;
+use crate::internal::census::{FlowCensus, FlowCounts, INTERVAL};
 use crate::switch::flow_cells;
 
 /// Waits this number of intervals after a switch has refused to show its flows, as BMv2 does.

@@ -11,9 +11,10 @@ use dmux_tables::{
 use tonic::Status;
 
 use super::explain::action;
-use super::groups::{GroupsService, group};
+use super::group_messages::group;
 use super::refusals::status_of;
-use crate::actor::groups::Membership;
+use super::services::GroupsService;
+use crate::actor::membership::Membership;
 use crate::explain::Lookup;
 use crate::groups::{Cell, Flow, tunnel_number};
 use crate::model::{GroupAddress, Refusal};

@@ -9,7 +9,7 @@ use dmux_raft_store::{Role, Status};
 use dmux_wire::GatewayId;
 use tokio::task::JoinSet;
 
-use super::operator::DmuxService;
+use super::services::DmuxService;
 use crate::actor::inbox::Snapshot;
 use crate::calls::PeerChannel;
 use crate::model::{Gateway, Model, NodeId};

@@ -7,47 +7,27 @@ use std::time::Duration;
 
 use dmux_api::v1::groups_server::Groups;
 use dmux_api::v1::{self, GetRequest};
-use dmux_p4rt::client::Session;
-use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
-use tokio::sync::{mpsc, oneshot, watch};
 use tonic::{Request, Response, Status};
 
+use super::group_messages::{group, member, prefix, scope};
 use super::members::{READ_WITHIN, to_parts};
 use super::parts::{self, Parts};
+use super::proposal::propose;
 use super::refusals::status_of;
+use super::services::GroupsService;
 use super::{audit, backend};
-use crate::actor::clock::WallClock;
-use crate::actor::groups::{JoinError, Membership, wrong_gateway_text};
-use crate::actor::inbox::Input;
-use crate::groups::messages::{MemberQuery, PeerRequest, decode_drawn};
+use crate::actor::membership::{JoinError, Membership, wrong_gateway_text};
 use crate::groups::{MAX_SAMPLED_MEMBERS, Share};
+use crate::internal::messages::{MemberQuery, PeerRequest, decode_drawn};
 use crate::model::{AnycastPrefix, Command, Group, GroupAddress, GroupPolicy, Ipv4Prefix, Refusal};
-use crate::replicated::Replicated;
 
 /// Maximum number of known members that a client may exclude from a search.
 const MAX_EXCLUDED: usize = 1024;
 /// Deadline for another controller's answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-pub(crate) struct GroupsService {
-    pub gateway: GatewayId,
-    pub store: Store<Replicated>,
-    pub session: watch::Receiver<Option<Session>>,
-    pub inputs: mpsc::Sender<Input>,
-    pub wall: WallClock,
-    /// Deadline of a proposal.
-    pub within: Duration,
-}
-
 impl GroupsService {
-    pub(super) async fn request_members<T>(
-        &self,
-        said: impl FnOnce(oneshot::Sender<T>) -> Membership,
-    ) -> Result<T, Status> {
-        backend::actor(&self.inputs, |reply| Input::Membership(said(reply))).await
-    }
-
     /// Refuses a new anycast prefix that contains a registered router or a member of a group, because gateways drop
     /// packets from anycast prefixes. An existing prefix can still be changed.
     async fn check_unused(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
@@ -104,7 +84,7 @@ impl Groups for GroupsService {
             }
         };
         let group = Group { address, name, policy };
-        backend::propose(&self.store, Command::PutGroup { at: self.wall.unix_ms(), group }, self.within).await?;
+        propose(&self.store, Command::PutGroup { at: self.wall.unix_ms(), group }, self.within).await?;
         Ok(Response::new(v1::PutGroupReply {}))
     }
 
@@ -116,7 +96,7 @@ impl Groups for GroupsService {
         if self.store.read(|r| r.group(group).is_none()) {
             return Err(status_of(&Refusal::NoSuchGroup));
         }
-        backend::propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.within).await?;
         Ok(Response::new(v1::DeleteGroupReply {}))
     }
 
@@ -197,7 +177,7 @@ impl Groups for GroupsService {
         let v1::GroupScope { group: of, clients, to } = request.into_inner();
         let (group, clients, to) = (group(&of)?, prefix(&clients)?, group(&to)?);
         let at = self.wall.unix_ms();
-        backend::propose(&self.store, Command::PutScope { at, group, clients, to }, self.within).await?;
+        propose(&self.store, Command::PutScope { at, group, clients, to }, self.within).await?;
         Ok(Response::new(v1::PutScopeReply {}))
     }
 
@@ -205,7 +185,7 @@ impl Groups for GroupsService {
         let v1::GroupScope { group: of, clients, .. } = request.into_inner();
         let (group, clients) = (group(&of)?, prefix(&clients)?);
         let at = self.wall.unix_ms();
-        backend::propose(&self.store, Command::RemoveScope { at, group, clients }, self.within).await?;
+        propose(&self.store, Command::RemoveScope { at, group, clients }, self.within).await?;
         Ok(Response::new(v1::DeleteScopeReply {}))
     }
 
@@ -226,7 +206,7 @@ impl Groups for GroupsService {
         let command = Command::PutPrefix { at: self.wall.unix_ms(), prefix };
         audit::describe_command(&self.store, &command);
         self.check_unused(addresses).await?;
-        backend::propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.within).await?;
         Ok(Response::new(v1::PutPrefixReply {}))
     }
 
@@ -243,7 +223,7 @@ impl Groups for GroupsService {
                 "there is no anycast prefix {prefix}; `dmux get prefixes` shows all"
             )));
         }
-        backend::propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.within).await?;
         Ok(Response::new(v1::DeletePrefixReply {}))
     }
 
@@ -326,29 +306,4 @@ impl Groups for GroupsService {
     async fn explain_flow(&self, request: Request<v1::FlowName>) -> Result<Response<v1::ExplainedFlow>, Status> {
         Ok(Response::new(self.explain(request.into_inner()).await?))
     }
-}
-
-pub(super) fn group(address: &str) -> Result<GroupAddress, Status> {
-    address.parse().map_err(|error: crate::model::NoGroupAddress| Status::invalid_argument(error.to_string()))
-}
-
-fn prefix(text: &str) -> Result<Ipv4Prefix, Status> {
-    text.parse().map_err(|error: crate::model::PrefixError| Status::invalid_argument(error.to_string()))
-}
-
-fn scope(group: GroupAddress, clients: Ipv4Prefix, to: GroupAddress) -> v1::GroupScope {
-    v1::GroupScope { group: group.to_string(), clients: clients.to_string(), to: to.to_string() }
-}
-
-/// Parses a member's address, which must be a unicast address and a port.
-pub(super) fn member(address: &str) -> Result<SocketAddrV4, Status> {
-    let member = address.parse().ok().filter(|member: &SocketAddrV4| {
-        let ip = member.ip();
-        member.port() != 0 && !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !ip.is_broadcast()
-    });
-    member.ok_or_else(|| {
-        Status::invalid_argument(format!(
-            "`{address}` is not the address of a server; write its IPv4 address and port, such as 203.0.113.7:8080"
-        ))
-    })
 }

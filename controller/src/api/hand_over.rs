@@ -8,7 +8,7 @@ use dmux_wire::GatewayId;
 use tonic::Status;
 
 use super::audit::describe_command;
-use super::backend::propose;
+use super::proposal::propose;
 use crate::actor::clock::WallClock;
 use crate::model::{Command, Level, Model, NodeId};
 use crate::replicated::Replicated;

@@ -10,12 +10,14 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::gateways::ANSWER_WITHIN;
-use super::groups::{GroupsService, group, member};
+use super::group_messages::{group, member};
+use super::parts;
+use super::proposal::propose;
+use super::services::GroupsService;
 use super::switches::no_packet_counts;
-use super::{backend, parts};
-use crate::actor::groups::Membership;
+use crate::actor::membership::Membership;
 use crate::calls::PeerChannel;
-use crate::groups::statistics::ListedMember;
+use crate::internal::statistics::ListedMember;
 use crate::model::{Command, GroupAddress, Level, MemberSettings};
 use crate::switch::io;
 
@@ -155,7 +157,7 @@ impl GroupsService {
                 "a controller runs an older release, which does not support this; upgrade all controllers first",
             ));
         }
-        backend::propose(&self.store, command, self.within).await?;
+        propose(&self.store, command, self.within).await?;
         Ok(before)
     }
 }

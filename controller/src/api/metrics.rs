@@ -10,8 +10,8 @@ use dmux_raft_store::{Status, Store};
 use dmux_wire::{GatewayId, ProviderId};
 use tokio::sync::watch;
 
-use super::announcements::OwnAnnouncement;
 use super::gateways::{NO_ANSWER, role_name};
+use super::own_announcement::OwnAnnouncement;
 use super::switches;
 use crate::actor::announcement::AnnouncementStatus;
 use crate::actor::clocks::Offset;

@@ -4,15 +4,18 @@
 //! has is requested from it.
 
 mod access;
-pub(crate) mod announcements;
+mod access_messages;
+mod announcements;
 mod audit;
 mod backend;
+mod changes;
 mod config;
 mod differences;
 mod explain;
 mod flow_census;
 mod flows;
 mod gateways;
+mod group_messages;
 mod groups;
 mod hand_over;
 mod latencies;
@@ -21,23 +24,26 @@ mod metanets;
 pub(crate) mod metrics;
 pub(crate) mod next_hops;
 mod nodes;
-pub(crate) mod operator;
+mod operator;
+pub(crate) mod own_announcement;
 mod parts;
 mod ports;
 mod probe;
+mod proposal;
 mod refusals;
 pub(crate) mod registry;
 pub(crate) mod remote;
 mod routers;
+mod server;
+mod services;
 mod switches;
 mod usage;
 
 pub use dmux_api::{DESCRIPTORS, Part, collect_stream, v1};
 
-pub(crate) use access::AccessService;
-pub(crate) use groups::GroupsService;
 pub use refusals::{FITS_KEY, RETRY_AT_KEY};
 pub use registry::{REFUSAL_KEY, RETRY_AFTER_KEY};
+pub(crate) use services::{AccessService, DmuxService, GroupsService};
 
 #[doc(hidden)]
 pub use crate::compat::api::*;

@@ -7,7 +7,7 @@ use dmux_api::v1::{self, GetRequest};
 use tonic::Status;
 
 use super::backend;
-use super::operator::DmuxService;
+use super::services::DmuxService;
 use crate::actor::inbox::Input;
 
 /// Deadline for another controller's answer.

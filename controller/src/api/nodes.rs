@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tonic::{Request, Response, Status};
 
 use super::audit::{describe_change, describe_command};
-use super::backend::propose;
 use super::gateways::{ANSWER_WITHIN, QUORUM_WITHIN};
 use super::parts::{self, Parts};
+use super::proposal::propose;
 use crate::actor::clock::WallClock;
 use crate::actor::clocks::{self, Comparison, Reading, Reference};
 use crate::calls::PeerChannel;

@@ -1,136 +1,23 @@
 //! The `Dmux` service, behind `dmux get`, `explain`, `watch` and `ping --from-gateway`.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_api::DESCRIPTORS;
-use dmux_api::v1::access_server::AccessServer;
-use dmux_api::v1::dmux_server::{Dmux, DmuxServer};
-use dmux_api::v1::groups_server::GroupsServer;
-use dmux_api::v1::metanet_service_server::MetanetServiceServer;
-use dmux_api::v1::nodes_server::NodesServer;
-use dmux_api::v1::registry_server::RegistryServer;
+use dmux_api::v1::dmux_server::Dmux;
 use dmux_api::v1::{self, ExplainRequest, GetRequest, ProbeRequest, WatchRequest};
-use dmux_p4rt::client::Session;
-use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
-use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-use tower_layer::layer_fn;
 
-use super::access::AccessService;
-use super::announcements::OwnAnnouncement;
-use super::audit::AuditLayer;
-use super::flow_census::FlowCensusTask;
-use super::groups::GroupsService;
 use super::latencies::Distances;
-use super::metanets::MetanetApi;
-use super::nodes::NodesService;
 use super::parts::{self, Parts};
-use super::registry::RegistryService;
-use super::remote::Remote;
+use super::services::DmuxService;
 use super::switches::no_packet_counts;
 use super::{backend, config, explain, hand_over, probe, routers};
-use crate::actor::clock::WallClock;
-use crate::actor::clocks::Comparison;
 use crate::actor::event_bus;
-use crate::actor::inbox::{Input, Snapshot};
-use crate::actor::probes::Probes;
-use crate::calls::PeerServices;
-use crate::certificates::Endings;
-use crate::config::ControllerConfig;
-use crate::explain::ClientSeen;
-use crate::replicated::Replicated;
+use crate::actor::inbox::Input;
 use crate::selection::LocalState;
 use crate::switch::io;
 
-pub(crate) struct DmuxService {
-    pub config: Arc<ControllerConfig>,
-    pub store: Store<Replicated>,
-    pub session: watch::Receiver<Option<Session>>,
-    pub client_seen: ClientSeen,
-    pub epoch: watch::Receiver<Option<u64>>,
-    pub snapshot: watch::Receiver<Snapshot>,
-    pub inputs: mpsc::Sender<Input>,
-    pub door: event_bus::SubscribeHandle,
-    pub probes: Probes,
-    pub wall: WallClock,
-    /// The tables of the switch's program, by id.
-    pub tables: BTreeSet<u32>,
-    pub endings: Endings,
-    pub clocks: watch::Receiver<Comparison>,
-    pub announcement: OwnAnnouncement,
-}
-
 impl DmuxService {
-    pub(crate) async fn serve(
-        self,
-        listener: TcpListener,
-        remote: Option<Remote>,
-        offered: PeerServices,
-        registry: RegistryService,
-        access: AccessService,
-        groups: GroupsService,
-    ) {
-        let store = self.store.clone();
-        let changing = AuditLayer::new(&self.config, &self.wall, self.inputs.clone());
-        let metanets = MetanetApi::new(self.store.clone(), self.config.gateway_id(), self.inputs.clone());
-        let within = Duration::from_millis(self.config.timers.propose_ms);
-        let nodes = NodesService {
-            store: self.store.clone(),
-            wall: self.wall.clone(),
-            within,
-            endings: self.endings.clone(),
-            clocks: self.clocks.clone(),
-        };
-        // Ends with this function.
-        let mut background = JoinSet::new();
-        background.spawn(FlowCensusTask::new(&groups).run());
-        let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-        let reflect =
-            || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-        let services = Routes::new(DmuxServer::new(self))
-            .add_service(RegistryServer::new(registry))
-            .add_service(AccessServer::new(access))
-            .add_service(GroupsServer::new(groups))
-            .add_service(MetanetServiceServer::new(metanets))
-            .add_service(NodesServer::new(nodes));
-        store.mount(services.clone());
-        offered.offer(services.clone());
-        // Old clients use v1alpha of the reflection API, recent ones v1.
-        let services = match (reflect().build_v1(), reflect().build_v1alpha()) {
-            (Ok(v1), Ok(v1alpha)) => services.add_service(v1).add_service(v1alpha),
-            (Err(error), _) | (_, Err(error)) => {
-                tracing::error!(%error, "gRPC reflection is not available");
-                services
-            }
-        };
-        let layer = changing.clone();
-        let server = tonic::transport::Server::builder()
-            .layer(layer_fn(move |services| layer.around(services)))
-            .add_routes(services.clone());
-        let here = async {
-            if let Err(error) = server.serve_with_incoming(incoming).await {
-                tracing::error!(%error, "the operator API stopped");
-            }
-        };
-        match remote {
-            Some(remote) => tokio::select! {
-                () = here => {}
-                () = remote.serve(services, store, changing) => {}
-            },
-            None => here.await,
-        }
-    }
-
-    pub(crate) fn session(&self) -> Option<Session> {
-        self.session.borrow().clone()
-    }
-
     fn explainer(&self) -> explain::Explainer<'_> {
         explain::Explainer {
             config: &self.config,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, GetRequest};
 
-use super::operator::DmuxService;
+use super::services::DmuxService;
 use super::switches::READ_WITHIN;
 use crate::site::{PortRole, SiteConfig};
 

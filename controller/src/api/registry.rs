@@ -15,8 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use super::backend::{propose, stopping};
+use super::backend::stopping;
 use super::hand_over::require_format_v16;
+use super::proposal::propose;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::config::ControllerConfig;

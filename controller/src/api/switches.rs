@@ -11,12 +11,12 @@ use tonic::{Response, Status};
 
 use super::backend;
 use super::gateways::{ANSWER_WITHIN, NO_ANSWER, silent_ms};
-use super::operator::DmuxService;
+use super::services::DmuxService;
 use crate::actor::inbox::{Input, Snapshot};
 use crate::calls::PeerChannel;
+use crate::internal::Reachability;
 use crate::model::{Gateway, NodeId};
 use crate::probing::PeerView;
-use crate::site::next_hop_cells::Reachability;
 use crate::switch::{io, links};
 
 /// Deadline for another controller's answer.

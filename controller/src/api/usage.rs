@@ -12,8 +12,9 @@ use dmux_wire::GatewayId;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::access::{AccessService, link_to_api, metalink_name};
+use super::access_messages::{link_to_api, metalink_name};
 use super::gateways::ANSWER_WITHIN;
+use super::services::AccessService;
 use super::{backend, parts};
 use crate::actor::inbox::Input;
 use crate::calls::PeerChannel;

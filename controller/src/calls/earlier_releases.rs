@@ -32,7 +32,7 @@ use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Request, Response
 use tonic::service::Routes;
 
 use super::PeerChannel;
-use crate::groups::messages::peers::{self, Turn, question, turn::What};
+use crate::internal::messages::peers::{self, Turn, question, turn::What};
 use crate::random::random_u64;
 
 /// Maximum time for which a long poll waits for data.

@@ -3,7 +3,10 @@ use rcgen::{
 };
 
 use super::*;
-use crate::registration::tests::{Ca, signing_key};
+use authority::{Ca, signing_key};
+
+#[path = "../../core/src/registration/tests/authority.rs"]
+mod authority;
 
 /// 2027-01-15.
 const NOW: Duration = Duration::from_secs(1_800_000_000);

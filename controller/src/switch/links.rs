@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::session::PacketOutSink;
-use crate::site::next_hop_cells::{Reachability, routes_by};
+use crate::internal::{Reachability, routes_by};
 use crate::site::{ArpEntry, NextHop, PortRole, SiteConfig};
 
 /// Polling interval of the links. After a failure, an ECMP group loses flows for that long.

@@ -12,8 +12,9 @@ use dmux_wire::{
 use thiserror::Error;
 
 use crate::arp_icmp::{Egress, Outgoing};
+use crate::internal::ClockUnit;
 use crate::model::Destination;
-use crate::probing::{ClockUnit, ProbeRequest, Stamps};
+use crate::probing::{ProbeRequest, Stamps};
 
 /// Reason why a packet-in was ignored.
 #[derive(Debug, Error)]

@@ -18,7 +18,7 @@ use thiserror::Error;
 
 use crate::config::MAX_FLOW_ADDRESSES;
 use crate::explain::ClientSeen;
-use crate::probing::ClockUnit;
+use crate::internal::ClockUnit;
 use compatibility::{first_difference, has_group_numbers, has_group_policies};
 use files::{Files, Target};
 use flow_cells::{resize_p4info, resize_program};

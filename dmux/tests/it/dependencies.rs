@@ -16,9 +16,20 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-api", &[]),
     ("dmux-tables", &["dmux-p4rt", "dmux-wire"]),
     ("dmux-softswitch", &["dmux-metrics", "dmux-p4rt", "dmux-tls", "dmux-wire"]),
+    ("dmux-controller-routing", &["dmux-wire"]),
+    ("dmux-controller-core", &["dmux-controller-routing", "dmux-p4rt", "dmux-tables", "dmux-wire"]),
     (
         "dmux-controller",
-        &["dmux-api", "dmux-raft-store", "dmux-tables", "dmux-metrics", "dmux-p4rt", "dmux-tls", "dmux-wire"],
+        &[
+            "dmux-api",
+            "dmux-controller-core",
+            "dmux-raft-store",
+            "dmux-tables",
+            "dmux-metrics",
+            "dmux-p4rt",
+            "dmux-tls",
+            "dmux-wire",
+        ],
     ),
     ("dmux-metanet", &[]),
     ("dmux-host", &["dmux-metanet", "dmux-wire"]),
@@ -28,17 +39,25 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 const FREE: &[&str] = &["dmux", "dmux-bench"];
 
-#[test]
-fn crates_have_only_allowed_dependencies() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+/// Crates without IO, and libraries that would give them some.
+const PURE: &[&str] = &["dmux-controller-core", "dmux-controller-routing", "dmux-wire"];
+const WITH_IO: &[&str] = &["libc", "rand", "socket2", "tokio", "tonic"];
+
+/// The crates of the workspace, as `cargo metadata` describes them.
+fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
-        .current_dir(root)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo metadata runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
-    let packages = metadata["packages"].as_array().expect("packages");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+#[test]
+fn crates_have_only_allowed_dependencies() {
+    let packages = &packages();
     let ours: BTreeSet<&str> = packages.iter().filter_map(|p| p["name"].as_str()).collect();
     let allowed: BTreeMap<&str, &[&str]> = ALLOWED.iter().copied().collect();
 
@@ -52,6 +71,7 @@ fn crates_have_only_allowed_dependencies() {
         // Including development dependencies.
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             let on = dependency["name"].as_str().expect("name");
+            assert!(!(PURE.contains(&name) && WITH_IO.contains(&on)), "{name} has no IO, and depends on {on}");
             if ours.contains(on) {
                 assert!(may.contains(&on), "{name} depends on {on}; it may depend on {may:?} only");
                 seen += 1;
@@ -61,8 +81,9 @@ fn crates_have_only_allowed_dependencies() {
     assert!(seen >= 6, "only {seen} edges seen: is the metadata read rightly?");
 }
 
-/// The top-level modules of a crate, each with those that it uses outside of its tests.
-fn modules(src: &Path) -> BTreeMap<String, BTreeSet<String>> {
+/// The modules in a folder, each with those that it uses outside of its tests. `parent` is their way to name the
+/// folder: `crate::` or `super::`.
+fn modules(src: &Path, parent: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut folders = vec![src.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -79,7 +100,7 @@ fn modules(src: &Path) -> BTreeMap<String, BTreeSet<String>> {
                 let code =
                     text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join(" ");
                 let found = uses.entry(top).or_default();
-                for used in code.split("crate::").skip(1) {
+                for used in code.split(parent).skip(1) {
                     let (list, alone) = (used.strip_prefix('{'), used);
                     let names =
                         list.and_then(|list| list.split('}').next()).map_or(vec![alone], |l| l.split(',').collect());
@@ -112,22 +133,23 @@ fn entangled(mut uses: BTreeMap<String, BTreeSet<String>>) -> BTreeSet<String> {
 
 #[test]
 fn modules_have_no_cyclic_dependencies() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut seen = 0;
-    for entry in std::fs::read_dir(root).expect("the workspace") {
-        let src = entry.expect("a file").path().join("src");
-        if !src.is_dir() {
-            continue;
-        }
-        let name = src.parent().and_then(Path::file_name).and_then(|name| name.to_str()).expect("a name").to_owned();
-        let mut modules = modules(&src);
+    let packages = packages();
+    assert!(packages.len() >= 13, "only {} crates seen", packages.len());
+    for package in &packages {
+        let src = Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("src");
+        let mut modules = modules(&src, "crate::");
         // It only has earlier names of items, which their modules re-export.
         modules.remove("compat");
         let found = entangled(modules);
-        assert!(found.is_empty(), "{name}: {found:?}");
-        seen += 1;
+        assert!(found.is_empty(), "{}: {found:?}", src.display());
     }
-    assert!(seen >= 13, "only {seen} crates seen");
+    for folder in ["api", "actor"] {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../controller/src").join(folder);
+        let modules = modules(&folder, "super::");
+        assert!(modules.values().filter(|uses| !uses.is_empty()).count() > 10, "{modules:?}");
+        let found = entangled(modules);
+        assert!(found.is_empty(), "{}: {found:?}", folder.display());
+    }
     let needs = |own: &str, others: &[&str]| (own.to_owned(), others.iter().map(|&other| other.to_owned()).collect());
     let circle = [needs("a", &["b"]), needs("b", &["c"]), needs("c", &["b", "d"]), needs("d", &[])];
     assert_eq!(entangled(circle.into()), ["b".to_owned(), "c".to_owned()].into());

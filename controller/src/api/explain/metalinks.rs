@@ -4,7 +4,7 @@ use dmux_api::v1::{self, ExplainRequest};
 use dmux_tables::{EndpointTable, MetalinkRxTable, MetalinkTxTable, Table};
 use tonic::Status;
 
-use super::super::access::metalink_to_api;
+use super::super::access_messages::metalink_to_api;
 use super::{Explainer, PacketPath, PlannedPath, outcome};
 use crate::config::ControllerConfig;
 use crate::explain::{Question, Walk};

@@ -2,7 +2,7 @@
 
 use dmux_metrics::Text;
 
-use crate::groups::statistics::GroupStatistics;
+use crate::internal::statistics::GroupStatistics;
 
 /// There are samples of flows only if the switch shows them.
 pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics) {
@@ -47,8 +47,8 @@ pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics) {
 mod tests {
     use super::*;
     use crate::groups::MemberState;
-    use crate::groups::census::CellUse;
-    use crate::groups::statistics::{FlowFigures, GroupFigures};
+    use crate::internal::census::CellUse;
+    use crate::internal::statistics::{FlowFigures, GroupFigures};
 
     #[test]
     fn groups_and_members_have_figures_and_without_a_count_no_flows() {

@@ -1,0 +1,130 @@
+//! Whether a client still belongs to a draining router, according to the switch (p4src/demux.p4).
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use crate::model::RouterIndex;
+use crate::probing::stamps::{ClockUnit, STAMP_MASK};
+use crate::selection::client_and_router_hash;
+
+/// Encoding of the `client_seen` register in a program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClientSeen {
+    /// Number of cells, a power of two.
+    cells: u32,
+    /// The value written for the clock's first tick; 0 means that a cell was never written.
+    first: u32,
+    clock: ClockUnit,
+    /// Whether the switch can read the cells that the client's packets use. Each pipe of a Tofino has separate cells,
+    /// and Stratum reads those of the first pipe.
+    readable: bool,
+}
+
+/// Tofino port numbers are 128 · pipe + lane.
+const PORTS_OF_A_PIPE: u16 = 128;
+
+impl ClientSeen {
+    /// For the v1model program, with this number of cells.
+    pub fn v1model(cells: u32) -> Self {
+        Self { cells, first: 1, clock: ClockUnit::Micros, readable: true }
+    }
+
+    /// For the Tofino program.
+    pub fn tofino(cells: u32) -> Self {
+        Self { cells, first: 1 << 18, clock: ClockUnit::Nanos, readable: true }
+    }
+
+    /// The same for packets that arrive at these ports of a Tofino.
+    #[doc(hidden)]
+    pub fn for_ports(self, ports: impl IntoIterator<Item = u16>) -> Self {
+        let readable = ports.into_iter().all(|port| port < PORTS_OF_A_PIPE);
+        Self { readable, ..self }
+    }
+
+    /// The cell of a client of a draining router.
+    pub fn cell(self, client: Ipv4Addr, leaving: RouterIndex) -> u32 {
+        client_and_router_hash(client, leaving) & self.cells.saturating_sub(1)
+    }
+
+    /// Interprets a cell's value as p4src does (`ClientPresence`). `now_us` is the switch's clock.
+    pub fn presence(self, seen: u32, idle: u32, now_us: Option<u64>) -> Presence {
+        if !self.readable {
+            return Presence::Unknown;
+        }
+        if seen == 0 {
+            return Presence::New;
+        }
+        let Some(now_us) = now_us else { return Presence::Unknown };
+        // A tick is 2^20 µs or 2^30 ns. The remaining bits of the 48 fit.
+        let (now, tick) = match self.clock {
+            ClockUnit::Micros => ((now_us & STAMP_MASK) >> 20, Duration::from_micros(1 << 20)),
+            ClockUnit::Nanos => ((now_us.wrapping_mul(1000) & STAMP_MASK) >> 30, Duration::from_nanos(1 << 30)),
+        };
+        let now = now as u32 + self.first;
+        // A value written after the clock was read counts as current. On Tofino, so does one from before the clock
+        // wrapped.
+        let ago = now.wrapping_sub(seen);
+        let ago = if ago >> 31 == 0 { ago } else { 0 };
+        let silent = tick.saturating_mul(ago);
+        if ago <= idle { Presence::Present { silent } } else { Presence::Idle { silent } }
+    }
+}
+
+/// A draining router in the client's bucket. A register determines whether the client stays there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Leaving {
+    /// The draining router.
+    pub router: RouterIndex,
+    /// The router for new clients of the bucket.
+    pub heir: RouterIndex,
+    /// Idle time after which a client no longer belongs to the draining router, in ticks of 2^20 µs.
+    pub idle: u32,
+    /// The client's cell in `client_seen`.
+    pub cell: u32,
+    /// The client's state there.
+    pub presence: Presence,
+}
+
+/// State of a client at a draining router, according to the switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// Learning phase: every client that sends counts as one of the draining router's, and is recorded.
+    Learning,
+    /// The client was seen recently and stays at the draining router.
+    Present {
+        /// Time since its last packet.
+        silent: Duration,
+    },
+    /// The client was seen, but its idle time has passed.
+    Idle {
+        /// Time since its last packet.
+        silent: Duration,
+    },
+    /// The client was never seen: it is new and goes to the other router.
+    New,
+    /// Unknown; the explanation continues as for a new client.
+    Unknown,
+}
+
+impl Presence {
+    /// Interprets a v1model cell; [`ClientSeen::presence`] supports both programs.
+    pub fn of(cell: u32, idle: u32, now_us: Option<u64>) -> Self {
+        ClientSeen::v1model(0).presence(cell, idle, now_us)
+    }
+
+    /// Whether the client's packets go to the draining router.
+    pub(super) fn stays(self) -> bool {
+        matches!(self, Self::Learning | Self::Present { .. })
+    }
+
+    /// A stable identifier for programs.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Learning => "learning",
+            Self::Present { .. } => "present",
+            Self::Idle { .. } => "idle",
+            Self::New => "new",
+            Self::Unknown => "unknown",
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Number of flows of each group member, from the switch's flow cells.
+//!
+//! The switch does not count flows. So the cells are read periodically, and a cell with another flow than before is a
+//! new one. Flows that begin and are replaced between two readings are missed: with [`INTERVAL`], that needs more than
+//! 6,000 new flows a second.
+
+use std::collections::HashMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use super::flow::{Cell, FLOWS, FLOWS_PER_ADDRESS};
+use crate::model::{GroupAddress, Transport};
+use dmux_wire::splitmix::mix;
+
+/// Time between two readings.
+pub const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The flows of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MemberFlows {
+    /// Flows that have neither ended nor expired.
+    pub running: u64,
+    /// New flows between the last two readings.
+    pub new: u64,
+}
+
+impl std::ops::AddAssign for MemberFlows {
+    fn add_assign(&mut self, other: Self) {
+        self.running += other.running;
+        self.new += other.new;
+    }
+}
+
+/// Use of the flow cells of a transport protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct CellUse {
+    /// Cells that a new flow cannot take.
+    pub used: u64,
+    pub all: u64,
+}
+
+/// The result of a reading.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FlowCounts {
+    /// By group, and the member's address and port in the switch ([`Share::end`](super::Share::end)).
+    members: HashMap<(GroupAddress, SocketAddrV4), MemberFlows>,
+    pub tcp: CellUse,
+    pub udp: CellUse,
+    /// Time since the reading before; zero for the first.
+    pub elapsed: Duration,
+}
+
+impl FlowCounts {
+    pub fn of(&self, group: GroupAddress, end: SocketAddrV4) -> MemberFlows {
+        self.members.get(&(group, end)).copied().unwrap_or_default()
+    }
+
+    /// New flows a second, rounded up: zero only if there was none.
+    pub fn rate(&self, flows: MemberFlows) -> u64 {
+        let ms = u64::try_from(self.elapsed.as_millis()).unwrap_or(u64::MAX);
+        if ms == 0 { 0 } else { flows.new.saturating_mul(1000).div_ceil(ms) }
+    }
+}
+
+/// State between two readings.
+#[derive(Debug, Default)]
+pub struct FlowCensus {
+    /// A hash of the flow in each cell; 0: none.
+    flows: Vec<u32>,
+    at: Option<Duration>,
+}
+
+impl FlowCensus {
+    /// Counts the flows in all cells, in order of their index. `clock_us` is the switch's time.
+    pub fn count(&mut self, now: Duration, clock_us: u64, cells: &[Cell]) -> FlowCounts {
+        let elapsed = self.at.replace(now).map_or(Duration::ZERO, |before| now.saturating_sub(before));
+        let mut counts = FlowCounts { elapsed, ..FlowCounts::default() };
+        self.flows.resize(cells.len(), 0);
+        for ((index, cell), before) in cells.iter().enumerate().zip(&mut self.flows) {
+            let transport = if index as u32 & FLOWS == 0 { Transport::Udp } else { Transport::Tcp };
+            if cell.until == 0 || cell.left(clock_us).is_none() {
+                *before = 0;
+                continue;
+            }
+            let group = SocketAddrV4::new(Ipv4Addr::from_bits(cell.group), cell.client as u16);
+            let key = (GroupAddress { address: group, transport }, cell.member());
+            let flows = counts.members.entry(key).or_default();
+            // Never 0.
+            let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32 | 1;
+            flows.new += u64::from(std::mem::replace(before, flow) != flow && !elapsed.is_zero());
+            if !cell.has_ended() {
+                flows.running += 1;
+                match transport {
+                    Transport::Tcp => counts.tcp.used += 1,
+                    Transport::Udp => counts.udp.used += 1,
+                }
+            }
+        }
+        let addresses = cells.len() as u64 / u64::from(2 * FLOWS);
+        (counts.tcp.all, counts.udp.all) = (addresses * FLOWS_PER_ADDRESS, addresses * FLOWS_PER_ADDRESS);
+        counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WEB: &str = "198.51.100.20:80/tcp";
+    const SECOND: u64 = 1_000_000;
+
+    /// A cell for a client's flow that lasts until this tick.
+    fn cell(client: u8, until: u32) -> Cell {
+        let client = u64::from(Ipv4Addr::new(10, 0, 0, client).to_bits()) << 32 | 5001 << 16 | 80;
+        Cell { client, group: 0xc633_6414, member: 0xcb00_7107_1f90, until }
+    }
+
+    #[test]
+    fn each_flow_counts_as_new_once() {
+        let (group, member): (GroupAddress, _) = (WEB.parse().unwrap(), "203.0.113.7:8080".parse().unwrap());
+        let mut cells = vec![Cell::default(); 2 * FLOWS as usize];
+        let tcp = FLOWS as usize + 2000;
+        (cells[tcp], cells[tcp + 1]) = (cell(1, 1000), cell(2, 1000));
+        let mut census = FlowCensus::default();
+        let first = census.count(Duration::from_secs(1), SECOND, &cells);
+        let running = |running, new| MemberFlows { running, new };
+        assert_eq!(first.of(group, member), running(2, 0), "it is unknown when they began");
+        assert_eq!((first.tcp, first.udp.used), (CellUse { used: 2, all: 64_504 }, 0));
+
+        // One flow has expired, one has replaced another, and one is by UDP.
+        (cells[tcp], cells[tcp + 1], cells[tcp + 2], cells[2000]) =
+            (cell(3, 1000), cell(2, 1), cell(4, 900), cell(5, 900));
+        let second = census.count(Duration::from_secs(11), 11 * SECOND, &cells);
+        assert_eq!((second.of(group, member), second.udp.used), (running(2, 2), 1));
+        assert_eq!(second.rate(second.of(group, member)), 1, "rounded up");
+        let third = census.count(Duration::from_secs(21), 21 * SECOND, &cells);
+        assert_eq!((third.of(group, member), third.rate(third.of(group, member))), (running(2, 0), 0));
+        assert_eq!(third.of(group, "203.0.113.8:8080".parse().unwrap()), MemberFlows::default());
+    }
+
+    #[test]
+    fn an_ended_flow_is_new_but_neither_runs_nor_uses_a_cell() {
+        let mut cells = vec![Cell::default(); 2 * FLOWS as usize];
+        let mut census = FlowCensus::default();
+        census.count(Duration::from_secs(1), SECOND, &cells);
+        cells[FLOWS as usize + 2000] = cell(1, 1000 | super::super::flow::ENDED);
+        let counts = census.count(Duration::from_secs(11), 11 * SECOND, &cells);
+        let flows = counts.of(WEB.parse().unwrap(), "203.0.113.7:8080".parse().unwrap());
+        assert_eq!((flows, counts.tcp.used), (MemberFlows { running: 0, new: 1 }, 0));
+    }
+}

@@ -1,0 +1,64 @@
+//! Limits the log lines about group members: one for each change, and while there are many changes, a summary.
+
+use std::time::Duration;
+
+/// Log lines in a [`PERIOD`]. A server whose checks alternately fail and succeed reaches it, too.
+const MAX_LINES: u32 = 20;
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// The changes of the current period.
+#[derive(Debug, Default)]
+pub struct ChangeLog {
+    end: Duration,
+    lines: u32,
+    omitted: u32,
+}
+
+impl ChangeLog {
+    /// Whether to log a change. Otherwise it is counted for the summary.
+    pub fn admits(&mut self, now: Duration) -> bool {
+        if now >= self.end && self.omitted == 0 {
+            (self.end, self.lines) = (now + PERIOD, 0);
+        }
+        let admits = self.lines < MAX_LINES;
+        if admits {
+            self.lines += 1;
+        } else {
+            self.omitted += 1;
+        }
+        admits
+    }
+
+    /// The number of changes without a line, at the end of a period that has any.
+    pub fn summary(&mut self, now: Duration) -> Option<u32> {
+        (now >= self.end && self.omitted > 0).then(|| std::mem::take(&mut self.omitted))
+    }
+
+    /// Time of the next summary.
+    pub fn due(&self) -> Option<Duration> {
+        (self.omitted > 0).then_some(self.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_changes_are_logged_and_many_are_summarised() {
+        let second = Duration::from_secs(1);
+        let mut log = ChangeLog::default();
+        for minute in 1..5 {
+            let now = minute * PERIOD;
+            assert!((0..MAX_LINES).all(|_| log.admits(now)));
+            assert_eq!((log.summary(now + PERIOD), log.due()), (None, None));
+        }
+        let began = 9 * PERIOD;
+        let admitted = (0..100).filter(|_| log.admits(began)).count();
+        assert_eq!((admitted, log.due()), (MAX_LINES as usize, Some(began + PERIOD)));
+        assert_eq!(log.summary(began + PERIOD - second), None);
+        assert_eq!(log.summary(began + PERIOD), Some(100 - MAX_LINES));
+        assert_eq!((log.summary(began + PERIOD), log.due()), (None, None), "once");
+        assert!(log.admits(began + PERIOD));
+    }
+}

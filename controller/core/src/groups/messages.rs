@@ -1,0 +1,195 @@
+//! Encoding of messages between controllers (proto/dmux/peers/v1/peers.proto).
+
+use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
+
+use dmux_wire::GatewayId;
+use prost::Message;
+use prost::bytes::Bytes;
+
+use self::peers::question::What;
+use super::MAX_SAMPLED_MEMBERS;
+use super::join::MemberReport;
+use super::rendezvous::{Count, MembersByGateway, MembershipDelta};
+use crate::model::{GroupAddress, Transport};
+
+#[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
+pub mod peers {
+    include!(concat!(env!("OUT_DIR"), "/dmux.peers.v1.rs"));
+}
+
+/// A request from another gateway's controller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PeerRequest {
+    /// Reports the gateway's members. The reply is the allowed error of its counts, in percent.
+    Joined(MemberReport),
+    /// Requests the changes after this one, of this era.
+    Follow((u64, u64)),
+    /// Requests some members of a group.
+    Draw(MemberQuery),
+}
+
+/// A request for some members of a group, with exceptions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberQuery {
+    pub group: GroupAddress,
+    pub count: usize,
+    pub exclude: BTreeSet<SocketAddrV4>,
+}
+
+impl PeerRequest {
+    pub fn encode(&self) -> Bytes {
+        let what = match self {
+            Self::Joined(MemberReport { all, counts }) => {
+                let count = |&(group, count): &(GroupAddress, Count)| peers::Count {
+                    group: Some(group_message(group)),
+                    members: count.members,
+                    backups: count.live_backups() + count.silent(),
+                    are_silent: count.silent() > 0,
+                };
+                What::Joined(peers::Joined { all: *all, counts: counts.iter().map(count).collect() })
+            }
+            Self::Follow((era, seen)) => What::Follow(peers::Follow { era: *era, seen: *seen }),
+            Self::Draw(MemberQuery { group, count, exclude }) => What::Draw(peers::Draw {
+                group: Some(group_message(*group)),
+                count: u32::try_from(*count).unwrap_or(u32::MAX),
+                exclude: exclude.iter().copied().map(host_message).collect(),
+            }),
+        };
+        peers::Question { what: Some(what) }.encode_to_vec().into()
+    }
+
+    /// The error is a sentence for the sender of the request.
+    pub fn decode(bytes: Bytes) -> Result<Self, String> {
+        let question = peers::Question::decode(bytes).map_err(|e| format!("the request does not decode: {e}"))?;
+        match question.what.ok_or("this release of dmux does not support the request")? {
+            What::Joined(peers::Joined { all, counts }) => {
+                let count = |peers::Count { group: name, members, backups, are_silent }| {
+                    Some((group(name?)?, received_count(members, backups, are_silent)))
+                };
+                let counts = counts.into_iter().map(count).collect::<Option<_>>().ok_or("a group has no address")?;
+                Ok(Self::Joined(MemberReport { all, counts }))
+            }
+            What::Follow(peers::Follow { era, seen }) => Ok(Self::Follow((era, seen))),
+            What::Call(_) | What::Turn(_) => Err("this request is handled by a different service".into()),
+            What::Draw(peers::Draw { group: name, count, exclude }) => {
+                let group = name.and_then(group).ok_or("a group has no address")?;
+                let exclude =
+                    exclude.into_iter().map(host).collect::<Option<_>>().ok_or("a port is not between 1 and 65535")?;
+                Ok(Self::Draw(MemberQuery { group, count: (count as usize).min(MAX_SAMPLED_MEMBERS), exclude }))
+            }
+        }
+    }
+}
+
+/// The reply to [`PeerRequest::Joined`].
+pub fn encode_inaccuracy(percent: u32) -> Bytes {
+    peers::Noted { inaccuracy_percent: percent }.encode_to_vec().into()
+}
+
+pub fn decode_inaccuracy(bytes: Bytes) -> Result<u32, String> {
+    peers::Noted::decode(bytes).map(|noted| noted.inaccuracy_percent).map_err(|e| e.to_string())
+}
+
+/// The reply to [`PeerRequest::Follow`]; empty without changes.
+pub fn encode_news(news: Option<MembershipDelta>) -> Bytes {
+    let Some(MembershipDelta { era, seen, all, groups }) = news else { return Bytes::new() };
+    let at = |(gateway, count): (GatewayId, Count)| peers::At {
+        gateway: gateway.0.into(),
+        members: count.members,
+        backups: count.live_backups() + count.silent(),
+        are_silent: count.silent() > 0,
+    };
+    let members = |(group, elsewhere): (GroupAddress, MembersByGateway)| peers::Members {
+        group: Some(group_message(group)),
+        at: elsewhere.into_iter().map(at).collect(),
+    };
+    peers::News { era, seen, all, groups: groups.into_iter().map(members).collect() }.encode_to_vec().into()
+}
+
+pub fn decode_news(bytes: Bytes) -> Result<Option<MembershipDelta>, String> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let peers::News { era, seen, all, groups } = peers::News::decode(bytes).map_err(|e| e.to_string())?;
+    let at = |peers::At { gateway, members, backups, are_silent }| {
+        Some((GatewayId(u16::try_from(gateway).ok()?), received_count(members, backups, are_silent)))
+    };
+    let members = |peers::Members { group: name, at: all }| {
+        Some((group(name?)?, all.into_iter().map(at).collect::<Option<MembersByGateway>>()?))
+    };
+    let groups = groups.into_iter().map(members).collect::<Option<_>>();
+    Ok(Some(MembershipDelta { era, seen, all, groups: groups.ok_or("a group or a gateway is invalid")? }))
+}
+
+fn received_count(members: u32, backups: u32, are_silent: bool) -> Count {
+    if are_silent { Count::only_silent(backups) } else { Count { members, backups } }
+}
+
+/// The reply to [`PeerRequest::Draw`].
+pub fn encode_drawn(members: &[SocketAddrV4]) -> Bytes {
+    peers::Drawn { members: members.iter().copied().map(host_message).collect() }.encode_to_vec().into()
+}
+
+pub fn decode_drawn(bytes: Bytes) -> Result<Vec<SocketAddrV4>, String> {
+    let drawn = peers::Drawn::decode(bytes).map_err(|e| e.to_string())?;
+    drawn.members.into_iter().map(host).collect::<Option<_>>().ok_or_else(|| "a port is not between 1 and 65535".into())
+}
+
+fn host_message(host: SocketAddrV4) -> peers::Host {
+    peers::Host { address: host.ip().to_bits(), port: host.port().into() }
+}
+
+fn host(message: peers::Host) -> Option<SocketAddrV4> {
+    Some(SocketAddrV4::new(message.address.into(), u16::try_from(message.port).ok()?))
+}
+
+fn group_message(GroupAddress { address, transport }: GroupAddress) -> peers::Group {
+    peers::Group { address: address.ip().to_bits(), port: address.port().into(), protocol: transport.number().into() }
+}
+
+fn group(message: peers::Group) -> Option<GroupAddress> {
+    let address = SocketAddrV4::new(message.address.into(), u16::try_from(message.port).ok()?);
+    Some(GroupAddress { address, transport: Transport::numbered(u8::try_from(message.protocol).ok()?)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_decode_as_encoded() {
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let count = Count { members: 3, backups: 1 };
+        for question in [
+            PeerRequest::Joined(MemberReport { all: true, counts: vec![(web, count), (web, Count::NONE)] }),
+            PeerRequest::Joined(MemberReport { all: false, counts: vec![(web, Count::only_silent(2))] }),
+            PeerRequest::Joined(MemberReport::default()),
+            PeerRequest::Follow((0, 0)),
+            PeerRequest::Follow((u64::MAX, 7)),
+            PeerRequest::Draw(MemberQuery { group: web, count: 3, exclude: [web.address].into() }),
+        ] {
+            assert_eq!(PeerRequest::decode(question.encode()), Ok(question));
+        }
+        assert_eq!(decode_inaccuracy(encode_inaccuracy(25)), Ok(25));
+        assert_eq!(decode_drawn(encode_drawn(&[web.address])), Ok(vec![web.address]));
+        let at = [(GatewayId(8), Count::only_silent(2)), (GatewayId(9), count)].into();
+        let news = MembershipDelta { era: 1, seen: 2, all: true, groups: vec![(web, at)] };
+        for news in [None, Some(news)] {
+            assert_eq!(decode_news(encode_news(news.clone())), Ok(news));
+        }
+    }
+
+    #[test]
+    fn unknown_messages_are_refused() {
+        assert!(PeerRequest::decode(Bytes::new()).unwrap_err().contains("does not support the request"));
+        assert!(PeerRequest::decode("nonsense".into()).is_err());
+        let nameless = peers::Joined { all: false, counts: vec![peers::Count::default()] };
+        let question = peers::Question { what: Some(What::Joined(nameless)) }.encode_to_vec();
+        assert!(PeerRequest::decode(question.into()).unwrap_err().contains("address"));
+        let nowhere = peers::At { gateway: 1 << 16, members: 1, ..Default::default() };
+        let group = Some(peers::Group { address: 1, port: 80, protocol: 6 });
+        let news = peers::News { groups: vec![peers::Members { group, at: vec![nowhere] }], ..Default::default() };
+        assert!(decode_news(news.encode_to_vec().into()).is_err());
+    }
+}

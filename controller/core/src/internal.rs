@@ -1,0 +1,22 @@
+//! Items that only `dmux-controller` needs. They stand apart, because it re-exports the other modules to programs.
+
+pub use crate::admission::Refused;
+pub use crate::model::format::{decode, encode};
+pub use crate::probing::stamps::ClockUnit;
+pub use crate::site::next_hop_cells::{Reachability, own_cells, routes_by};
+
+pub mod census {
+    pub use crate::groups::census::*;
+}
+
+pub mod change_log {
+    pub use crate::groups::change_log::*;
+}
+
+pub mod messages {
+    pub use crate::groups::messages::*;
+}
+
+pub mod statistics {
+    pub use crate::groups::statistics::*;
+}

@@ -1,0 +1,26 @@
+//! The state machines of the dmux controller. They take `now`, and have no IO, clock or randomness of their own.
+//!
+//! Not for direct use: programs find the same modules in `dmux_controller`, which also lists their purposes.
+
+mod admission;
+pub mod announce;
+pub mod arp_icmp;
+pub mod attachment;
+mod compat;
+pub mod config;
+pub mod coordinates;
+pub mod events;
+pub mod explain;
+pub mod groups;
+pub mod internal;
+pub mod lending;
+pub mod mac_table;
+pub mod model;
+pub mod next_hops;
+mod observed;
+pub mod plan;
+pub mod probing;
+pub mod provisioning;
+pub mod registration;
+pub mod selection;
+pub mod site;

@@ -1,0 +1,145 @@
+//! Serialisation format of the replicated state, commands and replies. It can grow while controllers of several
+//! releases form one cluster.
+//!
+//! All data is postcard, which writes no names: a struct is its fields in order, an enum is the number of its variant.
+//! Each release that adds something has a [`Level`], and controllers write in the highest one that all of them support.
+//! `types.txt` lists what each level contains, so the same Rust types read and write every level.
+//!
+//! # To add something
+//! 1. Add a field at the end of its struct or variant, with `#[serde(default)]`: data of an older level gets that value. Add a
+//!    variant at the end of its enum.
+//! 2. Do not remove, rename, move or retype anything. Obsolete fields and variants stay and are ignored.
+//! 3. Add a line to `types.txt` under [`Level::NEWEST`]; a test prints it.
+//! 4. All controllers have to compute the same state, also those of the previous release. So where `apply` changes, use the
+//!    new behaviour only if `self.level()` has reached the new level. A new variant of [`Refusal`](super::Refusal) or
+//!    [`Reply`](super::Reply) is such a change too.
+//! 5. A command that the cluster's level lacks, or that sets a field which it lacks, is not proposed:
+//!    [`Store::propose`](dmux_raft_store::Store::propose) reports which controllers to upgrade. Code that proposes without an
+//!    operator's request checks the level first.
+//!
+//! The level of a release is frozen: later additions get the next one (raft-store/FORMAT.md lists them).
+
+mod read;
+mod types;
+mod write;
+
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod trace;
+
+use std::fmt;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use read::Reader;
+use write::Writer;
+
+/// A version of the format, also used as the version of snapshots. Increases by one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Level(pub u8);
+
+impl Level {
+    /// The first version with upgrades. Every cluster starts with it.
+    pub const V15: Self = Self(15);
+    /// Adds commands that raise the format version, transfer a gateway, expire or adopt a router without a penalty, and
+    /// clear a penalty.
+    pub const V16: Self = Self(16);
+    /// Adds anycast groups.
+    pub const V17: Self = Self(17);
+    /// Adds policies of anycast groups.
+    pub const V18: Self = Self(18);
+    /// Adds scopes of anycast groups, and anycast prefixes that some gateways announce.
+    pub const V19: Self = Self(19);
+    /// Adds draining of gateways and of group members, and operators' weights of members.
+    pub const V20: Self = Self(20);
+
+    /// The oldest version that this program supports.
+    pub const FIRST: Self = Self::V15;
+    pub const NEWEST: Self = Self::V20;
+
+    /// Whether this program supports the version.
+    pub fn is_known(self) -> bool {
+        (Self::FIRST..=Self::NEWEST).contains(&self)
+    }
+}
+
+impl Default for Level {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The error for data that cannot be written or read.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum FormatError {
+    /// A controller of an older release could not read it.
+    #[error("the cluster's format has level {level}, which has no {what}: upgrade all controllers first")]
+    Lacks {
+        /// The missing variant or field.
+        what: String,
+        level: Level,
+    },
+    /// Written by a newer release.
+    #[error(
+        "it has format level {0}, and this program knows {first} to {newest}: upgrade this controller",
+        first = Level::FIRST,
+        newest = Level::NEWEST
+    )]
+    Unknown(Level),
+    /// There are bytes after the value.
+    #[error("{0} bytes are left over")]
+    LeftOver(usize),
+    /// Not a valid encoding of the type.
+    #[error("{0}")]
+    Postcard(#[from] postcard::Error),
+    /// An error of a type's own `Serialize` or `Deserialize`.
+    #[error("{0}")]
+    Custom(String),
+}
+
+/// Appends a value to `out` in a format version. Omits what that version lacks, and also returns an error if an omitted
+/// field is not zero.
+pub(super) fn write<T: Serialize>(
+    value: &T,
+    level: Level,
+    out: Vec<u8>,
+) -> Result<(Vec<u8>, Option<FormatError>), FormatError> {
+    match types::older_types(level) {
+        None if level == Level::NEWEST => Ok((postcard::to_extend(value, out)?, None)),
+        None => Err(FormatError::Unknown(level)),
+        Some(lacking) => Writer::write(value, lacking, out),
+    }
+}
+
+/// Appends a value to `out` in a format version. Fails if that version cannot represent the value.
+pub fn encode<T: Serialize + DeserializeOwned>(value: &T, level: Level, out: Vec<u8>) -> Result<Vec<u8>, FormatError> {
+    let start = out.len();
+    let (out, left_out) = write(value, level, out)?;
+    if let Some(left_out) = left_out {
+        // The omitted value may still be the default, which need not be zero.
+        let read: T = decode(&out[start..], level)?;
+        if postcard::to_stdvec(&read)? != postcard::to_stdvec(value)? {
+            return Err(left_out);
+        }
+    }
+    Ok(out)
+}
+
+/// The inverse of [`encode`]. Fields that the version lacks have their default.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8], level: Level) -> Result<T, FormatError> {
+    let (value, rest) = match types::older_types(level) {
+        None if level == Level::NEWEST => postcard::take_from_bytes(bytes)?,
+        None => return Err(FormatError::Unknown(level)),
+        Some(lacking) => Reader::read(bytes, lacking)?,
+    };
+    if rest.is_empty() { Ok(value) } else { Err(FormatError::LeftOver(rest.len())) }
+}

@@ -1,0 +1,417 @@
+//! The entries of anycast groups with members, here or at other gateways.
+
+mod bucket_assignment;
+mod choice;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use dmux_tables::{
+    AnycastAddressAction, AnycastAddressKey, ForwardingMethod, GroupAction, GroupBucketAction, GroupBucketKey,
+    GroupKey, GroupScopeAction, GroupScopeKey, MemberAction, MemberKey, Prefix, SourceGuardAction, SourceGuardKey,
+};
+use dmux_wire::GatewayId;
+
+use self::bucket_assignment::{BucketAssignment, BucketTarget, differences};
+use self::choice::{FlowTarget, FlowTargets, GroupTargets, OtherGateway};
+use super::entries::lpm;
+use super::{Delta, Entry, Key, Planner, static_entities};
+use crate::groups::{self, Cell, Shares, tunnel_number};
+use crate::model::{Group, GroupAddress, GroupPolicy, Ipv4Prefix, Model, NodeId, Policy};
+use crate::selection::BucketOwners;
+
+/// The number of values of a 16-bit hash.
+const MAX_GROUP_BUCKETS: usize = 1 << 16;
+
+/// The planned groups, and the entries that several groups share: those of addresses and members.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    planned: BTreeMap<GroupAddress, PlannedGroup>,
+    /// The bucket owners of an earlier plan: for clients, and for flows that other gateways send.
+    previous_owners: BTreeMap<GroupAddress, [BucketOwners; 2]>,
+    /// Number of groups that need each entry.
+    uses: BTreeMap<Key, usize>,
+    /// The planned addresses of flows: the first, and the index of the last.
+    flow_addresses: Option<(Ipv4Addr, u8)>,
+    /// A server has one entry for all groups that it serves ([`Planner::share_member_entries`]).
+    has_shared_members: bool,
+}
+
+impl Groups {
+    /// The state that a planner built from scratch continues from.
+    pub(super) fn with_history_only(&self) -> Self {
+        let owners = |planned: &PlannedGroup| [&planned.clients, &planned.proxied].map(|dealt| dealt.owners.clone());
+        let dealt = self.planned.iter().map(|(&group, planned)| (group, owners(planned))).collect();
+        Self { previous_owners: dealt, has_shared_members: self.has_shared_members, ..Self::default() }
+    }
+}
+
+/// The planned entries of a group.
+#[derive(Debug, Default)]
+struct PlannedGroup {
+    /// The members at this gateway.
+    members: FlowTargets,
+    clients: BucketAssignment,
+    /// Buckets for flows that other gateways send, if they differ from those for clients.
+    proxied: BucketAssignment,
+    /// The buckets as written to the switch.
+    buckets: Vec<GroupBucketAction>,
+    /// Entries other than members and buckets.
+    others: Vec<Key>,
+    /// Gateways that need fast failure detection.
+    watched: Vec<GatewayId>,
+    /// `None` without buckets.
+    flow_distribution: Option<FlowDistribution>,
+}
+
+/// Parameters that map a group's new flows to buckets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct FlowDistribution {
+    mask: u16,
+    affinity: bool,
+    /// The first bucket for flows that other gateways send.
+    first_proxied: u16,
+    proxied_mask: u16,
+}
+
+impl Planner {
+    /// Adapts the planner to a program of an earlier release, in which a server has one entry for all groups that it
+    /// serves. To be called before there are members.
+    pub fn share_member_entries(&mut self) {
+        self.groups.has_shared_members = true;
+    }
+
+    /// Updates the members of groups at this gateway. Returns the changed keys.
+    pub fn update_members(&mut self, model: &Model, changes: BTreeMap<GroupAddress, Shares>) -> Delta {
+        for (group, shares) in changes {
+            // The planner holds the only reference between two observations, so this does not copy the map.
+            let members = Arc::make_mut(&mut self.local.members);
+            if shares.is_empty() {
+                members.remove(&group);
+            } else {
+                members.insert(group, shares);
+            }
+            self.plan_group(model, group);
+        }
+        std::mem::take(&mut self.delta)
+    }
+
+    /// Updates which other gateways have members of groups. Returns the changed keys.
+    pub fn update_members_elsewhere(
+        &mut self,
+        model: &Model,
+        changes: BTreeMap<GroupAddress, groups::MembersByGateway>,
+    ) -> Delta {
+        for (group, elsewhere) in changes {
+            let known = Arc::make_mut(&mut self.local.elsewhere);
+            if elsewhere.is_empty() {
+                known.remove(&group);
+            } else {
+                known.insert(group, elsewhere);
+            }
+            self.plan_group(model, group);
+        }
+        std::mem::take(&mut self.delta)
+    }
+
+    /// Plans all groups that have members anywhere, or scopes.
+    pub(super) fn plan_groups(&mut self, model: &Model) {
+        self.plan_flow_addresses(model);
+        let with_members = self.local.members.keys().chain(self.local.elsewhere.keys()).copied();
+        let groups: BTreeSet<_> = with_members.chain(model.scoped_groups().map(|(group, _)| group)).collect();
+        for group in groups {
+            self.plan_group(model, group);
+        }
+    }
+
+    /// Plans the groups with members at other gateways, after a distance has changed.
+    pub(super) fn plan_groups_elsewhere(&mut self, model: &Model) {
+        let groups: Vec<_> = self.local.elsewhere.keys().copied().collect();
+        for group in groups {
+            self.plan_group(model, group);
+        }
+    }
+
+    /// The gateways that serve clients of groups or would take over, repeated for each group that depends on them.
+    pub fn proxies_in_use(&self) -> impl Iterator<Item = GatewayId> {
+        self.groups.planned.values().flat_map(|planned| &planned.watched).copied()
+    }
+
+    /// The members and gateways that get a group's new flows.
+    fn choose(&self, model: &Model, group: &Group) -> GroupTargets {
+        let elsewhere = self.local.elsewhere.get(&group.address).into_iter().flatten();
+        let others = elsewhere.filter_map(|(&id, &count)| {
+            let address = model.gateway(id)?.unicast;
+            Some(OtherGateway { gateway: id, distance: self.distances.to(id), address, count })
+        });
+        // Programs of older releases support only one target gateway.
+        let policy =
+            if self.local.choices { group.policy } else { GroupPolicy { by: Policy::Closest, ..group.policy } };
+        let none = Shares::new();
+        let shares = self.local.members.get(&group.address).unwrap_or(&none);
+        GroupTargets::new(group.address, &policy, shares, others.collect())
+    }
+
+    /// The gateways whose members get new flows of this gateway's clients.
+    pub fn serving(&self, model: &Model, group: GroupAddress) -> BTreeSet<GatewayId> {
+        let Some(group) = model.group(group) else { return BTreeSet::new() };
+        let GroupTargets { clients, .. } = self.choose(model, group);
+        let gateways: BTreeMap<_, _> = model.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect();
+        let at = |(end, how): &(SocketAddrV4, FlowTarget)| match how.way {
+            ForwardingMethod::Proxy => gateways.get(end.ip()).copied(),
+            ForwardingMethod::Translated | ForwardingMethod::Direct => Some(self.local.gateway),
+        };
+        clients.iter().filter_map(at).collect()
+    }
+
+    /// The controllers of other gateways with members, the closest first.
+    #[doc(hidden)]
+    pub fn nodes_elsewhere(&self, model: &Model, group: GroupAddress) -> Vec<NodeId> {
+        let mut gateways: Vec<_> = self.local.elsewhere.get(&group).into_iter().flat_map(BTreeMap::keys).collect();
+        gateways.sort_by_key(|&&gateway| self.distances.to(gateway));
+        gateways.into_iter().filter_map(|&gateway| Some(model.gateway(gateway)?.node)).collect()
+    }
+
+    /// The closest other gateway that serves the group, if this one does not serve it.
+    pub fn proxy(&self, model: &Model, group: GroupAddress) -> Option<GatewayId> {
+        let serving = self.serving(model, group);
+        let other = |gateway: &&GatewayId| !serving.contains(&self.local.gateway) && **gateway != self.local.gateway;
+        serving.iter().filter(other).min_by_key(|&&gateway| self.distances.to(gateway)).copied()
+    }
+
+    /// Plans a group, and the groups whose scopes refer to it.
+    pub(super) fn plan_group(&mut self, model: &Model, address: GroupAddress) {
+        self.plan_flow_addresses(model);
+        self.plan_one_group(model, address);
+        for (group, scopes) in model.scoped_groups() {
+            if group != address && scopes.values().any(|to| *to == address) {
+                self.plan_one_group(model, group);
+            }
+        }
+    }
+
+    /// Keeps the addresses of flows while there are groups, even without members here. A server that has left still sends
+    /// to them; without these packets neither the client nor the server would learn that the connection has ended.
+    fn plan_flow_addresses(&mut self, model: &Model) {
+        let gateway = model.gateway(self.local.gateway).filter(|_| self.local.choices && model.has_groups());
+        let wanted = gateway.map(|gateway| self.flow_addresses(gateway.unicast));
+        let before = std::mem::replace(&mut self.groups.flow_addresses, wanted);
+        if before != wanted {
+            wanted.into_iter().flat_map(flow_entries).for_each(|entry| self.acquire_entry(entry));
+            before.into_iter().flat_map(flow_entries).for_each(|entry| self.release_entry(&entry.key()));
+        }
+    }
+
+    fn plan_one_group(&mut self, model: &Model, address: GroupAddress) {
+        let [clients, proxied] =
+            self.groups.previous_owners.remove(&address).unwrap_or_default().map(BucketAssignment::continuing_from);
+        let new = || PlannedGroup { clients, proxied, ..PlannedGroup::default() };
+        let mut planned = self.groups.planned.remove(&address).unwrap_or_else(new);
+        // After a change of the dmux-prefix, groups may remain whose addresses now belong to a third party.
+        let group = model.group(address).filter(|_| model.serves(self.local.gateway, address));
+        let gateway = model.gateway(self.local.gateway).map(|gateway| gateway.unicast);
+        let here = self.local.members.get(&address).into_iter().flatten();
+        let (choice, members, gateway, affinity) = match group.zip(gateway) {
+            Some((group, gateway)) => {
+                let mut members: FlowTargets = here.map(|member| choice::local_target(address, member)).collect();
+                members.sort_unstable_by_key(|(end, _)| *end);
+                (self.choose(model, group), members, gateway, group.policy.affinity)
+            }
+            None => (GroupTargets::default(), FlowTargets::new(), Ipv4Addr::UNSPECIFIED, true),
+        };
+
+        let group_number = if self.groups.has_shared_members { 0 } else { Cell::group_number(address) };
+        let (gone, come) = differences(&planned.members, &members);
+        // If only a member's weight has changed, it is in both lists, so its entry stays.
+        for (end, how) in come {
+            self.acquire_entry(member_entry(group_number, end, how));
+        }
+        for end in gone {
+            self.release_entry(&member_key(group_number, end).into());
+        }
+        planned.members = members;
+
+        let spare = choice
+            .proxies
+            .first()
+            .map(|&proxy| (SocketAddrV4::new(proxy, tunnel_number(address)), ForwardingMethod::Proxy));
+        let is_split = choice.proxied.is_some();
+        let most = if is_split { MAX_GROUP_BUCKETS / 2 } else { MAX_GROUP_BUCKETS };
+        let wanted = group.map_or(1, |group| group.policy.copies);
+        let copies = if self.local.scopes { bucket_assignment::copy_targets(&choice.clients, wanted) } else { None };
+        let several = copies.is_some();
+        planned.clients.deal(if several { FlowTargets::new() } else { choice.clients }, most);
+        planned.proxied.deal(choice.proxied.unwrap_or_default(), most);
+        let (copies, in_turn) = copies.unwrap_or_else(|| (1, planned.clients.targets(spare)));
+        let leads = [in_turn, planned.proxied.targets(None)];
+        let [for_clients, for_proxied] = [&leads[0], &leads[usize::from(is_split)]].map(Vec::len);
+        let mut buckets: Vec<_> = leads.into_iter().flatten().map(|lead| self.bucket(lead)).collect();
+        if for_clients == 0 {
+            // No member is near enough to serve clients here, so there is none for flows that other gateways send
+            // either.
+            buckets.clear();
+        } else {
+            // Members without new flows have a bucket that no hash selects. There a restarted controller finds them, and keeps
+            // their existing flows.
+            let idle = self.local.members.get(&address).into_iter().flatten().filter(|(_, share)| share.silent);
+            let idle = idle.map(|member| choice::local_target(address, member)).map(|(end, how)| (end, how.way));
+            let room = MAX_GROUP_BUCKETS.saturating_sub(buckets.len());
+            buckets.extend(idle.take(room).map(|to| self.bucket(BucketTarget { to, fallback: None })));
+        }
+
+        let (dst, dst_port, protocol) = (*address.address.ip(), address.address.port(), address.transport.number());
+        // At most `MAX_GROUP_BUCKETS`.
+        let at = |bucket: usize| u16::try_from(bucket).unwrap_or(u16::MAX);
+        let key = |bucket| GroupBucketKey { dst, protocol, dst_port, bucket: at(bucket) };
+        for bucket in 0..buckets.len().max(planned.buckets.len()) {
+            match [&planned.buckets, &buckets].map(|all| all.get(bucket).copied()) {
+                [before, Some(now)] if before != Some(now) => self.put((key(bucket), now).into()),
+                [Some(_), None] => self.remove(&key(bucket).into()),
+                _ => {}
+            }
+        }
+
+        let mut others: Vec<Entry> = Vec::new();
+        let spread = FlowDistribution {
+            // The last copies use the buckets after those that the hash selects.
+            mask: at(for_clients.saturating_sub(if several { usize::from(copies) + 1 } else { 1 })),
+            affinity,
+            first_proxied: at(if is_split { for_clients } else { 0 }),
+            proxied_mask: at(for_proxied.saturating_sub(1)),
+        };
+        planned.flow_distribution = (!buckets.is_empty()).then_some(spread);
+        let scopes = if group.is_some() { self.scopes(model, address) } else { Vec::new() };
+        if !buckets.is_empty() || !scopes.is_empty() {
+            others.push((AnycastAddressKey { dst }, AnycastAddressAction::GroupAddress).into());
+            let (flow_addr, last_flow_addr) = self.flow_addresses(gateway);
+            let FlowDistribution { mask, first_proxied, proxied_mask, .. } = spread;
+            let to_members = if several {
+                let copies = static_entities::copy_group(copies);
+                GroupAction::ToCopies { mask, gateway_addr: gateway, flow_addr, last_flow_addr, affinity, copies }
+            } else if self.local.choices {
+                GroupAction::ToMembersBy {
+                    mask,
+                    gateway_addr: gateway,
+                    flow_addr,
+                    last_flow_addr,
+                    affinity,
+                    first_proxied,
+                    proxied_mask,
+                }
+            } else {
+                GroupAction::ToMembers { mask, gateway_addr: gateway }
+            };
+            others.push((GroupKey { dst, protocol, dst_port }, to_members).into());
+            if !planned.members.is_empty() && !self.local.choices {
+                others.extend(flow_entries((flow_addr, last_flow_addr)));
+            }
+        }
+        if !choice.proxies.is_empty() || !scopes.is_empty() || (self.local.choices && !buckets.is_empty()) {
+            // Two kinds of packets have the group's address as their source: answers of members at other gateways to
+            // clients that this gateway routes to, and joins of members that have that address.
+            others.push((SourceGuardKey { src: Prefix::host(dst) }, SourceGuardAction::Allow).into());
+        }
+        // Existing flows to another gateway stay there.
+        others.extend(choice.proxies.iter().map(|&dst| {
+            member_entry(
+                group_number,
+                SocketAddrV4::new(dst, tunnel_number(address)),
+                FlowTarget { way: ForwardingMethod::Proxy, weight: 1 },
+            )
+        }));
+        others.extend(scopes);
+        others.iter().for_each(|entry| self.acquire_entry(*entry));
+        let before = std::mem::replace(&mut planned.others, others.iter().map(Entry::key).collect());
+        before.iter().for_each(|key| self.release_entry(key));
+
+        planned.watched = choice.watched;
+        planned.buckets = buckets;
+        if !planned.others.is_empty() || !planned.members.is_empty() {
+            self.groups.planned.insert(address, planned);
+        }
+    }
+
+    /// Scopes: client prefixes that are served by the members of a different group, if it has any.
+    fn scopes(&self, model: &Model, group: GroupAddress) -> Vec<Entry> {
+        let GroupAddress { address, transport } = group;
+        let scope = |(&clients, to): (&Ipv4Prefix, &GroupAddress)| {
+            let FlowDistribution { mask, affinity, first_proxied, proxied_mask } =
+                self.groups.planned.get(to)?.flow_distribution?;
+            let key = GroupScopeKey {
+                dst: *address.ip(),
+                protocol: transport.number(),
+                dst_port: address.port(),
+                client: lpm(clients),
+            };
+            let (dst, dst_port) = (*to.address.ip(), to.address.port());
+            Some((key, GroupScopeAction::ToScope { dst, dst_port, mask, affinity, first_proxied, proxied_mask }).into())
+        };
+        let scopes = model.scopes(group).iter().filter(|_| self.local.scopes);
+        scopes.filter_map(scope).collect()
+    }
+
+    /// The first of the addresses that members see as flow sources, and the index of the last.
+    fn flow_addresses(&self, gateway: Ipv4Addr) -> (Ipv4Addr, u8) {
+        match self.local.flow_addresses.filter(|_| self.local.choices) {
+            // The configuration check allows 16 at most.
+            Some(prefix) => (prefix.address(), ((1_u32 << (32 - prefix.length())) - 1) as u8),
+            None => (gateway, 0),
+        }
+    }
+
+    fn bucket(&self, BucketTarget { to: (to, way), fallback: or }: BucketTarget) -> GroupBucketAction {
+        let (dst, dst_port) = (*to.ip(), to.port());
+        if self.local.choices {
+            let (other, other_way) =
+                or.unwrap_or((SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0), ForwardingMethod::Translated));
+            let (other, other_port) = (*other.ip(), other.port());
+            GroupBucketAction::ToMemberBy { dst, dst_port, way, other, other_port, other_way }
+        } else if way == ForwardingMethod::Proxy {
+            GroupBucketAction::ToProxy { dst, number: dst_port }
+        } else {
+            GroupBucketAction::ToMember { dst, dst_port }
+        }
+    }
+
+    /// Adds a reference to an entry that several groups may share.
+    fn acquire_entry(&mut self, entry: Entry) {
+        *self.groups.uses.entry(entry.key()).or_default() += 1;
+        self.put(entry);
+    }
+
+    fn release_entry(&mut self, key: &Key) {
+        let Some(uses) = self.groups.uses.get_mut(key) else { return };
+        *uses -= 1;
+        if *uses == 0 {
+            self.groups.uses.remove(key);
+            self.remove(key);
+        }
+    }
+}
+
+/// The entries of the addresses that members see as flow sources.
+fn flow_entries((first, last): (Ipv4Addr, u8)) -> impl Iterator<Item = Entry> {
+    (0..=last).map(move |number| {
+        let dst = Ipv4Addr::from_bits(first.to_bits() + u32::from(number));
+        let action = match last {
+            0 => AnycastAddressAction::FlowAddress,
+            _ => AnycastAddressAction::NumberedFlowAddress { number },
+        };
+        (AnycastAddressKey { dst }, action).into()
+    })
+}
+
+fn member_key(group: u16, end: SocketAddrV4) -> MemberKey {
+    MemberKey { dst: *end.ip(), dst_port: end.port(), group }
+}
+
+/// The entry that keeps existing flows at their member.
+fn member_entry(group: u16, end: SocketAddrV4, how: FlowTarget) -> Entry {
+    let action = match how.way {
+        ForwardingMethod::Translated => MemberAction::KnownMember,
+        ForwardingMethod::Proxy => MemberAction::KnownProxy,
+        ForwardingMethod::Direct => MemberAction::KnownDirect,
+    };
+    (member_key(group, end), action).into()
+}

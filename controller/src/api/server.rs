@@ -1,0 +1,86 @@
+//! The gRPC server of the operator API: all services, behind the audit layer.
+
+use std::time::Duration;
+
+use dmux_api::DESCRIPTORS;
+use dmux_api::v1::access_server::AccessServer;
+use dmux_api::v1::dmux_server::DmuxServer;
+use dmux_api::v1::groups_server::GroupsServer;
+use dmux_api::v1::metanet_service_server::MetanetServiceServer;
+use dmux_api::v1::nodes_server::NodesServer;
+use dmux_api::v1::registry_server::RegistryServer;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tonic::service::Routes;
+use tower_layer::layer_fn;
+
+use super::audit::AuditLayer;
+use super::flow_census::FlowCensusTask;
+use super::metanets::MetanetApi;
+use super::nodes::NodesService;
+use super::registry::RegistryService;
+use super::remote::Remote;
+use super::services::{AccessService, DmuxService, GroupsService};
+use crate::calls::PeerServices;
+
+impl DmuxService {
+    pub(crate) async fn serve(
+        self,
+        listener: TcpListener,
+        remote: Option<Remote>,
+        offered: PeerServices,
+        registry: RegistryService,
+        access: AccessService,
+        groups: GroupsService,
+    ) {
+        let store = self.store.clone();
+        let changing = AuditLayer::new(&self.config, &self.wall, self.inputs.clone());
+        let metanets = MetanetApi::new(self.store.clone(), self.config.gateway_id(), self.inputs.clone());
+        let within = Duration::from_millis(self.config.timers.propose_ms);
+        let nodes = NodesService {
+            store: self.store.clone(),
+            wall: self.wall.clone(),
+            within,
+            endings: self.endings.clone(),
+            clocks: self.clocks.clone(),
+        };
+        // Ends with this function.
+        let mut background = JoinSet::new();
+        background.spawn(FlowCensusTask::new(&groups).run());
+        let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+        let reflect =
+            || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
+        let services = Routes::new(DmuxServer::new(self))
+            .add_service(RegistryServer::new(registry))
+            .add_service(AccessServer::new(access))
+            .add_service(GroupsServer::new(groups))
+            .add_service(MetanetServiceServer::new(metanets))
+            .add_service(NodesServer::new(nodes));
+        store.mount(services.clone());
+        offered.offer(services.clone());
+        // Old clients use v1alpha of the reflection API, recent ones v1.
+        let services = match (reflect().build_v1(), reflect().build_v1alpha()) {
+            (Ok(v1), Ok(v1alpha)) => services.add_service(v1).add_service(v1alpha),
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::error!(%error, "gRPC reflection is not available");
+                services
+            }
+        };
+        let layer = changing.clone();
+        let server = tonic::transport::Server::builder()
+            .layer(layer_fn(move |services| layer.around(services)))
+            .add_routes(services.clone());
+        let here = async {
+            if let Err(error) = server.serve_with_incoming(incoming).await {
+                tracing::error!(%error, "the operator API stopped");
+            }
+        };
+        match remote {
+            Some(remote) => tokio::select! {
+                () = here => {}
+                () = remote.serve(services, store, changing) => {}
+            },
+            None => here.await,
+        }
+    }
+}

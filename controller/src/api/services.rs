@@ -1,0 +1,82 @@
+//! The state of the services whose calls are in several files.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_p4rt::client::Session;
+use dmux_raft_store::Store;
+use dmux_wire::GatewayId;
+use tokio::sync::{mpsc, oneshot, watch};
+use tonic::Status;
+
+use super::backend;
+use super::own_announcement::OwnAnnouncement;
+use crate::actor::clock::WallClock;
+use crate::actor::clocks::Comparison;
+use crate::actor::event_bus;
+use crate::actor::inbox::{Input, Snapshot};
+use crate::actor::membership::Membership;
+use crate::actor::probes::Probes;
+use crate::actor::renewals::LeaseRenewals;
+use crate::certificates::Endings;
+use crate::config::ControllerConfig;
+use crate::explain::ClientSeen;
+use crate::replicated::Replicated;
+
+pub(crate) struct DmuxService {
+    pub config: Arc<ControllerConfig>,
+    pub store: Store<Replicated>,
+    pub session: watch::Receiver<Option<Session>>,
+    pub client_seen: ClientSeen,
+    pub epoch: watch::Receiver<Option<u64>>,
+    pub snapshot: watch::Receiver<Snapshot>,
+    pub inputs: mpsc::Sender<Input>,
+    pub door: event_bus::SubscribeHandle,
+    pub probes: Probes,
+    pub wall: WallClock,
+    /// The tables of the switch's program, by id.
+    pub tables: BTreeSet<u32>,
+    pub endings: Endings,
+    pub clocks: watch::Receiver<Comparison>,
+    pub announcement: OwnAnnouncement,
+}
+
+impl DmuxService {
+    pub(crate) fn session(&self) -> Option<Session> {
+        self.session.borrow().clone()
+    }
+}
+
+pub(crate) struct AccessService {
+    /// The gateway of this controller.
+    pub gateway: GatewayId,
+    pub config: Arc<ControllerConfig>,
+    /// The session with this gateway's switch; `None` without one.
+    pub session: watch::Receiver<Option<Session>>,
+    pub store: Store<Replicated>,
+    pub wall: WallClock,
+    pub renewals: LeaseRenewals,
+    pub inputs: mpsc::Sender<Input>,
+    /// Deadline of a proposal, and of the provisioning of the switch.
+    pub within: Duration,
+}
+
+pub(crate) struct GroupsService {
+    pub gateway: GatewayId,
+    pub store: Store<Replicated>,
+    pub session: watch::Receiver<Option<Session>>,
+    pub inputs: mpsc::Sender<Input>,
+    pub wall: WallClock,
+    /// Deadline of a proposal.
+    pub within: Duration,
+}
+
+impl GroupsService {
+    pub(super) async fn request_members<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> Membership,
+    ) -> Result<T, Status> {
+        backend::actor(&self.inputs, |reply| Input::Membership(request(reply))).await
+    }
+}
