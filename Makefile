@@ -3,11 +3,12 @@
 # Incremental data would make the first build a sixth slower. Direct calls of cargo still use incremental builds.
 export CARGO_INCREMENTAL = 0
 
-.PHONY: help lab test bench deb p4 fuzz conformance clean
+.PHONY: help lab test check run-tests bench deb p4 fuzz conformance clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
-	@echo 'make test   all checks that need no special machine: format, lints, unit, property, PTF and system tests'
+	@echo 'make test   unit, property, simulation, PTF and system tests'
+	@echo 'make check  formatting, lints, types, the browser, the package, and tests that need root or other programs'
 	@echo 'make bench  benchmarks, compared with BMv2, Open vSwitch and etcd if they are on PATH; rewrites docs/benchmarks.md'
 	@echo '            MAPS=DIR: also evaluate network coordinates and anycast groups on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
@@ -19,8 +20,10 @@ help:
 lab:
 	cargo run --bin dmux -- lab $(ARGS)
 
-test:
-	python3 testing/test.py $(ARGS)
+# One run for `make test check`, so that it builds once and counts each test once.
+test check: run-tests ; @:
+run-tests:
+	@python3 testing/runner $(filter test check,$(MAKECMDGOALS)) $(ARGS)
 
 bench:
 	cargo build --release --bin dmux --bin dmux-bench

@@ -1,5 +1,5 @@
 //! Tests of the session and of the typed tables against BMv2. Plain `cargo test` ignores them, because they need
-//! `simple_switch_grpc`. `make test` runs them if it is on PATH.
+//! `simple_switch_grpc`. `make check` runs them if it is on PATH.
 //!
 //! BMv2's answers have peculiarities (P4RUNTIME.md), but the entries read back must equal the written ones.
 
@@ -166,7 +166,7 @@ async fn read_all(session: &Session) -> BTreeSet<AnyEntry> {
 }
 
 #[tokio::test]
-#[ignore = "needs simple_switch_grpc on PATH; make test runs it there"]
+#[ignore = "needs simple_switch_grpc"]
 async fn bmv2_reads_back_the_written_entries() {
     let switch = Bmv2::start();
     let (session, _events) = switch.connect(2).await;
@@ -205,7 +205,7 @@ async fn bmv2_reads_back_the_written_entries() {
 }
 
 #[tokio::test]
-#[ignore = "needs simple_switch_grpc on PATH; make test runs it there"]
+#[ignore = "needs simple_switch_grpc"]
 async fn meters_counters_and_arbitration_of_bmv2() {
     let switch = Bmv2::start();
     let (first, _events) = switch.connect(2).await;
@@ -242,7 +242,7 @@ async fn meters_counters_and_arbitration_of_bmv2() {
 }
 
 #[tokio::test]
-#[ignore = "needs simple_switch_grpc on PATH; make test runs it there"]
+#[ignore = "needs simple_switch_grpc"]
 async fn a_program_loads_into_an_empty_bmv2() {
     let switch = Bmv2::start();
     let (session, _events) = switch.connect(2).await;

@@ -252,7 +252,7 @@ fn a_check_that_cannot_work_is_refused_at_the_start() {
 
 /// A slow download from nginx, which finishes its responses after `nginx -s quit`.
 #[test]
-#[ignore = "needs nginx on PATH; make test runs it there"]
+#[ignore = "needs nginx"]
 fn nginx_finishes_its_downloads_when_it_quits() {
     const LENGTH: usize = 2_000_000;
     inside("nginx_finishes_its_downloads_when_it_quits", || {

@@ -26,7 +26,7 @@ fn failure(mut command: Command) -> String {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn programs_use_a_metalink_and_the_tunnel_as_root() {
     inside_as_root("programs_use_a_metalink_and_the_tunnel_as_root", || {
         ip("link set lo up");

@@ -32,7 +32,7 @@ fn hosts_behind_interfaces_reach_each_other_as_by_a_cable() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn hosts_reach_each_other_through_af_xdp_as_root() {
     alone_as_root("hosts_reach_each_other_through_af_xdp_as_root", || {
         for (workers, kinds) in [(1, ["xdp:", "xdp:"]), (2, ["xdp:", "packet:"])] {

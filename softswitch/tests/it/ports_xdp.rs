@@ -9,7 +9,7 @@ use crate::p4runtime_support::*;
 use crate::veth::{Wire, tagged, until};
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn af_xdp_ports_as_root() {
     alone_as_root("af_xdp_ports_as_root", || {
         frames_bypass_the_kernel_and_keep_their_tags();

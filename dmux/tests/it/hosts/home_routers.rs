@@ -61,7 +61,7 @@ fn the_lan_of_a_home_router_uses_the_prefix_of_its_client() {
 }
 
 #[test]
-#[ignore = "needs dnsmasq on PATH; make test runs it there"]
+#[ignore = "needs dnsmasq"]
 fn dnsmasq_configures_the_hosts_of_a_lan() {
     inside("dnsmasq_configures_the_hosts_of_a_lan", || {
         let (network, client, lan) = home();

@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 use crate::support::{FAST, Lab, PATIENCE, PROTOCOL, assert_refused, receive, wait};
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn each_socket_gets_only_its_own_datagrams_as_root() {
     let lab = Lab::with_mdp(FAST, |_| {});
     let (client, stranger) = (lab.bind(1, 0), lab.bind(1, 0));
@@ -38,7 +38,7 @@ fn each_socket_gets_only_its_own_datagrams_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn invalid_calls_are_refused_with_a_remedy_as_root() {
     let lab = Lab::with_mdp(FAST, |_| {});
     assert_refused(lab.open(1, "other\n"), RefusalCode::UnknownProtocol, "start its control daemon, or use one of mdp");
@@ -89,7 +89,7 @@ impl Protocol for Recorded {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn the_daemon_is_asked_for_calls_and_never_for_packets_as_root() {
     let (lab, (record, calls)) = (Lab::new(FAST, |_| {}), mpsc::channel());
     lab.serve(1, registration(NAME, PROTOCOL), Recorded(Ports::new(1), record));
@@ -115,7 +115,7 @@ fn the_daemon_is_asked_for_calls_and_never_for_packets_as_root() {
 }
 
 #[tokio::test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 async fn tokio_waits_for_datagrams_and_for_the_end_as_root() {
     let mut lab = Lab::with_mdp(FAST, |_| {});
     let (client, server) = (lab.bind(1, 0), lab.bind(2, 7));

@@ -21,7 +21,7 @@ fn groups(config: &mut SocketsConfig) {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn daemons_and_programs_need_their_group_and_no_privilege_as_root() {
     let lab = Lab::new(FAST, groups);
     let refusal = fail(&mut lab.mdp(1, USERS, "daemon 1"));
@@ -34,7 +34,7 @@ fn daemons_and_programs_need_their_group_and_no_privilege_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn invalid_registrations_disturb_no_other_protocol_as_root() {
     let lab = Lab::with_mdp(FAST, |_| {});
     let (client, server) = (lab.bind(1, 0), lab.bind(2, 7));
@@ -57,7 +57,7 @@ fn invalid_registrations_disturb_no_other_protocol_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_daemon_that_hangs_stops_only_calls_of_its_protocol_as_root() {
     let lab = Lab::new(FAST, groups);
     let daemon = Process::start(&mut lab.mdp(1, "60010,60020", "daemon 1"));
@@ -80,7 +80,7 @@ fn a_daemon_that_hangs_stops_only_calls_of_its_protocol_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_daemon_that_dies_takes_its_sockets_along_as_root() {
     let mut lab = Lab::new(FAST, groups);
     lab.serve(2, registration(NAME, PROTOCOL), Ports::new(2));
@@ -110,7 +110,7 @@ fn a_daemon_that_dies_takes_its_sockets_along_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_flood_of_requests_stops_only_its_user_as_root() {
     let lab = Lab::with_mdp(FAST, |_| {});
     let connect = || {

@@ -22,7 +22,7 @@ fn set_option(socket: &impl AsRawFd, level: i32, name: i32, value: &[u8]) {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn only_valid_headers_with_the_own_source_leave_as_root() {
     let mut lab = Lab::with_mdp(FAST, |_| {});
     let (victim, server) = (lab.bind(1, 0), lab.bind(2, 7));
@@ -74,7 +74,7 @@ fn only_valid_headers_with_the_own_source_leave_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn protocols_with_equal_addresses_stay_apart_as_root() {
     let lab = Lab::with_mdp(FAST, |_| {});
     let bind = |host: u32| {
@@ -114,7 +114,7 @@ fn random_filter(random: &mut StdRng) -> Vec<Instruction> {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn filters_decide_as_the_kernels_own_classic_bpf_as_root() {
     let lab = Lab::new(FAST, |config| config.tunnel = Some("10.0.0.2:51700".parse().unwrap()));
     let (mut random, mut verdicts) = (StdRng::seed_from_u64(1), [0, 0]);

@@ -14,7 +14,7 @@ fn program(lab: &Lab, language: &str, name: &str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_c_program_speaks_the_protocol_of_a_python_daemon_as_root() {
     let lab = Lab::new(FAST, |_| {});
     // Cargo puts the library beside this test.

@@ -32,7 +32,7 @@ fn fill_with_datagrams(socket: &Socket, to: Address) -> usize {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_metalink_keeps_its_rate_and_its_queues_their_shares_as_root() {
     const RATE: u64 = 300_000;
     let lab = Lab::with_mdp(RATE, |_| {});
@@ -50,7 +50,7 @@ fn a_metalink_keeps_its_rate_and_its_queues_their_shares_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_new_rate_applies_to_queued_packets_even_of_a_closed_socket_as_root() {
     let lab = Lab::with_mdp(STALLED, |_| {});
     let (client, server) = (lab.bind(1, 0), lab.bind(2, 5000));
@@ -67,7 +67,7 @@ fn a_new_rate_applies_to_queued_packets_even_of_a_closed_socket_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn a_program_that_floods_delays_no_other_as_root() {
     // The flood takes a minute, and `mdp send` gives up after 10.
     let lab = Lab::with_mdp(50_000, |_| {});
@@ -78,7 +78,7 @@ fn a_program_that_floods_delays_no_other_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn legacy_traffic_gets_what_the_metalink_leaves_as_root() {
     let lab = Lab::with_mdp(450_000, |config| config.access_lan.as_mut().unwrap().link_rate = Some(600_000));
     let bind = |host: u32| lab.host(host).namespace.run(|| UdpSocket::bind("0.0.0.0:5000").unwrap()).unwrap();
@@ -106,7 +106,7 @@ fn legacy_traffic_gets_what_the_metalink_leaves_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn sockets_move_between_the_metalink_and_the_tunnel_as_root() {
     let service = SocketAddrV4::new(lab::address(2), 51700);
     let lab = Lab::with_mdp(FAST, |config| config.tunnel = Some(service));
@@ -141,7 +141,7 @@ fn sockets_move_between_the_metalink_and_the_tunnel_as_root() {
 }
 
 #[test]
-#[ignore = "needs root; make test runs it there"]
+#[ignore = "needs root"]
 fn each_packet_of_a_flood_into_the_tunnel_is_counted_as_root() {
     const FLOOD: u64 = 20_000;
     let service = SocketAddrV4::new(lab::address(2), 51700);

@@ -22,7 +22,7 @@ const PROGRAMS: [&str; 12] = [
 ];
 
 #[tokio::test]
-#[ignore = "needs simple_switch_grpc on PATH; make test runs it there"]
+#[ignore = "needs simple_switch_grpc"]
 async fn the_embedded_switch_equals_bmv2_for_generated_cases() {
     let bmv2 = on_path("simple_switch_grpc").expect("simple_switch_grpc (BMv2) is on PATH");
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../softswitch/tests/programs");

@@ -72,7 +72,7 @@ async fn the_embedded_switch_survives_behaviour_that_bmv2_leaves_undefined() {
 }
 
 #[tokio::test]
-#[ignore = "needs simple_switch_grpc on PATH; make test runs it there"]
+#[ignore = "needs simple_switch_grpc"]
 async fn bmv2_passes_all_packet_tests() {
     let bmv2 = on_path("simple_switch_grpc").expect("simple_switch_grpc (BMv2) is on PATH");
     assert_eq!(failures(&directory(), &Kind::Bmv2(bmv2), &NOT_ON_BMV2).await, [""; 0]);

@@ -1,0 +1,155 @@
+"""`make test` and `make check`: the two tiers of tests and checks.
+
+A failed step does not stop the others. The last line has the counts of all tests, and the exit status is 0 only if
+none failed. The output of each step is in target/test-logs.
+"""
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import rust
+import tools
+from steps import Counts, Report, Skipped, Step, doctests, plain, tap
+from tools import PYTHON, ROOT
+
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+DMUX = TARGET / "debug" / "dmux"
+# Without examples, which clippy compiles.
+BUILD_TESTS = ["test", "--workspace", "--lib", "--bins", "--tests", "--no-run"]
+BUILD_DMUX = ["build", "--bin", "dmux"]
+
+
+def tests() -> list[Step]:
+    """The steps of `make test` besides the Rust test binaries."""
+    ptf: list[str | Path] = [PYTHON, "ptf-tests/run.py", "--dmux", DMUX]
+    # The PTF runs generate these stubs.
+    descriptors: list[str | Path] = [PYTHON, "proto/check_descriptors.py", "ptf-tests/build/stubs", tools.PUBLISHED]
+    return [
+        Step("P4 lock", [sys.executable, "p4src/check_lock.py"]),
+        Step("test runner", [sys.executable, "testing/runner/test_steps.py"], plain),
+        Step("PTF", ptf, plain, prepare=tools.install_ptf),
+        Step("PTF, many flows", [*ptf, "--flow-addresses", "16", "test_group"], plain, prepare=tools.install_ptf),
+        Step("PTF, P4Runtime messages", descriptors, plain, prepare=tools.install_ptf),
+        Step("documentation", ["cargo", "test", "--workspace", "--doc", "--locked"], doctests),
+    ]
+
+
+def lints() -> list[Step]:
+    """The steps of `make check` that need no build."""
+    files = tools.python_files()
+    ruff: list[str | Path] = [PYTHON, "-m", "ruff", "--config", "testing/python/ruff.toml"]
+    mypy: list[str | Path] = [PYTHON, "-m", "mypy", "--config-file", "testing/python/mypy.ini"]
+    typed = [file for file in files if not tools.is_test(file)]
+    # One run for each folder, because scripts of different folders may have the same name.
+    folders = sorted({file.parent for file in typed})
+    return [
+        Step("format", ["cargo", "fmt", "--all", "--check"]),
+        Step("Python format", [*ruff, "format", "--no-cache", "--diff", *files], prepare=tools.install_linters),
+        Step("Python lints", [*ruff, "check", "--no-cache", *files], prepare=tools.install_linters),
+        *(
+            Step(f"Python types, {at}", [*mypy, *(f for f in typed if f.parent == at)], prepare=tools.install_linters)
+            for at in folders
+        ),
+        dashboard("dashboard lints and types", ["run", "check"]),
+        Step("alert rules", ["promtool", "test", "rules", "deploy/monitoring/alerts_test.yml"], needs=["promtool"]),
+        Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]),
+    ]
+
+
+def dashboard(name: str, arguments: Sequence[str]) -> Step:
+    command = ["npm", "--silent", *arguments]
+    return Step(name, command, folder=tools.DASHBOARD, needs=["npm"], prepare=tools.install_node_modules)
+
+
+def checks() -> list[Step]:
+    """The steps of `make check` that run `dmux` with other programs."""
+    browser = Step(
+        "dashboard in a browser",
+        ["npm", "--silent", "test"],
+        tap,
+        tools.DASHBOARD,
+        {"DMUX": str(DMUX)},
+        needs=["npm", "chromium"],
+        prepare=tools.install_node_modules,
+    )
+    package: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", DMUX]
+    return [browser, Step("package", package, plain, needs=["root", "cargo-deb", "debootstrap", "systemd-nspawn"])]
+
+
+def run_all(report: Report, steps: Iterable[Step]) -> None:
+    for step in steps:
+        if missing := tools.missing(step.needs):
+            report.add(step.name, Counts(skipped=[Skipped("the whole step", "needs " + " and ".join(missing))]))
+        else:
+            report.run(step)
+
+
+def ignored_tests(report: Report, binaries: Iterable[rust.Binary], is_check: bool) -> Iterable[Step]:
+    """The steps that run the tests which need root or other programs. Reports those that will not run."""
+    for binary in binaries:
+        runnable = []
+        for test in binary.ignored_tests():
+            needs = rust.needs(test)
+            if needs is None:
+                report.say("FAILED", f'{binary.name}: {test.name}: write #[ignore = "needs root and PROGRAM"]')
+                report.add(binary.name, Counts(failed=1))
+            elif not is_check:
+                report.add(binary.name, Counts(skipped=[Skipped(test.name, f"{test.reason}; in `make check`")]))
+            elif tools.missing(needs):
+                report.add(binary.name, Counts(skipped=[test]))
+            else:
+                runnable.append(test.name)
+        if runnable:
+            yield binary.step(ROOT, f"{binary.name}, with root or other programs", ["--ignored", "--exact", *runnable])
+
+
+def cargo_environment() -> dict[str, str]:
+    """The environment with the variables of .cargo/config.toml, which cargo would give to the tests."""
+    section = (ROOT / ".cargo" / "config.toml").read_text().partition("[env]\n")[2]
+    return {**dict(re.findall(r'^(\w+) = "(.*)"$', section, re.MULTILINE)), **os.environ}
+
+
+def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
+    def selected(steps: Iterable[Step], tier: str) -> list[Step]:
+        return [step for step in steps if tier in tiers and only in step.name]
+
+    run_all(report, selected(lints(), "check"))
+    later = selected(tests(), "test")
+    last = selected(checks(), "check")
+    binaries: list[rust.Binary] | None = []
+    if not only or only.startswith("Rust"):
+        binaries = rust.build(report, BUILD_TESTS)
+    elif later or last:
+        binaries = rust.build(report, BUILD_DMUX)
+    if binaries is None:
+        return
+    binaries = [binary for binary in binaries if only in binary.name]
+    ordinary = [binary for binary in binaries if "test" in tiers and binary.names() != binary.names("--ignored")]
+    with ThreadPoolExecutor(1) as background:
+        computing = background.submit(run_all, report, [b.ordinary_tests(ROOT) for b in ordinary if b.is_computing()])
+        run_all(report, [binary.ordinary_tests(ROOT) for binary in ordinary if not binary.is_computing()])
+        run_all(report, later)
+        run_all(report, ignored_tests(report, binaries, "check" in tiers))
+        run_all(report, last)
+        computing.result()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="testing/runner", description=__doc__)
+    parser.add_argument("tiers", nargs="+", choices=["test", "check"])
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the steps whose name contains this")
+    options = parser.parse_args()
+    report = Report(ROOT, TARGET / "test-logs", cargo_environment())
+    run_tiers(report, options.tiers, options.only)
+    if report.total == Counts():
+        parser.error(f"no step of {' or '.join(options.tiers)} has {options.only!r} in its name; see CONTRIBUTING.md")
+    return report.close()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

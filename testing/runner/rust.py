@@ -1,0 +1,85 @@
+"""Builds the Rust tests, and makes a step of each test binary."""
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
+
+# Test binaries that only compute: no test in them waits for a socket or a real clock. They run beside the others, at
+# the lowest priority.
+COMPUTING = ("controller/core", "controller/routing", "softswitch/pipeline", "testing/conformance", "testing/simtest")
+# Tests at once, for each processor, in the other binaries. Their tests mostly wait.
+WAITING_TESTS_PER_PROCESSOR = 4
+# The reason in `#[ignore = "needs root and nginx"]`.
+NEEDS = re.compile(r"^needs (.+)$")
+
+
+@dataclass(frozen=True)
+class Binary:
+    """A compiled test binary."""
+
+    name: str
+    path: Path
+    # The folder of its crate, relative to the repository's root.
+    folder: Path
+
+    def is_computing(self) -> bool:
+        return self.folder.as_posix() in COMPUTING
+
+    def step(self, root: Path, name: str, arguments: Sequence[str]) -> Step:
+        """Runs the binary as `cargo test` does."""
+        priority = ["nice", "-n", "19"] if self.is_computing() else []
+        environment = {"CARGO_MANIFEST_DIR": str(root / self.folder)}
+        return Step(name, [*priority, self.path, *arguments], libtest, self.folder, environment)
+
+    def ordinary_tests(self, root: Path) -> Step:
+        threads = len(os.sched_getaffinity(0)) * (1 if self.is_computing() else WAITING_TESTS_PER_PROCESSOR)
+        return self.step(root, self.name, ["--test-threads", str(threads)])
+
+    def names(self, *options: str) -> list[str]:
+        listed = subprocess.check_output([self.path, "--list", "--format", "terse", *options], text=True)
+        return [line.removesuffix(": test") for line in listed.splitlines()]
+
+    def ignored_tests(self) -> list[Skipped]:
+        names = self.names("--ignored")
+        if not names:
+            return []
+        # Only a run prints the reasons. It runs nothing, because all these tests are ignored.
+        output = subprocess.check_output([self.path, "--exact", *names], text=True)
+        return [Skipped(name, reason) for name, reason in LIBTEST_IGNORED.findall(output)]
+
+
+def needs(ignored: Skipped) -> list[str] | None:
+    """The needs that the reason of an ignored test names. None if it has another form."""
+    found = NEEDS.match(ignored.reason)
+    return found[1].split(" and ") if found else None
+
+
+def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
+    """Runs cargo. Returns the test binaries that it has built; None if it fails."""
+    command = ["cargo", *arguments, "--locked", "--quiet", "--message-format", "json-render-diagnostics"]
+    binaries = []
+    report.say("...", "building: cargo " + " ".join(arguments))
+    with (
+        report.running("building") as progress,
+        subprocess.Popen(command, cwd=report.root, stdout=subprocess.PIPE, text=True) as cargo,
+    ):
+        messages = map(json.loads, cargo.stdout or [])
+        artifacts = (message for message in messages if message["reason"] == "compiler-artifact")
+        for count, artifact in enumerate(artifacts, 1):
+            target = artifact["target"]
+            progress(f"building: {count} crates, the last one {target['name']}")
+            if artifact["profile"]["test"]:
+                folder = Path(artifact["manifest_path"]).parent.relative_to(report.root)
+                kind = target["name"] if target["kind"] == ["test"] else target["kind"][0]
+                binaries.append(Binary(f"Rust {folder} ({kind})", Path(artifact["executable"]), folder))
+    if cargo.returncode:
+        report.add("build", Counts(failed=1))
+        return None
+    report.say("ok", "build")
+    return sorted(binaries, key=lambda binary: binary.name)

@@ -1,0 +1,202 @@
+"""Runs steps, reads the counts of their tests from their output, and reports progress and failures."""
+
+import re
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+# Seconds between the lines that name the running steps.
+HEARTBEAT = 60
+# Lines of a failed step's output that are printed. Its log has all.
+MAX_FAILURE_LINES = 200
+
+LIBTEST_SUMMARY = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed;", re.MULTILINE)
+LIBTEST_IGNORED = re.compile(r"^test (.+) \.\.\. ignored(?:, (.*))?$", re.MULTILINE)
+PLAIN_SUMMARY = re.compile(r"^(?:\w+: )?(\d+) passed, (\d+) failed(?:, (\d+) skipped)?$", re.MULTILINE)
+TAP_SUMMARY = re.compile(r"^# pass (\d+)\n# fail (\d+)\n# cancelled (\d+)$", re.MULTILINE)
+TAP_SKIPPED = re.compile(r"^ *ok \d+ - (.+) # SKIP ?(.*)$", re.MULTILINE)
+FIRST_FAILURE = re.compile(r"^(failures:| *not ok |FAIL|ERROR|error)", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Skipped:
+    """Tests that did not run."""
+
+    name: str
+    reason: str
+    count: int = 1
+
+
+@dataclass
+class Counts:
+    """The results of tests. A check without tests, such as a linter, counts as one."""
+
+    passed: int = 0
+    failed: int = 0
+    skipped: list[Skipped] = field(default_factory=list)
+
+
+def one_check(_output: str) -> Counts:
+    """A step that has only its exit status."""
+    return Counts(passed=1)
+
+
+def libtest(output: str) -> Counts:
+    """One test binary of Rust. Earlier summaries are those of tests that ran themselves again in a namespace."""
+    summaries = LIBTEST_SUMMARY.findall(output)
+    return Counts(*map(int, summaries[-1])) if summaries else Counts(failed=1)
+
+
+def doctests(output: str) -> Counts:
+    """The examples in the documentation of several crates."""
+    summaries = LIBTEST_SUMMARY.findall(output)
+    return Counts(
+        passed=sum(int(passed) for passed, _ in summaries),
+        failed=sum(int(failed) for _, failed in summaries),
+        skipped=[Skipped(name, reason or "marked `ignore`") for name, reason in LIBTEST_IGNORED.findall(output)],
+    )
+
+
+def plain(output: str) -> Counts:
+    """A script that ends with "N passed, N failed". If it adds "N skipped", the line before has the reason."""
+    summaries = list(PLAIN_SUMMARY.finditer(output))
+    if not summaries:
+        return Counts(failed=1)
+    passed, failed, skipped = (int(number or 0) for number in summaries[-1].groups())
+    reason = output[: summaries[-1].start()].strip().rpartition("\n")[2]
+    return Counts(passed, failed, [Skipped(f"{skipped} tests", reason, skipped)] if skipped else [])
+
+
+def tap(output: str) -> Counts:
+    """The test runner of Node.js."""
+    summary = TAP_SUMMARY.search(output)
+    if not summary:
+        return Counts(failed=1)
+    passed, failed, cancelled = map(int, summary.groups())
+    return Counts(passed, failed + cancelled, [Skipped(*found) for found in TAP_SKIPPED.findall(output)])
+
+
+@dataclass(frozen=True)
+class Step:
+    """A command, and the function that reads its results."""
+
+    name: str
+    command: Sequence[str | Path]
+    read: Callable[[str], Counts] = one_check
+    # Relative to the repository's root.
+    folder: Path = Path()
+    environment: Mapping[str, str] = field(default_factory=dict)
+    # Programs on PATH, or "root".
+    needs: Sequence[str] = ()
+    # Installs tools. It may raise OSError or CalledProcessError.
+    prepare: Callable[[], None] | None = None
+
+
+class Report:
+    """Runs steps, from any thread, and sums their results."""
+
+    def __init__(self, root: Path, logs: Path, environment: Mapping[str, str]) -> None:
+        self.root = root
+        self.logs = logs
+        self.environment = environment
+        self.total = Counts()
+        self.failed_steps: list[str] = []
+        self._began = time.monotonic()
+        self._lock = threading.Lock()
+        self._running: dict[str, str] = {}
+        logs.mkdir(parents=True, exist_ok=True)
+        threading.Thread(target=self._heartbeat, daemon=True).start()
+
+    def say(self, mark: str, text: str) -> None:
+        minutes, seconds = divmod(int(time.monotonic() - self._began), 60)
+        with self._lock:
+            print(f"{minutes:3}:{seconds:02}  {mark:6}  {text}", flush=True)
+
+    @contextmanager
+    def running(self, name: str) -> Iterator[Callable[[str], None]]:
+        """Shows a step in the heartbeat. Yields a function that replaces its text there."""
+        self._running[name] = name
+        try:
+            yield lambda text: self._running.update({name: text})
+        finally:
+            del self._running[name]
+
+    def _heartbeat(self) -> None:
+        while True:
+            time.sleep(HEARTBEAT)
+            self.say("...", "; ".join(self._running.copy().values()))
+
+    def run(self, step: Step) -> None:
+        began = time.monotonic()
+        log = self.logs / (re.sub(r"\W+", "-", step.name).strip("-") + ".log")
+        with self.running(step.name), log.open("w") as output:
+            try:
+                if step.prepare:
+                    step.prepare()
+                status = subprocess.call(
+                    step.command,
+                    cwd=self.root / step.folder,
+                    env={**self.environment, **step.environment},
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                )
+            except (OSError, subprocess.CalledProcessError) as error:
+                print(f"error: {error}", file=output)
+                status = 1
+        text = log.read_text(errors="replace")
+        counts = judge(step, text, status)
+        self.add(step.name, counts)
+        took = f"{time.monotonic() - began:.0f} s"
+        if counts.failed:
+            self.say("FAILED", f"{step.name}: {counts.failed} failed, {took}, {log}\n{failure_lines(text)}\n")
+        elif step.read is one_check:
+            self.say("ok", f"{step.name}, {took}")
+        else:
+            self.say("ok" if counts.passed else "-", f"{step.name}: {counts.passed} passed, {took}")
+
+    def add(self, step: str, counts: Counts) -> None:
+        with self._lock:
+            self.total.passed += counts.passed
+            self.total.failed += counts.failed
+            self.total.skipped += [Skipped(f"{step}: {s.name}", s.reason, s.count) for s in counts.skipped]
+            if counts.failed:
+                self.failed_steps.append(step)
+
+    def close(self) -> int:
+        """Prints what did not run, what failed, and the counts. Returns the exit status."""
+        print("\n".join(["", *summary_lines(self.total, self.failed_steps)]), flush=True)
+        return 1 if self.total.failed else 0
+
+
+def judge(step: Step, output: str, status: int) -> Counts:
+    """A step also fails if it ends badly without a failed test, or if it reports no test at all."""
+    counts = step.read(output)
+    is_empty = not counts.passed and not counts.skipped
+    if status and step.read is one_check:
+        return Counts(failed=1)
+    if (status or is_empty) and not counts.failed:
+        counts.failed = 1
+    return counts
+
+
+def failure_lines(output: str) -> str:
+    """The output from its first failure on, or else its end."""
+    first = FIRST_FAILURE.search(output)
+    if first:
+        return "\n".join(output[first.start() :].splitlines()[:MAX_FAILURE_LINES])
+    return "\n".join(output.splitlines()[-MAX_FAILURE_LINES:])
+
+
+def summary_lines(total: Counts, failed_steps: Sequence[str]) -> Iterable[str]:
+    for reason in sorted({skipped.reason for skipped in total.skipped}):
+        yield f"not run ({reason}):"
+        yield from sorted(f"    {skipped.name}" for skipped in total.skipped if skipped.reason == reason)
+    if failed_steps:
+        yield "failed steps: " + ", ".join(failed_steps)
+    skipped = sum(skipped.count for skipped in total.skipped)
+    yield f"{total.passed} passed, {total.failed} failed" + (f", {skipped} skipped" if skipped else "")
