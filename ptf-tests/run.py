@@ -107,7 +107,7 @@ def run_target(name: str, arguments, results) -> None:
             namespace.make_veth(f"veth{port}", f"ptf{port}", VETH_MTU)
         with tempfile.TemporaryDirectory(prefix="dmux-ptf-") as scratch:
             log = Path(scratch) / "switch.log"
-            with targets.Target(name, arguments.dmux, {p: f"veth{p}" for p in PORTS}, log) as target:
+            with targets.Target(name, arguments.dmux, {p: f"veth{p}" for p in PORTS}, log, arguments.tiered) as target:
                 output, status = run_ptf(target, arguments, scratch)
                 counts = count(output, status)
                 if target.died:
@@ -147,6 +147,9 @@ def main() -> int:
                         help="what goes before .json and .p4info.txtpb (%(default)s)")
     parser.add_argument("--flow-addresses", type=int, choices=(1, 2, 4, 8, 16), default=1,
                         help="gateway addresses for flows of anycast groups, for which the program gets registers (%(default)s)")
+    parser.add_argument("--tiered", action="store_true",
+                        help="let the embedded switch interpret the program at first, as it does by default; without this "
+                             "flag all packets run as machine code")
     parser.add_argument("tests", nargs="*", help="tests to run, as PTF names them: test_route, test_route.Ecmp (default: all)")
     arguments = parser.parse_args()
 

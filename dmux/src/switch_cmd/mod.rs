@@ -85,6 +85,11 @@ pub struct SwitchArgs {
     /// Turn off the flow cache and the compilation of hot paths. Affects speed only.
     #[arg(long)]
     no_flow_cache: bool,
+    /// Compile a program to machine code while it is loaded. Affects speed only.
+    ///
+    /// By default a program is interpreted at once, and compiled in the background after some thousand packets.
+    #[arg(long)]
+    compile_at_load: bool,
     /// Capture all frames of every port: DIR/NAME_in.pcap and DIR/NAME_out.pcap.
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = ".")]
     pcap: Option<PathBuf>,
@@ -141,6 +146,9 @@ pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         .flow_cache(if args.no_flow_cache { FlowCaching::Off } else { FlowCaching::On })
         .workers(workers(args.workers, args.use_files.is_some()))
         .observe(Observe { capture_dir: args.pcap, dump_bytes: args.dump_packet_data });
+    if args.compile_at_load {
+        builder = builder.compile_at_load();
+    }
     let ports = args.ports.len();
     for port in args.ports {
         builder = builder.port(if args.use_files.is_some() { port_of_files(port)? } else { port });

@@ -80,6 +80,8 @@ fn read_p4info(path: &Path) -> anyhow::Result<v1::P4Info> {
 
 #[cfg(test)]
 mod tests {
+    use dmux_softswitch::pipeline::{Program, Target};
+
     use super::*;
 
     fn read(prefix: &Path) -> anyhow::Result<Option<(v1::P4Info, Vec<u8>)>> {
@@ -92,7 +94,7 @@ mod tests {
         let (p4info, json) = read(&dir.path().join("gateway-16")).unwrap().unwrap();
         let flows = p4info.registers.iter().find(|r| r.preamble.as_ref().unwrap().name == "flow_client").unwrap();
         assert_eq!(flows.size, 2_097_152);
-        dmux_softswitch::pipeline::Program::compile(&json).unwrap();
+        Program::compile_tiered(&json, Target::default()).unwrap();
         let error = read(&dir.path().join("gateway")).unwrap_err().to_string();
         assert!(error.contains("gateway.json") && error.contains("gateway.p4info.txtpb"), "{error}");
     }

@@ -13,7 +13,7 @@ use super::device_config;
 use super::error::Refused;
 use super::key::EntryKey;
 use super::replication::ReplicationEntries;
-use crate::pipeline::{Clock, Dataplane, Outcome, Program, TableIx, Target};
+use crate::pipeline::{Clock, Dataplane, LoadError, Outcome, Program, TableIx, Target};
 use crate::ports::tx::AllPortCounters;
 
 /// Maximum length of an entry's metadata, which the switch stores for the controller.
@@ -57,6 +57,9 @@ impl EntryMetadata {
 /// A table and the key of an entry. `None` is the default entry.
 pub(super) type EntryId = (TableIx, Option<EntryKey>);
 
+/// [`Program::compile_for`] or [`Program::compile_tiered`].
+pub(crate) type Compile = fn(&[u8], Target) -> Result<Arc<Program>, LoadError>;
+
 /// A loaded configuration, with all state written since.
 pub struct ForwardingPipeline {
     /// The program with its tables, counters and meters.
@@ -81,6 +84,16 @@ impl ForwardingPipeline {
     /// INVALID_ARGUMENT with the reason: no P4Info, no program, a program that is not BMv2 JSON or uses an unsupported
     /// feature, or a P4Info that does not match the program.
     pub fn new(config: v1::ForwardingPipelineConfig, clock: Arc<dyn Clock>, target: Target) -> Result<Self, Refused> {
+        Self::compiled_by(Program::compile_for, config, clock, target)
+    }
+
+    /// As [`new`](Self::new), with a choice of the compiler.
+    pub(crate) fn compiled_by(
+        compile: Compile,
+        config: v1::ForwardingPipelineConfig,
+        clock: Arc<dyn Clock>,
+        target: Target,
+    ) -> Result<Self, Refused> {
         let p4info = config.p4info.as_ref().ok_or_else(|| Refused::invalid("the configuration has no P4Info"))?;
         let json = device_config::program(&config.p4_device_config);
         if json.is_empty() {
@@ -88,7 +101,7 @@ impl ForwardingPipeline {
                 "the configuration has no p4_device_config: send the BMv2 JSON of the program",
             ));
         }
-        let program = Program::compile_for(&json, target)
+        let program = compile(&json, target)
             .map_err(|e| Refused::invalid(format!("the p4_device_config cannot be loaded: {e}")))?;
         drop(json);
         let binding = Binding::new(p4info, &program)?;

@@ -8,9 +8,9 @@ use std::ffi::c_void;
 pub(crate) const RECEIVED: u32 = u32::MAX;
 
 /// `run(machine, slots, frame, frame length, flow's record, instruction to start at)`
-pub(super) type Run = extern "C" fn(*mut c_void, *mut u64, *const u8, u64, *mut u64, u64);
+pub(super) type Run = unsafe extern "C" fn(*mut c_void, *mut u64, *const u8, u64, *mut u64, u64);
 /// `emit(slots, frame, frame length, out) -> bytes of all emitted headers`
-pub(super) type Emit = extern "C" fn(*const u64, *const u8, u64, *mut u8) -> u64;
+pub(super) type Emit = unsafe extern "C" fn(*const u64, *const u8, u64, *mut u8) -> u64;
 
 /// The machine code of one program.
 #[derive(Debug)]
@@ -18,6 +18,8 @@ pub(crate) struct MachineCode {
     pub(super) run: Run,
     /// `None` if an emitted header may have a varbit.
     pub(super) emit: Option<Emit>,
+    /// Maximum bytes that `emit` writes.
+    pub(super) header_bytes: usize,
     /// The instructions at which a packet may continue, in ascending order.
     pub(super) entries: Vec<u32>,
     /// Number of slots that need not be cleared for a [`RECEIVED`] packet.
@@ -29,12 +31,14 @@ pub(crate) struct MachineCode {
 pub(crate) const MISSED: u64 = u64::MAX;
 
 /// `run(machine, slots, frame, frame length, flow's record, out) -> bytes of all emitted headers, or MISSED`
-pub(super) type RunHot = extern "C" fn(*mut c_void, *mut u64, *const u8, u64, *mut u64, *mut u8) -> u64;
+pub(super) type RunHot = unsafe extern "C" fn(*mut c_void, *mut u64, *const u8, u64, *mut u64, *mut u8) -> u64;
 
 /// The machine code of a program's [hot paths](super::hot_paths).
 #[derive(Debug)]
 pub(crate) struct HotCode {
     pub(super) run: RunHot,
+    /// Maximum bytes that `run` writes.
+    pub(super) header_bytes: usize,
     pub(super) _memory: CodeMemory,
 }
 
@@ -43,7 +47,10 @@ impl HotCode {
     /// in bytes; `None` if the packet takes another path. Only the machine and the slots have changed then.
     ///
     /// # Safety
-    /// As for [`MachineCode::run`]. `out` has room for all headers of the program.
+    /// As for [`MachineCode::run`].
+    ///
+    /// # Panics
+    /// `out` has no room for all headers of the program.
     #[inline]
     pub(crate) unsafe fn run(
         &self,
@@ -53,7 +60,9 @@ impl HotCode {
         record: *mut u64,
         out: &mut [u8],
     ) -> Option<usize> {
-        let length = (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, out.as_mut_ptr());
+        let out = out[..self.header_bytes].as_mut_ptr();
+        // SAFETY: `out` has room for all headers, and the caller guarantees the other pointers.
+        let length = unsafe { (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, out) };
         (length != MISSED).then_some(length as usize)
     }
 }
@@ -81,7 +90,7 @@ impl MachineCode {
     /// Runs a packet from an instruction or [`RECEIVED`] to its end. False if `from` is not an entry point.
     ///
     /// # Safety
-    /// `machine` is the [`Machine`](super::exec::interpreter::Machine) that runs the packet, with those slots and that
+    /// `machine` is a [`Machine`](super::exec::interpreter::Machine) of this code's program, with those slots and that
     /// frame, and `record` is the cursor that its flow cache has returned for the packet.
     #[inline]
     pub(crate) unsafe fn run(
@@ -94,16 +103,25 @@ impl MachineCode {
     ) -> bool {
         let is_entry = from == RECEIVED || self.entries.binary_search(&from).is_ok();
         if is_entry {
-            (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, from.into());
+            // SAFETY: `from` is an entry point, and the caller guarantees the pointers.
+            unsafe { (self.run)(machine, slots, frame.as_ptr(), frame.len() as u64, record, from.into()) };
         }
         is_entry
     }
 
-    /// Writes the emitted headers into `out`, which has room for all headers of the program. Returns their length in
-    /// bytes.
+    /// Writes the emitted headers into `out`. Returns their length in bytes; `None` if the deparser has no machine code.
+    ///
+    /// # Safety
+    /// `slots` are those of a packet that this code's program has parsed from `frame`, because headers are copied from
+    /// the positions in them.
+    ///
+    /// # Panics
+    /// `out` has no room for all headers of the program.
     #[inline]
-    pub(crate) fn emit(&self, slots: *const u64, frame: &[u8], out: &mut [u8]) -> Option<usize> {
+    pub(crate) unsafe fn emit(&self, slots: *const u64, frame: &[u8], out: &mut [u8]) -> Option<usize> {
         let emit = self.emit?;
-        Some(emit(slots, frame.as_ptr(), frame.len() as u64, out.as_mut_ptr()) as usize)
+        let out = out[..self.header_bytes].as_mut_ptr();
+        // SAFETY: `out` has room for all headers, and the caller guarantees the slots and the frame.
+        Some(unsafe { emit(slots, frame.as_ptr(), frame.len() as u64, out) } as usize)
     }
 }

@@ -38,6 +38,7 @@ pub mod replication;
 mod steps;
 mod tables;
 mod target;
+mod tiering;
 mod tree;
 
 pub use entry::{
@@ -61,6 +62,7 @@ pub use program::Program;
 pub use queues::EgressQueues;
 pub use tables::{Clock, Dataplane, Idled, Txn};
 pub use target::{DEFAULT_DROP_PORT, MAX_PRIORITIES, Target};
+pub use tiering::COMPILE_AFTER_PACKETS;
 
 #[doc(hidden)]
 pub use crate::compat::pipeline::*;

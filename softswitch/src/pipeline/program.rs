@@ -8,11 +8,11 @@ use super::info::{
     ValueSetInfo,
 };
 use super::layout::{Field, Header, Named, Slot, Stack};
-use super::machine_code::MachineCode;
 use super::marks::Mark;
 use super::ops::{ActionTargets, ChecksumOp, HashOp, KeyPart, Lookahead, Op, Select, TableRuntime};
 use super::steps::Steps;
 use super::target::Target;
+use super::tiering::TieredCode;
 use super::tree::{Slow, SlowExtract};
 use std::collections::HashSet;
 
@@ -160,8 +160,7 @@ pub struct Program {
     pub(crate) consts: Vec<(Slot, u64)>,
     /// The layout of lookups and hashes in the records of the flow cache.
     pub(crate) steps: Steps,
-    /// The machine code, where it could be generated.
-    pub(crate) native: Option<MachineCode>,
+    pub(crate) native: TieredCode,
     pub(crate) hot_paths: HotPaths,
     /// The target that the program was compiled for.
     pub(crate) target: Target,
@@ -192,6 +191,11 @@ impl Program {
             Op::Multicast { t } | Op::Cloned { t } | Op::CloneEgress { t } => Some(*t),
             _ => None,
         })
+    }
+
+    /// Maximum length of all emitted headers.
+    pub(crate) fn max_header_bytes(&self) -> usize {
+        self.deparse.iter().map(|h| self.headers[*h].most_bytes()).sum()
     }
 
     /// Slots that are 0 at `start`: all fields, except for those that the target sets.

@@ -20,7 +20,6 @@ use super::arbitration::StreamId;
 use super::control::{Control, role_name};
 use super::idle;
 use super::listener::{Connection, connections};
-use crate::entities::config::ForwardingPipeline;
 use crate::entities::error::{Refused, batch_status};
 
 /// The version of the specification that Capabilities reports.
@@ -245,7 +244,7 @@ fn set_pipeline(
     let saved = || control.saved.lock();
     let verified = || {
         let config = config.clone().ok_or_else(|| Refused::invalid("the request has no configuration"))?;
-        let pipeline = ForwardingPipeline::new(config, control.shared.clock(), control.shared.target)?;
+        let pipeline = control.shared.load(config)?;
         // Entries written before the commit may refer to ports, too.
         pipeline.dataplane.set_ports(control.shared.ports());
         Ok::<_, Refused>(Arc::new(pipeline))

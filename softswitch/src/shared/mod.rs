@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tonic::Code;
 
-use crate::entities::config::ForwardingPipeline;
+use crate::entities::config::{Compile, ForwardingPipeline};
 use crate::entities::digest;
 use crate::entities::error::Refused;
 use crate::entities::role::Access;
@@ -92,6 +92,7 @@ pub(crate) struct Shared {
     pub(crate) primaries: ArcSwap<Vec<PrimaryStream>>,
     /// The target options for programs.
     pub(crate) target: Target,
+    compile: Compile,
     /// The packet tracer, if tracing is enabled.
     pub(crate) tracer: Option<Mutex<Tracer>>,
     /// One for each worker, by its index.
@@ -123,6 +124,7 @@ impl Shared {
     pub(crate) fn new(
         cpu_port: PortId,
         target: Target,
+        compile: Compile,
         trace: Option<TraceConfig>,
         workers: usize,
     ) -> io::Result<(Arc<Self>, Receiver<Vec<u8>>)> {
@@ -135,6 +137,7 @@ impl Shared {
             entries_changed: Notify::new(),
             primaries: ArcSwap::default(),
             target,
+            compile,
             tracer: trace.map(Tracer::new).transpose()?.map(Mutex::new),
             worker_stats: (0..workers).map(|_| Mutex::default()).collect(),
             wakers,
@@ -168,9 +171,10 @@ impl Shared {
         self.started.elapsed().as_nanos() as u64
     }
 
-    /// The clock for a pipeline. It is not `self`, because the pipeline would keep it alive.
-    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
-        Arc::new(self.started)
+    /// Makes a pipeline for this switch. It is not yet live.
+    pub(crate) fn load(&self, config: v1::ForwardingPipelineConfig) -> Result<ForwardingPipeline, Refused> {
+        // The clock is not `self`, because the pipeline would keep it alive.
+        ForwardingPipeline::compiled_by(self.compile, config, Arc::new(self.started), self.target)
     }
 
     /// Makes a pipeline the live one.

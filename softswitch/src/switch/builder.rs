@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::{Switch, SwitchError};
-use crate::pipeline::{FlowCaching, MAX_PRIORITIES, Marking, Target};
+use crate::entities::config::Compile;
+use crate::pipeline::{FlowCaching, MAX_PRIORITIES, Marking, Program, Target};
 use crate::ports::carrier::LinkPoller;
 use crate::ports::files::Replay;
 use crate::ports::{Observe, PortId, PortSpec};
@@ -21,6 +22,7 @@ pub struct SwitchBuilder {
     observe: Observe,
     workers: usize,
     target: Target,
+    compile: Compile,
     count_tables: bool,
     caching: FlowCaching,
     trace: Option<TraceConfig>,
@@ -35,6 +37,7 @@ impl SwitchBuilder {
             observe: Observe::default(),
             workers: 1,
             target: Target::default(),
+            compile: Program::compile_tiered,
             count_tables: false,
             caching: FlowCaching::On,
             trace: None,
@@ -86,6 +89,14 @@ impl SwitchBuilder {
         self
     }
 
+    /// Compiles programs to machine code while they are loaded, so that their first packets have full speed. By default
+    /// a program is interpreted at first: see [`Program::compile_tiered`].
+    #[must_use]
+    pub fn compile_at_load(mut self) -> Self {
+        self.compile = Program::compile_for;
+        self
+    }
+
     /// Counts hits and misses of each table, at a cost of about a nanosecond per lookup.
     #[must_use]
     pub fn count_tables(mut self) -> Self {
@@ -119,7 +130,7 @@ impl SwitchBuilder {
         };
         self.observe.check()?;
         let workers = self.workers.clamp(1, MAX_WORKERS);
-        let (shared, packet_outs) = Shared::new(self.cpu_port, target, self.trace, workers)?;
+        let (shared, packet_outs) = Shared::new(self.cpu_port, target, self.compile, self.trace, workers)?;
         let switch = Switch {
             control: Arc::new(Control::new(self.device_id, Arc::clone(&shared))),
             workers: Workers::start(&shared, packet_outs, self.caching)?,

@@ -237,7 +237,7 @@ impl Switch {
     /// The program has an unsupported feature, or the P4Info does not match it.
     pub fn load_pipeline(&self, p4info: P4Info, json: Vec<u8>) -> Result<(), SwitchError> {
         let config = v1::ForwardingPipelineConfig { p4info: Some(p4info), p4_device_config: json, cookie: None };
-        let pipeline = ForwardingPipeline::new(config, self.shared.clock(), self.shared.target)?;
+        let pipeline = self.shared.load(config)?;
         self.shared.commit(Arc::new(pipeline));
         Ok(())
     }

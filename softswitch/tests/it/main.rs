@@ -31,6 +31,7 @@ mod pipeline_queues;
 mod pipeline_registers;
 mod pipeline_support;
 mod pipeline_tables;
+mod pipeline_tiering;
 mod pipeline_trace;
 mod pipeline_wide;
 mod ports_files;

@@ -32,6 +32,7 @@ use super::numbers::ones;
 use super::ops::{ActionTargets, NarrowSelect, Op, Select, SelectFrom, TableAction, TableRuntime};
 use super::program::{Program, StdMeta};
 use super::target::Target;
+use super::tiering::TieredCode;
 use super::tree::{LValue, Slow};
 use actions::ActionSrc;
 use builder::{Builder, Label};
@@ -78,7 +79,7 @@ impl Program {
     /// # Errors
     /// [`LoadError`] names the malformed or unsupported part. A program is never loaded in part.
     pub fn compile(json: &[u8]) -> Result<Arc<Self>, LoadError> {
-        compile(json, true, Target::default())
+        compile(json, Mode::MachineCode, Target::default())
     }
 
     /// As [`compile`](Self::compile), without optimisations: a reference for tests of the optimizer.
@@ -86,7 +87,7 @@ impl Program {
     /// # Errors
     /// As [`compile`](Self::compile).
     pub fn compile_plainly(json: &[u8]) -> Result<Arc<Self>, LoadError> {
-        compile(json, false, Target::default())
+        compile(json, Mode::Plain, Target::default())
     }
 
     /// As [`compile`](Self::compile), with target options. A program with [`Marking::Steps`] is slow.
@@ -94,11 +95,34 @@ impl Program {
     /// # Errors
     /// As [`compile`](Self::compile).
     pub fn compile_for(json: &[u8], target: Target) -> Result<Arc<Self>, LoadError> {
-        compile(json, target.marking != Marking::Steps, target)
+        compile(json, Mode::MachineCode, target)
+    }
+
+    /// As [`compile_for`](Self::compile_for), but leaves out the machine code, which takes most of the time. Workers
+    /// interpret the program at first. After [`COMPILE_AFTER_PACKETS`](super::COMPILE_AFTER_PACKETS) a thread generates
+    /// the machine code, and they change to it. The results of packets are the same.
+    ///
+    /// # Errors
+    /// As [`compile`](Self::compile).
+    pub fn compile_tiered(json: &[u8], target: Target) -> Result<Arc<Self>, LoadError> {
+        compile(json, Mode::Tiered, target)
     }
 }
 
-fn compile(json: &[u8], optimize: bool, target: Target) -> Result<Arc<Program>, LoadError> {
+/// How far a program is compiled at load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Not optimised, and always interpreted.
+    Plain,
+    /// Optimised, and interpreted until it has machine code.
+    Tiered,
+    MachineCode,
+}
+
+fn compile(json: &[u8], mode: Mode, target: Target) -> Result<Arc<Program>, LoadError> {
+    // A trace shows each statement, so none may be optimised away.
+    let mode = if target.marking == Marking::Steps { Mode::Plain } else { mode };
+    let optimize = mode != Mode::Plain;
     if json.len() > MAX_JSON_BYTES {
         return Err(LoadError::Json(format!("{} bytes; at most {MAX_JSON_BYTES} are read", json.len())));
     }
@@ -160,8 +184,12 @@ fn compile(json: &[u8], optimize: bool, target: Target) -> Result<Arc<Program>, 
     check::check(&out)?;
     if optimize {
         out.steps = super::steps::Steps::of(&out);
-        out.native = super::native::machine_code(&out);
     }
+    out.native = match mode {
+        Mode::Plain => TieredCode::finished(None),
+        Mode::Tiered => TieredCode::default(),
+        Mode::MachineCode => TieredCode::finished(super::native::machine_code(&out)),
+    };
     Ok(Arc::new(out))
 }
 

@@ -1,13 +1,24 @@
 //! The deparser: emits the headers and the unparsed rest of the received frame.
 
+use super::super::machine_code::MachineCode;
 use super::super::program::Program;
 use super::slots::Slots;
 use super::{Packet, bytes};
 
 /// Writes the deparsed frame into `out`, which has room for all headers and the longest payload. Returns its length.
-pub(super) fn deparse(p: &Program, s: Slots<'_>, pkt: &Packet<'_>, out: &mut [u8]) -> usize {
-    let native = p.native.as_ref().and_then(|native| native.emit(s.address(), pkt.frame, out));
-    let at = native.unwrap_or_else(|| emit(p, s, pkt.frame, out));
+///
+/// # Safety
+/// `native` is the machine code of `p`, and `s` are the slots of the run of `pkt` through `p`.
+pub(super) unsafe fn deparse(
+    p: &Program,
+    native: Option<&MachineCode>,
+    s: Slots<'_>,
+    pkt: &Packet<'_>,
+    out: &mut [u8],
+) -> usize {
+    // SAFETY: guaranteed by the caller.
+    let emitted = native.and_then(|native| unsafe { native.emit(s.address(), pkt.frame, out) });
+    let at = emitted.unwrap_or_else(|| emit(p, s, pkt.frame, out));
     append_payload(pkt, out, at)
 }
 

@@ -1,6 +1,6 @@
 //! The interpreter.
 
-use super::super::machine_code::{HotCode, RECEIVED};
+use super::super::machine_code::{HotCode, MachineCode, RECEIVED};
 use super::super::ops::{Op, Select, SelectFrom};
 use super::super::program::Program;
 use super::super::tables::{Dataplane, LookupResult, Side};
@@ -42,23 +42,32 @@ pub(crate) struct Machine<'a, 'f> {
 pub(crate) const STOP: u32 = u32::MAX;
 
 impl Machine<'_, '_> {
-    /// Runs a packet from an instruction or [`RECEIVED`] to its end, as machine code if there is any. `record` is from
-    /// the flow cache. The result is in `pkt.verdict`.
+    /// Runs a packet from an instruction or [`RECEIVED`] to its end, as machine code if there is any. The result is in
+    /// `pkt.verdict`.
+    ///
+    /// # Safety
+    /// `native` is the code of this machine's program, and `record` is the cursor that its flow cache has returned for
+    /// the packet.
     #[inline]
-    pub(super) fn run(&mut self, from: u32, record: *mut u64) {
-        let (slots, frame) = (self.s.address(), self.pkt.frame);
-        match &self.p.native {
-            // SAFETY: the slots, the frame and the record are this machine's.
+    pub(super) unsafe fn run(&mut self, native: Option<&MachineCode>, from: u32, record: *mut u64) {
+        let slots = self.s.address();
+        let frame = self.pkt.frame;
+        match native {
+            // SAFETY: the slots and the frame are this machine's, and the caller guarantees the rest.
             Some(native) if unsafe { native.run(ptr::from_mut(self).cast(), slots, frame, record, from) } => {}
             _ => drop(self.interpret::<false>(if from == RECEIVED { self.p.start } else { from })),
         }
     }
 
     /// Runs a received packet if it takes one of the hot paths; see [`HotCode::run`].
+    ///
+    /// # Safety
+    /// As for [`run`](Self::run).
     #[inline]
-    pub(super) fn run_hot(&mut self, code: Option<&HotCode>, record: *mut u64, out: &mut [u8]) -> Option<usize> {
-        let (slots, frame) = (self.s.address(), self.pkt.frame);
-        // SAFETY: as in `run`, and `out` is the worker's.
+    pub(super) unsafe fn run_hot(&mut self, code: Option<&HotCode>, record: *mut u64, out: &mut [u8]) -> Option<usize> {
+        let slots = self.s.address();
+        let frame = self.pkt.frame;
+        // SAFETY: as in `run`.
         unsafe { code?.run(ptr::from_mut(self).cast(), slots, frame, record, out) }
     }
 
@@ -67,9 +76,10 @@ impl Machine<'_, '_> {
     pub(crate) fn interpret<const ONE: bool>(&mut self, from: u32) -> u32 {
         let code = self.p.code.as_slice();
         let s = self.s;
-        // SAFETY: `compile::check` has verified that the start and every jump target are instructions.
+        assert!((from as usize) < code.len(), "the program has no instruction {from}");
         let go = |t: u32| {
             debug_assert!((t as usize) < code.len());
+            // SAFETY: `from` is an instruction, and `compile::check` has verified that every jump target is one.
             unsafe { code.as_ptr().add(t as usize) }
         };
         let mut ip = go(from);

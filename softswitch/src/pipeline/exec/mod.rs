@@ -30,6 +30,7 @@ mod tree;
 use super::program::Program;
 use super::queues::EgressQueues;
 use super::tables::{Dataplane, Side, WorkerTallies};
+use super::tiering::Tier;
 use copies::DeferredQueue;
 use flow_cache::FlowCache;
 pub use flow_cache::{FlowCacheStats, FlowCaching, MAX_CACHED_FLOWS};
@@ -57,6 +58,7 @@ pub const MAX_COPIES: usize = 16_384;
 /// The packet processor of one thread. It has buffers, counters and a flow cache, but no state of packets.
 pub struct Worker {
     program: Arc<Program>,
+    tier: Tier,
     slots: Vec<u64>,
     /// Buffer for the deparsed frame: [`MAX_FRAME`] bytes of payload after all headers.
     out: Box<[u8]>,
@@ -133,7 +135,8 @@ impl Worker {
     /// A worker for this data plane's program.
     pub fn new(dp: &Dataplane) -> Self {
         let program = Arc::clone(dp.program());
-        let headers: usize = program.deparse.iter().map(|h| program.headers[*h].most_bytes()).sum();
+        let headers = program.max_header_bytes();
+        let tier = Tier::new(&program);
         let mut slots = vec![0; program.slots.max(1)];
         for (slot, v) in &program.consts {
             slots[usize::from(*slot)] = *v;
@@ -142,10 +145,11 @@ impl Worker {
             ahead: Prefetcher::new(&program),
             cache: FlowCache::new(program.steps.record_words),
             caching: FlowCaching::On,
-            sampler: Sampler::new(&program, FlowCaching::On),
-            cleared: program.native.as_ref().map_or(0, |native| native.lazy_slots)..program.field_slots,
+            sampler: Sampler::new(&program, tier.code(), FlowCaching::On),
+            cleared: cleared_slots(&program, &tier),
             tallies: dp.tallies.for_worker(),
             program,
+            tier,
             slots,
             out: vec![0; MAX_FRAME + headers].into_boxed_slice(),
             scratch: Scratch::new(),
@@ -171,7 +175,8 @@ impl Worker {
     #[must_use]
     pub fn with_flow_cache(mut self, caching: FlowCaching) -> Self {
         self.cache = FlowCache::new(if caching == FlowCaching::Off { 0 } else { self.program.steps.record_words });
-        (self.caching, self.sampler) = (caching, Sampler::new(&self.program, caching));
+        self.caching = caching;
+        self.sampler = Sampler::new(&self.program, self.tier.code(), caching);
         self
     }
 
@@ -203,11 +208,12 @@ impl Worker {
     /// (packets of other workers do not), so limit a batch to some tens of frames.
     pub fn batch<'w, 'd>(&'w mut self, dp: &'d Dataplane) -> Batch<'w, 'd> {
         if !Arc::ptr_eq(&self.program, dp.program()) {
-            let (stats, work) = (self.stats, std::mem::take(&mut self.work));
-            *self = Self::new(dp).with_flow_cache(self.caching);
-            (self.stats, self.work) = (stats, work);
+            self.change_program(dp);
         } else if !self.tallies.belongs_to(&dp.tallies) {
             self.tallies = dp.tallies.for_worker();
+        }
+        if self.tier.is_pending() {
+            self.follow_tier();
         }
         let flags = if self.work.queues.as_ref().is_some_and(|q| q.any()) { QUEUES } else { 0 };
         self.sampler.follow(&self.program);
@@ -216,6 +222,32 @@ impl Worker {
         self.scratch.applied = 0;
         Batch { side, worker: self, dp, flags }
     }
+
+    /// Keeps the counters and the settings, and replaces everything that belongs to the previous program.
+    #[cold]
+    fn change_program(&mut self, dp: &Dataplane) {
+        let next = Self::new(dp).with_flow_cache(self.caching);
+        let previous = std::mem::replace(self, next);
+        self.stats = previous.stats;
+        self.work = previous.work;
+        // Deferred packets remain only after a panic of the caller's `out`. Their slots are the previous program's.
+        self.work.queue.clear();
+        self.tier.skip_to(self.stats.received);
+    }
+
+    /// Changes from the interpreter to machine code, once the program has it.
+    #[cold]
+    fn follow_tier(&mut self) {
+        if self.tier.poll(&self.program, self.stats.received) {
+            self.cleared = cleared_slots(&self.program, &self.tier);
+            self.sampler = Sampler::new(&self.program, self.tier.code(), self.caching);
+        }
+    }
+}
+
+/// See [`Worker::cleared`].
+fn cleared_slots(program: &Program, tier: &Tier) -> Range<usize> {
+    tier.code().map_or(0, |native| native.lazy_slots)..program.field_slots
 }
 
 impl Batch<'_, '_> {

@@ -1,6 +1,6 @@
 //! One run of a packet, to its deparsed frame in `Worker::out`.
 
-use super::super::machine_code::RECEIVED;
+use super::super::machine_code::{MachineCode, RECEIVED};
 use super::super::program::Program;
 use super::super::tables::{Dataplane, Side};
 use super::deparse::{append_payload, deparse};
@@ -9,6 +9,14 @@ use super::sampling::Sampler;
 use super::slots::Slots;
 use super::{Packet, RunResult, Verdict, Worker};
 use std::sync::Arc;
+
+/// The parts of a worker that its [`Machine`] does not borrow.
+struct WorkerParts<'a> {
+    program: &'a Arc<Program>,
+    native: Option<&'a MachineCode>,
+    sampler: &'a mut Sampler,
+    out: &'a mut [u8],
+}
 
 impl Worker {
     /// Runs a received frame: on a hot path if it takes one, else in the general code.
@@ -28,13 +36,15 @@ impl Worker {
         }
         let predicts = self.ahead.should_update();
         let pkt = Packet { flags, ..Packet::new(frame, port, now_us) };
-        let (mut m, program, sampler, out) = self.machine(dp, side, pkt);
+        let (mut m, WorkerParts { program, native, sampler, out }) = self.machine(dp, side, pkt);
         // The prefetcher reads the positions of headers from the slots, which hot paths do not write.
         if flags == 0 && !predicts {
-            let mut headers = m.run_hot(sampler.code.as_deref(), record, out);
+            // SAFETY: the code is that of the worker's program, and the record is this packet's.
+            let mut headers = unsafe { m.run_hot(sampler.code.as_deref(), record, out) };
             if headers.is_none() && sampler.missed(program, &mut m) {
                 m.restart();
-                headers = m.run_hot(sampler.code.as_deref(), record, out);
+                // SAFETY: as above.
+                headers = unsafe { m.run_hot(sampler.code.as_deref(), record, out) };
             }
             if let Some(headers) = headers {
                 sampler.hits += 1;
@@ -43,25 +53,26 @@ impl Worker {
             }
         }
         m.restart();
-        m.finish(RECEIVED, record, out)
+        // SAFETY: as above.
+        unsafe { m.finish(native, RECEIVED, record, out) }
     }
 
     /// Runs a deferred packet from an instruction.
     pub(super) fn run_resumed(&mut self, dp: &Dataplane, side: &Side, pkt: Packet<'_>, from: u32) -> RunResult {
         // It takes other steps than the next packet of its flow.
         let record = self.cache.begin_shared();
-        let (mut m, _, _, out) = self.machine(dp, side, pkt);
-        m.finish(from, record, out)
+        let (mut m, parts) = self.machine(dp, side, pkt);
+        // SAFETY: the code is that of the worker's program, and the record is this packet's.
+        unsafe { m.finish(parts.native, from, record, parts.out) }
     }
 
-    /// A machine for the packet, and the worker's parts that it does not have.
     #[inline(always)]
     fn machine<'a, 'f>(
         &'a mut self,
         dp: &'a Dataplane,
         side: &'a Side,
         pkt: Packet<'f>,
-    ) -> (Machine<'a, 'f>, &'a Arc<Program>, &'a mut Sampler, &'a mut [u8]) {
+    ) -> (Machine<'a, 'f>, WorkerParts<'a>) {
         let m = Machine {
             p: &self.program,
             dp,
@@ -80,17 +91,37 @@ impl Worker {
             registers: dp.register_cells.as_ptr(),
             tallies: self.tallies.counts().as_ptr(),
         };
-        (m, &self.program, &mut self.sampler, &mut self.out)
+        let parts = WorkerParts {
+            program: &self.program,
+            native: self.tier.code(),
+            sampler: &mut self.sampler,
+            out: &mut self.out,
+        };
+        (m, parts)
     }
 }
 
 impl Machine<'_, '_> {
     /// Runs the general code from an instruction, and the deparser.
+    ///
+    /// # Safety
+    /// As for [`run`](Self::run).
     #[inline]
-    fn finish(&mut self, from: u32, record: *mut u64, out: &mut [u8]) -> RunResult {
-        self.run(from, record);
+    unsafe fn finish(
+        &mut self,
+        native: Option<&MachineCode>,
+        from: u32,
+        record: *mut u64,
+        out: &mut [u8],
+    ) -> RunResult {
+        // SAFETY: guaranteed by the caller.
+        unsafe { self.run(native, from, record) };
         self.turn = None;
-        let length = if self.pkt.verdict == Verdict::Sent { deparse(self.p, self.s, &self.pkt, out) } else { 0 };
+        if self.pkt.verdict != Verdict::Sent {
+            return RunResult::without_frame(&self.pkt);
+        }
+        // SAFETY: the packet has just run in these slots.
+        let length = unsafe { deparse(self.p, native, self.s, &self.pkt, out) };
         RunResult { sent: 0..length, ..RunResult::without_frame(&self.pkt) }
     }
 }

@@ -1,7 +1,7 @@
 //! A worker's use of [hot paths](super::super::hot_paths), and its samples of the packets that take other paths.
 
 use super::super::hot_paths::MAX_PATH_LENGTH;
-use super::super::machine_code::HotCode;
+use super::super::machine_code::{HotCode, MachineCode};
 use super::super::ops::Op;
 use super::super::program::Program;
 use super::interpreter::{Machine, STOP};
@@ -27,9 +27,9 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    pub(super) fn new(p: &Program, caching: FlowCaching) -> Self {
+    pub(super) fn new(p: &Program, native: Option<&MachineCode>, caching: FlowCaching) -> Self {
         // Hot paths assume that no field has to be cleared.
-        let is_possible = p.native.as_ref().is_some_and(|native| native.lazy_slots == p.field_slots);
+        let is_possible = native.is_some_and(|native| native.lazy_slots == p.field_slots);
         let caching = if is_possible { caching } else { FlowCaching::Off };
         Self { caching, code: None, version: 0, interval: MIN_INTERVAL, skipped: 0, path: Vec::new(), hits: 0 }
     }

@@ -69,7 +69,7 @@ pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
         module.finalize_definitions()?;
         // SAFETY: the function was compiled with these parameters and this result, for this system's calling convention.
         let run = unsafe { std::mem::transmute::<*const u8, RunHot>(module.get_finalized_function(run)) };
-        Ok(HotCode { run, _memory: CodeMemory(Mutex::new(Some(module))) })
+        Ok(HotCode { run, header_bytes: p.max_header_bytes(), _memory: CodeMemory(Mutex::new(Some(module))) })
     });
     debug_assert!(made.is_ok(), "{made:?}");
     made.inspect_err(|error| tracing::warn!(%error, "hot paths cannot be compiled, so packets are slower")).ok()
@@ -97,6 +97,7 @@ fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
     Ok(MachineCode {
         run,
         emit,
+        header_bytes: p.max_header_bytes(),
         entries: p.entries(),
         lazy_slots: zeros.lazy_slots,
         _memory: CodeMemory(Mutex::new(Some(module))),
@@ -111,10 +112,10 @@ mod tests {
     #[test]
     fn a_program_is_compiled_to_machine_code() {
         let json = include_bytes!("../../../../bmv2-configs/gateway.json");
-        assert!(Program::compile(json).unwrap().native.is_some());
-        assert!(Program::compile_plainly(json).unwrap().native.is_none());
+        assert!(Program::compile(json).unwrap().has_machine_code());
+        assert!(!Program::compile_plainly(json).unwrap().has_machine_code());
         // The program checks the validity of several headers, each reached only through the previous check.
         let json = include_bytes!("../../../tests/programs/checksum_headers.json");
-        assert!(Program::compile(json).unwrap().native.is_some());
+        assert!(Program::compile(json).unwrap().has_machine_code());
     }
 }

@@ -75,7 +75,7 @@ pub fn portal_switch() -> Switch {
 
 /// As [`portal_switch`], with several workers.
 pub fn portal_switch_of(workers: usize) -> Switch {
-    let switch = Switch::builder(DEVICE, CPU_PORT).workers(workers).start().unwrap();
+    let switch = Switch::builder(DEVICE, CPU_PORT).workers(workers).compile_at_load().start().unwrap();
     switch.load_pipeline(p4info(), JSON.to_vec()).unwrap();
     switch
 }
@@ -119,7 +119,7 @@ pub struct Rig {
 
 impl Rig {
     pub async fn start() -> Self {
-        let switch = Arc::new(Switch::builder(DEVICE, CPU_PORT).start().unwrap());
+        let switch = Arc::new(Switch::builder(DEVICE, CPU_PORT).compile_at_load().start().unwrap());
         let port1 = switch.add_memory_port(1, &LinkConfig::default()).unwrap();
         let port2 = switch.add_memory_port(2, &LinkConfig::default()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,10 +1,10 @@
 //! Fuzzer of the packet path: no frame may cause a panic, and a program must give the same results with and without the
-//! optimizer and the flow cache.
+//! optimizer, machine code and the flow cache.
 
 use std::sync::Arc;
 
 use dmux_softswitch::pipeline::{
-    ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Worker, pieces,
+    ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Target, Worker, pieces,
 };
 use serde_json::Value;
 
@@ -49,9 +49,12 @@ pub fn round(subjects: &[Subject], dice: &mut SeededRng) -> Result<(), (String, 
     let Some(subject) = dice.pick(subjects) else { return Ok(()) };
     let fail = |what: String| (format!("{}: {what}", subject.name), Vec::new());
     let loaded = |p: Result<Arc<Program>, _>| p.map_err(|e| fail(format!("it does not load: {e}")));
-    let (plain, fast) = (loaded(Program::compile_plainly(&subject.json))?, loaded(Program::compile(&subject.json))?);
+    let plain = loaded(Program::compile_plainly(&subject.json))?;
+    let interpreted = loaded(Program::compile_tiered(&subject.json, Target::default()))?;
+    let fast = loaded(Program::compile(&subject.json))?;
     let forms = [
         ("without the optimizer", plain, FlowCaching::Off),
+        ("without machine code", interpreted, FlowCaching::On),
         ("without the flow cache", Arc::clone(&fast), FlowCaching::Off),
         ("with records", Arc::clone(&fast), FlowCaching::On),
         ("with hot paths", fast, FlowCaching::Forced),

@@ -35,7 +35,8 @@ pub(super) struct EmbeddedSwitch {
 impl EmbeddedSwitch {
     /// Starts the switch. Returns the address of its P4Runtime server.
     pub(super) async fn start(ports: &[u16]) -> Result<(Self, String)> {
-        let switch = Arc::new(Switch::builder(DEVICE_ID, CPU_PORT).flow_cache(CACHING.get()).start()?);
+        let switch =
+            Arc::new(Switch::builder(DEVICE_ID, CPU_PORT).flow_cache(CACHING.get()).compile_at_load().start()?);
         let mut ends = BTreeMap::new();
         for port in ports.iter().filter(|p| **p != CPU_PORT) {
             ends.insert(*port, switch.add_memory_port(*port, &LinkConfig::default())?);
