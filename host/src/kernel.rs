@@ -2,23 +2,21 @@
 //! interfaces. Requires no privileges.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io;
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use dmux_kernel::netlink::{self, Netlink};
 use dmux_wire::MacAddr;
-use socket2::{Domain, Protocol, Socket, Type};
+use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use crate::interface::index_of;
 
 /// An arbitrary port, because nothing is sent.
 const DISCARD: u16 = 9;
-/// Length of `struct nlmsghdr` and `struct rtmsg` together.
-const ROUTE_HEADER: usize = 28;
-/// Offset of `rtm_type` in them.
-const ROUTE_TYPE: usize = 23;
 
 /// The Ethernet interfaces with their addresses.
 pub fn ethernet_interfaces() -> io::Result<Vec<(String, MacAddr)>> {
@@ -68,31 +66,24 @@ pub fn has(address: Ipv4Addr) -> bool {
 pub fn forwards(interface: &str, from: Ipv4Addr, to: Ipv4Addr) -> bool {
     let setting = Path::new("/proc/sys/net/ipv4/conf").join(interface).join("forwarding");
     fs::read_to_string(setting).is_ok_and(|setting| setting.trim() == "1")
-        && route_type(interface, from, to).is_ok_and(|route| route == Some(libc::RTN_UNICAST))
+        && route_type(interface, from, to).is_ok_and(|route| route == RouteType::Unicast)
 }
 
-/// The type of the route for a packet that arrives by an interface (`ip route get`, rtnetlink(7)). `None` without a
+/// The type of the route for a packet that arrives by an interface (`ip route get`, rtnetlink(7)). Fails without a
 /// route.
-fn route_type(interface: &str, from: Ipv4Addr, to: Ipv4Addr) -> io::Result<Option<u8>> {
+fn route_type(interface: &str, from: Ipv4Addr, to: Ipv4Addr) -> io::Result<RouteType> {
     let index = index_of(interface).ok_or(io::ErrorKind::NotFound)?;
-    let attributes =
-        [(libc::RTA_DST, to.octets()), (libc::RTA_SRC, from.octets()), (libc::RTA_IIF, index.to_ne_bytes())];
-    let length = ROUTE_HEADER + attributes.len() * 8;
-    let mut request = [(length as u32).to_ne_bytes(), [0; 4], [0; 4], [0; 4]].concat();
-    request[4..6].copy_from_slice(&libc::RTM_GETROUTE.to_ne_bytes());
-    request[6..8].copy_from_slice(&(libc::NLM_F_REQUEST as u16).to_ne_bytes());
-    request.extend([libc::AF_INET as u8, 32, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-    for (kind, value) in attributes {
-        request.extend([8u16.to_ne_bytes(), kind.to_ne_bytes()].concat());
-        request.extend(value);
-    }
-    let mut socket =
-        Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW.cloexec(), Some(Protocol::from(libc::NETLINK_ROUTE)))?;
-    socket.write_all(&request)?;
-    let mut answer = [0; 4096];
-    let length = socket.read(&mut answer)?;
-    let is_route = length >= ROUTE_HEADER && answer[4..6] == libc::RTM_NEWROUTE.to_ne_bytes();
-    Ok(is_route.then(|| answer[ROUTE_TYPE]))
+    let mut query = RouteMessage::default();
+    query.header.address_family = AddressFamily::Inet;
+    query.header.destination_prefix_length = 32;
+    query.header.source_prefix_length = 32;
+    query.attributes = vec![
+        RouteAttribute::Destination(to.into()),
+        RouteAttribute::Source(from.into()),
+        RouteAttribute::Iif(index.cast_unsigned()),
+    ];
+    let route = Netlink::open(libc::NETLINK_ROUTE)?.get(&RouteNetlinkMessage::GetRoute(query))?;
+    Ok(netlink::route_header(&route)?.kind)
 }
 
 /// Whether an interface is a Wi-Fi station. Its access point drops frames from and to any other address than the

@@ -34,7 +34,6 @@ pub mod link;
 pub mod loopback;
 pub mod member;
 pub mod namespace;
-mod netlink;
 mod nftables;
 pub mod ping;
 pub mod privileges;

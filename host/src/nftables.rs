@@ -1,32 +1,65 @@
-//! nftables rules that end with the process. They need no nftables program.
+//! nftables rules that end with the process. They need no nftables program. `netlink-packet-route` has no messages of
+//! netfilter, so they are built here.
 
+use std::ffi::c_int;
 use std::io;
 
-use socket2::Socket;
+use dmux_kernel::netlink::{self, Netlink};
+use netlink_packet_core::{
+    DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NetlinkSerializable,
+};
 
-use crate::netlink::{self, attribute, nested};
+use self::nf_tables::*;
 
-/// Constants of linux/netfilter/nfnetlink.h and nf_tables.h that `libc` lacks or has in other types.
-mod nf {
-    pub(super) const BATCH_BEGIN: u16 = 0x10;
-    pub(super) const BATCH_END: u16 = 0x11;
-    pub(super) const SUBSYSTEM: u16 = 10;
-    pub(super) const NEW_TABLE: u16 = SUBSYSTEM << 8;
-    pub(super) const NEW_CHAIN: u16 = SUBSYSTEM << 8 | 3;
-    pub(super) const NEW_RULE: u16 = SUBSYSTEM << 8 | 6;
-    /// `NLM_F_REQUEST`, `NLM_F_ACK`, `NLM_F_EXCL` and `NLM_F_CREATE`.
-    pub(super) const REQUEST: u16 = 0x1;
-    pub(super) const ACK: u16 = 0x4;
-    pub(super) const EXCLUSIVE: u16 = 0x200;
-    pub(super) const CREATE: u16 = 0x400;
+/// Constants of linux/netfilter/nf_tables.h that `libc` lacks.
+mod nf_tables {
+    pub(super) const NFTA_LIST_ELEM: u16 = 1;
+    pub(super) const NFTA_TABLE_NAME: u16 = 1;
+    pub(super) const NFTA_TABLE_FLAGS: u16 = 2;
+    pub(super) const NFTA_CHAIN_TABLE: u16 = 1;
+    pub(super) const NFTA_CHAIN_NAME: u16 = 3;
+    pub(super) const NFTA_CHAIN_HOOK: u16 = 4;
+    pub(super) const NFTA_CHAIN_TYPE: u16 = 7;
+    pub(super) const NFTA_HOOK_HOOKNUM: u16 = 1;
+    pub(super) const NFTA_HOOK_PRIORITY: u16 = 2;
+    pub(super) const NFTA_RULE_TABLE: u16 = 1;
+    pub(super) const NFTA_RULE_CHAIN: u16 = 2;
+    pub(super) const NFTA_RULE_EXPRESSIONS: u16 = 4;
+    pub(super) const NFTA_EXPR_NAME: u16 = 1;
+    pub(super) const NFTA_EXPR_DATA: u16 = 2;
+    pub(super) const NFTA_DATA_VALUE: u16 = 1;
+    pub(super) const NFTA_DATA_VERDICT: u16 = 2;
+    pub(super) const NFTA_VERDICT_CODE: u16 = 1;
+    pub(super) const NFTA_META_DREG: u16 = 1;
+    pub(super) const NFTA_META_KEY: u16 = 2;
+    pub(super) const NFTA_CT_DREG: u16 = 1;
+    pub(super) const NFTA_CT_KEY: u16 = 2;
+    pub(super) const NFTA_PAYLOAD_DREG: u16 = 1;
+    pub(super) const NFTA_PAYLOAD_BASE: u16 = 2;
+    pub(super) const NFTA_PAYLOAD_OFFSET: u16 = 3;
+    pub(super) const NFTA_PAYLOAD_LEN: u16 = 4;
+    pub(super) const NFTA_IMMEDIATE_DREG: u16 = 1;
+    pub(super) const NFTA_IMMEDIATE_DATA: u16 = 2;
+    pub(super) const NFTA_BITWISE_SREG: u16 = 1;
+    pub(super) const NFTA_BITWISE_DREG: u16 = 2;
+    pub(super) const NFTA_BITWISE_LEN: u16 = 3;
+    pub(super) const NFTA_BITWISE_MASK: u16 = 4;
+    pub(super) const NFTA_BITWISE_XOR: u16 = 5;
+    pub(super) const NFTA_CMP_SREG: u16 = 1;
+    pub(super) const NFTA_CMP_OP: u16 = 2;
+    pub(super) const NFTA_CMP_DATA: u16 = 3;
+    pub(super) const NFTA_EXTHDR_TYPE: u16 = 2;
+    pub(super) const NFTA_EXTHDR_OFFSET: u16 = 3;
+    pub(super) const NFTA_EXTHDR_LEN: u16 = 4;
+    pub(super) const NFTA_EXTHDR_OP: u16 = 6;
+    pub(super) const NFTA_EXTHDR_SREG: u16 = 7;
+    pub(super) const NFT_EXTHDR_OP_TCPOPT: i32 = 1;
     /// The kernel removes the table when the socket that created it is closed (Linux 5.12).
-    pub(super) const OWNER: u32 = 2;
-    /// Priority of the chain type `mangle`, after connection tracking (-200).
-    pub(super) const PRIORITY: i32 = -150;
+    pub(super) const NFT_TABLE_F_OWNER: i32 = 2;
 }
 
 /// The register that the expressions of a rule use.
-pub(crate) const REGISTER: u32 = 1;
+const REGISTER: c_int = libc::NFT_REG_1;
 
 /// The packets that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,10 +72,89 @@ pub(crate) enum Hook {
 
 impl Hook {
     /// Address family, number of the hook, and name of the chain.
-    fn parts(self) -> (u8, u32, &'static str) {
+    fn parts(self) -> (c_int, c_int, &'static str) {
         match self {
-            Self::Ipv4Output => (2, 3, "output"),
-            Self::Prerouting => (1, 0, "input"),
+            Self::Ipv4Output => (libc::NFPROTO_IPV4, libc::NF_INET_LOCAL_OUT, "output"),
+            Self::Prerouting => (libc::NFPROTO_INET, libc::NF_INET_PRE_ROUTING, "input"),
+        }
+    }
+}
+
+/// A step of a rule. Each reads or writes the rule's one register.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Expression<'a> {
+    /// Loads a packet's metadata, such as `NFT_META_IIF`, in the machine's byte order.
+    Meta(c_int),
+    /// Loads a property of a packet's connection, such as `NFT_CT_STATE`, in the machine's byte order.
+    Conntrack(c_int),
+    /// Loads bytes of the IP header.
+    NetworkHeader {
+        offset: c_int,
+        length: c_int,
+    },
+    /// Loads a constant.
+    Immediate(&'a [u8]),
+    /// Keeps only these bits.
+    Mask([u8; 4]),
+    /// Ends the rule unless a comparison, such as `NFT_CMP_EQ`, holds.
+    Compare(c_int, &'a [u8]),
+    /// Overwrites bytes of a TCP option.
+    SetTcpOption {
+        kind: u8,
+        offset: c_int,
+        length: c_int,
+    },
+    Drop,
+}
+
+impl Expression<'_> {
+    fn attribute(self) -> DefaultNla {
+        let register = |kind| number(kind, REGISTER);
+        let value = |kind, bytes: &[u8]| nested(kind, &[DefaultNla::new(NFTA_DATA_VALUE, bytes.to_vec())]);
+        match self {
+            Self::Meta(key) => expression("meta", &[register(NFTA_META_DREG), number(NFTA_META_KEY, key)]),
+            Self::Conntrack(key) => expression("ct", &[register(NFTA_CT_DREG), number(NFTA_CT_KEY, key)]),
+            Self::NetworkHeader { offset, length } => expression(
+                "payload",
+                &[
+                    register(NFTA_PAYLOAD_DREG),
+                    number(NFTA_PAYLOAD_BASE, libc::NFT_PAYLOAD_NETWORK_HEADER),
+                    number(NFTA_PAYLOAD_OFFSET, offset),
+                    number(NFTA_PAYLOAD_LEN, length),
+                ],
+            ),
+            Self::Immediate(bytes) => {
+                expression("immediate", &[register(NFTA_IMMEDIATE_DREG), value(NFTA_IMMEDIATE_DATA, bytes)])
+            }
+            Self::Mask(mask) => expression(
+                "bitwise",
+                &[
+                    register(NFTA_BITWISE_SREG),
+                    register(NFTA_BITWISE_DREG),
+                    number(NFTA_BITWISE_LEN, mask.len() as c_int),
+                    value(NFTA_BITWISE_MASK, &mask),
+                    value(NFTA_BITWISE_XOR, &[0; 4]),
+                ],
+            ),
+            Self::Compare(operator, bytes) => expression(
+                "cmp",
+                &[register(NFTA_CMP_SREG), number(NFTA_CMP_OP, operator), value(NFTA_CMP_DATA, bytes)],
+            ),
+            Self::SetTcpOption { kind, offset, length } => expression(
+                "exthdr",
+                &[
+                    DefaultNla::new(NFTA_EXTHDR_TYPE, vec![kind]),
+                    number(NFTA_EXTHDR_OFFSET, offset),
+                    number(NFTA_EXTHDR_LEN, length),
+                    number(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT),
+                    register(NFTA_EXTHDR_SREG),
+                ],
+            ),
+            Self::Drop => {
+                let verdict = nested(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, libc::NF_DROP)]);
+                let data = nested(NFTA_IMMEDIATE_DATA, &[verdict]);
+                expression("immediate", &[number(NFTA_IMMEDIATE_DREG, libc::NFT_REG_VERDICT), data])
+            }
         }
     }
 }
@@ -50,57 +162,98 @@ impl Hook {
 /// A rule in a table of its own, as long as this exists. It ends with the process in any case.
 #[derive(Debug)]
 pub(crate) struct OwnedRule {
-    _socket: Socket,
+    _socket: Netlink,
 }
 
 impl OwnedRule {
     /// Adds the table `name`, which must not exist, with a rule. Requires CAP_NET_ADMIN, and Linux 5.12 with nftables.
-    pub(crate) fn new(name: &str, hook: Hook, expressions: &[Vec<u8>]) -> io::Result<Self> {
-        let socket = netlink::open(libc::NETLINK_NETFILTER)?;
-        netlink::request(&socket, &batch(name, hook, expressions))?;
+    pub(crate) fn new(name: &str, hook: Hook, expressions: &[Expression<'_>]) -> io::Result<Self> {
+        let socket = Netlink::open(libc::NETLINK_NETFILTER)?;
+        socket.request(&batch(name, hook, expressions))?;
         Ok(Self { _socket: socket })
     }
 }
 
-fn batch(name: &str, hook: Hook, expressions: &[Vec<u8>]) -> Vec<u8> {
-    let create = nf::REQUEST | nf::CREATE | nf::EXCLUSIVE;
+fn batch(name: &str, hook: Hook, expressions: &[Expression<'_>]) -> Vec<u8> {
     let (family, hook, chain_name) = hook.parts();
-    let hook = nested(4, &[number(1, hook), attribute(2, &nf::PRIORITY.to_be_bytes())]);
-    let table = [text(1, name), number(2, nf::OWNER)];
-    let chain = [text(1, name), text(3, chain_name), hook, text(7, "filter")];
-    let rule = [text(1, name), text(2, chain_name), nested(4, expressions)];
+    // The priority is after that of connection tracking.
+    let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
+    let expressions: Vec<_> = expressions.iter().map(|expression| expression.attribute()).collect();
+    let table = [text(NFTA_TABLE_NAME, name), number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)];
+    let chain = [
+        text(NFTA_CHAIN_TABLE, name),
+        text(NFTA_CHAIN_NAME, chain_name),
+        nested(NFTA_CHAIN_HOOK, &hook),
+        text(NFTA_CHAIN_TYPE, "filter"),
+    ];
+    let rule =
+        [text(NFTA_RULE_TABLE, name), text(NFTA_RULE_CHAIN, chain_name), nested(NFTA_RULE_EXPRESSIONS, &expressions)];
+
+    let delimiter = |kind| {
+        let message = Message { kind, family: libc::AF_UNSPEC, resource: libc::NFNL_SUBSYS_NFTABLES, attributes: &[] };
+        netlink::encode(&message, 0)
+    };
+    let create = |command, flags, attributes| {
+        let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | command;
+        netlink::encode(&Message { kind, family, resource: 0, attributes }, NLM_F_CREATE | flags)
+    };
     [
-        message(nf::BATCH_BEGIN, nf::REQUEST, 0, nf::SUBSYSTEM, &[]),
-        message(nf::NEW_TABLE, create, family, 0, &table),
-        message(nf::NEW_CHAIN, create, family, 0, &chain),
-        message(nf::NEW_RULE, nf::REQUEST | nf::CREATE | nf::ACK, family, 0, &rule),
-        message(nf::BATCH_END, nf::REQUEST, 0, nf::SUBSYSTEM, &[]),
+        delimiter(libc::NFNL_MSG_BATCH_BEGIN),
+        create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table[..]),
+        create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain),
+        create(libc::NFT_MSG_NEWRULE, NLM_F_ACK, &rule),
+        delimiter(libc::NFNL_MSG_BATCH_END),
     ]
     .concat()
 }
 
 /// A message with `struct nfgenmsg`.
-fn message(kind: u16, flags: u16, family: u8, resource: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
-    let [high, low] = resource.to_be_bytes();
-    netlink::message(kind, flags, &[family, 0, high, low], attributes)
+struct Message<'a> {
+    kind: c_int,
+    family: c_int,
+    resource: c_int,
+    attributes: &'a [DefaultNla],
 }
 
-pub(crate) fn number(kind: u16, value: u32) -> Vec<u8> {
-    attribute(kind, &value.to_be_bytes())
+impl Message<'_> {
+    fn header(&self) -> [u8; 4] {
+        let [high, low] = (self.resource as u16).to_be_bytes();
+        [self.family as u8, libc::NFNETLINK_V0 as u8, high, low]
+    }
 }
 
-fn text(kind: u16, text: &str) -> Vec<u8> {
-    attribute(kind, &[text.as_bytes(), &[0]].concat())
+impl NetlinkSerializable for Message<'_> {
+    fn message_type(&self) -> u16 {
+        self.kind as u16
+    }
+
+    fn buffer_len(&self) -> usize {
+        self.header().len() + self.attributes.buffer_len()
+    }
+
+    fn serialize(&self, buffer: &mut [u8]) {
+        let (header, attributes) = buffer.split_at_mut(self.header().len());
+        header.copy_from_slice(&self.header());
+        self.attributes.emit(attributes);
+    }
 }
 
-/// The contents of a register.
-pub(crate) fn value(kind: u16, value: &[u8]) -> Vec<u8> {
-    nested(kind, &[attribute(1, value)])
+fn number(kind: u16, value: c_int) -> DefaultNla {
+    DefaultNla::new(kind, value.to_be_bytes().into())
 }
 
-/// An expression of a rule, with its name and attributes.
-pub(crate) fn expression(name: &str, attributes: &[Vec<u8>]) -> Vec<u8> {
-    nested(1, &[text(1, name), nested(2, attributes)])
+fn text(kind: u16, text: &str) -> DefaultNla {
+    DefaultNla::new(kind, [text.as_bytes(), &[0]].concat())
+}
+
+fn nested(kind: u16, attributes: &[DefaultNla]) -> DefaultNla {
+    let mut value = vec![0; attributes.buffer_len()];
+    attributes.emit(&mut value);
+    DefaultNla::new(kind | NLA_F_NESTED, value)
+}
+
+fn expression(name: &str, attributes: &[DefaultNla]) -> DefaultNla {
+    nested(NFTA_LIST_ELEM, &[text(NFTA_EXPR_NAME, name), nested(NFTA_EXPR_DATA, attributes)])
 }
 
 #[cfg(test)]
@@ -109,13 +262,18 @@ mod tests {
 
     #[test]
     fn the_batch_creates_a_table_a_chain_and_a_rule() {
-        let batch = batch("dmux", Hook::Prerouting, &[expression("cmp", &[number(1, REGISTER)])]);
-        let mut rest = &batch[..];
-        let mut kinds = Vec::new();
-        while let [a, b, c, d, low, high, ..] = *rest {
-            kinds.push(u16::from_ne_bytes([low, high]));
-            rest = &rest[u32::from_ne_bytes([a, b, c, d]) as usize..];
-        }
+        let batch = batch("dmux", Hook::Prerouting, &[Expression::Drop]);
+        let kinds: Vec<_> = netlink::messages(&batch).map(|message| message.message_type()).collect();
         assert_eq!(kinds, [0x10, 0xa00, 0xa03, 0xa06, 0x11]);
+    }
+
+    #[test]
+    fn attributes_are_padded_and_counted_in_the_length() {
+        let attributes = [DefaultNla::new(1, vec![7]), nested(2, &[number(3, 0x0102_0304)])];
+        let request = netlink::encode(&Message { kind: 24, family: 10, resource: 0, attributes: &attributes }, 4);
+        assert_eq!(request.len(), 16 + 4 + 8 + 12);
+        assert_eq!(request[..8], [&40_u32.to_ne_bytes()[..], &24_u16.to_ne_bytes(), &5_u16.to_ne_bytes()].concat());
+        assert_eq!(request[20..28], [&5_u16.to_ne_bytes()[..], &1_u16.to_ne_bytes(), &[7, 0, 0, 0]].concat());
+        assert_eq!(request[28..32], [12_u16.to_ne_bytes(), 0x8002_u16.to_ne_bytes()].concat());
     }
 }

@@ -15,7 +15,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-use self::netlink::{Netlink, Route};
+use self::netlink::{MainTable, Route};
 use crate::announce::Announcement;
 use crate::model::Ipv4Prefix;
 
@@ -35,7 +35,7 @@ pub(super) async fn run(gateway: Ipv4Addr, mut announcement: watch::Receiver<Ann
         routes.announce(&announcement.borrow_and_update());
         // The kernel may let requests wait while a daemon changes many routes.
         let update = tokio::task::spawn_blocking(move || {
-            let result = match Netlink::open() {
+            let result = match MainTable::open() {
                 Ok(mut kernel) => routes.update(&mut kernel),
                 Err(error) => Err(RouteError::Other(error)),
             };

@@ -13,9 +13,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-p4rt", &[]),
     ("dmux-metrics", &[]),
     ("dmux-tls", &[]),
+    ("dmux-kernel", &[]),
     ("dmux-api", &[]),
     ("dmux-tables", &["dmux-p4rt", "dmux-wire"]),
-    ("dmux-softswitch", &["dmux-metrics", "dmux-p4rt", "dmux-tls", "dmux-wire"]),
+    ("dmux-softswitch", &["dmux-kernel", "dmux-metrics", "dmux-p4rt", "dmux-tls", "dmux-wire"]),
     ("dmux-controller-routing", &["dmux-wire"]),
     ("dmux-controller-core", &["dmux-controller-routing", "dmux-p4rt", "dmux-tables", "dmux-wire"]),
     (
@@ -23,6 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "dmux-api",
             "dmux-controller-core",
+            "dmux-kernel",
             "dmux-raft-store",
             "dmux-tables",
             "dmux-metrics",
@@ -32,7 +34,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("dmux-metanet", &[]),
-    ("dmux-host", &["dmux-metanet", "dmux-wire"]),
+    ("dmux-host", &["dmux-kernel", "dmux-metanet", "dmux-wire"]),
     ("dmux-mdp", &["dmux-host", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
     ("dmux-conformance", &["dmux-softswitch", "dmux-p4rt", "dmux-wire"]),

@@ -31,7 +31,8 @@ impl Client {
     pub(super) fn new(connection: Socket) -> io::Result<Self> {
         connection.set_nonblocking(true)?;
         let mut peer = [libc::ucred { pid: 0, uid: 0, gid: 0 }];
-        get_option(connection.as_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, &mut peer)?;
+        // SAFETY: the structure consists of integers.
+        unsafe { get_option(connection.as_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, &mut peer) }?;
         let [libc::ucred { pid, uid, gid }] = peer;
         Ok(Self { connection, user: User { uid, gid, pid } })
     }
@@ -69,8 +70,9 @@ impl Client {
 
     fn groups(&self) -> Vec<libc::gid_t> {
         let mut groups = vec![0; MAX_GROUPS];
-        let count = get_option(self.connection.as_fd(), libc::SOL_SOCKET, SO_PEERGROUPS, &mut groups).unwrap_or(0);
-        groups.truncate(count);
+        // SAFETY: the groups are integers.
+        let count = unsafe { get_option(self.connection.as_fd(), libc::SOL_SOCKET, SO_PEERGROUPS, &mut groups) };
+        groups.truncate(count.unwrap_or(0));
         groups
     }
 }

@@ -2,19 +2,20 @@
 //! socket, so `close` and the end of a process work as for any other.
 
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
 
+use dmux_kernel::netlink;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::system::{check, polled, set_option};
-use crate::netlink;
+use super::system::{polled, set_option};
 
-/// The multicast group `SKNLGRP_INET_UDP_DESTROY`, as a bit.
-const UDP_DESTROY: u32 = 1 << 1;
-/// Offset of the socket's cookie in a report: `struct nlmsghdr`, and most of `struct inet_diag_msg`.
-const COOKIE: usize = 16 + 44;
+/// The multicast group of the reports (linux/sock_diag.h).
+const SKNLGRP_INET_UDP_DESTROY: u32 = 2;
+/// Offset of `id.idiag_cookie` in `struct inet_diag_msg`.
+const IDIAG_COOKIE: usize = 44;
+/// Offset of the socket's cookie in a report.
+const COOKIE: usize = size_of::<libc::nlmsghdr>() + IDIAG_COOKIE;
 /// Maximum bytes of unread reports: enough for all sockets of a protocol at once.
 const BUFFER: i32 = 64 << 20;
 
@@ -34,14 +35,8 @@ pub(super) struct CloseMonitor(AsyncFd<Socket>);
 impl CloseMonitor {
     /// Subscribes in this thread's network namespace.
     pub(super) fn open() -> io::Result<Self> {
-        let socket = netlink::open(libc::NETLINK_SOCK_DIAG)?;
+        let socket = netlink::subscribe(libc::NETLINK_SOCK_DIAG, 1 << (SKNLGRP_INET_UDP_DESTROY - 1))?;
         set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, BUFFER)?;
-        // SAFETY: the structure consists of integers.
-        let mut address: libc::sockaddr_nl = unsafe { std::mem::zeroed() };
-        (address.nl_family, address.nl_groups) = (libc::AF_NETLINK as u16, UDP_DESTROY);
-        let length = size_of::<libc::sockaddr_nl>() as libc::socklen_t;
-        // SAFETY: the address is live, and its size is given.
-        check(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) })?;
         polled(socket).map(Self)
     }
 

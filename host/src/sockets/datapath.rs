@@ -5,6 +5,7 @@ use std::net::SocketAddrV4;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
+use dmux_kernel::bpf::{Hook, Link, Map};
 use dmux_metanet::{Address, MAX_ADDRESS};
 use dmux_wire::checksum::Sum;
 use dmux_wire::frame::udp_frame;
@@ -12,7 +13,6 @@ use dmux_wire::{Ipv4, MacAddr, WireError, ethernet, ipv4};
 use parking_lot::Mutex;
 use socket2::SockRef;
 
-use super::bpf::{Hook, Link, Map};
 use super::close_monitor::CloseMonitor;
 use super::metalinks::Metalink;
 use super::private_namespace::{self, PrivateNamespace, VethPair};

@@ -2,31 +2,23 @@
 //!
 //! A checked filter ends, because it only jumps forwards, and reads nothing but the packet and its own scratch memory.
 
+use dmux_kernel::bpf::assembler::Register::{self, R0, R1, R2, R3, R4, R6, R7, R8, R9, R10};
+use dmux_kernel::bpf::assembler::{Assembler, Label, Operand, Size};
+use dmux_kernel::bpf::uapi::*;
 use dmux_metanet::Instruction;
 use thiserror::Error;
 
-use super::bpf::assembler::Register::{self, R0, R1, R2, R3, R4, R6, R7, R8, R9, R10};
-use super::bpf::assembler::{ADD, AND, Assembler, JEQ, JGT, JNE, LSH, Label, MOV, Operand, Size};
-
 /// Maximum number of instructions of a filter.
 pub const MAX_FILTER: usize = 512;
-/// Words of scratch memory.
-const MEMORY_WORDS: u32 = 16;
 /// Maximum offset of a load. Above it are the kernel's extensions, which read more than the packet.
 const MAX_OFFSET: u32 = 0xffff;
 /// Bytes at the top of the stack that a filter uses: its scratch memory, and the result of a load.
 pub(super) const STACK: i16 = 72;
-/// The helper function `bpf_skb_load_bytes`.
-pub(super) const LOAD_BYTES: i32 = 26;
 
 /// The registers of classic BPF, and the packet's length.
 const A: Register = R7;
 const X: Register = R8;
 const LENGTH: Register = R9;
-const DIV: u8 = 0x30;
-const RSH: u8 = 0x70;
-const NEG: u8 = 0x80;
-const MOD: u8 = 0x90;
 
 /// Reason why a filter is refused. Instructions count from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -109,9 +101,9 @@ impl Filter {
         let valid = code.label();
         let labels: Vec<_> = self.0.iter().map(|_| code.label()).collect();
         let memory = |word: u32| (R10, -4 * (word as i16 + 1));
-        code.alu32(MOV, A, 0);
-        code.alu32(MOV, X, 0);
-        for word in 0..MEMORY_WORDS {
+        code.alu32(BPF_MOV, A, 0);
+        code.alu32(BPF_MOV, X, 0);
+        for word in 0..BPF_MEMWORDS {
             if self.0.iter().flatten().any(|o| matches!(o, Operation::LoadMemory(_, read) if *read == word)) {
                 code.store(Size::U32, memory(word), 0);
             }
@@ -120,18 +112,18 @@ impl Filter {
             let Some(operation) = *operation else { continue };
             code.place(label);
             match operation {
-                Operation::Move(to, from) => code.alu32(MOV, to, from),
+                Operation::Move(to, from) => code.alu32(BPF_MOV, to, from),
                 Operation::Load { bytes, offset, indexed } => load(code, A, bytes, start + offset, indexed, invalid),
                 Operation::LoadHeaderLength(offset) => {
                     load(code, X, 1, start + offset, false, invalid);
-                    code.alu32(AND, X, 0xf);
-                    code.alu32(LSH, X, 2);
+                    code.alu32(BPF_AND, X, 0xf);
+                    code.alu32(BPF_LSH, X, 2);
                 }
                 Operation::LoadMemory(to, word) => code.load(Size::U32, to, memory(word)),
                 Operation::StoreMemory(from, word) => code.store(Size::U32, memory(word), from),
                 Operation::Arithmetic(operation, operand) => {
-                    if matches!((operation, operand), (DIV | MOD, Operand::Register(_))) {
-                        code.jump32(JEQ, X, 0, invalid);
+                    if matches!((operation, operand), (BPF_DIV | BPF_MOD, Operand::Register(_))) {
+                        code.jump32(BPF_JEQ, X, 0, invalid);
                     }
                     code.alu32(operation, A, operand);
                 }
@@ -142,7 +134,7 @@ impl Filter {
                 }
                 Operation::Return(is_valid) => code.jump(if is_valid { valid } else { invalid }),
                 Operation::ReturnA => {
-                    code.jump32(JEQ, A, 0, invalid);
+                    code.jump32(BPF_JEQ, A, 0, invalid);
                     code.jump(valid);
                 }
             }
@@ -154,35 +146,47 @@ impl Filter {
 fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Operation, FilterError> {
     let code = u8::try_from(code).map_err(|_| FilterError::Unknown(at))?;
     let immediate = Operand::Immediate(k.cast_signed());
-    let (operation, is_immediate) = (code & 0xf0, code & 0x08 == 0);
+    let class = bpf_class(code);
+    let operation = bpf_op(code);
+    let is_immediate = bpf_src(code) == BPF_K;
     let operand = if is_immediate { immediate } else { X.into() };
     let offset = || if k <= MAX_OFFSET { Ok(k) } else { Err(FilterError::Outside(at)) };
-    let word = || if k < MEMORY_WORDS { Ok(k) } else { Err(FilterError::Outside(at)) };
+    let word = || if k < BPF_MEMWORDS { Ok(k) } else { Err(FilterError::Outside(at)) };
     let target = |distance: u32| (at + 1).saturating_add(distance as usize);
-    Ok(match code {
-        0x00 => Operation::Move(A, immediate),
-        0x01 => Operation::Move(X, immediate),
-        0x80 => Operation::Move(A, LENGTH.into()),
-        0x81 => Operation::Move(X, LENGTH.into()),
-        0x07 => Operation::Move(X, A.into()),
-        0x87 => Operation::Move(A, X.into()),
-        0x20 | 0x28 | 0x30 | 0x40 | 0x48 | 0x50 => {
-            Operation::Load { bytes: 4 >> (code >> 3 & 3), offset: offset()?, indexed: code >= 0x40 }
+    let reads_packet = matches!(bpf_mode(code), BPF_ABS | BPF_IND);
+    let is_arithmetic = operation <= BPF_XOR && operation != BPF_NEG;
+    Ok(match (class, code & !class) {
+        (BPF_LD, BPF_IMM) => Operation::Move(A, immediate),
+        (BPF_LDX, BPF_IMM) => Operation::Move(X, immediate),
+        (BPF_LD, BPF_LEN) => Operation::Move(A, LENGTH.into()),
+        (BPF_LDX, BPF_LEN) => Operation::Move(X, LENGTH.into()),
+        (BPF_MISC, BPF_TAX) => Operation::Move(X, A.into()),
+        (BPF_MISC, BPF_TXA) => Operation::Move(A, X.into()),
+        (BPF_LD, _) if reads_packet => {
+            let bytes = match bpf_size(code) {
+                BPF_B => 1,
+                BPF_H => 2,
+                BPF_W => 4,
+                _ => return Err(FilterError::Unknown(at)),
+            };
+            Operation::Load { bytes, offset: offset()?, indexed: bpf_mode(code) == BPF_IND }
         }
-        0xb1 => Operation::LoadHeaderLength(offset()?),
-        0x60 => Operation::LoadMemory(A, word()?),
-        0x61 => Operation::LoadMemory(X, word()?),
-        0x02 => Operation::StoreMemory(A, word()?),
-        0x03 => Operation::StoreMemory(X, word()?),
-        0x05 => Operation::Jump(target(k)),
-        0x15 | 0x1d | 0x25 | 0x2d | 0x35 | 0x3d | 0x45 | 0x4d => {
+        (BPF_LDX, rest) if rest == BPF_MSH | BPF_B => Operation::LoadHeaderLength(offset()?),
+        (BPF_LD, BPF_MEM) => Operation::LoadMemory(A, word()?),
+        (BPF_LDX, BPF_MEM) => Operation::LoadMemory(X, word()?),
+        (BPF_ST, 0) => Operation::StoreMemory(A, word()?),
+        (BPF_STX, 0) => Operation::StoreMemory(X, word()?),
+        (BPF_JMP, BPF_JA) => Operation::Jump(target(k)),
+        (BPF_JMP, _) if matches!(operation, BPF_JEQ | BPF_JGT | BPF_JGE | BPF_JSET) => {
             Operation::Branch { condition: operation, operand, yes: target(yes.into()), no: target(no.into()) }
         }
-        0x06 => Operation::Return(k != 0),
-        0x16 => Operation::ReturnA,
-        0x84 => Operation::Arithmetic(NEG, 0.into()),
-        _ if code & 0x07 == 0x04 && operation <= 0xa0 && operation != NEG => match (operation, k) {
-            (DIV | MOD, 0) | (LSH | RSH, 32..) if is_immediate => return Err(FilterError::Undefined(at)),
+        (BPF_RET, BPF_K) => Operation::Return(k != 0),
+        (BPF_RET, BPF_A) => Operation::ReturnA,
+        (BPF_ALU, BPF_NEG) => Operation::Arithmetic(BPF_NEG, 0.into()),
+        (BPF_ALU, _) if is_arithmetic => match (operation, k) {
+            (BPF_DIV | BPF_MOD, 0) | (BPF_LSH | BPF_RSH, 32..) if is_immediate => {
+                return Err(FilterError::Undefined(at));
+            }
             _ => Operation::Arithmetic(operation, operand),
         },
         _ => return Err(FilterError::Unknown(at)),
@@ -191,17 +195,17 @@ fn decode(at: usize, Instruction(code, yes, no, k): Instruction) -> Result<Opera
 
 /// Loads a number from the frame. A load beyond its end makes the packet invalid.
 fn load(code: &mut Assembler, to: Register, bytes: u8, offset: u32, indexed: bool, invalid: Label) {
-    code.alu32(MOV, R2, offset.cast_signed());
+    code.alu32(BPF_MOV, R2, offset.cast_signed());
     if indexed {
         // Otherwise the sum could wrap around, and reach the headers before the packet.
-        code.jump32(JGT, X, MAX_OFFSET.cast_signed(), invalid);
-        code.alu32(ADD, R2, X);
+        code.jump32(BPF_JGT, X, MAX_OFFSET.cast_signed(), invalid);
+        code.alu32(BPF_ADD, R2, X);
     }
-    code.alu64(MOV, R1, R6);
+    code.alu64(BPF_MOV, R1, R6);
     code.stack_address(R3, -STACK);
-    code.alu32(MOV, R4, i32::from(bytes));
-    code.call(LOAD_BYTES);
-    code.jump64(JNE, R0, 0, invalid);
+    code.alu32(BPF_MOV, R4, i32::from(bytes));
+    code.call(Helper::SkbLoadBytes);
+    code.jump64(BPF_JNE, R0, 0, invalid);
     let size = match bytes {
         1 => Size::U8,
         2 => Size::U16,

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `server`, `client` | the Unix socket, permissions, and the registry of protocols |
 //! | `actor` | one protocol's requests; `protocol`, `table` and `calls` are its pure parts |
-//! | `datapath` | one protocol's state in the kernel: `private_namespace`, `close_monitor`, `queues`, `bpf` |
+//! | `datapath` | one protocol's state in the kernel: `private_namespace`, `close_monitor`, `queues` |
 //! | `programs`, `filter` | the eBPF programs that move packets, with a control daemon's filter in them (pure) |
 //! | `relay` | the way through the tunnel |
 //! | `metalinks` | the endpoint's metalinks (pure) |
@@ -13,7 +13,6 @@
 //! | [`lab`] | two hosts on one cable, for tests and benchmarks |
 
 mod actor;
-mod bpf;
 mod calls;
 mod client;
 mod close_monitor;

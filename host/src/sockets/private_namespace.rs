@@ -10,12 +10,16 @@ use std::net::SocketAddrV4;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
+use dmux_kernel::netlink::{self, Netlink};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use socket2::{Domain, Socket, Type};
 
 use super::programs::{INNER_MAC, LOCAL, PEER};
 use super::system::{check, get_option, set_option};
 use crate::interface::index_of;
-use crate::netlink::{self, attribute, nested};
 
 const INNER: &str = "inner";
 /// MTU of the veth pair. It is above all packets, so that the programs refuse long ones, and not IPv4.
@@ -23,11 +27,8 @@ const MTU: u32 = 9216;
 /// Timeout and interval of the wait for the veth pair's carrier.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 const CARRIER_INTERVAL: Duration = Duration::from_millis(1);
-const VETH_INFO_PEER: u16 = 1;
 const SO_COOKIE: c_int = 57;
 const SO_NETNS_COOKIE: c_int = 71;
-const REQUEST: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
-const CREATE: u16 = REQUEST | (libc::NLM_F_CREATE | libc::NLM_F_EXCL) as u16;
 
 /// A network namespace without processes.
 #[derive(Debug)]
@@ -73,7 +74,8 @@ impl PrivateNamespace {
 
     /// The ports among these that no socket has.
     pub(super) fn free_ports(&self, ports: impl IntoIterator<Item = u16>) -> io::Result<Vec<u16>> {
-        let (mut free, mut probe) = (Vec::new(), self.socket()?);
+        let mut free = Vec::new();
+        let mut probe = self.socket()?;
         for port in ports {
             if probe.bind(&SocketAddrV4::new(LOCAL, port).into()).is_ok() {
                 free.push(port);
@@ -94,30 +96,33 @@ pub(super) struct VethPair {
 impl VethPair {
     /// `name` is that of the outer device.
     pub(super) fn new(namespace: &PrivateNamespace, name: &str) -> io::Result<Self> {
-        let named = |name: &str| attribute(libc::IFLA_IFNAME, format!("{name}\0").as_bytes());
-        let mtu = attribute(libc::IFLA_MTU, &MTU.to_ne_bytes());
-        let inner = [
-            link_header(0, 0),
-            named(INNER),
-            mtu.clone(),
-            attribute(libc::IFLA_ADDRESS, &INNER_MAC.0),
-            attribute(libc::IFLA_NET_NS_FD, &namespace.own.as_raw_fd().to_ne_bytes()),
+        let mut inner = LinkMessage::default();
+        inner.attributes = vec![
+            LinkAttribute::IfName(INNER.into()),
+            LinkAttribute::Mtu(MTU),
+            LinkAttribute::Address(INNER_MAC.0.into()),
+            LinkAttribute::NetNsFd(namespace.own.as_raw_fd()),
         ];
-        let data = nested(libc::IFLA_INFO_DATA, &[attribute(VETH_INFO_PEER, &inner.concat())]);
-        let kind = nested(libc::IFLA_LINKINFO, &[attribute(libc::IFLA_INFO_KIND, b"veth\0"), data]);
-        route_request(libc::RTM_NEWLINK, CREATE, &link_header(0, 0), &[named(name), mtu, kind])?;
+        let veth = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(inner)))];
+        let mut outer = LinkMessage::default();
+        outer.attributes =
+            vec![LinkAttribute::IfName(name.into()), LinkAttribute::Mtu(MTU), LinkAttribute::LinkInfo(veth)];
+        request(&RouteNetlinkMessage::NewLink(outer), NLM_F_CREATE | NLM_F_EXCL)?;
         let index = |name| index_of(name).ok_or_else(|| io::Error::other(format!("{name} has disappeared")));
         let mut pair = Self { inner: 0, outer: index(name)? };
         pair.inner = namespace.run(|| index(INNER))?;
 
         set_up(name, pair.outer)?;
-        namespace.run(|| set_up(INNER, pair.inner).and_then(|()| wait_for_carrier(INNER)))?;
-        wait_for_carrier(name)?;
-        // `struct ifaddrmsg`.
-        let header = [[libc::AF_INET as u8, 32, 0, 0], pair.inner.to_ne_bytes()].concat();
-        let addresses =
-            [attribute(libc::IFA_LOCAL, &LOCAL.octets()), attribute(libc::IFA_ADDRESS, &PEER.ip().octets())];
-        namespace.run(|| route_request(libc::RTM_NEWADDR, CREATE, &header, &addresses))?;
+        namespace.run(|| set_up(INNER, pair.inner).and_then(|()| wait_for_carrier(INNER, pair.inner)))?;
+        wait_for_carrier(name, pair.outer)?;
+
+        let mut address = AddressMessage::default();
+        address.header.family = AddressFamily::Inet;
+        address.header.prefix_len = 32;
+        address.header.index = pair.inner.cast_unsigned();
+        address.attributes =
+            vec![AddressAttribute::Local(LOCAL.into()), AddressAttribute::Address((*PEER.ip()).into())];
+        namespace.run(|| request(&RouteNetlinkMessage::NewAddress(address), NLM_F_CREATE | NLM_F_EXCL))?;
         Ok(pair)
     }
 
@@ -142,7 +147,7 @@ impl VethPair {
 
 impl Drop for VethPair {
     fn drop(&mut self) {
-        if let Err(error) = route_request(libc::RTM_DELLINK, REQUEST, &link_header(self.outer, 0), &[]) {
+        if let Err(error) = request(&RouteNetlinkMessage::DelLink(link(self.outer)), 0) {
             tracing::debug!(%error, "cannot remove a veth pair");
         }
     }
@@ -160,30 +165,26 @@ pub(super) fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
 
 fn option(socket: BorrowedFd<'_>, name: c_int) -> io::Result<u64> {
     let mut value = [0];
-    get_option(socket, libc::SOL_SOCKET, name, &mut value).map(|_| value[0])
+    // SAFETY: the value is an integer.
+    unsafe { get_option(socket, libc::SOL_SOCKET, name, &mut value) }.map(|_| value[0])
 }
 
 fn set_up(name: &str, index: i32) -> io::Result<()> {
     // Without IPv6 the device has no address and sends nothing itself. A kernel without IPv6 lacks the file.
     let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "1");
-    route_request(libc::RTM_NEWLINK, REQUEST, &link_header(index, libc::IFF_UP | libc::IFF_NOARP), &[])
+    let mut link = link(index);
+    link.header.flags = LinkFlags::Up | LinkFlags::Noarp;
+    link.header.change_mask = link.header.flags;
+    request(&RouteNetlinkMessage::NewLink(link), 0)
 }
 
 /// The kernel detects the carrier with a delay, and drops frames until then.
-fn wait_for_carrier(name: &str) -> io::Result<()> {
-    let (socket, deadline) = (Socket::new(Domain::IPV4, Type::DGRAM, None)?, Instant::now() + CARRIER_TIMEOUT);
-    // SAFETY: the structure consists of integers and pointers, for which zero is valid.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes().take(libc::IFNAMSIZ - 1)) {
-        *to = byte as libc::c_char;
-    }
+fn wait_for_carrier(name: &str, index: i32) -> io::Result<()> {
+    let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+    let query = RouteNetlinkMessage::GetLink(link(index));
+    let deadline = Instant::now() + CARRIER_TIMEOUT;
     while Instant::now() < deadline {
-        // SAFETY: the request is live and has a terminated name. The call sets the union's flags.
-        let flags = unsafe {
-            check(libc::ioctl(socket.as_raw_fd(), libc::SIOCGIFFLAGS as _, &raw mut request))?;
-            request.ifr_ifru.ifru_flags
-        };
-        if c_int::from(flags) & libc::IFF_RUNNING != 0 {
+        if netlink::link_header(&socket.get(&query)?)?.flags.contains(LinkFlags::Running) {
             return Ok(());
         }
         std::thread::sleep(CARRIER_INTERVAL);
@@ -191,13 +192,15 @@ fn wait_for_carrier(name: &str) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} has no carrier")))
 }
 
-/// `struct ifinfomsg`, which sets these flags and keeps all others.
-fn link_header(index: i32, flags: c_int) -> Vec<u8> {
-    [0, index, flags, flags].map(i32::to_ne_bytes).concat()
+fn link(index: i32) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.header.index = index.cast_unsigned();
+    link
 }
 
-fn route_request(kind: u16, flags: u16, header: &[u8], attributes: &[Vec<u8>]) -> io::Result<()> {
-    netlink::request(&netlink::open(libc::NETLINK_ROUTE)?, &netlink::message(kind, flags, header, attributes))
+/// Each request has a socket of its own, because a socket stays in the network namespace in which it was opened.
+fn request(message: &RouteNetlinkMessage, flags: u16) -> io::Result<()> {
+    Netlink::open(libc::NETLINK_ROUTE)?.request(&netlink::encode(message, NLM_F_ACK | flags))
 }
 
 fn switch_to(namespace: &File) -> io::Result<()> {

@@ -14,14 +14,17 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::RawFd;
 
+use dmux_kernel::bpf::assembler::Register::{R0, R1, R2, R3, R4, R5, R6, R7, R9, R10};
+use dmux_kernel::bpf::assembler::{Assembler, Instruction, Label, Size};
+use dmux_kernel::bpf::uapi::*;
 use dmux_metanet::{Field, MAX_ADDRESS, MAX_PACKET};
 use dmux_wire::checksum::Sum;
+use dmux_wire::ipv4::IPV4_LEN;
+use dmux_wire::udp::UDP_LEN;
 use dmux_wire::{Ethernet, MacAddr, Substrate, ethernet, ipv4};
 use socket2::SockFilter;
 
-use super::bpf::assembler::Register::{R0, R1, R2, R3, R4, R5, R6, R7, R9, R10};
-use super::bpf::assembler::{ADD, AND, Assembler, Instruction, JEQ, JGE, JGT, JNE, JSET, Label, MOV, SUB, Size, XOR};
-use super::filter::{self, LOAD_BYTES};
+use super::filter;
 use super::metalinks::Metalink;
 use super::protocol::{AddressKey, Protocol};
 
@@ -42,35 +45,37 @@ const MIN_PACKET: i32 = 16;
 /// Size of a [`sender`] and a [`receiver`].
 pub(super) const ENTRY: usize = MAX_ADDRESS + 8;
 const AFTER_ADDRESS: i16 = MAX_ADDRESS as i16;
+/// Offsets of the fields after their address.
+const SENDER_CLASS: i16 = AFTER_ADDRESS;
+const RECEIVER_PORT: i16 = AFTER_ADDRESS;
+const RECEIVER_IS_CONNECTED: i16 = AFTER_ADDRESS + 2;
 
 /// Places on the stack. `HEADERS` is such that the fields after the Ethernet header are aligned.
 const KEY: i16 = -filter::STACK - AFTER_ADDRESS;
 const SAVED_CLASS: i16 = KEY - 8;
 const HEADERS: i16 = SAVED_CLASS - 46;
 
-/// Fields of `struct __sk_buff`.
-const SKB_LEN: i16 = 0;
-const SKB_PROTOCOL: i16 = 16;
-const SKB_VLAN_PRESENT: i16 = 20;
-const SKB_VLAN_TCI: i16 = 24;
-const SKB_PRIORITY: i16 = 32;
+/// Places of the fields of `struct iphdr` and `struct udphdr` in [`HEADERS`].
+const IPHDR: i16 = HEADERS + libc::ETH_HLEN as i16;
+const IPHDR_VERSION_IHL: i16 = IPHDR;
+const IPHDR_TOT_LEN: i16 = IPHDR + 2;
+const IPHDR_FRAG_OFF: i16 = IPHDR + 6;
+const IPHDR_PROTOCOL: i16 = IPHDR + 9;
+const IPHDR_CHECK: i16 = IPHDR + 10;
+const UDPHDR: i16 = IPHDR + IPV4_LEN as i16;
+const UDPHDR_DEST: i16 = UDPHDR + 2;
+const UDPHDR_LEN: i16 = UDPHDR + 4;
+const UDPHDR_CHECK: i16 = UDPHDR + 6;
 
-/// Helper functions.
-const MAP_LOOKUP: i32 = 1;
-const STORE_BYTES: i32 = 9;
-const VLAN_PUSH: i32 = 18;
-const VLAN_POP: i32 = 19;
-const REDIRECT: i32 = 23;
-const CHANGE_TAIL: i32 = 38;
-const CHANGE_HEAD: i32 = 43;
-const SOCKET_COOKIE: i32 = 46;
-const ADJUST_ROOM: i32 = 50;
-const ADJUST_ROOM_MAC: i32 = 1;
-
-/// Results of a program.
-const NEXT: i32 = -1;
-const PASS: i32 = 0;
-const DROP: i32 = 2;
+/// Version and header length of IPv4 without options.
+const IPV4_WITHOUT_OPTIONS: u8 = 0x45;
+/// Masks of netinet/ip.h and linux/if_vlan.h.
+const IP_MF: u16 = 0x2000;
+const IP_OFFMASK: u16 = 0x1fff;
+const VLAN_VID_MASK: i32 = 0x0fff;
+const VLAN_PRIO_SHIFT: u32 = 13;
+/// The reserved flags in the first 16 bits of the substrate header, which receivers ignore.
+const RESERVED_FLAGS: u16 = 0x0e00;
 
 /// Positions of the counters in their map.
 #[derive(Debug, Clone, Copy)]
@@ -96,7 +101,7 @@ pub(super) struct Maps {
 pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY] {
     let mut entry = [0; ENTRY];
     entry[..MAX_ADDRESS].copy_from_slice(local);
-    entry[MAX_ADDRESS..][..4].copy_from_slice(&class.to_be_bytes());
+    entry[SENDER_CLASS as usize..][..4].copy_from_slice(&class.to_be_bytes());
     entry
 }
 
@@ -104,8 +109,8 @@ pub(super) fn sender(local: &AddressKey, class: u32) -> [u8; ENTRY] {
 pub(super) fn receiver(port: u16, remote: Option<&AddressKey>) -> [u8; ENTRY] {
     let mut entry = [0; ENTRY];
     entry[..MAX_ADDRESS].copy_from_slice(remote.unwrap_or(&[0; MAX_ADDRESS]));
-    entry[MAX_ADDRESS..][..2].copy_from_slice(&port.to_be_bytes());
-    entry[MAX_ADDRESS + 2] = remote.is_some().into();
+    entry[RECEIVER_PORT as usize..][..2].copy_from_slice(&port.to_be_bytes());
+    entry[RECEIVER_IS_CONNECTED as usize] = remote.is_some().into();
     entry
 }
 
@@ -126,46 +131,48 @@ pub(super) fn inner_ethernet(ether_type: u16) -> Vec<u8> {
 /// Lets only valid packets with their socket's own source leave. Dropping here fails the sender's system call.
 pub(super) fn send(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
     let mut p = Program::new(maps);
-    let (rejected, ignored, long_enough) = (p.code.label(), p.code.label(), p.code.label());
+    let rejected = p.code.label();
+    let ignored = p.code.label();
+    let long_enough = p.code.label();
     // The namespace's own ICMP errors are not counted.
     p.expect_ether_type(ethernet::IPV4, ignored);
     p.load_bytes(0, HEADERS, SOCKET_HEADERS, rejected);
-    p.code.load(Size::U8, R0, (R10, HEADERS + 23));
-    p.code.jump32(JNE, R0, i32::from(ipv4::UDP), ignored);
+    p.code.load(Size::U8, R0, (R10, IPHDR_PROTOCOL));
+    p.code.jump32(BPF_JNE, R0, i32::from(ipv4::UDP), ignored);
     // A program can enable IP options, fragments, segmentation and checksum offload on its socket. Each would let
     // unchecked bytes out. The last two require a UDP checksum.
-    p.code.load(Size::U8, R0, (R10, HEADERS + 14));
-    p.code.jump32(JNE, R0, 0x45, rejected);
-    p.code.load(Size::U16, R0, (R10, HEADERS + 20));
-    p.code.jump32(JSET, R0, network(0x3fff), rejected);
-    p.code.load(Size::U16, R0, (R10, HEADERS + 40));
-    p.code.jump32(JNE, R0, 0, rejected);
+    p.code.load(Size::U8, R0, (R10, IPHDR_VERSION_IHL));
+    p.code.jump32(BPF_JNE, R0, i32::from(IPV4_WITHOUT_OPTIONS), rejected);
+    p.code.load(Size::U16, R0, (R10, IPHDR_FRAG_OFF));
+    p.code.jump32(BPF_JSET, R0, network(IP_MF | IP_OFFMASK), rejected);
+    p.code.load(Size::U16, R0, (R10, UDPHDR_CHECK));
+    p.code.jump32(BPF_JNE, R0, 0, rejected);
     p.packet_length(SOCKET_HEADERS);
-    p.code.jump32(JGT, R9, MAX_PACKET as i32, rejected);
+    p.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, rejected);
 
-    p.call(SOCKET_COOKIE, &[]);
+    p.call(Helper::GetSocketCookie, &[]);
     p.code.store(Size::U64, (R10, KEY), R0);
     p.look_up(maps.senders, rejected);
     p.load_address(&protocol.source, SOCKET_HEADERS, rejected);
     p.expect_address(rejected);
-    p.code.load(Size::U32, R0, (R7, AFTER_ADDRESS));
+    p.code.load(Size::U32, R0, (R7, SENDER_CLASS));
     p.code.store(Size::U32, (R10, SAVED_CLASS), R0);
     protocol.filter.emit(&mut p.code, SOCKET_HEADERS.cast_unsigned(), rejected);
 
-    p.code.jump32(JGE, R9, MIN_PACKET, long_enough);
-    p.try_call(CHANGE_TAIL, &[SOCKET_HEADERS + MIN_PACKET, 0], rejected);
+    p.code.jump32(BPF_JGE, R9, MIN_PACKET, long_enough);
+    p.try_call(Helper::SkbChangeTail, &[SOCKET_HEADERS + MIN_PACKET, 0], rejected);
     p.code.place(long_enough);
-    p.try_call(ADJUST_ROOM, &[-DIFFERENCE, ADJUST_ROOM_MAC, 0], rejected);
+    p.try_call(Helper::SkbAdjustRoom, &[-DIFFERENCE, BPF_ADJ_ROOM_MAC, 0], rejected);
     p.set_headers(&frame_headers());
     p.code.load(Size::U32, R0, (R10, SAVED_CLASS));
     p.code.store(Size::U32, (R10, HEADERS + CLASS as i16), R0);
     p.store_headers(FRAME_HEADERS as i32, rejected);
-    p.exit(PASS);
+    p.exit(TCX_PASS);
 
     p.code.place(rejected);
     p.count(Counter::Rejected);
     p.code.place(ignored);
-    p.exit(DROP);
+    p.exit(TCX_DROP);
     p.code.finish()
 }
 
@@ -175,21 +182,21 @@ pub(super) fn to_metalink(metalink: &Metalink, own: MacAddr, interface: i32, map
     let dropped = p.code.label();
     p.expect_ether_type(ethernet::SUBSTRATE, dropped);
     p.packet_length(FRAME_HEADERS as i32);
-    p.code.jump32(JGT, R9, i32::from(metalink.mtu), dropped);
+    p.code.jump32(BPF_JGT, R9, i32::from(metalink.mtu), dropped);
     p.load_bytes(CLASS as i32, SAVED_CLASS, 4, dropped);
     p.code.load(Size::U32, R0, (R10, SAVED_CLASS));
     p.code.network_order(R0, 32);
-    p.code.store(Size::U32, (R6, SKB_PRIORITY), R0);
+    p.code.store(Size::U32, (R6, sk_buff::PRIORITY), R0);
     p.set_headers(&metalink_headers(metalink, metalink.gateway_mac, own));
     p.store_headers(FRAME_HEADERS as i32, dropped);
-    let tag = i32::from(metalink.vlan.pcp) << 13 | i32::from(metalink.vlan.vid);
-    p.try_call(VLAN_PUSH, &[network(ethernet::VLAN), tag], dropped);
+    let tag = i32::from(metalink.vlan.pcp) << VLAN_PRIO_SHIFT | i32::from(metalink.vlan.vid);
+    p.try_call(Helper::SkbVlanPush, &[network(ethernet::VLAN), tag], dropped);
     p.count(Counter::Sent);
     p.redirect(interface);
 
     p.code.place(dropped);
     p.count(Counter::Dropped);
-    p.exit(DROP);
+    p.exit(TCX_DROP);
     p.code.finish()
 }
 
@@ -198,75 +205,77 @@ pub(super) fn from_metalink(metalink: &Metalink, own: MacAddr, outer: i32, maps:
     let mut p = Program::new(maps);
     let other = p.code.label();
     p.expect_ether_type(ethernet::SUBSTRATE, other);
-    p.code.load(Size::U32, R0, (R6, SKB_VLAN_PRESENT));
-    p.code.jump32(JEQ, R0, 0, other);
-    p.code.load(Size::U32, R0, (R6, SKB_VLAN_TCI));
-    p.code.alu32(AND, R0, 0xfff);
-    p.code.jump32(JNE, R0, i32::from(metalink.vlan.vid), other);
+    p.code.load(Size::U32, R0, (R6, sk_buff::VLAN_PRESENT));
+    p.code.jump32(BPF_JEQ, R0, 0, other);
+    p.code.load(Size::U32, R0, (R6, sk_buff::VLAN_TCI));
+    p.code.alu32(BPF_AND, R0, VLAN_VID_MASK);
+    p.code.jump32(BPF_JNE, R0, i32::from(metalink.vlan.vid), other);
     p.load_bytes(0, HEADERS, FRAME_HEADERS as i32, other);
     for (at, word) in words(&metalink_headers(metalink, own, metalink.gateway_mac)) {
         p.code.load(Size::U16, R0, (R10, HEADERS + at));
         if at == CLASS as i16 {
-            // Reserved flags are ignored.
-            p.code.alu32(AND, R0, network(0xf1ff));
+            p.code.alu32(BPF_AND, R0, network(!RESERVED_FLAGS));
         }
-        p.code.jump32(JNE, R0, word, other);
+        p.code.jump32(BPF_JNE, R0, word, other);
     }
-    p.try_call(VLAN_POP, &[], other);
+    p.try_call(Helper::SkbVlanPop, &[], other);
     p.count(Counter::Received);
     p.redirect(outer);
 
     p.code.place(other);
-    p.exit(NEXT);
+    p.exit(TCX_NEXT);
     p.code.finish()
 }
 
 /// Finds a packet's socket by one lookup of its destination, and makes it a UDP datagram to that socket.
 pub(super) fn deliver(protocol: &Protocol, maps: Maps) -> Vec<Instruction> {
     let mut p = Program::new(maps);
-    let (dropped, ignored, accepted) = (p.code.label(), p.code.label(), p.code.label());
+    let dropped = p.code.label();
+    let ignored = p.code.label();
+    let accepted = p.code.label();
     p.expect_ether_type(ethernet::SUBSTRATE, ignored);
     p.packet_length(FRAME_HEADERS as i32);
-    p.code.jump32(JGT, R9, MAX_PACKET as i32, dropped);
+    p.code.jump32(BPF_JGT, R9, MAX_PACKET as i32, dropped);
     p.load_address(&protocol.destination, FRAME_HEADERS as i32, dropped);
     p.look_up(maps.receivers, dropped);
-    p.code.load(Size::U8, R0, (R7, AFTER_ADDRESS + 2));
-    p.code.jump32(JEQ, R0, 0, accepted);
+    p.code.load(Size::U8, R0, (R7, RECEIVER_IS_CONNECTED));
+    p.code.jump32(BPF_JEQ, R0, 0, accepted);
     p.load_address(&protocol.source, FRAME_HEADERS as i32, dropped);
     p.expect_address(dropped);
     p.code.place(accepted);
 
     // Lengths, the IPv4 checksum and the destination port follow. The UDP checksum stays 0, which means "none".
-    let ip = [&[0x45, 0, 0, 0, 0, 0, 0, 0, 1, ipv4::UDP, 0, 0][..], &PEER.ip().octets(), &LOCAL.octets()].concat();
+    let ip =
+        [&[IPV4_WITHOUT_OPTIONS, 0, 0, 0, 0, 0, 0, 0, 1, ipv4::UDP, 0, 0][..], &PEER.ip().octets(), &LOCAL.octets()]
+            .concat();
     p.set_headers(&[&inner_ethernet(ethernet::IPV4)[..], &ip, &PEER.port().to_be_bytes(), &[0; 6]].concat());
+    let ip_headers = (IPV4_LEN + UDP_LEN) as i32;
+    p.length_plus(ip_headers);
+    p.store_field(IPHDR_TOT_LEN);
     // The addresses are such that adding the length to the header's sum causes no carry.
     let sum = i32::from(!Sum::default().bytes(&ip).finish());
-    for (at, added, is_complement) in [(16, 28, false), (24, sum + 28, true), (38, 8, false)] {
-        p.code.alu32(MOV, R0, R9);
-        p.code.alu32(ADD, R0, added);
-        if is_complement {
-            p.code.alu32(XOR, R0, 0xffff);
-        }
-        p.code.network_order(R0, 16);
-        p.code.store(Size::U16, (R10, HEADERS + at), R0);
-    }
-    p.code.load(Size::U16, R0, (R7, AFTER_ADDRESS));
-    p.code.store(Size::U16, (R10, HEADERS + 36), R0);
-    p.try_call(CHANGE_HEAD, &[DIFFERENCE, 0], dropped);
+    p.length_plus(sum + ip_headers);
+    p.code.alu32(BPF_XOR, R0, i32::from(u16::MAX));
+    p.store_field(IPHDR_CHECK);
+    p.length_plus(UDP_LEN as i32);
+    p.store_field(UDPHDR_LEN);
+    p.code.load(Size::U16, R0, (R7, RECEIVER_PORT));
+    p.code.store(Size::U16, (R10, UDPHDR_DEST), R0);
+    p.try_call(Helper::SkbChangeHead, &[DIFFERENCE, 0], dropped);
     p.store_headers(SOCKET_HEADERS, dropped);
-    p.exit(PASS);
+    p.exit(TCX_PASS);
 
     p.code.place(dropped);
     p.count(Counter::Dropped);
     p.code.place(ignored);
-    p.exit(DROP);
+    p.exit(TCX_DROP);
     p.code.finish()
 }
 
 /// A program that changes nothing, to test the kernel.
 pub(super) fn nothing() -> Vec<Instruction> {
     let mut code = Assembler::default();
-    code.alu64(MOV, R0, NEXT);
+    code.alu64(BPF_MOV, R0, TCX_NEXT);
     code.exit();
     code.finish()
 }
@@ -274,30 +283,28 @@ pub(super) fn nothing() -> Vec<Instruction> {
 /// The classic filter on a socket: packets to its address, and the empty datagram that signals its end. So a packet that
 /// was classified for an earlier socket with the same port cannot reach it.
 pub(super) fn socket_filter(destination: &[Field], local: &[u8]) -> Vec<SockFilter> {
-    const UDP_HEADER: u32 = 8;
+    const UDP_HEADER: u32 = UDP_LEN as u32;
     let mut rest = local;
     let mut comparisons = Vec::new();
     for field in destination {
-        let (mut offset, end) = (u32::from(field.offset), u32::from(field.offset) + u32::from(field.length));
+        let mut offset = u32::from(field.offset);
+        let end = offset + u32::from(field.length);
         while offset < end {
-            let (width, size) = [(4, libc::BPF_W), (2, libc::BPF_H)]
-                .into_iter()
-                .find(|(width, _)| offset + width <= end)
-                .unwrap_or((1, libc::BPF_B));
+            let (width, size) =
+                [(4, BPF_W), (2, BPF_H)].into_iter().find(|(width, _)| offset + width <= end).unwrap_or((1, BPF_B));
             let bytes = rest.split_off(..width as usize).unwrap_or_default();
             comparisons.push((size, UDP_HEADER + offset, bytes.iter().fold(0, |n, &byte| n << 8 | u32::from(byte))));
             offset += width;
         }
     }
-    let statement = |code: u32, k| SockFilter::new(code as u16, 0, 0, k);
-    let equals =
-        |k, yes: usize, no: usize| SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, yes as u8, no as u8, k);
-    let mut filter = vec![statement(libc::BPF_LD | libc::BPF_LEN, 0), equals(UDP_HEADER, 2 * comparisons.len(), 0)];
+    let statement = |code: u8, k| SockFilter::new(code.into(), 0, 0, k);
+    let equals = |k, yes: usize, no: usize| SockFilter::new((BPF_JMP | BPF_JEQ).into(), yes as u8, no as u8, k);
+    let mut filter = vec![statement(BPF_LD | BPF_LEN, 0), equals(UDP_HEADER, 2 * comparisons.len(), 0)];
     for (n, &(size, offset, value)) in comparisons.iter().enumerate() {
-        filter.push(statement(libc::BPF_LD | libc::BPF_ABS | size, offset));
+        filter.push(statement(BPF_LD | BPF_ABS | size, offset));
         filter.push(equals(value, 0, 2 * (comparisons.len() - n) - 1));
     }
-    filter.extend([statement(libc::BPF_RET, u32::MAX), statement(libc::BPF_RET, 0)]);
+    filter.extend([statement(BPF_RET, u32::MAX), statement(BPF_RET, 0)]);
     filter
 }
 
@@ -327,39 +334,51 @@ struct Program {
 impl Program {
     fn new(maps: Maps) -> Self {
         let mut code = Assembler::default();
-        code.alu64(MOV, R6, R1);
+        code.alu64(BPF_MOV, R6, R1);
         Self { code, maps }
     }
 
     fn expect_ether_type(&mut self, ether_type: u16, otherwise: Label) {
-        self.code.load(Size::U32, R0, (R6, SKB_PROTOCOL));
-        self.code.jump32(JNE, R0, network(ether_type), otherwise);
+        self.code.load(Size::U32, R0, (R6, sk_buff::PROTOCOL));
+        self.code.jump32(BPF_JNE, R0, network(ether_type), otherwise);
     }
 
     /// A frame that is shorter than its headers gives a huge length.
     fn packet_length(&mut self, headers: i32) {
-        self.code.load(Size::U32, R9, (R6, SKB_LEN));
-        self.code.alu32(SUB, R9, headers);
+        self.code.load(Size::U32, R9, (R6, sk_buff::LEN));
+        self.code.alu32(BPF_SUB, R9, headers);
+    }
+
+    /// Sets R0 to the sum of the packet's length and a number.
+    fn length_plus(&mut self, added: i32) {
+        self.code.alu32(BPF_MOV, R0, R9);
+        self.code.alu32(BPF_ADD, R0, added);
+    }
+
+    /// Writes R0 to a 16-bit field of [`HEADERS`].
+    fn store_field(&mut self, field: i16) {
+        self.code.network_order(R0, 16);
+        self.code.store(Size::U16, (R10, field), R0);
     }
 
     /// Calls a helper with the context and these arguments.
-    fn call(&mut self, helper: i32, arguments: &[i32]) {
-        self.code.alu64(MOV, R1, R6);
+    fn call(&mut self, helper: Helper, arguments: &[i32]) {
+        self.code.alu64(BPF_MOV, R1, R6);
         for (register, &argument) in [R2, R3, R4].into_iter().zip(arguments) {
-            self.code.alu64(MOV, register, argument);
+            self.code.alu64(BPF_MOV, register, argument);
         }
         self.code.call(helper);
     }
 
-    fn try_call(&mut self, helper: i32, arguments: &[i32], failed: Label) {
+    fn try_call(&mut self, helper: Helper, arguments: &[i32], failed: Label) {
         self.call(helper, arguments);
-        self.code.jump64(JNE, R0, 0, failed);
+        self.code.jump64(BPF_JNE, R0, 0, failed);
     }
 
     fn load_bytes(&mut self, from: i32, to: i16, length: i32, failed: Label) {
         self.code.stack_address(R3, to);
-        self.code.alu64(MOV, R4, length);
-        self.try_call(LOAD_BYTES, &[from], failed);
+        self.code.alu64(BPF_MOV, R4, length);
+        self.try_call(Helper::SkbLoadBytes, &[from], failed);
     }
 
     /// Loads an address of the packet that begins at `start` to [`KEY`].
@@ -379,16 +398,16 @@ impl Program {
         for at in (0..AFTER_ADDRESS).step_by(8) {
             self.code.load(Size::U64, R0, (R10, KEY + at));
             self.code.load(Size::U64, R1, (R7, at));
-            self.code.jump64(JNE, R0, R1, otherwise);
+            self.code.jump64(BPF_JNE, R0, R1, otherwise);
         }
     }
 
     fn look_up(&mut self, map: RawFd, missing: Label) {
         self.code.map(R1, map);
         self.code.stack_address(R2, KEY);
-        self.code.call(MAP_LOOKUP);
-        self.code.jump64(JEQ, R0, 0, missing);
-        self.code.alu64(MOV, R7, R0);
+        self.code.call(Helper::MapLookupElem);
+        self.code.jump64(BPF_JEQ, R0, 0, missing);
+        self.code.alu64(BPF_MOV, R7, R0);
     }
 
     /// Writes headers to [`HEADERS`].
@@ -401,27 +420,27 @@ impl Program {
     /// Copies [`HEADERS`] to the start of the frame.
     fn store_headers(&mut self, length: i32, failed: Label) {
         self.code.stack_address(R3, HEADERS);
-        self.code.alu64(MOV, R4, length);
-        self.code.alu64(MOV, R5, 0);
-        self.try_call(STORE_BYTES, &[0], failed);
+        self.code.alu64(BPF_MOV, R4, length);
+        self.code.alu64(BPF_MOV, R5, 0);
+        self.try_call(Helper::SkbStoreBytes, &[0], failed);
     }
 
     fn count(&mut self, counter: Counter) {
         self.code.map_value(R1, self.maps.counters, counter as i32 * 8);
-        self.code.alu64(MOV, R2, 1);
+        self.code.alu64(BPF_MOV, R2, 1);
         self.code.atomic_add(R1, R2);
     }
 
     /// Sends the frame by a device.
     fn redirect(&mut self, device: i32) {
-        self.code.alu64(MOV, R1, device);
-        self.code.alu64(MOV, R2, 0);
-        self.code.call(REDIRECT);
+        self.code.alu64(BPF_MOV, R1, device);
+        self.code.alu64(BPF_MOV, R2, 0);
+        self.code.call(Helper::Redirect);
         self.code.exit();
     }
 
     fn exit(&mut self, result: i32) {
-        self.code.alu64(MOV, R0, result);
+        self.code.alu64(BPF_MOV, R0, result);
         self.code.exit();
     }
 }

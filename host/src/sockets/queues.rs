@@ -13,10 +13,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::Duration;
 
+use dmux_kernel::netlink::{self, Netlink};
 use dmux_metanet::Queue;
-use socket2::Socket;
-
-use crate::netlink::{self, attribute};
+use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_route::RouteNetlinkMessage::{
+    self, DelQueueDiscipline, DelTrafficClass, NewQueueDiscipline, NewTrafficClass,
+};
+use netlink_packet_route::tc::{TcAttribute, TcMessage, TcOption};
 
 /// Handle of the queueing discipline.
 const HANDLE: u32 = 0xd0 << 16;
@@ -40,17 +43,17 @@ const VLAN_TAG: u16 = 4;
 const QUANTUM: u32 = 1514;
 /// Unit of times in traffic control, ns.
 const TICK: u128 = 64;
+/// The usual `r2q` of tc-htb(8). It has no effect, because each class has a quantum.
+const RATE_TO_QUANTUM: u32 = 10;
 
-const ROOT: u32 = u32::MAX;
-const TCA_KIND: u16 = 1;
-const TCA_OPTIONS: u16 = 2;
+// Constants of linux/pkt_sched.h. `netlink-packet-route` has no types for HTB.
+const TC_H_ROOT: u32 = u32::MAX;
 const TCA_HTB_PARMS: u16 = 1;
 const TCA_HTB_INIT: u16 = 2;
 const TCA_HTB_RATE64: u16 = 6;
 const TCA_HTB_CEIL64: u16 = 7;
-const HTB_VERSION: u32 = 3;
-const LINK_LAYER_ETHERNET: u8 = 1;
-const CREATE: u16 = libc::NLM_F_CREATE as u16;
+const TC_HTB_PROTOVER: u32 = 3;
+const TC_LINKLAYER_ETHERNET: u8 = 1;
 
 /// The classes of a metalink.
 #[derive(Debug, Clone)]
@@ -85,19 +88,22 @@ impl Queues {
     /// Replaces the interface's default queueing discipline until this is dropped. Fails with
     /// [`io::ErrorKind::AlreadyExists`] if an administrator has set another.
     pub(super) fn install(interface: i32, link_rate: Option<u64>) -> io::Result<Self> {
-        let device = Device { netlink: netlink::open(libc::NETLINK_ROUTE)?, interface };
+        let device = Device { netlink: Netlink::open(libc::NETLINK_ROUTE)?, interface };
         // A killed endpoint leaves its own behind.
         device.remove();
-        let options = [HTB_VERSION, 10, LEGACY.into(), 0, 0].map(u32::to_ne_bytes).concat();
-        let htb = [attribute(TCA_KIND, b"htb\0"), attribute(TCA_OPTIONS, &attribute(TCA_HTB_INIT, &options))];
-        device.request(libc::RTM_NEWQDISC, CREATE | libc::NLM_F_EXCL as u16, HANDLE, ROOT, &htb)?;
+        // `struct tc_htb_glob`: version, rate2quantum, defcls, debug, direct_pkts.
+        let global = [TC_HTB_PROTOVER, RATE_TO_QUANTUM, LEGACY.into(), 0, 0].map(u32::to_ne_bytes).concat();
+        let mut root = device.message(HANDLE, TC_H_ROOT);
+        root.attributes = htb([(TCA_HTB_INIT, global)]);
+        device.request(&NewQueueDiscipline(root), NLM_F_CREATE | NLM_F_EXCL)?;
         let link = link_rate.unwrap_or(UNLIMITED);
         device.set_class(LINK, 0, link, link, 0)?;
         device.set_class(LEGACY, LINK, MIN_LEGACY_RATE.min(link), link, 0)?;
         device.set_class(CONTROL, LINK, link, link, 0)?;
+        let mut fair = device.message(0, class_id(LEGACY));
+        fair.attributes = vec![TcAttribute::Kind("fq_codel".into())];
         // Without this kernel module, the class keeps its FIFO.
-        let fair = [attribute(TCA_KIND, b"fq_codel\0")];
-        let _ = device.request(libc::RTM_NEWQDISC, CREATE, 0, class_id(LEGACY), &fair);
+        let _ = device.request(&NewQueueDiscipline(fair), NLM_F_CREATE);
         Ok(Self { device: Some(device), ..Self::default() })
     }
 
@@ -159,7 +165,7 @@ impl Queues {
 
     fn remove(&mut self, class: u16) {
         if let (Some(parent), Some(device)) = (self.parents.remove(&class), &self.device)
-            && let Err(error) = device.request(libc::RTM_DELTCLASS, 0, class_id(class), class_id(parent), &[])
+            && let Err(error) = device.request(&DelTrafficClass(device.message(class_id(class), class_id(parent))), 0)
         {
             tracing::debug!(%error, class, "cannot remove a class");
         }
@@ -170,10 +176,16 @@ fn class_id(class: u16) -> u32 {
     HANDLE | u32::from(class)
 }
 
+/// The attributes of a queueing discipline or class of HTB with these options.
+fn htb<const N: usize>(options: [(u16, Vec<u8>); N]) -> Vec<TcAttribute> {
+    let options = options.map(|(kind, value)| TcOption::Other(DefaultNla::new(kind, value)));
+    vec![TcAttribute::Kind("htb".into()), TcAttribute::Options(options.into())]
+}
+
 /// The interface's traffic control. Dropping it restores the default queueing discipline.
 #[derive(Debug)]
 struct Device {
-    netlink: Socket,
+    netlink: Netlink,
     interface: i32,
 }
 
@@ -181,31 +193,37 @@ impl Device {
     /// Creates or changes a class. `overhead` is added to the length of each frame.
     fn set_class(&self, class: u16, parent: u16, rate: u64, ceiling: u64, overhead: u16) -> io::Result<()> {
         let [rate, ceiling] = [rate, ceiling].map(|bits| bits.max(NONE) / 8);
+        // `struct tc_ratespec`: cell_log, linklayer, overhead, cell_align and mpu, rate.
         let specification = |bytes: u64| {
             let short = u32::try_from(bytes).unwrap_or(u32::MAX);
-            [&[0, LINK_LAYER_ETHERNET][..], &overhead.to_ne_bytes(), &[0; 4], &short.to_ne_bytes()].concat()
+            [&[0, TC_LINKLAYER_ETHERNET][..], &overhead.to_ne_bytes(), &[0; 4], &short.to_ne_bytes()].concat()
         };
         let burst = (BURST.as_nanos() / TICK) as u32;
+        // The rest of `struct tc_htb_opt`: buffer, cbuffer, quantum, level, prio.
         let rest = [burst, burst, QUANTUM, 0, 0].map(u32::to_ne_bytes).concat();
-        let options = [
-            attribute(TCA_HTB_PARMS, &[specification(rate), specification(ceiling), rest].concat()),
-            attribute(TCA_HTB_RATE64, &rate.to_ne_bytes()),
-            attribute(TCA_HTB_CEIL64, &ceiling.to_ne_bytes()),
-        ];
-        let attributes = [attribute(TCA_KIND, b"htb\0"), attribute(TCA_OPTIONS, &options.concat())];
-        self.request(libc::RTM_NEWTCLASS, CREATE, class_id(class), class_id(parent), &attributes)
+        let mut message = self.message(class_id(class), class_id(parent));
+        message.attributes = htb([
+            (TCA_HTB_PARMS, [specification(rate), specification(ceiling), rest].concat()),
+            (TCA_HTB_RATE64, rate.to_ne_bytes().into()),
+            (TCA_HTB_CEIL64, ceiling.to_ne_bytes().into()),
+        ]);
+        self.request(&NewTrafficClass(message), NLM_F_CREATE)
     }
 
     /// Removes the queueing discipline, if it is the endpoint's.
     fn remove(&self) {
-        let _ = self.request(libc::RTM_DELQDISC, 0, HANDLE, ROOT, &[]);
+        let _ = self.request(&DelQueueDiscipline(self.message(HANDLE, TC_H_ROOT)), 0);
     }
 
-    fn request(&self, kind: u16, flags: u16, handle: u32, parent: u32, attributes: &[Vec<u8>]) -> io::Result<()> {
-        // `struct tcmsg`.
-        let header = [0, self.interface.cast_unsigned(), handle, parent, 0].map(u32::to_ne_bytes).concat();
-        let flags = flags | (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
-        netlink::request(&self.netlink, &netlink::message(kind, flags, &header, attributes))
+    fn message(&self, handle: u32, parent: u32) -> TcMessage {
+        let mut message = TcMessage::with_index(self.interface);
+        message.header.handle = handle.into();
+        message.header.parent = parent.into();
+        message
+    }
+
+    fn request(&self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<()> {
+        self.netlink.request(&netlink::encode(message, NLM_F_ACK | flags))
     }
 }
 

@@ -90,8 +90,9 @@ impl Relay {
         for buffer in &self.buffers {
             // `struct tpacket_stats`: received and dropped frames. Reading resets them.
             let mut statistics = [0_u32; 2];
-            if get_option(buffer.get_ref().as_fd(), libc::SOL_PACKET, libc::PACKET_STATISTICS, &mut statistics).is_ok()
-            {
+            let socket = buffer.get_ref().as_fd();
+            // SAFETY: the statistics are integers.
+            if unsafe { get_option(socket, libc::SOL_PACKET, libc::PACKET_STATISTICS, &mut statistics) }.is_ok() {
                 self.shared.dropped.fetch_add(statistics[1].into(), Relaxed);
             }
         }

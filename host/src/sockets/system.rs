@@ -7,8 +7,16 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use socket2::Socket;
 use tokio::io::unix::AsyncFd;
 
-/// Reads an option whose value is an array of integers or of structures of them. Returns the number of elements.
-pub(super) fn get_option<T>(socket: BorrowedFd<'_>, level: c_int, name: c_int, values: &mut [T]) -> io::Result<usize> {
+/// Reads an option whose value is an array. Returns the number of elements.
+///
+/// # Safety
+/// Any bytes are a valid `T`, as for integers and structures of them.
+pub(super) unsafe fn get_option<T>(
+    socket: BorrowedFd<'_>,
+    level: c_int,
+    name: c_int,
+    values: &mut [T],
+) -> io::Result<usize> {
     let mut length = size_of_val(values) as libc::socklen_t;
     // SAFETY: the values are live, their size is given, and any bytes are valid for them.
     let result =

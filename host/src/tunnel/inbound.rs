@@ -5,18 +5,10 @@
 
 use std::io;
 
-use crate::netlink::nested;
-use crate::nftables::{Hook, OwnedRule, REGISTER, expression, number, value};
+use crate::nftables::{Expression, Hook, OwnedRule};
 
-/// Constants of linux/netfilter/nf_tables.h: `NFT_META_IIF`, `NFT_CT_STATE`, `ct state new`, `NFT_CMP_EQ` and
-/// `NFT_CMP_NEQ`, `NFT_REG_VERDICT`, `NF_DROP`.
-const INPUT_INTERFACE: u32 = 4;
-const CONNECTION_STATE: u32 = 0;
+/// The bit of `ct state new`: `NF_CT_STATE_BIT(IP_CT_NEW)` of linux/netfilter/nf_conntrack_common.h.
 const STATE_NEW: u32 = 8;
-const EQUAL: u32 = 0;
-const NOT_EQUAL: u32 = 1;
-const VERDICT_REGISTER: u32 = 0;
-const DROP: u32 = 0;
 
 /// The rule, as long as this exists.
 #[derive(Debug)]
@@ -28,24 +20,15 @@ impl InboundFilter {
     /// Drops new connections that arrive by a device. Requires CAP_NET_ADMIN, and Linux 5.12 with nftables.
     pub(super) fn new(device: &str, index: u32) -> io::Result<Self> {
         let name = format!("dmux-client-{device}");
-        Ok(Self { _rule: OwnedRule::new(&name, Hook::Prerouting, &drop_new_connections(index))? })
+        // `iif INDEX ct state new drop`.
+        let rule = [
+            Expression::Meta(libc::NFT_META_IIF),
+            Expression::Compare(libc::NFT_CMP_EQ, &index.to_ne_bytes()),
+            Expression::Conntrack(libc::NFT_CT_STATE),
+            Expression::Mask(STATE_NEW.to_ne_bytes()),
+            Expression::Compare(libc::NFT_CMP_NEQ, &[0; 4]),
+            Expression::Drop,
+        ];
+        Ok(Self { _rule: OwnedRule::new(&name, Hook::Prerouting, &rule)? })
     }
-}
-
-/// `iif INDEX ct state new drop`.
-fn drop_new_connections(index: u32) -> [Vec<u8>; 6] {
-    let register = REGISTER;
-    // These registers have the machine's byte order.
-    let value = |kind, number: u32| value(kind, &number.to_ne_bytes());
-    [
-        expression("meta", &[number(1, register), number(2, INPUT_INTERFACE)]),
-        expression("cmp", &[number(1, register), number(2, EQUAL), value(3, index)]),
-        expression("ct", &[number(1, register), number(2, CONNECTION_STATE)]),
-        expression(
-            "bitwise",
-            &[number(1, register), number(2, register), number(3, 4), value(4, STATE_NEW), value(5, 0)],
-        ),
-        expression("cmp", &[number(1, register), number(2, NOT_EQUAL), value(3, 0)]),
-        expression("immediate", &[number(1, VERDICT_REGISTER), nested(2, &[nested(2, &[number(1, DROP)])])]),
-    ]
 }

@@ -4,30 +4,21 @@ use std::fs;
 use std::io;
 use std::net::Ipv6Addr;
 
+use dmux_kernel::netlink::Netlink;
+use netlink_packet_route::address::AddressFlags;
+use netlink_packet_route::route::RouteProtocol;
 use socket2::{Domain, Socket, Type};
 
-use super::autoconf::{CLIENT_PREFIX, Change, Route};
+use super::autoconf::{Change, Route};
 use super::lan::Lan;
-use crate::netlink;
+use super::requests;
 
-/// Attributes of linux/if_addr.h, which `libc` lacks.
-mod ifa {
-    pub(super) const ADDRESS: u16 = 1;
-    pub(super) const CACHEINFO: u16 = 6;
-    pub(super) const FLAGS: u16 = 8;
-    /// No duplicate address detection, because the client is alone on its link.
-    pub(super) const NODAD: u32 = 0x02;
-    /// The kernel adds temporary addresses, if the host uses them (`use_tempaddr`).
-    pub(super) const MANAGETEMPADDR: u32 = 0x100;
-    /// The prefix may be used on a LAN behind this host, so it is not routed to the device.
-    pub(super) const NOPREFIXROUTE: u32 = 0x200;
-}
-/// Origin of the routes, as `ip route` shows it (`RTPROT_RA`): a router advertisement.
-const PROTOCOL: u8 = 9;
-/// `NLM_F_REQUEST` and others, which `libc` has as signed integers.
-const REQUEST: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
-const CREATE: u16 = libc::NLM_F_CREATE as u16;
-const REPLACE: u16 = libc::NLM_F_REPLACE as u16;
+/// Flags of the device's addresses:
+/// - No duplicate address detection, because the client is alone on its link.
+/// - The kernel adds temporary addresses, if the host uses them (`use_tempaddr`).
+/// - The prefix may be used on a LAN behind this host, so it is not routed to the device.
+const ADDRESS_FLAGS: AddressFlags =
+    AddressFlags::Nodad.union(AddressFlags::Managetempaddr).union(AddressFlags::Noprefixroute);
 
 /// Fails if the kernel was started without IPv6.
 pub(super) fn check_ipv6() -> io::Result<()> {
@@ -83,7 +74,7 @@ fn parse_addresses(addresses: &str, device: &str) -> Option<Ipv6Addr> {
 /// The device in the kernel.
 #[derive(Debug)]
 pub(super) struct KernelConfig {
-    socket: Socket,
+    socket: Netlink,
     device: String,
     index: u32,
     mtu: u32,
@@ -93,7 +84,7 @@ pub(super) struct KernelConfig {
 impl KernelConfig {
     /// `mtu`: the device's configured MTU.
     pub(super) fn open(device: &str, index: u32, mtu: u16) -> io::Result<Self> {
-        let socket = netlink::open(libc::NETLINK_ROUTE)?;
+        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
         Ok(Self { socket, device: device.to_owned(), index, mtu: mtu.into(), lan: None })
     }
 
@@ -111,7 +102,7 @@ impl KernelConfig {
             let result = match change {
                 // The kernel refuses an MTU above the device's, which may be reduced. The device's then applies.
                 Change::SetMtu(mtu) => fs::write(setting(&self.device, "mtu"), self.mtu.min(*mtu).to_string()),
-                _ => netlink::request(&self.socket, &encode(change, self.index)),
+                _ => self.socket.request(&encode(change, self.index)),
             };
             let device = &self.device;
             match (change, result) {
@@ -155,45 +146,16 @@ fn is_done(change: &Change, error: &io::Error) -> bool {
 
 /// The request for a change of addresses or routes.
 fn encode(change: &Change, index: u32) -> Vec<u8> {
-    match change {
+    match *change {
         Change::SetAddress { address, valid_s, preferred_s, .. } => {
-            // `struct ifa_cacheinfo`, whose timestamps the kernel sets.
-            let lifetimes = [*preferred_s, *valid_s, 0, 0].map(u32::to_ne_bytes).concat();
-            let flags = ifa::NODAD | ifa::MANAGETEMPADDR | ifa::NOPREFIXROUTE;
-            let more =
-                [netlink::attribute(ifa::CACHEINFO, &lifetimes), netlink::attribute(ifa::FLAGS, &flags.to_ne_bytes())];
-            address_request(libc::RTM_NEWADDR, REQUEST | CREATE | REPLACE, *address, index, &more)
+            requests::set_address(address, valid_s, preferred_s, ADDRESS_FLAGS, index)
         }
-        Change::RemoveAddress(address) => address_request(libc::RTM_DELADDR, REQUEST, *address, index, &[]),
-        // Without NLM_F_REPLACE and NLM_F_EXCL: other interfaces keep routes to the same destination.
-        Change::AddRoute(route) => route_request(libc::RTM_NEWROUTE, REQUEST | CREATE, route, index),
-        Change::RemoveRoute(route) => route_request(libc::RTM_DELROUTE, REQUEST, route, index),
+        Change::RemoveAddress(address) => requests::remove_address(address, index),
+        Change::AddRoute(ref route) => requests::add_route(route, RouteProtocol::Ra, index),
+        Change::RemoveRoute(ref route) => requests::remove_route(route, RouteProtocol::Ra, index),
         // Not a request: `apply` writes it to /proc/sys.
         Change::SetMtu(_) => Vec::new(),
     }
-}
-
-fn address_request(kind: u16, flags: u16, address: Ipv6Addr, index: u32, more: &[Vec<u8>]) -> Vec<u8> {
-    // `struct ifaddrmsg`: family, prefix length, flags, scope, interface.
-    let mut header = vec![libc::AF_INET6 as u8, CLIENT_PREFIX, 0, 0];
-    header.extend(index.to_ne_bytes());
-    let attributes = [&[netlink::attribute(ifa::ADDRESS, &address.octets())][..], more].concat();
-    netlink::message(kind, flags, &header, &attributes)
-}
-
-fn route_request(kind: u16, flags: u16, route: &Route, index: u32) -> Vec<u8> {
-    let (destination, length) = route.destination;
-    let source_length = if route.source.is_some() { CLIENT_PREFIX } else { 0 };
-    // `struct rtmsg`: family, lengths, type of service, table, protocol, scope, type, flags.
-    let mut header = vec![libc::AF_INET6 as u8, length, source_length, 0, libc::RT_TABLE_MAIN, PROTOCOL];
-    header.extend([libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST, 0, 0, 0, 0]);
-    let mut attributes = vec![
-        netlink::attribute(libc::RTA_DST, &destination.octets()),
-        netlink::attribute(libc::RTA_OIF, &index.to_ne_bytes()),
-        netlink::attribute(libc::RTA_PRIORITY, &route.metric.to_ne_bytes()),
-    ];
-    attributes.extend(route.source.map(|source| netlink::attribute(libc::RTA_SRC, &source.octets())));
-    netlink::message(kind, flags, &header, &attributes)
 }
 
 #[cfg(test)]

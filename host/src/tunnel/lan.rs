@@ -5,21 +5,12 @@
 
 use std::net::Ipv6Addr;
 
-use socket2::Socket;
+use dmux_kernel::netlink::Netlink;
+use netlink_packet_route::address::AddressFlags;
 
-use super::autoconf::{CLIENT_PREFIX, Change};
+use super::autoconf::Change;
+use super::requests;
 use crate::interface::index_of;
-use crate::netlink;
-
-/// Attributes and a flag of linux/if_addr.h, which `libc` lacks.
-const ADDRESS: u16 = 1;
-const CACHEINFO: u16 = 6;
-const FLAGS: u16 = 8;
-/// No duplicate address detection, because the LAN's hosts have longer interface identifiers.
-const NODAD: u32 = 0x02;
-/// `NLM_F_REQUEST` and others, which `libc` has as signed integers.
-const REQUEST: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
-const SET: u16 = REQUEST | (libc::NLM_F_CREATE | libc::NLM_F_REPLACE) as u16;
 
 /// The interface of the LAN.
 #[derive(Debug)]
@@ -34,12 +25,12 @@ impl Lan {
 
     /// Repeats a change of the device's addresses on the LAN. A missing interface gets its address from the next
     /// advertisement after it has appeared.
-    pub(super) fn apply(&self, socket: &Socket, change: &Change) {
+    pub(super) fn apply(&self, socket: &Netlink, change: &Change) {
         let interface = &self.interface;
         let index = index_of(interface).and_then(|index| u32::try_from(index).ok());
         let Some(request) = encode(change, index.unwrap_or_default()) else { return };
         let result = match index {
-            Some(_) => netlink::request(socket, &request),
+            Some(_) => socket.request(&request),
             None => Err(std::io::ErrorKind::NotFound.into()),
         };
         match (change, result) {
@@ -58,21 +49,14 @@ impl Lan {
 
 /// The request for the LAN's address, if the change concerns addresses.
 fn encode(change: &Change, index: u32) -> Option<Vec<u8>> {
-    let (kind, flags, device, more) = match change {
+    match *change {
+        // No duplicate address detection, because the LAN's hosts have longer interface identifiers.
         Change::SetAddress { address, valid_s, preferred_s, .. } => {
-            // `struct ifa_cacheinfo`, whose timestamps the kernel sets.
-            let lifetimes = [*preferred_s, *valid_s, 0, 0].map(u32::to_ne_bytes).concat();
-            let more = vec![netlink::attribute(CACHEINFO, &lifetimes), netlink::attribute(FLAGS, &NODAD.to_ne_bytes())];
-            (libc::RTM_NEWADDR, SET, address, more)
+            Some(requests::set_address(first_address(address), valid_s, preferred_s, AddressFlags::Nodad, index))
         }
-        Change::RemoveAddress(address) => (libc::RTM_DELADDR, REQUEST, address, Vec::new()),
-        Change::AddRoute(_) | Change::RemoveRoute(_) | Change::SetMtu(_) => return None,
-    };
-    // `struct ifaddrmsg`: family, prefix length, flags, scope, interface.
-    let mut header = vec![libc::AF_INET6 as u8, CLIENT_PREFIX, 0, 0];
-    header.extend(index.to_ne_bytes());
-    let attributes = [vec![netlink::attribute(ADDRESS, &first_address(*device).octets())], more].concat();
-    Some(netlink::message(kind, flags, &header, &attributes))
+        Change::RemoveAddress(address) => Some(requests::remove_address(first_address(address), index)),
+        Change::AddRoute(_) | Change::RemoveRoute(_) | Change::SetMtu(_) => None,
+    }
 }
 
 /// The first address in the /64 of the device's address. The one before it belongs to all routers (RFC 4291 §2.6.1).

@@ -25,6 +25,7 @@ mod metalink;
 mod path_mtu;
 mod paths;
 mod reachability;
+mod requests;
 mod router_advertisements;
 mod routes;
 mod source_monitor;

@@ -1,18 +1,19 @@
 //! Addresses and routes of a device, which end with it.
 
-use std::ffi::{c_int, c_ulong};
+use std::ffi::c_int;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
-use std::os::fd::AsRawFd;
 use std::str::FromStr;
 
-use socket2::{Domain, Socket, Type};
+use dmux_kernel::netlink::Netlink;
+use netlink_packet_route::route::RouteProtocol;
+
+use super::autoconf::Route;
+use super::requests;
 
 /// Metric of configured routes: preferred to those from router advertisements (1024).
 const METRIC: u32 = 512;
-/// The kernel's `RTF_UP`.
-const UP: u32 = 1;
 
 /// An IP address with a prefix length: an interface address with its network, or a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,38 +57,11 @@ impl fmt::Display for IpPrefix {
 
 /// Adds a route for an IPv6 prefix through an interface.
 pub(super) fn add_route(prefix: Ipv6Addr, length: u8, interface: c_int) -> io::Result<()> {
-    /// The kernel's `struct in6_rtmsg`.
-    #[repr(C)]
-    struct Route {
-        dst: [u8; 16],
-        src: [u8; 16],
-        gateway: [u8; 16],
-        kind: u32,
-        dst_len: u16,
-        src_len: u16,
-        metric: u32,
-        info: c_ulong,
-        flags: u32,
-        interface: c_int,
-    }
     // Host bits must be 0, or the kernel refuses the route.
     let prefix = prefix.to_bits() & u128::MAX.checked_shl(128 - u32::from(length)).unwrap_or(0);
-    let route = Route {
-        dst: prefix.to_be_bytes(),
-        src: [0; 16],
-        gateway: [0; 16],
-        kind: 0,
-        dst_len: length.into(),
-        src_len: 0,
-        metric: METRIC,
-        info: 0,
-        flags: UP,
-        interface,
-    };
-    let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
-    // SAFETY: the call reads a live structure of the kernel's layout.
-    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCADDRT, &raw const route) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    let route = Route { destination: (Ipv6Addr::from_bits(prefix), length), source: None, metric: METRIC };
+    let request = requests::add_route(&route, RouteProtocol::Boot, interface.cast_unsigned());
+    Netlink::open(libc::NETLINK_ROUTE)?.request(&request)
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use std::io::{self, Read};
 use std::mem;
 use std::net::Ipv4Addr;
 
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use dmux_kernel::netlink;
+use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -28,9 +29,8 @@ pub(super) struct SourceMonitor {
 impl SourceMonitor {
     /// Must be called within a tokio runtime.
     pub(super) fn open(service: Ipv4Addr) -> io::Result<Self> {
-        let protocol = Protocol::from(libc::NETLINK_ROUTE);
-        let socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW.nonblocking().cloexec(), Some(protocol))?;
-        socket.bind(&groups()?)?;
+        let socket = netlink::subscribe(libc::NETLINK_ROUTE, GROUPS.cast_unsigned())?;
+        socket.set_nonblocking(true)?;
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self { socket, service, source: source_to(service) })
@@ -52,21 +52,4 @@ impl SourceMonitor {
             }
         }
     }
-}
-
-/// The netlink address that subscribes to [`GROUPS`].
-fn groups() -> io::Result<SockAddr> {
-    let init = |storage: *mut socket2::SockAddrStorage, length: *mut libc::socklen_t| {
-        let address = storage.cast::<libc::sockaddr_nl>();
-        // SAFETY: the storage is zeroed, and large enough and aligned for every kind of address.
-        unsafe {
-            (*address).nl_family = libc::AF_NETLINK as libc::sa_family_t;
-            (*address).nl_groups = GROUPS as u32;
-            *length = mem::size_of::<libc::sockaddr_nl>() as libc::socklen_t;
-        }
-        Ok(())
-    };
-    // SAFETY: `init` writes a whole address of its family, and its length.
-    let ((), address) = unsafe { SockAddr::try_init(init) }?;
-    Ok(address)
 }

@@ -7,159 +7,94 @@
 //! The program is detached when its descriptors are closed, so also when the switch is killed.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::RawFd;
 
-/// Numbers of linux/bpf.h.
-const MAP_CREATE: libc::c_int = 0;
-const MAP_UPDATE: libc::c_int = 2;
-const PROGRAM_LOAD: libc::c_int = 5;
-const LINK_CREATE: libc::c_int = 28;
-const MAP_OF_VALUES: u32 = 2;
-const MAP_OF_SOCKETS: u32 = 17;
-const PROGRAM_XDP: u32 = 6;
-const ATTACH_XDP: u32 = 37;
-const LOOKUP: i32 = 1;
-const REDIRECT_MAP: i32 = 51;
-const XDP_PASS: i32 = 2;
+use dmux_kernel::bpf::assembler::Register::{self, R0, R1, R2, R3, R6, R7, R8, R10};
+use dmux_kernel::bpf::assembler::{Assembler, Instruction, Size};
+use dmux_kernel::bpf::uapi::*;
+use dmux_kernel::bpf::{Hook, Link, Map};
 
-/// Operation codes of eBPF (RFC 9669). `_X` has a register as its second operand, `_K` a constant.
-const LOAD_8: u8 = 0x71;
-const LOAD_16: u8 = 0x69;
-const LOAD_32: u8 = 0x61;
-const STORE_32_K: u8 = 0x62;
-const LOAD_MAP: u8 = 0x18;
-const MOVE_X: u8 = 0xbf;
-const MOVE_K: u8 = 0xb7;
-const ADD_K: u8 = 0x07;
-const OR_X: u8 = 0x4f;
-const XOR_X: u8 = 0xaf;
-const IF_EQUAL_K: u8 = 0x15;
-const IF_GREATER_X: u8 = 0x2d;
-const IF_AT_MOST_X: u8 = 0xbd;
-const IF_ANY_BIT_K: u8 = 0x45;
-const CALL: u8 = 0x85;
-const EXIT: u8 = 0x95;
-
-/// Offsets in `struct xdp_md`.
-const DATA: i16 = 0;
-const DATA_END: i16 = 4;
-const QUEUE: i16 = 16;
-/// The offset of a jump to the instructions that pass the frame to the kernel.
-const TO_PASS: i16 = i16::MAX;
-
-/// `struct bpf_insn`
-#[repr(C)]
-#[derive(Clone, Copy)]
-struct Instruction {
-    code: u8,
-    registers: u8,
-    offset: i16,
-    constant: i32,
-}
-
-const fn op(code: u8, destination: u8, source: u8, offset: i16, constant: i32) -> Instruction {
-    let registers = if cfg!(target_endian = "little") { source << 4 | destination } else { destination << 4 | source };
-    Instruction { code, registers, offset, constant }
-}
+/// Registers that calls preserve: the context, and the start and end of the frame.
+const CONTEXT: Register = R6;
+const START: Register = R7;
+const END: Register = R8;
+/// The place of a map's key on the stack.
+const KEY: i16 = -4;
+/// The bit in the first byte of broadcast and multicast addresses.
+const GROUP_BIT: i32 = 1;
 
 fn instructions(own_address: RawFd, sockets: RawFd, max_frame: i32) -> Vec<Instruction> {
-    let mut all = vec![
-        // r6: the context; r7 and r8: start and end of the frame.
-        op(MOVE_X, 6, 1, 0, 0),
-        op(LOAD_32, 7, 6, DATA, 0),
-        op(LOAD_32, 8, 6, DATA_END, 0),
-        // Too short, or too long.
-        op(MOVE_X, 2, 7, 0, 0),
-        op(ADD_K, 2, 0, 0, 14),
-        op(IF_GREATER_X, 2, 8, TO_PASS, 0),
-        op(MOVE_X, 2, 7, 0, 0),
-        op(ADD_K, 2, 0, 0, max_frame + 1),
-        op(IF_AT_MOST_X, 2, 8, TO_PASS, 0),
-        // The group bit of the destination.
-        op(LOAD_8, 2, 7, 0, 0),
-        op(IF_ANY_BIT_K, 2, 0, TO_PASS, 1),
-        // r0: the interface's address, from key 0 of its map.
-        op(STORE_32_K, 10, 0, -4, 0),
-        op(MOVE_X, 2, 10, 0, 0),
-        op(ADD_K, 2, 0, 0, -4),
-        op(LOAD_MAP, 1, 1, 0, own_address),
-        op(0, 0, 0, 0, 0),
-        op(CALL, 0, 0, 0, LOOKUP),
-        op(IF_EQUAL_K, 0, 0, TO_PASS, 0),
-        // r1: the bits in which the destination differs from it.
-        op(MOVE_K, 1, 0, 0, 0),
-    ];
-    for at in [0, 2, 4] {
-        all.extend([op(LOAD_16, 2, 7, at, 0), op(LOAD_16, 3, 0, at, 0), op(XOR_X, 2, 3, 0, 0), op(OR_X, 1, 2, 0, 0)]);
+    let mut code = Assembler::default();
+    let pass = code.label();
+    code.alu64(BPF_MOV, CONTEXT, R1);
+    code.load(Size::U32, START, (CONTEXT, xdp_md::DATA));
+    code.load(Size::U32, END, (CONTEXT, xdp_md::DATA_END));
+
+    // Frames that are too short or too long.
+    code.alu64(BPF_MOV, R2, START);
+    code.alu64(BPF_ADD, R2, libc::ETH_HLEN);
+    code.jump64(BPF_JGT, R2, END, pass);
+    code.alu64(BPF_MOV, R2, START);
+    code.alu64(BPF_ADD, R2, max_frame + 1);
+    code.jump64(BPF_JLE, R2, END, pass);
+
+    code.load(Size::U8, R2, (START, 0));
+    code.jump64(BPF_JSET, R2, GROUP_BIT, pass);
+
+    // R0: the interface's address.
+    code.store(Size::U32, (R10, KEY), 0);
+    code.stack_address(R2, KEY);
+    code.map(R1, own_address);
+    code.call(Helper::MapLookupElem);
+    code.jump64(BPF_JEQ, R0, 0, pass);
+
+    // R1: the bits in which the destination differs from it.
+    code.alu64(BPF_MOV, R1, 0);
+    for at in (0..libc::ETH_ALEN as i16).step_by(2) {
+        code.load(Size::U16, R2, (START, at));
+        code.load(Size::U16, R3, (R0, at));
+        code.alu64(BPF_XOR, R2, R3);
+        code.alu64(BPF_OR, R1, R2);
     }
-    all.extend([
-        op(IF_EQUAL_K, 1, 0, TO_PASS, 0),
-        // The third argument is the result for a queue without a socket.
-        op(LOAD_MAP, 1, 1, 0, sockets),
-        op(0, 0, 0, 0, 0),
-        op(LOAD_32, 2, 6, QUEUE, 0),
-        op(MOVE_K, 3, 0, 0, XDP_PASS),
-        op(CALL, 0, 0, 0, REDIRECT_MAP),
-        op(EXIT, 0, 0, 0, 0),
-    ]);
-    let pass = all.len();
-    for (n, jump) in all.iter_mut().enumerate().filter(|(_, instruction)| instruction.offset == TO_PASS) {
-        jump.offset = (pass - n - 1) as i16;
-    }
-    all.extend([op(MOVE_K, 0, 0, 0, XDP_PASS), op(EXIT, 0, 0, 0, 0)]);
-    all
+    code.jump64(BPF_JEQ, R1, 0, pass);
+
+    code.map(R1, sockets);
+    code.load(Size::U32, R2, (CONTEXT, xdp_md::RX_QUEUE_INDEX));
+    // The result for a queue without a socket.
+    code.alu64(BPF_MOV, R3, XDP_PASS);
+    code.call(Helper::RedirectMap);
+    code.exit();
+
+    code.place(pass);
+    code.alu64(BPF_MOV, R0, XDP_PASS);
+    code.exit();
+    code.finish()
 }
 
 /// The attached program.
 #[derive(Debug)]
 pub(in crate::ports) struct Program {
-    own_address: OwnedFd,
-    _sockets: OwnedFd,
-    _link: OwnedFd,
+    own_address: Map<4, 6>,
+    _sockets: Map<4, 4>,
+    _link: Link,
 }
 
 impl Program {
     /// Attaches the program to the interface with this index and Ethernet address. `sockets` are by queue.
     pub(super) fn attach(index: u32, address: [u8; 6], sockets: &[RawFd], max_frame: usize) -> io::Result<Self> {
-        // The words of `union bpf_attr` for each command.
-        let own_address = create(MAP_CREATE, &[MAP_OF_VALUES, 4, 6, 1])?;
-        update(&own_address, 0, &address)?;
-        let by_queue = create(MAP_CREATE, &[MAP_OF_SOCKETS, 4, 4, sockets.len() as u32])?;
-        sockets.iter().zip(0..).try_for_each(|(socket, queue)| update(&by_queue, queue, socket))?;
-        let code = instructions(own_address.as_raw_fd(), by_queue.as_raw_fd(), max_frame as i32);
-        let ([code_0, code_1], [licence_0, licence_1]) = (pointer(code.as_ptr()), pointer(c"Apache-2.0".as_ptr()));
-        let program = create(PROGRAM_LOAD, &[PROGRAM_XDP, code.len() as u32, code_0, code_1, licence_0, licence_1])?;
-        let link = create(LINK_CREATE, &[program.as_raw_fd() as u32, index, ATTACH_XDP])?;
+        let own_address = Map::single()?;
+        own_address.insert(&[0; 4], &address)?;
+        let by_queue = Map::xdp_sockets(sockets.len() as u32)?;
+        for (queue, socket) in (0_u32..).zip(sockets) {
+            by_queue.insert(&queue.to_ne_bytes(), &socket.to_ne_bytes())?;
+        }
+        let code = instructions(own_address.descriptor(), by_queue.descriptor(), max_frame as i32);
+        let link = Link::attach(&code, index.cast_signed(), Hook::Xdp)?;
         Ok(Self { own_address, _sockets: by_queue, _link: link })
     }
 
     /// Sets the interface's Ethernet address, whose frames pass to the kernel.
     pub(in crate::ports) fn set_own_address(&self, address: [u8; 6]) -> io::Result<()> {
-        update(&self.own_address, 0, &address)
+        self.own_address.insert(&[0; 4], &address)
     }
-}
-
-/// Writes an entry of a map with values of this type.
-fn update<T>(map: &OwnedFd, key: u32, value: &T) -> io::Result<()> {
-    let ([key_0, key_1], [value_0, value_1]) = (pointer(&raw const key), pointer(value));
-    bpf(MAP_UPDATE, &[map.as_raw_fd() as u32, 0, key_0, key_1, value_0, value_1]).map(drop)
-}
-
-/// A pointer as the two words of a 64-bit field.
-fn pointer<T>(to: *const T) -> [u32; 2] {
-    let [a, b, c, d, e, f, g, h] = (to.expose_provenance() as u64).to_ne_bytes();
-    [u32::from_ne_bytes([a, b, c, d]), u32::from_ne_bytes([e, f, g, h])]
-}
-
-/// Runs a command that returns a descriptor.
-fn create(command: libc::c_int, attributes: &[u32]) -> io::Result<OwnedFd> {
-    // SAFETY: the result of such a command is a new descriptor that nothing else owns.
-    bpf(command, attributes).map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
-fn bpf(command: libc::c_int, attributes: &[u32]) -> io::Result<RawFd> {
-    // SAFETY: the attributes are live and their size is given. The commands above only read them and the memory that
-    // they point to.
-    let result = unsafe { libc::syscall(libc::SYS_bpf, command, attributes.as_ptr(), size_of_val(attributes)) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as RawFd) }
 }

@@ -1,0 +1,6 @@
+//! Interfaces of the Linux kernel that several crates of dmux share. All calls block, and need no async runtime.
+//!
+//! This crate is not for direct use: its items may change in any release.
+
+pub mod bpf;
+pub mod netlink;

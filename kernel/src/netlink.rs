@@ -1,0 +1,203 @@
+//! Netlink sockets (netlink(7)) for the messages of `netlink-packet-route`, and for any other `NetlinkSerializable`.
+//!
+//! Answers are returned unparsed, and callers parse only the parts that they need. The library's parser of whole
+//! messages fails on a single attribute that it misreads, such as one of a newer kernel, and allocates for each route
+//! of a dump.
+
+use std::ffi::c_int;
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use netlink_packet_core::{
+    Emitable, ErrorBuffer, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
+    NetlinkHeader, NetlinkSerializable, Parseable,
+};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{LinkHeader, LinkMessageBuffer};
+use netlink_packet_route::route::{RouteHeader, RouteMessageBuffer};
+use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
+
+/// Maximum time for one datagram of the kernel, which is queued by the time the previous call returns.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Length of the kernel's longest datagram in a dump.
+const MAX_DATAGRAM: usize = 32 * 1024;
+
+/// A socket for one request at a time, so messages need no sequence numbers.
+#[derive(Debug)]
+pub struct Netlink(Socket);
+
+impl Netlink {
+    /// Opens a socket to a subsystem, such as `NETLINK_ROUTE`, in this thread's network namespace.
+    pub fn open(subsystem: c_int) -> io::Result<Self> {
+        let socket = socket(subsystem)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        Ok(Self(socket))
+    }
+
+    /// Sends [encoded](encode) messages, of which one has `NLM_F_ACK`, and returns the kernel's error.
+    pub fn request(&self, request: &[u8]) -> io::Result<()> {
+        acknowledgement(&self.exchange(request)?)
+    }
+
+    /// Sends a query for one object, and returns the payload of the answer.
+    pub fn get(&self, query: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
+        let answer = self.exchange(&encode(query, 0))?;
+        let message = messages(&answer).next().ok_or_else(invalid_answer)?;
+        if message.message_type() == NLMSG_ERROR {
+            return Err(error_of(message.payload()).unwrap_or_else(invalid_answer));
+        }
+        Ok(message.payload().to_vec())
+    }
+
+    /// Sends a query for all objects of a kind, and passes the payload of each to `each`. The memory in use is one
+    /// datagram, however many objects there are.
+    pub fn dump(&self, query: &RouteNetlinkMessage, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        (&self.0).write_all(&encode(query, NLM_F_DUMP))?;
+        let mut datagram = vec![0; MAX_DATAGRAM];
+        loop {
+            let length = (&self.0).read(&mut datagram)?;
+            for message in messages(&datagram[..length]) {
+                match message.message_type() {
+                    NLMSG_DONE => return Ok(()),
+                    NLMSG_ERROR => return Err(error_of(message.payload()).unwrap_or_else(invalid_answer)),
+                    _ => each(message.payload()),
+                }
+            }
+        }
+    }
+
+    fn exchange(&self, request: &[u8]) -> io::Result<Vec<u8>> {
+        (&self.0).write_all(request)?;
+        let mut answer = vec![0; MAX_DATAGRAM];
+        let length = (&self.0).read(&mut answer)?;
+        answer.truncate(length);
+        Ok(answer)
+    }
+}
+
+/// A socket that receives a subsystem's notifications in this thread's network namespace. `groups` has a bit for each
+/// multicast group, such as `RTMGRP_IPV4_ROUTE`.
+pub fn subscribe(subsystem: c_int, groups: u32) -> io::Result<Socket> {
+    let mut storage = SockAddrStorage::zeroed();
+    // SAFETY: `sockaddr_nl` is a socket address of this platform.
+    let address = unsafe { storage.view_as::<libc::sockaddr_nl>() };
+    address.nl_family = libc::AF_NETLINK as libc::sa_family_t;
+    address.nl_groups = groups;
+    // SAFETY: the storage holds an address of this family and length.
+    let address = unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_nl>() as libc::socklen_t) };
+    let socket = socket(subsystem)?;
+    socket.bind(&address)?;
+    Ok(socket)
+}
+
+/// The bytes of a request, with `NLM_F_REQUEST` and these flags.
+pub fn encode(message: &impl NetlinkSerializable, flags: u16) -> Vec<u8> {
+    let mut header = NetlinkHeader::default();
+    let mut bytes = vec![0; header.buffer_len() + message.buffer_len()];
+    header.length = bytes.len() as u32;
+    header.message_type = message.message_type();
+    header.flags = NLM_F_REQUEST | flags;
+    header.emit(&mut bytes);
+    message.serialize(&mut bytes[header.buffer_len()..]);
+    bytes
+}
+
+/// The fixed part of a route's payload (`struct rtmsg`).
+pub fn route_header(payload: &[u8]) -> io::Result<RouteHeader> {
+    let header = RouteMessageBuffer::new_checked(payload).and_then(|buffer| RouteHeader::parse(&buffer));
+    header.map_err(|_| invalid_answer())
+}
+
+/// The fixed part of a link's payload (`struct ifinfomsg`).
+pub fn link_header(payload: &[u8]) -> io::Result<LinkHeader> {
+    let header = LinkMessageBuffer::new_checked(payload).and_then(|buffer| LinkHeader::parse(&buffer));
+    header.map_err(|_| invalid_answer())
+}
+
+/// The messages of a datagram, until the first invalid one.
+pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = NetlinkBuffer<&[u8]>> {
+    std::iter::from_fn(move || {
+        let message = NetlinkBuffer::new_checked(datagram).ok()?;
+        let length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO.into());
+        datagram = datagram.get(length..).unwrap_or_default();
+        Some(message)
+    })
+}
+
+fn socket(subsystem: c_int) -> io::Result<Socket> {
+    Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW.cloexec(), Some(Protocol::from(subsystem)))
+}
+
+/// The result of a request. The kernel also reports success by `NLMSG_ERROR`.
+fn acknowledgement(answer: &[u8]) -> io::Result<()> {
+    let message = messages(answer).next().filter(|message| message.message_type() == NLMSG_ERROR);
+    error_of(message.ok_or_else(invalid_answer)?.payload()).map_or(Ok(()), Err)
+}
+
+/// The error in the payload of `NLMSG_ERROR`. `None` for success.
+fn error_of(payload: &[u8]) -> Option<io::Error> {
+    let Ok(error) = ErrorBuffer::new_checked(payload) else { return Some(invalid_answer()) };
+    error.code().map(|code| io::Error::from_raw_os_error(code.get().saturating_neg()))
+}
+
+fn invalid_answer() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer is invalid")
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink_packet_route::link::{LinkFlags, LinkMessage};
+
+    use super::*;
+
+    const LOOPBACK: u32 = 1;
+
+    /// A message of any type, with an error code as its payload.
+    struct Answer(u16, i32);
+
+    impl NetlinkSerializable for Answer {
+        fn message_type(&self) -> u16 {
+            self.0
+        }
+        fn buffer_len(&self) -> usize {
+            size_of::<i32>()
+        }
+        fn serialize(&self, buffer: &mut [u8]) {
+            buffer.copy_from_slice(&self.1.to_ne_bytes());
+        }
+    }
+
+    fn link_query(index: u32) -> RouteNetlinkMessage {
+        let mut link = LinkMessage::default();
+        link.header.index = index;
+        RouteNetlinkMessage::GetLink(link)
+    }
+
+    #[test]
+    fn only_an_error_message_is_an_answer() {
+        let refused = encode(&Answer(NLMSG_ERROR, -libc::EEXIST), 0);
+        assert_eq!(acknowledgement(&refused).unwrap_err().raw_os_error(), Some(libc::EEXIST));
+        acknowledgement(&encode(&Answer(NLMSG_ERROR, 0), 0)).unwrap();
+        let route = encode(&Answer(libc::RTM_NEWROUTE, 0), 0);
+        for invalid in [&route[..], &refused[..19]] {
+            assert_eq!(acknowledgement(invalid).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        }
+    }
+
+    #[test]
+    fn a_link_is_found_by_a_query_and_in_a_dump() {
+        let netlink = Netlink::open(libc::NETLINK_ROUTE).unwrap();
+        let loopback = link_header(&netlink.get(&link_query(LOOPBACK)).unwrap()).unwrap();
+        assert!(loopback.flags.contains(LinkFlags::Loopback));
+        let mut links = Vec::new();
+        netlink.dump(&link_query(0), |payload| links.push(link_header(payload).unwrap())).unwrap();
+        assert!(links.contains(&loopback));
+    }
+
+    #[test]
+    fn a_query_for_a_missing_link_returns_the_kernels_error() {
+        let netlink = Netlink::open(libc::NETLINK_ROUTE).unwrap();
+        let error = netlink.get(&link_query(i32::MAX.cast_unsigned())).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ENODEV));
+    }
+}
