@@ -50,7 +50,7 @@ pub struct TlsIdentity {
 impl std::fmt::Debug for TlsIdentity {
     /// Omits the private key, because debug output ends up in logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shown").field("mutual", &self.client_ca_pem.is_some()).finish_non_exhaustive()
+        f.debug_struct("TlsIdentity").field("mutual", &self.client_ca_pem.is_some()).finish_non_exhaustive()
     }
 }
 
@@ -81,16 +81,16 @@ impl Acceptor {
     ///
     /// # Errors
     /// [`Unusable`].
-    pub fn new(server: &'static str, shown: &TlsIdentity, refusals: Refusals) -> Result<Self, Unusable> {
-        Ok(Self { config: Arc::new(RwLock::new(config(shown)?)), server, refusals })
+    pub fn new(server: &'static str, identity: &TlsIdentity, refusals: Refusals) -> Result<Self, Unusable> {
+        Ok(Self { config: Arc::new(RwLock::new(config(identity)?)), server, refusals })
     }
 
     /// Replaces certificate, key and CA for future connections. Open connections remain.
     ///
     /// # Errors
     /// [`Unusable`]: nothing has changed.
-    pub fn renew(&self, shown: &TlsIdentity) -> Result<(), Unusable> {
-        *self.config.write() = config(shown)?;
+    pub fn renew(&self, identity: &TlsIdentity) -> Result<(), Unusable> {
+        *self.config.write() = config(identity)?;
         Ok(())
     }
 
@@ -104,28 +104,28 @@ impl Acceptor {
         C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let state = (Box::pin(incoming), JoinSet::new(), self);
-        stream::unfold(state, move |(mut incoming, mut shaking, acceptor)| async move {
+        stream::unfold(state, move |(mut incoming, mut handshakes, acceptor)| async move {
             loop {
                 let next = tokio::select! {
-                    Some(shaken) = shaking.join_next() => match shaken {
+                    Some(finished) = handshakes.join_next() => match finished {
                         Ok(Some(connection)) => Some(Ok(connection)),
                         Ok(None) | Err(_) => continue,
                     },
                     next = incoming.next() => match next {
-                        Some(Ok(connection)) if shaking.len() < MAX_HANDSHAKES => {
+                        Some(Ok(connection)) if handshakes.len() < MAX_HANDSHAKES => {
                             let source = source(&connection);
-                            shaking.spawn(acceptor.clone().admit(connection, source));
+                            handshakes.spawn(acceptor.clone().admit(connection, source));
                             continue;
                         }
                         Some(Ok(connection)) => {
-                            acceptor.refused(source(&connection), "there are too many concurrent TLS handshakes");
+                            acceptor.log_refusal(source(&connection), "there are too many concurrent TLS handshakes");
                             continue;
                         }
                         Some(Err(error)) => Some(Err(error)),
                         None => None,
                     },
                 };
-                return next.map(|next| (next, (incoming, shaking, acceptor)));
+                return next.map(|next| (next, (incoming, handshakes, acceptor)));
             }
         })
     }
@@ -137,7 +137,7 @@ impl Acceptor {
     ) -> Option<TlsStream<C>> {
         match self.handshake(connection).await {
             Ok(connection) => return Some(connection),
-            Err(Some(why)) => self.refused(source, &why),
+            Err(Some(reason)) => self.log_refusal(source, &reason),
             // Debug level, because port scans and TCP health checks end here too.
             Err(None) => tracing::debug!(?source, "a client closed the connection before the end of the TLS handshake"),
         }
@@ -150,24 +150,24 @@ impl Acceptor {
         connection: C,
     ) -> Result<TlsStream<C>, Option<String>> {
         let config = self.config.read().clone();
-        let shaken = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(connection)).await;
-        shaken
+        let result = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(connection)).await;
+        result
             .map_err(|_| Some("the TLS handshake timed out".to_owned()))?
             .map_err(|error| refusal_reason::refused(&error))
     }
 
-    fn refused(&self, source: Option<IpAddr>, why: &str) {
-        if let Some(refused) = self.refusals.to_tell(source, Instant::now()) {
+    fn log_refusal(&self, source: Option<IpAddr>, reason: &str) {
+        if let Some(refused) = self.refusals.record(source, Instant::now()) {
             let from = source.map(|ip| ip.to_string()).unwrap_or_default();
-            tracing::warn!(from, refused, why, "{} refused a connection", self.server);
+            tracing::warn!(from, refused, why = reason, "{} refused a connection", self.server);
         }
     }
 }
 
-fn config(shown: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
+fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-    let builder = match &shown.client_ca_pem {
+    let builder = match &identity.client_ca_pem {
         None => builder.with_no_client_auth(),
         Some(authorities) => {
             let mut roots = RootCertStore::empty();
@@ -176,8 +176,8 @@ fn config(shown: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
             builder.with_client_cert_verifier(verifier)
         }
     };
-    let key = PrivateKeyDer::from_pem_slice(&shown.key_pem).map_err(|e| Unusable::Pem("key", e))?;
-    let mut config = builder.with_single_cert(certificates("certificate", &shown.cert_pem)?, key)?;
+    let key = PrivateKeyDer::from_pem_slice(&identity.key_pem).map_err(|e| Unusable::Pem("key", e))?;
+    let mut config = builder.with_single_cert(certificates("certificate", &identity.cert_pem)?, key)?;
     // gRPC requires HTTP/2.
     config.alpn_protocols.push(b"h2".to_vec());
     Ok(Arc::new(config))

@@ -22,19 +22,19 @@ type Sources = BTreeMap<Option<IpAddr>, (Instant, u64)>;
 impl Refusals {
     /// Counts a refused connection. Returns the number to log, or `None` if the last message is too recent.
     #[must_use]
-    pub fn to_tell(&self, source: Option<IpAddr>, now: Instant) -> Option<u64> {
-        let mut told = self.0.lock();
-        if told.len() >= MAX_SOURCES && !told.contains_key(&source) {
-            told.clear();
+    pub fn record(&self, source: Option<IpAddr>, now: Instant) -> Option<u64> {
+        let mut sources = self.0.lock();
+        if sources.len() >= MAX_SOURCES && !sources.contains_key(&source) {
+            sources.clear();
         }
-        match told.get_mut(&source) {
+        match sources.get_mut(&source) {
             Some((at, refused)) if now.duration_since(*at) < LOG_INTERVAL => {
                 *refused += 1;
                 None
             }
             known => {
                 let refused = known.map_or(0, |(_, refused)| *refused) + 1;
-                told.insert(source, (now, 0));
+                sources.insert(source, (now, 0));
                 Some(refused)
             }
         }
@@ -47,11 +47,12 @@ mod tests {
 
     #[test]
     fn a_flood_of_refusals_is_in_the_log_once_a_source_and_minute() {
-        let (told, start) = (Refusals::default(), Instant::now());
+        let refusals = Refusals::default();
+        let start = Instant::now();
         let [one, other] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(|ip| Some(IpAddr::from(ip)));
-        assert_eq!(told.to_tell(one, start), Some(1));
-        assert!((0..1000).all(|ms| told.to_tell(one, start + Duration::from_millis(ms)).is_none()));
-        assert_eq!(told.to_tell(other, start), Some(1), "each source has its own counter");
-        assert_eq!(told.to_tell(one, start + LOG_INTERVAL), Some(1001), "the message includes the suppressed ones");
+        assert_eq!(refusals.record(one, start), Some(1));
+        assert!((0..1000).all(|ms| refusals.record(one, start + Duration::from_millis(ms)).is_none()));
+        assert_eq!(refusals.record(other, start), Some(1), "each source has its own counter");
+        assert_eq!(refusals.record(one, start + LOG_INTERVAL), Some(1001), "the message includes the suppressed ones");
     }
 }

@@ -31,7 +31,7 @@ impl Authority {
         (params.signed_by(&key, &self.issuer).unwrap().der().clone(), key)
     }
 
-    fn shown(&self, name: &str) -> TlsIdentity {
+    fn identity(&self, name: &str) -> TlsIdentity {
         let params = CertificateParams::new([name.to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -62,15 +62,15 @@ impl Authority {
 /// The server's reason to refuse a client. `None`: the handshake succeeded.
 async fn refusal_reason(acceptor: &Acceptor, client: TlsConnector, name: &'static str) -> Option<String> {
     let (near, far) = tokio::io::duplex(1 << 16);
-    let (shaken, _client) =
+    let (handshake, _client) =
         tokio::join!(acceptor.handshake(near), client.connect(ServerName::try_from(name).unwrap(), far));
-    shaken.err().map(|why| why.expect("a refusal has a reason"))
+    handshake.err().map(|why| why.expect("a refusal has a reason"))
 }
 
 #[tokio::test]
 async fn refused_clients_have_distinct_reasons() {
     let (ours, others) = (Authority::new(), Authority::new());
-    let server = Acceptor::new("the test", &ours.shown("server"), Refusals::default()).unwrap();
+    let server = Acceptor::new("the test", &ours.identity("server"), Refusals::default()).unwrap();
     let good = || Some(ours.issue("client", 2999));
     assert_eq!(refusal_reason(&server, ours.client(good()), "server").await, None);
     for (client, name, expected) in [
@@ -84,16 +84,16 @@ async fn refused_clients_have_distinct_reasons() {
     }
 
     // The clients have certificates of another CA, so the server's CA has to change too.
-    server.renew(&others.shown("server")).unwrap();
+    server.renew(&others.identity("server")).unwrap();
     assert_eq!(refusal_reason(&server, others.client(Some(others.issue("client", 2999))), "server").await, None);
-    let nonsense = TlsIdentity { key_pem: b"nonsense".to_vec(), ..others.shown("server") };
+    let nonsense = TlsIdentity { key_pem: b"nonsense".to_vec(), ..others.identity("server") };
     assert!(server.renew(&nonsense).is_err());
     assert_eq!(refusal_reason(&server, others.client(Some(others.issue("client", 2999))), "server").await, None);
 }
 
 #[tokio::test]
 async fn clients_without_tls_are_refused() {
-    let server = Acceptor::new("the test", &Authority::new().shown("server"), Refusals::default()).unwrap();
+    let server = Acceptor::new("the test", &Authority::new().identity("server"), Refusals::default()).unwrap();
     let (near, mut far) = tokio::io::duplex(1 << 16);
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     assert_eq!(server.handshake(near).await.unwrap_err().as_deref(), Some("it does not speak TLS"));
@@ -108,12 +108,12 @@ async fn clients_without_tls_are_refused() {
 #[tokio::test]
 async fn a_silent_client_does_not_delay_other_handshakes() {
     let ours = Authority::new();
-    let server = Acceptor::new("the test", &ours.shown("server"), Refusals::default()).unwrap();
+    let server = Acceptor::new("the test", &ours.identity("server"), Refusals::default()).unwrap();
     let ((silent, _silent), (near, far)) = (tokio::io::duplex(64), tokio::io::duplex(1 << 16));
     let incoming = stream::iter([Ok(silent), Ok(near)]).chain(stream::pending());
     let mut connections = Box::pin(server.connections(incoming, |_| None));
     let client = ours.client(Some(ours.issue("client", 2999)));
-    let (shaken, _client) =
+    let (handshake, _client) =
         tokio::join!(connections.next(), client.connect(ServerName::try_from("server").unwrap(), far));
-    shaken.unwrap().unwrap();
+    handshake.unwrap().unwrap();
 }

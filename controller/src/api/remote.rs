@@ -140,7 +140,7 @@ where
             Err(status) => {
                 let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
                 let source = connection.and_then(|tls| tls.get_ref().remote_addr()).map(|address| address.ip());
-                if let Some(refused) = self.refusals.to_tell(source, Instant::now()) {
+                if let Some(refused) = self.refusals.record(source, Instant::now()) {
                     let (from, why) = (source.map(|ip| ip.to_string()).unwrap_or_default(), status.message());
                     tracing::warn!(from, refused, why, "an operator was refused");
                 }

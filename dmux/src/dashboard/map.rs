@@ -42,6 +42,32 @@ enum Condition {
     Down,
 }
 
+/// `Gateway.role`, as far as the map distinguishes it.
+#[derive(Debug, Clone, Copy)]
+enum ControllerRole {
+    Candidate,
+    Silent,
+    /// A leader without a majority.
+    CutOff,
+    /// A leader, follower or learner; or the role is unknown.
+    Other,
+}
+
+impl ControllerRole {
+    fn parse(role: &str) -> Self {
+        match role {
+            "candidate" => Self::Candidate,
+            "silent" => Self::Silent,
+            "cut off" => Self::CutOff,
+            _ => Self::Other,
+        }
+    }
+
+    fn is_degraded(self) -> bool {
+        matches!(self, Self::Candidate | Self::Silent | Self::CutOff)
+    }
+}
+
 /// A gateway on the map.
 #[derive(Debug, Default, Serialize)]
 struct Site {
@@ -65,8 +91,13 @@ struct Site {
 
 impl Site {
     fn new(gateway: &Gateway) -> Self {
-        let (name, address, role) = (gateway.name.clone(), gateway.address.clone(), gateway.role.clone());
-        let mut site = Self { id: gateway.id, name, address, role, ..Self::default() };
+        let mut site = Self {
+            id: gateway.id,
+            name: gateway.name.clone(),
+            address: gateway.address.clone(),
+            role: gateway.role.clone(),
+            ..Self::default()
+        };
         match gateway.switch.as_str() {
             // Controllers of earlier releases send only the flags.
             "" if !gateway.unasked && gateway.reachable => {}
@@ -75,7 +106,7 @@ impl Site {
             "reachable" => {}
             state => site.fault(Condition::Down, format!("switch: {state}")),
         }
-        if ["silent", "cut off", "candidate"].contains(&gateway.role.as_str()) {
+        if ControllerRole::parse(&gateway.role).is_degraded() {
             site.fault(Condition::Degraded, format!("controller: {}", gateway.role));
         }
         site

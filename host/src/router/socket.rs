@@ -52,10 +52,11 @@ impl SocketSink {
         if error.kind() != io::ErrorKind::ConnectionRefused {
             return;
         }
-        let (program, now) = (self.program, self.opened.elapsed());
+        let now = self.opened.elapsed();
         let is_due = self.missing_program.as_mut().is_none_or(|absence| absence.report(now).is_some());
         self.missing_program.get_or_insert(Silence::reported(now));
         if is_due {
+            let program = self.program;
             tracing::warn!(%program, "no program listens at this address, so all packets are dropped: start it");
         }
     }

@@ -87,7 +87,10 @@ impl FlowCensus {
             let flows = counts.members.entry(key).or_default();
             // Never 0.
             let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32 | 1;
-            flows.new += u64::from(std::mem::replace(before, flow) != flow && !elapsed.is_zero());
+            if *before != flow && !elapsed.is_zero() {
+                flows.new += 1;
+            }
+            *before = flow;
             if !cell.has_ended() {
                 flows.running += 1;
                 match transport {
