@@ -3,6 +3,7 @@
 use dmux_api::v1::event::What;
 use serde_json::Value;
 
+use crate::support::namespace::{inside, ip};
 use crate::support::{Gateway, prometheus, refused, succeed, wait};
 
 /// Adds `[announce]` to the configuration and restarts the controller. A routing daemon would redistribute the routes.
@@ -111,4 +112,31 @@ fn without_announce_an_operator_has_to_withdraw_the_prefixes() {
     assert_eq!(get(&api)["state"], "not configured");
     let drained = succeed(&["gateway", "drain", "1", "--api", &api]);
     assert!(drained.contains("withdraw 198.51.100.0/24 at the site's router"), "{drained}");
+}
+
+#[test]
+fn kernel_routes_follow_the_announcement_among_many_foreign_ones() {
+    /// Enough for a dump of several datagrams.
+    const FOREIGN: usize = 2048;
+    inside("kernel_routes_follow_the_announcement_among_many_foreign_ones", || {
+        ip("link set lo up");
+        ip("link add name uplink type veth peer name far");
+        ip("address add 192.0.2.2/24 dev uplink");
+        ip("link set far up");
+        ip("link set uplink up");
+        let mut gateway = Gateway::start(1);
+        let batch = gateway.dir.path().join("routes");
+        // The kernel reports `congctl` as a name, where parsers of whole messages expect a number.
+        let foreign = |n| format!("route add 10.{}.{}.0/24 via 192.0.2.9 proto bgp congctl reno\n", n / 256, n % 256);
+        std::fs::write(&batch, (0..FOREIGN).map(foreign).collect::<String>()).unwrap();
+        ip(&format!("-batch {}", batch.display()));
+        ip("route add 203.0.113.0/24 via 192.0.2.9 proto 211 congctl reno");
+
+        announce(&mut gateway, "[announce]\nvia = \"kernel\"\n");
+        let own = || ip("route show proto 211").trim().to_owned();
+        wait("the earlier route is replaced", || (own() == "198.51.100.0/24 via 192.0.2.1 dev uplink").then_some(()));
+        succeed(&["gateway", "drain", "1", "--api", &gateway.api.address().to_string()]);
+        wait("the route is removed", || own().is_empty().then_some(()));
+        assert_eq!(ip("route show proto bgp").lines().count(), FOREIGN);
+    });
 }
