@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use super::PortError;
-use super::socket::set_option;
+use super::socket::{set_option, set_raw_option};
 
 // From linux/if_packet.h, linux/filter.h and linux/if_ether.h. The libc crate does not have all of them.
 const PACKET_FANOUT: libc::c_int = 18;
@@ -81,7 +81,8 @@ fn attach(
 ) -> Result<(), std::io::Error> {
     // No overflow: there are a few hundred instructions at most.
     let program = libc::sock_fprog { len: code.len() as u16, filter: code.as_mut_ptr() };
-    set_option(socket, level, option, &program)
+    // SAFETY: `program` points to at least as many instructions as its length.
+    unsafe { set_raw_option(socket, level, option, &program) }
 }
 
 /// A BPF program that hashes the sum of the addresses. The kernel takes the result modulo the number of sockets.

@@ -5,12 +5,22 @@ use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-/// Commands of linux/ethtool.h.
-const GET_DRIVER: u32 = 0x03;
-const GET_GSO: u32 = 0x23;
-const GET_FLAGS: u32 = 0x25;
-const SET_FLAGS: u32 = 0x26;
-const GET_CHANNELS: u32 = 0x3c;
+/// Commands of linux/ethtool.h. Their structures have a fixed length of less than 256 bytes.
+#[derive(Clone, Copy)]
+#[repr(u32)]
+enum Ethtool {
+    /// `ETHTOOL_GDRVINFO`
+    GetDriver = 0x03,
+    /// `ETHTOOL_GGSO`
+    GetGso = 0x23,
+    /// `ETHTOOL_GFLAGS`
+    GetFlags = 0x25,
+    /// `ETHTOOL_SFLAGS`
+    SetFlags = 0x26,
+    /// `ETHTOOL_GCHANNELS`
+    GetChannels = 0x3c,
+}
+
 /// `ETH_FLAG_RXVLAN`
 const STRIPS_VLAN: u32 = 1 << 8;
 
@@ -58,10 +68,10 @@ impl Interface {
     }
 
     /// Runs an ethtool command with one argument. Returns the words of its answer, after the command.
-    fn ethtool(&self, command: u32, argument: u32) -> io::Result<[u32; 63]> {
+    fn ethtool(&self, command: Ethtool, argument: u32) -> io::Result<[u32; 63]> {
         let mut words = [0; 64];
-        (words[0], words[1]) = (command, argument);
-        // SAFETY: the structures of all commands above are shorter than `words`.
+        words[..2].copy_from_slice(&[command as u32, argument]);
+        // SAFETY: the structure of each `Ethtool` command is shorter than `words`.
         unsafe { self.ioctl(libc::SIOCETHTOOL, |request| request.ifr_ifru.ifru_data = words.as_mut_ptr().cast()) }?;
         let [_, answer @ ..] = words;
         Ok(answer)
@@ -99,29 +109,29 @@ impl Interface {
     /// Whether the interface accepts coalesced packets (generic segmentation offload; `ethtool -K … gso on`, the
     /// default).
     pub(super) fn has_gso(&self) -> bool {
-        self.ethtool(GET_GSO, 0).is_ok_and(|[is_on, ..]| is_on != 0)
+        self.ethtool(Ethtool::GetGso, 0).is_ok_and(|[is_on, ..]| is_on != 0)
     }
 
     /// Whether the interface is an end of a veth pair.
     pub(super) fn is_veth(&self) -> bool {
-        let driver = self.ethtool(GET_DRIVER, 0).map(|words| words.map(u32::to_ne_bytes));
+        let driver = self.ethtool(Ethtool::GetDriver, 0).map(|words| words.map(u32::to_ne_bytes));
         driver.is_ok_and(|driver| CStr::from_bytes_until_nul(driver.as_flattened()) == Ok(c"veth"))
     }
 
     /// Number of receive queues, and how many of them have a transmit queue. A driver that does not report them has
     /// one.
     pub(super) fn queues(&self) -> (u32, u32) {
-        let Ok([_, _, _, _, rx, tx, _, combined, ..]) = self.ethtool(GET_CHANNELS, 0) else { return (1, 1) };
+        let Ok([_, _, _, _, rx, tx, _, combined, ..]) = self.ethtool(Ethtool::GetChannels, 0) else { return (1, 1) };
         ((rx + combined).max(1), (rx.min(tx) + combined).max(1))
     }
 
     /// Turns the removal of VLAN tags from received frames on or off (`ethtool -K … rxvlan`). Returns whether the
     /// setting has changed.
     pub(super) fn set_vlan_stripping(&self, is_on: bool) -> io::Result<bool> {
-        let [flags, ..] = self.ethtool(GET_FLAGS, 0)?;
+        let [flags, ..] = self.ethtool(Ethtool::GetFlags, 0)?;
         let changes = (flags & STRIPS_VLAN != 0) != is_on;
         if changes {
-            self.ethtool(SET_FLAGS, flags ^ STRIPS_VLAN)?;
+            self.ethtool(Ethtool::SetFlags, flags ^ STRIPS_VLAN)?;
         }
         Ok(changes)
     }

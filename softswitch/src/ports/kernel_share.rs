@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use super::fanout;
+use super::interface::interface_request;
 
 /// Maximum addresses of one interface in the filter, which compares packets with all of them.
 const MAX_ADDRESSES: usize = 256;
@@ -40,25 +41,29 @@ impl LocalAddressFilter {
 }
 
 fn addresses(control: &OwnedFd, interface: &str) -> io::Result<Vec<Ipv4Addr>> {
-    // SAFETY: plain C structures for which all-zero bytes are valid.
-    let (mut list, empty): (libc::ifconf, libc::ifreq) = unsafe { mem::zeroed() };
-    let read = |list: &mut libc::ifconf| {
-        // SAFETY: the list is live. If its buffer is null, the kernel writes the needed length; otherwise the buffer
-        // has the given length.
-        if unsafe { libc::ioctl(control.as_raw_fd(), libc::SIOCGIFCONF, std::ptr::from_mut(list)) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(usize::try_from(list.ifc_len).unwrap_or(0) / mem::size_of::<libc::ifreq>())
-    };
-    let mut entries = vec![empty; read(&mut list)?];
-    list.ifc_ifcu.ifcu_req = entries.as_mut_ptr();
-    let count = read(&mut list)?;
+    let mut entries = vec![interface_request(""); read_addresses(control, &mut [])?];
+    let count = read_addresses(control, &mut entries)?;
     let of_interface = entries.iter().take(count).filter(|entry| {
         let name = entry.ifr_name.iter().map(|byte| *byte as u8);
         // An address may have a label such as "eth0:1".
         name.take_while(|byte| !matches!(byte, 0 | b':')).eq(interface.bytes())
     });
     Ok(of_interface.take(MAX_ADDRESSES).map(address).collect())
+}
+
+/// Reads the addresses of all interfaces into `entries`, and returns their number. Only counts them if it is empty.
+fn read_addresses(control: &OwnedFd, entries: &mut [libc::ifreq]) -> io::Result<usize> {
+    // SAFETY: a plain C structure for which all-zero bytes are valid.
+    let mut list: libc::ifconf = unsafe { mem::zeroed() };
+    if !entries.is_empty() {
+        list.ifc_len = libc::c_int::try_from(mem::size_of_val(entries)).unwrap_or(libc::c_int::MAX);
+        list.ifc_ifcu.ifcu_req = entries.as_mut_ptr();
+    }
+    // SAFETY: the list is live, and its buffer is null or has at least the given length.
+    if unsafe { libc::ioctl(control.as_raw_fd(), libc::SIOCGIFCONF, &raw mut list) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(usize::try_from(list.ifc_len).unwrap_or(0) / mem::size_of::<libc::ifreq>())
 }
 
 fn address(entry: &libc::ifreq) -> Ipv4Addr {

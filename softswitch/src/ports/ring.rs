@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use dmux_wire::ethernet;
 use dmux_wire::offload::OFFLOAD_LEN;
 
-use crate::prefetch::{CACHE_LINE, prefetch};
+use crate::prefetch::{CACHE_LINE, prefetch_address};
 
 use super::offload::Tag;
 
@@ -77,7 +77,7 @@ impl Ring {
     }
 
     fn header(&self, index: usize) -> *mut libc::tpacket2_hdr {
-        debug_assert!(index < SLOTS);
+        assert!(index < SLOTS);
         // SAFETY: within the mapping, because index < SLOTS. Slots have a larger alignment than the header.
         unsafe { self.base.add(index * SLOT_BYTES).cast() }
     }
@@ -90,8 +90,8 @@ impl Ring {
     /// Prefetches a slot's header and the start of its frame.
     pub(super) fn prefetch(&self, index: usize) {
         for line in 0..SLOT_LINES {
-            // SAFETY: within the slot, which is within the mapping, and nothing is read or written.
-            prefetch(unsafe { &*self.header(index).cast::<u8>().add(line * CACHE_LINE) });
+            // No reference, because the kernel may be writing the slot.
+            prefetch_address(self.header(index).cast::<u8>().wrapping_add(line * CACHE_LINE));
         }
     }
 

@@ -7,8 +7,35 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use super::PortError;
 
-pub(super) fn set_option<T>(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, value: &T) -> io::Result<()> {
-    // SAFETY: `value` is live and its size is given. The kernel only reads it and the memory that it may point to.
+/// The value of a socket option that has no pointer for the kernel to follow.
+pub(super) trait PlainOption {}
+
+impl PlainOption for libc::c_int {}
+impl PlainOption for u32 {}
+impl PlainOption for libc::tpacket_req {}
+impl PlainOption for libc::packet_mreq {}
+
+pub(super) fn set_option(
+    socket: &OwnedFd,
+    level: libc::c_int,
+    option: libc::c_int,
+    value: &impl PlainOption,
+) -> io::Result<()> {
+    // SAFETY: the value has no pointer.
+    unsafe { set_raw_option(socket, level, option, value) }
+}
+
+/// Sets a socket option of any type.
+///
+/// # Safety
+/// Each pointer in `value` is to live memory of the length that the option defines.
+pub(super) unsafe fn set_raw_option<T>(
+    socket: &OwnedFd,
+    level: libc::c_int,
+    option: libc::c_int,
+    value: &T,
+) -> io::Result<()> {
+    // SAFETY: `value` is live and its size is given, and the caller guarantees the memory that it points to.
     let result = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
@@ -66,11 +93,11 @@ impl Unbound {
         Ok(Self { socket, interface: interface.to_owned(), index, protocol })
     }
 
-    pub(super) fn set<T>(
+    pub(super) fn set(
         &self,
         level: libc::c_int,
         option: libc::c_int,
-        value: &T,
+        value: &impl PlainOption,
         name: &str,
     ) -> Result<(), PortError> {
         set_option(&self.socket, level, option, value).map_err(|source| {

@@ -3,7 +3,6 @@
 use super::super::layout::Field;
 use super::super::queue::Dequeued;
 use super::super::queues::{DeferredPacket, QueuedPacket, Start};
-use super::super::tables::{Dataplane, Side};
 use super::slots::Slots;
 use super::{Batch, MAX_COPIES, MAX_PASSES, Packet, RECIRCULATE, RunResult, TRACED, Verdict, Worker};
 use std::sync::Arc;
@@ -57,11 +56,11 @@ impl Batch<'_, '_> {
         out: &mut impl FnMut(u16, &[u8]),
     ) {
         let DeferredPacket { start, frame, ingress_port, parsed, truncate, length, passes } = later;
-        let w = &mut *self.worker;
-        w.work.frame = Some(Arc::clone(&frame));
+        self.worker.work.frame = Some(Arc::clone(&frame));
         let arrived = Packet::new(&frame, ingress_port, now_us);
         let pkt = Packet { parsed, truncate, length, passes, flags: self.flags, ..arrived };
-        let done = w.resume(self.dp, &self.side, pkt, start, waited);
+        let done = self.resume(pkt, start, waited);
+        let w = &mut *self.worker;
         if self.flags & TRACED != 0 {
             w.trace_done(&done);
         }
@@ -144,26 +143,22 @@ impl Worker {
         }
         None
     }
+}
 
+impl Batch<'_, '_> {
     /// Sets up the slots of a resumed packet, and runs it.
-    fn resume(
-        &mut self,
-        dp: &Dataplane,
-        side: &Side,
-        mut pkt: Packet<'_>,
-        start: Start,
-        waited: Option<QueueingMetadata>,
-    ) -> RunResult {
-        let p = Arc::clone(&self.program);
+    fn resume(&mut self, mut pkt: Packet<'_>, start: Start, waited: Option<QueueingMetadata>) -> RunResult {
+        let w = &mut *self.worker;
+        let p = &*w.program;
         match &start {
-            Start::Egress { slots, .. } => self.slots.copy_from_slice(slots),
-            Start::Again { .. } | Start::Copy { .. } => self.slots[..p.field_slots].fill(0),
+            Start::Egress { slots, .. } => w.slots.copy_from_slice(slots),
+            Start::Again { .. } | Start::Copy { .. } => w.slots[..p.field_slots].fill(0),
         }
-        // SAFETY: as in `Worker::machine`.
-        let s = unsafe { Slots::new(&mut self.slots) };
+        // SAFETY: as in `Batch::machine`.
+        let s = unsafe { Slots::new(&mut w.slots) };
         let at = match start {
             Start::Again { instance, kept } => {
-                self.stats.again += 1;
+                w.stats.again += 1;
                 s.set_field(p.std.packet_length, pkt.frame.len() as u64);
                 let fields = p.field_lists.get(kept.list).map_or(&[][..], Vec::as_slice);
                 fields.iter().flat_map(Field::slots).zip(&kept.words).for_each(|(f, v)| s.set(f, *v));
@@ -176,7 +171,7 @@ impl Worker {
                 if let Some(cloned) = p.asked.cloned {
                     s.set(cloned, 1);
                 }
-                self.work.cloning = Some((session, kept));
+                w.work.cloning = Some((session, kept));
                 p.reparse
             }
             Start::Egress { at, port, rid, class, .. } => {
@@ -211,6 +206,6 @@ impl Worker {
                 at
             }
         };
-        self.run_resumed(dp, side, pkt, at)
+        self.run_resumed(pkt, at)
     }
 }

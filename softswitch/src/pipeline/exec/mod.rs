@@ -269,9 +269,10 @@ impl Batch<'_, '_> {
             w.stats.oversize += 1;
             return;
         }
-        let done = w.run_received(self.dp, &self.side, frame, ingress_port, now_us, self.flags);
+        let done = self.run_received(frame, ingress_port, now_us);
+        let w = &mut *self.worker;
         if w.ahead.should_update() {
-            // SAFETY: as in `Worker::machine`.
+            // SAFETY: as in `Batch::machine`.
             w.ahead.update_predictions(&self.side, w.scratch.applied, unsafe { Slots::new(&mut w.slots) });
         }
         w.count_and_send(&done, out);

@@ -2,12 +2,11 @@
 
 use super::super::machine_code::{MachineCode, RECEIVED};
 use super::super::program::Program;
-use super::super::tables::{Dataplane, Side};
 use super::deparse::{append_payload, deparse};
 use super::interpreter::Machine;
 use super::sampling::Sampler;
 use super::slots::Slots;
-use super::{Packet, RunResult, Verdict, Worker};
+use super::{Batch, Packet, RunResult, Verdict};
 use std::sync::Arc;
 
 /// The parts of a worker that its [`Machine`] does not borrow.
@@ -18,25 +17,21 @@ struct WorkerParts<'a> {
     out: &'a mut [u8],
 }
 
-impl Worker {
+/// Machine code and the interpreter index the data plane's arrays without checks. So runs are methods of a batch, in
+/// which worker and data plane have the same program.
+impl Batch<'_, '_> {
     /// Runs a received frame: on a hot path if it takes one, else in the general code.
-    pub(super) fn run_received(
-        &mut self,
-        dp: &Dataplane,
-        side: &Side,
-        frame: &[u8],
-        port: u16,
-        now_us: u64,
-        flags: u8,
-    ) -> RunResult {
-        let record = self.cache.begin(frame);
+    pub(super) fn run_received(&mut self, frame: &[u8], port: u16, now_us: u64) -> RunResult {
+        let w = &mut *self.worker;
+        let flags = self.flags;
+        let record = w.cache.begin(frame);
         // Only programs without hot paths have such slots.
-        if !self.cleared.is_empty() {
-            self.slots[self.cleared.clone()].fill(0);
+        if !w.cleared.is_empty() {
+            w.slots[w.cleared.clone()].fill(0);
         }
-        let predicts = self.ahead.should_update();
+        let predicts = w.ahead.should_update();
         let pkt = Packet { flags, ..Packet::new(frame, port, now_us) };
-        let (mut m, WorkerParts { program, native, sampler, out }) = self.machine(dp, side, pkt);
+        let (mut m, WorkerParts { program, native, sampler, out }) = self.machine(pkt);
         // The prefetcher reads the positions of headers from the slots, which hot paths do not write.
         if flags == 0 && !predicts {
             // SAFETY: the code is that of the worker's program, and the record is this packet's.
@@ -58,45 +53,37 @@ impl Worker {
     }
 
     /// Runs a deferred packet from an instruction.
-    pub(super) fn run_resumed(&mut self, dp: &Dataplane, side: &Side, pkt: Packet<'_>, from: u32) -> RunResult {
+    pub(super) fn run_resumed(&mut self, pkt: Packet<'_>, from: u32) -> RunResult {
         // It takes other steps than the next packet of its flow.
-        let record = self.cache.begin_shared();
-        let (mut m, parts) = self.machine(dp, side, pkt);
+        let record = self.worker.cache.begin_shared();
+        let (mut m, parts) = self.machine(pkt);
         // SAFETY: the code is that of the worker's program, and the record is this packet's.
         unsafe { m.finish(parts.native, from, record, parts.out) }
     }
 
     #[inline(always)]
-    fn machine<'a, 'f>(
-        &'a mut self,
-        dp: &'a Dataplane,
-        side: &'a Side,
-        pkt: Packet<'f>,
-    ) -> (Machine<'a, 'f>, WorkerParts<'a>) {
+    fn machine<'f>(&mut self, pkt: Packet<'f>) -> (Machine<'_, 'f>, WorkerParts<'_>) {
+        let w = &mut *self.worker;
         let m = Machine {
-            p: &self.program,
-            dp,
-            side,
+            p: &w.program,
+            dp: self.dp,
+            side: &self.side,
             // SAFETY: `slots` has `p.slots` elements, and `compile::check` has verified that no instruction uses a
             // higher one.
-            s: unsafe { Slots::new(&mut self.slots) },
+            s: unsafe { Slots::new(&mut w.slots) },
             pkt,
-            scratch: &mut self.scratch,
-            trace: &mut self.trace,
-            work: &mut self.work,
+            scratch: &mut w.scratch,
+            trace: &mut w.trace,
+            work: &mut w.work,
             turn: None,
-            cache: &mut self.cache,
+            cache: &mut w.cache,
             has_turn: false,
-            stamps: side.stamps().as_ptr(),
-            registers: dp.register_cells.as_ptr(),
-            tallies: self.tallies.counts().as_ptr(),
+            stamps: self.side.stamps().as_ptr(),
+            registers: self.dp.register_cells.as_ptr(),
+            tallies: w.tallies.counts().as_ptr(),
         };
-        let parts = WorkerParts {
-            program: &self.program,
-            native: self.tier.code(),
-            sampler: &mut self.sampler,
-            out: &mut self.out,
-        };
+        let parts =
+            WorkerParts { program: &w.program, native: w.tier.code(), sampler: &mut w.sampler, out: &mut w.out };
         (m, parts)
     }
 }

@@ -20,7 +20,8 @@ pub(crate) struct Slots<'a> {
 impl<'a> Slots<'a> {
     /// # Safety
     /// Every slot that is read or written through the result must be less than the length of `s`, and so must the next
-    /// one for wide values. `compile::check` verifies this for the slots of a program.
+    /// one for wide values. `compile::check` verifies this for the slots of a program. No slot may be written while
+    /// the result of [`all`](Self::all) is in use.
     pub(super) unsafe fn new(s: &'a mut [u64]) -> Self {
         Self { at: s.as_mut_ptr(), len: s.len(), owner: PhantomData }
     }
@@ -47,8 +48,8 @@ impl<'a> Slots<'a> {
     /// All slots, for code that indexes them itself. The result must not outlive the next write.
     #[inline(always)]
     pub(super) fn all(&self) -> &[u64] {
-        // SAFETY: pointer and length are those of the slice passed to `new`. Nothing is written while the result is
-        // borrowed, because every caller drops it before the next instruction.
+        // SAFETY: pointer and length are those of the slice passed to `new`. Its caller guarantees that nothing is
+        // written while the result is borrowed.
         unsafe { std::slice::from_raw_parts(self.at, self.len) }
     }
 

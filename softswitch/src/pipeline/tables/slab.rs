@@ -46,7 +46,8 @@ impl<T: Cell> Slab<T> {
             let _growing = self.growing.lock();
             if first.load(Ordering::Acquire).is_null() {
                 let cells = Box::into_raw(T::fresh(self.size(chunk)));
-                debug_assert_eq!(cells.len(), self.size(chunk));
+                // `get` and `drop` rely on this length.
+                assert_eq!(cells.len(), self.size(chunk));
                 // Release: a thread that reads the pointer also sees the chunk's contents.
                 first.store(cells.cast(), Ordering::Release);
             }

@@ -38,7 +38,8 @@ impl XdpReceive {
     /// Delivers a batch of one queue's frames, and returns their number.
     fn receive_from(&mut self, queue: usize, deliver: &mut dyn Deliver) -> usize {
         let queue = &self.port.queues[queue];
-        queue.lock().receive(&mut self.buffers);
+        // SAFETY: this half owns the port, which has the queue.
+        unsafe { queue.lock().receive(&mut self.buffers) };
         if self.buffers.0.is_empty() {
             return 0;
         }
@@ -62,7 +63,8 @@ impl XdpReceive {
             deliver.deliver(&frame);
             self.buffers.0.push_front(frame);
         }
-        queue.lock().release(&mut self.buffers);
+        // SAFETY: the buffers were received above. Those of earlier calls have all been released.
+        unsafe { queue.lock().release(&mut self.buffers) };
         count
     }
 }
@@ -119,10 +121,13 @@ impl XdpTransmit {
 
     /// Sends the waiting frames, and takes new buffers.
     fn send_batch(&mut self) {
-        let (count, bytes) = (self.waiting.0.len(), mem::take(&mut self.waiting_bytes));
+        let count = self.waiting.0.len();
+        let bytes = mem::take(&mut self.waiting_bytes);
         let mut queue = self.port.queues[self.queue].lock();
-        let dropped = queue.send(&mut self.waiting);
-        queue.allocate(&mut self.empty);
+        // SAFETY: all buffers of this half are from this queue.
+        let dropped = unsafe { queue.send(&mut self.waiting) };
+        // SAFETY: this half owns the port, which has the queue.
+        unsafe { queue.allocate(&mut self.empty) };
         // The kernel does not report which frames it has dropped, so they count with the mean length.
         self.sent.note_many(count - dropped, bytes - bytes * dropped / count.max(1), true);
         self.sent.note_many(dropped, 0, false);

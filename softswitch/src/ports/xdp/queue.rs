@@ -26,7 +26,7 @@ pub(super) struct QueueSettings {
     pub(super) zero_copy: bool,
 }
 
-/// Buffers of a [`Queue`] that a half of the port holds. It must also hold the queue.
+/// Buffers of a [`Queue`] that a half of the port holds. They point into the queue's mapping.
 pub(super) struct Buffers(pub(super) HeapSlab);
 
 // SAFETY: buffers are disjoint parts of a mapping that is not tied to a thread.
@@ -87,15 +87,21 @@ impl Queue {
     }
 
     /// Takes received frames until `frames` is full.
-    pub(super) fn receive(&mut self, frames: &mut Buffers) {
+    ///
+    /// # Safety
+    /// The queue outlives all uses of the buffers.
+    pub(super) unsafe fn receive(&mut self, frames: &mut Buffers) {
         if let Some(ring) = &mut self.rings.rx_ring {
-            // SAFETY: the holder of the buffers holds the queue, too.
+            // SAFETY: guaranteed by the caller.
             self.unfilled += unsafe { ring.recv(&self.umem, &mut frames.0) };
         }
     }
 
     /// Returns the buffers of processed frames to the kernel.
-    pub(super) fn release(&mut self, frames: &mut Buffers) {
+    ///
+    /// # Safety
+    /// The buffers are from this queue.
+    pub(super) unsafe fn release(&mut self, frames: &mut Buffers) {
         while let Some(frame) = frames.0.pop_back() {
             self.umem.free_packet(frame);
         }
@@ -108,23 +114,30 @@ impl Queue {
     }
 
     /// Takes empty buffers for sending until `empty` is full or there are no more.
-    pub(super) fn allocate(&mut self, empty: &mut Buffers) {
+    ///
+    /// # Safety
+    /// The queue outlives all uses of the buffers.
+    pub(super) unsafe fn allocate(&mut self, empty: &mut Buffers) {
         self.rings.completion_ring.dequeue(&mut self.umem, SEND_BUFFERS as usize);
         // Buffers that the fill ring lacks stay for it.
         while empty.0.available() > 0 && self.umem.allocatable() > self.unfilled {
-            // SAFETY: the holder of the buffers holds the queue, too.
+            // SAFETY: guaranteed by the caller.
             let Some(buffer) = (unsafe { self.umem.alloc() }) else { break };
             empty.0.push_front(buffer);
         }
     }
 
     /// Sends frames. Returns the number that were dropped.
-    pub(super) fn send(&mut self, frames: &mut Buffers) -> usize {
+    ///
+    /// # Safety
+    /// The buffers are from this queue.
+    pub(super) unsafe fn send(&mut self, frames: &mut Buffers) -> usize {
         let count = frames.0.len();
-        // SAFETY: the buffers are from `allocate`.
+        // SAFETY: guaranteed by the caller.
         let queued = self.rings.tx_ring.as_mut().map_or(0, |ring| unsafe { ring.send(&mut frames.0) });
         let mut dropped = count - queued;
-        self.release(frames);
+        // SAFETY: as above.
+        unsafe { self.release(frames) };
         // In copy mode, a call sends at most 32 frames, and ends after a frame that the driver has dropped.
         for _ in 0..=count {
             // SAFETY: no pointers.

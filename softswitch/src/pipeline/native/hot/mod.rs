@@ -118,17 +118,23 @@ impl<'f> Gen<'_, 'f> {
     fn hot_op(&mut self, mut op: Op) -> Option<u32> {
         let next = self.pc + 1;
         let get = |s: Slot| self.constant_in(s);
-        let (prediction, implied) =
-            (predict_branch(&op, &get), [true, false].map(|t| implied_value(&op, t, &get, false)));
+        let prediction = predict_branch(&op, &get);
+        let implied = [true, false].map(|is_taken| implied_value(&op, is_taken, &get, false));
         if let Some((d, v)) = fold(&op, &get) {
             self.set_constant(d, v);
             return Some(next);
         }
-        match op.target().copied() {
-            Some(t) if prediction == BranchPrediction::Taken || t == next && implied != [None; 2] => return Some(t),
-            Some(t) if matches!(op, Op::Jmp { .. }) => return Some(t),
-            _ if prediction == BranchPrediction::Passed => return Some(next),
-            _ => {}
+        if let Some(target) = op.target().copied() {
+            let always_jumps = prediction == BranchPrediction::Taken || matches!(op, Op::Jmp { .. });
+            // Only comparisons imply values. They have no effect but their jump.
+            let is_comparison = implied.iter().any(Option::is_some);
+            let is_redundant = is_comparison && target == next;
+            if always_jumps || is_redundant {
+                return Some(target);
+            }
+        }
+        if prediction == BranchPrediction::Passed {
+            return Some(next);
         }
         if let Some(goes_on) = self.hot_header(&op) {
             return goes_on.then_some(next);
@@ -136,9 +142,10 @@ impl<'f> Gen<'_, 'f> {
         // A comparison makes a slot constant on one of its sides. Fields of the frame keep their values, because they
         // would count as changed.
         let [taken, passed] = implied.map(|fact| fact.filter(|(s, _)| self.position_in_frame(*s).is_none()));
-        let (facts, pending) = (taken.map(|(s, v)| (s, self.number(v))), self.tree.as_ref()?.pending.len());
+        let fact = taken.map(|(s, v)| (s, self.number(v)));
+        let pending = self.tree.as_ref()?.pending.len();
         let goes_on = self.op(op);
-        if let (Some((s, v)), Some((_, _, known))) = (facts, self.tree.as_mut()?.pending.get_mut(pending)) {
+        if let (Some((s, v)), Some((_, _, known))) = (fact, self.tree.as_mut()?.pending.get_mut(pending)) {
             known.values.insert(s, v);
         }
         if let Some((s, v)) = passed {
