@@ -1,4 +1,4 @@
-//! Common helpers of the pipeline's tests and benchmarks: a clock, frames, and the gateway program with entries.
+//! Common helpers of the pipeline's tests: a clock, frames, and the gateway program with entries.
 
 pub mod build;
 pub mod gateway;
