@@ -69,7 +69,6 @@ mod entities;
 pub mod metrics;
 pub mod pipeline;
 pub mod ports;
-mod prefetch;
 pub mod server;
 mod shared;
 pub mod switch;

@@ -16,7 +16,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-kernel", &[]),
     ("dmux-api", &[]),
     ("dmux-tables", &["dmux-p4rt", "dmux-wire"]),
-    ("dmux-softswitch", &["dmux-kernel", "dmux-metrics", "dmux-p4rt", "dmux-tls", "dmux-wire"]),
+    ("dmux-softswitch-pipeline", &["dmux-wire"]),
+    (
+        "dmux-softswitch",
+        &["dmux-kernel", "dmux-metrics", "dmux-p4rt", "dmux-softswitch-pipeline", "dmux-tls", "dmux-wire"],
+    ),
     ("dmux-controller-routing", &["dmux-wire"]),
     ("dmux-controller-core", &["dmux-controller-routing", "dmux-p4rt", "dmux-tables", "dmux-wire"]),
     (

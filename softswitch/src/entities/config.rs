@@ -13,6 +13,7 @@ use super::device_config;
 use super::error::Refused;
 use super::key::EntryKey;
 use super::replication::ReplicationEntries;
+use crate::pipeline::internal::initial_default_action;
 use crate::pipeline::{Clock, Dataplane, LoadError, Outcome, Program, TableIx, Target};
 use crate::ports::tx::AllPortCounters;
 
@@ -172,8 +173,7 @@ impl ForwardingPipeline {
 
     /// Whether a table's default entry differs from the program's.
     pub(crate) fn has_changed_default(&self, table: TableIx) -> bool {
-        let program = self.dataplane.program();
-        let initial = program.defaults.get(table.0).and_then(|d| d.call.as_ref());
+        let initial = initial_default_action(self.dataplane.program(), table);
         let now = self.dataplane.default_entry(table).ok().flatten();
         now != initial.cloned().map(Outcome::Call) || self.attached(table, None) != EntryMetadata::default()
     }

@@ -15,6 +15,7 @@ use super::profiles::{read_groups, read_members};
 use super::register::read_registers;
 use super::value_set::read_value_sets;
 use super::write::{cells, direct_key};
+use crate::pipeline::internal::port_states;
 use crate::pipeline::{EntryView, IdleState, MatchKind, Outcome, TableError};
 
 /// Calls `found` with each entity selected by one element of a request, with the program's values.
@@ -48,7 +49,7 @@ pub(crate) fn read(
             digest::read(pipeline, filter)?.into_iter().for_each(|e| add(Entity::DigestEntry(e)));
         }
         Entity::ExternEntry(filter) if filter.extern_type_id == PORT_STATE => {
-            let ports = pipeline.dataplane.replication().ports().into_iter().map(|(port, up)| (u32::from(port), up));
+            let ports = port_states(&pipeline.dataplane).into_iter().map(|(port, up)| (u32::from(port), up));
             let wanted = ports.filter(|(port, _)| [0, *port].contains(&filter.extern_id));
             wanted.for_each(|(port, up)| add(Entity::ExternEntry(port_state::encode(port, up))));
         }

@@ -15,6 +15,7 @@ use tonic::Code;
 use super::error::Refused;
 use super::value::{all_ones, decode, encode};
 use crate::pipeline::Dataplane;
+use crate::pipeline::internal::ReplicationWidths;
 use crate::pipeline::replication::{Choice, CloneSession, MAX_REPLICAS, MAX_SESSION, Replica};
 
 /// Width of a replica's instance, which is `egress_rid` in v1model.
@@ -108,7 +109,7 @@ fn write_group(
     entry: &v1::MulticastGroupEntry,
 ) -> Result<(), Refused> {
     let id = entry.multicast_group_id;
-    let [_, width, _] = dataplane.program().replication_widths();
+    let width = ReplicationWidths::of(dataplane.program()).multicast_group;
     let most = all_ones(width.min(16));
     let group = match u16::try_from(id) {
         Ok(group) if group != 0 && u128::from(group) <= most => group,
@@ -152,7 +153,7 @@ fn write_session(
         dataplane.replication().set_session(session, None);
         return Ok(());
     }
-    let [_, _, width] = dataplane.program().replication_widths();
+    let width = ReplicationWidths::of(dataplane.program()).priority;
     let most = if width == 0 { 0 } else { all_ones(width.min(16)) };
     let class = u16::try_from(entry.class_of_service).ok().filter(|c| u128::from(*c) <= most);
     let class_of_service = class.ok_or_else(|| {
@@ -208,7 +209,7 @@ fn replicas(
 }
 
 fn replica(dataplane: &Dataplane, r: &v1::Replica, what: &str) -> Result<(Choice, v1::Replica), Refused> {
-    let [width, _, _] = dataplane.program().replication_widths();
+    let width = ReplicationWidths::of(dataplane.program()).egress_port;
     let bytes = |given: &[u8]| decode(given, width, || format!("{what}: the port of a replica"));
     #[expect(deprecated, reason = "controllers of P4Runtime 1.3 and before give the port as a number")]
     let (port, port_kind) = match &r.port_kind {

@@ -5,7 +5,8 @@ use num_bigint::BigUint;
 use tonic::Code;
 
 use super::error::Refused;
-use crate::pipeline::{PIECE, cut_number};
+use crate::pipeline::PIECE;
+use crate::pipeline::internal::cut_number;
 
 pub(crate) use dmux_p4rt::bytestring::encode;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use dmux_wire::ethernet;
 use dmux_wire::offload::OFFLOAD_LEN;
 
-use crate::prefetch::{CACHE_LINE, prefetch_address};
+use crate::pipeline::internal::{CACHE_LINE, prefetch_address};
 
 use super::offload::Tag;
 

@@ -21,7 +21,7 @@ use crate::entities::config::{Compile, ForwardingPipeline};
 use crate::entities::digest;
 use crate::entities::error::Refused;
 use crate::entities::role::Access;
-use crate::pipeline::{Clock, EgressQueues, Target, WorkerStats};
+use crate::pipeline::{EgressQueues, Target, WorkerStats};
 use crate::ports::tx::AllPortCounters;
 use crate::ports::wake::Waker;
 use crate::ports::{MAX_FRAME, PortId, PortStates};
@@ -278,12 +278,5 @@ impl Shared {
                 pipeline.dataplane.digests().forget(list.digest, list.id);
             }
         }
-    }
-}
-
-/// The time since this instant.
-impl Clock for Instant {
-    fn now_us(&self) -> u64 {
-        self.elapsed().as_micros() as u64
     }
 }

@@ -11,12 +11,12 @@ use xdp::slab::{HeapSlab, Slab};
 use super::XdpPort;
 use super::queue::Buffers;
 use crate::pipeline::PREFETCH_DISTANCE;
+use crate::pipeline::internal::{CACHE_LINE, prefetch};
 use crate::ports::carrier::InterfaceState;
 use crate::ports::offload::complete_partial_checksum;
 use crate::ports::packet::{ETHERNET_LEN, PacketReceive};
 use crate::ports::socket::clear_error;
 use crate::ports::{Deliver, RECEIVE_BUDGET, Receive, RxErrors, Transmit, TxReport};
-use crate::prefetch::{CACHE_LINE, prefetch};
 
 /// Maximum frames that are sent together.
 const SEND_BATCH: usize = 64;

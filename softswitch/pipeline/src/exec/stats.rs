@@ -51,6 +51,7 @@ impl WorkerStats {
 }
 
 impl AddAssign for WorkerStats {
+    #[inline]
     fn add_assign(&mut self, other: Self) {
         self.received += other.received;
         self.sent += other.sent;

@@ -1,17 +1,17 @@
 //! Memory prefetching.
 
 /// Length of a cache line in bytes.
-pub(crate) const CACHE_LINE: usize = 64;
+pub const CACHE_LINE: usize = 64;
 
 /// Prefetches a value's cache line, without waiting.
 #[inline(always)]
-pub(crate) fn prefetch<T>(value: &T) {
+pub fn prefetch<T>(value: &T) {
     prefetch_address(std::ptr::from_ref(value).cast());
 }
 
 /// As [`prefetch`]. Any address is allowed, because a prefetch never faults.
 #[inline(always)]
-pub(crate) fn prefetch_address(address: *const u8) {
+pub fn prefetch_address(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch affects only the cache. The instruction is part of SSE, which all x86-64 processors have.
     unsafe {

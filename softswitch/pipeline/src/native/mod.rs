@@ -40,6 +40,7 @@ mod zeros;
 use super::hot_paths::Path;
 use super::machine_code::{CodeMemory, Emit, HotCode, MachineCode, RECEIVED, Run, RunHot};
 use super::program::Program;
+use crate::LOG_TARGET;
 use cranelift_jit::{JITBuilder, JITModule};
 use cranelift_module::{FuncId, ModuleError, default_libcall_names};
 use parking_lot::Mutex;
@@ -51,12 +52,12 @@ const MAX_CODE: usize = 100_000;
 /// Translates a verified program. `None` if that fails; the reason is logged.
 pub(crate) fn machine_code(p: &Program) -> Option<MachineCode> {
     if p.code.len() > MAX_CODE {
-        tracing::info!(instructions = p.code.len(), "a program this large is interpreted, which is slower");
+        tracing::info!(target: LOG_TARGET, instructions = p.code.len(), "a program this large is interpreted, which is slower");
         return None;
     }
     let made = translate(p);
     made.inspect_err(|error| {
-        tracing::warn!(%error, "the program cannot be compiled to machine code and is interpreted, which is slower");
+        tracing::warn!(target: LOG_TARGET, %error, "the program cannot be compiled to machine code and is interpreted, which is slower");
     })
     .ok()
 }
@@ -72,7 +73,10 @@ pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
         Ok(HotCode { run, header_bytes: p.max_header_bytes(), _memory: CodeMemory(Mutex::new(Some(module))) })
     });
     debug_assert!(made.is_ok(), "{made:?}");
-    made.inspect_err(|error| tracing::warn!(%error, "hot paths cannot be compiled, so packets are slower")).ok()
+    made.inspect_err(
+        |error| tracing::warn!(target: LOG_TARGET, %error, "hot paths cannot be compiled, so packets are slower"),
+    )
+    .ok()
 }
 
 fn module() -> Result<JITModule, ModuleError> {

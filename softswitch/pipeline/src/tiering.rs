@@ -12,6 +12,7 @@
 
 use super::machine_code::MachineCode;
 use super::program::Program;
+use crate::LOG_TARGET;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -90,16 +91,16 @@ impl Program {
 
     /// The thread is detached and keeps only the program alive, so neither a new program nor a shutdown waits for it.
     fn spawn_compiler(self: &Arc<Self>) {
-        tracing::info!(packets = COMPILE_AFTER_PACKETS, "compiling the program to machine code");
+        tracing::info!(target: LOG_TARGET, packets = COMPILE_AFTER_PACKETS, "compiling the program to machine code");
         let program = Arc::clone(self);
         let spawned = std::thread::Builder::new().name("dmux-compiler".to_owned()).spawn(move || {
             let code = program.native.code.get_or_init(|| super::native::machine_code(&program).map(Arc::new));
             if code.is_some() {
-                tracing::info!("the program now runs as machine code");
+                tracing::info!(target: LOG_TARGET, "the program now runs as machine code");
             }
         });
         if let Err(error) = spawned {
-            tracing::warn!(%error, "the compiler's thread cannot start, so the program stays interpreted, which is slower");
+            tracing::warn!(target: LOG_TARGET, %error, "the compiler's thread cannot start, so the program stays interpreted, which is slower");
             self.native.code.get_or_init(|| None);
         }
     }

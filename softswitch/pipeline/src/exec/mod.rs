@@ -186,6 +186,7 @@ impl Worker {
     }
 
     /// Counters since the worker was created.
+    #[inline]
     pub fn stats(&self) -> WorkerStats {
         let DeferredQueue { cut_off, no_session, copies, .. } = self.work;
         WorkerStats { cut_off, no_session, copies, ..self.stats }

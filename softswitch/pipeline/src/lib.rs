@@ -1,17 +1,17 @@
-//! The pipeline: a compiler from BMv2 JSON to a flat program and then to machine code, and the machine that runs it.
+//! The pipeline of the embedded switch: a compiler from BMv2 JSON to a flat program and then to machine code, and the
+//! machine that runs it. It has no IO, and needs neither tokio nor gRPC.
 //!
-//! ```text
-//!  JSON ── Program::compile ──▶ Program (immutable, shared)
-//!                                  │ Dataplane::new
-//!   control plane ── write(|txn| …) ──▶ Dataplane (tables, counters, meters, registers; shared)
-//!                                  ▲
-//!   frame ── Worker::process ──────┘──▶ out(port, frame)      one Worker per thread
-//! ```
+//! **Not for direct use.** Programs use `dmux_softswitch::pipeline`, which has the overview and stays compatible.
 //!
-//! The pipeline is independent of the P4 program: tables, actions and fields are those that the JSON defines. A program
-//! with an unsupported feature is rejected at load with a [`LoadError`] that names the feature.
+//! | module | content |
+//! | --- | --- |
+//! | `compile` | from JSON to the instructions (`ops`) of a `program`; optimizer and verifier |
+//! | `exec` | workers, the interpreter, the flow cache, copies of packets, traces |
+//! | `native` | translation to machine code; `tiering` and `hot_paths` decide when it runs |
+//! | `tables` | the data plane: tables, counters, meters and registers |
 
 mod calc;
+mod compat;
 mod compile;
 pub mod digest;
 mod effects;
@@ -22,6 +22,7 @@ mod folding;
 mod hashes;
 mod hot_paths;
 mod info;
+pub mod internal;
 mod json;
 mod layout;
 mod link_states;
@@ -31,6 +32,7 @@ mod marks;
 mod native;
 mod numbers;
 mod ops;
+mod prefetch;
 mod program;
 pub mod queue;
 mod queues;
@@ -56,7 +58,6 @@ pub use info::{
     ProfileInfo, ProfileIx, RegisterInfo, TableInfo, TableIx, ValueSetInfo,
 };
 pub use marks::Marking;
-pub(crate) use numbers::cut_number;
 pub use numbers::{PIECE, pieces};
 pub use program::Program;
 pub use queues::EgressQueues;
@@ -64,5 +65,5 @@ pub use tables::{Clock, Dataplane, Idled, Txn};
 pub use target::{DEFAULT_DROP_PORT, MAX_PRIORITIES, Target};
 pub use tiering::COMPILE_AFTER_PACKETS;
 
-#[doc(hidden)]
-pub use crate::compat::pipeline::*;
+/// The target of log events: the path under which programs and `RUST_LOG` know this crate.
+const LOG_TARGET: &str = "dmux_softswitch::pipeline";

@@ -82,6 +82,13 @@ pub trait Clock: Send + Sync {
     fn now_us(&self) -> u64;
 }
 
+/// The time since this instant.
+impl Clock for std::time::Instant {
+    fn now_us(&self) -> u64 {
+        self.elapsed().as_micros() as u64
+    }
+}
+
 /// One side of a table.
 pub(crate) struct Table {
     index: Index,
@@ -314,6 +321,7 @@ impl Dataplane {
     }
 
     /// The program that the data plane runs.
+    #[inline]
     pub fn program(&self) -> &Arc<Program> {
         &self.program
     }
@@ -328,6 +336,7 @@ impl Dataplane {
         &self.replication
     }
 
+    #[inline]
     pub fn digests(&self) -> &Digests {
         &self.digests
     }

@@ -108,6 +108,7 @@ impl EgressQueues {
     }
 
     /// The time at which the next packet is due, or an earlier one, in nanoseconds of the packet clock.
+    #[inline]
     #[must_use]
     pub fn due(&self) -> Option<u64> {
         Some(self.due.load(Ordering::Acquire)).filter(|due| *due != NEVER)

@@ -254,11 +254,6 @@ impl Program {
         &self.learn_lists
     }
 
-    /// Width in bits of the fields for the egress port, the multicast group and the priority; 0 for a missing one.
-    pub(crate) fn replication_widths(&self) -> [u32; 3] {
-        [self.std.egress_port, self.std.mcast_grp, self.std.priority].map(|f| f.map_or(0, |f| f.width))
-    }
-
     /// The table of this name.
     pub fn table_by_name(&self, name: &str) -> Option<TableIx> {
         self.tables.iter().position(|t| t.name == name).map(TableIx)

@@ -9,6 +9,7 @@ use super::profiles::ProfileChange;
 use super::read::check_rates;
 use super::record::FullKey;
 use super::{Dataplane, Meter, NO_ENTRY, Register, Side, Writer, words_of};
+use crate::LOG_TARGET;
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
@@ -181,7 +182,7 @@ impl Txn<'_> {
         let dp = self.dp;
         for e in &dp.program.const_entries[t] {
             if let Err(e) = self.insert(TableIx(t), e) {
-                tracing::warn!("a constant entry of the program is ignored: {e}");
+                tracing::warn!(target: LOG_TARGET, "a constant entry of the program is ignored: {e}");
             }
         }
     }

@@ -5,6 +5,7 @@ use super::super::queue::Dequeued;
 use super::super::queues::{DeferredPacket, QueuedPacket, Start};
 use super::slots::Slots;
 use super::{Batch, MAX_COPIES, MAX_PASSES, Packet, RECIRCULATE, RunResult, TRACED, Verdict, Worker};
+use crate::LOG_TARGET;
 use std::sync::Arc;
 
 /// Queueing metadata of a packet from an egress queue.
@@ -41,6 +42,7 @@ impl Batch<'_, '_> {
         work.made = 0;
         if before == 0 && work.cut_off > 0 {
             tracing::warn!(
+                target: LOG_TARGET,
                 "a packet was dropped: it was cloned, resubmitted or recirculated {MAX_PASSES} times, or became \
                  {MAX_COPIES} packets; further drops are only counted"
             );

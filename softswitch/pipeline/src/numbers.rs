@@ -22,7 +22,7 @@ pub(crate) fn ones(width: u32) -> u128 {
 }
 
 /// The [`pieces`] of a number, truncated to `width` bits.
-pub(crate) fn cut_number(number: &BigUint, width: u32) -> Vec<u128> {
+pub fn cut_number(number: &BigUint, width: u32) -> Vec<u128> {
     let mut below = width;
     let piece = |bits: u32| {
         below -= bits;

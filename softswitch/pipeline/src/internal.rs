@@ -1,0 +1,37 @@
+//! Items that `dmux-softswitch` needs and does not re-export. None is a method, because programs could call that.
+
+use std::collections::BTreeMap;
+
+use crate::{ActionCall, Dataplane, Program, TableIx};
+
+pub use crate::numbers::cut_number;
+pub use crate::prefetch::{CACHE_LINE, prefetch, prefetch_address};
+
+/// Widths in bits of the standard metadata that replication writes; 0 for a field that the program does not have.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplicationWidths {
+    pub egress_port: u32,
+    pub multicast_group: u32,
+    pub priority: u32,
+}
+
+impl ReplicationWidths {
+    pub fn of(program: &Program) -> Self {
+        let std = &program.std;
+        Self {
+            egress_port: std.egress_port.map_or(0, |field| field.width),
+            multicast_group: std.mcast_grp.map_or(0, |field| field.width),
+            priority: std.priority.map_or(0, |field| field.width),
+        }
+    }
+}
+
+/// The ports that the data plane knows, and whether each is up.
+pub fn port_states(dataplane: &Dataplane) -> BTreeMap<u16, bool> {
+    dataplane.replication().ports()
+}
+
+/// The default action that the program gives a table.
+pub fn initial_default_action(program: &Program, table: TableIx) -> Option<&ActionCall> {
+    program.defaults.get(table.0)?.call.as_ref()
+}
