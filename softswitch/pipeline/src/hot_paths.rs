@@ -18,8 +18,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum hot paths of a program. A further one replaces the oldest, which returns if it is still hot.
 const MAX_PATHS: usize = 32;
-/// The same with [`FlowCaching::Forced`](super::FlowCaching::Forced), which compiles them for almost every packet.
-const MAX_FORCED_PATHS: usize = 3;
 /// Maximum instructions of a path.
 pub(crate) const MAX_PATH_LENGTH: usize = 4096;
 /// Maximum paths that were seen once. All are forgotten then.
@@ -62,8 +60,10 @@ impl HotPaths {
 }
 
 impl State {
-    fn add(&mut self, path: &[u32], max: usize) {
-        self.paths.drain(..(self.paths.len() + 1).saturating_sub(max));
+    fn add(&mut self, path: &[u32]) {
+        if self.paths.len() == MAX_PATHS {
+            self.paths.pop_front();
+        }
         self.paths.push_back(path.into());
         self.is_outdated = true;
     }
@@ -99,7 +99,7 @@ impl Program {
         }
         let hash = state.hasher.hash_one(path);
         if state.candidates.remove(&hash) {
-            state.add(path, MAX_PATHS);
+            state.add(path);
         } else if state.candidates.len() < MAX_CANDIDATES {
             state.candidates.insert(hash);
         } else {
@@ -112,12 +112,6 @@ impl Program {
             state.is_compiling = thread.spawn(move || program.compile_hot_paths()).is_ok();
         }
         state.paths.len() < MAX_PATHS
-    }
-
-    /// Compiles a path at once.
-    pub(crate) fn force_path(&self, path: &[u32]) {
-        self.hot_paths.state.lock().add(path, MAX_FORCED_PATHS);
-        self.compile_hot_paths();
     }
 
     /// Compiles the paths until the code has all of them.

@@ -76,29 +76,40 @@ impl Liveness {
         Self::by(p, p.slots, &|op, f| p.for_each_access(op, f))
     }
 
+    /// Strong liveness: [dead](is_dead) instructions read nothing. So one analysis finds whole chains of them.
+    pub(crate) fn strong(p: &Program) -> Self {
+        Self::solve(p, p.slots, &|op, live| {
+            if !is_dead(p, op, live) {
+                step_back(op, live, &|op, f| p.for_each_access(op, f));
+            }
+        })
+    }
+
     /// The liveness of the first `slots` slots, if instructions have these accesses.
     pub(crate) fn by(p: &Program, slots: usize, accesses: &Accesses<'_>) -> Self {
+        Self::solve(p, slots, &|op, live| step_back(op, live, accesses))
+    }
+
+    /// The fixed point of `transfer`, which turns the live slots after an instruction into those before it.
+    fn solve(p: &Program, slots: usize, transfer: &dyn Fn(&Op, &mut SlotSet)) -> Self {
+        let mut predecessors = vec![Vec::new(); p.code.len()];
+        for pc in 0..p.code.len() {
+            p.successors(pc, &mut |t| predecessors[t as usize].push(pc));
+        }
         let mut live = Self { slots, before: vec![SlotSet::new(slots); p.code.len()] };
-        // Code mostly goes forward, so usually one pass from the end suffices, and a second one finds no change.
-        let mut changed = true;
-        while changed {
-            changed = false;
+        let mut is_outdated = vec![true; p.code.len()];
+        // Code mostly goes forward, so the first pass from the end leaves few instructions for later ones.
+        while is_outdated.contains(&true) {
             for pc in (0..p.code.len()).rev() {
+                if !is_outdated[pc] {
+                    continue;
+                }
+                is_outdated[pc] = false;
                 let mut row = live.after(p, pc);
-                // Writes first, because an instruction reads its operands before it writes.
-                accesses(&p.code[pc], &mut |s, a| {
-                    if a == Access::Write {
-                        row.remove(s);
-                    }
-                });
-                accesses(&p.code[pc], &mut |s, a| {
-                    if a == Access::Read {
-                        row.insert(s);
-                    }
-                });
+                transfer(&p.code[pc], &mut row);
                 if live.before[pc] != row {
                     live.before[pc] = row;
-                    changed = true;
+                    predecessors[pc].iter().for_each(|earlier| is_outdated[*earlier] = true);
                 }
             }
         }
@@ -111,8 +122,36 @@ impl Liveness {
 
     /// The slots that are live after an instruction, in any of its successors.
     pub(crate) fn after(&self, p: &Program, pc: usize) -> SlotSet {
-        let mut row = SlotSet::new(self.slots);
-        p.successors(pc, &mut |t| row.insert_all(self.before(t)));
-        row
+        let mut row: Option<SlotSet> = None;
+        p.successors(pc, &mut |t| match &mut row {
+            Some(row) => row.insert_all(self.before(t)),
+            None => row = Some(self.before(t).clone()),
+        });
+        row.unwrap_or_else(|| SlotSet::new(self.slots))
     }
+}
+
+/// Whether an instruction only writes slots that are not live after it.
+pub(crate) fn is_dead(p: &Program, op: &Op, live_after: &SlotSet) -> bool {
+    if !op.is_pure() {
+        return false;
+    }
+    let mut is_needed = false;
+    p.for_each_access(op, &mut |s, access| is_needed |= access != Access::Read && live_after.contains(s));
+    !is_needed
+}
+
+/// Turns the live slots after an instruction into those before it.
+fn step_back(op: &Op, live: &mut SlotSet, accesses: &Accesses<'_>) {
+    // Writes first, because an instruction reads its operands before it writes.
+    accesses(op, &mut |s, access| {
+        if access == Access::Write {
+            live.remove(s);
+        }
+    });
+    accesses(op, &mut |s, access| {
+        if access == Access::Read {
+            live.insert(s);
+        }
+    });
 }

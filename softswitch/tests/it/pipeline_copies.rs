@@ -1,8 +1,8 @@
 //! Clones, multicast, resubmit and recirculate, as in BMv2's simple_switch. Every test runs with and without the
 //! optimizer.
 
-use crate::pipeline_support::Still;
 use crate::pipeline_support::v1model::{EGRESS, INGRESS, V1Model, both, eq, h, meta, num, op, set, std};
+use crate::pipeline_support::{Still, compiled_and_plain};
 use dmux_softswitch::pipeline::replication::{CloneSession, Replica};
 use dmux_softswitch::pipeline::{Dataplane, MAX_PASSES, Program, Worker, WorkerStats};
 use serde_json::Value;
@@ -123,10 +123,7 @@ struct Rig(Vec<Dataplane>);
 impl Rig {
     fn new() -> Self {
         let json = program();
-        let dp = [Program::compile(&json), Program::compile_plainly(&json)].map(|p| match p {
-            Ok(p) => Dataplane::new(p, Arc::new(Still(5))),
-            Err(e) => panic!("the program does not load: {e}"),
-        });
+        let dp = compiled_and_plain(&json).map(|p| Dataplane::new(p, Arc::new(Still(5))));
         Self(dp.into())
     }
 

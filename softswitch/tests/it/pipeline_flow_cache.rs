@@ -58,8 +58,11 @@ fn packets_of_one_flow_with_different_keys_get_their_own_entries() {
 
 #[test]
 fn frequent_packets_get_a_hot_path_and_those_that_leave_it_are_counted_once() {
-    let dp = gateway(1);
-    let (mut worker, frame) = (Worker::new(&dp), packet(0, 0, 8));
+    // The shared program may have hot paths already.
+    let dp = Dataplane::new(Program::compile(&gateway::json()).unwrap(), Arc::new(Still(0)));
+    gateway::fill(&dp, 1);
+    let mut worker = Worker::new(&dp);
+    let frame = packet(0, 0, 8);
     let (deadline, mut sent) = (Instant::now() + Duration::from_secs(120), 0);
     while worker.flow_cache_stats().hot_packets == 0 {
         assert!(Instant::now() < deadline, "no hot path after {sent} packets");

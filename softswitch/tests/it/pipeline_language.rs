@@ -2,8 +2,8 @@
 //! optimizer.
 
 use crate::pipeline_support;
-use crate::pipeline_support::{Still, checksum};
-use dmux_softswitch::pipeline::{Dataplane, MatchValue, Program, Worker};
+use crate::pipeline_support::{Still, checksum, compiled_and_plain};
+use dmux_softswitch::pipeline::{Dataplane, MatchValue, Worker};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -58,10 +58,7 @@ impl Source {
     /// The program, compiled with and without the optimizer.
     fn both(&self) -> [Dataplane; 2] {
         let json = self.json();
-        [Program::compile(&json), Program::compile_plainly(&json)].map(|p| match p {
-            Ok(p) => Dataplane::new(p, Arc::new(Still(1_000_000))),
-            Err(e) => panic!("the program does not load: {e}"),
-        })
+        compiled_and_plain(&json).map(|p| Dataplane::new(p, Arc::new(Still(1_000_000))))
     }
 
     /// The frame sent for a received one.

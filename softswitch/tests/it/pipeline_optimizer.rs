@@ -2,7 +2,7 @@
 //! must produce the same results.
 
 use crate::pipeline_support;
-use crate::pipeline_support::{Still, gateway};
+use crate::pipeline_support::{Still, compiled_and_plain, gateway};
 use dmux_softswitch::pipeline::{
     ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Worker,
 };
@@ -53,10 +53,7 @@ impl Choices {
 
 /// The program compiled with and without the optimizer.
 fn both(json: &[u8]) -> [Dataplane; 2] {
-    [Program::compile(json), Program::compile_plainly(json)].map(|p| match p {
-        Ok(p) => Dataplane::new(p, Arc::new(Still(1_000_000))),
-        Err(e) => panic!("the program does not load: {e}"),
-    })
+    compiled_and_plain(json).map(|p| Dataplane::new(p, Arc::new(Still(1_000_000))))
 }
 
 fn entry(p: &Program, t: usize, c: &mut Choices) -> EntrySpec {

@@ -12,7 +12,7 @@ use dmux_softswitch::pipeline::{
 use dmux_softswitch::ports::LinkConfig;
 
 use crate::p4runtime_support::{CPU_PORT, DEVICE, PATIENCE, frame, p4info, wire};
-use crate::pipeline_support::{Still, table};
+use crate::pipeline_support::{Still, compiled, gateway, table};
 
 const PORTAL: &[u8] = include_bytes!("../p4runtime_programs/portal.json");
 const QUEUES: &[u8] = include_bytes!("../p4runtime_programs/queues.json");
@@ -35,6 +35,19 @@ fn process(worker: &mut Worker, dp: &Dataplane, frame: &[u8], now_us: u64) -> Se
     let mut sent = Vec::new();
     worker.process(dp, 4, frame, now_us, &mut |port, frame| sent.push((port, frame.to_vec())));
     sent
+}
+
+/// Without machine code, everything works but is slower, so no other test would fail.
+#[test]
+#[cfg_attr(
+    not(any(target_arch = "x86_64", target_arch = "aarch64")),
+    ignore = "needs a processor that cranelift supports"
+)]
+fn a_program_is_compiled_to_machine_code() {
+    assert!(compiled(&gateway::json()).has_machine_code());
+    assert!(!Program::compile_plainly(&gateway::json()).unwrap().has_machine_code());
+    // The program checks the validity of several headers, each reached only through the previous check.
+    assert!(compiled(include_bytes!("../programs/checksum_headers.json")).has_machine_code());
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! A worker's use of [hot paths](super::super::hot_paths), and its samples of the packets that take other paths.
 
-use super::super::hot_paths::MAX_PATH_LENGTH;
+use super::super::hot_paths::{MAX_PATH_LENGTH, Path};
 use super::super::machine_code::{HotCode, MachineCode};
+use super::super::native::hot_code;
 use super::super::ops::Op;
 use super::super::program::Program;
 use super::interpreter::{Machine, STOP};
@@ -12,6 +13,8 @@ use std::sync::Arc;
 const MIN_INTERVAL: u32 = 256;
 /// The interval doubles up to this with each sample that finds none.
 const MAX_INTERVAL: u32 = 1 << 20;
+/// Maximum hot paths with [`FlowCaching::Forced`], which compiles them for almost every packet.
+const MAX_FORCED_PATHS: usize = 3;
 
 pub(super) struct Sampler {
     caching: FlowCaching,
@@ -22,6 +25,8 @@ pub(super) struct Sampler {
     /// Packets outside of hot paths since the last sample.
     skipped: u32,
     path: Vec<u32>,
+    /// The paths of [`FlowCaching::Forced`]. They are not shared, so a test depends on no other worker of its program.
+    forced: Vec<Path>,
     /// Packets that took a hot path.
     pub(super) hits: u64,
 }
@@ -31,14 +36,23 @@ impl Sampler {
         // Hot paths assume that no field has to be cleared.
         let is_possible = native.is_some_and(|native| native.lazy_slots == p.field_slots);
         let caching = if is_possible { caching } else { FlowCaching::Off };
-        Self { caching, code: None, version: 0, interval: MIN_INTERVAL, skipped: 0, path: Vec::new(), hits: 0 }
+        Self {
+            caching,
+            code: None,
+            version: 0,
+            interval: MIN_INTERVAL,
+            skipped: 0,
+            path: Vec::new(),
+            forced: Vec::new(),
+            hits: 0,
+        }
     }
 
     /// Takes the program's latest code.
     #[inline]
     pub(super) fn follow(&mut self, p: &Program) {
         let version = p.hot_paths.version();
-        if version != self.version && self.caching != FlowCaching::Off {
+        if version != self.version && self.caching == FlowCaching::On {
             let (code, has_room) = p.hot_paths.code();
             (self.code, self.version) = (code, version);
             if has_room {
@@ -59,14 +73,22 @@ impl Sampler {
         self.skipped = 0;
         let may_be_hot = self.caching != FlowCaching::Off && m.dry_run(&mut self.path);
         if may_be_hot && self.caching == FlowCaching::Forced {
-            program.force_path(&self.path);
-            self.follow(program);
+            self.force_path(program);
             return true;
         }
         if !(may_be_hot && program.note_path(&self.path)) {
             self.interval = (2 * self.interval).min(MAX_INTERVAL);
         }
         false
+    }
+
+    /// Compiles the sampled path at once, together with the latest ones.
+    fn force_path(&mut self, program: &Program) {
+        if self.forced.len() == MAX_FORCED_PATHS {
+            self.forced.remove(0);
+        }
+        self.forced.push(self.path.as_slice().into());
+        self.code = hot_code(program, &self.forced).map(Arc::new);
     }
 }
 

@@ -3,6 +3,7 @@
 use super::super::layout::{Field, Header, Slot};
 use super::super::program::Program;
 use super::flow::{NONE, bytes, own_memory};
+use super::module::define_function;
 use cranelift_codegen::ir::{AbiParam, InstBuilder, Type, Value, types};
 use cranelift_frontend::{FunctionBuilder, FunctionBuilderContext};
 use cranelift_jit::JITModule;
@@ -32,8 +33,7 @@ pub(super) fn emit(p: &Program, module: &mut JITModule) -> Result<FuncId, Module
     e.b.ins().return_(&[at]);
     e.b.seal_all_blocks();
     e.b.finalize(module.target_config());
-    module.define_function(id, &mut context)?;
-    module.clear_context(&mut context);
+    define_function(module, id, context)?;
     Ok(id)
 }
 

@@ -6,6 +6,7 @@ use super::super::ops::Op;
 use super::super::program::Program;
 use super::calls;
 use super::hot::Tree;
+use super::module::define_function;
 use super::values::Known;
 use super::zeros::Zeros;
 use cranelift_codegen::ir::condcodes::IntCC;
@@ -82,8 +83,7 @@ pub(super) fn define(
     let b = FunctionBuilder::new(&mut context.func, &mut scratch);
     let (generator, last) = Gen::new(p, zeros, b, signatures);
     body(generator, last).finalize(module.target_config());
-    module.define_function(id, &mut context)?;
-    module.clear_context(&mut context);
+    define_function(module, id, context)?;
     Ok(id)
 }
 

@@ -32,6 +32,7 @@ mod fields;
 mod flow;
 mod header;
 mod hot;
+mod module;
 mod stage;
 mod table;
 mod values;
@@ -41,8 +42,8 @@ use super::hot_paths::Path;
 use super::machine_code::{CodeMemory, Emit, HotCode, MachineCode, RECEIVED, Run, RunHot};
 use super::program::Program;
 use crate::LOG_TARGET;
-use cranelift_jit::{JITBuilder, JITModule};
-use cranelift_module::{FuncId, ModuleError, default_libcall_names};
+use cranelift_module::{FuncId, ModuleError};
+use module::new_module;
 use parking_lot::Mutex;
 
 /// Maximum instructions of a program that is translated, because translation takes time in proportion. Larger ones are
@@ -64,7 +65,7 @@ pub(crate) fn machine_code(p: &Program) -> Option<MachineCode> {
 
 /// Translates hot paths of a program that has machine code. `None` if that fails; the reason is logged.
 pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
-    let made = module().and_then(|mut module| {
+    let made = new_module().and_then(|mut module| {
         let zeros = zeros::Zeros::without_analysis(p);
         let run = flow::define(p, &zeros, &mut module, true, |generator, out| generator.hot_paths(paths, out))?;
         module.finalize_definitions()?;
@@ -79,14 +80,8 @@ pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
     .ok()
 }
 
-fn module() -> Result<JITModule, ModuleError> {
-    // The verifier takes milliseconds at load. With it, a bug in the translation costs speed, not packets.
-    let flags = [("opt_level", "speed"), ("enable_verifier", "true")];
-    Ok(JITModule::new(JITBuilder::with_flags(&flags, default_libcall_names())?))
-}
-
 fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
-    let mut module = module()?;
+    let mut module = new_module()?;
     let zeros = zeros::Zeros::of(p);
     let run = flow::define(p, &zeros, &mut module, false, |generator, from| generator.all(from))?;
     let emit = deparser::emit(p, &mut module)?;
@@ -106,20 +101,4 @@ fn translate(p: &Program) -> Result<MachineCode, ModuleError> {
         lazy_slots: zeros.lazy_slots,
         _memory: CodeMemory(Mutex::new(Some(module))),
     })
-}
-
-#[cfg(all(test, any(target_arch = "x86_64", target_arch = "aarch64")))]
-mod tests {
-    use super::super::Program;
-
-    /// Without machine code, everything works but is slower, so no other test would fail.
-    #[test]
-    fn a_program_is_compiled_to_machine_code() {
-        let json = include_bytes!("../../../../bmv2-configs/gateway.json");
-        assert!(Program::compile(json).unwrap().has_machine_code());
-        assert!(!Program::compile_plainly(json).unwrap().has_machine_code());
-        // The program checks the validity of several headers, each reached only through the previous check.
-        let json = include_bytes!("../../../tests/programs/checksum_headers.json");
-        assert!(Program::compile(json).unwrap().has_machine_code());
-    }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use dmux_p4rt::P4Info;
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::write_request::Atomicity;
-use dmux_softswitch::pipeline::{Clock, Target};
+use dmux_softswitch::pipeline::{Clock, Marking, Target};
 use dmux_softswitch::server::config::ForwardingPipeline;
 use dmux_softswitch::server::role::Access;
 use generate::Generator;
@@ -49,7 +49,9 @@ fn config(json: &[u8], p4info: &str) -> v1::ForwardingPipelineConfig {
 }
 
 fn load(config: &v1::ForwardingPipelineConfig) -> ForwardingPipeline {
-    ForwardingPipeline::new(config.clone(), Arc::new(Stopped), Target::default()).unwrap()
+    // No packet runs, and a program for traces loads fastest: it is neither optimised nor compiled to machine code.
+    let target = Target { marking: Marking::Steps, ..Target::default() };
+    ForwardingPipeline::new(config.clone(), Arc::new(Stopped), target).unwrap()
 }
 
 /// Runs one sequence of batches. Panics at the first difference.

@@ -7,7 +7,9 @@ pub mod v1model;
 use dmux_softswitch::pipeline::{
     ActionCall, ActionIx, Clock, Dataplane, EntrySpec, MatchValue, Program, TableIx, Worker,
 };
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 /// A clock with a constant time.
 pub struct Still(pub u64);
@@ -18,12 +20,25 @@ impl Clock for Still {
     }
 }
 
+/// A program with machine code. Each JSON is compiled once for all tests and cases, because that takes longer than most
+/// of them do. They share its hot paths, too.
+pub fn compiled(json: &[u8]) -> Arc<Program> {
+    type Compilation = Arc<OnceLock<Arc<Program>>>;
+    static PROGRAMS: Mutex<BTreeMap<Vec<u8>, Compilation>> = Mutex::new(BTreeMap::new());
+
+    let compilation = Arc::clone(PROGRAMS.lock().entry(json.to_vec()).or_default());
+    let compile = || Program::compile(json).unwrap_or_else(|e| panic!("the program does not load: {e}"));
+    Arc::clone(compilation.get_or_init(compile))
+}
+
+/// The program with machine code, and as a reference without the optimizer.
+pub fn compiled_and_plain(json: &[u8]) -> [Arc<Program>; 2] {
+    [compiled(json), Program::compile_plainly(json).unwrap()]
+}
+
 /// A data plane for a program.
 pub fn dataplane(json: &[u8]) -> Dataplane {
-    match Program::compile(json) {
-        Ok(p) => Dataplane::new(p, Arc::new(Still(1_000_000))),
-        Err(e) => panic!("the program does not load: {e}"),
-    }
+    Dataplane::new(compiled(json), Arc::new(Still(1_000_000)))
 }
 
 /// The table of that name.

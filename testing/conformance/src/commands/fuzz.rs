@@ -60,7 +60,7 @@ pub fn run(options: &Options) -> Result<bool> {
         }
         Target::Packets => {
             // Programs with unsupported features are refused by name; only the remaining ones are fuzzed.
-            programs.retain(|p| dmux_softswitch::pipeline::Program::compile(&p.json).is_ok());
+            programs.retain(|p| dmux_softswitch::pipeline::Program::compile_plainly(&p.json).is_ok());
             let subject = |p: &Program| Ok(packets::Subject::new(&p.name, &p.json, p.tree()?));
             let subjects: Vec<_> =
                 programs.iter().map(subject).collect::<Result<Vec<_>>>()?.into_iter().flatten().collect();

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use crate::seeded_rng::SeededRng;
 
-/// Timeout of a round: a longer one hangs or is far too expensive.
-const LONGEST_ROUND: Duration = Duration::from_secs(20);
+/// Timeout of a round: a longer one hangs or is far too expensive. Unoptimised builds are many times slower.
+const LONGEST_ROUND: Duration = Duration::from_secs(if cfg!(debug_assertions) { 300 } else { 20 });
 
 /// End condition of a fuzzer.
 #[derive(Debug, Clone, Copy)]

@@ -1,10 +1,11 @@
 //! Fuzzer of the packet path: no frame may cause a panic, and a program must give the same results with and without the
 //! optimizer, machine code and the flow cache.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use dmux_softswitch::pipeline::{
-    ActionCall, Dataplane, EntrySpec, FlowCaching, MatchKind, MatchValue, Program, TableIx, Target, Worker, pieces,
+    ActionCall, Dataplane, EntrySpec, FlowCaching, LoadError, MatchKind, MatchValue, Program, TableIx, Target, Worker,
+    pieces,
 };
 use serde_json::Value;
 
@@ -30,6 +31,14 @@ pub struct Subject {
     json: Vec<u8>,
     pool: ConstantPool,
     frames: Frames,
+    /// Compiled by the first round that needs it.
+    compiled: OnceLock<Result<Compiled, LoadError>>,
+}
+
+#[derive(Debug)]
+struct Compiled {
+    plain: Arc<Program>,
+    machine_code: Arc<Program>,
 }
 
 impl Subject {
@@ -37,7 +46,20 @@ impl Subject {
     pub fn new(name: &str, json: &[u8], tree: Value) -> Option<Self> {
         let random = String::from_utf8_lossy(json).contains("modify_field_rng_uniform");
         let frames = Frames::new(tree.clone());
-        (!random).then(|| Self { name: name.to_owned(), json: json.to_vec(), pool: ConstantPool::new(&tree), frames })
+        (!random).then(|| Self {
+            name: name.to_owned(),
+            json: json.to_vec(),
+            pool: ConstantPool::new(&tree),
+            frames,
+            compiled: OnceLock::new(),
+        })
+    }
+
+    fn compiled(&self) -> Result<&Compiled, &LoadError> {
+        let compile = || {
+            Ok(Compiled { plain: Program::compile_plainly(&self.json)?, machine_code: Program::compile(&self.json)? })
+        };
+        self.compiled.get_or_init(compile).as_ref()
     }
 }
 
@@ -48,19 +70,19 @@ impl Subject {
 pub fn round(subjects: &[Subject], dice: &mut SeededRng) -> Result<(), (String, Vec<u8>)> {
     let Some(subject) = dice.pick(subjects) else { return Ok(()) };
     let fail = |what: String| (format!("{}: {what}", subject.name), Vec::new());
-    let loaded = |p: Result<Arc<Program>, _>| p.map_err(|e| fail(format!("it does not load: {e}")));
-    let plain = loaded(Program::compile_plainly(&subject.json))?;
-    let interpreted = loaded(Program::compile_tiered(&subject.json, Target::default()))?;
-    let fast = loaded(Program::compile(&subject.json))?;
+    let refused = |e: &LoadError| fail(format!("it does not load: {e}"));
+    let Compiled { plain, machine_code } = subject.compiled().map_err(refused)?;
+    // Not shared by rounds, because their packets together would give it machine code.
+    let interpreted = Program::compile_tiered(&subject.json, Target::default()).map_err(|e| refused(&e))?;
     let forms = [
         ("without the optimizer", plain, FlowCaching::Off),
-        ("without machine code", interpreted, FlowCaching::On),
-        ("without the flow cache", Arc::clone(&fast), FlowCaching::Off),
-        ("with records", Arc::clone(&fast), FlowCaching::On),
-        ("with hot paths", fast, FlowCaching::Forced),
+        ("without machine code", &interpreted, FlowCaching::On),
+        ("without the flow cache", machine_code, FlowCaching::Off),
+        ("with records", machine_code, FlowCaching::On),
+        ("with hot paths", machine_code, FlowCaching::Forced),
     ];
     let mut forms = forms.map(|(name, program, caching)| {
-        let dp = Dataplane::new(program, Arc::new(FrozenClock));
+        let dp = Dataplane::new(Arc::clone(program), Arc::new(FrozenClock));
         (name, Worker::new(&dp).with_flow_cache(caching), dp)
     });
     let mut earlier: Vec<(u16, Vec<u8>)> = Vec::new();

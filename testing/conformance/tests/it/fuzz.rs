@@ -21,7 +21,7 @@ fn mutants_of_the_programs_are_refused_or_run() {
 
 #[test]
 fn frames_do_the_same_with_and_without_the_optimizer() {
-    let loads = |p: &Program| dmux_softswitch::pipeline::Program::compile(&p.json).is_ok();
+    let loads = |p: &Program| dmux_softswitch::pipeline::Program::compile_plainly(&p.json).is_ok();
     let subject = |p: &Program| packets::Subject::new(&p.name, &p.json, p.tree().unwrap());
     let subjects: Vec<_> = programs().iter().filter(|p| loads(p)).filter_map(subject).collect();
     assert!(subjects.len() > 10, "only {} programs load", subjects.len());

@@ -1,30 +1,13 @@
 //! Removal of instructions with results that are never read.
 
-use super::super::super::effects::Access;
-use super::super::super::liveness::Liveness;
+use super::super::super::liveness::{Liveness, is_dead};
 use super::super::super::ops::Op;
 use super::super::super::program::Program;
 
 pub(super) fn remove_dead(p: &mut Program) {
-    loop {
-        let live = Liveness::of(p);
-        let keep: Vec<bool> = (0..p.code.len())
-            .map(|pc| {
-                let op = &p.code[pc];
-                if !op.is_pure() {
-                    return true;
-                }
-                let after = live.after(p, pc);
-                let mut needed = false;
-                p.for_each_access(op, &mut |s, a| {
-                    needed |= a != Access::Read && after.contains(s);
-                });
-                needed
-            })
-            .collect();
-        if keep.iter().all(|k| *k) {
-            return;
-        }
+    let live = Liveness::strong(p);
+    let keep: Vec<bool> = (0..p.code.len()).map(|pc| !is_dead(p, &p.code[pc], &live.after(p, pc))).collect();
+    if keep.contains(&false) {
         compact(p, &keep);
     }
 }
