@@ -27,13 +27,15 @@ BUILD_DMUX = ["build", "--bin", "dmux"]
 def tests() -> list[Step]:
     """The steps of `make test` besides the Rust test binaries."""
     ptf: list[str | Path] = [PYTHON, "ptf-tests/run.py", "--dmux", DMUX]
+    # The first run tests the machine code, this one the switch's default: the interpreter first.
+    many_flows: list[str | Path] = [*ptf, "--tiered", "--flow-addresses", "16", "test_group"]
     # The PTF runs generate these stubs.
     descriptors: list[str | Path] = [PYTHON, "proto/check_descriptors.py", "ptf-tests/build/stubs", tools.PUBLISHED]
     return [
         Step("P4 lock", [sys.executable, "p4src/check_lock.py"]),
         Step("test runner", [sys.executable, "testing/runner/test_steps.py"], plain),
         Step("PTF", ptf, plain, prepare=tools.install_ptf),
-        Step("PTF, many flows", [*ptf, "--flow-addresses", "16", "test_group"], plain, prepare=tools.install_ptf),
+        Step("PTF, many flows", many_flows, plain, prepare=tools.install_ptf),
         Step("PTF, P4Runtime messages", descriptors, plain, prepare=tools.install_ptf),
         Step("documentation", ["cargo", "test", "--workspace", "--doc", "--locked"], doctests),
     ]
