@@ -139,25 +139,29 @@ fn run(dps: &[Dataplane; 2], c: &mut Choices, frames: usize, caching: FlowCachin
     workers[0].stats().sent as usize
 }
 
-/// All state that packets have changed.
-fn state(dp: &Dataplane) -> Vec<String> {
-    let p = dp.program();
+/// The entries of all tables, with their counters.
+fn entries(dp: &Dataplane) -> Vec<String> {
     let mut out = Vec::new();
-    for t in 0..p.tables().len() {
+    for t in 0..dp.program().tables().len() {
         let _ = dp.for_each_entry(TableIx(t), &mut |e| out.push(format!("{t} {e:?}")));
     }
     out.sort();
-    for (c, info) in p.counters().iter().enumerate() {
-        out.extend((0..info.size).map(|i| format!("{} {i} {:?}", info.name, dp.counter(c, i))));
-    }
-    for (r, info) in p.registers().iter().enumerate() {
-        out.extend((0..info.size).map(|i| format!("{} {i} {:?}", info.name, dp.register(r, i))));
-    }
     out
 }
 
-fn same(dps: &[Dataplane; 2]) {
-    assert_eq!(state(&dps[0]), state(&dps[1]));
+/// Compares all state that packets have changed.
+fn same([optimized, plain]: &[Dataplane; 2]) {
+    assert_eq!(entries(optimized), entries(plain));
+    for (c, info) in plain.program().counters().iter().enumerate() {
+        for i in 0..info.size {
+            assert_eq!(optimized.counter(c, i), plain.counter(c, i), "{} {i}", info.name);
+        }
+    }
+    for (r, info) in plain.program().registers().iter().enumerate() {
+        for i in 0..info.size {
+            assert_eq!(optimized.register(r, i), plain.register(r, i), "{} {i}", info.name);
+        }
+    }
 }
 
 const PORTAL: &[u8] = include_bytes!("../p4runtime_programs/portal.json");

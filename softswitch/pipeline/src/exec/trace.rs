@@ -109,6 +109,10 @@ impl Trace {
 
     /// Adds the values that changed since the previous mark.
     fn changes(&mut self, p: &Program, slots: &[u64]) {
+        // Most marks follow a branch, which changes nothing.
+        if self.before == slots {
+            return;
+        }
         if self.before.len() == slots.len() {
             for named in &p.names {
                 if words(&self.before, named) == words(slots, named) {

@@ -246,6 +246,9 @@ impl Register {
     /// The value of a cell, if there is such a cell.
     pub(crate) fn read(&self, i: usize) -> Option<BigUint> {
         let words = self.words(i)?;
+        if let [word] = words {
+            return Some(word.load(Ordering::Relaxed).into());
+        }
         let _one_at_a_time = self.lock.lock();
         let bytes: Vec<u8> = words.iter().flat_map(|w| w.load(Ordering::Relaxed).to_le_bytes()).collect();
         Some(BigUint::from_bytes_le(&bytes))

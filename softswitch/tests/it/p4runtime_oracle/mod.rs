@@ -184,8 +184,29 @@ fn metadata_is_rolled_back_when_the_action_set_fills_its_profile() {
     run(&holdings(), 1_795_579_366_780_879_074);
 }
 
+fn gateway() -> v1::ForwardingPipelineConfig {
+    let json = include_bytes!("../../../../bmv2-configs/gateway.json");
+    config(json, include_str!("../../../../bmv2-configs/gateway.p4info.txtpb"))
+}
+
+/// The registers are shortened, because each comparison would read 885,000 cells, of which a sequence addresses a few.
 #[test]
 fn writes_of_the_gateway_program() {
-    let json = include_bytes!("../../../../bmv2-configs/gateway.json");
-    fuzz(&config(json, include_str!("../../../../bmv2-configs/gateway.p4info.txtpb")));
+    const REGISTER_CELLS: i32 = 1024;
+
+    let mut config = gateway();
+    for register in &mut config.p4info.as_mut().unwrap().registers {
+        register.size = REGISTER_CELLS;
+    }
+    let mut json: serde_json::Value = serde_json::from_slice(&config.p4_device_config).unwrap();
+    for register in json["register_arrays"].as_array_mut().unwrap() {
+        register["size"] = REGISTER_CELLS.into();
+    }
+    config.p4_device_config = json.to_string().into_bytes();
+    fuzz(&config);
+}
+
+#[test]
+fn writes_of_the_gateway_program_with_registers_of_full_size() {
+    run(&gateway(), 0);
 }
