@@ -343,6 +343,7 @@ pub fn make_authority(out: &Path, name: &str) -> anyhow::Result<()> {
 }
 
 /// Issues a CA certificate to a provider.
+#[cfg(test)]
 pub fn issue_provider(
     authority: &Path,
     out: &Path,
@@ -363,6 +364,7 @@ pub fn issue_provider(
 }
 
 /// Issues a certificate to a router with one address.
+#[cfg(test)]
 pub fn issue_router(issuer: &Path, out: &Path, address: Ipv4Addr, name: &str) -> anyhow::Result<()> {
     router(&RouterArgs {
         issuer: issuer.to_owned(),
@@ -370,24 +372,6 @@ pub fn issue_router(issuer: &Path, out: &Path, address: Ipv4Addr, name: &str) ->
         name: name.to_owned(),
         out: out.to_owned(),
         days: ROUTER_DAYS,
-    })
-}
-
-/// Issues a certificate to a server with one address.
-pub fn issue_member(
-    authority: &Path,
-    out: &Path,
-    groups: &[GroupAddress],
-    address: Ipv4Addr,
-    name: &str,
-) -> anyhow::Result<()> {
-    member(&MemberArgs {
-        ca: authority.to_owned(),
-        groups: groups.to_vec(),
-        addresses: vec![address],
-        name: name.to_owned(),
-        out: out.to_owned(),
-        days: MEMBER_DAYS,
     })
 }
 

@@ -7,22 +7,21 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use dmux_controller::model::{GroupAddress, Transport};
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::NetNamespace;
+use dmux_lab::wait::until_async;
 use serde_json::json;
 
 use super::hosts::{cable, program, start};
-use super::operator::until;
+use super::operator::PATIENCE;
 use super::report::{Report, human, ms};
-use super::setup::{Lab, words};
-use super::steps::PATIENCE;
+use super::setup::Lab;
 use super::topology::{LAPTOP, SERVERS};
-use crate::ca_cmd;
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 20);
 const HTTP: u16 = 80;
@@ -33,9 +32,8 @@ const ATTEMPT: Duration = Duration::from_millis(250);
 /// Runs all steps.
 pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab: ordinary servers at two gateways, and a client at a third\n");
-    namespace::ip("link set lo up").context("--anycast needs `ip` (iproute2)")?;
-    let new = || NetNamespace::new().context("--anycast needs root, or the right to make user namespaces");
-    let (laptop, servers) = (new()?, [new()?, new()?]);
+    let laptop = NetNamespace::new()?;
+    let servers = [NetNamespace::new()?, NetNamespace::new()?];
     cable(lab, &laptop, lab.topology.host(LAPTOP[0]))?;
     for (machine, name) in servers.iter().zip(SERVERS) {
         cable(lab, machine, lab.topology.host(name))?;
@@ -57,7 +55,9 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     program(report, &laptop, &["dig", "+short", "+time=1", &server, "who.example", "TXT"], SERVERS[0]).await?;
 
     let mut old = GroupConnection::begin(&laptop)?;
-    lab.process(&member(SERVERS[0], HTTP))?.terminate()?;
+    let leaving = lab.process(&member(SERVERS[0], HTTP))?;
+    leaving.terminate()?;
+    leaving.succeeds()?;
     let took = wait_for_server(&laptop, SERVERS[1], Instant::now()).await?;
     anyhow::ensure!(old.ends(), "a connection continues with a server that has left");
     let mut kept = GroupConnection::begin(&laptop)?;
@@ -81,7 +81,7 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.step("full", true, lines, json!({ "full_ms": ms(filled), "room_ms": ms(emptied) }));
 
     let began = Instant::now();
-    lab.process("switch2")?.kill()?;
+    lab.process("switch2")?.kill();
     let took = wait_for_server(&laptop, SERVERS[1], began).await?;
     kept.go_on().context("a connection has ended that the switch had no part in")?;
     let line = format!("paris's switch was killed: new connections go to {} after {}", SERVERS[1], human(took));
@@ -94,23 +94,21 @@ fn group(port: u16, transport: Transport) -> GroupAddress {
 }
 
 /// Creates the groups, and the servers' certificates for them.
-fn create_groups(lab: &mut Lab) -> anyhow::Result<()> {
+fn create_groups(lab: &Lab) -> anyhow::Result<()> {
     let api = lab.topology.gateway(1).api.to_string();
-    let groups = [("web", group(HTTP, Transport::Tcp)), ("names", group(DNS, Transport::Udp))];
-    for (name, group) in groups {
-        lab.start(name, None, words(&["group", "create", &group.to_string(), "--name", name, "--api", &api]))?;
-        lab.process(name)?.succeed()?;
+    let groups = [group(HTTP, Transport::Tcp), group(DNS, Transport::Udp)].map(|group| group.to_string());
+    for (name, group) in ["web", "names"].into_iter().zip(&groups) {
+        lab.testbed.run(&["group", "create", group, "--name", name, "--api", &api])?;
     }
     for server in SERVERS {
-        let (address, out) = (lab.topology.host(server).address, lab.credentials(server));
-        ca_cmd::issue_member(&lab.authority(), out.as_ref(), &groups.map(|(_, group)| group), address, server)?;
+        lab.testbed.issue_member(server, &groups, lab.topology.host(server).address)?;
     }
     Ok(())
 }
 
 /// The `--full-while` file of a server.
 fn full(lab: &Lab, server: &str) -> PathBuf {
-    Path::new(&lab.credentials(server)).join("full")
+    lab.testbed.dir.join(server).join("full")
 }
 
 fn member(server: &str, port: u16) -> String {
@@ -124,11 +122,10 @@ fn join_web(lab: &mut Lab, machine: &NetNamespace, server: &str) -> anyhow::Resu
 /// Starts `dmux member` on a server.
 fn join(lab: &mut Lab, machine: &NetNamespace, server: &str, port: u16, transport: Transport) -> anyhow::Result<()> {
     let at = format!("{}:{port}", lab.topology.host(server).address);
-    let (group, credentials) = (group(port, transport).to_string(), lab.credentials(server));
+    let (group, credentials) = (group(port, transport).to_string(), lab.testbed.path(server));
     let full = full(lab, server).display().to_string();
-    let arguments =
-        words(&["member", "--group", &group, "--serve", &at, "--credentials", &credentials, "--full-while", &full]);
-    lab.start(&member(server, port), Some(machine), arguments)
+    let arguments = ["member", "--group", &group, "--serve", &at, "--credentials", &credentials, "--full-while", &full];
+    lab.start(&member(server, port), machine, &arguments)
 }
 
 /// Starts a server's programs: HTTP and DNS, which answer with the server's name, and an echo on the HTTP port.
@@ -181,7 +178,7 @@ pub(super) fn text_record(question: &[u8], text: &str) -> Vec<u8> {
 /// Waits until the laptop's new connections reach this server. Returns the time since `event`.
 async fn wait_for_server(laptop: &NetNamespace, server: &str, event: Instant) -> anyhow::Result<Duration> {
     let what = format!("new connections go to {server}");
-    until(PATIENCE, &what, async || {
+    until_async(PATIENCE, &what, async || {
         Ok(GroupConnection::begin(laptop).ok().filter(|conversation| conversation.server == server).map(drop))
     })
     .await?;

@@ -54,7 +54,7 @@ impl Client {
         let link = ClientLink::open(&ClientConfig {
             link: host.link()?,
             mac: host.mac(),
-            gateway_mac: topology.gateway(host.gateway).mac(),
+            gateway_mac: topology.gateway(host.gateway).mac,
             address: host.address,
             addresses: count,
             service: SERVICE_SOCKET,

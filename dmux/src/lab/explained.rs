@@ -8,8 +8,9 @@ use dmux_api::v1::{ExplainRequest, Explanation};
 use dmux_wire::ProviderId;
 use serde_json::json;
 
+use super::operator::PATIENCE;
 use super::report::{human, ms};
-use super::steps::{LabState, PATIENCE};
+use super::steps::LabState;
 use super::topology::PROTOCOL;
 
 impl LabState<'_> {

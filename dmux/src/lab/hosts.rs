@@ -11,24 +11,22 @@ mod changes;
 
 use std::io::{Read, Write};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::on_path;
+use dmux_lab::wait::until_async;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
-use super::operator::{Operator, until};
+use super::operator::{PATIENCE, until_synced};
 use super::report::{Report, human, ms};
-use super::setup::{Lab, words};
-use super::steps::{LOAD_PATIENCE, PATIENCE};
+use super::setup::Lab;
 use super::topology::{Host, LAPTOP, PHONE, PROTOCOL, PROVIDERS, ROUTER, SERVICE};
 
-/// Environment variable that marks the process in its own network namespace.
-const IN_NAMESPACE: &str = "DMUX_LAB_APART";
 const SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 9);
 const CLIENTS: &str = "2001:db8:7::/48";
 const HTTP: u16 = 80;
@@ -41,16 +39,6 @@ const WORD_EVERY: Duration = Duration::from_millis(5);
 const UNDER_WAY: Duration = Duration::from_millis(100);
 /// Timeout after which the TCP connection counts as broken.
 const SILENCE: Duration = Duration::from_secs(10);
-
-/// Replaces this process by the same command in a network namespace of its own, unless it runs in one already.
-pub fn enter_namespace() -> anyhow::Result<()> {
-    if std::env::var_os(IN_NAMESPACE).is_some() {
-        return Ok(());
-    }
-    let program = std::env::current_exe()?;
-    let error = namespace::apart(&program).args(std::env::args_os().skip(1)).env(IN_NAMESPACE, "1").exec();
-    Err(error).context("--hosts needs `unshare` (util-linux) to make machines")
-}
 
 /// Network namespaces of the lab's machines.
 struct Machines {
@@ -77,22 +65,12 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
 }
 
 fn machines(lab: &Lab) -> anyhow::Result<Machines> {
-    namespace::ip("link set lo up").context("--hosts needs `ip` (iproute2)")?;
-    let new = || NetNamespace::new().context("--hosts needs root, or the right to make user namespaces");
+    let new = NetNamespace::new;
     let machines = Machines { laptop: new()?, phone: new()?, router: new()?, server: new()? };
-    for (machine, name) in [
-        (&machines.laptop, LAPTOP[0]),
-        (&machines.laptop, LAPTOP[1]),
-        (&machines.phone, PHONE),
-        (&machines.router, ROUTER),
-    ] {
-        let host = lab.topology.host(name);
-        machine.cable(name, name)?;
-        machine.ip(&format!("link set {name} address {}", host.mac()))?;
-        if name != LAPTOP[1] {
-            attach(lab, machine, host)?;
-        }
+    for (machine, name) in [(&machines.laptop, LAPTOP[0]), (&machines.phone, PHONE), (&machines.router, ROUTER)] {
+        cable(lab, machine, lab.topology.host(name))?;
     }
+    namespace::plug(&machines.laptop, LAPTOP[1], LAPTOP[1], lab.topology.host(LAPTOP[1]).mac())?;
     let Machines { router, server, .. } = &machines;
     router.cable_to("lan", server, "lan")?;
     router.ip("address add 2001:db8:ffff::1/64 dev lan nodad")?;
@@ -104,31 +82,24 @@ fn machines(lab: &Lab) -> anyhow::Result<Machines> {
 
 /// Connects a machine to its gateway as this host.
 pub(super) fn cable(lab: &Lab, machine: &NetNamespace, host: &Host) -> anyhow::Result<()> {
-    machine.cable(host.name, host.name)?;
-    machine.ip(&format!("link set {} address {}", host.name, host.mac()))?;
+    namespace::plug(machine, host.name, host.name, host.mac())?;
     attach(lab, machine, host)
 }
 
 /// Configures a machine's IPv4 address and its default route through a gateway.
 fn attach(lab: &Lab, machine: &NetNamespace, host: &Host) -> anyhow::Result<()> {
-    let gateway = lab.topology.gateway(host.gateway).address();
-    machine.ip(&format!("address add {}/32 dev {}", host.address, host.name))?;
-    machine.ip(&format!("route replace {gateway} dev {}", host.name))?;
+    let gateway = lab.topology.gateway(host.gateway).address;
+    namespace::attach(machine, host.name, host.address, gateway)?;
+    // The laptop has two addresses while it moves.
     machine.ip(&format!("route replace default via {gateway} src {}", host.address))?;
     Ok(())
 }
 
 pub(super) async fn start(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     let began = Instant::now();
-    let gateways = lab.topology.gateways.clone();
-    for gateway in &gateways {
-        lab.start_switch(gateway.id)?;
-        lab.start_controller(gateway.id)?;
-    }
-    for gateway in &gateways {
-        let operator = Operator::new(gateway.api)?;
-        let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
-        until(LOAD_PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await?;
+    lab.start_gateways()?;
+    for gateway in &lab.topology.gateways {
+        until_synced(gateway).await?;
     }
     let took = began.elapsed();
     let line = format!("berlin, paris and oslo are up in {}: each a P4 switch and a controller", human(took));
@@ -137,24 +108,11 @@ pub(super) async fn start(lab: &mut Lab, report: &mut Report) -> anyhow::Result<
 }
 
 fn router(lab: &mut Lab, machines: &Machines) -> anyhow::Result<()> {
-    let (address, credentials) = (lab.topology.host(ROUTER).address.to_string(), lab.credentials(ROUTER));
+    let (address, credentials) = (lab.topology.host(ROUTER).address.to_string(), lab.testbed.path(ROUTER));
     let (protocol, provider) = (PROTOCOL.to_string(), PROVIDERS[0].to_string());
-    let arguments = words(&[
-        "router",
-        "--protocol",
-        &protocol,
-        "--provider",
-        &provider,
-        "--address",
-        &address,
-        "--credentials",
-        &credentials,
-        "--tun",
-        "dmux0",
-        "--prefix",
-        CLIENTS,
-    ]);
-    lab.start(ROUTER, Some(&machines.router), arguments)
+    let identity = ["--protocol", &protocol, "--provider", &provider, "--address", &address];
+    let options = ["--credentials", &credentials, "--tun", "dmux0", "--prefix", CLIENTS];
+    lab.start(ROUTER, &machines.router, &[&["router"], &identity[..], &options].concat())
 }
 
 /// Starts the server's programs: a page with the client's address, a file, and an echo.
@@ -198,8 +156,8 @@ async fn addresses(lab: &mut Lab, report: &mut Report, machines: &Machines) -> a
     let mut measured = Vec::new();
     for (name, machine) in [(LAPTOP[0], &machines.laptop), (PHONE, &machines.phone)] {
         let began = Instant::now();
-        lab.start(name, Some(machine), words(&["client", "--service", &format!("{SERVICE}:51700")]))?;
-        let (address, _) = until(PATIENCE, &format!("{name} has an IPv6 address"), async || address(machine)).await?;
+        lab.start(name, machine, &["client", "--service", &format!("{SERVICE}:51700")])?;
+        let address = until_async(PATIENCE, &format!("{name} has an IPv6 address"), async || address(machine)).await?;
         let took = began.elapsed();
         lines.push(format!("{name}: {address}, {} after its start", human(took)));
         measured.push(json!({ "host": name, "address": address, "ms": ms(took) }));
@@ -230,7 +188,7 @@ pub(super) async fn program(
     line: &[&str],
     expected: &str,
 ) -> anyhow::Result<()> {
-    if !is_installed(line[0]) {
+    if on_path(line[0]).is_none() {
         skip(report, line, line[0]);
         return Ok(());
     }
@@ -254,10 +212,6 @@ fn skip(report: &mut Report, line: &[&str], missing: &str) {
     report.skip("program", lines, json!({ "command": shown, "installed": false }));
 }
 
-fn is_installed(program: &str) -> bool {
-    std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
-}
-
 async fn killed_router(lab: &mut Lab, report: &mut Report, conversation: &EchoConnection) -> anyhow::Result<()> {
     let began = Instant::now();
     lab.process(ROUTER)?.restart()?;
@@ -275,7 +229,7 @@ async fn killed_gateway(
     conversation: &EchoConnection,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
-    lab.process("switch1")?.kill()?;
+    lab.process("switch1")?.kill();
     let there = lab.topology.host(LAPTOP[1]);
     attach(lab, &machines.laptop, there)?;
     machines.laptop.ip(&format!("address flush dev {}", LAPTOP[0]))?;
@@ -336,7 +290,7 @@ impl EchoConnection {
                 None => Ok((heard.last > event + UNDER_WAY).then(|| std::mem::take(&mut heard.silence))),
             }
         };
-        Ok(until(PATIENCE, "the TCP connection continues", heard).await?.0)
+        until_async(PATIENCE, "the TCP connection continues", heard).await
     }
 }
 

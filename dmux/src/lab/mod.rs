@@ -8,7 +8,6 @@ mod hosts;
 mod internet;
 mod metalinks;
 mod operator;
-mod process;
 mod report;
 mod setup;
 mod showcase;
@@ -20,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use dmux_lab::namespace::{self, Privileges};
 
 use crate::api_client::Format;
 use crate::dashboard::{self, DashboardArgs};
@@ -87,7 +87,7 @@ pub struct LabArgs {
 /// Runs `dmux lab`. Fails if a step fails.
 pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     if args.hosts || args.anycast || args.internet {
-        hosts::enter_namespace()?;
+        namespace::enter(Privileges::UserNamespace)?;
     }
     let temporary =
         tempfile::Builder::new().prefix("dmux-lab-").tempdir().context("no directory can be created for the lab")?;
@@ -111,6 +111,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         anyhow::ensure!(report.ok(), "{} of {all} rates are not as provisioned", all - held);
         return Ok(());
     }
+    if let Some(pcap) = &args.pcap {
+        std::fs::create_dir_all(pcap).with_context(|| format!("--pcap {}: cannot be created", pcap.display()))?;
+    }
     let topology = if args.hosts {
         Topology::for_hosts()
     } else if args.anycast {
@@ -118,11 +121,11 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     } else if args.internet {
         Topology::for_internet()
     } else if args.dashboard {
-        Topology::for_dashboard()
+        Topology::for_dashboard(args.pcap.as_deref())
     } else {
-        Topology::new()
+        Topology::new(args.pcap.as_deref())
     }?;
-    let mut lab = Lab::prepare(topology, &dir, args.pcap.clone())?;
+    let mut lab = Lab::prepare(topology, &dir)?;
 
     let interrupted = crate::signals::terminated()?;
     let limit = LIMIT + REPETITION * args.repeat;
@@ -155,7 +158,7 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     };
     report.say(&format!("{held} of {all} steps passed{skipped}, {:.1} s", report.elapsed().as_secs_f64()));
     if !report.ok() {
-        for line in lab.tails(TAIL) {
+        for line in lab.processes.tails(TAIL) {
             print_warning(line);
         }
     }
@@ -182,7 +185,7 @@ async fn hold(lab: &mut Lab, report: &Report, showcase: Option<[Client; 2]>) -> 
         crate::signals::terminated()?.await;
         return Ok(());
     };
-    let metrics = lab.topology.gateways.iter().flat_map(|gateway| gateway.metrics).flatten();
+    let metrics = lab.topology.metrics.iter();
     report.say(&format!("Prometheus can scrape {}", metrics.map(|a| a.to_string()).collect::<Vec<_>>().join(" ")));
     let mut traffic = showcase::start(lab, clients).await?;
     let args = DashboardArgs::at(lab.topology.gateway(topology::ACCESS_GATEWAY).api.to_string());

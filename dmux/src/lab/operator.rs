@@ -1,17 +1,20 @@
-//! Queries to controllers, repeated until the answer is the expected one.
+//! Queries to controllers.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{
     Announcement, DrainGatewayRequest, ExplainRequest, Explanation, Gateway, GetRequest, Latency, Router, Switch,
 };
+use dmux_lab::wait::until_async;
 use tonic::transport::{Channel, Endpoint};
 
-/// Interval between repeated queries.
-const POLL: Duration = Duration::from_millis(10);
+/// Timeout of a step's condition.
+pub const PATIENCE: Duration = Duration::from_secs(15);
+/// The same if it waits for switches that load the program, which takes seconds on a busy machine.
+pub const LOAD_PATIENCE: Duration = Duration::from_secs(90);
 /// Timeout of a query.
 const ANSWER: Duration = Duration::from_secs(2);
 
@@ -65,27 +68,9 @@ impl Operator {
     }
 }
 
-/// Repeats a query until it returns `Some`. Returns the answer and the time that it took. Errors are retried, because
-/// the controller may be restarting; the last one is returned after the timeout.
-pub async fn until<T, F, A>(within: Duration, what: &str, mut ask: F) -> anyhow::Result<(T, Duration)>
-where
-    F: FnMut() -> A,
-    A: Future<Output = anyhow::Result<Option<T>>>,
-{
-    let began = Instant::now();
-    loop {
-        let last = match ask().await {
-            Ok(Some(answer)) => return Ok((answer, began.elapsed())),
-            Ok(None) => None,
-            Err(error) => Some(error),
-        };
-        if began.elapsed() >= within {
-            let seconds = within.as_secs_f64();
-            return Err(match last {
-                Some(error) => error.context(format!("{what}: not within {seconds} s")),
-                None => anyhow::anyhow!("{what}: not within {seconds} s"),
-            });
-        }
-        tokio::time::sleep(POLL).await;
-    }
+/// Waits until a gateway's switch has all entries of its controller's plan.
+pub async fn until_synced(gateway: &dmux_lab::Gateway) -> anyhow::Result<()> {
+    let operator = Operator::new(gateway.api)?;
+    let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
+    until_async(LOAD_PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await
 }

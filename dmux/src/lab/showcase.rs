@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use dmux_api::v1::{AccessLink, AccessLinkName, Config, Group, GroupPolicy, JoinRequest, Metanet, MetanetName};
 use dmux_host::link::{FrameLink, LinkSpec, MAX_FRAME};
-use dmux_host::loopback::free_address;
+use dmux_lab::free_link;
 use dmux_wire::frame::{UdpFrame, udp_frame};
 use dmux_wire::ipv6::Echo;
 use dmux_wire::{MacAddr, ProviderId};
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::client::{ALL_ROUTERS, Client, ipv6_of};
-use super::setup::{Lab, words};
+use super::setup::Lab;
 use super::topology::{ACCESS_GATEWAY, ACCESS_LINK, GROUP_CLIENT, Host, PROTOCOL, PROVIDERS, SERVERS};
 use crate::api_client::{ApiArgs, LINEARIZABLE_READ, status_error};
 
@@ -43,7 +43,7 @@ pub async fn start(lab: &mut Lab, clients: [Client; 2]) -> anyhow::Result<JoinSe
     configure(&api(ACCESS_GATEWAY)).await?;
     // One of them is missing after the steps, depending on the first leader.
     for router in ["r3", "r4"] {
-        if !lab.process(router).is_ok_and(|process| process.is_running()) {
+        if !lab.process(router).is_ok_and(|process| process.check().is_ok()) {
             lab.start_router(router)?;
         }
     }
@@ -54,19 +54,16 @@ pub async fn start(lab: &mut Lab, clients: [Client; 2]) -> anyhow::Result<JoinSe
         tasks.spawn(echo(FrameLink::open(server.link()?)?));
     }
     let client = topology.host(GROUP_CLIENT);
-    tasks.spawn(use_group(client.clone(), topology.gateway(client.gateway).mac()));
+    tasks.spawn(use_group(client.clone(), topology.gateway(client.gateway).mac));
     for client in clients {
         tasks.spawn(ping(client));
     }
     let lan = topology.lan.context("the lab has no access LAN")?;
-    let carried = LinkSpec { local: free_address()?, remote: free_address()? };
+    let carried = free_link()?;
     let (connect, carry) = (format!("{PROTOCOL}@1M:long"), format!("{PROTOCOL}={carried}"));
     let (lan, mac) = (lan.to_string(), ENDPOINT.to_string());
-    lab.start(
-        "endpoint",
-        None,
-        words(&["endpoint", "--link", &lan, "--mac", &mac, "--connect", &connect, "--carry", &carry]),
-    )?;
+    let arguments = ["endpoint", "--link", &lan, "--mac", &mac, "--connect", &connect, "--carry", &carry];
+    lab.processes.add(lab.testbed.start("endpoint", &arguments)?);
     tasks.spawn(use_metalink(carried));
     Ok(tasks)
 }

@@ -5,19 +5,16 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use dmux_lab::wait::until_async;
 use dmux_wire::ProviderId;
 use serde_json::json;
 
 use super::client::{Answer, Client};
-use super::operator::{Operator, until};
+use super::operator::{LOAD_PATIENCE, Operator, PATIENCE, until_synced};
 use super::report::{Report, human, ms};
 use super::setup::Lab;
 use super::topology::{LINKS, PROVIDERS, Role};
 
-/// Timeout of a step's condition.
-pub(super) const PATIENCE: Duration = Duration::from_secs(15);
-/// The same if it waits for switches that load the program. All compile it at once, for seconds each in a debug build.
-pub(super) const LOAD_PATIENCE: Duration = Duration::from_secs(90);
 /// Timeout of a ping that may be lost, longer than the longest round trip.
 const LOST: Duration = Duration::from_millis(250);
 /// Timeout of a ping that must be answered. On a busy machine a process can stall for longer than [`LOST`].
@@ -78,10 +75,7 @@ impl LabState<'_> {
     async fn synced(&self, gateways: &[u16]) -> anyhow::Result<Duration> {
         let began = Instant::now();
         for &gateway in gateways {
-            let operator = self.operator(gateway)?;
-            let what = format!("the switch of gateway {gateway} holds its plan");
-            until(LOAD_PATIENCE, &what, async || Ok((operator.own_switch().await?.state == "synced").then_some(())))
-                .await?;
+            until_synced(self.lab.topology.gateway(gateway)).await?;
         }
         Ok(began.elapsed())
     }
@@ -89,16 +83,13 @@ impl LabState<'_> {
     async fn start(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
         let ids: Vec<u16> = self.lab.topology.gateways.iter().map(|g| g.id).collect();
-        for &id in &ids {
-            self.lab.start_switch(id)?;
-            self.lab.start_controller(id)?;
-        }
+        self.lab.start_gateways()?;
         let any = self.operator(ids[0])?.clone();
         let all_known = async || {
             let gateways = any.gateways().await?;
             Ok((gateways.len() == ids.len() && gateways.iter().any(|g| g.role == "leader")).then_some(gateways))
         };
-        let (gateways, _) = until(PATIENCE, "three controllers form a cluster", all_known).await?;
+        let gateways = until_async(PATIENCE, "three controllers form a cluster", all_known).await?;
         self.synced(&ids).await?;
         let took = began.elapsed();
         let leader = gateways.iter().find(|g| g.role == "leader").map_or("", |g| &g.name);
@@ -141,7 +132,7 @@ impl LabState<'_> {
         for &gateway in gateways {
             let operator = self.operator(gateway)?;
             let known = async || Ok(operator.routers().await?.iter().any(|r| r.name == router).then_some(()));
-            until(PATIENCE, &format!("gateway {gateway} knows {router}"), known).await?;
+            until_async(PATIENCE, &format!("gateway {gateway} knows {router}"), known).await?;
         }
         Ok(())
     }
@@ -157,8 +148,8 @@ impl LabState<'_> {
                 .all(|pairs| pairs.map(|pair| rtts.get(&pair)).is_sorted());
             Ok((rtts.len() == 2 * LINKS.len() && is_ordered).then_some(rtts))
         };
-        let (known, _) =
-            until(PATIENCE, "every gateway has measured every other, in the links' order", all_pairs).await?;
+        let known =
+            until_async(PATIENCE, "every gateway has measured every other, in the links' order", all_pairs).await?;
         let rtt = |a: u16, b: u16| known.get(&(a.into(), b.into())).copied().unwrap_or(0);
         let mut lines = vec!["round trips between gateways, stamped by the switches:".to_owned()];
         let mut measured = Vec::new();
@@ -169,7 +160,7 @@ impl LabState<'_> {
             // earlier than their arrival.
             let least = 2 * delay * 9 / 10;
             ok &= there >= least && back >= least;
-            let (from, to) = (self.lab.topology.gateway(a).name, self.lab.topology.gateway(b).name);
+            let (from, to) = (&self.lab.topology.gateway(a).name, &self.lab.topology.gateway(b).name);
             lines.push(format!("{from} ↔ {to}: {} (link: {})", human(there), human(2 * delay)));
             measured.push(
                 json!({ "from": a, "to": b, "rtt_ms": ms(there), "reverse_ms": ms(back), "link_ms": ms(2 * delay) }),
@@ -285,7 +276,7 @@ impl LabState<'_> {
         let name_of = |answer: &Option<Answer>| answer.map_or_else(String::new, |a| self.router_name(a.router));
         let on_r3: BTreeSet<_> = before.iter().filter(|(_, a)| name_of(a) == "r3").map(|(&a, _)| a).collect();
         let on_r2: BTreeSet<_> = before.keys().filter(|a| !on_r3.contains(a)).copied().collect();
-        self.lab.process("r3")?.kill()?;
+        self.lab.process("r3")?.kill();
         let began = Instant::now();
         let mut disturbed = BTreeSet::new();
         let mut moved = false;
@@ -323,7 +314,7 @@ impl LabState<'_> {
         // The router must register at a gateway whose controller is running.
         let newcomer = if leader == self.lab.topology.host("r4").gateway { "r3" } else { "r4" };
         let living: Vec<u16> = self.operators.keys().copied().filter(|&g| g != leader).collect();
-        self.lab.process(&format!("controller{leader}"))?.kill()?;
+        self.lab.process(&format!("controller{leader}"))?.kill();
         let began = Instant::now();
         if newcomer == "r3" {
             self.lab.process("r3")?.restart()?;
@@ -356,7 +347,7 @@ impl LabState<'_> {
         let took = began.elapsed();
         let here = self.operator(leader)?.routers().await?.len();
         let there = self.operator(if leader == 1 { 2 } else { 1 })?.routers().await?.len();
-        let name = self.lab.topology.gateway(leader).name;
+        let name = &self.lab.topology.gateway(leader).name;
         let lines = vec![format!(
             "{name}'s controller restarted from its directory: {here} routers, its switch synchronised after {}",
             human(took)
@@ -376,22 +367,23 @@ impl LabState<'_> {
         let address = self.c1.addresses()[0];
         let client = self.c1.clone();
         // On a busy machine r1's registration may have expired while its controller was down.
-        until(PATIENCE, "c1 is answered by r1 again", async || self.answer_of_r1(address).await).await?;
+        until_async(PATIENCE, "c1 is answered by r1 again", async || self.answer_of_r1(address).await).await?;
         let before = self.operator(1)?.own_switch().await?;
         self.lab.process("switch1")?.restart()?;
         let began = Instant::now();
         let answered = async || client.ping(address, ProviderId::ANY, LOST / 5).await;
-        let (_, took) = until(LOAD_PATIENCE, "c1 is answered again", answered).await?;
+        until_async(LOAD_PATIENCE, "c1 is answered again", answered).await?;
+        let took = began.elapsed();
         let operator = self.operator(1)?;
         let resynced = async || {
             let switch = operator.own_switch().await?;
             Ok((switch.state == "synced" && switch.resyncs > before.resyncs).then_some(switch))
         };
-        let (switch, _) = until(LOAD_PATIENCE, "the switch of berlin holds its plan", resynced).await?;
+        let switch = until_async(LOAD_PATIENCE, "the switch of berlin holds its plan", resynced).await?;
         let whole = began.elapsed();
         // On a busy machine r1's registration may expire while the switch is down, because its keepalives pass through
         // the switch.
-        until(PATIENCE, "c1 is answered by r1 behind the new switch", async || self.answer_of_r1(address).await)
+        until_async(PATIENCE, "c1 is answered by r1 behind the new switch", async || self.answer_of_r1(address).await)
             .await?;
         let ok = switch.refused == 0;
         let lines = vec![

@@ -9,7 +9,7 @@ use crate::support::{Gateway, prometheus, refused, succeed, wait};
 /// Adds `[announce]` to the configuration and restarts the controller. A routing daemon would redistribute the routes.
 fn announce(gateway: &mut Gateway, section: &str) {
     gateway.controller.kill();
-    let file = gateway.dir.path().join("controller.toml");
+    let file = gateway.dir.path().join("controller1.toml");
     let config = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, format!("{config}\n{section}")).unwrap();
     gateway.restart_controller();
@@ -60,7 +60,6 @@ fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
     assert!(table.contains("withdrawn") && table.contains("an operator drains the gateway"), "{table}");
 
     // It survives a restart.
-    gateway.controller.kill();
     gateway.restart_controller();
     gateway.api.synced();
     wait("it is still withdrawn", || {
@@ -90,12 +89,12 @@ fn a_switch_that_hangs_or_ends_is_withdrawn_within_a_second() {
     wait("test frames come back", || gateway.api.switch().filter(|switch| switch.packet_ins > frames + 1));
 
     let stopped = now();
-    gateway.switch.signal(libc::SIGSTOP);
+    gateway.switch.signal(libc::SIGSTOP).unwrap();
     let hangs = is("withdrawn", "the switch hangs");
     let after = since(&hangs).saturating_sub(stopped);
     eprintln!("the switch hung: withdrawn after {after} ms");
     assert!(after < 1_000, "{after} ms");
-    gateway.switch.signal(libc::SIGCONT);
+    gateway.switch.signal(libc::SIGCONT).unwrap();
     is("announced", "");
 
     let killed = now();

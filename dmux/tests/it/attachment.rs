@@ -1,10 +1,7 @@
 //! Frames of an endpoint through a whole gateway: discovery, attachment, and a metalink that the metanet's owner
 //! grants, also under a flood of discoveries.
 
-use std::io::Read;
-use std::process::{Command, Stdio};
-
-use crate::support::{GATEWAY_MAC, Gateway, host_mac, succeed, wait};
+use crate::support::{GATEWAY_MAC, Gateway, Process, host_mac, run_at, wait};
 use dmux_wire::metalink::{
     self, Attach, AttachBody, Connect, Connected, Decoded, Discover, Kind, Lease, MetanetId, Offer, Release, Renew,
 };
@@ -14,30 +11,9 @@ const PORT: u16 = 1;
 const PROVISIONED: Vlan = Vlan { pcp: 5, dei: false, vid: 100 };
 const VOICE: MetanetId = MetanetId { protocol: ProtocolId(42), provider: ProviderId(1) };
 
-/// A `dmux metanet admit` process, killed at the end of the test.
-struct Serving(std::process::Child);
-
-impl Serving {
-    fn start(limit: &str, api: &str) -> Self {
-        let serve = ["metanet", "serve", "--protocol", "42", "--approve-up-to", limit, "--api", api];
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dmux"));
-        Self(command.args(serve).stdin(Stdio::null()).stderr(Stdio::piped()).spawn().expect("dmux metanet serve"))
-    }
-
-    /// Kills the process, and returns its standard error.
-    fn said(&mut self) -> String {
-        self.0.kill().expect("ended");
-        let mut said = String::new();
-        self.0.stderr.take().expect("its remarks").read_to_string(&mut said).expect("text");
-        said
-    }
-}
-
-impl Drop for Serving {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts the metanet's owner, which grants metalinks up to a rate.
+fn serve(gateway: &Gateway, limit: &str, api: &str) -> Process {
+    gateway.spawn("owner", &["metanet", "serve", "--protocol", "42", "--approve-up-to", limit, "--api", api])
 }
 
 fn frame(vlan: Option<Vlan>, dst: MacAddr, mli: u32, nonce: u64, kind: &Kind) -> Vec<u8> {
@@ -99,7 +75,7 @@ fn attach(gateway: &Gateway) -> Offer {
 fn an_endpoint_gets_the_rate_that_its_metanet_owner_grants() {
     let gateway = Gateway::start_lan(2);
     let api = gateway.api.address().to_string();
-    let does = |line: &str| succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>());
+    let does = |line: &str| run_at(&api, line);
     does("access-link put --gateway 1 --name lan --capacity 100M");
     does("metanet create --protocol 42 --name voice --by-operator --multipoint");
     assert!(gateway.api.services().iter().any(|s| s == "dmux.api.v1.MetanetService"));
@@ -112,7 +88,7 @@ fn an_endpoint_gets_the_rate_that_its_metanet_owner_grants() {
     let connect = Kind::Connect(Connect { metanet: VOICE, rate: 20_000_000, lease: Lease::Long, request: 1 });
     let pending = on_control(&gateway, 3, &connect);
     assert!(matches!(pending, Kind::Pending(_)), "{pending:?}");
-    let _serving = Serving::start("15M", &api);
+    let _serving = serve(&gateway, "15M", &api);
     let connected = granted(&gateway, &connect);
     assert_eq!((connected.metanet, connected.rate, connected.lease), (VOICE, 15_000_000, Lease::Long));
     let metalinks = does("get metalinks");
@@ -135,7 +111,7 @@ fn an_endpoint_gets_the_rate_that_its_metanet_owner_grants() {
 fn a_request_reaches_an_operator_that_named_another_controller() {
     let gateway = Gateway::start_cluster_access();
     let api = gateway.api.address().to_string();
-    let does = |line: &str| succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>());
+    let does = |line: &str| run_at(&api, line);
     does("access-link put --gateway 1 --name lan --capacity 100M");
     does("metanet create --protocol 42 --name voice --by-operator");
 
@@ -143,14 +119,14 @@ fn a_request_reaches_an_operator_that_named_another_controller() {
     let other = &gateway.others[0].1;
     wait("all gateways are known", || other.gateways().filter(|gateways| gateways.len() == 3));
 
-    let mut serving = Serving::start("5M", &other.address().to_string());
+    let serving = serve(&gateway, "5M", &other.address().to_string());
     attach(&gateway);
     let connect = Kind::Connect(Connect { metanet: VOICE, rate: 20_000_000, lease: Lease::Short, request: 1 });
     let connected = granted(&gateway, &connect);
     assert_eq!((connected.rate, connected.lease), (5_000_000, Lease::Short));
     // The gateway's own controller was not named.
     let through = format!("requests from gateway 1 through {}", other.address());
-    assert!(serving.said().contains(&through), "{through}");
+    assert!(serving.log().contains(&through), "{through}");
 }
 
 /// Discoveries from random addresses exhaust the switch's meter for discoveries, but not the meters of attached
@@ -160,7 +136,7 @@ fn a_flood_of_discoveries_does_not_affect_attached_endpoints() {
     const FLOODER: u16 = 2;
     let gateway = Gateway::start_lan(2);
     let api = gateway.api.address().to_string();
-    let does = |line: &str| succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>());
+    let does = |line: &str| run_at(&api, line);
     does("access-link put --gateway 1 --name lan --capacity 100M");
     does("metanet create --protocol 42 --name voice --admit-up-to 10M");
     attach(&gateway);

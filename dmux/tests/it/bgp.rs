@@ -1,43 +1,27 @@
 //! Routes of a BGP neighbour while the gateway's controller restarts, and when its machine shuts down.
 
 use std::fs::{self, Permissions};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dmux_controller::speaker::{CollectedRoutes, CollectorConfig, collect};
-use tokio::net::TcpListener;
-use tokio::sync::watch;
+use dmux_controller::speaker::CollectedRoutes;
 
-use crate::support::{Gateway, Process, free_addresses, wait};
-
-/// Accepts the BGP session of a gateway on this machine. Returns its routes.
-fn router(address: SocketAddr) -> watch::Receiver<CollectedRoutes> {
-    let (routes, received) = watch::channel(CollectedRoutes::new());
-    let neighbours = [(Ipv4Addr::LOCALHOST, 64512)].into();
-    let config = CollectorConfig { local_as: 65001, router_id: [10, 0, 0, 9].into(), neighbours, max_routes: 10 };
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(async {
-            let listener = TcpListener::bind(address).await.expect("a free address");
-            collect(listener, config, routes).await;
-        });
-    });
-    received
-}
+use crate::support::bgp::start_router;
+use crate::support::{DMUX, Gateway, Process, free_addresses, wait};
 
 #[test]
 fn a_neighbour_keeps_the_routes_of_a_restarting_controller_but_not_of_a_machine_that_shuts_down() {
     let mut gateway = Gateway::start(1);
     gateway.controller.kill();
-    let file = gateway.dir.path().join("controller.toml");
+    let file = gateway.dir.path().join("controller1.toml");
     let config = fs::read_to_string(&file).expect("a configuration");
     let address = free_addresses(1)[0];
     let (ip, port) = (address.ip(), address.port());
     let neighbour = format!("[[announce.neighbours]]\naddress = \"{ip}\"\nas = 65001\nport = {port}\n");
     fs::write(&file, format!("{config}\n[announce]\nas = 64512\n{neighbour}")).expect("written");
-    let mut routes = router(address);
+    let mut routes = start_router(address, &[Ipv4Addr::LOCALHOST], |_| ());
     gateway.restart_controller();
     let prefix = "198.51.100.0/24".parse().expect("a prefix");
     let has_route = |routes: &CollectedRoutes| routes.values().any(|routes| routes.contains_key(&prefix));
@@ -45,8 +29,8 @@ fn a_neighbour_keeps_the_routes_of_a_restarting_controller_but_not_of_a_machine_
     let route = routes.borrow().values().find_map(|routes| routes.get(&prefix).cloned()).expect("the route");
     assert_eq!((route.as_path, route.next_hop), (vec![64512], Ipv4Addr::new(192, 0, 2, 1)));
 
-    gateway.controller.terminate();
-    wait("the controller ends", || gateway.controller.ended().then_some(()));
+    gateway.controller.terminate().unwrap();
+    wait("the controller ends", || gateway.controller.succeeds().unwrap().then_some(()));
     gateway.restart_controller();
     gateway.api.synced();
     let restarted = Instant::now();
@@ -62,13 +46,13 @@ fn a_neighbour_keeps_the_routes_of_a_restarting_controller_but_not_of_a_machine_
     fs::write(&systemctl, "#!/bin/sh\necho stopping\nexit 1\n").expect("a program");
     fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).expect("a program");
     gateway.controller.kill();
-    let mut controller = Command::new(env!("CARGO_BIN_EXE_dmux"));
+    let mut controller = Command::new(DMUX);
     controller.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
     controller.args(["controller", "--config"]).arg(&file);
-    let mut controller = Process::run(gateway.dir.path(), "controller-again", &mut controller);
+    let mut controller = Process::spawn(gateway.dir.path(), "controller-again", &controller).unwrap();
     gateway.api.synced();
     assert!(has_route(&routes.borrow_and_update()));
-    controller.terminate();
+    controller.terminate().unwrap();
     wait("the prefix is withdrawn", || (!has_route(&routes.borrow_and_update())).then_some(()));
-    wait("the controller ends", || controller.ended().then_some(()));
+    wait("the controller ends", || controller.succeeds().unwrap().then_some(()));
 }

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use dmux_lab::Switch;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
 };
 
-use crate::rejoin::Controller;
-use crate::support::{Api, Gateway, Process, free_addresses, host_address, refused, succeed, wait};
+use crate::support::{Api, Gateway, Process, controllers, host_address, refused, set_section, succeed, testbed, wait};
 
 type Fault = fn(&mut CertificateParams);
 
@@ -33,6 +33,12 @@ impl Authority {
     }
 }
 
+/// Makes a controller show the certificate `own` to its peers, and expect the DNS name `peer` in theirs.
+fn use_certificate(controller: &mut dmux_lab::Gateway, own: &str, peer: &str) {
+    let [cert, key] = ["crt", "key"].map(|extension| format!("{own}.{extension}"));
+    set_section(controller, "cluster.tls", &[("cert", &cert), ("key", &key), ("ca", "ca.crt"), ("name", peer)]);
+}
+
 /// Waits until a log contains all of these words.
 fn logged(process: &Process, words: &[&str]) {
     wait(&format!("{words:?} in the log"), || {
@@ -43,15 +49,13 @@ fn logged(process: &Process, words: &[&str]) {
 
 #[test]
 fn a_switch_serves_with_a_certificate_that_has_expired() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, testbed) = testbed();
     let dir = folder.path();
     let authority = Authority::new(dir);
     authority.issue(dir, "switch", |params| params.not_after = date_time_ymd(2020, 1, 1));
-    let address = free_addresses(1)[0].to_string();
-    let path = |file: &str| dir.join(file).display().to_string();
-    let arguments =
-        ["switch", "--p4runtime", &address, "--tls-cert", &path("switch.crt"), "--tls-key", &path("switch.key")];
-    let switch = Process::start(dir, "switch", &arguments.map(String::from));
+    let mut switch = Switch::new().unwrap();
+    switch.add_options(&["--tls-cert", &testbed.path("switch.crt"), "--tls-key", &testbed.path("switch.key")]);
+    let switch = testbed.start_switch("switch", &switch).unwrap();
     logged(&switch, &["WARN", "expired", "refuse to connect to this switch", "`dmux ca switch`", "switch started"]);
     authority.issue(dir, "switch", |_| ());
     logged(&switch, &["new certificates are in use"]);
@@ -62,29 +66,18 @@ fn a_switch_serves_with_a_certificate_that_has_expired() {
 
 #[test]
 fn controllers_with_names_of_their_own_form_a_cluster() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, testbed) = testbed();
     let dir = folder.path();
     let authority = Authority::new(dir);
-    succeed(&["ca", "init", "--out", dir.join("authority").to_str().unwrap()]);
     authority.issue(dir, "berlin", |_| ());
     authority.issue(dir, "paris", |_| ());
-    let free = free_addresses(5);
-    let members = format!("1 = \"{}\", 2 = \"{}\"", free[0], free[2]);
+    let [mut berlin, mut paris] = controllers(2);
     // Each controller expects the other one's DNS name, which its own certificate does not have.
-    let start = |node: u16, own: &str, other: &str| {
-        let at = 2 * usize::from(node - 1);
-        let controller = Controller { node: node.into(), gateway: node, raft: free[at], api: free[at + 1] };
-        controller.configure(dir, &members, free[4]);
-        let file = dir.join(format!("c{node}.toml"));
-        let config = std::fs::read_to_string(&file).unwrap();
-        let tls =
-            format!("[cluster.tls]\ncert = \"{own}.crt\"\nkey = \"{own}.key\"\nca = \"ca.crt\"\nname = \"{other}\"\n");
-        std::fs::write(&file, config.replace("[api]", &format!("{tls}[api]"))).unwrap();
-        controller.start(dir, &["--bootstrap"])
-    };
-    let running = [start(1, "berlin", "paris"), start(2, "paris", "berlin")];
+    use_certificate(&mut berlin, "berlin", "paris");
+    use_certificate(&mut paris, "paris", "berlin");
+    let running = [&berlin, &paris].map(|c| testbed.start_controller(c, &["--bootstrap"]).unwrap());
     logged(&running[0], &["WARN", "the certificate names berlin", "`dmux ca controller`"]);
-    let api = Api::new(free[1]);
+    let api = Api::new(berlin.api);
     wait("both are in the cluster", || {
         api.gateways().filter(|gateways| gateways.len() == 2 && gateways.iter().any(|g| g.role == "leader"))
     });
@@ -92,31 +85,28 @@ fn controllers_with_names_of_their_own_form_a_cluster() {
 
 #[test]
 fn a_controller_starts_with_a_certificate_that_its_peers_refuse() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, testbed) = testbed();
     let dir = folder.path();
     let authority = Authority::new(dir);
-    succeed(&["ca", "init", "--out", dir.join("authority").to_str().unwrap()]);
-    let free = free_addresses(3);
-    let controller = Controller { node: 1, gateway: 7, raft: free[0], api: free[1] };
-    controller.configure(dir, &format!("1 = \"{}\"", free[0]), free[2]);
-    let file = dir.join("c1.toml");
-    let tls = "[cluster.tls]\ncert = \"own.crt\"\nkey = \"own.key\"\nca = \"ca.crt\"\nname = \"own\"\n[api]";
-    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("[api]", tls)).unwrap();
+    let [mut controller] = controllers(1);
+    controller.set("gateway.id", 7);
+    use_certificate(&mut controller, "own", "own");
+    let file = testbed.write_config(&controller).unwrap();
     let faults: [(Fault, &str); 2] = [
         (|params| params.not_after = date_time_ymd(2020, 1, 1), "expired"),
         (|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth], "clientAuth"),
     ];
     for (fault, word) in faults {
         authority.issue(dir, "own", fault);
-        let checked = succeed(&["controller", "--check", file.to_str().unwrap()]);
+        let checked = succeed(&["controller", "--check", &file]);
         assert!(checked.contains(word) && checked.contains("a controller can start with it"), "{checked}");
-        let mut running = controller.start(dir, &["--bootstrap"]);
+        let mut running = testbed.start_controller(&controller, &["--bootstrap"]).unwrap();
         logged(&running, &["WARN", word, "the other controllers refuse connections", "controller started"]);
-        wait("it serves", || Api::new(free[1]).gateways().filter(|gateways| gateways.len() == 1));
+        wait("it serves", || Api::new(controller.api).gateways().filter(|gateways| gateways.len() == 1));
         running.kill();
     }
     std::fs::write(dir.join("own.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
-    refused(&["controller", "--config", file.to_str().unwrap()], &["cluster.tls.key", "own.key", "not the key of"]);
+    refused(&["controller", "--config", &file], &["cluster.tls.key", "own.key", "not the key of"]);
 }
 
 #[test]

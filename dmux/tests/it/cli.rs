@@ -5,11 +5,11 @@ use std::process::{Command, Output};
 
 use dmux_host::namespace;
 
-use crate::support;
+use crate::support::{self, DMUX};
 
 /// Runs dmux in an empty network namespace, so that nothing is reached if a check fails.
 fn dmux(arguments: &[&str]) -> Output {
-    namespace::apart(env!("CARGO_BIN_EXE_dmux").as_ref()).args(arguments).output().expect("unshare runs")
+    namespace::apart(DMUX.as_ref()).args(arguments).output().expect("unshare runs")
 }
 
 /// Runs dmux, which must fail with all of these words on standard error.
@@ -114,7 +114,7 @@ fn a_closed_pipe_does_not_cause_a_panic() {
     ] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dmux"));
+        let mut command = Command::new(DMUX);
         let status = command.args(arguments).stdout(writer.try_clone().unwrap()).stderr(writer).status().unwrap();
         // Status 101 is a panic, whose message is lost with the pipe.
         assert!(status.code().is_some_and(|code| code < 2), "{arguments:?}: {status}");

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Api, Gateway, Process, succeed, wait};
+use crate::support::{Api, DMUX, Gateway, Process, get, run_at, wait};
 
 /// A library for LD_PRELOAD that sets a process's wall clock two days and ten seconds ahead. The ten seconds exceed the
 /// measurement error, because two days less a millisecond are shown as 47 hours.
@@ -36,11 +36,11 @@ fn a_clock_two_days_ahead_is_reported_and_stretches_no_lease() {
     let (dir, own) = (gateway.dir.path().to_owned(), gateway.api.address().to_string());
     let ahead = gateway.others[0].1.address();
     gateway.others[0].0.kill();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dmux"));
+    let mut command = Command::new(DMUX);
     command.args(["controller", "--config"]).arg(dir.join("controller2.toml")).env("LD_PRELOAD", library(&dir));
-    gateway.others[0] = (Process::run(&dir, "ahead", &mut command), Api::new(ahead));
+    gateway.others[0] = (Process::spawn(&dir, "ahead", &command).unwrap(), Api::new(ahead));
 
-    let nodes = || -> Value { serde_json::from_str(&succeed(&["get", "nodes", "-o", "json", "--api", &own])).unwrap() };
+    let nodes = || -> Value { get(&own, "nodes") };
     let clock = wait("the clock is reported", || {
         let clock = nodes()[1]["clock"].clone();
         clock["warning"].as_str().is_some_and(|warning| warning.contains("2 days ahead")).then_some(clock)
@@ -51,7 +51,7 @@ fn a_clock_two_days_ahead_is_reported_and_stretches_no_lease() {
     wait("its own log has it", || log().contains("the clock of this machine is 2 days ahead").then_some(()));
 
     let api = ahead.to_string();
-    let does = |line: &str| succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>());
+    let does = |line: &str| run_at(&api, line);
     does("access-link put --gateway 1 --name lan --capacity 10M --long-lease 3600");
     does("metanet create --protocol 41 --name ipv6 --by-operator");
     does("metalink claim --gateway 1 --link lan --port 1 --mac 02:00:00:00:01:01 --protocol 41 --rate 1M --lease long");

@@ -39,6 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("dmux-metanet", &[]),
     ("dmux-host", &["dmux-kernel", "dmux-metanet", "dmux-wire"]),
+    ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
     ("dmux-mdp", &["dmux-host", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
     ("dmux-conformance", &["dmux-softswitch", "dmux-p4rt", "dmux-wire"]),

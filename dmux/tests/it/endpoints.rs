@@ -20,17 +20,12 @@ const ENDPOINT: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x99);
 pub fn create_access_link(gateway: &Gateway, leases: &str) {
     let put =
         format!("access-link put --gateway 1 --name lan --capacity 100M --short-lease {leases} --long-lease {leases}");
-    operator(gateway, &put);
-    operator(gateway, "metanet create --protocol 41 --name video --admit-up-to 30M");
-}
-
-pub fn operator(gateway: &Gateway, line: &str) -> String {
-    let api = gateway.api.address().to_string();
-    succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>())
+    gateway.run(&put);
+    gateway.run("metanet create --protocol 41 --name video --admit-up-to 30M");
 }
 
 fn get(gateway: &Gateway, resource: &str) -> Value {
-    serde_json::from_str(&operator(gateway, &format!("get {resource} -o json"))).expect("JSON")
+    serde_json::from_str(&gateway.run(&format!("get {resource} -o json"))).expect("JSON")
 }
 
 fn metalinks(gateway: &Gateway) -> Vec<Value> {
@@ -115,7 +110,7 @@ fn metaframes_reach_a_router_and_spoofed_ones_do_not_use_up_the_meter() {
     router_is_there(&gateway);
     // Without `--connect`, an endpoint prints the offer and exits.
     let mut looker = gateway.endpoint(1, "looker", &[]);
-    assert!(looker.ended(), "{}", looker.log());
+    assert!(looker.succeeds().unwrap(), "{}", looker.log());
     let found = event(&looker, "found", 0);
     assert_eq!((&found["provisioned_vid"], &found["metanets"][0]["name"]), (&100.into(), &"video".into()), "{found}");
     drop(looker);
@@ -155,7 +150,7 @@ fn metaframes_reach_a_router_and_spoofed_ones_do_not_use_up_the_meter() {
     }
     assert_eq!(dropped(&gateway, "metalink_rate"), 0);
 
-    endpoint.terminate();
+    endpoint.terminate().unwrap();
     let gone = event(&endpoint, "gone", 0);
     assert_eq!(gone["why"], "it was released", "{gone}");
     let carried = event(&endpoint, "carried", 0);
@@ -187,13 +182,13 @@ fn an_endpoint_receives_notices_of_operators_changes() {
     create_access_link(&gateway, "3600");
     let endpoint = gateway.endpoint(1, "endpoint", &["--connect", "41@15M:long"]);
     let mli = event(&endpoint, "connected", 0)["mli"].as_u64().expect("a number");
-    operator(&gateway, &format!("metalink adjust --gateway 1 --mli {mli} --rate 5M"));
+    gateway.run(&format!("metalink adjust --gateway 1 --mli {mli} --rate 5M"));
     wait("less", || events(&endpoint).iter().any(|e| e["event"] == "adjusted" && e["rate"] == 5_000_000).then_some(()));
-    operator(&gateway, &format!("metalink adjust --gateway 1 --mli {mli} --rate 25M"));
+    gateway.run(&format!("metalink adjust --gateway 1 --mli {mli} --rate 25M"));
     wait("more", || {
         events(&endpoint).iter().any(|e| e["event"] == "adjusted" && e["rate"] == 25_000_000).then_some(())
     });
-    operator(&gateway, &format!("metalink revoke --gateway 1 --mli {mli}"));
+    gateway.run(&format!("metalink revoke --gateway 1 --mli {mli}"));
     assert_eq!(event(&endpoint, "gone", 0)["why"], "it was revoked");
     wait("the metalink is out of the switch", || (entries(&gateway, "metalink_tx")? == 0).then_some(()));
     let api = gateway.api.address().to_string();
@@ -235,7 +230,6 @@ fn a_controller_that_restarts_finds_its_endpoints_as_they_were() {
     assert_eq!(metalink["id"]["mli"], mli, "{metalink}");
     assert!(!events(&endpoint).iter().any(|e| e["event"] == "gone"), "{}", endpoint.log());
     // The controller programs a restarted switch again.
-    gateway.switch.kill();
     gateway.restart_switch();
     router_is_there(&gateway);
     ping(&user, 4);
@@ -278,12 +272,11 @@ fn metalinks_survive_the_failure_of_one_of_three_controllers() {
 
 #[test]
 fn on_an_interface_it_is_all_the_same() {
-    inside("on_an_interface_it_is_all_the_same", on_an_interface);
+    inside(on_an_interface);
 }
 
 fn on_an_interface() {
     let mac = host_mac(1);
-    ip("link set lo up");
     ip(&format!("link add lan address {mac} type veth peer name port"));
     ip("link set lan up");
     ip("link set port up");
@@ -294,12 +287,12 @@ fn on_an_interface() {
     let (user, carry) = user();
     let arguments =
         ["endpoint", "--output", "json", "--interface", "lan", "--connect", "41@15M:long", "--carry", &carry];
-    let endpoint = Process::start(gateway.dir.path(), "endpoint", &arguments.map(String::from));
+    let endpoint = gateway.spawn("endpoint", &arguments);
     event(&endpoint, "connected", 0);
     ping(&user, 1);
     let [metalink] = &metalinks(&gateway)[..] else { panic!("one metalink") };
     assert_eq!(metalink["mac"], mac.to_string(), "{metalink}");
-    endpoint.terminate();
+    endpoint.terminate().unwrap();
     assert_eq!(event(&endpoint, "gone", 0)["why"], "it was released");
     drop(router);
 }
@@ -308,7 +301,7 @@ fn on_an_interface() {
 fn where_no_certificate_is_asked_for_any_will_do() {
     let mut gateway = Gateway::start_access();
     create_access_link(&gateway, "3600");
-    operator(&gateway, "access-link put --gateway 1 --name lan --capacity 100M");
+    gateway.run("access-link put --gateway 1 --name lan --capacity 100M");
     let path = |name: &str| gateway.dir.path().join(name).display().to_string();
     let (authority, others, mac) = (path("authority"), path("others"), host_mac(2).to_string());
     succeed(&["ca", "endpoint", "--ca", &authority, "--mac", &mac, "--name", "e", "--out", &others]);
@@ -321,7 +314,7 @@ fn where_no_certificate_is_asked_for_any_will_do() {
 fn where_certificates_are_asked_for_only_its_own_is_good_enough() {
     let mut gateway = Gateway::start_access();
     create_access_link(&gateway, "3600");
-    operator(&gateway, "access-link put --gateway 1 --name lan --capacity 100M --authenticate");
+    gateway.run("access-link put --gateway 1 --name lan --capacity 100M --authenticate");
     let dir = gateway.dir.path().to_owned();
     let path = |name: &str| dir.join(name).display().to_string();
     let (authority, own, others) = (path("authority"), path("own"), path("others"));
@@ -348,6 +341,6 @@ fn where_certificates_are_asked_for_only_its_own_is_good_enough() {
     }
     event(&right, "attached", 1);
     assert_eq!(metalinks(&gateway).len(), 1);
-    operator(&gateway, &format!("revoke --cert {old}"));
+    gateway.run(&format!("revoke --cert {old}"));
     event(&right, "connected", 1);
 }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
-use crate::support::{GATEWAY_MAC, Gateway, client_address, host_address, host_mac, refused, succeed, wait};
+use crate::support::{GATEWAY_MAC, Gateway, client_address, host_address, host_mac, refused, run_at, succeed, wait};
 use dmux_api::v1::{ExplainRequest, Explanation};
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::client::{Events, Session, Target, delete};
@@ -202,7 +202,7 @@ fn both_directions_of_a_metalink_and_the_end_of_a_released_one_are_explained() {
     let _router = gateway.named_router(3, "r3", 7);
     synced(&gateway, 1);
     let api = gateway.api.address().to_string();
-    let operator = |line: &str| succeed(&line.split(' ').chain(["--api", &api]).collect::<Vec<_>>());
+    let operator = |line: &str| run_at(&api, line);
     for link in ["lan", "attic"] {
         operator(&format!("access-link put --gateway 1 --name {link} --capacity 100M"));
     }

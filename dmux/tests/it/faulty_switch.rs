@@ -20,7 +20,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::support::{Gateway, succeed, wait};
+use crate::support::{DMUX, Gateway, run_at, wait};
 
 /// On average one call in this number has a fault.
 const SPOILT: u32 = 3;
@@ -150,7 +150,7 @@ fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
     };
     let gateway = Gateway::start_access_behind(&before);
     let api = gateway.api.address().to_string();
-    let does = |line: &str| succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>());
+    let does = |line: &str| run_at(&api, line);
     does("access-link put --gateway 1 --name lan --capacity 100M");
     does("metanet create --protocol 41 --name video --admit-up-to 10M");
     mood.honest.store(false, Ordering::Relaxed);
@@ -159,7 +159,7 @@ fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
             let claim = format!(
                 "metalink claim --gateway 1 --link lan --port 1 --mac 02:00:00:00:01:{n:02x} --protocol 41 --rate 1M --lease long --api {api}"
             );
-            let mut dmux = Command::new(env!("CARGO_BIN_EXE_dmux"));
+            let mut dmux = Command::new(DMUX);
             dmux.args(claim.split_whitespace()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
         })
         .collect();
@@ -171,7 +171,7 @@ fn a_switch_that_refuses_delays_forgets_and_lies_ends_as_planned() {
     mood.honest.store(true, Ordering::Relaxed);
     wait("the switch is as planned", || {
         let synced = ["switch", "sync", "--api", &api];
-        let output = Command::new(env!("CARGO_BIN_EXE_dmux")).args(synced).output().unwrap();
+        let output = Command::new(DMUX).args(synced).output().unwrap();
         output.status.success().then_some(())
     });
     gateway.api.synced();

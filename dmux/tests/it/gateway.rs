@@ -1,10 +1,13 @@
 //! One gateway with its switch and controller as processes, as seen by hosts on its ports.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4, UdpSocket};
+use std::process::Command;
 use std::time::Duration;
 
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Api, GATEWAY, GATEWAY_MAC, Gateway, Process, host_address, host_mac, refused, succeed, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{
+    Api, DMUX, GATEWAY, GATEWAY_MAC, Gateway, Process, host_address, host_mac, refused, succeed, wait,
+};
 use dmux_wire::frame::{Datagram, UdpFrame, udp_frame};
 use dmux_wire::icmpv4::{Icmpv4Error, Icmpv4Message};
 use dmux_wire::ipv6::Echo;
@@ -110,8 +113,8 @@ fn a_stopped_router_is_deregistered_at_once() {
     let mut gateway = Gateway::start(2);
     let mut router = gateway.router(1, host_address(1));
     router_is_registered(&gateway);
-    router.terminate();
-    assert!(router.ended(), "{}", router.log());
+    router.terminate().unwrap();
+    assert!(router.succeeds().unwrap(), "{}", router.log());
     assert!(router.log().contains("deregistered"), "{}", router.log());
     wait("the registration is removed", || gateway.api.routers().filter(Vec::is_empty));
     wait("its entries are removed", || {
@@ -151,20 +154,20 @@ fn members_of_groups_outlive_a_controller_that_is_held_up() {
     let (api, group) = (gateway.api.address().to_string(), "198.51.100.20:80/tcp");
     succeed(&["group", "create", group, "--name", "web", "--api", &api]);
     let arguments = ["member", "--group", group, "--serve", "203.0.113.1:8080", "--unchecked", "--api", &api];
-    let member = Process::start(gateway.dir.path(), "member", &arguments.map(String::from));
+    let member = gateway.spawn("member", &arguments);
     let members = || succeed(&["get", "members", "-o", "json", "--api", &api]).matches("203.0.113.1:8080").count();
     wait("it is a member", || (members() == 1).then_some(()));
     // The member is stopped, too, because it would join again at once.
-    member.signal(libc::SIGSTOP);
-    gateway.controller.signal(libc::SIGSTOP);
+    member.signal(libc::SIGSTOP).unwrap();
+    gateway.controller.signal(libc::SIGSTOP).unwrap();
     // Longer than the lease of a silent member.
     std::thread::sleep(Duration::from_secs(11));
-    gateway.controller.signal(libc::SIGCONT);
+    gateway.controller.signal(libc::SIGCONT).unwrap();
     for _ in 0..5 {
         assert_eq!(members(), 1);
         std::thread::sleep(Duration::from_millis(100));
     }
-    member.signal(libc::SIGCONT);
+    member.signal(libc::SIGCONT).unwrap();
 }
 
 #[test]
@@ -193,7 +196,7 @@ fn a_damaged_directory_is_refused_with_the_way_to_rejoin_and_not_touched() {
     }
     std::fs::write(&database, &bytes).expect("written");
     gateway.restart_controller();
-    assert!(!gateway.controller.ended(), "it must not start");
+    assert!(!gateway.controller.succeeds().unwrap(), "it must not start");
     let log = gateway.controller.log();
     for word in ["damaged", "new node id", "--join", "--replaces"] {
         assert!(log.contains(word), "{word:?} is missing: {log}");
@@ -203,8 +206,7 @@ fn a_damaged_directory_is_refused_with_the_way_to_rejoin_and_not_touched() {
 
 #[test]
 fn a_new_site_works_as_it_is_written() {
-    inside("a_new_site_works_as_it_is_written", || {
-        ip("link set lo up");
+    inside(|| {
         let host = Host::on(1, "port1");
         let folder = tempfile::tempdir().expect("a folder");
         let out = folder.path().join("dmux").display().to_string();
@@ -231,8 +233,8 @@ fn a_new_site_works_as_it_is_written() {
             .map(|command| command.split_whitespace().map(str::to_owned).collect())
             .collect();
         let [switch, controller] = &commands[..] else { panic!("{said}") };
-        let _switch = Process::start(folder.path(), "switch", switch);
-        let _controller = Process::start(folder.path(), "controller", controller);
+        let _switch = Process::spawn(folder.path(), "switch", Command::new(DMUX).args(switch)).unwrap();
+        let _controller = Process::spawn(folder.path(), "controller", Command::new(DMUX).args(controller)).unwrap();
         Api::new("127.0.0.1:51710".parse().expect("an address")).synced();
         host.ip(&format!("neighbour del {GATEWAY} dev cable1"));
         // The switch answers ARP requests for the gateway's address.

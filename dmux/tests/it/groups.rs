@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use crate::hosts::talk;
 use crate::protocols::program_on;
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, refused, succeed, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, refused, succeed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
@@ -42,10 +42,9 @@ fn join(gateway: &Gateway, group: &str, port: u16, more: &[&str]) -> Process {
     let member = SocketAddrV4::new(host_address(port), PORT).to_string();
     let api = gateway.api.address().to_string();
     let arguments = ["member", "--group", group, "--serve", &member, "--unchecked", "--api", &api];
-    let arguments: Vec<_> = arguments.iter().chain(more).map(|&argument| argument.to_owned()).collect();
     // Each member has its own log, even on the same port.
     let process =
-        Process::start(gateway.dir.path(), &format!("member{port}{}", more.concat().replace('/', "")), &arguments);
+        gateway.spawn(&format!("member{port}{}", more.concat().replace('/', "")), &[&arguments, more].concat());
     wait("it is a member", || process.log().contains("is a member of").then_some(()));
     process
 }
@@ -78,8 +77,7 @@ fn wait_for_server(host: &Host, client: Ipv4Addr, port: u16) {
 
 #[test]
 fn programs_share_an_address() {
-    inside("programs_share_an_address", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         (1..=CLIENTS).for_each(|last| drop(here.ip(&format!("address add {}/32 dev cable1", client_address(1, last)))));
         let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
@@ -134,8 +132,8 @@ fn programs_share_an_address() {
         assert_eq!(get("groups")[0]["members"], 2);
 
         // Other members are not affected when a member leaves.
-        second_member.terminate();
-        assert!(second_member.ended());
+        second_member.terminate().unwrap();
+        assert!(second_member.succeeds().unwrap());
         talk(&mut old);
         for last in 1..=CLIENTS {
             wait_for_server(&here, client_address(1, last), 2);
@@ -143,8 +141,8 @@ fn programs_share_an_address() {
         // A backup gets clients when there is no other member.
         let backup = join(&gateway, WEB, 3, &["--backup"]);
         wait_for_server(&here, client_address(1, 1), 2);
-        first_member.terminate();
-        assert!(first_member.ended());
+        first_member.terminate().unwrap();
+        assert!(first_member.succeeds().unwrap());
         wait_for_server(&here, client_address(1, 1), 3);
 
         succeed(&["group", "delete", WEB, "--api", &api]);
@@ -155,8 +153,7 @@ fn programs_share_an_address() {
 
 #[test]
 fn a_question_by_udp_is_answered_from_the_groups_address() {
-    inside("a_question_by_udp_is_answered_from_the_groups_address", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
         succeed(&["group", "create", NAMES, "--name", "names", "--api", &gateway.api.address().to_string()]);
@@ -203,8 +200,7 @@ fn serve_who(host: &Host) {
 
 #[test]
 fn a_server_with_the_groups_address_sees_its_clients() {
-    inside("a_server_with_the_groups_address_sees_its_clients", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
         let api = gateway.api.address().to_string();
@@ -216,9 +212,9 @@ fn a_server_with_the_groups_address_sees_its_clients() {
         serve_who(&there);
         let serve = format!("{address}:{}", GROUP.port());
         let member = |name: &str| {
-            let mut command = there.command(env!("CARGO_BIN_EXE_dmux"));
+            let mut command = there.command(DMUX);
             command.args(["member", "--group", WEB, "--serve", &serve, "--credentials", &credentials, "--direct"]);
-            let process = Process::run(gateway.dir.path(), name, &mut command);
+            let process = Process::spawn(gateway.dir.path(), name, &command).unwrap();
             wait("it is a member", || process.log().contains("is a member of").then_some(()));
             process
         };
@@ -240,8 +236,8 @@ fn a_server_with_the_groups_address_sees_its_clients() {
         let members: Value =
             serde_json::from_str(&succeed(&["get", "members", "-o", "json", "--api", &api])).expect("JSON");
         assert!(members[0]["direct"] == true && members[0]["packets"].as_u64().is_some_and(|n| n > 0), "{members}");
-        direct.terminate();
-        assert!(direct.ended());
+        direct.terminate().unwrap();
+        assert!(direct.succeeds().unwrap());
 
         // A network that drops packets whose source is not the host's own address.
         there.ip("rule add from 198.51.100.20 prohibit");
@@ -257,8 +253,7 @@ fn a_server_with_the_groups_address_sees_its_clients() {
 
 #[test]
 fn a_policy_determines_the_members_for_new_flows() {
-    inside("a_policy_determines_the_members_for_new_flows", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let api = gateway.api.address().to_string();
@@ -317,8 +312,7 @@ fn a_policy_determines_the_members_for_new_flows() {
 
 #[test]
 fn several_servers_get_a_question() {
-    inside("several_servers_get_a_question", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let api = gateway.api.address().to_string();
@@ -354,8 +348,7 @@ fn several_servers_get_a_question() {
 
 #[test]
 fn a_prefix_is_served_by_its_own_gateways() {
-    inside("a_prefix_is_served_by_its_own_gateways", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
         let api = gateway.api.address().to_string();
@@ -382,8 +375,7 @@ fn a_prefix_is_served_by_its_own_gateways() {
 
 #[test]
 fn peers_find_each_other() {
-    inside("peers_find_each_other", || {
-        ip("link set lo up");
+    inside(|| {
         let hosts = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let (dir, api) = (gateway.dir.path(), gateway.api.address().to_string());
@@ -397,7 +389,7 @@ fn peers_find_each_other() {
             .map(|(port, host)| {
                 let mut command = host.command("python3");
                 command.arg(&file).args(["198.51.100.20:53", &address(port), "2"]);
-                Process::run(dir, &format!("peer{port}"), &mut command)
+                Process::spawn(dir, &format!("peer{port}"), &command).unwrap()
             })
             .collect();
         for (port, peer) in (1..).zip(&peers) {

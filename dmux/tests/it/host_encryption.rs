@@ -4,13 +4,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use crate::hosts::{connect, router, serve, talk};
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, Process, host_address, succeed, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, Process, host_address, succeed, wait};
 
 #[test]
 fn a_client_that_requires_encryption_accepts_certified_routers_only() {
-    inside("a_client_that_requires_encryption_accepts_certified_routers_only", || {
-        ip("link set lo up");
+    inside(|| {
         let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
         let credentials = gateway.certify("r", 7, host_address(2));
@@ -18,16 +17,16 @@ fn a_client_that_requires_encryption_accepts_certified_routers_only() {
         let server = serve(&there);
         let path = |name: &str| gateway.dir.path().join(name).display().to_string();
         let client = |name: &str, authority: &str| {
-            let mut command = here.command(env!("CARGO_BIN_EXE_dmux"));
+            let mut command = here.command(DMUX);
             command.args(["client", "--encrypt", "require", "--authority", authority]);
-            Process::run(gateway.dir.path(), name, &mut command)
+            Process::spawn(gateway.dir.path(), name, &command).unwrap()
         };
 
         let mut encrypted = client("client", &path("authority/ca.crt"));
         let mut stream = connect(&here, server);
         talk(&mut stream);
         assert!(encrypted.log().contains("packets to the router are encrypted"), "{}", encrypted.log());
-        let shown = here.command(env!("CARGO_BIN_EXE_dmux")).args(["client", "status"]).output().expect("dmux runs");
+        let shown = here.command(DMUX).args(["client", "status"]).output().expect("dmux runs");
         let shown = String::from_utf8_lossy(&shown.stdout);
         assert!(shown.contains("encryption  yes, with router r"), "{shown}");
         // The new router has no keys, and the client agrees on new ones.

@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 use crate::hosts::router;
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, Process, host_address, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, Process, host_address, wait};
 
 /// The status of the only client or router in a host's network namespace. `None` unless one runs there.
 fn status(host: &Host, daemon: &str) -> Option<Value> {
-    let output = host.command(env!("CARGO_BIN_EXE_dmux")).args([daemon, "status", "-o", "json"]).output();
+    let output = host.command(DMUX).args([daemon, "status", "-o", "json"]).output();
     let mut list: Vec<Value> = serde_json::from_slice(&output.expect("dmux runs").stdout).ok()?;
     assert_eq!(list.len(), 1, "{list:?}");
     list.pop()
@@ -16,14 +16,13 @@ fn status(host: &Host, daemon: &str) -> Option<Value> {
 
 #[test]
 fn clients_and_routers_show_their_paths_and_why_they_are_silent() {
-    inside("clients_and_routers_show_their_paths_and_why_they_are_silent", || {
-        ip("link set lo up");
+    inside(|| {
         let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
         let credentials = gateway.certify("r", 7, host_address(2));
         let mut far = router(&gateway, &there, 2, &credentials);
-        let mut command = here.command(env!("CARGO_BIN_EXE_dmux"));
-        let client = Process::run(gateway.dir.path(), "client", command.arg("client"));
+        let mut command = here.command(DMUX);
+        let client = Process::spawn(gateway.dir.path(), "client", command.arg("client")).unwrap();
 
         let connected = wait("the client has an address and a round-trip time", || {
             status(&here, "client").filter(|shown| shown["address"].is_string() && shown["rtt_ms"].is_number())

@@ -17,7 +17,7 @@ use std::time::Duration;
 use dmux_api::v1::ExplainRequest;
 
 use crate::support::namespace::{Host, inside, ip};
-use crate::support::{GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, wait};
+use crate::support::{DMUX, GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, wait};
 
 /// Address of a server behind the router.
 pub const SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 9);
@@ -26,8 +26,8 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 const AMOUNT: usize = 1 << 20;
 
 fn client(gateway: &Gateway, host: &Host, name: &str, more: &[&str]) -> Process {
-    let mut command = host.command(env!("CARGO_BIN_EXE_dmux"));
-    Process::run(gateway.dir.path(), name, command.args(["client", "--protocol", "41"]).args(more))
+    let mut command = host.command(DMUX);
+    Process::spawn(gateway.dir.path(), name, command.args(["client", "--protocol", "41"]).args(more)).unwrap()
 }
 
 /// Starts `dmux router --tun` on a host at a port.
@@ -37,12 +37,12 @@ pub fn router(gateway: &Gateway, host: &Host, port: u16, credentials: &str) -> P
 
 fn router_with(gateway: &Gateway, host: &Host, port: u16, credentials: &str, more: &[&str]) -> Process {
     let mut command = router_command(host, port, credentials);
-    Process::run(gateway.dir.path(), &format!("router{port}"), command.args(more))
+    Process::spawn(gateway.dir.path(), &format!("router{port}"), command.args(more)).unwrap()
 }
 
 fn router_command(host: &Host, port: u16, credentials: &str) -> Command {
     let own = host_address(port).to_string();
-    let mut command = host.command(env!("CARGO_BIN_EXE_dmux"));
+    let mut command = host.command(DMUX);
     command.args(["router", "--protocol", "41", "--provider", "7", "--address", &own, "--credentials", credentials]);
     command.args(["--tun", "v6", "--prefix", "2001:db8:7::/48"]);
     command
@@ -85,7 +85,6 @@ pub fn talk(stream: &mut TcpStream) {
 
 /// Two hosts on the ports of a gateway, for a client and a router, and the router's credentials.
 fn two_hosts() -> (Host, Host, Gateway, String) {
-    ip("link set lo up");
     let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
     let gateway = Gateway::start_on(&["port1", "port2"], 2);
     let credentials = gateway.certify("r", 7, host_address(2));
@@ -94,7 +93,7 @@ fn two_hosts() -> (Host, Host, Gateway, String) {
 
 #[test]
 fn programs_use_ipv6_where_there_is_none() {
-    inside("programs_use_ipv6_where_there_is_none", || {
+    inside(|| {
         let (here, there, gateway, credentials) = two_hosts();
         let mut first_router = router(&gateway, &there, 2, &credentials);
         let server = serve(&there);
@@ -104,11 +103,8 @@ fn programs_use_ipv6_where_there_is_none() {
         let address = stream.local_addr().expect("an address").ip();
         assert!(address.to_string().starts_with("2001:db8:7:"), "{address}");
         for process in [&first, &first_router] {
-            assert!(
-                process.status().contains("CapPrm:\t0000000000001000\n"),
-                "CAP_NET_ADMIN alone: {}",
-                process.status()
-            );
+            let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid())).expect("it runs");
+            assert!(status.contains("CapPrm:\t0000000000001000\n"), "CAP_NET_ADMIN alone: {status}");
         }
 
         // The client gets another address, and then the router restarts. The connection survives both.
@@ -135,7 +131,7 @@ fn programs_use_ipv6_where_there_is_none() {
         talk(&mut stream);
         assert_eq!(stream.local_addr().expect("an address").ip(), address);
         assert!(here.ip("-6 route get 2001:db8:eeee::1").contains("dev cable1"));
-        let taken = here.command(env!("CARGO_BIN_EXE_dmux")).arg("client").output().expect("dmux runs");
+        let taken = here.command(DMUX).arg("client").output().expect("dmux runs");
         let said = String::from_utf8_lossy(&taken.stderr).into_owned();
         assert!(!taken.status.success() && said.contains("an interface with this name exists already"), "{said}");
         // A second client on this host, with another device name, is independent of the first.
@@ -154,7 +150,7 @@ fn programs_use_ipv6_where_there_is_none() {
 
 #[test]
 fn a_link_that_swallows_long_packets_is_found_out() {
-    inside("a_link_that_swallows_long_packets_is_found_out", || {
+    inside(|| {
         let (here, there, gateway, credentials) = two_hosts();
         // The host's interface has an MTU of 1500, and no ICMP error reports the smaller one of the other end.
         ip("link set port1 mtu 1430");
@@ -169,8 +165,7 @@ fn a_link_that_swallows_long_packets_is_found_out() {
 
 #[test]
 fn routers_of_one_prefix_hand_a_client_over() {
-    inside("routers_of_one_prefix_hand_a_client_over", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let server = serve(&first);
@@ -190,7 +185,7 @@ fn routers_of_one_prefix_hand_a_client_over() {
         let mut second_router = router_with(&gateway, &second, 3, &two.0, &["--peer", &one.1]);
         wait("two routers are registered", || (gateway.api.routers()?.len() == 2).then_some(()));
         // New clients get the second router, and with another address the client counts as new.
-        first_router.signal(libc::SIGUSR1);
+        first_router.signal(libc::SIGUSR1).unwrap();
         let moved =
             ExplainRequest { client: client_address(1, 9).to_string(), protocol: 41, ..ExplainRequest::default() };
         wait("the second router gets the client", || {
@@ -201,8 +196,8 @@ fn routers_of_one_prefix_hand_a_client_over() {
         here.ip(&format!("address del {}/32 dev cable1", host_address(1)));
         talk(&mut stream);
 
-        second_router.terminate();
-        assert!(second_router.ended());
+        second_router.terminate().unwrap();
+        assert!(second_router.succeeds().unwrap());
         let log = second_router.log();
         let delivered =
             log.split_once(" delivered=").and_then(|(_, rest)| rest.split(' ').next()?.parse::<usize>().ok());
@@ -211,9 +206,16 @@ fn routers_of_one_prefix_hand_a_client_over() {
     });
 }
 
+/// Number of a process's open files, and of its resident memory pages.
+fn open_files_and_pages(process: &Process) -> (usize, usize) {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", process.pid())).expect("it runs").count();
+    let memory = std::fs::read_to_string(format!("/proc/{}/statm", process.pid())).expect("it runs");
+    (files, memory.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number"))
+}
+
 #[test]
 fn restarts_leave_nothing_behind() {
-    inside("restarts_leave_nothing_behind", || {
+    inside(|| {
         let rounds = std::env::var("DMUX_TEST_RESTARTS").map_or(3, |rounds| rounds.parse().expect("a number"));
         let (here, there, mut gateway, credentials) = two_hosts();
         let mut router_process = router(&gateway, &there, 2, &credentials);
@@ -246,11 +248,9 @@ fn restarts_leave_nothing_behind() {
                         router_process = router(&gateway, &there, 2, &credentials);
                     }
                     2 => {
-                        gateway.switch.kill();
                         gateway.restart_switch();
                     }
                     _ => {
-                        gateway.controller.kill();
                         gateway.restart_controller();
                     }
                 }
@@ -258,7 +258,7 @@ fn restarts_leave_nothing_behind() {
                 talk(&mut stream);
                 let mut others = vec![&client_process, &router_process, &gateway.switch, &gateway.controller];
                 others.remove(what);
-                let takes = || others.iter().map(|process| process.open_files_and_pages()).collect::<Vec<_>>();
+                let takes = || others.iter().map(|process| open_files_and_pages(process)).collect::<Vec<_>>();
                 let Some(took) = &took else {
                     took = Some(takes());
                     continue;

@@ -4,6 +4,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::support::DMUX;
+
 /// The lab's steps, in order.
 const STEPS: [&str; 10] = [
     "start",
@@ -23,7 +25,7 @@ fn steps_of(options: &[&str]) -> Vec<Value> {
     // One at a time, because the switches of a starting lab take all processors from a running one.
     static RUNNING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _alone = RUNNING.lock();
-    let output = Command::new(env!("CARGO_BIN_EXE_dmux")).args(["lab", "--json"]).args(options).output().unwrap();
+    let output = Command::new(DMUX).args(["lab", "--json"]).args(options).output().unwrap();
     let log = String::from_utf8_lossy(&output.stderr);
     let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {log}"));
     let steps = document["steps"].as_array().expect("steps");

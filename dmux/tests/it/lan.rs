@@ -101,7 +101,6 @@ fn learned_stations_survive_restarts_of_controller_and_switch() {
     }
     stations_are(&gateway, 2);
     // The switch must keep its state without new frames, so none is sent until the end.
-    gateway.controller.kill();
     gateway.restart_controller();
     stations_are(&gateway, 2);
     gateway.switch.kill();

@@ -5,10 +5,10 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::endpoints::{create_access_link, operator};
+use crate::endpoints::create_access_link;
 use crate::hosts::{SERVER, connect, router, serve, talk};
 use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, PATIENCE, Process, host_address, wait};
+use crate::support::{DMUX, Gateway, PATIENCE, Process, host_address, wait};
 
 /// Sends a datagram every millisecond, and counts the echoes.
 struct Stream {
@@ -80,8 +80,7 @@ fn goes_by(client: &Process, n: usize, way: &str) {
 
 #[test]
 fn a_client_uses_a_metalink_while_its_lan_has_one() {
-    inside("a_client_uses_a_metalink_while_its_lan_has_one", || {
-        ip("link set lo up");
+    inside(|| {
         let (here, there) = (Host::on(1, "port1"), Host::on(3, "port3"));
         here.plug(2, "port2");
         let gateway = Gateway::start_access_on(&["port1", "port2", "port3"]);
@@ -90,9 +89,9 @@ fn a_client_uses_a_metalink_while_its_lan_has_one() {
         let (server, echo) = (serve(&there), echo(&there));
         create_access_link(&gateway, "60");
         ip("link set port2 down");
-        let mut command = here.command(env!("CARGO_BIN_EXE_dmux"));
+        let mut command = here.command(DMUX);
         command.args(["client", "--interface", "cable2", "--rate", "20M"]);
-        let client = Process::run(gateway.dir.path(), "client", &mut command);
+        let client = Process::spawn(gateway.dir.path(), "client", &command).unwrap();
         let mut stream = connect(&here, server);
         talk(&mut stream);
 
@@ -110,10 +109,8 @@ fn a_client_uses_a_metalink_while_its_lan_has_one() {
 
         ip("link set port2 up");
         goes_by(&client, 3, "metalink");
-        client.terminate();
-        wait("the metalink is given back", || {
-            (operator(&gateway, "get metalinks -o json").trim() == "[]").then_some(())
-        });
+        client.terminate().unwrap();
+        wait("the metalink is given back", || (gateway.run("get metalinks -o json").trim() == "[]").then_some(()));
         drop(router);
     });
 }

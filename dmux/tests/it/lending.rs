@@ -7,13 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::support::{Gateway, Process, free_addresses, host_mac, succeed, wait};
+use crate::support::{Gateway, Process, free_addresses, host_mac, wait};
 use serde_json::Value;
-
-fn operator(gateway: &Gateway, line: &str) -> String {
-    let api = gateway.api.address().to_string();
-    succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>())
-}
 
 /// Current rate of an endpoint's metalink, bit/s, from its last event.
 fn rate(endpoint: &Process) -> Option<u64> {
@@ -55,8 +50,8 @@ impl Drop for Flood {
 #[test]
 fn unused_capacity_is_lent_until_it_is_needed() {
     let mut gateway = Gateway::start_access();
-    operator(&gateway, "access-link put --gateway 1 --name lan --capacity 7M --lend-unused");
-    operator(&gateway, "metanet create --protocol 41 --name video --admit-up-to 7M");
+    gateway.run("access-link put --gateway 1 --name lan --capacity 7M --lend-unused");
+    gateway.run("metanet create --protocol 41 --name video --admit-up-to 7M");
     let user = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     let own = user.local_addr().expect("an address");
     let [to_first, to_second] = free_addresses(2)[..] else { panic!("two addresses") };
@@ -72,16 +67,16 @@ fn unused_capacity_is_lent_until_it_is_needed() {
     let _busy = Flood::start(to_second, &user);
     has(&second, "all that the first leaves", |rate| rate == 7_000_000);
     wait("the switch has it", || {
-        let wide = operator(&gateway, "get metalinks -o wide");
+        let wide = gateway.run("get metalinks -o wide");
         let says = |line: &str| [" 1 Mbit/s ", " 6 Mbit/s ", " 7 Mbit/s "].iter().all(|rate| line.contains(rate));
         wide.lines().any(says).then_some(())
     });
-    let capacity: Value = serde_json::from_str(&operator(&gateway, "get capacity -o json")).expect("JSON");
+    let capacity: Value = serde_json::from_str(&gateway.run("get capacity -o json")).expect("JSON");
     assert_eq!((&capacity[0]["lent"], &capacity[0]["short_promised"]), (&6_000_000.into(), &3_000_000.into()));
 
     // Loans do not count when a claim is checked.
     let claim = format!("metalink claim --gateway 1 --link lan --port 2 --mac {} --protocol 41", host_mac(9));
-    let said = operator(&gateway, &format!("{claim} --rate 1M --lease long"));
+    let said = gateway.run(&format!("{claim} --rate 1M --lease long"));
     assert!(said.contains("1 Mbit/s") && !said.contains("not in the switch"), "{said}");
     has(&second, "what is left", |rate| rate == 6_000_000);
 

@@ -50,5 +50,6 @@ mod sockets;
 mod standby;
 mod support;
 mod switch_flags;
+mod test_networks;
 mod uplinks;
 mod watch;

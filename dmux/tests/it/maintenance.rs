@@ -6,34 +6,24 @@ use dmux_p4rt::ElectionId;
 use dmux_p4rt::client::{Session, Target};
 use serde_json::Value;
 
-use crate::rejoin::Controller;
-use crate::support::{Api, Gateway, Process, free_addresses, host_address, refused, succeed, wait};
-
-/// The files of the gateway program, without their ends.
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../bmv2-configs/gateway");
-
-/// Runs a `dmux` command at a gateway.
-fn does(gateway: &Gateway, line: &str) -> String {
-    succeed(&line.split_whitespace().chain(["--api", &gateway.api.address().to_string()]).collect::<Vec<_>>())
-}
+use crate::support::{Api, Gateway, PROGRAM, controllers, host_address, refused, set_section, succeed, testbed, wait};
 
 #[test]
 fn a_backup_restores_a_lost_cluster() {
     let mut gateway = Gateway::start_access();
     let dir = gateway.dir.path().to_owned();
     let path = |name: &str| dir.join(name).display().to_string();
-    let (backup, config) = (path("backup"), path("controller.toml"));
-    does(&gateway, "metanet create --protocol 41 --name video --admit-up-to 10M");
-    does(&gateway, "group create 198.51.100.20:80/tcp --name web");
-    assert!(does(&gateway, &format!("backup {backup}")).contains("bytes"));
+    let (backup, config) = (path("backup"), path("controller1.toml"));
+    gateway.run("metanet create --protocol 41 --name video --admit-up-to 10M");
+    gateway.run("group create 198.51.100.20:80/tcp --name web");
+    assert!(gateway.run(&format!("backup {backup}")).contains("bytes"));
     // Changes after the backup are lost with the old cluster. The switch keeps running, and has seen later epochs than
     // the backup.
     for _ in 0..3 {
-        gateway.controller.kill();
         gateway.restart_controller();
         gateway.api.synced();
     }
-    does(&gateway, "metanet create --protocol 42 --name late --admit-up-to 10M");
+    gateway.run("metanet create --protocol 42 --name late --admit-up-to 10M");
     refused(&["restore", &backup, "--config", &config], &["in use by another process"]);
     gateway.controller.kill();
     refused(&["restore", &backup, "--config", &config], &["holds a store already"]);
@@ -46,12 +36,12 @@ fn a_backup_restores_a_lost_cluster() {
     assert!(said.contains("--join") && said.contains(&gateway.cluster.to_string()), "{said}");
     gateway.restart_controller();
     gateway.api.synced();
-    wait("the state of the backup is there", || does(&gateway, "get metanets").contains("video").then_some(()));
-    assert!(does(&gateway, "get groups").contains("web"));
-    assert!(!does(&gateway, "get metanets").contains("late"));
+    wait("the state of the backup is there", || gateway.run("get metanets").contains("video").then_some(()));
+    assert!(gateway.run("get groups").contains("web"));
+    assert!(!gateway.run("get metanets").contains("late"));
     // The new cluster accepts changes.
-    does(&gateway, "metanet create --protocol 43 --name after --admit-up-to 10M");
-    assert!(does(&gateway, "get metanets").contains("after"));
+    gateway.run("metanet create --protocol 43 --name after --admit-up-to 10M");
+    assert!(gateway.run("get metanets").contains("after"));
 }
 
 #[test]
@@ -76,26 +66,26 @@ fn a_switch_that_had_a_controller_with_a_later_epoch_is_claimed_again() {
 fn a_dry_run_changes_nothing_and_changes_are_in_the_audit_log() {
     let gateway = Gateway::start_access();
     let link = "access-link put --gateway 1 --name lan --capacity 10M";
-    let tried = does(&gateway, &format!("{link} --dry-run"));
+    let tried = gateway.run(&format!("{link} --dry-run"));
     assert!(
         tried.contains("the cluster would accept it") && tried.contains("the switch of g1 would get 0 entries"),
         "{tried}"
     );
     assert!(tried.contains("\nchange: access link") && tried.contains("10 Mbit/s"), "{tried}");
-    assert!(!does(&gateway, "get capacity -o json").contains("10000000"), "nothing was done");
-    does(&gateway, link);
-    does(&gateway, "metanet create --protocol 41 --name video --admit-up-to 10M");
+    assert!(!gateway.run("get capacity -o json").contains("10000000"), "nothing was done");
+    gateway.run(link);
+    gateway.run("metanet create --protocol 41 --name video --admit-up-to 10M");
     let claim = "metalink claim --gateway 1 --link lan --port 1 --mac 02:00:00:00:01:01 --protocol 41 --lease long";
-    let tried = does(&gateway, &format!("{claim} --rate 5M --dry-run"));
+    let tried = gateway.run(&format!("{claim} --rate 5M --dry-run"));
     assert!(tried.contains("\n  + metalink_rx"), "{tried}");
     let api = gateway.api.address().to_string();
     let too_much = format!("{claim} --rate 11M --dry-run --api {api}");
     refused(&too_much.split_whitespace().collect::<Vec<_>>(), &["would fit"]);
     refused(&["node", "remove", "1", "--dry-run", "--api", &api], &["has no dry run"]);
-    does(&gateway, &format!("{claim} --rate 5M"));
+    gateway.run(&format!("{claim} --rate 5M"));
     refused(&["node", "remove", "1", "--api", &api], &["last voter"]);
 
-    let changes = does(&gateway, "get changes -o wide");
+    let changes = gateway.run("get changes -o wide");
     let calls: Vec<_> = changes.lines().skip(1).filter_map(|line| line.split_whitespace().nth(3)).collect();
     assert_eq!(calls, ["RemoveNode", "ClaimMetalink", "PutMetanet", "PutAccessLink"], "{changes}");
     assert!(changes.contains("refused: ") && changes.contains("node 1") && changes.contains("video"), "{changes}");
@@ -104,9 +94,9 @@ fn a_dry_run_changes_nothing_and_changes_are_in_the_audit_log() {
 #[test]
 fn a_switch_is_compared_with_its_plan_and_its_ports_are_shown() {
     let mut gateway = Gateway::start_access();
-    assert!(does(&gateway, "switch validate").contains("matches the plan"));
-    assert!(does(&gateway, "switch sync --gateway 1").contains("matches the plan"));
-    let ports = does(&gateway, "get ports -o wide");
+    assert!(gateway.run("switch validate").contains("matches the plan"));
+    assert!(gateway.run("switch sync --gateway 1").contains("matches the plan"));
+    let ports = gateway.run("get ports -o wide");
     let second: Vec<_> = ports.lines().nth(2).unwrap().split_whitespace().collect();
     assert_eq!(second[..4], ["1", "2", "access", "up"], "{ports}");
     gateway.switch.kill();
@@ -114,39 +104,38 @@ fn a_switch_is_compared_with_its_plan_and_its_ports_are_shown() {
     wait("the controller has noticed", || gateway.api.switch().filter(|switch| switch.state == "disconnected"));
     refused(&["switch", "validate", "--api", &api], &["the switch is not connected"]);
     refused(&["switch", "validate", "--gateway", "9", "--api", &api], &["no gateway 9"]);
-    assert!(does(&gateway, "get ports").contains("unknown"));
+    assert!(gateway.run("get ports").contains("unknown"));
 }
 
 #[test]
 fn a_switch_elsewhere_is_reached_by_mutual_tls() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, testbed) = testbed();
     let dir = folder.path();
     let path = |name: &str| dir.join(name).display().to_string();
     let authority = path("machines");
-    for authority in [&path("authority"), &authority] {
-        succeed(&["ca", "init", "--out", authority]);
-    }
+    succeed(&["ca", "init", "--out", &authority]);
     succeed(&["ca", "switch", "--ca", &authority, "--name", "s1", "--out", &path("switch")]);
     succeed(&["ca", "controller", "--ca", &authority, "--name", "c1", "--out", &path("own")]);
-    let free = free_addresses(4);
-    let controller = Controller { node: 1, gateway: 1, raft: free[0], api: free[1] };
-    controller.configure(dir, &format!("1 = \"{}\"", free[0]), free[2]);
-    let port = format!("1@udp:127.0.0.1:0>{}", free[3]);
-    let arguments = ["switch", "--p4runtime", &free[2].to_string(), "--port", &port];
+    let [mut controller] = controllers(1);
+    controller.switch.add_port(1, &dmux_lab::free_link().unwrap());
     let tls = ["switch.crt", "switch.key", "ca.crt"].map(|file| path(&format!("switch/{file}")));
-    let tls = ["--tls-cert", &tls[0], "--tls-key", &tls[1], "--tls-ca", &tls[2]];
-    let arguments: Vec<String> = arguments.iter().chain(&tls).map(|&argument| argument.to_owned()).collect();
-    let mut switch = Process::start(dir, "switch", &arguments);
-    let file = dir.join("c1.toml");
-    let config = std::fs::read_to_string(&file).unwrap();
+    controller.switch.add_options(&["--tls-cert", &tls[0], "--tls-key", &tls[1], "--tls-ca", &tls[2]]);
+    let mut switch = testbed.start_switch("switch", &controller.switch).unwrap();
+    let file = testbed.write_config(&controller).unwrap();
     // The switch refuses a controller without a certificate.
-    let check = || succeed(&["controller", "--check", &file.display().to_string()]);
+    let check = || succeed(&["controller", "--check", &file]);
     assert!(check().contains("the switch does not answer"));
-    let tls = "[switch.tls]\ncert = \"own/controller.crt\"\nkey = \"own/controller.key\"\nca = \"own/ca.crt\"\nname = \"switches.dmux\"\n";
-    std::fs::write(&file, config.replace("[cluster]", &format!("{tls}[cluster]"))).unwrap();
+    let tls = [
+        ("cert", "own/controller.crt"),
+        ("key", "own/controller.key"),
+        ("ca", "own/ca.crt"),
+        ("name", "switches.dmux"),
+    ];
+    set_section(&mut controller, "switch.tls", &tls);
+    testbed.write_config(&controller).unwrap();
     wait("the switch answers", || (!check().contains("the switch does not answer")).then_some(()));
-    let running = controller.start(dir, &["--bootstrap"]);
-    let api = Api::new(free[1]);
+    let running = testbed.start_controller(&controller, &["--bootstrap"]).unwrap();
+    let api = Api::new(controller.api);
     api.synced();
 
     // Switch and controller get certificates of another CA while they run.
@@ -162,7 +151,7 @@ fn a_switch_elsewhere_is_reached_by_mutual_tls() {
     assert!(!check().contains("the switch does not answer"), "it shows the new ones");
     switch.kill();
     wait("the controller has noticed", || api.switch().filter(|switch| switch.state == "disconnected"));
-    let _switch = Process::start(dir, "switch-again", &arguments);
+    switch.restart().unwrap();
     api.synced();
 }
 
@@ -203,16 +192,16 @@ fn write_earlier_program(prefix: &Path) {
 fn a_switch_keeps_its_entries_when_the_program_of_another_release_is_loaded() {
     let mut gateway = Gateway::start(1);
     let dir = gateway.dir.path().to_owned();
-    let (config, earlier) = (dir.join("controller.toml"), dir.join("earlier"));
+    let (config, earlier) = (dir.join("controller1.toml"), dir.join("earlier"));
     let current = std::fs::read_to_string(&config).unwrap();
     write_earlier_program(&earlier);
     let with_earlier = current.replace(PROGRAM, &earlier.display().to_string());
     assert_ne!(with_earlier, current);
 
-    does(&gateway, "group create 198.51.100.20:80/tcp --name web");
+    gateway.run("group create 198.51.100.20:80/tcp --name web");
     let (server, api) = (format!("{}:80", host_address(1)), gateway.api.address().to_string());
     let join = ["member", "--group", "198.51.100.20:80/tcp", "--server", &server, "--no-health-check", "--api", &api];
-    let _member = Process::start(&dir, "member", &join.map(String::from));
+    let _member = gateway.spawn("member", &join);
     let has_member = |gateway: &Gateway| {
         let tables = gateway.api.switch().map(|switch| switch.tables).unwrap_or_default();
         tables.iter().any(|table| table.table == "member" && table.entries == 1).then_some(())

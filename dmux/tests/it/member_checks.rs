@@ -17,8 +17,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::TcpListenerStream;
 
 use crate::hosts::talk;
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, PATIENCE, Process, host_address, refused, succeed, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, PATIENCE, Process, host_address, refused, succeed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
@@ -40,9 +40,9 @@ fn member(gateway: &Gateway, host: &Host, port: u16, group: &str, more: &[&str])
         let certify = ["ca", "member", "--ca", &authority, "--group", group, "--address", &address, "--name", "s"];
         succeed(&[&certify[..], &["--out", &credentials]].concat());
     }
-    let mut command = host.command(env!("CARGO_BIN_EXE_dmux"));
+    let mut command = host.command(DMUX);
     command.args(["member", "--group", group, "--server", &server_address(port), "--credentials", &credentials]);
-    Process::run(gateway.dir.path(), &format!("member{port}"), command.args(more))
+    Process::spawn(gateway.dir.path(), &format!("member{port}"), command.args(more)).unwrap()
 }
 
 /// Waits until a member has logged this number of lines, of which the last contains the text.
@@ -99,8 +99,7 @@ fn connect(host: &Host) -> Option<(TcpStream, u16)> {
 
 #[test]
 fn connections_continue_when_their_server_stops_listening() {
-    inside("connections_continue_when_their_server_stops_listening", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let api = gateway.api.address().to_string();
@@ -130,8 +129,7 @@ fn connections_continue_when_their_server_stops_listening() {
 
 #[test]
 fn a_udp_server_leaves_when_nothing_listens_on_its_port() {
-    inside("a_udp_server_leaves_when_nothing_listens_on_its_port", || {
-        ip("link set lo up");
+    inside(|| {
         let server = Host::on(1, "port1");
         let gateway = Gateway::start_on(&["port1"], 1);
         let api = gateway.api.address().to_string();
@@ -156,8 +154,7 @@ fn a_udp_server_leaves_when_nothing_listens_on_its_port() {
 
 #[test]
 fn an_http_status_or_a_script_decides() {
-    inside("an_http_status_or_a_script_decides", || {
-        ip("link set lo up");
+    inside(|| {
         let server = Host::on(1, "port1");
         let gateway = Gateway::start_on(&["port1"], 1);
         succeed(&["group", "create", WEB, "--name", "web", "--api", &gateway.api.address().to_string()]);
@@ -182,8 +179,8 @@ fn an_http_status_or_a_script_decides() {
         wait_for_line(&by_http, 2, "is a member of");
         status.store(204, Ordering::Relaxed);
         wait_for_line(&by_http, 3, "keeps its connections, because it answers GET /up with status 204");
-        by_http.terminate();
-        assert!(by_http.ended());
+        by_http.terminate().unwrap();
+        assert!(by_http.succeeds().unwrap());
 
         let healthy = gateway.dir.path().join("healthy");
         let script = gateway.dir.path().join("check.sh").display().to_string();
@@ -205,8 +202,7 @@ fn an_http_status_or_a_script_decides() {
 
 #[test]
 fn a_check_by_https_accepts_any_certificate() {
-    inside("a_check_by_https_accepts_any_certificate", || {
-        ip("link set lo up");
+    inside(|| {
         let server = Host::on(1, "port1");
         let gateway = Gateway::start_on(&["port1"], 1);
         succeed(&["group", "create", WEB, "--name", "web", "--api", &gateway.api.address().to_string()]);
@@ -255,8 +251,7 @@ fn a_check_that_cannot_work_is_refused_at_the_start() {
 #[ignore = "needs nginx"]
 fn nginx_finishes_its_downloads_when_it_quits() {
     const LENGTH: usize = 2_000_000;
-    inside("nginx_finishes_its_downloads_when_it_quits", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         succeed(&["group", "create", WEB, "--name", "web", "--api", &gateway.api.address().to_string()]);
@@ -272,7 +267,7 @@ fn nginx_finishes_its_downloads_when_it_quits() {
         let file = gateway.dir.path().join("nginx.conf");
         std::fs::write(&file, config).expect("written");
         let mut command = first.command("nginx");
-        let mut nginx = Process::run(gateway.dir.path(), "nginx", command.arg("-c").arg(&file));
+        let mut nginx = Process::spawn(gateway.dir.path(), "nginx", command.arg("-c").arg(&file)).unwrap();
         let leaving = member(&gateway, &first, 2, WEB, &[]);
         wait_for_line(&leaving, 1, "is a member of");
         let mut download = here.run(|| {
@@ -285,11 +280,11 @@ fn nginx_finishes_its_downloads_when_it_quits() {
         let _other = Echo::start(&second, 3);
         let staying = member(&gateway, &second, 3, WEB, &[]);
         wait_for_line(&staying, 1, "is a member of");
-        nginx.signal(libc::SIGQUIT);
+        nginx.signal(libc::SIGQUIT).unwrap();
         wait_for_line(&leaving, 2, "keeps its connections, because nothing listens on");
         let mut rest = Vec::new();
         download.read_to_end(&mut rest).expect("the rest");
         assert!(rest.len() > LENGTH - 1000, "only {} bytes", rest.len());
-        assert!(nginx.ended());
+        assert!(nginx.succeeds().unwrap());
     });
 }

@@ -8,8 +8,8 @@ use dmux_api::v1::event::What;
 use serde_json::Value;
 
 use crate::hosts::talk;
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{GATEWAY, Gateway, Process, host_address, prometheus, refused, succeed, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{GATEWAY, Gateway, Process, get, host_address, prometheus, refused, succeed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
@@ -44,7 +44,7 @@ fn server(port: u16) -> String {
 fn join(gateway: &Gateway, port: u16, name: &str) -> Process {
     let (server, api) = (server(port), gateway.api.address().to_string());
     let arguments = ["member", "--group", WEB, "--server", &server, "--no-health-check", "--api", &api];
-    let process = Process::start(gateway.dir.path(), name, &arguments.map(String::from));
+    let process = gateway.spawn(name, &arguments);
     wait("it is a member", || process.log().contains("is a member of").then_some(()));
     process
 }
@@ -70,8 +70,7 @@ fn served_by(client: &Host) -> Vec<u16> {
 
 #[test]
 fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
-    inside("a_drained_member_keeps_its_connections_and_gets_no_new_ones", || {
-        ip("link set lo up");
+    inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         here.ip(&format!("route replace {} via {GATEWAY}", GROUP.ip()));
         let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
@@ -82,9 +81,7 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
         let mut events = gateway.api.watch();
         let mut first_member = join(&gateway, 2, "first");
         let _second_member = join(&gateway, 3, "second");
-        let members = || -> Value {
-            serde_json::from_str(&succeed(&["get", "members", "-o", "json", "--api", &api])).expect("JSON")
-        };
+        let members = || -> Value { get(&api, "members") };
         let operate = |command: &[&str]| succeed(&[&["member"], command, &["--api", &api]].concat());
         wait("both servers get connections", || (served_by(&here) == [2, 3]).then_some(()));
         let mut old = wait("a connection to the first server", || {
@@ -106,7 +103,6 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
         assert_eq!(drained, (server(2), "serving".into()));
 
         // It outlasts the controller and `dmux member`, and so do the connections.
-        gateway.controller.kill();
         gateway.restart_controller();
         gateway.api.synced();
         talk(&mut old);

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener};
 
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, Process, host_address, refused, succeed, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, Process, host_address, refused, succeed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 /// The gateway's own address, and one that no gateway has.
@@ -15,8 +15,7 @@ print(socket.create_connection(('198.51.100.20', 80), 2).getsockopt(socket.IPPRO
 
 #[test]
 fn a_server_joins_at_each_gateway_that_answers() {
-    inside("a_server_joins_at_each_gateway_that_answers", || {
-        ip("link set lo up");
+    inside(|| {
         let [client, server] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
         let api = gateway.api.address().to_string();
@@ -31,10 +30,10 @@ fn a_server_joins_at_each_gateway_that_answers() {
                 listener.incoming().flatten().for_each(|mut client| drop(client.write_all(b"x")))
             });
         });
-        let mut command = server.command(env!("CARGO_BIN_EXE_dmux"));
+        let mut command = server.command(DMUX);
         command.args(["member", "--group", WEB, "--server", &format!("{address}:80"), "--credentials", &credentials]);
         command.args(["--direct", "--registration", REGISTRATIONS]);
-        let mut member = Process::run(gateway.dir.path(), "both", &mut command);
+        let mut member = Process::spawn(gateway.dir.path(), "both", &command).unwrap();
         for line in [
             "203.0.113.2:80 is a member of 198.51.100.20:80/tcp at 192.0.2.1:51700",
             "203.0.113.2:80 is not a member of 198.51.100.20:80/tcp at 192.0.2.77:51700: no gateway answers",
@@ -55,8 +54,8 @@ fn a_server_joins_at_each_gateway_that_answers() {
         for arguments in [&create, &try_out] {
             refused(arguments, &["203.0.113.0/29 contains server 203.0.113.2:80 of 198.51.100.20:80/tcp"]);
         }
-        member.terminate();
-        assert!(member.ended());
+        member.terminate().unwrap();
+        assert!(member.succeeds().unwrap());
         assert_eq!(succeed(&["get", "members", "-o", "json", "--api", &api]).trim(), "[]");
         succeed(&try_out);
     });

@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use crate::support::{GATEWAY_MAC, Gateway, host_address, host_mac, prometheus, refused, succeed, wait};
+use crate::support::{GATEWAY_MAC, Gateway, host_address, host_mac, prometheus, refused, run_at, wait};
 use dmux_wire::ipv6::Echo;
 use dmux_wire::{Ethernet, MacAddr, Substrate, Vlan, ethernet};
 
@@ -38,7 +38,7 @@ struct Operator<'a>(&'a Gateway);
 impl Operator<'_> {
     fn does(&self, line: &str) -> String {
         let api = self.0.api.address().to_string();
-        succeed(&line.split_whitespace().chain(["--api", &api]).collect::<Vec<_>>())
+        run_at(&api, line)
     }
 
     fn may_not(&self, line: &str, words: &[&str]) {
@@ -108,7 +108,6 @@ fn the_switch_forwards_only_frames_of_claimed_metalinks() {
     operator.dropped(1, &metaframe(host_mac(1), VID, 1, &echo(false, 5)), "unknown_endpoint");
     operator.answers(2, 2, 6);
     // A restarted controller changes nothing, and programs an empty switch again.
-    gateway.controller.kill();
     gateway.restart_controller();
     gateway.api.synced();
     Operator(&gateway).answers(2, 2, 7);

@@ -43,8 +43,7 @@ fn ping(address: Ipv4Addr) {
 
 #[test]
 fn a_gateway_is_found_pinged_and_used_while_its_controller_is_down() {
-    inside("a_gateway_is_found_pinged_and_used_while_its_controller_is_down", || {
-        ip("link set lo up");
+    inside(|| {
         ip(&format!("link add host address {} type veth peer name port", host_mac(1)));
         ip(&format!("address add {}/32 dev host", host_address(1)));
         ip("link set host up");

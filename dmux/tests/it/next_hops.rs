@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dmux_wire::checksum::Sum;
 
-use crate::support::namespace::{Host, inside, ip};
+use crate::support::namespace::{Host, inside};
 use crate::support::{Gateway, host_address, host_mac, succeed, wait};
 
 /// An address behind the routers of ports 2 and 3.
@@ -50,7 +50,7 @@ pub fn answered(socket: &UdpSocket) -> Duration {
 /// Replaces the MAC addresses of next hops in a gateway's file by the addresses of the hosts.
 fn by_address(gateway: &mut Gateway, edit: impl FnOnce(String) -> String) {
     gateway.controller.kill();
-    let file = gateway.dir.path().join("controller.toml");
+    let file = gateway.dir.path().join("controller1.toml");
     let mut config = std::fs::read_to_string(&file).expect("a configuration");
     for port in 1..=3 {
         let mac = format!("mac = \"{}\"", host_mac(port));
@@ -64,8 +64,7 @@ fn by_address(gateway: &mut Gateway, edit: impl FnOnce(String) -> String) {
 
 #[test]
 fn a_router_may_be_replaced_or_fall_silent() {
-    inside("a_router_may_be_replaced_or_fall_silent", || {
-        ip("link set lo up");
+    inside(|| {
         let hosts = [Host::on(1, "port1"), Host::on(2, "port2"), Host::on(3, "port3")];
         let [client, first, second] = &hosts;
         for router in [first, second] {

@@ -6,8 +6,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, PKCS_ED25519};
 use serde_json::Value;
 
-use crate::rejoin::Controller;
-use crate::support::{free_addresses, refused, succeed, wait};
+use crate::support::{DMUX, controllers, get, refused, succeed, testbed, wait};
 
 /// A CA certificate that was issued for a year and expires in this number of days.
 fn ends_in(days: u64) -> String {
@@ -22,25 +21,16 @@ fn ends_in(days: u64) -> String {
 
 #[test]
 fn a_node_joins_loses_its_vote_and_leaves_with_its_gateway() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, testbed) = testbed();
     let dir = folder.path();
-    succeed(&["ca", "init", "--out", dir.join("authority").to_str().unwrap()]);
     std::fs::write(dir.join("authority/ca.crt"), ends_in(19)).unwrap();
-    let free = free_addresses(9);
-    let all: Vec<_> = (1..=4)
-        .map(|id: u16| {
-            let at = usize::from(id - 1) * 2;
-            Controller { node: id.into(), gateway: id, raft: free[at], api: free[at + 1] }
-        })
-        .collect();
-    let members: Vec<_> = all[..3].iter().map(|c| format!("{} = \"{}\"", c.node, c.raft)).collect();
-    all.iter().for_each(|c| c.configure(dir, &members.join(", "), free[8]));
-    let _first: Vec<_> = all[..3].iter().map(|c| c.start(dir, &["--bootstrap"])).collect();
+    let all = controllers::<4>(3);
+    let _first: Vec<_> = all[..3].iter().map(|c| testbed.start_controller(c, &["--bootstrap"]).unwrap()).collect();
     let apis: Vec<_> = all.iter().map(|c| c.api.to_string()).collect();
 
     // All controllers return the same list.
     let nodes = |api: &str| -> Vec<(u64, String, bool)> {
-        let shown: Value = serde_json::from_str(&succeed(&["get", "nodes", "-o", "json", "--api", api])).expect("JSON");
+        let shown: Value = get(api, "nodes");
         let node = |node: &Value| {
             let role = node["role"].as_str().expect("a role");
             let role = if role == "leader" { "follower" } else { role };
@@ -56,11 +46,11 @@ fn a_node_joins_loses_its_vote_and_leaves_with_its_gateway() {
     };
     let first = [1, 2, 3].map(|id| (id, "follower", true));
     wait("there is a leader", || {
-        let shown = Command::new(env!("CARGO_BIN_EXE_dmux")).args(["get", "nodes", "--api", &apis[0]]).output();
+        let shown = Command::new(DMUX).args(["get", "nodes", "--api", &apis[0]]).output();
         shown.is_ok_and(|shown| String::from_utf8_lossy(&shown.stdout).contains("leader")).then_some(())
     });
     are(&first);
-    let mut fourth = all[3].start(dir, &["--join", &all[0].raft.to_string()]);
+    let mut fourth = testbed.start_controller(&all[3], &["--join", &all[0].raft.to_string()]).unwrap();
     are(&[&first[..], &[(4, "follower", true)]].concat());
     for (api, what, role) in [(&apis[1], "demote", "learner"), (&apis[2], "promote", "follower")] {
         succeed(&["node", what, "4", "--api", api]);
@@ -76,7 +66,7 @@ fn a_node_joins_loses_its_vote_and_leaves_with_its_gateway() {
     // The same for warnings about certificates.
     let ends = |node| format!("node {node}: authority: ");
     let said = wait("all four controllers tell of their certificates", || {
-        let shown = Command::new(env!("CARGO_BIN_EXE_dmux")).args(["get", "nodes", "--api", &apis[2]]).output();
+        let shown = Command::new(DMUX).args(["get", "nodes", "--api", &apis[2]]).output();
         let said = String::from_utf8_lossy(&shown.ok()?.stderr).into_owned();
         (1..=4).all(|node| said.contains(&ends(node))).then_some(said)
     });

@@ -4,20 +4,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::rejoin::Controller;
-use crate::support::namespace::{inside, ip};
-use crate::support::{Gateway, free_addresses, refused, succeed, wait};
+use crate::support::namespace::inside;
+use crate::support::{DMUX, Gateway, controllers, get, refused, run_at, testbed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
-
-/// Runs a `dmux` command at a controller.
-fn does(api: &str, line: &str) -> String {
-    succeed(&line.split_whitespace().chain(["--api", api]).collect::<Vec<_>>())
-}
-
-fn get(api: &str, resource: &str) -> Value {
-    serde_json::from_str(&does(api, &format!("get {resource} -o json"))).expect("JSON")
-}
 
 #[test]
 fn changes_at_different_controllers_are_all_kept() {
@@ -28,20 +18,20 @@ fn changes_at_different_controllers_are_all_kept() {
         [41, 42, 43, 44, 45].map(|id| format!("config set --protocol {id} --policy weighted --margin-ms 3"));
     std::thread::scope(|scope| {
         for (line, api) in protocols.iter().zip(apis.iter().cycle()) {
-            scope.spawn(move || does(api, line));
+            scope.spawn(move || run_at(api, line));
         }
     });
     // Consecutive changes at different controllers.
     for (id, api) in (46..76).zip(apis.iter().cycle()) {
-        does(api, &format!("config set --protocol {id} --policy weighted"));
+        run_at(api, &format!("config set --protocol {id} --policy weighted"));
     }
-    let config: Value = serde_json::from_str(&does(&apis[2], "config get --json")).expect("JSON");
+    let config: Value = serde_json::from_str(&run_at(&apis[2], "config get --json")).expect("JSON");
     assert_eq!(config["protocols"].as_array().map(Vec::len), Some(35), "{config}");
     for (port, api) in (1..=30).zip(apis.iter().cycle()) {
         let group = format!("198.51.100.20:{port}/tcp");
         let next = &apis[(port + 1) % apis.len()];
-        does(api, &format!("group create {group} --name web --policy weighted"));
-        does(next, &format!("group create {group} --name web --margin-ms 77"));
+        run_at(api, &format!("group create {group} --name web --policy weighted"));
+        run_at(next, &format!("group create {group} --name web --margin-ms 77"));
     }
     let groups = wait("the controller has all groups", || {
         let groups = get(&apis[0], "groups").as_array()?.clone();
@@ -54,29 +44,29 @@ fn changes_at_different_controllers_are_all_kept() {
 fn creating_an_object_again_keeps_omitted_values() {
     let gateway = Gateway::start_access();
     let api = gateway.api.address().to_string();
-    does(&api, &format!("group create {WEB} --name web --policy weighted --within-ms 50"));
-    does(&api, &format!("group create {WEB} --name web --margin-ms 7"));
+    run_at(&api, &format!("group create {WEB} --name web --policy weighted --within-ms 50"));
+    run_at(&api, &format!("group create {WEB} --name web --margin-ms 7"));
     let group = &get(&api, "groups")[0]["policy"];
     assert_eq!((&group["by"], &group["margin_ms"], &group["within_ms"]), (&"weighted".into(), &7.into(), &50.into()));
 
     let metanet = "metanet create --protocol 41 --name video";
-    does(&api, &format!("{metanet} --admit-up-to 10M --deny 02:00:00:00:01:09 --multipoint"));
-    let said = does(&api, &format!("{metanet} --admit-up-to 20M"));
+    run_at(&api, &format!("{metanet} --admit-up-to 10M --deny 02:00:00:00:01:09 --multipoint"));
+    let said = run_at(&api, &format!("{metanet} --admit-up-to 20M"));
     assert!(said.contains("20 Mbit/s") && said.contains("never 02:00:00:00:01:09"), "{said}");
     let known = &get(&api, "metanets")[0];
     assert_eq!((&known["deny"][0], &known["multipoint"]), (&"02:00:00:00:01:09".into(), &true.into()), "{known}");
-    does(&api, &format!("{metanet} --admit-up-to 20M --deny none --multipoint=no"));
+    run_at(&api, &format!("{metanet} --admit-up-to 20M --deny none --multipoint=no"));
     let known = &get(&api, "metanets")[0];
     assert_eq!((known["deny"].as_array().map(Vec::len), &known["multipoint"]), (Some(0), &false.into()), "{known}");
 
     let link = "access-link put --gateway 1 --name lan";
-    does(&api, &format!("{link} --capacity 100M --endpoint-maximum 60M --short-lease 5 --authenticate"));
-    let said = does(&api, &format!("{link} --capacity 50M"));
+    run_at(&api, &format!("{link} --capacity 100M --endpoint-maximum 60M --short-lease 5 --authenticate"));
+    let said = run_at(&api, &format!("{link} --capacity 50M"));
     assert!(said.contains("50 Mbit/s") && said.contains("certificates only"), "{said}");
     let known = &get(&api, "capacity")[0];
     let kept = (&known["endpoint_maximum"], &known["short_lease_ms"], &known["authenticate"]);
     assert_eq!(kept, (&50_000_000.into(), &5000.into(), &true.into()), "{known}");
-    does(&api, &format!("{link} --capacity 50M --authenticate=no"));
+    run_at(&api, &format!("{link} --capacity 50M --authenticate=no"));
     assert_eq!(get(&api, "capacity")[0]["authenticate"], false);
 }
 
@@ -87,9 +77,9 @@ fn the_history_contains_old_and_new_values() {
     let _router = gateway.named_router(1, "r", 7);
     wait("the router is registered", || (!gateway.api.routers()?.is_empty()).then_some(()));
     let drain = "drain --router 203.0.113.1:4000 --protocol 41";
-    does(&api, drain);
-    does(&api, &format!("{drain} --undo"));
-    does(&api, "config set --protocol 41 --policy weighted");
+    run_at(&api, drain);
+    run_at(&api, &format!("{drain} --undo"));
+    run_at(&api, "config set --protocol 41 --policy weighted");
     refused(&["group", "delete", WEB, "--api", &api], &["group"]);
     let changes = get(&api, "changes");
     let described: Vec<_> =
@@ -100,25 +90,20 @@ fn the_history_contains_old_and_new_values() {
     assert_eq!(described[2..], drains);
     // Refused, because the group does not exist.
     assert_eq!(described[0], format!("group {WEB}: deleted"));
-    assert!(does(&api, "get changes").contains(&drains[0]));
+    assert!(run_at(&api, "get changes").contains(&drains[0]));
 }
 
 /// As in cron jobs and systemd units.
 #[test]
 fn commands_without_a_home_folder_ask_the_controller_of_this_machine() {
-    inside("commands_without_a_home_folder_ask_the_controller_of_this_machine", || {
-        ip("link set lo up");
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path();
-        succeed(&["ca", "init", "--out", dir.join("authority").to_str().unwrap()]);
-        let free = free_addresses(2);
+    inside(|| {
+        let (_folder, testbed) = testbed();
+        let [mut controller] = controllers(1);
         // The port is free, because the test has its own network namespace.
-        let api = "127.0.0.1:51710".parse().unwrap();
-        let controller = Controller { node: 1, gateway: 1, raft: free[0], api };
-        controller.configure(dir, &format!("1 = \"{}\"", free[0]), free[1]);
-        let _running = controller.start(dir, &["--bootstrap"]);
+        controller.set("api.listen", "127.0.0.1:51710");
+        let _running = testbed.start_controller(&controller, &["--bootstrap"]).unwrap();
         let dmux = |home: Option<&str>, more: &[(&str, &str)]| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_dmux"));
+            let mut command = Command::new(DMUX);
             command.args(["get", "nodes"]).env_clear().envs(more.iter().copied());
             let output = command.envs(home.map(|home| ("HOME", home))).output().expect("dmux runs");
             let said = [output.stdout, output.stderr].concat();

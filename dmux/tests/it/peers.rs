@@ -21,7 +21,7 @@ fn search(dir: &Path, name: &str, group: &UdpSocket, own: SocketAddr) -> Process
     // Shells start background jobs with SIGINT ignored, which all their children inherit.
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", "python3"]).arg(&file).args([&group_address, &own.to_string(), "1"]);
-    let process = Process::run(dir, name, &mut command);
+    let process = Process::spawn(dir, name, &command).unwrap();
     wait("a question to the group", || group.recv_from(&mut [0; 100]).ok());
     process
 }
@@ -45,10 +45,10 @@ fn a_peer_answers_after_its_search_and_ends_with_an_interrupt() {
         Some(answer[..length].to_vec())
     });
     assert_eq!(answer, addresses[0].to_string().into_bytes());
-    peer.signal(libc::SIGINT);
-    assert!(!peer.ended(), "interrupted");
+    peer.signal(libc::SIGINT).unwrap();
+    assert!(!peer.succeeds().unwrap(), "interrupted");
 
     let mut searching = search(dir.path(), "searching", &socket(), addresses[1]);
-    searching.signal(libc::SIGINT);
-    assert!(!searching.ended(), "interrupted");
+    searching.signal(libc::SIGINT).unwrap();
+    assert!(!searching.succeeds().unwrap(), "interrupted");
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use dmux_host::router::WAY_LEN;
 
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, PATIENCE, Process, free_addresses, host_address, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, PATIENCE, Process, free_addresses, host_address, wait};
 
 fn program(name: &str) -> String {
     program_on(include_str!("../../../docs/protocols.md"), name)
@@ -24,8 +24,7 @@ pub fn program_on(page: &str, name: &str) -> String {
 
 #[test]
 fn a_protocol_of_ones_own_gets_from_host_to_host() {
-    inside("a_protocol_of_ones_own_gets_from_host_to_host", || {
-        ip("link set lo up");
+    inside(|| {
         let [alice, bob, there] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let dir = gateway.dir.path().to_owned();
@@ -36,20 +35,25 @@ fn a_protocol_of_ones_own_gets_from_host_to_host() {
             command.arg(file).args(arguments);
             (command, format!("{name}{}", arguments.concat()))
         };
-        let run = |(mut command, name): (Command, String)| Process::run(&dir, &name, &mut command);
+        let run = |(command, name): (Command, String)| Process::spawn(&dir, &name, &command).unwrap();
 
         let router = run(python(&there, "router.py", &program("router.py"), &[]));
         let (credentials, own) = (gateway.certify("r", 7, host_address(3)), host_address(3).to_string());
-        let mut command = there.command(env!("CARGO_BIN_EXE_dmux"));
+        let mut command = there.command(DMUX);
         command.args(["router", "--protocol", "253", "--provider", "7", "--address", &own]);
-        let adaptor =
-            Process::run(&dir, "adaptor", command.args(["--credentials", &credentials, "--socket", "127.0.0.1:6000"]));
+        let adaptor = Process::spawn(
+            &dir,
+            "adaptor",
+            command.args(["--credentials", &credentials, "--socket", "127.0.0.1:6000"]),
+        )
+        .unwrap();
         let host = program("host.py");
         let mut waits = run(python(&bob, "host.py", &host, &["bob"]));
         // This host uses `dmux client` for the tunnel.
-        let mut command = alice.command(env!("CARGO_BIN_EXE_dmux"));
+        let mut command = alice.command(DMUX);
         let client =
-            Process::run(&dir, "client", command.args(["client", "--protocol", "253", "--socket", "127.0.0.1:6001"]));
+            Process::spawn(&dir, "client", command.args(["client", "--protocol", "253", "--socket", "127.0.0.1:6001"]))
+                .unwrap();
         let mut without = host;
         for (with, instead) in [
             (r#"("198.51.100.1", 51700)"#, r#"("127.0.0.1", 6001)"#),
@@ -62,7 +66,7 @@ fn a_protocol_of_ones_own_gets_from_host_to_host() {
         let mut says = run(python(&alice, "alice.py", &without, &["alice", "bob", "hello"]));
         wait("bob receives alice's message", || waits.log().contains("alice: hello").then_some(()));
         wait("alice receives bob's answer", || says.log().contains("bob: heard").then_some(()));
-        assert!(waits.ended() && says.ended());
+        assert!(waits.succeeds().unwrap() && says.succeeds().unwrap());
         drop((adaptor, router, client));
     });
 }
@@ -76,7 +80,7 @@ fn the_programs_ignore_datagrams_that_are_no_text() {
         let (file, source) = (dir.path().join(name), program(name));
         assert!(source.contains(before), "{before}");
         fs::write(&file, source.replace(before, after)).expect("written");
-        Process::run(dir.path(), name, Command::new("python3").arg(file).arg("bob"))
+        Process::spawn(dir.path(), name, Command::new("python3").arg(file).arg("bob")).unwrap()
     };
     let others = [&b"\xff\xfe"[..], b"", b"two\nfields"];
     let mut buffer = [0; 2000];
@@ -90,7 +94,7 @@ fn the_programs_ignore_datagrams_that_are_no_text() {
         service.send_to(&[&[0; 8][..], packet].concat(), from).expect("sent");
     }
     wait("the host receives the message", || host.log().contains("alice: hello").then_some(()));
-    assert!(host.ended());
+    assert!(host.succeeds().unwrap());
 
     let adaptor = free_addresses(1)[0];
     let router = start("router.py", "6000", &adaptor.port().to_string());
@@ -132,19 +136,19 @@ fn mirror(host: &Host) -> SocketAddr {
 
 #[test]
 fn a_protocol_may_have_packets_as_the_kernel_makes_them() {
-    inside("a_protocol_may_have_packets_as_the_kernel_makes_them", || {
-        ip("link set lo up");
+    inside(|| {
         let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
         let gateway = Gateway::start_on(&["port1", "port2"], 2);
-        let (dir, dmux) = (gateway.dir.path(), env!("CARGO_BIN_EXE_dmux"));
+        let (dir, dmux) = (gateway.dir.path(), DMUX);
         let (credentials, own, program) =
             (gateway.certify("r", 7, host_address(2)), host_address(2).to_string(), mirror(&there).to_string());
         let mut router = there.command(dmux);
         router.args(["router", "--protocol", "253", "--provider", "7", "--address", &own]);
-        let router = Process::run(dir, "router", router.args(["--credentials", &credentials, "--socket", &program]));
+        let router =
+            Process::spawn(dir, "router", router.args(["--credentials", &credentials, "--socket", &program])).unwrap();
         let mut client = here.command(dmux);
         client.args(["client", "--protocol", "253", "--address", "10.7.0.2/16"]);
-        let client = Process::run(dir, "client", &mut client);
+        let client = Process::spawn(dir, "client", &client).unwrap();
         let socket = here.run(|| wait("the address is there", || UdpSocket::bind("10.7.0.2:5000").ok()));
         socket.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
         let mut buffer = [0; 10];

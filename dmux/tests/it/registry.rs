@@ -107,9 +107,9 @@ fn a_router_at_the_unicast_address_and_one_by_grpc_are_drained_and_revoked() {
     assert_eq!(state(&gateway, "203.0.113.1:4001"), None);
 
     // Drained by SIGUSR1, and by a command.
-    daemon.signal(libc::SIGUSR1);
+    daemon.signal(libc::SIGUSR1).unwrap();
     wait("the router drains", || state(&gateway, &router).filter(|s| s == "draining"));
-    daemon.signal(libc::SIGUSR1);
+    daemon.signal(libc::SIGUSR1).unwrap();
     wait("the router takes clients again", || state(&gateway, &router).filter(|s| s == "live"));
     let drain = ["drain", "--router", &router, "--protocol", "41", "--api", &api];
     assert!(succeed(&drain).contains("no new ones"));

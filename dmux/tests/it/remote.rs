@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::rejoin::Controller;
-use crate::support::{free_addresses, refused, succeed, wait};
+use crate::support::{DMUX, controllers, free_addresses, refused, set_section, succeed, testbed, wait};
 
 /// Runs `dmux` with a user's own contexts. Returns whether it succeeded, and its output.
 fn dmux(dir: &Path, arguments: &[&str]) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dmux"));
+    let mut command = Command::new(DMUX);
     let output = command.args(arguments).env("DMUX_CONTEXTS", dir.join("contexts.toml")).output().expect("dmux");
     let said = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8_lossy(&said).into_owned())
@@ -16,34 +15,29 @@ fn dmux(dir: &Path, arguments: &[&str]) -> (bool, String) {
 
 #[test]
 fn a_certificate_determines_an_operators_permissions() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, testbed) = testbed();
     let dir = folder.path();
     let path = |name: &str| dir.join(name).display().to_string();
     let (operators, strangers) = (path("operators"), path("strangers"));
-    for authority in [&path("authority"), &operators, &strangers] {
+    for authority in [&operators, &strangers] {
         succeed(&["ca", "init", "--out", authority]);
     }
-    let free = free_addresses(4);
     succeed(&["ca", "controller", "--ca", &operators, "--host", "127.0.0.1", "--name", "g1", "--out", &path("shown")]);
     for (name, role, ca) in [("alice", "read", &operators), ("bob", "admin", &operators), ("eve", "admin", &strangers)]
     {
         succeed(&["ca", "operator", "--ca", ca, "--role", role, "--name", name, "--out", &path(name)]);
     }
-    let controller = Controller { node: 1, gateway: 1, raft: free[0], api: free[1] };
-    controller.configure(dir, &format!("1 = \"{}\"", free[0]), free[2]);
-    let file = dir.join("c1.toml");
-    let config = std::fs::read_to_string(&file).unwrap();
-    let remote = format!(
-        "[api.remote]\nlisten = \"{}\"\ncert = \"shown/controller.crt\"\nkey = \"shown/controller.key\"\nca = \"operators/ca.crt\"\n",
-        free[3]
-    );
-    std::fs::write(&file, config + &remote).unwrap();
+    let [mut controller] = controllers(1);
+    let api = free_addresses(1)[0].to_string();
+    let files = [("cert", "shown/controller.crt"), ("key", "shown/controller.key"), ("ca", "operators/ca.crt")];
+    set_section(&mut controller, "api.remote", &files);
+    controller.set("api.remote.listen", api.clone());
+    let file = testbed.write_config(&controller).unwrap();
     // `--check` starts nothing, and the switch is not running.
-    let checked = succeed(&["controller", "--check", &file.display().to_string()]);
+    let checked = succeed(&["controller", "--check", &file]);
     assert!(checked.contains("the switch does not answer") && checked.contains("node 1 of gateway 1"), "{checked}");
-    let process = controller.start(dir, &["--bootstrap"]);
+    let process = testbed.start_controller(&controller, &["--bootstrap"]).unwrap();
 
-    let api = free[3].to_string();
     let put = |name: &str| dmux(dir, &["context", "put", name, "--api", &api, "--credentials", &path(name)]);
     assert!(put("alice").0 && put("bob").0);
     wait("the controller answers", || dmux(dir, &["get", "nodes"]).1.contains("leader").then_some(()));
@@ -83,6 +77,6 @@ fn a_certificate_determines_an_operators_permissions() {
     wait("the new one is in use", || process.log().contains("new certificates are in use").then_some(()));
     assert!(fingerprint() != before && as_who("alice", &["get", "nodes"]).0);
 
-    succeed(&["revoke", "--cert", &path("bob/operator.crt"), "--api", &free[1].to_string()]);
+    succeed(&["revoke", "--cert", &path("bob/operator.crt"), "--api", &controller.api.to_string()]);
     wait("his key is revoked", || as_who("bob", &["get", "groups"]).1.contains("is revoked").then_some(()));
 }

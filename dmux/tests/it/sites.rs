@@ -7,20 +7,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dmux_controller::speaker::{CollectedRoutes, CollectorConfig, collect};
-use dmux_host::namespace::NetNamespace;
-use tokio::net::TcpListener;
-use tokio::sync::watch;
+use dmux_controller::speaker::CollectedRoutes;
+use dmux_lab::namespace::NetNamespace;
 
+use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
-use crate::support::{PATIENCE, Process, wait};
+use crate::support::{DMUX, PATIENCE, Process, wait};
 
 /// The first three form the cluster.
 const SITES: [&str; 4] = ["berlin", "paris", "rome", "madrid"];
 const FIRST: usize = 3;
-/// AS numbers on the page.
-const SITE_AS: u32 = 64512;
-const ROUTER_AS: u32 = 65001;
 const PINGS: usize = 3;
 /// Time in which duplicate answers may arrive.
 const MOMENT: Duration = Duration::from_millis(300);
@@ -108,26 +104,12 @@ fn answers(machine: &NetNamespace, to: Ipv4Addr) -> usize {
     machine.run(ping).expect("entered")
 }
 
-/// Runs the sites' router: accepts their BGP sessions, and forwards the dmux-prefix to the first site that announces it.
-fn route() {
-    let neighbours = (1..=SITES.len() as u8).map(|n| (Ipv4Addr::new(10, 0, n, 10), SITE_AS)).collect();
-    let config = CollectorConfig { local_as: ROUTER_AS, router_id: [10, 0, 1, 254].into(), neighbours, max_routes: 10 };
-    let (routes, mut changed) = watch::channel(CollectedRoutes::new());
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(async {
-            let listener = TcpListener::bind("0.0.0.0:179").await.expect("the port of BGP");
-            tokio::spawn(collect(listener, config, routes));
-            loop {
-                let first = changed.borrow_and_update().values().flatten().next().map(|(to, by)| (*to, by.next_hop));
-                match first {
-                    Some((prefix, next_hop)) => ip(&format!("route replace {prefix} via {next_hop}")),
-                    None => ip("route flush 198.51.100.0/24"),
-                };
-                changed.changed().await.expect("the collector runs");
-            }
-        });
-    });
+/// Makes the sites' router forward the dmux-prefix to the first site that announces it.
+fn route(routes: &CollectedRoutes) {
+    match routes.values().flatten().next() {
+        Some((prefix, route)) => ip(&format!("route replace {prefix} via {}", route.next_hop)),
+        None => ip("route flush 198.51.100.0/24"),
+    };
 }
 
 /// The section that the page adds to each site's configuration.
@@ -138,13 +120,12 @@ fn announce_section(page: &str, site: usize) -> String {
 
 #[test]
 fn three_sites_start_as_documented_and_a_fourth_joins() {
-    inside("three_sites_start_as_documented_and_a_fourth_joins", || {
-        ip("link set lo up");
+    inside(|| {
         let page = include_str!("../../../docs/sites.md");
         let folder = tempfile::tempdir().expect("a folder");
         // This namespace routes packets between the sites.
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a router");
-        route();
+        start_router((Ipv4Addr::UNSPECIFIED, 179).into(), &[1, 2, 3, 4].map(|n| Ipv4Addr::new(10, 0, n, 10)), route);
         let machines: Vec<_> = (1..).zip(SITES).map(|(n, site)| machine(site, n)).collect();
         let client = machine("client", 9);
         let dir = folder.path();
@@ -152,7 +133,7 @@ fn three_sites_start_as_documented_and_a_fourth_joins() {
         for (place, command) in commands(page) {
             let arguments = &words(command)[1..];
             if place == "anywhere" {
-                run(Command::new(env!("CARGO_BIN_EXE_dmux")), dir, arguments);
+                run(Command::new(DMUX), dir, arguments);
                 continue;
             }
             let here = |n: usize| if place == "each" { n < FIRST } else { place == SITES[n] };
@@ -166,11 +147,11 @@ fn three_sites_start_as_documented_and_a_fourth_joins() {
                     let copied = Command::new("cp").arg("-r").arg(dir.join(site)).arg(&own).status().expect("cp");
                     assert!(copied.success());
                 }
-                let dmux = || machine.command(env!("CARGO_BIN_EXE_dmux"));
+                let dmux = || machine.command(DMUX);
                 if matches!(arguments[0].as_str(), "switch" | "controller") && arguments[1] != "--check" {
                     let mut daemon = dmux();
                     daemon.args(arguments).current_dir(&own);
-                    running.push(Process::run(dir, &format!("{site}-{}", arguments[0]), &mut daemon));
+                    running.push(Process::spawn(dir, &format!("{site}-{}", arguments[0]), &daemon).unwrap());
                     continue;
                 }
                 let sites = running.len() / 2;
@@ -207,13 +188,12 @@ fn three_sites_start_as_documented_and_a_fourth_joins() {
 
 #[test]
 fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
-    inside("a_switch_that_shares_the_interface_s_address_repeats_nothing", || {
-        ip("link set lo up");
+    inside(|| {
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a router");
         let (berlin, client) = (machine("berlin", 1), machine("client", 9));
         let folder = tempfile::tempdir().expect("a folder");
         let dir = folder.path();
-        let dmux = || berlin.command(env!("CARGO_BIN_EXE_dmux"));
+        let dmux = || berlin.command(DMUX);
         for (taken, owner) in
             [("10.0.1.10", "this machine's own"), ("10.0.1.254", "belongs to the next router on eth0")]
         {
@@ -231,7 +211,7 @@ fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
                 (_, arguments) => {
                     let mut daemon = dmux();
                     daemon.args(words(arguments)).current_dir(dir);
-                    running.push(Process::run(dir, &format!("daemon{}", running.len()), &mut daemon));
+                    running.push(Process::spawn(dir, &format!("daemon{}", running.len()), &daemon).unwrap());
                 }
             }
         }
@@ -258,11 +238,7 @@ fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
 fn packages_get_a_manual_page_for_each_command_and_completions() {
     let folder = tempfile::tempdir().expect("a folder");
     let out = folder.path().join("manual");
-    run(
-        Command::new(env!("CARGO_BIN_EXE_dmux")),
-        folder.path(),
-        &["manual".into(), "--out".into(), out.display().to_string()],
-    );
+    run(Command::new(DMUX), folder.path(), &["manual".into(), "--out".into(), out.display().to_string()]);
     for (file, option) in [
         ("dmux-site-new.1", "interface"),
         ("dmux.bash", "--interface"),

@@ -3,11 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::endpoints::{create_access_link, event, operator};
-use crate::support::namespace::{Host, inside_as_root, ip};
-use crate::support::{Gateway, Process, host_address, refused, wait};
-
-const DMUX: &str = env!("CARGO_BIN_EXE_dmux");
+use crate::endpoints::{create_access_link, event};
+use crate::support::namespace::{Host, inside_as_root};
+use crate::support::{DMUX, Gateway, Process, host_address, refused, wait};
 
 /// A command line on a host whose endpoint has this Unix socket.
 fn command(host: &Host, socket: &Path, line: &str) -> Command {
@@ -28,16 +26,15 @@ fn failure(mut command: Command) -> String {
 #[test]
 #[ignore = "needs root"]
 fn programs_use_a_metalink_and_the_tunnel_as_root() {
-    inside_as_root("programs_use_a_metalink_and_the_tunnel_as_root", || {
-        ip("link set lo up");
+    inside_as_root(|| {
         let [alice, bob, there] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_access_on(&["port1", "port2", "port3"]);
         create_access_link(&gateway, "3600");
-        operator(&gateway, "metanet create 253 --name mdp --admit-up-to 30M");
+        gateway.run("metanet create 253 --name mdp --admit-up-to 30M");
         let dir = gateway.dir.path();
         let (at_alice, at_bob) = (dir.join("alice/sockets"), dir.join("bob/sockets"));
         let run = |name: &str, host: &Host, socket: &Path, line: &str| {
-            Process::run(dir, name, &mut command(host, socket, line))
+            Process::spawn(dir, name, &command(host, socket, line)).unwrap()
         };
         let started = |process: Process, line: &str| {
             wait(line, || process.log().contains(line).then_some(()));
@@ -71,7 +68,7 @@ fn programs_use_a_metalink_and_the_tunnel_as_root() {
         let _stale = started(run("stale", &alice, &at_alice, "mdp echo 7"), "listening at 1:7");
         assert!(failure(command(&alice, &at_alice, endpoint)).contains("another endpoint listens at"));
         killed.kill();
-        assert!(!orphan.ended() && orphan.log().contains("check that it runs"), "{}", orphan.log());
+        assert!(!orphan.succeeds().unwrap() && orphan.log().contains("check that it runs"), "{}", orphan.log());
 
         let mut alices = run("alice", &alice, &at_alice, endpoint);
         event(&alices, "connected", 0);
@@ -84,15 +81,15 @@ fn programs_use_a_metalink_and_the_tunnel_as_root() {
         // The same sockets go on through the tunnel when the metalink is revoked.
         let _daemon = started(run("daemon1-again", &alice, &at_alice, "mdp daemon 1"), "host 1");
         let _echo = started(run("echo1", &alice, &at_alice, "mdp echo 7"), "listening at 1:7");
-        operator(&gateway, "metanet create 253 --name mdp --by-owner");
-        operator(&gateway, &format!("metalink remove {} --gateway 1", event(&alices, "connected", 0)["mli"]));
+        gateway.run("metanet create 253 --name mdp --by-owner");
+        gateway.run(&format!("metalink remove {} --gateway 1", event(&alices, "connected", 0)["mli"]));
         event(&alices, "gone", 0);
         wait("alice answers", || {
             command(&bob, &at_bob, "mdp send 1:7 hello").output().expect("it starts").status.success().then_some(())
         });
 
-        alices.terminate();
-        assert!(alices.ended());
+        alices.terminate().unwrap();
+        assert!(alices.succeeds().unwrap());
         assert_ne!(event(&alices, "unregistered", 1)["tunnelled"], 0);
         let links = alice.ip("-oneline link");
         assert!(!links.contains("dmux") && !links.contains("htb") && !at_alice.exists(), "{links}");

@@ -1,9 +1,10 @@
 //! Options of `dmux switch` whose effect is visible only in packets.
 
 use std::net::UdpSocket;
+use std::process::Command;
 
 use crate::support::prometheus::{has, scrape};
-use crate::support::{PATIENCE, Process, free_addresses, wait};
+use crate::support::{DMUX, PATIENCE, Process, free_addresses, wait};
 
 /// A program that sends a frame to the port in its first byte, with the priority in its second.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../softswitch/tests/p4runtime_programs/queues.json");
@@ -32,7 +33,7 @@ fn flags_set_egress_queues_priorities_and_the_drop_port() {
         format!("--port=3@udp:{in_port}>{from_address}"),
         format!("--port=1@udp:{out_port}>{to_address},egress-rate=1000000,egress-depth=100"),
     ];
-    let _switch = Process::start(dir.path(), "switch", &flags);
+    let _switch = Process::spawn(dir.path(), "switch", Command::new(DMUX).args(flags)).unwrap();
     wait("the switch is up", || scrape(metrics).filter(|text| text.contains("dmux_pipeline_loaded 1")));
 
     let send = |frame: &[u8; 4]| from.send_to(frame, in_port).expect("sent");

@@ -8,8 +8,8 @@ use dmux_wire::frame::Datagram;
 use dmux_wire::ipv6::Echo;
 use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId, Shim, ShimKind};
 
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, Process, host_address, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, Process, host_address, wait};
 
 const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 1), DMUX_PORT);
 
@@ -43,22 +43,21 @@ fn answered(client: &UdpSocket) -> Duration {
 
 #[test]
 fn a_flow_goes_on_by_the_other_uplink_when_a_cable_is_pulled() {
-    inside("a_flow_goes_on_by_the_other_uplink_when_a_cable_is_pulled", || {
-        ip("link set lo up");
+    inside(|| {
         let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));
         there.plug(3, "port3");
         let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
         let credentials = gateway.certify("r", 7, host_address(2));
         let own = host_address(2).to_string();
-        let mut command = there.command(env!("CARGO_BIN_EXE_dmux"));
+        let mut command = there.command(DMUX);
         command.args(["router", "--protocol", "41", "--provider", "7", "--port", "4000", "--echo"]);
         command.args(["--address", &own, "--credentials", &credentials]);
-        let _router = Process::run(gateway.dir.path(), "router", &mut command);
+        let _router = Process::spawn(gateway.dir.path(), "router", &command).unwrap();
         wait("the router is registered", || gateway.api.routers().filter(|routers| routers.len() == 1));
 
         // An operator adds the second uplink.
         gateway.controller.kill();
-        let file = gateway.dir.path().join("controller.toml");
+        let file = gateway.dir.path().join("controller1.toml");
         let config = std::fs::read_to_string(&file).expect("a configuration");
         let (one, both) = (r#"next_hops = ["h2"]"#, r#"next_hops = ["h2", "h3"]"#);
         assert!(config.contains(one), "{config}");

@@ -1,6 +1,6 @@
 //! Events of a gateway whose router and switch come and go.
 
-use crate::support::{Gateway, Process, host_address, refused, succeed, wait};
+use crate::support::{Gateway, host_address, refused, succeed, wait};
 use dmux_api::v1::Event;
 use dmux_api::v1::event::What;
 use serde_json::Value;
@@ -90,13 +90,13 @@ fn the_command_prints_a_line_an_event_and_fails_when_the_controller_goes() {
     let document: Value = serde_json::from_str(&json).expect("a JSON document in a line");
     assert_eq!(document["what"]["snapshot"]["gateways"], 1, "{json}");
 
-    let mut watch = Process::start(gateway.dir.path(), "watch", &["watch".into(), "--api".into(), api]);
+    let mut watch = gateway.spawn("watch", &["watch", "--api", &api]);
     wait("it watches", || watch.log().contains("watching from log index").then_some(()));
     let _router = gateway.router(2, host_address(2));
     let log = wait("it tells", || Some(watch.log()).filter(|log| log.contains("registered, protocol 41, provider 7")));
     assert!(log.contains("router r 203.0.113.2:4000 at gateway 1"), "{log}");
     gateway.controller.kill();
-    assert!(!watch.ended(), "{}", watch.log());
+    assert!(!watch.succeeds().unwrap(), "{}", watch.log());
     assert!(watch.log().contains("broke off") || watch.log().contains("ended the stream"), "{}", watch.log());
 
     refused(&["watch", "--api", "127.0.0.1:1"], &["no controller answers", "--api"]);

@@ -8,7 +8,6 @@ use std::process::Command as Process;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use dmux_controller::config::ConfigBuilder;
 use dmux_controller::coordinates::{Coordinate, NEAR, RANDOM};
 use dmux_controller::model::{Command, Gateway, LatencySample, Model, Registration};
 use dmux_controller::runtime::Replicated;
@@ -17,7 +16,7 @@ use dmux_raft_store::{Listen, Start, Store, StoreConfig};
 use dmux_wire::{GatewayId, MacAddr};
 
 use crate::Options;
-use crate::process::{Daemon, dmux_binary, run};
+use crate::process::{dmux_binary, testbed};
 use crate::registrations::{MANY_REGISTRATIONS, PLAIN, apply, registration};
 use crate::table::{Cell, Row, Section};
 
@@ -28,8 +27,9 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// Measures the section.
 pub fn measure(options: &Options, root: &Path, dir: &Path) -> Result<Section> {
     let dir = dir.join("dashboard");
-    std::fs::create_dir_all(&dir)?;
-    let (p4runtime, raft, api) = (free_address()?, free_address()?, free_address()?);
+    let testbed = testbed(&dir)?;
+    let mut gateway = dmux_lab::Gateway::new(1, "site-1")?;
+    let raft = gateway.raft;
     tokio::runtime::Runtime::new()?.block_on(async {
         let start = Start::Bootstrap { members: [(1, raft.to_string())].into() };
         let config = StoreConfig::new(1, dir.join("made"), Listen::Addr(free_address()?), start);
@@ -40,27 +40,18 @@ pub fn measure(options: &Options, root: &Path, dir: &Path) -> Result<Section> {
         anyhow::Ok(Store::<Replicated>::restore(&dir.join("data"), 1, &raft.to_string(), &backup)?)
     })?;
     let mac = |n| MacAddr([2, 0, 0, 0, n, 1]);
-    let config = ConfigBuilder::new(1, "site-1", unicast(1))
-        .listen(raft, api, p4runtime)
-        .neighbour(1, mac(1), "upstream", mac(0xff), &["0.0.0.0/0"])
-        .set("data", "data")
-        .without("switch.pipeline");
-    std::fs::write(dir.join("controller.toml"), config.to_string())?;
-    let dmux = dmux_binary()?;
-    run(&dmux.display().to_string(), &["ca", "init", "--out", &dir.join("authority").display().to_string()])?;
-    let mut controller = Process::new(&dmux);
-    let mut controller = Daemon::spawn(
-        "controller",
-        controller.args(["controller", "--config"]).arg(dir.join("controller.toml")),
-        &dir,
-    )?;
+    gateway.configure(|config| config.neighbour(1, mac(1), "upstream", mac(0xff), &["0.0.0.0/0"]));
+    gateway.set("gateway.address", unicast(1).to_string());
+    gateway.set("data", "data");
+    testbed.create_authority()?;
+    let mut controller = testbed.start_controller(&gateway, &[])?;
 
     let repetitions = if options.quick { 1 } else { 7 };
     let mut browser = Process::new("node");
     browser
         .arg(root.join("dmux/dashboard/tests/measure.js"))
-        .args([api.to_string(), repetitions.to_string()])
-        .env("DMUX", &dmux);
+        .args([gateway.api.to_string(), repetitions.to_string()])
+        .env("DMUX", dmux_binary()?);
     let output = browser.output().context("Node.js cannot be run")?;
     controller.check()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());

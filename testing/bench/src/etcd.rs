@@ -5,19 +5,19 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use dmux_host::loopback::free_address;
+use dmux_lab::wait::until_async;
+use dmux_lab::{Process, Processes, on_path};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::load::{LoadResult, closed_loop, new_key};
-use crate::process::{Daemon, on_path};
 
 const MEMBERS: usize = 3;
 /// Timeout for an election.
 const READY_WITHIN: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(50);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 connections that clients share. More of them did not speed up 64 clients.
 const CONNECTIONS: usize = 8;
@@ -84,7 +84,7 @@ async fn put(channel: Channel, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
 
 /// Three members, and connections to their leader.
 pub struct Cluster {
-    _members: Vec<Daemon>,
+    _members: Processes,
     leader: Vec<Channel>,
 }
 
@@ -103,7 +103,7 @@ impl Cluster {
         }
         let cluster: Vec<_> = urls.iter().enumerate().map(|(n, (peer, _))| format!("m{n}={peer}")).collect();
         let cluster = cluster.join(",");
-        let mut members = Vec::new();
+        let mut members = Processes::default();
         for (n, (peer, client)) in urls.iter().enumerate() {
             let name = format!("m{n}");
             let mut command = Command::new(program);
@@ -115,23 +115,19 @@ impl Cluster {
                 .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
                 .args(["--listen-client-urls", client, "--advertise-client-urls", client])
                 .args(["--initial-cluster", &cluster, "--initial-cluster-state", "new", "--log-level", "error"]);
-            members.push(Daemon::spawn(&format!("etcd-{name}"), &mut command, dir)?);
+            members.add(Process::spawn(dir, &format!("etcd-{name}"), &command)?);
         }
-        let deadline = Instant::now() + READY_WITHIN;
-        loop {
-            for member in &mut members {
-                member.check()?;
-            }
+        let elected = async || {
+            members.check()?;
             for (_, client) in &urls {
                 if let Ok(leader) = connect_if_leader(client).await {
-                    return Ok(Self { _members: members, leader });
+                    return Ok(Some(leader));
                 }
             }
-            if Instant::now() >= deadline {
-                bail!("the etcd members elected no leader within {} s", READY_WITHIN.as_secs());
-            }
-            tokio::time::sleep(POLL).await;
-        }
+            Ok(None)
+        };
+        let leader = until_async(READY_WITHIN, "the etcd members elect a leader", elected).await?;
+        Ok(Self { _members: members, leader })
     }
 
     /// Runs clients that put values of `bytes` bytes, each under another key. `run` must differ from call to call.

@@ -24,7 +24,7 @@ use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 use ed25519_dalek::Signer;
 
 use crate::keepalives::{REGISTRATION, SENDERS, Sender, model, sender};
-use crate::process::{dmux_binary, run, thread_cpu_time};
+use crate::process::{testbed, thread_cpu_time};
 use crate::table::{Better, Cell, Row, percentile};
 
 /// Invalid messages.
@@ -60,16 +60,10 @@ pub fn measure(dir: &Path) -> Result<Vec<Row>> {
 
 /// Creates a CA, and a router's key and chain.
 fn issue(dir: &Path) -> Result<Credentials> {
-    let dmux = dmux_binary()?;
-    let dmux = dmux.to_str().context("the path of dmux is not UTF-8")?;
-    let path = |name: &str| dir.join(name).display().to_string();
-    let (authority, provider, router) = (path("authority"), path("provider"), path("router"));
-    run(dmux, &["ca", "init", "--out", &authority])?;
-    let of_provider = ["--ca", &authority, "--id", "7", "--protocol", "41", "--name", "bench", "--out", &provider];
-    run(dmux, &[&["ca", "provider"], &of_provider[..]].concat())?;
-    let address = CERTIFIED.ip().to_string();
-    let of_router = ["--issuer", &provider, "--address", &address, "--name", "router", "--out", &router];
-    run(dmux, &[&["ca", "router"], &of_router[..]].concat())?;
+    let testbed = testbed(dir)?;
+    testbed.create_authority()?;
+    testbed.issue_provider(ProviderId(7), &[ProtocolId(41)])?;
+    let router = testbed.issue_router("router", ProviderId(7), *CERTIFIED.ip())?;
     Credentials::load(Path::new(&router)).context("the certificates just made cannot be read")
 }
 

@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use dmux_controller::config::MAX_FLOW_ADDRESSES;
 use dmux_controller::groups::Cell;
 use dmux_controller::model::{GroupAddress, Transport};
+use dmux_lab::CPU_PORT;
 use dmux_p4rt::P4Info;
 use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::ForwardingMethod::Translated;
@@ -31,8 +32,6 @@ use dmux_wire::{
 pub const ROUTERS: u32 = 10_000;
 /// Port of the clients, and port of the routers.
 pub const PORTS: [u16; 2] = [1, 2];
-/// The port of packet-in and packet-out.
-pub const CPU_PORT: u16 = 510;
 
 const PROTOCOL: ProtocolId = ProtocolId(41);
 const SERVICE_INDEX: ServiceIndex = ServiceIndex(7);

@@ -26,7 +26,7 @@ use crate::Options;
 use crate::gateway::{PORTS, Pipeline, entries_with, flow_packet};
 use crate::keepalives::REGISTRATION;
 use crate::pipeline::{FrozenClock, install};
-use crate::process::{dmux_binary, run, thread_cpu_time};
+use crate::process::{testbed, thread_cpu_time};
 use crate::registrations::site;
 use crate::scale::resident;
 use crate::table::{Better, Cell as Figure, Row, Section, number};
@@ -161,13 +161,9 @@ fn planner(model: &Model) -> Result<Planner> {
 
 /// Creates a CA, and a server's key and certificate.
 fn issue(dir: &Path) -> Result<Credentials> {
-    let dmux = dmux_binary()?;
-    let dmux = dmux.to_str().context("the path of dmux is not UTF-8")?;
-    let path = |name: &str| dir.join(name).display().to_string();
-    let (authority, server, group) = (path("groups-authority"), path("server"), group(0).to_string());
-    run(dmux, &["ca", "init", "--out", &authority])?;
-    let of_server = ["--group", &group, "--address", "203.0.113.1", "--name", "server", "--out", &server];
-    run(dmux, &[&["ca", "member", "--ca", &authority], &of_server[..]].concat())?;
+    let testbed = testbed(&dir.join("groups"))?;
+    testbed.create_authority()?;
+    let server = testbed.issue_member("server", &[group(0).to_string()], [203, 0, 113, 1].into())?;
     let server = Path::new(&server);
     Credentials::load_files(&server.join(MEMBER_CERTIFICATE_FILE), &server.join(MEMBER_KEY_FILE))
         .context("the certificate just made cannot be read")
@@ -179,7 +175,7 @@ fn joins(dir: &Path, credentials: &Credentials) -> Result<[f64; 2]> {
     // A simulated clock, because gateways limit the signatures per second and the cost of each is to be measured.
     let time = Cell::new(Duration::ZERO);
     let now = || Now { mono: time.get(), unix: unix + time.get() };
-    let authorities = Authorities::from_pem(&std::fs::read_to_string(dir.join("groups-authority/ca.crt"))?)?;
+    let authorities = Authorities::from_pem(&std::fs::read_to_string(dir.join("groups/authority/ca.crt"))?)?;
     let mut registrar = Registrar::new(RegistrarConfig { gateway: OWN, authorities, secret: [7; 32] });
     let model = model(1)?;
     let (mut members, mut planner) = (Members::default(), planner(&model)?);

@@ -4,24 +4,24 @@
 //! The cluster consists of five voters in this process, with the replicated state only. A `dmux controller` with a
 //! `dmux switch` joins as a learner. Meanwhile a router registers every few milliseconds.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command as Process;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::dmux_client::DmuxClient;
-use dmux_controller::config::ConfigBuilder;
 use dmux_controller::model::Command;
 use dmux_controller::runtime::Replicated;
 use dmux_host::loopback::free_address;
+use dmux_lab::wait::until_async;
+use dmux_lab::{Gateway, Process};
 use dmux_raft_store::{Listen, Role, Start, Store, StoreConfig};
 use dmux_wire::MacAddr;
 use tokio::task::JoinSet;
 
 use crate::Options;
-use crate::process::{Daemon, dmux_binary, run};
+use crate::process::testbed;
 use crate::registrations::{MANY_REGISTRATIONS, PLAIN, model, registration};
 use crate::table::{Better, Cell, Row, Section, percentile};
 
@@ -33,7 +33,8 @@ const EVERY: Duration = Duration::from_millis(5);
 const BEFORE: Duration = Duration::from_secs(5);
 /// Data folder of the joining controller, in memory: otherwise it would share the voters' disk.
 const MEMORY: &str = "/dev/shm";
-const POLL: Duration = Duration::from_millis(20);
+/// Additional pause between two queries, which take processor time from the joining controller.
+const PAUSE: Duration = Duration::from_millis(10);
 /// Time until a virtual disk is idle after many writes.
 const DISK_SETTLE_TIME: Duration = Duration::from_secs(3);
 
@@ -81,35 +82,21 @@ async fn join(dir: &Path) -> Result<Joined> {
     let leader = stores.iter().find(|store| store.status().role == Role::Leader).context("nobody leads")?.clone();
     // The voters' earlier writes would otherwise reach the disk during the measurement. A virtual disk may block all
     // its users for about 0.2 s, a second later.
-    run::<&str>("sync", &[])?;
+    dmux_lab::run(&mut std::process::Command::new("sync"))?;
     tokio::time::sleep(DISK_SETTLE_TIME).await;
     let before = registrations(&leader, async { tokio::time::sleep(BEFORE).await }).await?.1;
     let disk = tempfile::tempdir_in(MEMORY).context("there is no folder in memory")?;
-    let (p4runtime, raft, api) = (free_address()?, free_address()?, free_address()?);
-    let mut config = ConfigBuilder::new(6, "joining", Ipv4Addr::new(192, 0, 2, 6)).listen(raft, api, p4runtime);
+    let mut gateway = Gateway::new(6, "joining")?;
     let mac = |n| MacAddr([2, 0, 0, 0, n, 1]);
-    config = config
-        .neighbour(1, mac(1), "upstream", mac(0xff), &["0.0.0.0/0"])
-        .set("data", disk.path().join("data").display().to_string())
-        .without("switch.pipeline");
-    std::fs::write(dir.join("controller.toml"), config.to_string())?;
-    let dmux = dmux_binary()?;
-    let authority = dir.join("authority").display().to_string();
-    run(&dmux.display().to_string(), &["ca", "init", "--out", &authority])?;
-    let polite = || {
-        let mut process = Process::new("chrt");
-        process.args(["--idle", "0"]).arg(&dmux);
-        process
-    };
-    let mut switch = polite();
-    switch.args(["switch", "--p4runtime", &p4runtime.to_string()]);
-    let _switch = Daemon::spawn("switch", &mut switch, dir)?;
-    let mut controller = polite();
-    controller.arg("controller").arg("--config").arg(dir.join("controller.toml"));
-    controller.args(["--join", &leader.addr().to_string()]);
+    gateway.configure(|config| config.neighbour(1, mac(1), "upstream", mac(0xff), &["0.0.0.0/0"]));
+    gateway.set("data", disk.path().join("data").display().to_string());
+    let testbed = testbed(dir)?;
+    testbed.create_authority()?;
+    let idle = testbed.under(&["chrt", "--idle", "0"]);
+    let _switch = idle.start_switch("switch", &gateway.switch)?;
     let began = Instant::now();
-    let mut controller = Daemon::spawn("controller", &mut controller, dir)?;
-    let (programmed, meanwhile) = registrations(&leader, programmed(api, &mut controller)).await?;
+    let mut controller = idle.start_controller(&gateway, &["--join", &leader.addr().to_string()])?;
+    let (programmed, meanwhile) = registrations(&leader, programmed(gateway.api, &mut controller)).await?;
     programmed?;
     let took = began.elapsed();
     for store in stores {
@@ -174,24 +161,16 @@ async fn registrations<T>(leader: &Store<Replicated>, end: impl Future<Output = 
 }
 
 /// Waits until the controller reports that its switch is fully programmed.
-async fn programmed(api: SocketAddr, controller: &mut Daemon) -> Result<()> {
-    let began = Instant::now();
+async fn programmed(api: SocketAddr, controller: &mut Process) -> Result<()> {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{api}"))?.timeout(Duration::from_secs(2));
-    loop {
+    let is_there =
+        |switch: &dmux_api::v1::Switch| switch.state == "synced" && switch.planned > u64::from(MANY_REGISTRATIONS);
+    let programmed = async || {
+        tokio::time::sleep(PAUSE).await;
         controller.check()?;
-        if let Ok(channel) = endpoint.connect().await {
-            let request = GetRequest { local: true, ..Default::default() };
-            let answer = DmuxClient::new(channel).get_switches(request).await.map(tonic::Response::into_inner);
-            let is_there = |switch: &dmux_api::v1::Switch| {
-                switch.state == "synced" && switch.planned > u64::from(MANY_REGISTRATIONS)
-            };
-            if answer.is_ok_and(|answer| answer.switches.iter().any(is_there)) {
-                return Ok(());
-            }
-        }
-        if began.elapsed() > WITHIN {
-            bail!("its switch is not fully programmed after {} s", WITHIN.as_secs());
-        }
-        tokio::time::sleep(POLL).await;
-    }
+        let request = GetRequest { local: true, ..Default::default() };
+        let answer = DmuxClient::new(endpoint.connect().await?).get_switches(request).await?.into_inner();
+        Ok(answer.switches.iter().any(is_there).then_some(()))
+    };
+    until_async(WITHIN, "its switch is fully programmed", programmed).await
 }

@@ -5,7 +5,6 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
-use std::process::Command as Process;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,7 +14,7 @@ use dmux_wire::control::{self, Domain, Keepalive, Kind, SessionBody};
 use dmux_wire::{DMUX_PORT, GatewayId, ProtocolId, ProviderId};
 use ed25519_dalek::{Signer, SigningKey};
 
-use crate::process::dmux_binary;
+use crate::process::testbed;
 use crate::table::{Better, Cell, Row};
 
 /// Registrations of the gateway.
@@ -144,12 +143,7 @@ pub fn model(senders: &[Sender]) -> Result<Model> {
 
 /// A CA, which the registrar requires although no certificate is verified here.
 fn authorities(dir: &Path) -> Result<Authorities> {
-    let out = dir.join("keepalives-authority");
-    let status = Process::new(dmux_binary()?)
-        .args(["ca", "init", "--out"])
-        .arg(&out)
-        .stdout(std::process::Stdio::null())
-        .status()?;
-    ensure!(status.success(), "dmux ca init failed");
-    Ok(Authorities::from_pem(&std::fs::read_to_string(out.join("ca.crt"))?)?)
+    let testbed = testbed(&dir.join("keepalives"))?;
+    testbed.create_authority()?;
+    Ok(Authorities::from_pem(&std::fs::read_to_string(testbed.path("authority/ca.crt"))?)?)
 }

@@ -15,18 +15,19 @@ use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{AccessLink, AccessLinkName, GetRequest, Metanet, MetanetName};
 use dmux_host::endpoint::{Action, EndpointConfig, EndpointCore, Event, MetalinkRequest, Now, RetryPolicy};
-use dmux_host::link::{FrameLink, LinkSpec, MAX_FRAME};
+use dmux_host::link::{FrameLink, MAX_FRAME};
+use dmux_lab::wait::until_async;
 use dmux_wire::metalink::{Lease, MetanetId};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 use tokio::task::JoinSet;
 
 use crate::Options;
-use crate::process::{cpu_time, dmux_binary};
+use crate::process::cpu_time;
 use crate::table::{Better, Cell, Row, Section, percentile};
 use crate::test_network::{LAN, LAN_GATEWAY, TestNetwork};
 
 /// Ports of the access LAN.
-const PORTS: u8 = 4;
+const PORTS: u16 = 4;
 /// Endpoints; each connects to all [`METANETS`].
 const ENDPOINTS: u16 = 5_000;
 const QUICK_ENDPOINTS: u16 = 100;
@@ -49,8 +50,7 @@ const QUEUE: usize = 4096;
 
 /// Measures the section.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
-    let dmux = dmux_binary()?;
-    let site = TestNetwork::start(&dmux, &options.pipeline, &dir.join("lan"), PORTS)?;
+    let site = TestNetwork::start(&options.pipeline, &dir.join("lan"), PORTS)?;
     // The site's processes end with this thread, so the runtime must not move them to another one.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (endpoints, watched) = if options.quick { (QUICK_ENDPOINTS, QUICK_WATCHED) } else { (ENDPOINTS, WATCHED) };
@@ -59,7 +59,7 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
 
 async fn run(mut site: TestNetwork, endpoints: u16, watched: Duration) -> Result<Section> {
     create_metanets(&mut site, endpoints).await?;
-    let pid = *site.controllers.get(&LAN_GATEWAY).context("no controller at the LAN")?;
+    let pid = site.processes.get(&format!("controller{LAN_GATEWAY}"))?.pid();
     let idle = {
         let before = cpu_time(pid)?;
         tokio::time::sleep(IDLE).await;
@@ -78,7 +78,7 @@ async fn run(mut site: TestNetwork, endpoints: u16, watched: Duration) -> Result
     lan.until(began + watched).await?;
     let busy = share(cpu_time(pid)?.saturating_sub(before), began.elapsed());
     let renewals = f64::from(lan.renewed - renewed) / began.elapsed().as_secs_f64();
-    site.check()?;
+    site.processes.check()?;
     ensure!(lan.gone == 0, "{} metalinks ended, although they were renewed", lan.gone);
     ensure!(lan.renewed > renewed, "nothing was renewed");
 
@@ -111,26 +111,20 @@ async fn run(mut site: TestNetwork, endpoints: u16, watched: Duration) -> Result
 
 /// Waits for the cluster, and creates the metanets and the access link.
 async fn create_metanets(site: &mut TestNetwork, endpoints: u16) -> Result<()> {
-    let deadline = Instant::now() + READY_WITHIN;
-    loop {
-        let why = match try_promise(site, endpoints).await {
-            Ok(()) => break,
-            Err(why) => why,
-        };
-        site.check()?;
-        ensure!(Instant::now() < deadline, "the cluster is not ready: {why:#}");
-        tokio::time::sleep(POLL).await;
-    }
-    while entries(site, "access_vlan").await? == 0 {
-        site.check()?;
-        ensure!(Instant::now() < deadline, "the switch does not have the access link");
-        tokio::time::sleep(POLL).await;
-    }
-    Ok(())
+    let promised = async || {
+        site.processes.check()?;
+        try_promise(site, endpoints).await.map(Some)
+    };
+    until_async(READY_WITHIN, "the cluster is ready", promised).await?;
+    let programmed = async || {
+        site.processes.check()?;
+        Ok((entries(site, "access_vlan").await? > 0).then_some(()))
+    };
+    until_async(READY_WITHIN, "the switch has the access link", programmed).await
 }
 
 async fn try_promise(site: &TestNetwork, endpoints: u16) -> Result<()> {
-    let mut access = AccessClient::connect(api(site)?).await?;
+    let mut access = AccessClient::connect(api(site)).await?;
     for protocol in METANETS {
         let id = MetanetName { protocol: protocol.0.into(), provider: 0 };
         let metanet =
@@ -143,13 +137,13 @@ async fn try_promise(site: &TestNetwork, endpoints: u16) -> Result<()> {
     Ok(())
 }
 
-fn api(site: &TestNetwork) -> Result<String> {
-    Ok(format!("http://{}", site.sockets.get(&LAN_GATEWAY).context("no gateway at the LAN")?.api))
+fn api(site: &TestNetwork) -> String {
+    format!("http://{}", site.topology.cluster.gateway(LAN_GATEWAY).api)
 }
 
 /// Number of entries in a table of the LAN's switch.
 async fn entries(site: &TestNetwork, table: &str) -> Result<u64> {
-    let mut client = DmuxClient::connect(api(site)?).await?;
+    let mut client = DmuxClient::connect(api(site)).await?;
     let switches =
         client.get_switches(GetRequest { local: true, ..GetRequest::default() }).await?.into_inner().switches;
     let tables = switches.iter().flat_map(|switch| &switch.tables);
@@ -198,11 +192,10 @@ fn receiver(frame: &[u8]) -> Option<usize> {
 
 impl Lan {
     fn open(site: &TestNetwork, endpoints: u16) -> Result<Self> {
-        let sockets = site.sockets.get(&LAN_GATEWAY).context("no gateway at the LAN")?;
         let (incoming, frames) = tokio::sync::mpsc::channel(QUEUE);
         let (mut links, mut receivers) = (Vec::new(), JoinSet::new());
-        for [remote, local] in &sockets.lan {
-            let link = std::sync::Arc::new(FrameLink::open(LinkSpec { local: *local, remote: *remote })?);
+        for &end in &site.topology.lan {
+            let link = std::sync::Arc::new(FrameLink::open(end)?);
             let (from, to) = (link.clone(), incoming.clone());
             receivers.spawn(async move {
                 let mut buffer = vec![0; MAX_FRAME];

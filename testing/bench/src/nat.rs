@@ -11,6 +11,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use dmux_lab::namespace::{self, Privileges, ip};
+use dmux_lab::on_path;
 use serde::{Deserialize, Serialize};
 
 use crate::Options;
@@ -19,7 +21,6 @@ use crate::gateway::{
 };
 use crate::generator::{Generator, Rate, Sink};
 use crate::netns;
-use crate::process::{on_path, run as run_program};
 use crate::search::{TOLERATED_LOSS, Trial, search};
 use crate::switches::{Kind, Switch};
 use crate::table::{Better, Cell, Row, Section, number};
@@ -68,7 +69,10 @@ pub fn measure(options: &Options) -> Result<Section> {
 
 /// Entry point of the child process: prints [`Measured`], or fails with the reason.
 pub fn run(pipeline: &Path, quick: bool) -> Result<()> {
-    match netns::enter().and_then(|()| measure_here(&Pipeline::load(pipeline)?, quick)) {
+    match namespace::enter(Privileges::highest())
+        .map_err(Into::into)
+        .and_then(|()| measure_here(&Pipeline::load(pipeline)?, quick))
+    {
         Ok(measured) => println!("{}", serde_json::to_string(&measured)?),
         Err(error) => {
             println!("{error:#}");
@@ -96,7 +100,7 @@ fn measure_here(pipeline: &Pipeline, quick: bool) -> Result<Measured> {
                 flood.extend(rates[1]);
             }
         }
-        switch.check()?;
+        switch.process.check()?;
     }
     Ok(Measured(found))
 }
@@ -156,7 +160,7 @@ impl Line {
 fn translate_in_kernel() -> Result<()> {
     ensure!(on_path("nft").is_some(), "`nft` (nftables) is not on PATH");
     fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("net.ipv4.ip_forward")?;
-    let ip = |arguments: &str| run_program("ip", &arguments.split(' ').collect::<Vec<_>>());
+    let nft = |command: &str| dmux_lab::run(Command::new("nft").arg(command));
     ip(&format!("link set in1 address {GATEWAY_MAC}"))?;
     for (interface, hop, to) in [("in1", HOPS[0], "198.18.0.0/15"), ("out1", HOPS[1], "203.0.113.0/24")] {
         fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/rp_filter"), "0").context("rp_filter")?;
@@ -165,9 +169,10 @@ fn translate_in_kernel() -> Result<()> {
         ip(&format!("route add {to} via {hop}"))?;
     }
     let (group, member) = (format!("ip daddr {} udp dport {}", GROUP.ip(), GROUP.port()), router_address(0));
-    run_program("nft", &["add table ip bench"])?;
-    run_program("nft", &["add chain ip bench to { type nat hook prerouting priority -100; }"])?;
-    run_program("nft", &["add chain ip bench from { type nat hook postrouting priority 100; }"])?;
-    run_program("nft", &[&format!("add rule ip bench to {group} dnat to {member}")])?;
-    run_program("nft", &["add rule ip bench from oifname out1 masquerade"])
+    nft("add table ip bench")?;
+    nft("add chain ip bench to { type nat hook prerouting priority -100; }")?;
+    nft("add chain ip bench from { type nat hook postrouting priority 100; }")?;
+    nft(&format!("add rule ip bench to {group} dnat to {member}"))?;
+    nft("add rule ip bench from oifname out1 masquerade")?;
+    Ok(())
 }

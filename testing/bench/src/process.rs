@@ -1,28 +1,12 @@
-//! The measured processes: lookup, start, CPU time and end.
+//! The measured processes: their programs, versions and CPU time.
 
-use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-
-/// Length of the log excerpt in error messages.
-const LOG_TAIL_BYTES: usize = 2000;
-/// Time between SIGTERM and SIGKILL.
-const GRACE: Duration = Duration::from_secs(2);
-
-/// The program's path, if it is on PATH and can be run.
-pub fn on_path(program: &str) -> Option<PathBuf> {
-    use std::os::unix::fs::PermissionsExt;
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path)
-        .map(|dir| dir.join(program))
-        .find(|file| file.metadata().is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0))
-}
+use dmux_lab::Testbed;
 
 /// The first line that `program --version` prints.
 pub fn version(program: &Path) -> String {
@@ -44,128 +28,11 @@ pub fn dmux_binary() -> Result<PathBuf> {
     Ok(dmux)
 }
 
-/// A child process that does not outlive this one.
-#[derive(Debug)]
-pub struct Daemon {
-    name: String,
-    child: Child,
-    log: PathBuf,
-}
-
-impl Daemon {
-    /// Starts `command` with its output in `dir/name.log`. The calling thread must outlive the child, because the
-    /// kernel ends the child with its parent *thread*.
-    pub fn spawn(name: &str, command: &mut Command, dir: &Path) -> Result<Self> {
-        let log = dir.join(format!("{name}.log"));
-        // A restarted process appends to its log.
-        let file = File::options().create(true).append(true).open(&log);
-        let file = file.with_context(|| format!("{} cannot be written", log.display()))?;
-        command.stdin(Stdio::null()).stderr(file.try_clone()?).stdout(file);
-        Self::start(name, command, log)
-    }
-
-    /// Like [`spawn`](Self::spawn), with pipes to its standard input and from its standard output.
-    pub fn spawn_piped(name: &str, command: &mut Command, dir: &Path) -> Result<Self> {
-        let log = dir.join(format!("{name}.log"));
-        let file = File::create(&log).with_context(|| format!("{} cannot be written", log.display()))?;
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
-        Self::start(name, command, log)
-    }
-
-    fn start(name: &str, command: &mut Command, log: PathBuf) -> Result<Self> {
-        // SAFETY: prctl is async-signal-safe, and nothing else runs between fork and exec here.
-        unsafe {
-            command.pre_exec(|| {
-                // The child ends with this program, even if that is killed.
-                match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-                    0 => Ok(()),
-                    _ => Err(io::Error::last_os_error()),
-                }
-            });
-        }
-        let program = command.get_program().to_owned();
-        let child = command.spawn().with_context(|| format!("{} cannot be started", Path::new(&program).display()))?;
-        Ok(Self { name: name.to_owned(), child, log })
-    }
-
-    /// Its process id.
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// The child, for its pipes.
-    pub fn child(&mut self) -> &mut Child {
-        &mut self.child
-    }
-
-    /// Sends SIGKILL without waiting.
-    pub fn send_kill(&mut self) -> Result<()> {
-        self.child.kill().with_context(|| format!("{} cannot be killed", self.name))
-    }
-
-    /// Sends SIGKILL and waits for the end of the process, if it is running.
-    pub fn kill(&mut self) -> Result<()> {
-        self.send_kill()?;
-        self.child.wait().with_context(|| format!("{} cannot be waited for", self.name))?;
-        Ok(())
-    }
-
-    /// Sends a signal, such as SIGSTOP, to the running process.
-    pub fn signal(&self, signal: libc::c_int) -> Result<()> {
-        send_signal(self.pid(), signal).with_context(|| format!("{} cannot be stopped or continued", self.name))
-    }
-
-    /// Waits for the end of the process, after [`send_kill`](Self::send_kill).
-    pub fn wait_for_end(mut self) -> Result<()> {
-        self.child.wait().with_context(|| format!("{} cannot be waited for", self.name))?;
-        Ok(())
-    }
-
-    /// Fails with the end of the log if the process has ended.
-    pub fn check(&mut self) -> Result<()> {
-        if let Some(status) = self.child.try_wait()? {
-            bail!("{} ended with {status}; the end of its log:\n{}", self.name, tail(&self.log));
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        // After a successful wait, the process id may be reused.
-        if !matches!(self.child.try_wait(), Ok(None)) {
-            return;
-        }
-        if let Ok(pid) = i32::try_from(self.child.id()) {
-            // SAFETY: a plain system call; the child is ours and not yet waited for, so the id is still its own.
-            unsafe { libc::kill(pid, libc::SIGTERM) };
-        }
-        let deadline = Instant::now() + GRACE;
-        while matches!(self.child.try_wait(), Ok(None)) {
-            if Instant::now() >= deadline {
-                // Both fail only if the process has already ended.
-                let _ = self.child.kill();
-                let _ = self.child.wait();
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-/// Sends a signal to a child process that was not waited for.
-pub fn send_signal(pid: u32, signal: libc::c_int) -> Result<()> {
-    let pid = libc::pid_t::try_from(pid)?;
-    // SAFETY: a plain system call; the process was not waited for, so its id is not reused.
-    if unsafe { libc::kill(pid, signal) } != 0 {
-        return Err(io::Error::last_os_error().into());
-    }
-    Ok(())
-}
-
-fn tail(log: &Path) -> String {
-    let bytes = std::fs::read(log).unwrap_or_default();
-    String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned()
+/// A testbed in `dir`, for the `dmux` beside this program. Its switches run machine code from the first packet on.
+pub fn testbed(dir: &Path) -> Result<Testbed> {
+    let mut testbed = Testbed::new(&dmux_binary()?, dir)?;
+    testbed.compiles_at_load = true;
+    Ok(testbed)
 }
 
 /// CPU time that a process has used so far, all threads, user and system.
@@ -199,20 +66,6 @@ fn stat_ticks(stat: &str) -> Option<u64> {
     user.checked_add(system)
 }
 
-/// Runs a command to its end. On failure, its standard error is the error text.
-pub fn run<S: AsRef<OsStr>>(program: &str, args: &[S]) -> Result<()> {
-    let output = Command::new(program)
-        .args(args)
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("{program} cannot be run"))?;
-    if !output.status.success() {
-        let args: Vec<_> = args.iter().map(|a| a.as_ref().to_string_lossy()).collect();
-        bail!("`{program} {}`: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -232,20 +85,5 @@ mod tests {
             x = std::hint::black_box(x.wrapping_add(1));
         }
         assert!(cpu_time(std::process::id()).unwrap() > before);
-    }
-
-    #[test]
-    fn a_dead_daemon_is_reported_with_its_log() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new("sh");
-        command.args(["-c", "echo reason >&2; exit 3"]);
-        let mut daemon = Daemon::spawn("dead", &mut command, dir.path()).unwrap();
-        let error = loop {
-            match daemon.check() {
-                Ok(()) => std::thread::yield_now(),
-                Err(error) => break error.to_string(),
-            }
-        };
-        assert!(error.contains("reason") && error.contains('3'), "{error}");
     }
 }

@@ -10,15 +10,17 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use dmux_lab::Process;
+use dmux_lab::wait::until;
 
 use crate::Options;
 use crate::etcd;
 use crate::load::LoadResult;
 use crate::machine;
-use crate::process::{Daemon, version};
+use crate::process::version;
 use crate::raft_node::{NodeAnswer, NodeRequest};
 use crate::table::{Better, Cell, Figure, Row, Section, number};
 
@@ -26,7 +28,6 @@ const NODES: u64 = 3;
 const VALUE_BYTES: usize = 100;
 const CLIENTS: [usize; 3] = [1, 64, 256];
 const LEADER_WITHIN: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(50);
 /// Writes before the first sample, so that connections, files and caches are ready.
 const WARM_UP: Duration = Duration::from_millis(300);
 
@@ -157,30 +158,24 @@ impl DmuxCluster {
     }
 
     fn find(&mut self, leader: bool) -> Result<&mut Remote> {
-        let deadline = Instant::now() + LEADER_WITHIN;
-        loop {
+        let mut position = || -> Result<Option<usize>> {
             let mut leads = Vec::new();
             for node in &mut self.nodes {
                 node.ask(&NodeRequest::Leads)?;
                 leads.push(matches!(node.answer()?, NodeAnswer::Leads(true)));
             }
-            if leads.iter().filter(|l| **l).count() == 1
-                && let Some(at) = leads.iter().position(|l| *l == leader)
-            {
-                return self.nodes.get_mut(at).context("no such node");
-            }
-            if Instant::now() >= deadline {
-                bail!("our Raft nodes have not agreed on a leader for {} s", LEADER_WITHIN.as_secs());
-            }
-            std::thread::sleep(POLL);
-        }
+            let is_agreed = leads.iter().filter(|l| **l).count() == 1;
+            Ok(leads.iter().position(|l| *l == leader).filter(|_| is_agreed))
+        };
+        let at = until(LEADER_WITHIN, "our Raft nodes agree on a leader", || position().transpose())??;
+        self.nodes.get_mut(at).context("no such node")
     }
 
     /// Checks that all nodes have the same number of keys, so that every counted write was replicated.
     fn check_equal(&mut self) -> Result<()> {
-        let deadline = Instant::now() + LEADER_WITHIN;
-        loop {
-            let mut keys = Vec::new();
+        let mut keys = Vec::new();
+        let mut equal = || -> Result<Option<()>> {
+            keys.clear();
             for node in &mut self.nodes {
                 node.ask(&NodeRequest::Keys)?;
                 match node.answer()? {
@@ -188,20 +183,16 @@ impl DmuxCluster {
                     other => bail!("a Raft node does not count its keys: {other:?}"),
                 }
             }
-            if keys.windows(2).all(|pair| pair[0] == pair[1] && pair[0] > 0) {
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
-                bail!("our Raft nodes hold different numbers of keys: {keys:?}");
-            }
-            std::thread::sleep(POLL);
-        }
+            Ok(keys.windows(2).all(|pair| pair[0] == pair[1] && pair[0] > 0).then_some(()))
+        };
+        let outcome = until(LEADER_WITHIN, "our Raft nodes hold the same number of keys", || equal().transpose());
+        outcome.with_context(|| format!("keys of the nodes: {keys:?}"))?
     }
 }
 
 /// A node process and its pipes.
 struct Remote {
-    daemon: Daemon,
+    daemon: Process,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
     address: String,
@@ -212,10 +203,8 @@ impl Remote {
         let own = std::env::current_exe().context("cannot find the path of this program")?;
         let mut command = Command::new(own);
         command.args(["internal", "raft-node", "--id", &id.to_string(), "--dir"]).arg(dir.join(format!("raft-{id}")));
-        let mut daemon = Daemon::spawn_piped(&format!("raft-{id}"), &mut command, dir)?;
-        let input = daemon.child().stdin.take().context("no pipe to the node")?;
-        let output = BufReader::new(daemon.child().stdout.take().context("no pipe from the node")?);
-        let mut node = Self { daemon, input, output, address: String::new() };
+        let (daemon, input, output) = Process::spawn_piped(dir, &format!("raft-{id}"), &command)?;
+        let mut node = Self { daemon, input, output: BufReader::new(output), address: String::new() };
         match node.answer()? {
             NodeAnswer::Listening(address) => node.address = address,
             other => bail!("a Raft node did not start: {other:?}"),
@@ -236,7 +225,7 @@ impl Remote {
     fn answer(&mut self) -> Result<NodeAnswer> {
         let mut line = String::new();
         if self.output.read_line(&mut line)? == 0 {
-            self.daemon.child().wait()?;
+            self.daemon.succeeds()?;
             self.daemon.check()?;
         }
         serde_json::from_str(&line).with_context(|| format!("unexpected output of a Raft node: {line:?}"))

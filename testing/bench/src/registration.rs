@@ -14,14 +14,16 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use dmux_api::v1::registry_client::RegistryClient;
 use dmux_api::v1::revoke_request::Key;
 use dmux_api::v1::{RevokeRequest, UnrevokeRequest};
 use dmux_host::credentials::Credentials;
-use dmux_host::link::{FrameLink, LinkSpec, MAX_FRAME};
+use dmux_host::link::{FrameLink, MAX_FRAME};
 use dmux_host::router::{Action, Event, Now, RetryPolicy, RouterConfig, RouterCore};
 use dmux_host::station::{Incoming, Station};
+use dmux_lab::DEVICE_ID;
+use dmux_lab::wait::until_async;
 use dmux_p4rt::client::{Events, Session, Target};
 use dmux_p4rt::p4::v1::Entity;
 use dmux_tables::{AnyKey, DemuxKey, ReturnSourceKey};
@@ -29,11 +31,8 @@ use dmux_wire::DMUX_PORT;
 use tokio::task::JoinSet;
 
 use crate::Options;
-use crate::process::dmux_binary;
 use crate::table::{Better, Cell, Row, Section, number, percentile};
-use crate::test_network::{
-    DEVICE_ID, GATEWAYS, PROTOCOL, PROVIDER, REGISTRATION, TestNetwork, gateway_mac, host_address, host_mac,
-};
+use crate::test_network::{GATEWAYS, PROTOCOL, PROVIDER, REGISTRATION, TestNetwork, host_address, host_mac};
 
 const REGISTRATIONS: u16 = 240;
 const QUICK_REGISTRATIONS: u16 = 12;
@@ -47,15 +46,13 @@ const FIRST_PORT: u16 = 4000;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Timeout for a registration to reach all switches.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(100);
 /// Interval between two reads of a watcher: the resolution of the figures. Shorter ones would take CPU time from the
 /// measured processes.
 const WATCH_POLL: Duration = Duration::from_micros(500);
 
 /// Measures the section.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
-    let dmux = dmux_binary()?;
-    let site = TestNetwork::start(&dmux, &options.pipeline, &dir.join("site"), 0)?;
+    let site = TestNetwork::start(&options.pipeline, &dir.join("site"), 0)?;
     // The site's processes end with this thread, so the runtime must not move them to another one.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (count, revocations) =
@@ -71,10 +68,10 @@ async fn run(mut site: TestNetwork, count: u16, revocations: u16) -> Result<Sect
     }
     let (mut answered, mut everywhere, mut gone) = (Vec::new(), Vec::new(), Vec::new());
     for n in 0..WARM_UP + count {
-        let gateway = 1 + (n % u16::from(GATEWAYS)) as u8;
+        let gateway = 1 + n % GATEWAYS;
         let host = hosts.get_mut(&gateway).context("no host at the gateway")?;
         let times = once(host, &watchers, FIRST_PORT + n).await;
-        site.check()?;
+        site.processes.check()?;
         let times = times.with_context(|| format!("registration {n}, at gateway {gateway}"))?;
         if n >= WARM_UP {
             answered.push(milliseconds(times.answered));
@@ -84,12 +81,12 @@ async fn run(mut site: TestNetwork, count: u16, revocations: u16) -> Result<Sect
     }
     let mut revoked = Vec::new();
     for n in 0..revocations {
-        let gateway = 1 + (n % u16::from(GATEWAYS)) as u8;
+        let gateway = 1 + n % GATEWAYS;
         let host = hosts.get_mut(&gateway).context("no host at the gateway")?;
         // The call goes to another gateway than the router's.
-        let asked = site.sockets.get(&(1 + gateway % GATEWAYS)).context("no such gateway")?.api;
+        let asked = site.topology.cluster.gateway(1 + gateway % GATEWAYS).api;
         let took = revoke(host, &watchers, FIRST_PORT + WARM_UP + count + n, asked).await;
-        site.check()?;
+        site.processes.check()?;
         revoked.push(milliseconds(took.with_context(|| format!("revocation {n}, of a router at gateway {gateway}"))?));
     }
 
@@ -129,24 +126,15 @@ fn milliseconds(duration: Duration) -> f64 {
 
 /// Opens read-only sessions with all switches, once every controller has programmed its switch.
 async fn watchers(site: &mut TestNetwork) -> Result<Vec<(Session, Events)>> {
-    let deadline = Instant::now() + READY_WITHIN;
     let mut sessions = Vec::new();
-    for gateway in 1..=GATEWAYS {
-        let address = site.sockets.get(&gateway).context("no such gateway")?.p4runtime;
-        loop {
-            let target = Target::new(format!("http://{address}"), DEVICE_ID);
-            if let Ok((session, events)) = Session::connect(target, None).await
-                && session.read_table(0).await.is_ok_and(|entries| !entries.is_empty())
-            {
-                sessions.push((session, events));
-                break;
-            }
-            site.check()?;
-            if Instant::now() >= deadline {
-                bail!("switch {gateway} has no entries after {} s", READY_WITHIN.as_secs());
-            }
-            tokio::time::sleep(POLL).await;
-        }
+    for gateway in &site.topology.cluster.gateways {
+        let target = Target::new(format!("http://{}", gateway.switch.p4runtime), DEVICE_ID);
+        let programmed = async || {
+            site.processes.check()?;
+            let (session, events) = Session::connect(target.clone(), None).await?;
+            Ok((!session.read_table(0).await?.is_empty()).then_some((session, events)))
+        };
+        sessions.push(until_async(READY_WITHIN, &format!("switch {} has entries", gateway.id), programmed).await?);
     }
     Ok(sessions)
 }
@@ -264,13 +252,12 @@ struct Host {
 }
 
 impl Host {
-    fn open(site: &TestNetwork, gateway: u8) -> Result<Self> {
-        let sockets = site.sockets.get(&gateway).context("no such gateway")?;
+    fn open(site: &TestNetwork, gateway: u16) -> Result<Self> {
         let address = host_address(gateway);
         Ok(Self {
-            link: FrameLink::open(LinkSpec { local: sockets.host, remote: sockets.host_far })?,
-            station: Station::new(host_mac(gateway), gateway_mac(gateway), address, 1),
-            credentials: Credentials::load(&site.dir.join(format!("router{gateway}")))?,
+            link: FrameLink::open(site.topology.hosts[usize::from(gateway) - 1])?,
+            station: Station::new(host_mac(gateway), site.topology.cluster.gateway(gateway).mac, address, 1),
+            credentials: Credentials::load(&site.testbed.dir.join(format!("router{gateway}")))?,
             address,
             began: Instant::now(),
             buffer: vec![0; MAX_FRAME],

@@ -274,7 +274,7 @@ async fn fill(pipeline: &Pipeline, dir: &Path, planner: &Planner) -> Result<Dura
         reconciler.on_event(began.elapsed(), plan, event);
     }
     let took = began.elapsed();
-    switch.check()?;
+    switch.process.check()?;
     let status = reconciler.status();
     ensure!(
         status.resyncs == 1 && status.refused == 0,

@@ -1,24 +1,22 @@
 //! The compared switches: dmux and BMv2, each a process that is controlled by P4Runtime.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dmux_host::loopback::free_address;
+use dmux_lab::wait::until_async;
+use dmux_lab::{DEVICE_ID, Process, SwitchKind, on_path};
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::client::{Arbitration, Commit, Events, Session, Target, insert};
 use dmux_p4rt::p4::v1::forwarding_pipeline_config::Cookie;
 use dmux_p4rt::p4::v1::{ForwardingPipelineConfig, TableEntry, Update};
 
-use crate::gateway::{CPU_PORT, Pipeline};
-use crate::process::{Daemon, dmux_binary, on_path, version};
+use crate::gateway::Pipeline;
+use crate::process::{dmux_binary, testbed, version};
 
-const DEVICE_ID: u64 = 1;
 const ELECTION: ElectionId = ElectionId(1);
 const COOKIE: u64 = 0xd11;
 const READY_WITHIN: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(50);
 /// BMv2 takes seconds for a batch of a thousand updates on a busy machine.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,29 +45,6 @@ impl Kind {
             (Self::Bmv2, Err(_)) => "BMv2 simple_switch_grpc".to_owned(),
         }
     }
-
-    /// The command line; `ports` are (number, interface).
-    fn command(self, program: &Path, grpc: &str, ports: &[(u16, String)]) -> Command {
-        let mut command = Command::new(program);
-        let cpu_port = CPU_PORT.to_string();
-        let device_id = DEVICE_ID.to_string();
-        match self {
-            Self::Dmux => {
-                command.args(["switch", "--p4runtime", grpc, "--device-id", &device_id, "--cpu-port", &cpu_port]);
-                for (number, interface) in ports {
-                    command.args(["--port", &format!("{number}@{interface}")]);
-                }
-            }
-            Self::Bmv2 => {
-                command.args(["--no-p4", "--device-id", &device_id]);
-                for (number, interface) in ports {
-                    command.args(["-i", &format!("{number}@{interface}")]);
-                }
-                command.args(["--", "--grpc-server-addr", grpc, "--cpu-port", &cpu_port]);
-            }
-        }
-        command
-    }
 }
 
 /// A running switch with a loaded program, and a primary session.
@@ -77,7 +52,7 @@ pub struct Switch {
     pub kind: Kind,
     /// Session for reads and writes.
     pub session: Session,
-    daemon: Daemon,
+    pub process: Process,
     // Kept, because without a receiver each packet-in would count as lost.
     _events: Events,
 }
@@ -96,25 +71,25 @@ impl Switch {
         pipeline: &Pipeline,
         dir: &Path,
     ) -> Result<Self> {
-        let address = free_address()?.to_string();
-        let name = if kind == Kind::Dmux { "dmux-switch" } else { "bmv2" };
-        let mut daemon = Daemon::spawn(name, kind.command(&kind.program()?, &address, ports).args(options), dir)?;
-        let mut target = Target::new(format!("http://{address}"), DEVICE_ID);
+        let mut switch = dmux_lab::Switch::new()?;
+        let name;
+        (name, switch.kind) = match kind {
+            Kind::Dmux => ("dmux-switch", SwitchKind::Embedded),
+            Kind::Bmv2 => ("bmv2", SwitchKind::Bmv2),
+        };
+        switch.add_options(options);
+        for (number, interface) in ports {
+            switch.add_port(*number, interface);
+        }
+        let mut process = testbed(dir)?.start_switch(name, &switch)?;
+        let mut target = Target::new(format!("http://{}", switch.p4runtime), DEVICE_ID);
         target.call_timeout = CALL_TIMEOUT;
         target.pipeline_timeout = CALL_TIMEOUT;
-        let deadline = Instant::now() + READY_WITHIN;
-        let (session, events) = loop {
-            match Session::connect(target.clone(), Some(ELECTION)).await {
-                Ok(session) => break session,
-                Err(error) => {
-                    daemon.check()?;
-                    if Instant::now() >= deadline {
-                        return Err(error).context("the switch does not answer");
-                    }
-                    tokio::time::sleep(POLL).await;
-                }
-            }
+        let connect = async || {
+            process.check()?;
+            Ok(Some(Session::connect(target.clone(), Some(ELECTION)).await?))
         };
+        let (session, events) = until_async(READY_WITHIN, "the switch answers", connect).await?;
         ensure!(session.arbitration() == Arbitration::Primary, "another client is the primary");
         let config = ForwardingPipelineConfig {
             p4info: Some(pipeline.info.raw().clone()),
@@ -122,17 +97,7 @@ impl Switch {
             cookie: Some(Cookie { cookie: COOKIE }),
         };
         session.set_pipeline(config, Commit::Replace).await.context("the switch refuses the program")?;
-        Ok(Self { kind, session, daemon, _events: events })
-    }
-
-    /// Its process id.
-    pub fn pid(&self) -> u32 {
-        self.daemon.pid()
-    }
-
-    /// Fails with the end of the log if the process has ended.
-    pub fn check(&mut self) -> Result<()> {
-        self.daemon.check()
+        Ok(Self { kind, session, process, _events: events })
     }
 
     /// Inserts entries, each of which must be accepted, and verifies their number.

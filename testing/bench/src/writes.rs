@@ -58,7 +58,7 @@ async fn run(options: &Options, pipeline: &Pipeline, dir: &Path) -> Result<Secti
             for (runs, side) in runs.iter_mut().zip(&mut sides) {
                 if let Ok(switch) = side {
                     runs.push(write(switch, pattern, &entries).await?);
-                    switch.check()?;
+                    switch.process.check()?;
                 }
             }
         }
@@ -111,7 +111,7 @@ async fn write(switch: &Switch, pattern: &Pattern, entries: &[TableEntry]) -> Re
     for (n, request) in requests.into_iter().enumerate() {
         shares[n % pattern.in_flight].push(request);
     }
-    let cpu = cpu_time(switch.pid())?;
+    let cpu = cpu_time(switch.process.pid())?;
     let began = Instant::now();
     let mut tasks = JoinSet::new();
     for share in shares {
@@ -127,7 +127,7 @@ async fn write(switch: &Switch, pattern: &Pattern, entries: &[TableEntry]) -> Re
         done??;
     }
     let seconds = began.elapsed().as_secs_f64();
-    let cpu = cpu_time(switch.pid())?.saturating_sub(cpu);
+    let cpu = cpu_time(switch.process.pid())?.saturating_sub(cpu);
 
     let read = session.read_table(entries[0].table_id).await?.len();
     ensure!(

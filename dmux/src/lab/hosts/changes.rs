@@ -14,14 +14,13 @@ use std::thread;
 use std::time::Instant;
 
 use anyhow::ensure;
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::on_path;
 use serde_json::json;
 
-use super::{
-    CLIENTS, EchoConnection, FILE_SIZE, LOAD_PATIENCE, Lab, Machines, Operator, Report, SERVER, attach, human,
-    is_installed, ms, program, skip, until, words,
-};
+use super::{CLIENTS, EchoConnection, FILE_SIZE, Lab, Machines, Report, SERVER, attach, human, ms, program, skip};
 use crate::lab::anycast::text_record;
+use crate::lab::operator::until_synced;
 use crate::lab::topology::LAPTOP;
 
 /// Path of the SSH server, which is on the PATH of root only.
@@ -71,15 +70,14 @@ fn serve_names(server: &NetNamespace) -> anyhow::Result<()> {
 
 /// Starts an SSH server, if one is installed. Returns the configuration file for its clients.
 fn start_sshd(lab: &mut Lab, server: &NetNamespace) -> anyhow::Result<Option<String>> {
-    if !Path::new(SSHD).is_file() || !is_installed("ssh-keygen") {
+    if !Path::new(SSHD).is_file() || on_path("ssh-keygen").is_none() {
         return Ok(None);
     }
-    let dir = lab.dir().join("ssh");
+    let dir = lab.testbed.dir.join("ssh");
     fs::create_dir_all(&dir)?;
     let path = |name: &str| dir.join(name).display().to_string();
     for key in ["host", "user"] {
-        let status = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &path(key)]).status()?;
-        ensure!(status.success(), "ssh-keygen has failed");
+        dmux_lab::run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &path(key)]))?;
     }
     fs::write(path("file"), vec![b'x'; FILE_SIZE])?;
     fs::write(path("passwd"), format!("laptop:x:1000:1000::{}:/bin/sh\n", dir.display()))?;
@@ -95,8 +93,8 @@ fn start_sshd(lab: &mut Lab, server: &NetNamespace) -> anyhow::Result<Option<Str
         path("user")
     );
     fs::write(path("config"), config)?;
-    let arguments = words(&["--mount", "sh", "-c", START_SSHD, SSHD, &path("passwd"), &path("sshd_config")]);
-    lab.start_program("sshd", server, Path::new("unshare"), arguments)?;
+    let line = ["unshare", "--mount", "sh", "-c", START_SSHD, SSHD, &path("passwd"), &path("sshd_config")];
+    lab.start_program("sshd", server, &line)?;
     Ok(Some(path("config")))
 }
 
@@ -105,7 +103,7 @@ fn start_quic_server(lab: &mut Lab, server: &NetNamespace) -> anyhow::Result<()>
     if !Path::new(QUIC_SERVER).is_file() {
         return Ok(());
     }
-    let dir = lab.dir().join("quic");
+    let dir = lab.testbed.dir.join("quic");
     fs::create_dir_all(&dir)?;
     let path = |name: &str| dir.join(name).display().to_string();
     let key = rcgen::KeyPair::generate()?;
@@ -114,14 +112,16 @@ fn start_quic_server(lab: &mut Lab, server: &NetNamespace) -> anyhow::Result<()>
     fs::write(path("certificate"), certificate.pem())?;
     fs::write(path("file"), vec![b'x'; FILE_SIZE])?;
     let (address, root) = (SERVER.to_string(), dir.display().to_string());
-    let arguments = words(&["-q", "-d", &root, &address, QUIC_PORT, &path("key"), &path("certificate")]);
-    lab.start_program("quic", server, Path::new(QUIC_SERVER), arguments)?;
-    Ok(())
+    lab.start_program(
+        "quic",
+        server,
+        &[QUIC_SERVER, "-q", "-d", &root, &address, QUIC_PORT, &path("key"), &path("certificate")],
+    )
 }
 
 /// Downloads the file by HTTP/3.
 async fn quic_download(lab: &Lab, report: &mut Report, machines: &Machines) -> anyhow::Result<()> {
-    let into = lab.dir().join("quic-download");
+    let into = lab.testbed.dir.join("quic-download");
     fs::create_dir_all(&into)?;
     let (address, option) = (SERVER.to_string(), format!("--download={}", into.display()));
     let line = ["gtlsclient", "-q", "--exit-on-all-streams-close", &option, &address, QUIC_PORT, "https://server/file"];
@@ -130,7 +130,7 @@ async fn quic_download(lab: &Lab, report: &mut Report, machines: &Machines) -> a
         return Ok(());
     }
     program(report, &machines.laptop, &line, "").await?;
-    if is_installed(line[0]) {
+    if on_path(line[0]).is_some() {
         let length = fs::metadata(into.join("file")).map_or(0, |file| file.len());
         ensure!(length == FILE_SIZE as u64, "QUIC: {length} of {FILE_SIZE} bytes have arrived");
     }
@@ -145,9 +145,7 @@ async fn narrow_line(
     conversation: &EchoConnection,
 ) -> anyhow::Result<()> {
     lab.process("switch1")?.restart()?;
-    let operator = Operator::new(lab.topology.gateway(1).api)?;
-    let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
-    until(LOAD_PATIENCE, "the switch of berlin holds its plan", synced).await?;
+    until_synced(lab.topology.gateway(1)).await?;
     let [berlin, paris] = LAPTOP;
     namespace::ip(&format!("link set {berlin} mtu {NARROW}"))?;
     let began = Instant::now();
@@ -173,7 +171,7 @@ async fn programs(lab: &Lab, report: &mut Report, machines: &Machines, ssh: Opti
 
     quic_download(lab, report, machines).await?;
 
-    let dir = lab.dir().join("ssh");
+    let dir = lab.testbed.dir.join("ssh");
     let (from, to) = (format!("server:{}", dir.join("file").display()), dir.join("copy").display().to_string());
     let config = ssh.unwrap_or("CONFIG");
     let shell = format!("ssh -F {config}");

@@ -20,16 +20,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
+use dmux_lab::wait::until_async;
 use serde_json::json;
 
 use self::client::{Client, Losses};
 use self::daemons::Daemon;
 use self::network::Network;
 use self::topology::{CLIENTS, PREFIX, as_number, nearest};
-use super::operator::{Operator, until};
+use super::operator::{LOAD_PATIENCE, Operator, PATIENCE};
 use super::report::{Report, human, ms};
 use super::setup::Lab;
-use super::steps::{LOAD_PATIENCE, PATIENCE};
 use super::topology::Role;
 
 /// Systems with a gateway.
@@ -52,7 +52,7 @@ pub async fn all(lab: &mut Lab, report: &mut Report, repeat: u32) -> anyhow::Res
             end = path_vector::run(&network, sessions) => end.map(|never| match never {}),
         };
     }
-    daemons::start(lab, &network, &daemons).await?;
+    daemons::start(lab, &network, &daemons)?;
     steps(lab, report, &network, &daemons, repeat).await
 }
 
@@ -63,7 +63,7 @@ async fn steps(
     daemons: &[Daemon],
     repeat: u32,
 ) -> anyhow::Result<()> {
-    let took = site::start(lab, &SITES).await?;
+    let took = site::start(lab).await?;
     let software = match daemons.iter().map(Daemon::name).collect::<Vec<_>>() {
         names if names.is_empty() => "the lab, because neither FRR nor BIRD is installed".to_owned(),
         names => names.join(" and "),
@@ -107,7 +107,7 @@ impl Internet<'_> {
 
     async fn killed_gateway(&mut self) -> anyhow::Result<()> {
         let event = self.event();
-        self.lab.process(&site::switch(BERLIN))?.kill()?;
+        self.lab.process(&site::switch(BERLIN))?.kill();
         self.clients_reach(&[PARIS, OSLO]).await?;
         let title = "berlin's switch killed, its controller withdraws the prefix:";
         self.step("killed_gateway", title, Some(&event), true)
@@ -122,7 +122,7 @@ impl Internet<'_> {
             let all = operator.announcements().await?;
             Ok(all.iter().any(|one| one.gateway == u32::from(PARIS) && one.state == "withdrawn").then_some(()))
         };
-        until(PATIENCE, "paris withdraws the prefix", withdrawn).await?;
+        until_async(PATIENCE, "paris withdraws the prefix", withdrawn).await?;
         self.clients_reach(&[OSLO]).await?;
         self.step("drained", "paris drained (`dmux gateway drain`):", Some(&event), false)
     }
@@ -140,7 +140,7 @@ impl Internet<'_> {
         let mut outages = LIMITS.map(|_| Vec::new());
         for _ in 0..times {
             let event = self.event();
-            self.lab.process(&site::switch(BERLIN))?.kill()?;
+            self.lab.process(&site::switch(BERLIN))?.kill();
             self.clients_reach(&[PARIS, OSLO]).await?;
             for (outages, (system, _)) in outages.iter_mut().zip(LIMITS) {
                 outages.push(self.losses(system, &event)?.outage);
@@ -197,7 +197,7 @@ impl Internet<'_> {
             let served = |client| self.served_by(client).map(|(system, _)| system);
             Ok(clients.all(|(&system, client)| served(client) == nearest(system, announcing)).then_some(()))
         };
-        until(LOAD_PATIENCE, "each client reaches the nearest gateway", arrived).await.map(drop)
+        until_async(LOAD_PATIENCE, "each client reaches the nearest gateway", arrived).await
     }
 
     /// Reports the path and the router of each client, and its losses since an event. Fails if a path ends at another
@@ -209,7 +209,7 @@ impl Internet<'_> {
             let path = self.network.path(system)?;
             holds &= path.last() == Some(&at);
             let path: Vec<u32> = path.into_iter().map(as_number).collect();
-            let gateway = self.lab.topology.gateway(at.into()).name;
+            let gateway = &self.lab.topology.gateway(at.into()).name;
             let systems: Vec<String> = path.iter().map(ToString::to_string).collect();
             let mut line = format!("client in AS {} → {gateway}, {router}", systems.join(" → "));
             let mut result = json!({ "as_path": path, "gateway": gateway, "router": router });

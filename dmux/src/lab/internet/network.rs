@@ -10,7 +10,7 @@ use std::fs;
 use std::io;
 
 use anyhow::Context;
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::{self, NetNamespace};
 
 use super::topology::{CLIENTS, SYSTEMS, by_distance, client, controller, gateway, neighbours, router};
 use crate::lab::topology::SERVICE;
@@ -29,10 +29,9 @@ pub struct Network {
 impl Network {
     /// Makes the namespaces and their links, with routes to all addresses but the anycast prefix.
     pub fn new(sites: &[u8]) -> anyhow::Result<Self> {
-        namespace::ip("link set lo up").context("--internet needs `ip` (iproute2)")?;
         let mut network = Self { routers: BTreeMap::new(), clients: BTreeMap::new() };
         for system in SYSTEMS {
-            let machine = NetNamespace::new().context("--internet needs root, or the right to make user namespaces")?;
+            let machine = NetNamespace::new()?;
             machine.run(forward)?.context("a network namespace cannot forward packets")?;
             network.routers.insert(system, machine);
         }

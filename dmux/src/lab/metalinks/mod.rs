@@ -39,7 +39,7 @@ pub async fn run(report: &mut Report, dir: &Path, svg: &Path, quick: bool) -> an
     let interval = INTERVALS[usize::from(quick)];
     let outcome = experiment(report, &mut site, interval, svg).await;
     if outcome.is_err() {
-        site.tails(super::TAIL).iter().for_each(print_warning);
+        site.processes.tails(super::TAIL).iter().for_each(print_warning);
     }
     outcome
 }

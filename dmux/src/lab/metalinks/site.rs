@@ -1,15 +1,15 @@
 //! Processes of the experiment: a switch with its controller, two routers, and the endpoint.
 
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::{AccessLink, AccessLinkName, ListMetalinksRequest, Metanet, MetanetName};
-use dmux_controller::config::ConfigBuilder;
-use dmux_host::loopback::free_address;
+use dmux_host::link::LinkSpec;
+use dmux_lab::wait::until_async;
+use dmux_lab::{DEVICE_ID, Gateway, Processes, ROUTER_PORT, Router, Testbed, free_link};
 use dmux_p4rt::P4Info;
 use dmux_p4rt::client::{Session, Target};
 use dmux_tables::P4INFO_TEXT;
@@ -18,16 +18,14 @@ use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
 use super::relay::{Ends, Relay};
-use crate::ca_cmd;
-use crate::lab::operator::{Operator, until};
-use crate::lab::process::Process;
-use crate::lab::setup::{PROGRAM_JSON, PROGRAM_P4INFO, ROUTER_PORT};
-use crate::lab::topology::REGISTRATION;
+use crate::lab::operator::{LOAD_PATIENCE, Operator};
+use crate::lab::setup::testbed;
+use crate::lab::topology::PIPELINE;
 
 /// Id and address of the gateway.
 pub const GATEWAY: (GatewayId, Ipv4Addr) = (GatewayId(1), Ipv4Addr::new(192, 0, 2, 1));
 /// MAC address of all the gateway's ports.
-pub const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 1]);
+pub const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 /// MAC address of the endpoint.
 pub const ENDPOINT: MacAddr = MacAddr([2, 0, 0, 0, 3, 2]);
 /// Switch ports of the legacy senders.
@@ -36,7 +34,6 @@ const ENDPOINT_PORT: u16 = 2;
 const PORTS: u16 = 5;
 const PROVIDER: ProviderId = ProviderId(7);
 const PATIENCE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(20);
 
 /// A metanet, its router, and the endpoint's rate.
 #[derive(Debug, Clone, Copy)]
@@ -75,45 +72,46 @@ pub fn sender_mac(port: u16) -> MacAddr {
 
 /// Running processes and the relays between them.
 pub struct Site {
-    dir: PathBuf,
-    p4runtime: SocketAddr,
-    api: SocketAddr,
-    processes: Vec<Process>,
+    testbed: Testbed,
+    gateway: Gateway,
+    pub processes: Processes,
     /// Relays by switch port, from 1.
     relays: Vec<Relay>,
-    /// Socket address of each process, and of the relay's end for it.
-    devices: Vec<(SocketAddr, SocketAddr)>,
+    /// The link from each process to its relay.
+    links: Vec<LinkSpec>,
 }
 
 impl Site {
     /// Starts the switch, the controller and the routers.
-    pub fn start(dir: &Path, link: u64) -> anyhow::Result<Self> {
-        fs::write(dir.join("gateway.json"), PROGRAM_JSON)?;
-        fs::write(dir.join("gateway.p4info.txtpb"), PROGRAM_P4INFO)?;
-        let (p4runtime, raft, api) = (free_address()?, free_address()?, free_address()?);
-        let mut ends = Vec::new();
-        for _ in 0..PORTS {
-            let (switch, near, device, far) = (free_address()?, free_address()?, free_address()?, free_address()?);
-            ends.push(Ends { switch: (switch, near), device: (device, far) });
+    pub fn start(dir: &Path, rate: u64) -> anyhow::Result<Self> {
+        let mut gateway = Gateway::new(GATEWAY.0.0, "gateway")?;
+        gateway.set_only_member();
+        gateway.set_pipeline(Path::new(PIPELINE));
+        gateway.set("cluster.heartbeat_ms", 50);
+        gateway.switch.add_options(&["--priority-queues", "8"]);
+        let mut relays = Vec::new();
+        let mut links = Vec::new();
+        let mut lan = Vec::new();
+        for number in 1..=PORTS {
+            let port = free_link()?;
+            let link = free_link()?;
+            relays.push(Relay::start(Ends { switch: (port.local, port.remote), device: (link.local, link.remote) })?);
+            links.push(link);
+            match NETS.iter().find(|net| net.port == number) {
+                Some(net) => {
+                    let prefix = format!("{}/32", net.router.ip());
+                    gateway.add_host(number, &port, &format!("r{number}"), net.router_mac(), &prefix);
+                }
+                None if number == ENDPOINT_PORT => lan.push((number, format!("{port},egress-link={rate}bit"))),
+                None => lan.push((number, port.to_string())),
+            }
         }
-        let switch = ["switch", "--device-id", "1", "--cpu-port", "510", "--priority-queues", "8", "--p4runtime"];
-        let mut switch: Vec<String> = switch.map(String::from).into();
-        switch.push(p4runtime.to_string());
-        for (number, ends) in (1..).zip(&ends) {
-            let queue = if number == ENDPOINT_PORT { format!(",egress-link={link}bit") } else { String::new() };
-            let (near, far) = ends.switch;
-            switch.extend(["--port".to_owned(), format!("{number}@udp:{near}>{far}{queue}")]);
-        }
-        let relays = ends.iter().copied().map(Relay::start).collect::<anyhow::Result<_>>()?;
-        let devices = ends.iter().map(|ends| ends.device).collect();
-        let mut site = Self { dir: dir.to_owned(), p4runtime, api, processes: Vec::new(), relays, devices };
-        site.run("switch", switch)?;
-        ca_cmd::make_authority(&dir.join("authority"), "dmux lab authority")?;
-        let protocols = NETS.map(|net| net.protocol);
-        ca_cmd::issue_provider(&dir.join("authority"), &dir.join("provider"), PROVIDER, &protocols, "provider")?;
-        let config = dir.join("controller.toml");
-        fs::write(&config, controller_config(p4runtime, raft, api))?;
-        site.run("controller", words(&["controller", "--bootstrap", "--config", &config.display().to_string()]))?;
+        gateway.add_access_lan("lan", &lan, 7);
+        let mut site = Self { testbed: testbed(dir)?, gateway, processes: Processes::default(), relays, links };
+        // A compilation during the experiment would disturb its rates.
+        site.testbed.compiles_at_load = true;
+        site.processes.add_all(site.testbed.start_gateway(&site.gateway)?);
+        site.testbed.issue_provider(PROVIDER, &NETS.map(|net| net.protocol))?;
         for net in &NETS {
             site.start_router(net)?;
         }
@@ -126,17 +124,6 @@ impl Site {
         self.routers_are_there().await
     }
 
-    fn run(&mut self, name: &str, arguments: Vec<String>) -> anyhow::Result<()> {
-        let process = Process::start(name, None, arguments, &self.dir)?;
-        self.processes.push(process);
-        Ok(())
-    }
-
-    /// The last lines of every process's output.
-    pub fn tails(&self, lines: usize) -> Vec<String> {
-        self.processes.iter().flat_map(|p| p.tail(lines)).collect()
-    }
-
     /// The relay of a port.
     pub fn relay(&self, port: u16) -> anyhow::Result<&Relay> {
         self.relays.get(usize::from(port).wrapping_sub(1)).context("no such port")
@@ -147,32 +134,27 @@ impl Site {
         self.relay(ENDPOINT_PORT)
     }
 
-    fn link(&self, port: u16) -> anyhow::Result<String> {
-        let (own, relay) = self.devices.get(usize::from(port).wrapping_sub(1)).context("no such port")?;
-        Ok(format!("udp:{own}>{relay}"))
+    fn link(&self, port: u16) -> anyhow::Result<LinkSpec> {
+        self.links.get(usize::from(port).wrapping_sub(1)).copied().context("no such port")
     }
 
     fn start_router(&mut self, net: &Net) -> anyhow::Result<()> {
-        let name = format!("router{}", net.protocol);
-        let credentials = self.dir.join(&name);
-        ca_cmd::issue_router(&self.dir.join("provider"), &credentials, *net.router.ip(), &name)?;
-        let arguments = [
-            ("--address", net.router.ip().to_string()),
-            ("--port", net.router.port().to_string()),
-            ("--protocol", net.protocol.to_string()),
-            ("--provider", PROVIDER.to_string()),
-            ("--credentials", credentials.display().to_string()),
-            ("--registration", format!("{REGISTRATION}:51700")),
-            ("--link", self.link(net.port)?),
-            ("--mac", net.router_mac().to_string()),
-            ("--gateway-mac", GATEWAY_MAC.to_string()),
-        ];
-        let arguments = arguments.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
-        self.run(&name, std::iter::once("router".to_owned()).chain(arguments).collect())
+        let router = Router {
+            name: &format!("router{}", net.protocol),
+            address: *net.router.ip(),
+            protocol: net.protocol,
+            provider: PROVIDER,
+            link: self.link(net.port)?,
+            mac: net.router_mac(),
+            gateway_mac: GATEWAY_MAC,
+        };
+        self.testbed.issue_router(router.name, PROVIDER, router.address)?;
+        self.processes.add(self.testbed.start_router(&router, &[])?);
+        Ok(())
     }
 
     async fn access(&self) -> anyhow::Result<AccessClient<Channel>> {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.api))?.timeout(PATIENCE);
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.gateway.api))?.timeout(PATIENCE);
         Ok(AccessClient::new(endpoint.connect_lazy()))
     }
 
@@ -185,11 +167,11 @@ impl Site {
             endpoint_maximum: capacity,
             ..AccessLink::default()
         };
-        let put = || async {
+        let put = async || {
             let mut client = self.access().await?;
             Ok(client.put_access_link(wanted.clone()).await.ok())
         };
-        until(PATIENCE, "the controller takes commands", put).await?;
+        until_async(PATIENCE, "the controller takes commands", put).await?;
         for net in &NETS {
             let metanet = Metanet {
                 id: Some(MetanetName { protocol: net.protocol.0.into(), provider: 0 }),
@@ -203,49 +185,31 @@ impl Site {
     }
 
     async fn routers_are_there(&self) -> anyhow::Result<()> {
-        let operator = Operator::new(self.api)?;
-        let look = || async {
+        let operator = Operator::new(self.gateway.api)?;
+        let look = async || {
             let registered = operator.routers().await?.len() == NETS.len();
             let switch = operator.own_switch().await?;
             Ok((registered && switch.state == "synced").then_some(()))
         };
-        until(PATIENCE, "both routers are registered", look).await.map(drop)
+        until_async(LOAD_PATIENCE, "both routers are registered", look).await
     }
 
     /// Starts the endpoint. Returns its MLIs, in the order of [`NETS`].
     pub async fn connect(&mut self) -> anyhow::Result<Vec<u32>> {
-        let mut arguments = words(&["endpoint", "--output", "json", "--link"]);
-        arguments.extend([self.link(ENDPOINT_PORT)?, "--mac".into(), ENDPOINT.to_string()]);
-        for net in &NETS {
-            arguments.extend(["--connect".into(), format!("{}@{}:long", net.protocol, net.rate)]);
-        }
-        self.run("endpoint", arguments)?;
-        let patience = Instant::now() + PATIENCE;
-        loop {
-            let output = self.processes.last().map(Process::output).unwrap_or_default();
-            let events: Vec<Value> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-            if let Some(refused) = events.iter().find(|e| e["event"] == "refused") {
-                bail!("the endpoint is refused: {refused}");
-            }
-            let mli = |net: &Net| {
-                let connected = |e: &&Value| e["event"] == "connected" && e["metanet"] == net.protocol.to_string();
-                let event = events.iter().find(connected)?;
-                (event["rate"] == net.rate).then(|| event["mli"].as_u64())?.and_then(|mli| u32::try_from(mli).ok())
-            };
-            if let Some(mlis) = NETS.iter().map(mli).collect() {
-                return Ok(mlis);
-            }
-            if Instant::now() > patience {
-                bail!("the endpoint is not connected within {} s: {events:?}", PATIENCE.as_secs());
-            }
-            tokio::time::sleep(POLL).await;
-        }
+        let link = self.link(ENDPOINT_PORT)?.to_string();
+        let mac = ENDPOINT.to_string();
+        let [first, second] = NETS.map(|net| format!("--connect={}@{}:long", net.protocol, net.rate));
+        let arguments = ["endpoint", "--output", "json", "--link", &link, "--mac", &mac, &first, &second];
+        self.processes.add(self.testbed.start("endpoint", &arguments)?);
+        let endpoint = self.processes.get("endpoint")?;
+        until_async(PATIENCE, "the endpoint is connected", async || Ok(mlis(&endpoint.log()).transpose())).await?
     }
 
     /// Frames to the endpoint that the metalinks' meters marked red, in the order of their MLIs.
     pub async fn out_of_profile(&self) -> anyhow::Result<Vec<i64>> {
         let metalinks = self.access().await?.list_metalinks(ListMetalinksRequest::default()).await?.into_inner();
-        let (session, _events) = Session::connect(Target::new(format!("http://{}", self.p4runtime), 1), None).await?;
+        let (session, _events) =
+            Session::connect(Target::new(format!("http://{}", self.gateway.switch.p4runtime), DEVICE_ID), None).await?;
         let info = P4Info::from_text(P4INFO_TEXT)?;
         let id = info.counter_named("metalink_tx_red").context("the program has no counter metalink_tx_red")?.id;
         let mut counts = Vec::new();
@@ -257,20 +221,16 @@ impl Site {
     }
 }
 
-fn words(list: &[&str]) -> Vec<String> {
-    list.iter().map(|&w| w.to_owned()).collect()
-}
-
-fn controller_config(p4runtime: SocketAddr, raft: SocketAddr, api: SocketAddr) -> String {
-    let (id, address) = GATEWAY;
-    let draft = ConfigBuilder::new(id.0, "gateway", address)
-        .listen(raft, api, p4runtime)
-        .members([(id.0, raft)])
-        .set("cluster.heartbeat_ms", 50)
-        .access_lan("lan", (1..=PORTS).filter(|port| NETS.iter().all(|net| net.port != *port)), GATEWAY_MAC, 7);
-    let wired = |draft: ConfigBuilder, net: &Net| {
-        let name = format!("r{}", net.port);
-        draft.neighbour(net.port, GATEWAY_MAC, &name, net.router_mac(), &[format!("{}/32", net.router.ip())])
+/// The MLIs in the endpoint's log, once it has all metalinks. Fails if one is refused.
+fn mlis(log: &str) -> anyhow::Result<Option<Vec<u32>>> {
+    let events: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    if let Some(refused) = events.iter().find(|e| e["event"] == "refused") {
+        bail!("the endpoint is refused: {refused}");
+    }
+    let mli = |net: &Net| {
+        let connected = |e: &&Value| e["event"] == "connected" && e["metanet"] == net.protocol.to_string();
+        let event = events.iter().find(connected)?;
+        (event["rate"] == net.rate).then(|| event["mli"].as_u64())?.and_then(|mli| u32::try_from(mli).ok())
     };
-    NETS.iter().fold(draft, wired).to_string()
+    Ok(NETS.iter().map(mli).collect())
 }

@@ -40,7 +40,7 @@ fn serve_datagrams(network: &Network) -> SocketAddr {
 
 #[test]
 fn the_lan_of_a_home_router_uses_the_prefix_of_its_client() {
-    inside("the_lan_of_a_home_router_uses_the_prefix_of_its_client", || {
+    inside(|| {
         let (network, client, lan) = home();
         let router = wait("the LAN has an address", || address(&network.here, "br0"));
         assert_eq!(router.to_bits(), network.address().to_bits() >> 64 << 64 | 1);
@@ -63,7 +63,7 @@ fn the_lan_of_a_home_router_uses_the_prefix_of_its_client() {
 #[test]
 #[ignore = "needs dnsmasq"]
 fn dnsmasq_configures_the_hosts_of_a_lan() {
-    inside("dnsmasq_configures_the_hosts_of_a_lan", || {
+    inside(|| {
         let (network, client, lan) = home();
         let dir = network.gateway.dir.path();
         let page = include_str!("../../../../docs/home-routers.md");
@@ -75,7 +75,7 @@ fn dnsmasq_configures_the_hosts_of_a_lan() {
         command.args(["--no-daemon", "--no-resolv", "--no-hosts", "--pid-file"]);
         command.arg(format!("--conf-file={}", file.display()));
         command.arg(format!("--dhcp-leasefile={}", dir.join("leases").display()));
-        let dnsmasq = Process::run(dir, "dnsmasq", &mut command);
+        let dnsmasq = Process::spawn(dir, "dnsmasq", &command).unwrap();
 
         wait("the host has an address", || address(&lan, "eth0"));
         talk(&mut connect(&lan, network.server));

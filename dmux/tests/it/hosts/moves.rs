@@ -12,7 +12,7 @@ const SOON: Duration = Duration::from_secs(8);
 
 #[test]
 fn a_moved_host_that_ignores_pings_is_reachable_at_once() {
-    inside("a_moved_host_that_ignores_pings_is_reachable_at_once", || {
+    inside(|| {
         let network = Network::start();
         set(&network.here, "icmp/echo_ignore_all", "1");
         let client = network.client(&[]);
@@ -31,7 +31,7 @@ fn a_moved_host_that_ignores_pings_is_reachable_at_once() {
 
 #[test]
 fn transfers_continue_on_a_narrower_line() {
-    inside("transfers_continue_on_a_narrower_line", || {
+    inside(|| {
         let network = Network::start();
         let client = network.client(&[]);
         let mut stream = connect(&network.here, network.server);

@@ -7,7 +7,7 @@ use crate::support::namespace::{Host, inside};
 
 #[test]
 fn connections_continue_when_the_network_gets_ipv6() {
-    inside("connections_continue_when_the_network_gets_ipv6", || {
+    inside(|| {
         let network = Network::start();
         let here = &network.here;
         let client = network.client(&[]);

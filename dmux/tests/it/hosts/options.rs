@@ -12,7 +12,7 @@ const ELSEWHERE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xeeee, 0, 0, 0, 0, 1);
 
 #[test]
 fn users_choose_what_is_reachable() {
-    inside("users_choose_what_is_reachable", || {
+    inside(|| {
         let network = Network::start();
         let client = network.client(&["--only", "2001:db8:ffff::/48"]);
         talk(&mut connect(&network.here, network.server));

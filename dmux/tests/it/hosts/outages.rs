@@ -26,7 +26,7 @@ fn wait_until_withdrawn(network: &Network) {
 
 #[test]
 fn connections_fail_at_once_while_no_router_answers() {
-    inside("connections_fail_at_once_while_no_router_answers", || {
+    inside(|| {
         let mut network = Network::start();
         let client = network.client(&[]);
         talk(&mut connect(&network.here, network.server));

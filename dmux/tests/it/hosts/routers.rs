@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::network::{Network, set};
 use super::{SERVER, router, router_command, serve, two_hosts};
-use crate::support::namespace::{Host, inside, ip};
-use crate::support::{Gateway, Process, host_address, wait};
+use crate::support::namespace::{Host, inside};
+use crate::support::{DMUX, Gateway, Process, host_address, wait};
 
 /// A library for LD_PRELOAD that sets a process's wall clock an hour ahead, as long as a file exists.
 const CLOCK: &str = r#"
@@ -28,7 +28,7 @@ const MACHINE: &str = "mount -t tmpfs tmpfs /etc && echo 0123456789abcdef0123456
 
 #[test]
 fn a_router_registers_as_soon_as_its_clock_is_corrected() {
-    inside("a_router_registers_as_soon_as_its_clock_is_corrected", || {
+    inside(|| {
         let (_here, there, gateway, credentials) = two_hosts();
         let [source, library, ahead] = ["clock.c", "clock.so", "ahead"].map(|name| gateway.dir.path().join(name));
         std::fs::write(&source, CLOCK).expect("written");
@@ -38,7 +38,7 @@ fn a_router_registers_as_soon_as_its_clock_is_corrected() {
 
         let mut command = router_command(&there, 2, &credentials);
         command.env("LD_PRELOAD", &library).env("DMUX_TEST_AHEAD", &ahead);
-        let router = Process::run(gateway.dir.path(), "router", &mut command);
+        let router = Process::spawn(gateway.dir.path(), "router", &command).unwrap();
         wait("the router is refused", || router.log().contains("ClockSkew").then_some(()));
         std::fs::remove_file(&ahead).expect("removed");
         wait("the router is registered", || (!gateway.api.routers()?.is_empty()).then_some(()));
@@ -47,11 +47,11 @@ fn a_router_registers_as_soon_as_its_clock_is_corrected() {
 
 #[test]
 fn a_router_warns_unless_its_kernel_forwards_and_answers_pings() {
-    inside("a_router_warns_unless_its_kernel_forwards_and_answers_pings", || {
+    inside(|| {
         let mut network = Network::start();
         let ping = |network: &Network| {
             wait("the router answers", || {
-                let mut command = network.here.command(env!("CARGO_BIN_EXE_dmux"));
+                let mut command = network.here.command(DMUX);
                 let output = command.args(["ping", "--protocol", "41", "--count", "1"]).output().expect("dmux runs");
                 output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
             })
@@ -74,13 +74,12 @@ fn a_router_warns_unless_its_kernel_forwards_and_answers_pings() {
 fn copied_machine(gateway: &Gateway, host: &Host, name: &str) -> Process {
     let mut command = host.command("unshare");
     command.args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", MACHINE]);
-    Process::run(gateway.dir.path(), name, command.arg(env!("CARGO_BIN_EXE_dmux")))
+    Process::spawn(gateway.dir.path(), name, command.arg(DMUX)).unwrap()
 }
 
 #[test]
 fn machines_with_one_machine_id_are_reported_on_all_sides() {
-    inside("machines_with_one_machine_id_are_reported_on_all_sides", || {
-        ip("link set lo up");
+    inside(|| {
         let [first, there, second] =
             [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
         let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);

@@ -15,7 +15,7 @@ const SETTINGS: [(&str, &str); 5] = [
 
 #[test]
 fn ipv6_settings_of_the_host_do_not_matter() {
-    inside("ipv6_settings_of_the_host_do_not_matter", || {
+    inside(|| {
         let network = Network::start();
         for (name, value) in SETTINGS {
             let name = format!("conf/default/{name}");

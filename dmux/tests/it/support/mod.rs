@@ -1,25 +1,29 @@
 //! A gateway as processes: the embedded switch, a controller, and UDP links to hosts that the test plays.
 
 mod api;
+pub mod bgp;
 pub mod namespace;
 pub mod prometheus;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
-use dmux_controller::config::ConfigBuilder;
+use dmux_host::link::LinkSpec;
 use dmux_host::loopback::free_address;
-use dmux_wire::MacAddr;
+use dmux_lab::{Cluster, Router, Testbed, far_end, free_link};
+use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 use tempfile::TempDir;
 
 pub use api::Api;
+pub use dmux_lab::Process;
+pub use dmux_lab::testing::{PATIENCE, wait};
 
-/// Timeout of all conditions, long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Lines of each process's log that are printed when a test fails.
-const LAST_LINES: usize = 30;
+/// The program under test.
+pub const DMUX: &str = env!("CARGO_BIN_EXE_dmux");
+/// The files of the gateway program, without their extensions.
+pub const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../bmv2-configs/gateway");
 /// The gateway's address.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// MAC address of all its ports.
@@ -39,97 +43,41 @@ pub fn host_mac(port: u16) -> MacAddr {
     MacAddr([2, 0, 0, 0, 9, port as u8])
 }
 
-/// A child process with its output in a file. Killed when dropped.
-pub struct Process {
-    child: Child,
-    log: PathBuf,
+/// A testbed in a new folder, with the CA that controllers trust.
+pub fn testbed() -> (TempDir, Testbed) {
+    let dir = tempfile::tempdir().expect("a folder");
+    let testbed = Testbed::new(DMUX.as_ref(), dir.path()).unwrap();
+    testbed.create_authority().unwrap();
+    (dir, testbed)
 }
 
-impl Process {
-    /// Starts `dmux ARGUMENTS…`.
-    pub fn start(dir: &Path, name: &str, arguments: &[String]) -> Self {
-        Self::run(dir, name, Command::new(env!("CARGO_BIN_EXE_dmux")).args(arguments))
+/// Gateways `g1`, `g2`, … without ports. The controllers of the first `members` form a cluster; the others may join it.
+fn gateways(count: usize, members: usize) -> Vec<dmux_lab::Gateway> {
+    let mut cluster = Cluster::new(&["g1", "g2", "g3", "g4"][..count], Path::new(PROGRAM)).unwrap();
+    cluster.set("cluster.heartbeat_ms", 50);
+    for gateway in &mut cluster.gateways {
+        gateway.set("data", format!("data{}", gateway.id));
+        for node in members + 1..=count {
+            gateway.configure(|config| config.without(&format!("cluster.members.{node}")));
+        }
     }
-
-    /// Starts a command.
-    pub fn run(dir: &Path, name: &str, command: &mut Command) -> Self {
-        let log = dir.join(format!("{name}.log"));
-        let out = std::fs::File::options().create(true).append(true).open(&log).expect("a log file");
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(out.try_clone().expect("a second handle"))
-            .stderr(out)
-            .spawn()
-            .expect("dmux starts");
-        Self { child, log }
-    }
-
-    pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    /// Sends SIGTERM.
-    pub fn terminate(&self) {
-        self.signal(libc::SIGTERM);
-    }
-
-    pub fn signal(&self, signal: i32) {
-        let pid = i32::try_from(self.child.id()).expect("a pid");
-        // SAFETY: kill takes no pointers; the child has not been waited for, so the pid is still its own.
-        let sent = unsafe { libc::kill(pid, signal) };
-        assert_eq!(sent, 0, "signal {signal}");
-    }
-
-    /// The process's `/proc/PID/status`.
-    pub fn status(&self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("it runs")
-    }
-
-    /// Number of open files, and of resident memory pages.
-    pub fn open_files_and_pages(&self) -> (usize, usize) {
-        let proc = PathBuf::from(format!("/proc/{}", self.child.id()));
-        let files = std::fs::read_dir(proc.join("fd")).expect("it runs").count();
-        let memory = std::fs::read_to_string(proc.join("statm")).expect("it runs");
-        (files, memory.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number"))
-    }
-
-    /// Sends SIGKILL, and waits for the process to exit.
-    pub fn kill(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).expect("killed");
-    }
-
-    /// Waits for the process to exit. Returns whether it succeeded.
-    pub fn ended(&mut self) -> bool {
-        let log = self.log.clone();
-        let status = wait(&format!("{} ends", log.display()), || self.child.try_wait().expect("status"));
-        status.success()
-    }
+    cluster.gateways
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The log is deleted with the test's directory, so its end is printed here.
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<_> = log.lines().collect();
-            let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
-            eprintln!("{}, {:?}:\n{}", self.log.display(), self.child.try_wait(), last.join("\n"));
-        }
-        if matches!(self.child.try_wait(), Ok(None)) {
-            self.kill();
-        }
+/// As [`gateways`], with one port each, for controllers that run without a switch.
+pub fn controllers<const N: usize>(members: usize) -> [dmux_lab::Gateway; N] {
+    let mut gateways = gateways(N, members);
+    for gateway in &mut gateways {
+        let mac = gateway.mac;
+        gateway.configure(|config| config.port(1, "wan", mac));
     }
+    gateways.try_into().unwrap()
 }
 
-/// Repeats `look` until it returns a value.
-pub fn wait<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(began.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(10));
+/// Sets several keys of a section of a controller's configuration.
+pub fn set_section(gateway: &mut dmux_lab::Gateway, section: &str, keys: &[(&str, &str)]) {
+    for (key, value) in keys {
+        gateway.set(&format!("{section}.{key}"), *value);
     }
 }
 
@@ -140,15 +88,23 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
 
 /// Runs dmux, which must succeed. Returns its output.
 pub fn succeed(arguments: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_dmux")).args(arguments).output().expect("dmux runs");
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    dmux_lab::run(Command::new(DMUX).args(arguments)).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Runs a `dmux` command at the controller with this API address. It must succeed.
+pub fn run_at(api: &str, line: &str) -> String {
+    succeed(&line.split_whitespace().chain(["--api", api]).collect::<Vec<_>>())
+}
+
+/// The answer of `dmux get RESOURCE` at the controller with this API address.
+pub fn get(api: &str, resource: &str) -> serde_json::Value {
+    serde_json::from_str(&run_at(api, &format!("get {resource} -o json"))).expect("JSON")
 }
 
 /// Runs dmux, which must exit with status 1 and one line on standard error that contains all of these words and no
 /// repetition.
 pub fn refused(arguments: &[&str], words: &[&str]) {
-    let output = Command::new(env!("CARGO_BIN_EXE_dmux")).args(arguments).output().expect("dmux runs");
+    let output = Command::new(DMUX).args(arguments).output().expect("dmux runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{arguments:?}: {said}");
     assert_eq!(said.lines().count(), 1, "{said}");
@@ -164,17 +120,6 @@ pub fn assert_no_repeated_errors(said: &str) {
     for (n, part) in parts.iter().enumerate() {
         assert!(!parts[n + 1..].iter().any(|later| later.contains(part)), "{part:?} is repeated: {said}");
     }
-}
-
-/// Adds a host on a port, and the clients behind it.
-fn host(draft: ConfigBuilder, port: u16) -> ConfigBuilder {
-    let prefixes = [format!("{}/32", host_address(port)), format!("{}/24", client_address(port, 0))];
-    draft.next_hop(port, &format!("h{port}"), host_mac(port), &prefixes)
-}
-
-/// Name of a controller's configuration file.
-fn config_file(node: u16) -> String {
-    if node == 1 { "controller.toml".into() } else { format!("controller{node}.toml") }
 }
 
 /// Options of a test gateway.
@@ -209,7 +154,6 @@ const ACCESS: Site<'_> = Site { lan: 2, wan: 1, ..SITE };
 
 /// A gateway with hosts on its first ports.
 pub struct Gateway {
-    pub dir: TempDir,
     pub switch: Process,
     pub controller: Process,
     pub api: Api,
@@ -219,9 +163,11 @@ pub struct Gateway {
     pub cluster: SocketAddr,
     /// The other controllers in the cluster, and their APIs.
     pub others: Vec<(Process, Api)>,
-    switch_arguments: Vec<String>,
-    /// For each host: the test's socket, the switch's address, and the current address of the host.
-    links: Vec<(UdpSocket, SocketAddr, SocketAddr)>,
+    /// For each host: the test's socket, and the host's end of the link.
+    links: Vec<(UdpSocket, LinkSpec)>,
+    pub testbed: Testbed,
+    /// Dropped last, because the processes of a failed test print their logs when they are dropped.
+    pub dir: TempDir,
 }
 
 impl Gateway {
@@ -271,78 +217,60 @@ impl Gateway {
     }
 
     fn start_site(site: &Site<'_>) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
-        let path = |name: &str| dir.path().join(name).display().to_string();
-        succeed(&["ca", "init", "--out", &path("authority")]);
-        let hosts = site.wan + site.lan;
-        // P4Runtime addresses of the switch and of a switch that does not exist, and three addresses for each
-        // controller.
+        let (dir, testbed) = testbed();
         let nodes = 1 + site.others;
-        let addresses = free_addresses(2 + usize::from(hosts) + 3 * nodes);
-        let (p4runtime, absent) = (addresses[0], addresses[1]);
-        let (ports, listeners) = addresses[2..].split_at(usize::from(hosts));
+        let mut gateways = gateways(nodes, nodes);
+        for gateway in &mut gateways {
+            gateway.set("dmux.keepalive_ms", site.keepalive);
+            gateway.set("dmux.expire_after_ms", site.expire_after);
+            let (lan, wan) = if gateway.id == 1 { (site.lan, site.wan) } else { (0, 1) };
+            add_hosts(gateway, lan, wan);
+        }
+        let (own, others) = gateways.split_first_mut().expect("a gateway");
         let mut links = Vec::new();
-        let mut switch_arguments =
-            vec!["switch".into(), "--p4runtime".into(), p4runtime.to_string(), "--device-id".into(), "1".into()];
-        for (port, &remote) in (1_u16..).zip(ports) {
-            let host = UdpSocket::bind("127.0.0.1:0").expect("a socket");
-            host.connect(remote).expect("connect");
-            host.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
-            let (local, options) = (host.local_addr().expect("address"), site.port_options);
-            let device = match site.interfaces.get(usize::from(port) - 1) {
-                Some(&interface) => interface.to_owned(),
-                None => format!("udp:{remote}>{local}"),
-            };
-            switch_arguments.extend(["--port".into(), format!("{port}@{device}{options}")]);
-            links.push((host, remote, local));
+        for port in 1..=site.lan + site.wan {
+            let link = free_link().unwrap();
+            let socket = UdpSocket::bind(link.local).expect("a socket");
+            socket.connect(link.remote).expect("connect");
+            socket.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+            links.push((socket, link));
+            let interface = site.interfaces.get(usize::from(port) - 1);
+            let device = interface.map_or_else(|| far_end(link).to_string(), |&name| name.to_owned());
+            own.switch.add_port(port, &(device + site.port_options));
         }
-        let switch = site.before.map_or(p4runtime, |before| before(p4runtime));
-        let members = (1..).zip(listeners.chunks(3)).map(|(node, own)| (node, own[0]));
-        for (node, own) in (1..).zip(listeners.chunks(3)) {
-            let address = Ipv4Addr::from_bits(GATEWAY.to_bits() + u32::from(node) - 1);
-            let mut config = ConfigBuilder::new(node, &format!("g{node}"), address)
-                .listen(own[0], own[1], if node == 1 { switch } else { absent })
-                .members(members.clone())
-                .set("switch.pipeline", concat!(env!("CARGO_MANIFEST_DIR"), "/../bmv2-configs/gateway"))
-                .set("data", format!("data{node}"))
-                .set("cluster.heartbeat_ms", 50)
-                .set("metrics.listen", own[2].to_string())
-                .set("dmux.keepalive_ms", site.keepalive)
-                .set("dmux.expire_after_ms", site.expire_after);
-            let (lan, hosts) = if node == 1 { (site.lan, hosts) } else { (0, 1) };
-            if lan > 0 {
-                config = config.access_lan("lan", 1..=lan, GATEWAY_MAC, 0);
-            }
-            for port in 1..=hosts {
-                config = host(if port <= lan { config } else { config.port(port, "wan", GATEWAY_MAC) }, port);
-            }
-            let config = config.to_string();
-            std::fs::write(dir.path().join(config_file(node)), config).expect("written");
+        if let Some(before) = site.before {
+            own.set("switch.p4runtime", before(own.switch.p4runtime).to_string());
         }
-        let switch = Process::start(dir.path(), "switch", &switch_arguments);
-        let controller = Self::controller(dir.path(), 1);
-        let others = (2..).zip(listeners.chunks(3).skip(1));
-        let others = others.map(|(node, own)| (Self::controller(dir.path(), node), Api::new(own[1]))).collect();
-        let api = Api::new(listeners[1]);
+        let metrics = free_address().expect("a free port");
+        own.set("metrics.listen", metrics.to_string());
+        let [switch, controller] = testbed.start_gateway(own).unwrap();
+        let start = |other: &dmux_lab::Gateway| {
+            (testbed.start_controller(other, &["--bootstrap"]).unwrap(), Api::new(other.api))
+        };
+        let others = others.iter().map(start).collect();
+        let api = Api::new(own.api);
         api.synced();
-        let (cluster, metrics) = (listeners[0], listeners[2]);
-        Self { dir, switch, controller, api, metrics, cluster, others, switch_arguments, links }
+        Self { switch, controller, api, metrics, cluster: own.raft, others, links, testbed, dir }
     }
 
-    fn controller(dir: &Path, node: u16) -> Process {
-        let config = dir.join(config_file(node)).display().to_string();
-        let name = if node == 1 { "controller".into() } else { format!("controller{node}") };
-        Process::start(dir, &name, &["controller".into(), "--bootstrap".into(), "--config".into(), config])
+    /// Runs a `dmux` command at the gateway's controller. It must succeed.
+    pub fn run(&self, line: &str) -> String {
+        run_at(&self.api.address().to_string(), line)
     }
 
-    /// Starts the controller again with the same data directory.
+    /// Starts `dmux ARGUMENTS…` beside the gateway.
+    pub fn spawn(&self, name: &str, arguments: &[&str]) -> Process {
+        self.testbed.start(name, arguments).unwrap()
+    }
+
+    /// Starts the controller again with the same files.
     pub fn restart_controller(&mut self) {
-        self.controller = Self::controller(self.dir.path(), 1);
+        self.controller.restart().unwrap();
     }
 
     /// Starts the switch again, with empty tables.
     pub fn restart_switch(&mut self) {
-        self.switch = Process::start(self.dir.path(), "switch", &self.switch_arguments);
+        self.switch.restart().unwrap();
     }
 
     /// Sends a frame from the host on a port.
@@ -378,28 +306,25 @@ impl Gateway {
         })
     }
 
-    /// Arguments `--link`, `--mac` and `--gateway-mac` for a `dmux router` on a port. The test releases its end of the
-    /// link.
-    pub fn link_arguments(&mut self, port: u16) -> Vec<String> {
-        let (socket, remote, local) = &mut self.links[usize::from(port) - 1];
-        // Replaced by an unused socket, which frees the address.
+    /// Releases the host's end of a port's link, for a process.
+    fn release_link(&mut self, port: u16) -> LinkSpec {
+        let (socket, link) = &mut self.links[usize::from(port) - 1];
         *socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
-        vec![
-            "--link".into(),
-            format!("udp:{local}>{remote}"),
-            "--mac".into(),
-            host_mac(port).to_string(),
-            "--gateway-mac".into(),
-            GATEWAY_MAC.to_string(),
-        ]
+        *link
+    }
+
+    /// Arguments `--link`, `--mac` and `--gateway-mac` for a command on a port. The test releases its end of the link.
+    pub fn link_arguments(&mut self, port: u16) -> [String; 6] {
+        let link = self.release_link(port).to_string();
+        ["--link", &link, "--mac", &host_mac(port).to_string(), "--gateway-mac", &GATEWAY_MAC.to_string()]
+            .map(String::from)
     }
 
     /// Starts `dmux endpoint -o json` on a port of the access LAN. The test releases its end of the link.
     pub fn endpoint(&mut self, port: u16, name: &str, more: &[&str]) -> Process {
-        let mut arguments = vec!["endpoint".to_owned(), "--output".into(), "json".into()];
-        arguments.extend(self.link_arguments(port).into_iter().take(4));
-        arguments.extend(more.iter().map(|&s| s.to_owned()));
-        Process::start(self.dir.path(), name, &arguments)
+        let link = self.release_link(port).to_string();
+        let arguments = ["endpoint", "--output", "json", "--link", &link, "--mac", &host_mac(port).to_string()];
+        self.spawn(name, &[&arguments, more].concat())
     }
 
     /// Starts `dmux router` on a port with a certificate for `certified`.
@@ -420,27 +345,35 @@ impl Gateway {
 
     /// Issues a router's certificate. Returns the directory with it.
     pub fn certify(&self, name: &str, provider: u32, certified: Ipv4Addr) -> String {
-        let path = |name: &str| self.dir.path().join(name).display().to_string();
-        let (authority, credentials, id) = (path("authority"), path(name), provider.to_string());
-        let issuer = path(&format!("p{provider}"));
-        if !Path::new(&issuer).exists() {
-            let what = ["--ca", &authority, "--id", &id, "--protocol", "41", "--protocol", "253", "--name", "p"];
-            succeed(&[&["ca", "provider"], &what[..], &["--out", &issuer]].concat());
-        }
-        let address = certified.to_string();
-        succeed(&["ca", "router", "--issuer", &issuer, "--address", &address, "--name", name, "--out", &credentials]);
-        credentials
+        self.testbed.issue_provider(ProviderId(provider), &[ProtocolId(41), ProtocolId(253)]).unwrap();
+        self.testbed.issue_router(name, ProviderId(provider), certified).unwrap()
     }
 
     fn start_router(&mut self, port: u16, name: &str, provider: u32, certified: Ipv4Addr, more: &[&str]) -> Process {
-        let (credentials, id) = (self.certify(name, provider, certified), provider.to_string());
-        let own = host_address(port).to_string();
-        let arguments =
-            ["router", "--protocol", "41", "--provider", &id, "--port", "4000", "--echo", "--address", &own];
-        let mut arguments: Vec<String> = [&arguments[..], more].concat().into_iter().map(String::from).collect();
-        arguments.extend(["--credentials".into(), credentials]);
-        arguments.extend(self.link_arguments(port));
-        let log = if name == "r" { "router".into() } else { format!("router-{name}") };
-        Process::start(self.dir.path(), &log, &arguments)
+        self.certify(name, provider, certified);
+        let router = Router {
+            name,
+            address: host_address(port),
+            protocol: ProtocolId(41),
+            provider: ProviderId(provider),
+            link: self.release_link(port),
+            mac: host_mac(port),
+            gateway_mac: GATEWAY_MAC,
+        };
+        self.testbed.start_router(&router, &[&["--echo"], more].concat()).unwrap()
+    }
+}
+
+/// Configures the ports of an access LAN and then WAN ports, each with a host and the clients behind it.
+fn add_hosts(gateway: &mut dmux_lab::Gateway, lan: u16, wan: u16) {
+    if lan > 0 {
+        gateway.configure(|config| config.access_lan("lan", 1..=lan, GATEWAY_MAC, 0));
+    }
+    for port in 1..=lan + wan {
+        if port > lan {
+            gateway.configure(|config| config.port(port, "wan", GATEWAY_MAC));
+        }
+        let prefixes = [format!("{}/32", host_address(port)), format!("{}/24", client_address(port, 0))];
+        gateway.configure(|config| config.next_hop(port, &format!("h{port}"), host_mac(port), &prefixes));
     }
 }

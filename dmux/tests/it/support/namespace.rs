@@ -2,53 +2,10 @@
 
 use std::process::Command;
 
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::{self, NetNamespace};
+pub use dmux_lab::testing::{inside, inside_as_root, ip};
 
 use super::{GATEWAY, GATEWAY_MAC, host_address, host_mac};
-
-/// Environment variable that marks the process in the namespace.
-const INSIDE: &str = "DMUX_TEST_INSIDE_NAMESPACE";
-/// Text that this process prints after the test has passed.
-const PASSED: &str = "all checks passed";
-
-/// Runs `body` in a network namespace. For this the test binary is started again in `unshare`, with `test`, the name of
-/// the calling test.
-pub fn inside(test: &str, body: impl FnOnce()) {
-    run_again(namespace::apart(&std::env::current_exe().expect("this binary")), test, body);
-}
-
-/// As [`inside`], without a user namespace, in which no BPF programs can be loaded.
-pub fn inside_as_root(test: &str, body: impl FnOnce()) {
-    let mut command = Command::new("unshare");
-    command.args(["--net", "--"]).arg(std::env::current_exe().expect("this binary"));
-    run_again(command, test, body);
-}
-
-fn run_again(mut this_binary: Command, test: &str, body: impl FnOnce()) {
-    if std::env::var_os(INSIDE).is_some() {
-        body();
-        println!("{PASSED}");
-        return;
-    }
-    let inner = this_binary
-        .args(["--nocapture", "--include-ignored", test])
-        .env(INSIDE, "1")
-        .output()
-        .expect("`unshare` (util-linux) is needed to test interfaces");
-    let text = format!("{}{}", String::from_utf8_lossy(&inner.stdout), String::from_utf8_lossy(&inner.stderr));
-    assert!(
-        !text.contains("unshare failed"),
-        "no network namespace can be made here: run the tests as root, or allow unprivileged user namespaces\n{text}"
-    );
-    assert!(inner.status.success() && text.contains(PASSED), "{text}");
-    // Shown with --nocapture.
-    print!("{text}");
-}
-
-/// Runs `ip ARGUMENTS…`, which must succeed. Returns its output.
-pub fn ip(arguments: &str) -> String {
-    namespace::ip(arguments).unwrap_or_else(|error| panic!("{error}"))
-}
 
 /// A host in its own network namespace, with one interface.
 pub struct Host(NetNamespace);
@@ -59,18 +16,14 @@ impl Host {
         let host = Self(NetNamespace::new().expect("a machine"));
         host.plug(port, port_name);
         let cable = format!("cable{port}");
-        host.ip(&format!("address add {}/32 dev {cable}", host_address(port)));
-        host.ip(&format!("route add {GATEWAY} dev {cable}"));
-        host.ip(&format!("route add default via {GATEWAY}"));
+        namespace::attach(&host.0, &cable, host_address(port), GATEWAY).expect("an address and a route");
         host.ip(&format!("neighbour replace {GATEWAY} lladdr {GATEWAY_MAC} dev {cable}"));
         host
     }
 
     /// Connects the host to another port, without an IP address.
     pub fn plug(&self, port: u16, port_name: &str) {
-        let cable = format!("cable{port}");
-        self.0.cable(port_name, &cable).expect("a cable");
-        self.ip(&format!("link set {cable} address {}", host_mac(port)));
+        namespace::plug(&self.0, port_name, &format!("cable{port}"), host_mac(port)).expect("a cable");
     }
 
     /// Connects the host to another one, with interfaces of these names.

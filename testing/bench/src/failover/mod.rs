@@ -13,23 +13,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_host::client::ClientLink;
+use dmux_lab::wait::until_async;
 use dmux_wire::ProviderId;
 
 use self::stream::{EVERY, Stream};
 use self::world::{SITES, World, provider, router_ipv6};
 use crate::Options;
-use crate::process::dmux_binary;
 use crate::table::{Better, Cell, Row, Section, percentile};
 
 const REPETITIONS: usize = 40;
 const QUICK_REPETITIONS: usize = 3;
 /// Timeout of each wait.
 const PATIENCE: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(10);
 /// A client is assigned to a router once that has answered all packets for this long.
 const SETTLED: Duration = Duration::from_millis(1500);
 /// Timeout of an answer: the longest round trip here, and a margin for the machine.
@@ -42,7 +41,7 @@ struct Stage {
 
 /// Measures the section.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
-    let world = World::start(&dmux_binary()?, &options.pipeline, &dir.join("failover"))?;
+    let world = World::start(&options.pipeline, &dir.join("failover"))?;
     // The processes end with this thread, so the runtime must not move them to another one.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let repetitions = if options.quick { QUICK_REPETITIONS } else { REPETITIONS };
@@ -122,7 +121,8 @@ impl Stage {
             (count > 200 && wrong == 0).then_some(())
         })
         .await;
-        self.world.check().and(outcome)
+        self.world.processes.check()?;
+        outcome
     }
 
     /// Kills all of site 2 and restarts it. Returns the time until site 3's router served the client, ms, and the
@@ -133,7 +133,7 @@ impl Stage {
         // Vary the failure's phase relative to probes and keepalives.
         tokio::time::sleep(Duration::from_millis((n as u64 * 377) % 1000)).await;
         let killed = Instant::now();
-        self.world.kill(&["switch2", "controller2", "router2"])?;
+        self.world.processes.kill(&["switch2", "controller2", "r2"])?;
         let moved = wait("the client uses the next router", async || stream.first_by(killed, router_ipv6(3))).await?;
         tokio::time::sleep(ANSWERED_WITHIN).await;
         let lost = stream.since(killed).iter().take_while(|s| s.at < moved).filter(|s| s.by.is_none()).count();
@@ -150,8 +150,8 @@ impl Stage {
         tokio::time::sleep(Duration::from_millis((n as u64 * 377) % 1000)).await;
         let killed = Instant::now();
         self.world.withdrawn.set(2, true);
-        self.world.kill(&["switch2", "controller2"])?;
-        let api = format!("http://{}", self.world.api(1)?);
+        self.world.processes.kill(&["switch2", "controller2"])?;
+        let api = format!("http://{}", self.world.api(1));
         let mut client = DmuxClient::connect(api).await?;
         let adopted = wait("another gateway owns the router", async || {
             let routers = client.get_routers(GetRequest::default()).await.ok()?.into_inner().routers;
@@ -165,7 +165,7 @@ impl Stage {
         self.world.start_gateway(2)?;
         self.world.withdrawn.set(2, false);
         // After the restart, anycast takes the router's keepalives to site 2 again.
-        let mut client = DmuxClient::connect(format!("http://{}", self.world.api(1)?)).await?;
+        let mut client = DmuxClient::connect(format!("http://{}", self.world.api(1))).await?;
         wait("the router is back at site 2", async || {
             let routers = client.get_routers(GetRequest::default()).await.ok()?.into_inner().routers;
             routers.iter().any(|r| r.provider == provider(2).0 && r.gateway == 2).then_some(())
@@ -180,7 +180,7 @@ impl Stage {
         self.settled(&stream, 2).await?;
         tokio::time::sleep(Duration::from_millis((n as u64 * 377) % 1000)).await;
         let killed = Instant::now();
-        self.world.kill(&["router2"])?;
+        self.world.processes.kill(&["r2"])?;
         let moved = wait("the client uses the next router", async || stream.first_by(killed, router_ipv6(3))).await?;
         self.world.start_router(2)?;
         Ok(ms(moved - killed))
@@ -192,7 +192,7 @@ impl Stage {
 pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()> {
     let beside = std::env::current_exe()?.parent().context("cannot find this program's folder")?.to_owned();
     let dir = tempfile::Builder::new().prefix("quiet-").tempdir_in(beside)?;
-    let world = World::start(&dmux_binary()?, pipeline, dir.path())?;
+    let world = World::start(pipeline, dir.path())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stop = Arc::new(AtomicBool::new(false));
     let outcome = runtime.block_on(async {
@@ -200,11 +200,11 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
         let mut stage = Stage { world, link };
         let stream = Stream::start(stage.link.clone(), ProviderId::ANY);
         stage.settled(&stream, 2).await?;
-        let accusations = |world: &World| -> usize {
-            let logs = SITES.map(|site| world.log(&format!("controller{site}")));
-            logs.iter().flat_map(|log| log.lines()).filter(|line| line.contains("answers=false")).count()
+        let accusations = |world: &mut World| -> Result<usize> {
+            let count = |site| Ok(world.processes.get(&format!("controller{site}"))?.log().matches("answers=false").count());
+            SITES.into_iter().map(count).sum()
         };
-        let before = accusations(&stage.world);
+        let before = accusations(&mut stage.world)?;
         for _ in 0..load {
             let stop = stop.clone();
             std::thread::spawn(move || {
@@ -219,7 +219,7 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
         let sent = stream.since(began);
         let moved = sent.iter().filter(|s| s.by.is_some_and(|by| by != router_ipv6(2))).count();
         let lost = sent.iter().filter(|s| s.by.is_none() && s.at.elapsed() > ANSWERED_WITHIN).count();
-        let accused = accusations(&stage.world) - before;
+        let accused = accusations(&mut stage.world)? - before;
         println!(
             "{minutes} min with {load} busy threads: {} packets, {lost} without an answer, {moved} answered by another router, \
              {accused} times a gateway was marked as unreachable",
@@ -233,16 +233,7 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
 }
 
 async fn wait<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask().await {
-            return Ok(answer);
-        }
-        if Instant::now() >= deadline {
-            bail!("{what}: not within {} s", PATIENCE.as_secs());
-        }
-        tokio::time::sleep(POLL).await;
-    }
+    until_async(PATIENCE, what, async || Ok(ask().await)).await
 }
 
 fn ms(duration: Duration) -> f64 {

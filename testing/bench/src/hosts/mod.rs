@@ -7,16 +7,15 @@ mod world;
 
 use std::io::{Read, Write};
 use std::net::{Ipv6Addr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use dmux_host::namespace;
+use dmux_lab::namespace::{self, Privileges};
 use serde::{Deserialize, Serialize};
 
 use crate::Options;
-use crate::process::dmux_binary;
 use crate::table::{Better, Cell, Row, Section};
 use tun_baseline::CAPTURED;
 use world::{DIRECT, ENCRYPTED, TUNNELLED, WIREGUARD, World};
@@ -49,8 +48,7 @@ struct Measured {
 
 /// Measures the section in a child process, inside a network namespace.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
-    let own = std::env::current_exe().context("cannot find the path of this program")?;
-    let mut command = namespace::apart(&own);
+    let mut command = namespace::reexecute(Privileges::UserNamespace)?;
     command.args(["internal", "hosts", "--pipeline"]).arg(&options.pipeline).arg("--dir").arg(dir.join("hosts"));
     if options.quick {
         command.arg("--quick");
@@ -62,9 +60,8 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     Ok(section(serde_json::from_slice(&output.stdout).context("the child's answer")?))
 }
 
-pub fn run(pipeline: &Path, dir: &PathBuf, quick: bool) -> Result<()> {
-    std::fs::create_dir_all(dir)?;
-    let world = World::start(&dmux_binary()?, pipeline, dir)?;
+pub fn run(pipeline: &Path, dir: &Path, quick: bool) -> Result<()> {
+    let world = World::start(pipeline, dir)?;
     let mut links = Vec::new();
     for mbit in LINKS {
         world.shape(mbit)?;

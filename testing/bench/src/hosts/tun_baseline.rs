@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use std::thread;
 
 use anyhow::{Context, Result};
-use dmux_host::namespace::NetNamespace;
+use dmux_lab::namespace::NetNamespace;
 use tun_rs::DeviceBuilder;
 
 /// The server's address that is routed to the device.

@@ -7,20 +7,19 @@
 //! ```
 
 use std::fs;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, Ipv6Addr, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use dmux_controller::config::ConfigBuilder;
-use dmux_host::loopback::free_address;
-use dmux_host::namespace::{self, NetNamespace};
-use dmux_wire::MacAddr;
+use anyhow::{Context, Result};
+use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::wait::until;
+use dmux_lab::{Gateway, Process, Processes, on_path, run};
+use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 
 use super::tun_baseline::{self, CAPTURED};
-use crate::process::{Daemon, on_path, run};
+use crate::process::testbed;
 
 /// Addresses of the server. Each is reached by another path.
 pub const DIRECT: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 2);
@@ -30,14 +29,11 @@ pub const ENCRYPTED: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 5, 0, 0, 0, 0, 2);
 pub const WIREGUARD: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 2, 0, 0, 0, 0, 2);
 
 const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(20);
-const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 const WIREGUARD_PORT: u16 = 51820;
 
 /// The machines and processes. All end when this is dropped.
 pub struct World {
-    daemons: Vec<Daemon>,
+    processes: Processes,
     pub client: NetNamespace,
     pub server: NetNamespace,
     /// Reason why wireguard-go is missing from the comparison.
@@ -46,20 +42,23 @@ pub struct World {
 
 impl World {
     /// Starts everything. This process must be in a separate network namespace.
-    pub fn start(dmux: &Path, pipeline: &Path, dir: &Path) -> Result<Self> {
+    pub fn start(pipeline: &Path, dir: &Path) -> Result<Self> {
         namespace::ip("link set lo up")?;
-        let world = Self {
-            daemons: Vec::new(),
+        let mut world = Self {
+            processes: Processes::default(),
             client: NetNamespace::new()?,
             server: NetNamespace::new()?,
             no_wireguard: None,
         };
+        let mut gateway = Gateway::new(1, "gateway")?;
+        gateway.set_only_member();
+        gateway.set_pipeline(&std::path::absolute(pipeline)?);
         for (n, machine) in [(1, &world.client), (2, &world.server)] {
-            machine.cable(&format!("port{n}"), "wan")?;
-            machine.ip(&format!("link set wan address {}", mac(n)))?;
-            machine.ip(&format!("address add {}/32 dev wan", address(n)))?;
-            machine.ip(&format!("route add {GATEWAY} dev wan"))?;
-            machine.ip(&format!("route add default via {GATEWAY}"))?;
+            let port = format!("port{n}");
+            let mac = MacAddr([2, 0, 0, 0, 1, n]);
+            namespace::plug(machine, &port, "wan", mac)?;
+            namespace::attach(machine, "wan", address(n), gateway.address)?;
+            gateway.add_host(n.into(), &port, &format!("host{n}"), mac, &format!("{}/32", address(n)));
         }
         world.client.cable_to("direct", &world.server, "direct")?;
         for (n, machine) in [(1, &world.client), (2, &world.server)] {
@@ -67,8 +66,7 @@ impl World {
             machine.ip(&format!("address add 10.0.0.{n}/24 dev direct"))?;
         }
         tun_baseline::start(&world.client, &world.server)?;
-        let mut world = world;
-        world.start_dmux(dmux, pipeline, dir)?;
+        world.start_dmux(&gateway, dir)?;
         match (on_path("wireguard-go"), on_path("wg")) {
             (Some(program), Some(_)) => world.start_wireguard(&program, dir)?,
             _ => world.no_wireguard = Some("no wireguard-go and wg on PATH".to_owned()),
@@ -81,41 +79,22 @@ impl World {
         Ok(world)
     }
 
-    fn start_dmux(&mut self, dmux: &Path, pipeline: &Path, dir: &Path) -> Result<()> {
-        let program = dmux.to_str().context("the path of dmux is not UTF-8")?;
-        let in_dir = |name: &str| dir.join(name).display().to_string();
-        let (authority, provider, router) = (in_dir("authority"), in_dir("provider"), in_dir("router"));
-        let own = address(2).to_string();
-        run(program, &["ca", "init", "--out", &authority])?;
-        let what = ["--id", "7", "--protocol", "41", "--name", "bench", "--out", &provider];
-        run(program, &[&["ca", "provider", "--ca", &authority], &what[..]].concat())?;
-        run(program, &["ca", "router", "--issuer", &provider, "--address", &own, "--name", "r", "--out", &router])?;
+    fn start_dmux(&mut self, gateway: &Gateway, dir: &Path) -> Result<()> {
+        let testbed = testbed(dir)?;
+        testbed.create_authority()?;
+        testbed.issue_provider(ProviderId(7), &[ProtocolId(41)])?;
+        let credentials = testbed.issue_router("router", ProviderId(7), address(2))?;
+        self.processes.add_all(testbed.start_gateway(gateway)?);
 
-        let p4runtime = free_address()?;
-        let mut switch = Command::new(dmux);
-        switch.args(["switch", "--device-id", "1", "--cpu-port", "510", "--port", "1@port1", "--port", "2@port2"]);
-        self.daemons.push(Daemon::spawn("switch", switch.args(["--p4runtime", &p4runtime.to_string()]), dir)?);
-        let config = dir.join("controller.toml");
-        fs::write(&config, configuration(p4runtime, pipeline)?)?;
-        let mut controller = Command::new(dmux);
-        self.daemons.push(Daemon::spawn(
-            "controller",
-            controller.args(["controller", "--bootstrap", "--config"]).arg(&config),
-            dir,
-        )?);
-        let mut command = self.server.command(dmux);
-        command.args(["router", "--protocol", "41", "--provider", "7", "--address", &own, "--credentials", &router]);
-        self.daemons.push(Daemon::spawn(
-            "router",
-            command.args(["--tun", "dmux0", "--prefix", "2001:db8:7::/48"]),
-            dir,
-        )?);
-        self.daemons.push(Daemon::spawn("client", self.client.command(dmux).arg("client"), dir)?);
+        let router = ["router", "--protocol", "41", "--provider", "7", "--address", &address(2).to_string()];
+        let options = ["--credentials", &credentials, "--tun", "dmux0", "--prefix", "2001:db8:7::/48"];
+        self.processes.add(testbed.on(&self.server).start("router", &[&router[..], &options].concat())?);
+        self.processes.add(testbed.on(&self.client).start("client", &["client"])?);
+
         self.server.ip(&format!("address add {ENCRYPTED}/128 dev direct nodad"))?;
-        let mut command = self.client.command(dmux);
-        command.args(["client", "--tun", "dmux1", "--only", &format!("{ENCRYPTED}/128")]);
-        command.args(["--encrypt", "require", "--authority", &in_dir("authority/ca.crt")]);
-        self.daemons.push(Daemon::spawn("encrypted", &mut command, dir)?);
+        let client = ["client", "--tun", "dmux1", "--only", &format!("{ENCRYPTED}/128")];
+        let options = ["--encrypt", "require", "--authority", &testbed.path("authority/ca.crt")];
+        self.processes.add(testbed.on(&self.client).start("encrypted", &[&client[..], &options].concat())?);
         Ok(())
     }
 
@@ -132,16 +111,12 @@ impl World {
             let device = format!("bench{n}");
             let mut command = machine.command(program);
             let command = command.args(["--foreground", &device]).env("WG_PROCESS_FOREGROUND", "1");
-            self.daemons.push(Daemon::spawn(&format!("wireguard{n}"), command, dir)?);
-            until(|| machine.ip(&format!("link show {device}")).is_ok(), "wireguard-go makes its device")?;
+            self.processes.add(Process::spawn(dir, &format!("wireguard{n}"), command)?.graceful());
+            until(PATIENCE, "wireguard-go makes its device", || machine.ip(&format!("link show {device}")).ok())?;
             let peer = format!("10.0.0.{other}:{WIREGUARD_PORT}");
-            let output = machine
-                .command("wg")
-                .args(["set", &device, "listen-port", &WIREGUARD_PORT.to_string(), "private-key"])
-                .arg(&keys[n - 1].0)
-                .args(["peer", &keys[other - 1].1, "endpoint", &peer, "allowed-ips", "::/0"])
-                .output()?;
-            ensure!(output.status.success(), "wg: {}", String::from_utf8_lossy(&output.stderr));
+            let mut wg = machine.command("wg");
+            wg.args(["set", &device, "listen-port", &WIREGUARD_PORT.to_string(), "private-key"]).arg(&keys[n - 1].0);
+            run(wg.args(["peer", &keys[other - 1].1, "endpoint", &peer, "allowed-ips", "::/0"]))?;
             machine.ip(&format!("address add 2001:db8:2::{n}/64 dev {device} nodad"))?;
             machine.ip(&format!("link set {device} up"))?;
         }
@@ -157,8 +132,7 @@ impl World {
                 if let Some(mbit) = mbit {
                     command.args(["tbf", "rate", &format!("{mbit}mbit"), "burst", "128k", "latency", "20ms"]);
                 }
-                let output = command.output().context("tc (iproute2) is needed")?;
-                ensure!(output.status.success(), "tc: {}", String::from_utf8_lossy(&output.stderr));
+                run(&mut command).context("tc (iproute2) cannot limit the rate")?;
             }
         }
         Ok(())
@@ -169,40 +143,12 @@ impl World {
         let answers = || {
             let connect = move || TcpStream::connect_timeout(&(server, 9).into(), Duration::from_millis(500));
             let result = self.client.run(connect);
-            result.is_ok_and(|r| r.is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused))
+            result.is_ok_and(|r| r.is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)).then_some(())
         };
-        until(answers, &format!("{server} answers"))
+        Ok(until(PATIENCE, &format!("{server} answers"), answers)?)
     }
-}
-
-fn until(mut held: impl FnMut() -> bool, what: &str) -> Result<()> {
-    let began = Instant::now();
-    while !held() {
-        if began.elapsed() > PATIENCE {
-            bail!("{what}: not within {} s", PATIENCE.as_secs());
-        }
-        thread::sleep(PAUSE);
-    }
-    Ok(())
 }
 
 fn address(n: u8) -> Ipv4Addr {
     Ipv4Addr::new(203, 0, 113, n)
-}
-
-fn mac(n: u8) -> MacAddr {
-    MacAddr([2, 0, 0, 0, 1, n])
-}
-
-fn configuration(p4runtime: SocketAddr, pipeline: &Path) -> Result<String> {
-    let (raft, api) = (free_address()?, free_address()?);
-    let pipeline = std::path::absolute(pipeline)?;
-    let mut draft = ConfigBuilder::new(1, "gateway", GATEWAY)
-        .listen(raft, api, p4runtime)
-        .members([(1, raft)])
-        .set("switch.pipeline", pipeline.display().to_string());
-    for n in [1, 2] {
-        draft = draft.neighbour(n.into(), GATEWAY_MAC, &format!("host{n}"), mac(n), &[format!("{}/32", address(n))]);
-    }
-    Ok(draft.to_string())
 }

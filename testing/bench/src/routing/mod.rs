@@ -11,13 +11,12 @@ mod routes;
 mod site;
 
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
-use dmux_host::namespace;
+use dmux_lab::namespace::{self, Privileges};
 use serde::{Deserialize, Serialize};
 
 use self::routers::Software;
@@ -27,7 +26,6 @@ use crate::table::{Better, Cell, Row, Section};
 
 pub const TITLE: &str = "routes of the site's routers";
 const PATIENCE: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(50);
 
 /// A group of measurements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -78,9 +76,8 @@ pub fn measure(options: &Options) -> Result<Section> {
 }
 
 fn in_child(options: &Options, part: Part) -> Result<PartResults> {
-    let own = std::env::current_exe().context("cannot find the path of this program")?;
     let name = part.to_possible_value().context("a part without a name")?;
-    let mut command: Command = namespace::apart(&own);
+    let mut command = namespace::reexecute(Privileges::UserNamespace)?;
     command.args(["internal", "routing", name.get_name(), "--pipeline"]).arg(&options.pipeline);
     command.args(["--busy-minutes", &options.busy_minutes.to_string()]);
     if options.quick {
@@ -103,22 +100,4 @@ pub fn run(part: Part, pipeline: &Path, quick: bool, busy_minutes: f64) -> Resul
     };
     println!("{}", serde_json::to_string(&results?)?);
     Ok(())
-}
-
-/// Waits until a condition holds.
-fn until(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
-    until_some(what, || holds().then_some(()))
-}
-
-fn until_some<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask() {
-            return Ok(answer);
-        }
-        if Instant::now() >= deadline {
-            bail!("{what}: not within {} s", PATIENCE.as_secs());
-        }
-        thread::sleep(POLL);
-    }
 }

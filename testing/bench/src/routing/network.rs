@@ -9,7 +9,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::{self, NetNamespace};
 
 /// Interface of the controllers' machine. The port of the bridge has the same name.
 const KERNEL: &str = "kernel";

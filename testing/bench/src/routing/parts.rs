@@ -8,11 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dmux_lab::wait::until;
 
 use super::pings::Pings;
 use super::routers::{Bfd, RouterKind, Software};
 use super::site::Site;
-use super::{PartResults, until, until_some};
+use super::{PATIENCE, PartResults};
 use crate::machine;
 use crate::table::{Better, Cell, Row, number};
 
@@ -81,7 +82,7 @@ pub fn failures(pipeline: &Path, quick: bool) -> Result<PartResults> {
             };
             for (router, times) in routers.iter().zip(&mut times) {
                 let what = format!("{failure:?}: {} removes its route", router.kind.software.name());
-                let removed = until_some(&what, || router.routes.removed_since(event))?;
+                let removed = until(PATIENCE, &what, || router.routes.removed_since(event))?;
                 times.push((removed - event).as_secs_f64() * 1e3);
             }
             lan.reconnect()?;
@@ -155,8 +156,8 @@ pub fn draining(pipeline: &Path, quick: bool) -> Result<PartResults> {
         let pings = site.routers.iter().map(|router| Pings::start(router, PINGS)).collect::<Result<Vec<_>>>()?;
         thread::sleep(PINGS_BEFORE);
         site.drain(gateway, true)?;
-        until("a drained gateway withdraws its prefix", || {
-            site.announcement(gateway).is_ok_and(|one| one.state == "withdrawn")
+        until(PATIENCE, "a drained gateway withdraws its prefix", || {
+            site.announcement(gateway).ok().filter(|one| one.state == "withdrawn")
         })?;
         thread::sleep(PINGS_BEFORE);
         site.drain(gateway, false)?;

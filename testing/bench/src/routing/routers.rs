@@ -2,23 +2,22 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
-use dmux_host::namespace::NetNamespace;
+use anyhow::Result;
+use dmux_lab::bgp_routers::{self, start_bird, start_frr};
+use dmux_lab::namespace::NetNamespace;
+use dmux_lab::wait::until;
+use dmux_lab::{Process, on_path, run};
 
+use super::PATIENCE;
 use super::network::{Lan, controller_address};
 use super::routes::{PREFIX, RouteMonitor};
-use super::until;
-use crate::process::{Daemon, on_path};
 
 /// AS numbers of the site and of its routers.
 pub const SITE_AS: u32 = 64_512;
 pub const ROUTER_AS: u32 = 65_001;
-/// Folders in which distributions install FRR's daemons and BIRD.
-const FRR: [&str; 2] = ["/usr/lib/frr", "/usr/libexec/frr"];
-const BIRD: [&str; 3] = ["/usr/sbin", "/usr/bin", "/usr/local/sbin"];
+const FRR_BFD_CONFIG: &str = "bfd\n profile dmux\n  receive-interval 100\n  transmit-interval 100\n";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Software {
@@ -40,12 +39,11 @@ impl Software {
 
     /// The program that has the BGP sessions, if it is installed.
     pub fn program(self) -> Option<PathBuf> {
-        let (folders, program): (&[&str], _) = match self {
-            Self::Frr => (&FRR, "bgpd"),
-            Self::Bird => (&BIRD, "bird"),
-            Self::GoBgp => return on_path("gobgp").and_then(|_| on_path("gobgpd")),
-        };
-        folders.iter().map(|folder| Path::new(folder).join(program)).find(|file| file.is_file())
+        match self {
+            Self::Frr => bgp_routers::bgpd(),
+            Self::Bird => bgp_routers::bird(),
+            Self::GoBgp => on_path("gobgp").and_then(|_| on_path("gobgpd")),
+        }
     }
 }
 
@@ -70,7 +68,7 @@ pub struct Router {
     pub kind: RouterKind,
     pub address: Ipv4Addr,
     pub routes: RouteMonitor,
-    _daemons: Vec<Daemon>,
+    _daemons: Vec<Process>,
     pub machine: NetNamespace,
 }
 
@@ -81,46 +79,22 @@ impl Router {
         fs::create_dir(&dir)?;
         let machine = NetNamespace::new()?;
         lan.attach(&machine, address)?;
-        let program = kind.software.program().with_context(|| format!("{} is not installed", kind.software.name()))?;
         let (daemons, routes) = match kind.software {
             Software::Frr => {
                 let routes = RouteMonitor::of_kernel(&machine, &dir)?;
-                (start_frr(&machine, &program, &dir, &frr_config(kind.bfd, gateways))?, routes)
+                (start_frr(&machine, &dir, "", &frr_config(kind.bfd, gateways), Some(FRR_BFD_CONFIG))?, routes)
             }
             Software::Bird => {
                 let routes = RouteMonitor::of_kernel(&machine, &dir)?;
-                (vec![start_bird(&machine, &program, &dir, &bird_config(kind.bfd, address, gateways))?], routes)
+                (vec![start_bird(&machine, &dir, "", &bird_config(kind.bfd, address, gateways))?], routes)
             }
             Software::GoBgp => {
-                let daemon = start_gobgp(&machine, &program, &dir, &gobgp_config(address, gateways))?;
+                let daemon = start_gobgp(&machine, &dir, &gobgp_config(address, gateways))?;
                 (vec![daemon], RouteMonitor::of_gobgp(&machine, &dir)?)
             }
         };
         Ok(Self { kind, address, routes, _daemons: daemons, machine })
     }
-}
-
-fn start_frr(machine: &NetNamespace, bgpd: &Path, dir: &Path, config: &str) -> Result<Vec<Daemon>> {
-    let socket = dir.join("zserv");
-    let start = |name: &str, config: &str, more: &[&str]| {
-        let file = dir.join(format!("{name}.conf"));
-        fs::write(&file, config)?;
-        let mut command = machine.command(bgpd.with_file_name(name));
-        command.arg("--config_file").arg(file).arg("--pid_file").arg(dir.join(format!("{name}.pid")));
-        command.arg("--vty_socket").arg(dir).arg("--socket").arg(&socket);
-        command.args(["--vty_port", "0", "--log", "stdout"]).args(more);
-        Daemon::spawn(name, &mut command, dir)
-    };
-    // The user namespace has no other user than root, and FRR demands that its user is in the group frrvty.
-    let user = ["--user", "root", "--group", "frrvty"];
-    let zebra = start("zebra", "", &user)?;
-    // The others wait for ten seconds if zebra does not listen yet.
-    until("zebra listens", || UnixStream::connect(&socket).is_ok())?;
-    let control = dir.join("bfdd.sock").display().to_string();
-    let profile = "bfd\n profile dmux\n  receive-interval 100\n  transmit-interval 100\n";
-    let bfdd = start("bfdd", profile, &[&user[..], &["--bfdctl", &control]].concat())?;
-    let bgpd = start("bgpd", config, &["--skip_runas"])?;
-    Ok(vec![zebra, bfdd, bgpd])
 }
 
 fn frr_config(bfd: Bfd, gateways: &[u16]) -> String {
@@ -140,14 +114,6 @@ fn frr_config(bfd: Bfd, gateways: &[u16]) -> String {
         }
     }
     text + &family
-}
-
-fn start_bird(machine: &NetNamespace, bird: &Path, dir: &Path, config: &str) -> Result<Daemon> {
-    let file = dir.join("bird.conf");
-    fs::write(&file, config)?;
-    let mut command = machine.command(bird);
-    command.arg("-f").arg("-c").arg(file).arg("-s").arg(dir.join("bird.ctl")).arg("-P").arg(dir.join("bird.pid"));
-    Daemon::spawn("bird", &mut command, dir)
 }
 
 /// Waits only a second after an error, because there are many.
@@ -174,13 +140,11 @@ fn bird_config(bfd: Bfd, own: Ipv4Addr, gateways: &[u16]) -> String {
     text
 }
 
-fn start_gobgp(machine: &NetNamespace, gobgpd: &Path, dir: &Path, config: &str) -> Result<Daemon> {
+fn start_gobgp(machine: &NetNamespace, dir: &Path, config: &str) -> Result<Process> {
     let file = dir.join("gobgpd.toml");
     fs::write(&file, config)?;
-    let daemon = Daemon::spawn("gobgpd", machine.command(gobgpd).arg("--config-file").arg(file), dir)?;
-    until("gobgpd listens", || {
-        machine.command("gobgp").arg("global").output().is_ok_and(|output| output.status.success())
-    })?;
+    let daemon = Process::spawn(dir, "gobgpd", machine.command("gobgpd").arg("--config-file").arg(file))?;
+    until(PATIENCE, "gobgpd listens", || run(machine.command("gobgp").arg("global")).ok())?;
     Ok(daemon)
 }
 

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Context, Result};
-use dmux_host::namespace::NetNamespace;
+use anyhow::Result;
+use dmux_lab::Process;
+use dmux_lab::namespace::NetNamespace;
 use parking_lot::Mutex;
-
-use crate::process::Daemon;
 
 /// The anycast prefix.
 pub const PREFIX: &str = "198.51.100.0/24";
@@ -27,7 +26,7 @@ pub struct RouteChange {
 /// Records the changes from its start on. At that time there is no route.
 pub struct RouteMonitor {
     changes: Arc<Mutex<Vec<RouteChange>>>,
-    _program: Daemon,
+    _program: Process,
 }
 
 impl RouteMonitor {
@@ -54,8 +53,7 @@ impl RouteMonitor {
         dir: &Path,
         mut parse: impl FnMut(&str) -> Option<bool> + Send + 'static,
     ) -> Result<Self> {
-        let mut program = Daemon::spawn_piped("monitor", command, dir)?;
-        let output = program.child().stdout.take().context("the monitor has no output")?;
+        let (program, _, output) = Process::spawn_piped(dir, "monitor", command)?;
         let changes: Arc<Mutex<Vec<RouteChange>>> = Arc::default();
         let recorded = changes.clone();
         thread::spawn(move || {

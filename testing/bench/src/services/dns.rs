@@ -52,7 +52,7 @@ fn ask(network: &Network, via: Via, questions: u64) -> Result<Outcome> {
 
 /// Starts the server with a zone that has every name, and makes it the member of a group.
 fn start(network: &mut Network) -> Result<()> {
-    let dir = network.dir.join("knot");
+    let dir = network.testbed.dir.join("knot");
     fs::create_dir_all(&dir)?;
     let zone = std::str::from_utf8(ZONE)?;
     let records = format!(

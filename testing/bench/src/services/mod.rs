@@ -15,12 +15,12 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
-use dmux_host::namespace;
+use dmux_lab::namespace::{self, Privileges};
+use dmux_lab::on_path;
 use serde::{Deserialize, Serialize};
 
 use self::network::{Network, Via};
 use crate::Options;
-use crate::process::{dmux_binary, on_path};
 use crate::table::{Better, Cell, Row, Section, number};
 
 pub const TITLE: &str = "services behind anycast groups";
@@ -64,8 +64,7 @@ type Samples<const N: usize> = Result<Vec<[f64; N]>, String>;
 
 /// Measures the section in a child process, inside a network namespace.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
-    let own = std::env::current_exe().context("cannot find the path of this program")?;
-    let mut command = namespace::apart(&own);
+    let mut command = namespace::reexecute(Privileges::UserNamespace)?;
     command.args(["internal", "services", "--pipeline"]).arg(&options.pipeline).arg("--dir").arg(dir.join("services"));
     command.args(["--minutes", &options.service_minutes.to_string()]);
     if options.quick {
@@ -83,10 +82,9 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
 
 /// Entry point of the child process: prints [`Measured`].
 pub fn run(pipeline: &Path, dir: &Path, minutes: f64, quick: bool) -> Result<()> {
-    std::fs::create_dir_all(dir)?;
     // Servers get their files by absolute paths.
     let dir = std::path::absolute(dir)?;
-    let mut network = Network::start(&dmux_binary()?, pipeline, &dir)?;
+    let mut network = Network::start(pipeline, &dir)?;
     let plan = Plan { quick, minutes };
     let mut measured = Measured { rows: Vec::new(), notes: notes(plan) };
     let jobs: [(&str, Job); 4] = [

@@ -10,26 +10,21 @@
 //! Each line is a veth pair with default offloads. The gateways run in this process's namespace.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dmux_controller::config::ConfigBuilder;
-use dmux_host::loopback::free_address;
-use dmux_host::namespace::{self, NetNamespace};
+use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::wait::until;
+use dmux_lab::{Cluster, Process, Processes, Testbed, on_path, run};
 use dmux_wire::MacAddr;
 
-use crate::process::{Daemon, cpu_time, on_path, run};
+use crate::process::{cpu_time, testbed};
 
 /// Addresses of the client. Each is a client of the measured services.
 pub const CLIENTS: u8 = 20;
 const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
-/// The port of each switch that leads to the other gateway.
-const LINK_PORT: u16 = 9;
 
 /// A path from the client to a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +56,7 @@ pub enum Server {
 /// A host at a gateway. Its name is also that of the switch's interface.
 struct Host {
     name: &'static str,
-    gateway: u8,
+    gateway: u16,
     port: u8,
     address: Ipv4Addr,
     prefix: &'static str,
@@ -95,7 +90,7 @@ impl Server {
 
 /// The machines and processes. All end when this is dropped.
 pub struct Network {
-    daemons: Vec<Daemon>,
+    processes: Processes,
     pub client: NetNamespace,
     near: NetNamespace,
     far: NetNamespace,
@@ -103,29 +98,24 @@ pub struct Network {
     /// Reason why nftables is missing from the comparison.
     no_nftables: Option<String>,
     switches: Vec<u32>,
-    dmux: PathBuf,
-    /// Operator API of the client's gateway.
-    api: SocketAddr,
-    /// Folder of the configurations, logs and credentials.
-    pub dir: PathBuf,
+    cluster: Cluster,
+    pub testbed: Testbed,
 }
 
 impl Network {
     /// Starts the gateways. This process must be in a separate network namespace.
-    pub fn start(dmux: &Path, pipeline: &Path, dir: &Path) -> Result<Self> {
+    pub fn start(pipeline: &Path, dir: &Path) -> Result<Self> {
         namespace::ip("link set lo up")?;
-        let sockets = [free_sockets()?, free_sockets()?];
         let mut network = Self {
-            daemons: Vec::new(),
+            processes: Processes::default(),
             client: NetNamespace::new()?,
             near: NetNamespace::new()?,
             far: NetNamespace::new()?,
             kernel: NetNamespace::new()?,
             no_nftables: None,
             switches: Vec::new(),
-            dmux: dmux.to_owned(),
-            api: sockets[0].api,
-            dir: dir.to_owned(),
+            cluster: cluster(pipeline)?,
+            testbed: testbed(dir)?,
         };
         network.connect_gateways()?;
         network.connect_kernel()?;
@@ -135,9 +125,11 @@ impl Network {
             network.add_client_addresses(via)?;
         }
         network.no_nftables = network.translate_in_kernel().err().map(|why| format!("{why:#}"));
-        run(network.program()?, &["ca", "init", "--out", &network.path("authority")])?;
-        for gateway in [1, 2] {
-            network.start_gateway(gateway, &sockets, pipeline)?;
+        network.testbed.create_authority()?;
+        for gateway in &network.cluster.gateways {
+            let [switch, controller] = network.testbed.start_gateway(gateway)?;
+            network.switches.push(switch.pid());
+            network.processes.add_all([switch, controller]);
         }
         Ok(network)
     }
@@ -164,7 +156,7 @@ impl Network {
     pub fn check(&mut self, via: Via) -> Result<()> {
         match &self.no_nftables {
             Some(why) if via == Via::Kernel => bail!("{why}"),
-            _ => self.daemons.iter_mut().try_for_each(Daemon::check),
+            _ => Ok(self.processes.check()?),
         }
     }
 
@@ -177,7 +169,7 @@ impl Network {
     pub fn serve(&mut self, server: Server, program: &str, arguments: &[&str]) -> Result<()> {
         let mut command = self.machine(server).command(program);
         let name = format!("{program}-{}", server.host().name);
-        self.daemons.push(Daemon::spawn(&name, command.args(arguments), &self.dir)?);
+        self.processes.add(Process::spawn(&self.testbed.logs, &name, command.args(arguments))?.graceful());
         Ok(())
     }
 
@@ -186,24 +178,13 @@ impl Network {
         let Host { name, address, .. } = server.host();
         let name = format!("{name}-{}", port.replace('/', "-"));
         let group = format!("{}:{port}", server.address(Via::Group));
-        let (api, credentials, program) = (self.api.to_string(), self.path(&name), self.program()?);
-        let create = ["group", "create", &group, "--name", &name, "--api", &api];
-        until(&format!("group {group} is created"), || run(program, &create).is_ok())?;
-        let member = ["--group", &group, "--address", &address.to_string(), "--name", &name, "--out", &credentials];
-        run(program, &[&["ca", "member", "--ca", &self.path("authority")], &member[..]].concat())?;
+        let create = ["group", "create", &group, "--name", &name, "--api", &self.cluster.gateway(1).api.to_string()];
+        until(PATIENCE, &format!("group {group} is created"), || self.testbed.run(&create).ok())?;
+        let credentials = self.testbed.issue_member(&name, std::slice::from_ref(&group), address)?;
         let served = format!("{address}:{}", port.split('/').next().unwrap_or(port));
-        let mut command = self.machine(server).command(&self.dmux);
-        command.args(["member", "--group", &group, "--server", &served, "--credentials", &credentials]);
-        self.daemons.push(Daemon::spawn(&format!("member-{name}"), &mut command, &self.dir)?);
-        until(&format!("group {group} answers"), || answers(self))
-    }
-
-    fn program(&self) -> Result<&str> {
-        self.dmux.to_str().context("the path of dmux is not UTF-8")
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.dir.join(name).display().to_string()
+        let member = ["member", "--group", &group, "--server", &served, "--credentials", &credentials];
+        self.processes.add(self.testbed.on(self.machine(server)).start(&format!("member-{name}"), &member)?);
+        Ok(until(PATIENCE, &format!("group {group} answers"), || answers(self).then_some(()))?)
     }
 
     fn hosts(&self) -> [(&NetNamespace, Host); 3] {
@@ -212,13 +193,8 @@ impl Network {
 
     fn connect_gateways(&self) -> Result<()> {
         for (machine, host) in self.hosts() {
-            machine.cable(host.name, "wan")?;
-            machine.ip(&format!("link set wan address {}", host_mac(&host)))?;
-            if host.name != CLIENT.name {
-                machine.ip(&format!("address add {}/32 dev wan", host.address))?;
-            }
-            machine.ip(&format!("route add {} dev wan", gateway_address(host.gateway)))?;
-            machine.ip(&format!("route add default via {}", gateway_address(host.gateway)))?;
+            namespace::plug(machine, host.name, "wan", host_mac(&host))?;
+            namespace::attach(machine, "wan", host.address, self.cluster.gateway(host.gateway).address)?;
         }
         namespace::ip("link add link1 type veth peer name link2")?;
         namespace::ip("link set link1 up")?;
@@ -245,7 +221,7 @@ impl Network {
         };
         for number in 0..CLIENTS {
             let address = Self::client_address(via, number);
-            self.client.ip(&format!("address add {address}/{length} dev {device}"))?;
+            self.client.ip(&format!("address replace {address}/{length} dev {device}"))?;
         }
         if via == Via::Kernel {
             self.client.ip(&format!("route add 198.18.0.0/24 via 10.0.{}.1", CLIENT.port))?;
@@ -261,82 +237,30 @@ impl Network {
             rules += &format!("  ip daddr {} dnat to 10.0.{}.2\n", server.address(Via::Kernel), server.host().port);
         }
         rules += " }\n chain from { type nat hook postrouting priority 100; oifname != \"client\" masquerade; }\n}\n";
-        let file = self.path("nftables.conf");
+        let file = self.testbed.path("nftables.conf");
         fs::write(&file, rules)?;
-        let output = self.kernel.command("nft").args(["-f", &file]).output()?;
-        ensure!(output.status.success(), "nft: {}", String::from_utf8_lossy(&output.stderr).trim());
+        run(self.kernel.command("nft").args(["-f", &file]))?;
         Ok(())
     }
-
-    fn start_gateway(&mut self, gateway: u8, sockets: &[Sockets; 2], pipeline: &Path) -> Result<()> {
-        let config = self.path(&format!("controller{gateway}.toml"));
-        fs::write(&config, configuration(gateway, sockets, pipeline)?)?;
-        let own = &sockets[usize::from(gateway) - 1];
-        let mut switch = Command::new(&self.dmux);
-        switch.args(["switch", "--device-id", "1", "--cpu-port", "510", "--p4runtime", &own.p4runtime.to_string()]);
-        for Host { name, port, .. } in HOSTS.iter().filter(|host| host.gateway == gateway) {
-            switch.args(["--port", &format!("{port}@{name}")]);
-        }
-        switch.args(["--port", &format!("{LINK_PORT}@link{gateway}")]);
-        let switch = Daemon::spawn(&format!("switch{gateway}"), &mut switch, &self.dir)?;
-        self.switches.push(switch.pid());
-        self.daemons.push(switch);
-        let mut controller = Command::new(&self.dmux);
-        controller.args(["controller", "--bootstrap", "--config", &config]);
-        self.daemons.push(Daemon::spawn(&format!("controller{gateway}"), &mut controller, &self.dir)?);
-        Ok(())
-    }
-}
-
-/// Waits until a condition holds.
-fn until(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        ensure!(Instant::now() < deadline, "{what}: not within {} s", PATIENCE.as_secs());
-        thread::sleep(PAUSE);
-    }
-    Ok(())
-}
-
-/// Listen addresses of a gateway's processes.
-struct Sockets {
-    raft: SocketAddr,
-    api: SocketAddr,
-    p4runtime: SocketAddr,
-}
-
-fn free_sockets() -> Result<Sockets> {
-    Ok(Sockets { raft: free_address()?, api: free_address()?, p4runtime: free_address()? })
-}
-
-fn gateway_address(gateway: u8) -> Ipv4Addr {
-    Ipv4Addr::new(192, 0, 2, gateway)
-}
-
-fn gateway_mac(gateway: u8) -> MacAddr {
-    MacAddr([2, 0, 0, 0, 0, gateway])
 }
 
 fn host_mac(host: &Host) -> MacAddr {
     MacAddr([2, 0, 0, 0, 1, host.port])
 }
 
-fn configuration(gateway: u8, sockets: &[Sockets; 2], pipeline: &Path) -> Result<String> {
-    let own = &sockets[usize::from(gateway) - 1];
-    let (other, mac) = (3 - gateway, gateway_mac(gateway));
-    let mut draft = ConfigBuilder::new(gateway.into(), &format!("gateway{gateway}"), gateway_address(gateway))
-        .listen(own.raft, own.api, own.p4runtime)
-        .members((1..).zip(sockets).map(|(id, sockets)| (id, sockets.raft)))
-        .set("switch.pipeline", std::path::absolute(pipeline)?.display().to_string());
-    let mut beyond = vec![format!("{}/32", gateway_address(other))];
+fn cluster(pipeline: &Path) -> Result<Cluster> {
+    let mut cluster = Cluster::new(&["gateway1", "gateway2"], &std::path::absolute(pipeline)?)?;
     for host in &HOSTS {
-        if host.gateway == gateway {
-            draft = draft.neighbour(host.port.into(), mac, host.name, host_mac(host), &[host.prefix]);
-        } else {
-            beyond.push(host.prefix.to_owned());
-        }
+        cluster.gateway_mut(host.gateway).add_host(
+            host.port.into(),
+            &host.name,
+            host.name,
+            host_mac(host),
+            host.prefix,
+        );
     }
-    Ok(draft.neighbour(LINK_PORT, mac, "gateway", gateway_mac(other), &beyond).to_string())
+    cluster.link((1, &"link1"), (2, &"link2"));
+    Ok(cluster)
 }
 
 #[cfg(test)]
@@ -345,13 +269,13 @@ mod tests {
 
     #[test]
     fn each_gateway_routes_to_all_hosts() {
-        let sockets = [free_sockets().unwrap(), free_sockets().unwrap()];
+        let cluster = cluster(Path::new("gateway")).unwrap();
         for gateway in [1, 2] {
-            let text = configuration(gateway, &sockets, Path::new("gateway")).unwrap();
+            let text = cluster.gateway(gateway).config.to_string();
             for host in &HOSTS {
                 assert!(text.contains(host.prefix), "{text}");
             }
-            assert!(text.contains(&format!("{}/32", gateway_address(3 - gateway))), "{text}");
+            assert!(text.contains(&format!("{}/32", cluster.gateway(3 - gateway).address)), "{text}");
         }
     }
 

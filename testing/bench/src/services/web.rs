@@ -3,9 +3,10 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use dmux_lab::wait::until;
 
 use super::network::{Network, Server, Via};
 use super::{Measured, Plan, Quantity, compare, ensure_installed};
@@ -100,7 +101,7 @@ fn failures(report: &str) -> Result<f64> {
 /// Starts nginx on a server, and makes it the member of a group.
 fn start(network: &mut Network, server: Server) -> Result<()> {
     ensure_installed(&PROGRAMS)?;
-    let dir = network.dir.join(format!("nginx-{server:?}"));
+    let dir = network.testbed.dir.join(format!("nginx-{server:?}"));
     fs::create_dir_all(dir.join("html"))?;
     fs::write(dir.join("html/index.html"), "hello\n")?;
     fs::write(dir.join("html").join(DOWNLOAD.trim_start_matches('/')), vec![b'x'; DOWNLOAD_BYTES])?;
@@ -110,10 +111,8 @@ fn start(network: &mut Network, server: Server) -> Result<()> {
     network.serve(server, "nginx", &["-c", &file, "-e", &format!("{dir}/error.log")])?;
     network.join(server, GROUP_PORT, |network| accepts(network, server, Via::Group))?;
     // The kernel resolves the addresses of both neighbours with the first connection.
-    let began = Instant::now();
-    while network.check(Via::Kernel).is_ok() && !accepts(network, server, Via::Kernel) {
-        ensure!(began.elapsed() < Duration::from_secs(10), "nginx cannot be reached through nftables");
-    }
+    let is_settled = || (network.check(Via::Kernel).is_err() || accepts(network, server, Via::Kernel)).then_some(());
+    until(Duration::from_secs(10), "nginx is reached through nftables", is_settled)?;
     Ok(())
 }
 

@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dmux_lab::Process;
 
 use super::Subject;
 use crate::churn::{self, WriteLoad};
 use crate::gateway::{Exchange, PORTS};
 use crate::generator::{Generator, Rate, Sink};
 use crate::netns;
-use crate::process::{cpu_time, send_signal};
+use crate::process::cpu_time;
 use crate::search::{SearchResult, Trial, TrialRequest, search};
 use crate::switches::Switch;
 use crate::table::number;
@@ -44,9 +45,7 @@ pub const fn long(quick: bool) -> Duration {
 pub(super) trait Forwarder {
     /// Name and version.
     fn title(&self) -> String;
-    fn pid(&self) -> u32;
-    /// Fails with the end of the log if the process has ended.
-    fn check(&mut self) -> Result<()>;
+    fn process(&mut self) -> &mut Process;
 }
 
 impl Forwarder for Switch {
@@ -54,12 +53,8 @@ impl Forwarder for Switch {
         self.kind.title()
     }
 
-    fn pid(&self) -> u32 {
-        Self::pid(self)
-    }
-
-    fn check(&mut self) -> Result<()> {
-        Self::check(self)
+    fn process(&mut self) -> &mut Process {
+        &mut self.process
     }
 }
 
@@ -126,11 +121,11 @@ impl<S: Forwarder + ?Sized> Bench<S> {
     }
 
     pub(super) fn trial(&mut self, frames: &[Vec<u8>], rate: Rate, length: Duration) -> Result<Trial> {
-        let (before, cpu_before) = (netns::received(&self.cables.sink)?, cpu_time(self.switch.pid())?);
+        let (before, cpu_before) = (netns::received(&self.cables.sink)?, cpu_time(self.switch.process().pid())?);
         let sent = self.generator.send(frames, rate, length)?;
         let after = drain(&self.cables.sink)?;
-        self.switch.check()?;
-        let cpu = cpu_time(self.switch.pid())?.saturating_sub(cpu_before);
+        self.switch.process().check()?;
+        let cpu = cpu_time(self.switch.process().pid())?.saturating_sub(cpu_before);
         let delivered = (after - before) as f64;
         let seconds = sent.took.as_secs_f64();
         Ok(Trial {
@@ -161,16 +156,16 @@ impl<S: Forwarder + ?Sized> Bench<S> {
     }
 
     /// Stops the switch, so that it uses no CPU time while another one is measured.
-    pub(super) fn pause(&self) -> Result<()> {
+    pub(super) fn pause(&mut self) -> Result<()> {
         self.signal(libc::SIGSTOP)
     }
 
-    pub(super) fn resume(&self) -> Result<()> {
+    pub(super) fn resume(&mut self) -> Result<()> {
         self.signal(libc::SIGCONT)
     }
 
-    fn signal(&self, signal: libc::c_int) -> Result<()> {
-        send_signal(self.switch.pid(), signal).context("the switch cannot be stopped or continued")
+    fn signal(&mut self, signal: libc::c_int) -> Result<()> {
+        self.switch.process().signal(signal).context("the switch cannot be stopped or continued")
     }
 }
 
@@ -190,7 +185,7 @@ impl Bench<Switch> {
         let send = |length| Ok(generator.send(&frames, Rate::Paced(rate), length)?.frames);
         let churn = churn::write_while(runtime, &switch.session, send)?;
         let delivered = drain(&self.cables.sink)? - before;
-        self.switch.check()?;
+        self.switch.process().check()?;
         self.verify(&exchanges)?;
         Ok(WriteLoad { lost: churn.sent.saturating_sub(delivered), ..churn })
     }

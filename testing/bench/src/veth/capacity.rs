@@ -139,7 +139,7 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Se
                 let mut bench = contender.start(started, subject, pipeline, &runtime, dir.path())?;
                 let trials = SIZES.iter().map(|bytes| best_trial(&mut bench, subject, *bytes, quick)).collect();
                 if (subject, *contender) == (Subject::Gateway, XDP) && idle_time.is_empty() {
-                    idle_time.push(idle(bench.switch.pid(), quick)?);
+                    idle_time.push(idle(bench.switch.process().pid(), quick)?);
                 }
                 trials
             };

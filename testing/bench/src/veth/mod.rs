@@ -17,6 +17,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use dmux_lab::namespace::{self, Privileges};
 use dmux_p4rt::p4::v1::TableEntry;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,6 @@ pub use self::bench::{drain, long, trial_of};
 use crate::Options;
 use crate::churn::{self, WriteLoad};
 use crate::gateway::{Exchange, ForwardingPath, Pipeline, entries, exchange};
-use crate::netns;
 use crate::router;
 use crate::search::{SearchResult, TOLERATED_LOSS};
 use crate::switches::{Kind, Switch};
@@ -215,7 +215,7 @@ pub fn run(subject: Subject, pipeline: &Path, quick: bool) -> Result<()> {
 
 /// Measures in a network namespace, and prints the result for [`in_child`].
 fn as_child<T: Serialize>(measure: impl FnOnce() -> Result<T>) -> Result<()> {
-    match netns::enter().and_then(|()| measure()) {
+    match namespace::enter(Privileges::highest()).map_err(Into::into).and_then(|()| measure()) {
         Ok(measured) => println!("{}", serde_json::to_string(&measured)?),
         Err(error) => {
             println!("{error:#}");
@@ -238,7 +238,7 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Me
                 let cables = Cables::create(n)?;
                 let switch = runtime.block_on(Switch::start(kind, &cables.ports(""), pipeline, dir.path()))?;
                 runtime.block_on(switch.install(&entries))?;
-                let bench = Bench::new(Box::new(switch), cables)?;
+                let mut bench = Bench::new(Box::new(switch), cables)?;
                 bench.pause()?;
                 Ok(bench)
             }
@@ -284,7 +284,7 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Me
         }
         churn = Some(measured.map(|m| m.unwrap_or_else(|| Err("not measured".to_owned()))));
     }
-    for bench in sides.iter().flatten() {
+    for bench in sides.iter_mut().flatten() {
         bench.resume()?;
     }
     Ok(Measured { sizes, churn, entries: entries.len() })

@@ -4,14 +4,15 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use dmux_lab::{Process, on_path};
 
 use super::bench::{Cables, Forwarder};
-use crate::process::{Daemon, on_path, version};
+use crate::process::version;
 use crate::router;
 
 pub(super) struct Ovs {
-    switch: Daemon,
-    _database: Daemon,
+    switch: Process,
+    _database: Process,
 }
 
 /// Name and version for the table.
@@ -41,9 +42,10 @@ impl Ovs {
             Ok(())
         };
         run("ovsdb-tool create")?;
-        let _database = Daemon::spawn("ovsdb-server", &mut command("ovsdb-server --remote=punix:db.sock"), &dir)?;
+        let _database =
+            Process::spawn(&dir, "ovsdb-server", &command("ovsdb-server --remote=punix:db.sock"))?.graceful();
         run("ovs-vsctl --retry --timeout=20 --no-wait init")?;
-        let switch = Daemon::spawn("ovs-vswitchd", &mut command("ovs-vswitchd --disable-system"), &dir)?;
+        let switch = Process::spawn(&dir, "ovs-vswitchd", &command("ovs-vswitchd --disable-system"))?.graceful();
         let bridge = format!("br-{port_type}");
         run(&format!(
             "ovs-vsctl --timeout=20 add-br {bridge} -- set bridge {bridge} datapath_type=netdev fail_mode=secure"
@@ -63,11 +65,7 @@ impl Forwarder for Ovs {
         title()
     }
 
-    fn pid(&self) -> u32 {
-        self.switch.pid()
-    }
-
-    fn check(&mut self) -> Result<()> {
-        self.switch.check()
+    fn process(&mut self) -> &mut Process {
+        &mut self.switch
     }
 }

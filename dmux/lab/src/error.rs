@@ -1,0 +1,42 @@
+//! Failures of a test network.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{} cannot be started", program.display())]
+    Start { program: PathBuf, source: io::Error },
+    #[error("{0} is not installed")]
+    NotInstalled(&'static str),
+    #[error("{} cannot be written", path.display())]
+    Write { path: PathBuf, source: io::Error },
+    #[error("`{command}`: {stderr}")]
+    Failed { command: String, stderr: String },
+    #[error("{name} ended with {status}; the end of its log:\n{log}")]
+    Exited { name: String, status: ExitStatus, log: String },
+    #[error("no process {0} was started")]
+    UnknownProcess(String),
+    #[error("no network namespace can be made ({0}): run as root, or allow unprivileged user namespaces")]
+    NoNamespace(String),
+    /// The source is the error of the last attempt.
+    #[error("{what}: not within {} s", timeout.as_secs_f64())]
+    Timeout { what: String, timeout: Duration, source: Option<anyhow::Error> },
+    /// An error that names its cause, such as those of `ip`.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Error {
+    pub(crate) fn start(program: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+        |source| Self::Start { program: program.into(), source }
+    }
+
+    pub(crate) fn write(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        |source| Self::Write { path: path.to_owned(), source }
+    }
+}

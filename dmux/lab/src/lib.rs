@@ -1,0 +1,28 @@
+//! Test networks for the labs, the system tests and the benchmarks of dmux.
+//!
+//! This crate is internal and not for direct use: any release may change it.
+//!
+//! A [`Cluster`] describes gateways with their hosts and links. A [`Testbed`] issues certificates, writes
+//! configurations and starts each daemon as a [`Process`]. Both need the feature `topology`.
+
+pub mod bgp_routers;
+mod error;
+pub mod namespace;
+mod process;
+#[cfg(feature = "topology")]
+mod switch;
+#[cfg(feature = "topology")]
+mod testbed;
+pub mod testing;
+#[cfg(feature = "topology")]
+mod topology;
+pub mod wait;
+
+pub use error::{Error, Result};
+pub use process::{Process, Processes, on_path, run};
+#[cfg(feature = "topology")]
+pub use {
+    switch::{CPU_PORT, DEVICE_ID, Switch, SwitchKind},
+    testbed::{ROUTER_PORT, Router, Testbed},
+    topology::{Cluster, Gateway, far_end, free_link},
+};

@@ -1,0 +1,84 @@
+//! Network namespaces, which leave the machine's network unchanged. A program first runs again under `unshare`, because
+//! a process with threads cannot enter a user namespace. There it makes a [`NetNamespace`] for each host.
+
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+pub use dmux_host::namespace::{NetNamespace, ip};
+use dmux_wire::MacAddr;
+
+use crate::{Error, Result, on_path, run};
+
+/// Environment variable that marks a process which [`reexecute`] has started.
+const INSIDE: &str = "DMUX_LAB_APART";
+
+/// Source of the privileges in a new network namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Privileges {
+    /// A new user namespace. It needs no root, but no BPF programs can be loaded in it.
+    UserNamespace,
+    /// This process, which must be root's.
+    Root,
+}
+
+impl Privileges {
+    /// `Root` if this process may make network namespaces.
+    pub fn highest() -> Self {
+        if run(&mut Self::Root.unshare("true".as_ref())).is_ok() { Self::Root } else { Self::UserNamespace }
+    }
+
+    fn unshare(self, program: &std::path::Path) -> Command {
+        match self {
+            Self::UserNamespace => dmux_host::namespace::apart(program),
+            Self::Root => {
+                let mut command = Command::new("unshare");
+                command.args(["--net", "--"]).arg(program);
+                command
+            }
+        }
+    }
+}
+
+/// A command that runs this program, without arguments, in a new network namespace.
+pub fn reexecute(privileges: Privileges) -> Result<Command> {
+    on_path("unshare").ok_or(Error::NotInstalled("`unshare` (util-linux)"))?;
+    on_path("ip").ok_or(Error::NotInstalled("`ip` (iproute2)"))?;
+    // A trial, because a later failure of `unshare` would look like one of the program.
+    if let Err(Error::Failed { stderr, .. }) = run(&mut privileges.unshare("true".as_ref())) {
+        return Err(Error::NoNamespace(stderr));
+    }
+    let mut command = privileges.unshare(&std::env::current_exe()?);
+    command.env(INSIDE, "1");
+    Ok(command)
+}
+
+pub(crate) fn is_inside() -> bool {
+    std::env::var_os(INSIDE).is_some()
+}
+
+/// Replaces this process by the same command in a new network namespace. There the call returns, with the loopback
+/// interface up.
+pub fn enter(privileges: Privileges) -> Result<()> {
+    if !is_inside() {
+        let error = reexecute(privileges)?.args(std::env::args_os().skip(1)).exec();
+        return Err(Error::start("unshare")(error));
+    }
+    ip("link set lo up")?;
+    Ok(())
+}
+
+/// Connects a machine by a veth pair: `port` stays here, for a switch, and the machine gets `interface` with this MAC.
+pub fn plug(machine: &NetNamespace, port: &str, interface: &str, mac: MacAddr) -> Result<()> {
+    machine.cable(port, interface)?;
+    machine.ip(&format!("link set {interface} address {mac}"))?;
+    Ok(())
+}
+
+/// Gives a machine an address, and a default route through a gateway on the link.
+pub fn attach(machine: &NetNamespace, interface: &str, address: Ipv4Addr, gateway: Ipv4Addr) -> Result<()> {
+    machine.ip(&format!("address add {address}/32 dev {interface}"))?;
+    machine.ip(&format!("route replace {gateway} dev {interface}"))?;
+    machine.ip(&format!("route replace default via {gateway}"))?;
+    Ok(())
+}
