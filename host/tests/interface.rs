@@ -1,26 +1,19 @@
 //! Substrate frames on network interfaces, inside a network namespace that the test creates.
-//!
-//! The outer test starts this binary again inside `unshare` and runs the rest of the test there, so the machine's
-//! network stays unchanged. Where no namespace can be created, the test fails with that reason.
 #![allow(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
 use std::ffi::CString;
 use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::process::Command;
 use std::time::Duration;
 
 use dmux_host::interface::Interface;
 use dmux_host::namespace;
+use dmux_lab::testing::{inside, ip};
 use dmux_wire::ethernet::Vlan;
 use dmux_wire::{Ethernet, MacAddr, Substrate, ethernet};
 use tokio::time::timeout;
 
-/// Set in the process inside the namespace.
-const INSIDE: &str = "DMUX_TEST_INSIDE_NAMESPACE";
-/// Output of that process after it has passed.
-const PASSED: &str = "all checks passed";
 /// Timeout of each wait.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Retransmission interval, because an interface drops frames until it has a carrier.
@@ -29,33 +22,14 @@ const FAR: MacAddr = MacAddr([2, 0, 0, 0, 9, 2]);
 
 #[test]
 fn substrate_frames_cross_interfaces_with_their_tags() {
-    if std::env::var_os(INSIDE).is_some() {
+    inside(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             frames_cross_with_their_tags().await;
             promiscuous_mode_receives_all_substrate_frames().await;
             a_checksum_left_to_the_interface_is_completed().await;
         });
-        println!("{PASSED}");
-        return;
-    }
-    let inner = Command::new("unshare")
-        .args(["--user", "--map-root-user", "--net", "--"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--nocapture", "substrate_frames_cross_interfaces_with_their_tags"])
-        .env(INSIDE, "1")
-        .output()
-        .expect("`unshare` (util-linux) is needed to test interfaces");
-    let text = format!("{}{}", String::from_utf8_lossy(&inner.stdout), String::from_utf8_lossy(&inner.stderr));
-    assert!(
-        !text.contains("unshare failed"),
-        "no network namespace can be made here: run the tests as root, or allow unprivileged user namespaces\n{text}"
-    );
-    assert!(inner.status.success() && text.contains(PASSED), "{text}");
-}
-
-fn ip(arguments: &str) {
-    namespace::ip(arguments).unwrap();
+    });
 }
 
 fn frame(dst: MacAddr, vlan: Option<Vlan>, ether_type: u16, payload: &[u8]) -> Vec<u8> {

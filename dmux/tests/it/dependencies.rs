@@ -19,7 +19,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-softswitch-pipeline", &["dmux-wire"]),
     (
         "dmux-softswitch",
-        &["dmux-kernel", "dmux-metrics", "dmux-p4rt", "dmux-softswitch-pipeline", "dmux-tls", "dmux-wire"],
+        &["dmux-kernel", "dmux-lab", "dmux-metrics", "dmux-p4rt", "dmux-softswitch-pipeline", "dmux-tls", "dmux-wire"],
     ),
     ("dmux-controller-routing", &["dmux-wire"]),
     ("dmux-controller-core", &["dmux-controller-routing", "dmux-p4rt", "dmux-tables", "dmux-wire"]),
@@ -38,9 +38,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("dmux-metanet", &[]),
-    ("dmux-host", &["dmux-kernel", "dmux-metanet", "dmux-wire"]),
+    ("dmux-host", &["dmux-kernel", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
-    ("dmux-mdp", &["dmux-host", "dmux-metanet", "dmux-wire"]),
+    ("dmux-mdp", &["dmux-host", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
     ("dmux-conformance", &["dmux-softswitch", "dmux-p4rt", "dmux-wire"]),
 ];

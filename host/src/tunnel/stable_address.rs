@@ -82,12 +82,6 @@ fn sha1_block(block: &[u8; 64]) -> [u32; 5] {
 mod tests {
     use super::*;
     use crate::device::{Device, DeviceConfig};
-    use crate::namespace;
-
-    /// Set in the process inside the namespace.
-    const INSIDE: &str = "DMUX_TEST_INSIDE_NAMESPACE";
-    /// Output of that process after it has passed.
-    const PASSED: &str = "the kernel has the same address";
 
     #[test]
     fn each_device_of_each_machine_has_its_secret() {
@@ -113,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_kernel_derives_the_same_address() {
-        if std::env::var_os(INSIDE).is_some() {
+        dmux_lab::testing::inside(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let config = DeviceConfig { name: "stable0".into(), mtu: 1400, offload: false };
@@ -125,13 +119,6 @@ mod tests {
                 let addresses = fs::read_to_string("/proc/net/if_inet6").unwrap();
                 assert!(addresses.contains(&format!("{:032x} ", own.to_bits())), "{own} is not in:\n{addresses}");
             });
-            println!("{PASSED}");
-            return;
-        }
-        let mut command = namespace::apart(&std::env::current_exe().unwrap());
-        command.args(["--nocapture", "the_kernel_derives_the_same_address"]).env(INSIDE, "1");
-        let inner = command.output().expect("`unshare` (util-linux) is needed");
-        let text = format!("{}{}", String::from_utf8_lossy(&inner.stdout), String::from_utf8_lossy(&inner.stderr));
-        assert!(inner.status.success() && text.contains(PASSED), "{text}");
+        });
     }
 }

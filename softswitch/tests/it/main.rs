@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
 mod metrics;
-mod namespace;
 mod p4runtime_atomic;
 mod p4runtime_clients;
 mod p4runtime_copies;

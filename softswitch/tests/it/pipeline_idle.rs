@@ -50,12 +50,12 @@ fn an_entry_is_reported_after_each_timeout_and_not_before() {
     set_timeout(&dp, 1, 10).unwrap();
     set_timeout(&dp, 2, 25).unwrap();
     assert_eq!(dp.next_idle_us(), Some(START + 10 * MS));
-    assert_eq!(idled(&dp, START + 10 * MS - 1), []);
+    assert_eq!(idled(&dp, START + 10 * MS - 1), [0_u128; 0]);
     assert_eq!(idled(&dp, START + 10 * MS), [1]);
-    assert_eq!(idled(&dp, START + 19 * MS), []);
+    assert_eq!(idled(&dp, START + 19 * MS), [0_u128; 0]);
     assert_eq!(idled(&dp, START + 25 * MS), [1, 2], "the third has no timeout");
     // The next timeout starts at the report, even if that was late.
-    assert_eq!(idled(&dp, START + 34 * MS), []);
+    assert_eq!(idled(&dp, START + 34 * MS), [0_u128; 0]);
     assert_eq!(idled(&dp, START + 35 * MS), [1]);
 }
 
@@ -64,7 +64,7 @@ fn a_hit_restarts_the_idle_timeout_and_is_reported() {
     let dp = with_entries(true, &[1]);
     set_timeout(&dp, 1, 10).unwrap();
     hit(&dp, 1, START + 9 * MS);
-    assert_eq!(idled(&dp, START + 18 * MS), []);
+    assert_eq!(idled(&dp, START + 18 * MS), [0_u128; 0]);
     assert_eq!(dp.next_idle_us(), Some(START + 19 * MS));
     assert_eq!(idled(&dp, START + 19 * MS), [1]);
     // A report does not count as a hit, and neither does a miss.
@@ -93,7 +93,7 @@ fn deleted_entries_and_removed_timeouts_are_not_reported() {
     let action = ActionCall { action: ActionIx(0), args: vec![1] };
     dp.insert(T, &EntrySpec { key: vec![MatchValue::Exact(5)], priority: 0, action }).unwrap();
     assert_eq!(dp.get(T, &[MatchValue::Exact(5)], 0).unwrap().idle.unwrap().timeout_ns, 0);
-    assert_eq!(idled(&dp, START + 50 * MS), []);
+    assert_eq!(idled(&dp, START + 50 * MS), [0_u128; 0]);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn idle_entries_are_reported_in_limited_batches() {
 fn a_timeout_below_a_microsecond_is_rounded_up() {
     let dp = with_entries(true, &[1]);
     dp.write(|txn| txn.set_idle_timeout(T, &[MatchValue::Exact(1)], 0, 1)).unwrap();
-    assert_eq!(idled(&dp, START), []);
+    assert_eq!(idled(&dp, START), [0_u128; 0]);
     assert_eq!(idled(&dp, START + 1), [1]);
 }
 

@@ -8,11 +8,11 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use dmux_lab::testing::{inside, inside_as_root, ip};
 use dmux_softswitch::ports::files::PcapReader;
 use dmux_softswitch::{PortSpec, Switch};
 use dmux_wire::checksum::Sum;
 
-use crate::namespace::{alone, alone_as_root, ip};
 use crate::p4runtime_support::*;
 
 /// Bytes sent over TCP in each direction: hundreds of coalesced packets.
@@ -24,7 +24,7 @@ const DATAGRAMS: [usize; 6] = [1000, 1000, 1000, 1000, 1000, 234];
 
 #[test]
 fn hosts_behind_interfaces_reach_each_other_as_by_a_cable() {
-    alone("hosts_behind_interfaces_reach_each_other_as_by_a_cable", || {
+    inside(|| {
         streams_pass_several_workers();
         every_frame_is_one_of_the_wire();
         streams_pass_a_tap_port();
@@ -34,7 +34,7 @@ fn hosts_behind_interfaces_reach_each_other_as_by_a_cable() {
 #[test]
 #[ignore = "needs root"]
 fn hosts_reach_each_other_through_af_xdp_as_root() {
-    alone_as_root("hosts_reach_each_other_through_af_xdp_as_root", || {
+    inside_as_root(|| {
         for (workers, kinds) in [(1, ["xdp:", "xdp:"]), (2, ["xdp:", "packet:"])] {
             let switch = cable(workers);
             let [a, b] = [0, 1].map(|n| Host::behind_by(&switch, n as u8 + 1, kinds[n], ""));

@@ -4,13 +4,14 @@ use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::namespace::{alone, ip};
+use dmux_lab::testing::{inside, ip};
+
 use crate::p4runtime_support::*;
 use crate::veth::{Wire, tagged, until};
 
 #[test]
 fn ports_over_interfaces_in_a_namespace_of_their_own() {
-    alone("ports_over_interfaces_in_a_namespace_of_their_own", || {
+    inside(|| {
         frames_and_their_tags_cross_both_ways();
         long_frames_cross_whole();
         sums_left_to_the_hardware_are_completed();

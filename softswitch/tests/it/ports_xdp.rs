@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use dmux_lab::testing::{inside, inside_as_root, ip};
 use dmux_softswitch::Switch;
 
-use crate::namespace::{alone, alone_as_root, ip};
 use crate::p4runtime_support::*;
 use crate::veth::{Wire, tagged, until};
 
 #[test]
 #[ignore = "needs root"]
 fn af_xdp_ports_as_root() {
-    alone_as_root("af_xdp_ports_as_root", || {
+    inside_as_root(|| {
         frames_bypass_the_kernel_and_keep_their_tags();
         the_kernel_gets_broadcasts_and_frames_for_its_address();
         frames_that_cannot_be_sent_are_counted();
@@ -25,7 +25,7 @@ fn af_xdp_ports_as_root() {
 
 #[test]
 fn af_xdp_without_privileges_names_them() {
-    alone("af_xdp_without_privileges_names_them", || {
+    inside(|| {
         let _wire = Wire::create("p1", 1);
         let switch = portal_switch();
         let error = switch.add_port(&"1@xdp:p1".parse().unwrap()).unwrap_err().to_string();
@@ -115,7 +115,9 @@ fn frames_that_cannot_be_sent_are_counted() {
 fn frames_longer_than_a_buffer_pass_after_the_mtu_is_raised() {
     let switch = portal_switch();
     let (a, b) = (Wire::create("d1", 1).attach(&switch, 1, "xdp:d1"), Wire::create("d2", 1));
-    ["d1", "d1-far", "d2", "d2-far"].iter().for_each(|interface| ip(&format!("link set {interface} mtu 3000")));
+    for interface in ["d1", "d1-far", "d2", "d2-far"] {
+        ip(&format!("link set {interface} mtu 3000"));
+    }
     let b = b.attach(&switch, 2, "xdp:d2");
     wire(&switch, 1, 2);
     for length in [1777, 1778, 1779, 3000] {

@@ -5,9 +5,9 @@ use std::mem;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use dmux_lab::testing::ip;
 use dmux_softswitch::{PortSpec, Switch};
 
-use crate::namespace::ip;
 use crate::p4runtime_support::{PATIENCE, frame};
 
 /// TPID and TCI of an 802.1Q tag.

@@ -111,7 +111,7 @@ fn the_daemon_is_asked_for_calls_and_never_for_packets_as_root() {
 
     drop(server);
     // A program that another test is starting may hold a copy for a moment.
-    wait(|| lab.open(2, NAME).unwrap().bind("7").ok());
+    wait("the port is free again", || lab.open(2, NAME).unwrap().bind("7").ok());
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use dmux_metanet::messages::{Addresses, Answer};
 use dmux_metanet::{ControlDaemon, Instruction, RefusalCode, Registration, channel};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use crate::support::{FAST, Lab, PATIENCE, PROTOCOL, Process, assert_refused, fail, receive, succeed, wait};
+use crate::support::{FAST, Lab, PATIENCE, PROTOCOL, assert_refused, fail, receive, succeed, wait};
 
 const DAEMONS: &str = "60010";
 const USERS: &str = "60020";
@@ -26,10 +26,10 @@ fn daemons_and_programs_need_their_group_and_no_privilege_as_root() {
     let lab = Lab::new(FAST, groups);
     let refusal = fail(&mut lab.mdp(1, USERS, "daemon 1"));
     assert!(refusal.contains("may not register a protocol") && refusal.contains("usermod -aG 60010"), "{refusal}");
-    let _daemons = [1, 2].map(|host| Process::start(&mut lab.mdp(host, "60010,60020", &format!("daemon {host}"))));
+    let _daemons = [1, 2].map(|host| lab.start(&lab.mdp(host, "60010,60020", &format!("daemon {host}"))));
     let refusal = fail(&mut lab.mdp(2, DAEMONS, "echo 7"));
     assert!(refusal.contains("user 60001 may not open sockets") && refusal.contains("usermod -aG 60020"), "{refusal}");
-    let _echo = Process::start(&mut lab.mdp(2, USERS, "echo 7"));
+    let _echo = lab.start(&lab.mdp(2, USERS, "echo 7"));
     assert_eq!(succeed(&mut lab.mdp(1, USERS, "send 2:7 hello")), "2:7: hello\n");
 }
 
@@ -60,11 +60,11 @@ fn invalid_registrations_disturb_no_other_protocol_as_root() {
 #[ignore = "needs root"]
 fn a_daemon_that_hangs_stops_only_calls_of_its_protocol_as_root() {
     let lab = Lab::new(FAST, groups);
-    let daemon = Process::start(&mut lab.mdp(1, "60010,60020", "daemon 1"));
+    let daemon = lab.start(&lab.mdp(1, "60010,60020", "daemon 1"));
     lab.serve(1, registration("other", 254), Ports::new(1));
     lab.serve(2, registration(NAME, PROTOCOL), Ports::new(2));
     let (client, server) = (lab.bind(1, 0), lab.bind(2, 7));
-    let (pid, mut status) = (daemon.0.id().cast_signed(), 0);
+    let (pid, mut status) = (daemon.pid().cast_signed(), 0);
     // SAFETY: the status is live. The child has not ended, so the pid is still its own.
     assert_eq!(
         unsafe { (libc::kill(pid, libc::SIGSTOP), libc::waitpid(pid, &raw mut status, libc::WUNTRACED)) },
@@ -76,7 +76,7 @@ fn a_daemon_that_hangs_stops_only_calls_of_its_protocol_as_root() {
     assert_eq!(receive(&server).0, "hello");
     // SAFETY: as above.
     assert_eq!(unsafe { libc::kill(pid, libc::SIGCONT) }, 0);
-    wait(|| lab.open(1, NAME).ok());
+    wait("the daemon answers again", || lab.open(1, NAME).ok());
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_daemon_that_hangs_stops_only_calls_of_its_protocol_as_root() {
 fn a_daemon_that_dies_takes_its_sockets_along_as_root() {
     let mut lab = Lab::new(FAST, groups);
     lab.serve(2, registration(NAME, PROTOCOL), Ports::new(2));
-    let daemon = Process::start(&mut lab.mdp(1, "60010,60020", "daemon 1"));
+    let daemon = lab.start(&lab.mdp(1, "60010,60020", "daemon 1"));
     let (waiting, sending, server) = (lab.bind(1, 7), lab.bind(1, 8), lab.bind(2, 7));
     let readers = thread::scope(|scope| {
         let readers = [(); 3].map(|()| scope.spawn(|| waiting.recv_from(&mut [0; MAX_DATA]).unwrap_err()));
@@ -130,7 +130,7 @@ fn a_flood_of_requests_stops_only_its_user_as_root() {
         lab.open(2, NAME).err()
     });
     assert_refused(refusal.map_or(Ok(()), Err), RefusalCode::Limit, "user 0 has 128 unanswered requests");
-    let _echo = Process::start(&mut lab.mdp(2, USERS, "echo 7"));
+    let _echo = lab.start(&lab.mdp(2, USERS, "echo 7"));
     drop(silent);
-    wait(|| lab.open(2, NAME).ok());
+    wait("the endpoint accepts requests again", || lab.open(2, NAME).ok());
 }

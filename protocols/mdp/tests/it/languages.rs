@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::support::{FAST, Lab, PATIENCE, Process, fail, succeed};
+use crate::support::{FAST, Lab, PATIENCE, fail, succeed};
 
 /// Writes a program of the page to a file.
 fn program(lab: &Lab, language: &str, name: &str) -> PathBuf {
@@ -31,7 +31,7 @@ fn a_c_program_speaks_the_protocol_of_a_python_daemon_as_root() {
     assert!(fail(&mut greet(["alice", "bob"])).contains("no protocol \"names\" is registered"));
 
     let daemon = program(&lab, "python", "names.py");
-    let _daemons = [1, 2].map(|host| Process::start(lab.command(host, "python3").arg(&daemon)));
+    let _daemons = [1, 2].map(|host| lab.start(lab.command(host, "python3").arg(&daemon)));
     assert!(fail(&mut greet(["much too long", "bob"])).contains("write a name of 1 to 6 bytes"));
     let bob = lab.open(2, "names").unwrap();
     bob.bind("bob").unwrap();

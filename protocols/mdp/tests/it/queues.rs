@@ -12,7 +12,7 @@ use dmux_metanet::MAX_PACKET;
 use dmux_wire::SHIM_LEN;
 use socket2::SockRef;
 
-use crate::support::{FAST, Lab, PATIENCE, PROTOCOL, Process, receive, succeed, wait};
+use crate::support::{FAST, Lab, PATIENCE, PROTOCOL, receive, succeed, wait};
 
 /// Bits of a full frame, as the gateway's meter counts them.
 const FRAME_BITS: u64 = (MAX_PACKET as u64 + 22) * 8;
@@ -60,7 +60,7 @@ fn a_new_rate_applies_to_queued_packets_even_of_a_closed_socket_as_root() {
     lab.host(1).set_metalinks(&[(PROTOCOL, FAST)]);
     server.packets.set_nonblocking(true).unwrap();
     let mut received = 0;
-    wait(|| {
+    wait("all datagrams arrive", || {
         received += std::iter::from_fn(|| server.recv_from(&mut [0; MAX_DATA]).ok()).count();
         (received == sent).then_some(())
     });
@@ -71,7 +71,7 @@ fn a_new_rate_applies_to_queued_packets_even_of_a_closed_socket_as_root() {
 fn a_program_that_floods_delays_no_other_as_root() {
     // The flood takes a minute, and `mdp send` gives up after 10.
     let lab = Lab::with_mdp(50_000, |_| {});
-    let _echo = Process::start(&mut lab.mdp(2, "60001", "echo 5000"));
+    let _echo = lab.start(&lab.mdp(2, "60001", "echo 5000"));
     let (flood, sink) = ([(); 3].map(|()| lab.bind(1, 0)), lab.bind(2, 5001));
     assert!(flood.iter().map(|socket| fill_with_datagrams(socket, sink.local)).sum::<usize>() > 200);
     assert_eq!(succeed(&mut lab.mdp(1, "60001", "send 2:5000 hello")), "2:5000: hello\n");
@@ -115,7 +115,7 @@ fn sockets_move_between_the_metalink_and_the_tunnel_as_root() {
     gateway.set_nonblocking(true).unwrap();
     lab.host(1).set_metalinks(&[]);
     let mut datagram = [0; 2000];
-    let (length, relay) = wait(|| {
+    let (length, relay) = wait("the gateway receives a datagram", || {
         client.send_to(b"tunnelled", server.local).unwrap();
         gateway.recv_from(&mut datagram).ok().filter(|(length, _)| *length > SHIM_LEN)
     });
@@ -134,7 +134,7 @@ fn sockets_move_between_the_metalink_and_the_tunnel_as_root() {
 
     lab.host(1).set_metalinks(&[(PROTOCOL, FAST)]);
     server.packets.set_nonblocking(true).unwrap();
-    wait(|| {
+    wait("the metalink carries a datagram", || {
         client.send_to(b"on the metalink", server.local).unwrap();
         server.recv_from(&mut [0; MAX_DATA]).ok().filter(|(length, _)| *length == 15)
     });
@@ -153,7 +153,7 @@ fn each_packet_of_a_flood_into_the_tunnel_is_counted_as_root() {
     let gateway = lab.host(2).namespace.run(move || UdpSocket::bind(service).unwrap()).unwrap();
     gateway.set_nonblocking(true).unwrap();
     let mut later = 0;
-    wait(|| {
+    wait("the gateway receives a datagram", || {
         client.send_to(b"", to).unwrap();
         later += 1;
         std::iter::from_fn(|| gateway.recv(&mut [0; 100]).ok()).find(|length| *length == SHIM_LEN + HEADER)

@@ -1,22 +1,20 @@
 //! Two hosts, their control daemons, and programs.
 
 use std::fs::{self, Permissions};
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
 
 use dmux_host::sockets::lab::LabHost;
 use dmux_host::sockets::{PacketCounters, SocketsConfig, SocketsEvent};
+use dmux_lab::Process;
+pub use dmux_lab::testing::{PATIENCE, wait};
 use dmux_mdp::daemon::{Ports, registration};
 use dmux_mdp::{Address, MAX_DATA, NAME, Socket};
 use dmux_metanet::{ControlDaemon, Error, PATH_VARIABLE, Protocol, RefusalCode, Registration};
 use tempfile::TempDir;
 
-/// Timeout of all conditions, long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 pub const PROTOCOL: u16 = 253;
 /// A rate that delays no test, bit/s.
 pub const FAST: u64 = 1_000_000_000;
@@ -80,6 +78,15 @@ impl Lab {
         command
     }
 
+    /// Starts a program, and waits for its first line.
+    pub fn start(&self, command: &Command) -> Process {
+        let logs = tempfile::tempdir_in(&self.dir).unwrap().keep();
+        let mut process = Process::spawn(&logs, "program", command).unwrap();
+        wait("its first line", || process.log().contains('\n').then_some(()));
+        process.check().unwrap();
+        process
+    }
+
     /// A copy of `mdp` that all users can run.
     fn program(&self) -> PathBuf {
         let copy = self.dir.path().join("mdp");
@@ -102,31 +109,9 @@ impl Lab {
     }
 }
 
-/// A child process, which is killed when dropped.
-pub struct Process(pub Child);
-
-impl Process {
-    /// Starts a program, and waits for its first line.
-    pub fn start(command: &mut Command) -> Self {
-        let mut process = Self(command.stdout(Stdio::piped()).spawn().unwrap());
-        let mut line = String::new();
-        BufReader::new(process.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        assert!(!line.is_empty(), "{command:?} has ended");
-        process
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 /// Runs a program, which must succeed. Returns its output.
 pub fn succeed(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    dmux_lab::run(command).unwrap()
 }
 
 /// Runs a program, which must fail. Returns its error message.
@@ -147,17 +132,4 @@ pub fn receive(socket: &Socket) -> (String, Address) {
 #[track_caller]
 pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, code: RefusalCode, part: &str) {
     assert!(matches!(&result, Err(Error::Refused(r)) if r.code == code && r.message.contains(part)), "{result:?}");
-}
-
-/// Repeats `look` until it returns a value.
-#[track_caller]
-pub fn wait<T>(mut look: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(began.elapsed() < PATIENCE, "not within {PATIENCE:?}");
-        thread::sleep(Duration::from_millis(10));
-    }
 }
