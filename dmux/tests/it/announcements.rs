@@ -4,7 +4,7 @@ use dmux_api::v1::event::What;
 use serde_json::Value;
 
 use crate::support::namespace::{inside, ip};
-use crate::support::{Gateway, prometheus, refused, succeed, wait};
+use crate::support::{Gateway, prometheus, refused, reserve_processors, succeed, wait};
 
 /// Adds `[announce]` to the configuration and restarts the controller. A routing daemon would redistribute the routes.
 fn announce(gateway: &mut Gateway, section: &str) {
@@ -72,6 +72,7 @@ fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
 
 #[test]
 fn a_switch_that_hangs_or_ends_is_withdrawn_within_a_second() {
+    let _processors = reserve_processors();
     let mut gateway = Gateway::start(1);
     announce(&mut gateway, &neighbour());
     let api = gateway.api.address().to_string();
@@ -117,8 +118,7 @@ fn without_announce_an_operator_has_to_withdraw_the_prefixes() {
 fn kernel_routes_follow_the_announcement_among_many_foreign_ones() {
     /// Enough for a dump of several datagrams.
     const FOREIGN: usize = 2048;
-    inside("kernel_routes_follow_the_announcement_among_many_foreign_ones", || {
-        ip("link set lo up");
+    inside(|| {
         ip("link add name uplink type veth peer name far");
         ip("address add 192.0.2.2/24 dev uplink");
         ip("link set far up");

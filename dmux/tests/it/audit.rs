@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::support::Gateway;
+use crate::support::{Gateway, reserve_processors};
 use dmux_controller::plan::{Entry, Update};
 use dmux_controller::runtime::{read_back, write};
 use dmux_p4rt::ElectionId;
@@ -22,6 +22,7 @@ fn tunnel(n: u32, port: u16) -> Entry {
 
 #[test]
 fn a_write_is_answered_while_a_full_switch_is_being_read_back() {
+    let _processors = reserve_processors();
     let gateway = Gateway::start(1);
     let endpoint = gateway.api.synced().endpoint;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::DMUX;
+use crate::support::{DMUX, reserve_processors};
 
 /// The lab's steps, in order.
 const STEPS: [&str; 10] = [
@@ -22,9 +22,8 @@ const STEPS: [&str; 10] = [
 
 /// Runs a lab, which must succeed. Returns its steps.
 fn steps_of(options: &[&str]) -> Vec<Value> {
-    // One at a time, because the switches of a starting lab take all processors from a running one.
-    static RUNNING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    let _alone = RUNNING.lock();
+    // The steps compare round-trip times, and routers expire after 700 ms.
+    let _processors = reserve_processors();
     let output = Command::new(DMUX).args(["lab", "--json"]).args(options).output().unwrap();
     let log = String::from_utf8_lossy(&output.stderr);
     let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {log}"));

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::support::{Gateway, Process, free_addresses, host_mac, wait};
+use crate::support::{Gateway, Process, free_addresses, host_mac, reserve_processors, wait};
 use serde_json::Value;
 
 /// Current rate of an endpoint's metalink, bit/s, from its last event.
@@ -49,6 +49,7 @@ impl Drop for Flood {
 
 #[test]
 fn unused_capacity_is_lent_until_it_is_needed() {
+    let _processors = reserve_processors();
     let mut gateway = Gateway::start_access();
     gateway.run("access-link put --gateway 1 --name lan --capacity 7M --lend-unused");
     gateway.run("metanet create --protocol 41 --name video --admit-up-to 7M");

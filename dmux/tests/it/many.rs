@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 
-use crate::support::{Gateway, PATIENCE, succeed, wait};
+use crate::support::{Gateway, PATIENCE, reserve_processors, succeed, wait};
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_controller::model::{Command, Gateway as Site, Model, Registration, RegistrationKey, Reply};
@@ -65,6 +65,7 @@ fn prepare(runtime: &Runtime, dir: &Path, address: String) {
 
 #[test]
 fn a_hundred_thousand_routers_come_through() {
+    let _processors = reserve_processors();
     let mut gateway = Gateway::start(1);
     // Without a switch, because programming all routers is not part of this test.
     gateway.switch.kill();

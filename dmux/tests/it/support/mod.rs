@@ -81,6 +81,13 @@ pub fn set_section(gateway: &mut dmux_lab::Gateway, section: &str, keys: &[(&str
     }
 }
 
+/// Takes the lock of the tests that keep the processors busy, and of those that check rates or delays. These run one at
+/// a time, beside the tests that mostly wait.
+pub fn reserve_processors() -> parking_lot::MutexGuard<'static, ()> {
+    static PROCESSORS: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    PROCESSORS.lock()
+}
+
 /// Distinct free loopback addresses for daemons, reserved while the tests run.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     (0..count).map(|_| free_address().expect("a free port")).collect()
