@@ -65,7 +65,6 @@ const MAX_VOTERS: u32 = 5;
 
 /// The reason why a controller cannot start, or had to stop.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum ControllerError {
     /// The switch's program cannot be loaded.
     #[error("switch.pipeline: {0}")]

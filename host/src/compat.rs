@@ -1,5 +1,9 @@
 //! Names of earlier releases, for programs that use this crate.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use crate::router::{RouterDaemon, UdpTransport};
+
 pub mod direct {
     pub use crate::dsr::*;
 }
@@ -30,3 +34,8 @@ pub mod router_ipv6 {
 pub mod tunnel {
     pub use crate::tunnel::PacketCounters as Carried;
 }
+
+// Earlier releases had these traits. The locks that were added since guard values that a panic leaves usable.
+impl<T: UnwindSafe, S: UnwindSafe> UnwindSafe for RouterDaemon<T, S> {}
+impl<T: RefUnwindSafe, S: RefUnwindSafe> RefUnwindSafe for RouterDaemon<T, S> {}
+impl RefUnwindSafe for UdpTransport {}

@@ -115,7 +115,7 @@ impl<A: Application> Store<A> {
     /// [`ProposeError`].
     pub async fn propose(&self, command: A::Command, within: Duration) -> Result<(u64, A::Reply), ProposeError> {
         let levels = &self.inner.remote.peers.levels;
-        let bytes = self.encoded(&command, within).await?;
+        let bytes = self.encoded(command, within).await?;
         if bytes.len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { size: bytes.len(), max: MAX_COMMAND_BYTES });
         }
@@ -148,12 +148,16 @@ impl<A: Application> Store<A> {
     }
 
     /// Encodes a command in the cluster's level. A command that needs a newer level waits a little for it.
-    async fn encoded(&self, command: &A::Command, within: Duration) -> Result<Bytes, ProposeError> {
+    ///
+    /// The command is owned, because a reference across an `await` would make the future `Send` only for commands that
+    /// are `Sync`.
+    async fn encoded(&self, command: A::Command, within: Duration) -> Result<Bytes, ProposeError> {
         let levels = &self.inner.remote.peers.levels;
         let deadline = Instant::now() + within.min(RAISE_LEVEL_TIMEOUT);
         loop {
             let level = levels.active();
-            match levels::encode::<A, _>(command, level) {
+            let encoded = levels::encode::<A, _>(&command, level);
+            match encoded {
                 Err(_) if level < levels.newest() && Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
                 encoded => return encoded.map_err(ProposeError::NotYet),
             }

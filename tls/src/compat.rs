@@ -1,10 +1,11 @@
 //! Names of earlier releases, for programs that use this crate.
 
 use std::net::IpAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Instant;
 
-use crate::Refusals;
 pub use crate::TlsIdentity as Shown;
+use crate::{Acceptor, Refusals};
 
 impl Refusals {
     #[deprecated(note = "renamed to `record`")]
@@ -13,3 +14,9 @@ impl Refusals {
         self.record(source, now)
     }
 }
+
+// Locks of the standard library implied these traits in earlier releases, which ignored poisoning.
+impl UnwindSafe for Acceptor {}
+impl RefUnwindSafe for Acceptor {}
+impl UnwindSafe for Refusals {}
+impl RefUnwindSafe for Refusals {}

@@ -10,7 +10,6 @@ macro_rules! reasons {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         #[repr(u8)]
-        #[non_exhaustive]
         pub enum $name {
             $($(#[$vdoc])* $variant = $code,)*
         }
@@ -125,6 +124,7 @@ reasons! {
 reasons! {
     /// The reason for a packet sent to the controller. The code is in the packet-in header, and is the index into
     /// `punt_meter`.
+    #[non_exhaustive]
     PuntReason {
         /// A control message.
         Control = 1, "control";

@@ -58,7 +58,6 @@ impl fmt::Debug for Pem {
 
 /// An unusable file, and how to correct it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum CertificateError {
     /// The file may be the wrong one.
     #[error("{0}: there is no certificate in it; give a PEM file with one")]

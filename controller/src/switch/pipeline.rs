@@ -25,7 +25,6 @@ use flow_cells::{resize_p4info, resize_program};
 
 /// Reason why a program cannot be loaded.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum PipelineError {
     /// No program exists at the path.
     #[error(

@@ -10,7 +10,6 @@ use crate::{ProtocolId, ProviderId};
 
 /// An error in the signed part of a message, found before any cryptography.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum BodyError {
     /// Not a valid protobuf message.
     #[error("the signed part does not decode: {0}")]

@@ -46,7 +46,6 @@ pub enum ControlError {
 
 /// Purpose of a signature (domain separation): a signature for one purpose is invalid for the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Domain {
     /// Over [`Register::body`].
     Register,

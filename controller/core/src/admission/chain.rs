@@ -60,7 +60,6 @@ pub enum AuthorityError {
 
 /// The reason why a chain does not permit a registration.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum ChainError {
     /// The chain is empty or longer than [`MAX_CHAIN`].
     #[error("the chain has {0} certificates; send the holder's and its issuers', at most {MAX_CHAIN}")]

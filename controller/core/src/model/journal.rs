@@ -11,7 +11,6 @@ pub const MAX_JOURNAL: usize = 8192;
 
 /// A changed item. Names the item only: the new value is in the model, and the reader has the old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Change {
     /// A registration was added, changed, moved or removed.
     Registration(RegistrationKey),

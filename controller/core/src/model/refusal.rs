@@ -10,7 +10,6 @@ use super::{Fingerprint, Limit, MAX_BUCKETS, NodeId};
 
 /// The reason why a command changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
-#[non_exhaustive]
 pub enum Refusal {
     /// The gateway does not exist.
     #[error("gateway {} is not known to the cluster; start its controller so that it announces itself", .0.0)]

@@ -113,7 +113,6 @@ pub enum Level {
 
 /// An action for the caller to perform, in the order returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Effect {
     /// Send a control message, after a control shim, in a UDP datagram.
     Reply {
