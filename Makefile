@@ -3,7 +3,7 @@
 # Incremental data would make the first build a sixth slower. Direct calls of cargo still use incremental builds.
 export CARGO_INCREMENTAL = 0
 
-.PHONY: help lab test check run-tests bench deb p4 fuzz conformance clean
+.PHONY: help lab test check run-tests bench deb p4 fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
@@ -13,6 +13,7 @@ help:
 	@echo '            MAPS=DIR: also evaluate network coordinates and anycast groups on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
+	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
 	@echo 'make fuzz   ten minutes of each fuzzer of the embedded switch'
 	@echo 'make p4     recompile p4src/ into bmv2-configs/ and tofino-configs/ (needs p4c on PATH)'
 
@@ -50,6 +51,9 @@ fuzz:
 	    cargo run --quiet --release --bin dmux-conformance -- fuzz $$what $(ARGS) || exit 1; \
 	done
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-softswitch --test it p4runtime_oracle
+
+compat:
+	python3 testing/compat/check.py $(ARGS)
 
 clean:
 	cargo clean
