@@ -78,6 +78,8 @@ async fn a_server_of_an_earlier_release_answers_later_methods_as_unimplemented()
 fn types_with_locks_pass_catch_unwind() {
     fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
     is_unwind_safe::<dmux_raft_store::engine::SledEngine>();
+    is_unwind_safe::<dmux_softswitch::pipeline::Program>();
+    is_unwind_safe::<dmux_softswitch::ports::MemoryPort>();
     is_unwind_safe::<dmux_tls::Acceptor>();
 }
 
