@@ -140,7 +140,6 @@ impl RouterRegistration {
                     Level::Info => tracing::info!("{text}"),
                     Level::Warn => tracing::warn!("{text}"),
                 },
-                _ => {}
             }
         }
     }
