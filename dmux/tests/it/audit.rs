@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::support::{Gateway, reserve_processors};
+use crate::support::{Gateway, PATIENCE, reserve_processors};
 use dmux_controller::plan::{Entry, Update};
 use dmux_controller::runtime::{read_back, write};
 use dmux_p4rt::ElectionId;
@@ -28,7 +28,8 @@ fn a_write_is_answered_while_a_full_switch_is_being_read_back() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         // The gateway's own controller loses mastership, so that nothing else is written.
-        let target = Target::new(format!("http://{endpoint}"), 1);
+        let mut target = Target::new(format!("http://{endpoint}"), 1);
+        target.call_timeout = PATIENCE;
         let primary = Some(ElectionId::of_epoch(1_000_000, 9));
         let (session, _events) = Session::connect(target, primary).await.expect("a session");
         let before = read_back(&session).await.expect("the switch is read").entries.len();

@@ -219,7 +219,10 @@ fn every_resource_has_all_output_formats() {
         let show = |format: &str| support::succeed(&["get", &resource, "--api", &api, "-o", format]);
         let columns = |text: &str| text.lines().next().unwrap_or_default().split_whitespace().count();
         let (narrow, wide) = (show("table"), show("wide"));
-        assert_eq!(narrow, support::succeed(&["get", &resource, "--api", &api]), "a table is what is shown unasked");
+        // Ages in a table may change between two commands.
+        support::wait(&format!("a table of {resource} is what is shown unasked"), || {
+            (show("table") == gateway.run(&format!("get {resource}"))).then_some(())
+        });
         assert!(columns(&narrow) > 1, "{resource}: {narrow}");
         assert!(columns(&wide) > columns(&narrow), "{resource}: {wide}");
         let document: serde_json::Value = serde_json::from_str(&show("json")).expect("JSON");

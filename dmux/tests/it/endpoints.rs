@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
 use crate::support::namespace::{inside, ip};
-use crate::support::{GATEWAY_MAC, Gateway, Process, host_mac, refused, succeed, wait};
+use crate::support::{GATEWAY_MAC, Gateway, Process, host_mac, refused, reserve_processors, succeed, wait};
 use dmux_wire::ipv6::{Echo, ICMPV6};
 use dmux_wire::{CONTROL_MLI, Ethernet, Ipv6, MacAddr, Substrate, Vlan, ethernet};
 use serde_json::Value;
@@ -210,6 +210,8 @@ fn lost_frames_cost_repetitions_and_nothing_else() {
 
 #[test]
 fn a_controller_that_restarts_finds_its_endpoints_as_they_were() {
+    // The controller must be back within the lease.
+    let _processors = reserve_processors();
     let mut gateway = Gateway::start_access();
     let router = gateway.named_router(ROUTER_PORT, "r", 7);
     create_access_link(&gateway, "6");
