@@ -135,8 +135,10 @@ const HEAD: [&str; 5] = ["measured", "unit", "dmux", "peer", "better by"];
 
 /// Rows of the summary, which begins the table: a section's title, the name of a row there, and its name in the
 /// summary.
-const SUMMARY: [(&str, &str, &str); 11] = [
+const SUMMARY: [(&str, &str, &str); 14] = [
     ("packets over veth, gateway", "64 bytes, loss < 0.1 %", "client packets forwarded by a gateway, 64 bytes"),
+    ("highest rate over veth, router", "64 bytes, AF_XDP in both", "packets routed, AF_XDP in both, 64 bytes"),
+    ("highest rate over veth, router", "1400 bytes, AF_XDP in both", "packets routed, AF_XDP in both, 1400 bytes"),
     (
         "packets over veth, anycast group",
         "128 bytes, loss < 0.1 %",
@@ -144,7 +146,12 @@ const SUMMARY: [(&str, &str, &str); 11] = [
     ),
     ("services behind anycast groups", "short connections: requests", "short connections load-balanced to nginx"),
     ("services behind anycast groups", "DNS: questions answered", "DNS questions load-balanced to a server"),
-    ("two hosts over dmux", "unshaped: TCP", "TCP between two hosts"),
+    (
+        "services behind anycast groups",
+        "100 parallel downloads of 1 MB: time",
+        "100 parallel downloads load-balanced to nginx",
+    ),
+    ("two hosts over dmux", "unshaped: encrypted, TCP", "encrypted TCP between two hosts"),
     ("table writes over P4Runtime", "inserts, batches of 1000", "table entries written, batches of 1000"),
     ("durable Raft writes, three nodes", "writes, 64 clients, over gRPC", "replicated writes, 64 clients"),
     (
@@ -180,12 +187,22 @@ fn summary(sections: &[Section]) -> Vec<[String; 5]> {
             continue;
         };
         let [_, unit, _, _, ratio] = row.cells();
-        let peer = section.peer.split([' ', ',']).next().unwrap_or_default();
+        let peer = peer_name(&section.peer);
         let peer = row.peer.median().map(|figure| format!("{} ({peer})", number(figure))).unwrap_or_default();
         let ours = row.ours.median().map_or_else(|| row.ours.text(), number);
         rows.push([name.to_owned(), unit, ours, peer, ratio]);
     }
     rows
+}
+
+/// The name at the start of a peer's description, without its version and settings.
+fn peer_name(description: &str) -> &str {
+    // The only name of two words.
+    const OPEN_VSWITCH: &str = "Open vSwitch";
+    if description.starts_with(OPEN_VSWITCH) {
+        return OPEN_VSWITCH;
+    }
+    description.split([' ', ',']).next().unwrap_or_default()
 }
 
 /// The table for a terminal.
@@ -333,6 +350,7 @@ mod tests {
 
     #[test]
     fn the_summary_comes_first_and_names_the_peer() {
+        assert_eq!(peer_name("Open vSwitch 3.1.0"), "Open vSwitch");
         let (title, what, name) = SUMMARY[0];
         let mut section = Section::new(title, "BMv2 1.15, slow");
         let text = markdown(std::slice::from_ref(&section));
