@@ -1,8 +1,5 @@
 # Shortcuts for developers. `make lab` and `make test` need only Rust, make and Python 3.
 
-# Incremental data would make the first build a sixth slower. Direct calls of cargo still use incremental builds.
-export CARGO_INCREMENTAL = 0
-
 .PHONY: help lab test check run-tests bench deb p4 fuzz conformance compat clean
 
 help:
@@ -17,7 +14,6 @@ help:
 	@echo 'make fuzz   ten minutes of each fuzzer of the embedded switch'
 	@echo 'make p4     recompile p4src/ into bmv2-configs/ and tofino-configs/ (needs p4c on PATH)'
 
-# The same profile as the tests, so that both share one build.
 lab:
 	cargo run --bin dmux -- lab $(ARGS)
 

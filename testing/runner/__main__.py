@@ -20,8 +20,10 @@ from tools import PYTHON, ROOT
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 DMUX = TARGET / "debug" / "dmux"
 # Without examples, which clippy compiles.
-BUILD_TESTS = ["test", "--workspace", "--lib", "--bins", "--tests", "--no-run"]
-BUILD_DMUX = ["build", "--bin", "dmux"]
+BUILD_TESTS = ["test", "--workspace", "--tests", "--no-run"]
+BUILD_DMUX = ["build", "--profile", "test", "--bin", "dmux"]
+# Incremental data, and the many codegen units that it needs, slow a complete build. Direct calls of cargo keep them.
+COMPLETE_BUILD = {"CARGO_INCREMENTAL": "0", "CARGO_PROFILE_TEST_CODEGEN_UNITS": "4"}
 
 
 def tests() -> list[Step]:
@@ -113,7 +115,7 @@ def ignored_tests(report: Report, binaries: Iterable[rust.Binary], is_check: boo
 def cargo_environment() -> dict[str, str]:
     """The environment with the variables of .cargo/config.toml, which cargo would give to the tests."""
     section = (ROOT / ".cargo" / "config.toml").read_text().partition("[env]\n")[2]
-    return {**dict(re.findall(r'^(\w+) = "(.*)"$', section, re.MULTILINE)), **os.environ}
+    return {**dict(re.findall(r'^(\w+) = "(.*)"$', section, re.MULTILINE)), **COMPLETE_BUILD, **os.environ}
 
 
 def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:

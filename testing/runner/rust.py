@@ -67,7 +67,7 @@ def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
     report.say("...", "building: cargo " + " ".join(arguments))
     with (
         report.running("building") as progress,
-        subprocess.Popen(command, cwd=report.root, stdout=subprocess.PIPE, text=True) as cargo,
+        subprocess.Popen(command, cwd=report.root, env=report.environment, stdout=subprocess.PIPE, text=True) as cargo,
     ):
         messages = map(json.loads, cargo.stdout or [])
         artifacts = (message for message in messages if message["reason"] == "compiler-artifact")

@@ -48,7 +48,10 @@ def one_check(_output: str) -> Counts:
 def libtest(output: str) -> Counts:
     """One test binary of Rust. Earlier summaries are those of tests that ran themselves again in a namespace."""
     summaries = LIBTEST_SUMMARY.findall(output)
-    return Counts(*map(int, summaries[-1])) if summaries else Counts(failed=1)
+    if not summaries:
+        return Counts(failed=1)
+    passed, failed = summaries[-1]
+    return Counts(int(passed), int(failed))
 
 
 def doctests(output: str) -> Counts:
