@@ -25,7 +25,14 @@ impl Attachments {
     ) -> Result<Vec<Effect>, Dropped> {
         let metanet = destination(connect.metanet);
         let subject = Subject::Metanet(metanet);
-        if self.flights.redirect_answer(&asker, subject) {
+        let is_repeated = |pending: &Purpose| match pending {
+            Purpose::Connect(pending) => pending.request == connect.request,
+            Purpose::Program(metalink) => metalink.request == connect.request,
+            // A grant sends no answer.
+            Purpose::Grant(_) => true,
+            Purpose::Renew(_) | Purpose::Release(_) => false,
+        };
+        if self.flights.redirect_answer(&asker, subject, is_repeated)? {
             return Ok(Vec::new());
         }
         if connect.rate == 0 {

@@ -1,5 +1,7 @@
 //! `Renew` and `Release`: lease renewal and release of metalinks.
 
+use std::mem::discriminant;
+
 use dmux_wire::Now;
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::{Kind, Released};
@@ -66,7 +68,8 @@ impl Attachments {
     /// Adds a pending request; `None` if the same one is pending, because its outcome answers this one, too.
     fn begin(&mut self, now: Now, asker: Recipient, mli: Mli, purpose: Purpose) -> Result<Option<Token>, Dropped> {
         let (endpoint, subject) = (asker.endpoint, Subject::Mli(mli));
-        if self.flights.redirect_answer(&asker, subject) {
+        let is_repeated = |pending: &Purpose| discriminant(pending) == discriminant(&purpose);
+        if self.flights.redirect_answer(&asker, subject, is_repeated)? {
             return Ok(None);
         }
         self.flights.begin(now.mono, PendingRequest { asker: Some(asker), endpoint, subject, purpose }).map(Some)

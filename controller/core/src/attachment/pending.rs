@@ -57,9 +57,21 @@ pub(super) type Flights = PendingRequests<(Endpoint, Subject), PendingRequest>;
 
 impl Flights {
     /// Whether a request for the subject is pending. If so, its answer goes to this repetition.
-    pub(super) fn redirect_answer(&mut self, asker: &Recipient, subject: Subject) -> bool {
-        let flight = self.get_mut(&(asker.endpoint, subject));
-        flight.map(|flight| flight.asker = Some(asker.clone())).is_some()
+    ///
+    /// # Errors
+    /// [`Dropped::Busy`] if `is_repeated` rejects the pending request, because its answer would be a wrong one.
+    pub(super) fn redirect_answer(
+        &mut self,
+        asker: &Recipient,
+        subject: Subject,
+        is_repeated: impl FnOnce(&Purpose) -> bool,
+    ) -> Result<bool, Dropped> {
+        let Some(flight) = self.get_mut(&(asker.endpoint, subject)) else { return Ok(false) };
+        if !is_repeated(&flight.purpose) {
+            return Err(Dropped::Busy);
+        }
+        flight.asker = Some(asker.clone());
+        Ok(true)
     }
 
     /// Whether a request for the endpoint's metalink is pending.

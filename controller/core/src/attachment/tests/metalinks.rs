@@ -42,6 +42,37 @@ fn a_metalink_is_confirmed_once_the_switch_has_it() {
 }
 
 #[test]
+fn a_new_request_does_not_get_the_answer_to_a_pending_one() {
+    let mut bench = setup();
+    bench.programs = None;
+    let mut station = bench.attached(3, 1);
+    let first = station.wish(VIDEO, 10, Lease::Short);
+    assert_eq!(bench.sends(&mut station, &first), Ok(vec![]));
+    let first_nonce = station.nonce;
+    let Some(Effect::Await { token, .. }) = bench.effects.last().cloned() else { panic!("waits") };
+    let second = station.wish(VIDEO, 20, Lease::Short);
+    assert_eq!(bench.sends(&mut station, &second), Err(Dropped::Busy));
+    let effects = bench.attachments.programmed(bench.now, &bench.model, token, Ok(()));
+    assert_eq!(bench.carry_out(effects)[0].1, first_nonce);
+    bench.programs = Some(Ok(()));
+    assert!(matches!(bench.asks(&mut station, &second), Kind::Connected(connected) if connected.rate == 20));
+}
+
+#[test]
+fn a_renewal_does_not_get_the_answer_to_a_pending_release() {
+    let mut bench = setup();
+    let mut station = bench.attached(3, 1);
+    let wish = station.wish(VIDEO, 10, Lease::Short);
+    bench.asks(&mut station, &wish);
+    bench.pass(Duration::from_millis(SHORT_MS / 2));
+    bench.is_stuck = true;
+    let release = Kind::Release(Release { mli: 1 });
+    assert_eq!(bench.sends(&mut station, &release), Ok(vec![]));
+    assert_eq!(bench.sends(&mut station, &Kind::Renew(Renew { mli: 1 })), Err(Dropped::Busy));
+    assert_eq!(bench.sends(&mut station, &release), Ok(vec![]), "a repetition");
+}
+
+#[test]
 fn a_claim_that_cannot_be_programmed_is_refused() {
     let mut bench = setup();
     bench.programs = Some(Err(NotProgrammed("the table is full".into())));
