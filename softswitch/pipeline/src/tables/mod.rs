@@ -347,7 +347,12 @@ impl Dataplane {
         loop {
             // A side is locked for writing only while it is inactive or has just become inactive. In both cases the
             // other side is free.
-            if let Some(side) = self.sides[self.active.load(Ordering::Acquire)].try_read() {
+            let active = self.active.load(Ordering::Acquire);
+            if let Some(side) = self.sides[active].try_read()
+                // The side may have become inactive since, and have a batch that is not published yet. The next packet
+                // would then see older entries than this one.
+                && self.active.load(Ordering::Acquire) == active
+            {
                 return side;
             }
             std::hint::spin_loop();
