@@ -42,7 +42,9 @@ impl FlowCensusTask {
                     Ok(cells) => Some(Arc::new(census.count(began.elapsed(), clock.now_us(), &cells))),
                     Err(why) => {
                         tracing::debug!(%why, "the switch does not show the flows of group members");
-                        pause = INTERVAL * INTERVALS_AFTER_REFUSAL;
+                        if why.is_lasting() {
+                            pause = INTERVAL * INTERVALS_AFTER_REFUSAL;
+                        }
                         None
                     }
                 },

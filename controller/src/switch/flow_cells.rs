@@ -1,9 +1,11 @@
 //! Reads the flow cells of anycast groups (p4src/arch/v1model/flows.p4) for the number of flows of each member.
 
-use dmux_p4rt::client::Session;
+use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{Entity, Index, RegisterEntry, p4_data};
 use dmux_tables::{Array, registers};
+use thiserror::Error;
+use tonic::Code;
 
 use crate::groups::Cell;
 
@@ -13,6 +15,26 @@ const MAX_CELLS: usize = (2 * 16) << 16;
 const BATCH: usize = 4096;
 /// A request for one cell costs this many times as much as the same cell in the answer for the whole register.
 const COST_OF_ONE: usize = 2;
+
+/// The reason why the cells were not read.
+#[derive(Debug, Error)]
+pub(crate) enum ReadError {
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    #[error("a register of flows has more than {MAX_CELLS} cells")]
+    TooManyCells,
+}
+
+impl ReadError {
+    /// Whether the next read will fail, too: the switch cannot show its flows, as BMv2 cannot. A switch that was stalled
+    /// or has restarted can.
+    pub(crate) fn is_lasting(&self) -> bool {
+        match self {
+            Self::Session(error) => error.code().is_some_and(|code| code != Code::Unavailable),
+            Self::TooManyCells => true,
+        }
+    }
+}
 
 /// A register, and the part of a cell that it has.
 type Field = (&'static Array, fn(&mut Cell, u64));
@@ -28,10 +50,7 @@ fn flow_fields() -> [Field; 3] {
 
 /// All cells, in order of their index. Only those with a flow at the switch's time `clock_us` are complete. They are read
 /// one register after the other, so a cell that changes meanwhile may mix two flows.
-///
-/// # Errors
-/// The switch's reason, as a text. BMv2 cannot read registers.
-pub(crate) async fn read(session: &Session, clock_us: u64) -> Result<Vec<Cell>, String> {
+pub(crate) async fn read(session: &Session, clock_us: u64) -> Result<Vec<Cell>, ReadError> {
     let mut cells = Vec::new();
     let until: Field = (&registers::FLOW_UNTIL, |cell, value| cell.until = value as u32);
     read_into(session, vec![request(until.0, None)], &[until], &mut cells).await?;
@@ -63,12 +82,12 @@ async fn read_into(
     wanted: Vec<Entity>,
     fields: &[Field],
     cells: &mut Vec<Cell>,
-) -> Result<(), String> {
-    let mut answer = session.read_stream(wanted).await.map_err(|e| e.to_string())?;
-    while let Some(part) = answer.next().await.map_err(|e| e.to_string())? {
+) -> Result<(), ReadError> {
+    let mut answer = session.read_stream(wanted).await?;
+    while let Some(part) = answer.next().await? {
         for (register, index, value) in part.iter().filter_map(cell_value) {
             if index >= MAX_CELLS {
-                return Err(format!("a register of flows has more than {MAX_CELLS} cells"));
+                return Err(ReadError::TooManyCells);
             }
             if index >= cells.len() {
                 cells.resize(index + 1, Cell::default());
@@ -97,6 +116,15 @@ mod tests {
     use dmux_p4rt::p4::v1::P4Data;
 
     use super::*;
+
+    #[test]
+    fn a_timeout_does_not_count_as_a_switch_that_cannot_show_flows() {
+        let refused = |status| ReadError::from(SessionError::Refused { call: "Read", status: Box::new(status) });
+        assert!(refused(tonic::Status::unimplemented("register reads")).is_lasting());
+        assert!(!refused(tonic::Status::unavailable("the connection broke")).is_lasting());
+        let after = std::time::Duration::from_secs(5);
+        assert!(!ReadError::from(SessionError::Timeout { endpoint: String::new(), call: "Read", after }).is_lasting());
+    }
 
     #[test]
     fn only_cells_of_registers_with_a_valid_index_have_values() {
