@@ -14,7 +14,7 @@ from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
 # the lowest priority.
 COMPUTING = ("controller/core", "controller/routing", "softswitch/pipeline", "testing/conformance", "testing/simtest")
 # Tests at once, for each processor, in the other binaries. Their tests mostly wait.
-WAITING_TESTS_PER_PROCESSOR = 4
+WAITING_TESTS_PER_PROCESSOR = 3
 # The reason in `#[ignore = "needs root and nginx"]`.
 NEEDS = re.compile(r"^needs (.+)$")
 

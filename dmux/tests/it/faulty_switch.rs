@@ -42,10 +42,12 @@ impl Liar {
     /// Selects one of `ways` faults for this call; `None` for no fault.
     fn spoils(&self, ways: u32) -> Option<u32> {
         let way = self.random.lock().unwrap().random_range(0..ways * SPOILT);
-        let spoils = way < ways && !self.mood.honest.load(Ordering::Relaxed);
+        // The first call always has a fault, because all claims may fit into a few calls.
+        let is_drawn = way < ways || self.mood.spoilt.load(Ordering::Relaxed) == 0;
+        let spoils = is_drawn && !self.mood.honest.load(Ordering::Relaxed);
         spoils.then(|| {
             self.mood.spoilt.fetch_add(1, Ordering::Relaxed);
-            way
+            way % ways
         })
     }
 }
