@@ -70,9 +70,8 @@ def dashboard(name: str, arguments: Sequence[str]) -> Step:
     return Step(name, command, folder=tools.DASHBOARD, needs=["npm"], prepare=tools.install_node_modules)
 
 
-def checks() -> list[Step]:
-    """The steps of `make check` that run `dmux` with other programs."""
-    browser = Step(
+def browser() -> Step:
+    return Step(
         "dashboard in a browser",
         ["npm", "--silent", "test"],
         tap,
@@ -81,8 +80,11 @@ def checks() -> list[Step]:
         needs=["npm", "chromium"],
         prepare=tools.install_node_modules,
     )
-    package: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", DMUX]
-    return [browser, Step("package", package, plain, needs=["root", "cargo-deb", "debootstrap", "systemd-nspawn"])]
+
+
+def package() -> Step:
+    command: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", DMUX]
+    return Step("package", command, plain, needs=["root", "cargo-deb", "debootstrap", "systemd-nspawn"])
 
 
 def run_all(report: Report, steps: Iterable[Step]) -> None:
@@ -124,11 +126,12 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
 
     run_all(report, selected(lints(), "check"))
     later = selected(tests(), "test")
-    last = selected(checks(), "check")
+    packaging = selected([package()], "check")
+    last = selected([browser()], "check")
     binaries: list[rust.Binary] | None = []
     if not only or only.startswith("Rust"):
         binaries = rust.build(report, BUILD_TESTS)
-    elif later or last:
+    elif later or packaging or last:
         binaries = rust.build(report, BUILD_DMUX)
     if binaries is None:
         return
@@ -138,9 +141,11 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
         computing = background.submit(run_all, report, [b.ordinary_tests(ROOT) for b in ordinary if b.is_computing()])
         run_all(report, [binary.ordinary_tests(ROOT) for binary in ordinary if not binary.is_computing()])
         run_all(report, later)
-        run_all(report, ignored_tests(report, binaries, "check" in tiers))
-        run_all(report, last)
+        run_all(report, packaging)
         computing.result()
+    # Alone, because they check rates and delays.
+    run_all(report, ignored_tests(report, binaries, "check" in tiers))
+    run_all(report, last)
 
 
 def main() -> int:

@@ -10,9 +10,15 @@ from pathlib import Path
 
 from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
 
-# Test binaries that only compute: no test in them waits for a socket or a real clock. They run beside the others, at
-# the lowest priority.
-COMPUTING = ("controller/core", "controller/routing", "softswitch/pipeline", "testing/conformance", "testing/simtest")
+# Test binaries that mostly compute, and have no short timeouts of a real clock. They run beside the others, at the
+# lowest priority.
+COMPUTING = (
+    "Rust controller/core (lib)",
+    "Rust controller/routing (lib)",
+    "Rust softswitch/pipeline (lib)",
+    "Rust testing/conformance (lib)",
+    "Rust testing/simtest (it)",
+)
 # Tests at once, for each processor, in the other binaries. Their tests mostly wait.
 WAITING_TESTS_PER_PROCESSOR = 3
 # The reason in `#[ignore = "needs root and nginx"]`.
@@ -29,7 +35,7 @@ class Binary:
     folder: Path
 
     def is_computing(self) -> bool:
-        return self.folder.as_posix() in COMPUTING
+        return self.name in COMPUTING
 
     def step(self, root: Path, name: str, arguments: Sequence[str]) -> Step:
         """Runs the binary as `cargo test` does."""
