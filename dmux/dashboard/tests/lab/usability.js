@@ -162,7 +162,11 @@ export function usability(lab) {
           assert.equal(await page.locator(".drawing .gateway.healthy").count(), 3);
           assert.equal(await page.locator("aside table:visible").count(), 4);
         });
-        const [image, stamp, pages] = ["docs/dashboard.png", "dmux/dashboard/tests/screenshot.sha256", "dmux/dashboard/pages"];
+        const [image, stamp, pages] = [
+          "docs/dashboard.png",
+          "dmux/dashboard/tests/screenshot.sha256",
+          "dmux/dashboard/pages",
+        ];
         const hash = createHash("sha256");
         for (const name of readdirSync(join(ROOT, pages)).sort()) {
           if (/\.(js|css|html)$/.test(name)) hash.update(readFileSync(join(ROOT, pages, name)));
