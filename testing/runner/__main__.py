@@ -137,9 +137,11 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
         return
     binaries = [binary for binary in binaries if only in binary.name]
     ordinary = [binary for binary in binaries if "test" in tiers and binary.names() != binary.names("--ignored")]
+    computing_steps = [step for b in ordinary if b.is_computing() for step in b.ordinary_tests(ROOT)]
+    waiting_steps = [step for b in ordinary if not b.is_computing() for step in b.ordinary_tests(ROOT)]
     with ThreadPoolExecutor(1) as background:
-        computing = background.submit(run_all, report, [b.ordinary_tests(ROOT) for b in ordinary if b.is_computing()])
-        run_all(report, [binary.ordinary_tests(ROOT) for binary in ordinary if not binary.is_computing()])
+        computing = background.submit(run_all, report, computing_steps)
+        run_all(report, waiting_steps)
         run_all(report, later)
         run_all(report, packaging)
         computing.result()
