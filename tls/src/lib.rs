@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::RwLock;
 use rustls::crypto::ring;
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -180,6 +180,10 @@ fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
     let mut config = builder.with_single_cert(certificates("certificate", &identity.cert_pem)?, key)?;
     // gRPC requires HTTP/2.
     config.alpn_protocols.push(b"h2".to_vec());
+    // Session resumption is off, because it skips the check of the client's certificate and issues new tickets, so an
+    // expired certificate would be accepted for ever.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 

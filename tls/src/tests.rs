@@ -3,8 +3,9 @@
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tokio::io::AsyncWriteExt;
+use rustls::time_provider::TimeProvider;
+use rustls_pki_types::{ServerName, UnixTime};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
 use super::*;
@@ -89,6 +90,34 @@ async fn refused_clients_have_distinct_reasons() {
     let nonsense = TlsIdentity { key_pem: b"nonsense".to_vec(), ..others.identity("server") };
     assert!(server.renew(&nonsense).is_err());
     assert_eq!(refusal_reason(&server, others.client(Some(others.issue("client", 2999))), "server").await, None);
+}
+
+/// A clock that stands at the start of a year.
+#[derive(Debug)]
+struct Year(i32);
+
+impl TimeProvider for Year {
+    fn current_time(&self) -> Option<UnixTime> {
+        let seconds = date_time_ymd(self.0, 1, 1).unix_timestamp().unsigned_abs();
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
+    }
+}
+
+#[tokio::test]
+async fn a_client_cannot_resume_a_session_after_its_certificate_has_expired() {
+    let ours = Authority::new();
+    let server = Acceptor::new("the test", &ours.identity("server"), Refusals::default()).unwrap();
+    let client = ours.client(Some(ours.issue("client", 2999)));
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (accepted, connected) =
+        tokio::join!(server.handshake(near), client.connect(ServerName::try_from("server").unwrap(), far));
+    // Session tickets precede the first byte of data.
+    let mut accepted = accepted.unwrap();
+    accepted.write_u8(1).await.unwrap();
+    connected.unwrap().read_u8().await.unwrap();
+
+    Arc::make_mut(&mut server.config.write()).time_provider = Arc::new(Year(3000));
+    assert_eq!(refusal_reason(&server, client, "server").await.as_deref(), Some("its certificate has expired"));
 }
 
 #[tokio::test]
