@@ -68,14 +68,15 @@ impl Drop for QueuedMessage {
     }
 }
 
-/// The message stream of one answer. Dropping it permits another read.
+/// The message stream of one answer.
 pub(crate) struct Answer {
     pieces: mpsc::UnboundedReceiver<AnswerPart>,
     waiting: Arc<AtomicUsize>,
     /// A turn for other tasks after a full message. Without it, a long answer holds the server's thread, and with it
     /// the packet-ins: the controller would take its routers and peers for dead.
     pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    _room: OwnedSemaphorePermit,
+    /// The read's permit, shared with the [`AnswerWriter`], which outlives the answer of a cancelled read.
+    _room: Arc<OwnedSemaphorePermit>,
 }
 
 /// Starts a read on a blocking thread, which blocks writes until it has read everything. `all` counts the queued bytes
@@ -91,8 +92,16 @@ pub(crate) fn answer(
     // Unbounded, but limited by the size of the tables and by `MAX_WAITING_BYTES`.
     let (sender, pieces) = mpsc::unbounded_channel();
     let waiting = Arc::new(AtomicUsize::new(0));
-    let writer =
-        AnswerWriter { sender, waiting: Arc::clone(&waiting), all, entities: Vec::new(), bytes: 0, aborted: false };
+    let room = Arc::new(room);
+    let writer = AnswerWriter {
+        _room: Arc::clone(&room),
+        sender,
+        waiting: Arc::clone(&waiting),
+        all,
+        entities: Vec::new(),
+        bytes: 0,
+        aborted: false,
+    };
     tokio::task::spawn_blocking(move || {
         writer.produce(&pipeline, &filter, &requests);
         drop(gate);
@@ -101,6 +110,8 @@ pub(crate) fn answer(
 }
 
 struct AnswerWriter {
+    /// Before the sender, so that it is released before the client sees the end of the answer.
+    _room: Arc<OwnedSemaphorePermit>,
     sender: mpsc::UnboundedSender<AnswerPart>,
     waiting: Arc<AtomicUsize>,
     all: Arc<AtomicUsize>,
@@ -114,6 +125,10 @@ impl AnswerWriter {
     fn produce(mut self, pipeline: &ForwardingPipeline, filter: &Access, requests: &[v1::Entity]) {
         let mut results = Vec::with_capacity(requests.len());
         for request in requests {
+            // The rest of a cancelled read would only block writes.
+            if self.sender.is_closed() {
+                return;
+            }
             results.push(pipeline.select(request, &mut |entity| {
                 if filter.covers_entity(&entity) {
                     self.add(entity);
@@ -215,7 +230,7 @@ mod tests {
         let (sender, pieces) = mpsc::unbounded_channel();
         let full = || v1::ReadResponse { entities: vec![v1::Entity::default(); CHUNK_ENTITIES] };
         assert!((0..2).all(|_| sender.send(AnswerPart::Plain(full())).is_ok()));
-        let room = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().expect("a permit");
+        let room = Arc::new(Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().expect("a permit"));
         let mut answer = Answer { pieces, waiting: Arc::new(AtomicUsize::new(2)), pause: None, _room: room };
         let other = tokio::spawn(async {});
         for _ in 0..2 {

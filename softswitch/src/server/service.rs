@@ -1,4 +1,7 @@
 //! The gRPC service, with one short method for each RPC.
+//!
+//! A cancelled call drops its method's future at an `await`, but does not stop a task that the method has started. So
+//! a method changes nothing before its last `await`, or it moves the gate and its permits into the task.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,7 +14,7 @@ use dmux_p4rt::p4::v1::set_forwarding_pipeline_config_request::Action;
 use dmux_p4rt::p4::v1::write_request::Atomicity;
 use dmux_tls::Acceptor;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -75,7 +78,7 @@ pub(crate) async fn serve(
     let service = P4RuntimeServer::new(Service(Arc::clone(&control))).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let idle = tokio::spawn(idle::run(Arc::clone(&control.shared)));
     let _idle = AbortOnDrop(idle.abort_handle());
-    let (order, ordered) = tokio::sync::oneshot::channel::<()>();
+    let (order, ordered) = oneshot::channel::<()>();
     let router = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -140,7 +143,7 @@ impl P4Runtime for Service {
         request: Request<v1::SetForwardingPipelineConfigRequest>,
     ) -> Result<Response<v1::SetForwardingPipelineConfigResponse>, Status> {
         let request = request.into_inner();
-        let _gate = self.0.gate.write().await;
+        let gate = Arc::clone(&self.0.gate).write_owned().await;
         #[expect(deprecated, reason = "a client of P4Runtime 1.0 names its role by number")]
         let role = role_name(request.role.clone(), request.role_id);
         let access = self.0.authorize(request.device_id, &role, request.election_id)?;
@@ -148,10 +151,20 @@ impl P4Runtime for Service {
             return Err(Status::permission_denied("this role's configuration does not permit it to set a pipeline"));
         }
         let control = Arc::clone(&self.0);
-        // Compiling and copying state take long, so they run on a blocking thread.
-        tokio::task::spawn_blocking(move || set_pipeline(&control, request.action(), request.config))
-            .await
-            .map_err(|e| Status::internal(format!("the configuration was not set: {e}")))??;
+        let (reply, replied) = oneshot::channel();
+        // Compiling and copying state take long, so they run on a blocking thread. A cancelled load is completed,
+        // because a controller whose timeout is shorter than the load would otherwise never get its program.
+        tokio::task::spawn_blocking(move || {
+            let action = request.action();
+            let result = set_pipeline(&control, action, request.config);
+            drop(gate);
+            if let Err(result) = reply.send(result) {
+                let action = action.as_str_name();
+                let result = result.as_ref().map_or_else(Status::message, |()| "done");
+                tracing::warn!(action, result, "a pipeline request was completed after its caller had cancelled it");
+            }
+        });
+        replied.await.map_err(|_| Status::internal("the configuration was not set: see the switch's log"))??;
         Ok(Response::new(v1::SetForwardingPipelineConfigResponse {}))
     }
 
@@ -161,6 +174,8 @@ impl P4Runtime for Service {
     ) -> Result<Response<v1::GetForwardingPipelineConfigResponse>, Status> {
         let request = request.into_inner();
         self.0.check_device(request.device_id)?;
+        // A running load may replace the configuration, also one whose caller has gone.
+        let _gate = self.0.gate.read().await;
         // Without a pipeline the answer is an empty message, not an error (§15).
         let config = self.0.pipeline().ok().map(|pipeline| pipeline.config(request.response_type()));
         Ok(Response::new(v1::GetForwardingPipelineConfigResponse { config }))
@@ -284,3 +299,6 @@ fn set_pipeline(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;
