@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Duration;
 
 use crate::entities::config::ForwardingPipeline;
@@ -25,7 +25,7 @@ use crate::pipeline;
 use crate::ports::handoff::HandoffFrame;
 use crate::ports::tx::{PortCounters, TxPort};
 use crate::ports::wake::Waker;
-use crate::ports::{Deliver, PortId, RECEIVE_BUDGET, Receive};
+use crate::ports::{Deliver, PortId, RECEIVE_BUDGET, Receive, Transmit};
 use crate::shared::Shared;
 
 /// Maximum packet-outs per round, so that the control plane does not starve the ports.
@@ -47,6 +47,21 @@ pub(crate) struct NewPort {
     /// The receiving half; `None` if another worker receives from the port.
     pub(crate) receive: Option<Box<dyn Receive>>,
     pub(crate) transmit: TxPort,
+}
+
+/// One worker's halves of a device.
+pub(crate) struct Halves {
+    pub(crate) receive: Option<Box<dyn Receive>>,
+    /// `None` if the worker hands its frames to the port's home worker.
+    pub(crate) transmit: Option<Box<dyn Transmit>>,
+}
+
+/// Another device for an existing port.
+pub(crate) struct Replacement {
+    pub(crate) number: PortId,
+    pub(crate) halves: Halves,
+    /// The channel for the previous halves. Closing a packet socket takes milliseconds, which would stall the worker.
+    pub(crate) retired: SyncSender<Halves>,
 }
 
 struct RxPort {
@@ -109,6 +124,8 @@ impl Ports {
 pub(crate) struct Channels {
     /// New ports. They are sent before any frame for them.
     pub(crate) new_ports: Receiver<NewPort>,
+    /// Other devices for ports that were sent as new ports before.
+    pub(crate) replacements: Receiver<Replacement>,
     /// Frames of other workers, to send on ports with this home worker.
     pub(crate) handed: Receiver<HandoffFrame>,
     /// Packet-outs, for one worker only.
@@ -118,6 +135,7 @@ pub(crate) struct Channels {
 pub(crate) struct PacketWorker {
     shared: Arc<Shared>,
     waker: Arc<Waker>,
+    replacements: Receiver<Replacement>,
     handed: Receiver<HandoffFrame>,
     injected: Option<Receiver<Vec<u8>>>,
     /// Index of the worker in the switch.
@@ -140,11 +158,12 @@ impl PacketWorker {
     pub(crate) fn new(shared: Arc<Shared>, number: usize, channels: Channels, caching: pipeline::FlowCaching) -> Self {
         let waker = Arc::clone(&shared.wakers[number]);
         let before = pipeline::WorkerStats::default();
-        let Channels { new_ports, handed, injected } = channels;
+        let Channels { new_ports, replacements, handed, injected } = channels;
         let ports = Ports { tx: Vec::new(), index: Vec::new(), new: new_ports, arrived: Vec::new() };
         Self {
             shared,
             waker,
+            replacements,
             handed,
             injected,
             number,
@@ -190,6 +209,7 @@ impl PacketWorker {
     /// Processes available frames of ports, queues and other threads. Returns their number.
     fn round(&mut self) -> usize {
         self.add_new_receivers();
+        self.replace_devices();
         self.follow_pipeline();
         let mut frames = self.send_handed();
         if let Some(injected) = &self.injected {
@@ -276,10 +296,36 @@ impl PacketWorker {
 
     fn add_new_receivers(&mut self) {
         self.ports.add_new_ports();
-        for port in self.ports.arrived.drain(..) {
-            let descriptors = port.device.descriptors().into_iter();
-            self.poll.extend(descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }));
-            self.rx.push(port);
+        if !self.ports.arrived.is_empty() {
+            self.rx.append(&mut self.ports.arrived);
+            self.update_poll_set();
+        }
+    }
+
+    fn update_poll_set(&mut self) {
+        let descriptors = self.rx.iter().flat_map(|port| port.device.descriptors());
+        self.poll = descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 }).collect();
+    }
+
+    /// Exchanges the halves of ports that have been closed or opened again.
+    fn replace_devices(&mut self) {
+        while let Ok(Replacement { number, halves, retired }) = self.replacements.try_recv() {
+            // The port itself may still be in its channel.
+            self.add_new_receivers();
+            let Some(index) = self.ports.find(number) else { continue };
+            let tx = &mut self.ports.tx[index];
+            let transmit = halves.transmit.map(|device| tx.replace_device(device));
+            let position = self.rx.iter().position(|port| port.number == number);
+            let mut receive = position.map(|position| self.rx.remove(position).device);
+            if let Some(device) = &mut receive {
+                tx.counters.lost(&device.take_losses());
+            }
+            if let Some(device) = halves.receive {
+                self.rx.push(RxPort { number, index, device, counters: Arc::clone(&tx.counters) });
+            }
+            self.update_poll_set();
+            // The receiver may have been dropped.
+            let _ = retired.send(Halves { receive, transmit });
         }
     }
 

@@ -10,9 +10,9 @@ use crate::ports::handoff::{HANDOFF_QUEUE, HandoffFrame, HandoffTransmit};
 use crate::ports::observer::Observer;
 use crate::ports::tx::{PortCounters, TxPort};
 use crate::ports::wake::Waker;
-use crate::ports::{LinkConfig, PortError, PortId, Receive, Transmit};
+use crate::ports::{ClosedTransmit, LinkConfig, PortError, PortId, Receive, Transmit};
 use crate::shared::Shared;
-use crate::worker::{Channels, NewPort, PacketWorker};
+use crate::worker::{Channels, Halves, NewPort, PacketWorker, Replacement};
 
 /// Maximum number of worker threads.
 pub const MAX_WORKERS: usize = 64;
@@ -25,9 +25,45 @@ pub(crate) struct Workers(Vec<WorkerHandle>);
 /// The channels to a worker, and its thread.
 struct WorkerHandle {
     new_ports: SyncSender<NewPort>,
+    replacements: SyncSender<Replacement>,
     handed: SyncSender<HandoffFrame>,
     waker: Arc<Waker>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// A port that the workers have.
+pub(crate) struct AttachedPort {
+    pub(crate) number: PortId,
+    /// Each worker's counters.
+    pub(crate) counters: Vec<Arc<PortCounters>>,
+    /// The workers in the order in which they get halves: the home worker first.
+    workers: Vec<(SyncSender<Replacement>, Arc<Waker>)>,
+    /// Numbers of the halves that the workers use.
+    pub(crate) receive_halves: usize,
+    pub(crate) transmit_halves: usize,
+}
+
+impl AttachedPort {
+    /// Gives the workers the halves of another device. Returns when the previous halves are closed.
+    pub(crate) fn replace(&self, receive: Vec<Box<dyn Receive>>, transmit: Vec<Box<dyn Transmit>>) {
+        let mut receive = receive.into_iter();
+        let mut transmit = transmit.into_iter();
+        let (retired, previous) = mpsc::sync_channel(self.workers.len());
+        for (replacements, waker) in &self.workers {
+            let halves = Halves { receive: receive.next(), transmit: transmit.next() };
+            // An error means that the worker has ended.
+            let _ = replacements.send(Replacement { number: self.number, halves, retired: retired.clone() });
+            waker.wake();
+        }
+        drop(retired);
+        previous.into_iter().for_each(drop);
+    }
+
+    /// Closes the device. Frames for the port count as send failures until it has another one.
+    pub(crate) fn close(&self) {
+        let closed = (0..self.transmit_halves).map(|_| ClosedTransmit::default()).collect();
+        self.replace(Vec::new(), crate::ports::transmitting(closed));
+    }
 }
 
 /// Reports the end of a worker when dropped: a regular end, or a panic that unwinds its thread.
@@ -45,15 +81,21 @@ impl Workers {
         let mut injected = Some(injected);
         let start = |(number, waker): (usize, &Arc<Waker>)| {
             let (new_ports, new_ports_out) = mpsc::sync_channel(PORT_QUEUE);
+            let (replacements, replacements_out) = mpsc::sync_channel(PORT_QUEUE);
             let (handed, handed_out) = mpsc::sync_channel(HANDOFF_QUEUE);
-            let channels = Channels { new_ports: new_ports_out, handed: handed_out, injected: injected.take() };
+            let channels = Channels {
+                new_ports: new_ports_out,
+                replacements: replacements_out,
+                handed: handed_out,
+                injected: injected.take(),
+            };
             let end = EndNotifier(Arc::clone(shared));
             let worker = PacketWorker::new(Arc::clone(shared), number, channels, caching);
             let thread = std::thread::Builder::new().name(format!("dmux-packets-{number}")).spawn(move || {
                 let _end = end;
                 worker.run();
             })?;
-            Ok(WorkerHandle { new_ports, handed, waker: Arc::clone(waker), thread: Some(thread) })
+            Ok(WorkerHandle { new_ports, replacements, handed, waker: Arc::clone(waker), thread: Some(thread) })
         };
         shared.wakers.iter().enumerate().map(start).collect::<io::Result<_>>().map(Self)
     }
@@ -73,7 +115,7 @@ impl Workers {
         Arc::clone(&self.0[self.home_worker(port)].waker)
     }
 
-    /// Gives each worker its halves of a port, and returns each worker's counters.
+    /// Gives each worker its halves of a port.
     pub(crate) fn attach(
         &self,
         number: PortId,
@@ -81,10 +123,13 @@ impl Workers {
         transmit: Vec<Box<dyn Transmit>>,
         link: &LinkConfig,
         mut observer: Option<Box<Observer>>,
-    ) -> Result<Vec<Arc<PortCounters>>, PortError> {
+    ) -> Result<AttachedPort, PortError> {
         let (workers, home) = (self.0.len(), self.home_worker(number));
         let everywhere = link.is_plain() && observer.is_none() && transmit.len() == workers;
         let dealt_out = receive.len() == workers;
+        let receive_halves = receive.len();
+        let transmit_halves = if everywhere { workers } else { 1 };
+        let mut channels = Vec::new();
         let (mut receive, mut transmit) = (receive.into_iter(), transmit.into_iter());
         let counters: Vec<_> = (0..workers).map(|_| Arc::new(PortCounters::default())).collect();
         // The home worker first, because it must have the port before other workers hand frames to it.
@@ -101,11 +146,12 @@ impl Workers {
                     TxPort::new(Box::new(half), &LinkConfig::default(), None, counters)
                 }
             };
-            let WorkerHandle { new_ports, waker, .. } = &self.0[worker];
+            let WorkerHandle { new_ports, replacements, waker, .. } = &self.0[worker];
             new_ports.send(NewPort { number, receive, transmit }).map_err(|_| PortError::Stopped)?;
             waker.wake();
+            channels.push((replacements.clone(), Arc::clone(waker)));
         }
-        Ok(counters)
+        Ok(AttachedPort { number, counters, workers: channels, receive_halves, transmit_halves })
     }
 
     /// Waits for the end of all workers. `stopping` must be set.

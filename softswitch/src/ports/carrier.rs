@@ -1,28 +1,26 @@
 //! Link state of ports. An interface is up if it is administratively up and has a carrier.
 //!
-//! [`LinkPoller`] polls interfaces some twenty times per second, on a socket of the network namespace that the port was
-//! opened in. UDP ports and ports in memory are always up.
+//! `switch/links.rs` polls interfaces some twenty times per second, on a socket of the network namespace that the port
+//! was opened in. UDP ports and ports in memory are always up.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::PortId;
 use super::interface::Interface;
 use super::kernel_share::LocalAddressFilter;
+use super::socket::bound_index;
 use super::xdp::XdpPort;
+use super::{Device, PortId, tap};
 
 /// Polling interval of the link state.
 pub const LINK_POLL: Duration = Duration::from_millis(50);
-/// Link polls for each poll of the interface's addresses.
-const POLLS_PER_ADDRESS_POLL: u32 = 20;
 
 /// Reads the state of an interface in this network namespace.
 pub(crate) struct Carrier {
@@ -30,6 +28,7 @@ pub(crate) struct Carrier {
     outlet: InterfaceState,
     kernel: LocalAddressFilter,
     xdp: Option<Arc<XdpPort>>,
+    tap: Option<Arc<File>>,
 }
 
 /// The state of an interface that transmitting halves need, as of the last poll.
@@ -62,7 +61,7 @@ impl InterfaceState {
 impl Carrier {
     pub(crate) fn of(interface: &str) -> io::Result<Self> {
         let (outlet, kernel) = (InterfaceState::default(), LocalAddressFilter::default());
-        Ok(Self { interface: Interface::new(interface)?, outlet, kernel, xdp: None })
+        Ok(Self { interface: Interface::new(interface)?, outlet, kernel, xdp: None, tap: None })
     }
 
     pub(super) fn outlet(&self) -> InterfaceState {
@@ -80,8 +79,23 @@ impl Carrier {
         self.xdp = Some(xdp);
     }
 
+    /// Sets the open file of a TAP port.
+    pub(super) fn set_tap(&mut self, file: Arc<File>) {
+        self.tap = Some(file);
+    }
+
+    /// Whether the port's descriptors still belong to the interface. They never attach to a new one of the same name.
+    pub(crate) fn is_attached(&self) -> bool {
+        if let Some(file) = &self.tap {
+            return tap::is_attached(file);
+        }
+        let Ok(index) = self.interface.index() else { return false };
+        // The sockets of a port lose their interface together, also those of AF_XDP.
+        self.kernel.sockets().first().is_some_and(|socket| bound_index(socket).is_ok_and(|bound| bound == index))
+    }
+
     /// Updates the filters to the interface's current addresses.
-    fn follow_addresses(&mut self) -> io::Result<()> {
+    pub(crate) fn follow_addresses(&mut self) -> io::Result<()> {
         if let Some(xdp) = &self.xdp {
             xdp.program.set_own_address(self.interface.address()?)?;
         }
@@ -98,6 +112,14 @@ impl Carrier {
         last.down.store(!is_up, Ordering::Relaxed);
         is_up
     }
+}
+
+/// Whether the interface of a closed port is back, in the network namespace of the calling thread.
+pub(crate) fn can_reopen(device: &Device) -> bool {
+    let Some(flags) = device.interface().and_then(|name| Interface::new(name).ok()?.flags().ok()) else { return false };
+    // A TAP port sets its interface up itself. Other interfaces must be up, because older kernels refuse a fanout
+    // group otherwise, and because the MTU and the queues that AF_XDP depends on are set before.
+    matches!(device, Device::Tap(_)) || flags & libc::IFF_UP != 0
 }
 
 /// Link states of a switch's ports. Reading one costs one atomic load.
@@ -177,66 +199,5 @@ impl PortStates {
             listener();
         }
         changed
-    }
-}
-
-/// State shared by the polling thread and the switch.
-#[derive(Default)]
-struct PolledPorts {
-    ports: Mutex<Vec<(PortId, Carrier)>>,
-    stopping: AtomicBool,
-}
-
-/// A thread that polls interfaces and updates [`PortStates`]. Dropping this ends it.
-#[derive(Default)]
-pub(crate) struct LinkPoller {
-    watched: Arc<PolledPorts>,
-    thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl LinkPoller {
-    /// Adds a port. The first one starts the thread.
-    pub(crate) fn add(&self, states: &Arc<PortStates>, port: PortId, carrier: Carrier) -> io::Result<()> {
-        states.set(port, carrier.is_up());
-        self.watched.ports.lock().push((port, carrier));
-        let mut thread = self.thread.lock();
-        if thread.is_none() {
-            let (watched, states) = (Arc::clone(&self.watched), Arc::clone(states));
-            let run = move || watch(&watched, &states);
-            *thread = Some(std::thread::Builder::new().name("dmux-links".to_owned()).spawn(run)?);
-        }
-        Ok(())
-    }
-}
-
-fn watch(watched: &PolledPorts, states: &PortStates) {
-    let mut polls = 0u32;
-    while !watched.stopping.load(Ordering::Acquire) {
-        polls = polls.wrapping_add(1);
-        for (port, carrier) in watched.ports.lock().iter_mut() {
-            let up = carrier.is_up();
-            if states.set(*port, up) {
-                tracing::info!(port, interface = carrier.interface.name, up, "link");
-            }
-            if polls.is_multiple_of(POLLS_PER_ADDRESS_POLL)
-                && let Err(error) = carrier.follow_addresses()
-            {
-                tracing::debug!(port, interface = carrier.interface.name, %error, "the interface's addresses cannot be read");
-            }
-        }
-        std::thread::park_timeout(LINK_POLL);
-    }
-}
-
-impl Drop for LinkPoller {
-    fn drop(&mut self) {
-        self.watched.stopping.store(true, Ordering::Release);
-        let thread = self.thread.get_mut().take();
-        if let Some(thread) = thread {
-            Thread::unpark(thread.thread());
-            if thread.join().is_err() {
-                tracing::error!("the link polling thread has panicked");
-            }
-        }
     }
 }

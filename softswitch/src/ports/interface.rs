@@ -77,6 +77,11 @@ impl Interface {
         Ok(answer)
     }
 
+    pub(super) fn index(&self) -> io::Result<libc::c_int> {
+        // SAFETY: the command has no pointer, and writes this member of the union.
+        unsafe { Ok(self.ioctl(libc::SIOCGIFINDEX, |_| {})?.ifr_ifru.ifru_ifindex) }
+    }
+
     pub(super) fn flags(&self) -> io::Result<libc::c_int> {
         // SAFETY: the command has no pointer, and writes this member of the union.
         unsafe { Ok(self.ioctl(libc::SIOCGIFFLAGS, |_| {})?.ifr_ifru.ifru_flags.into()) }

@@ -26,6 +26,10 @@ impl LocalAddressFilter {
         Self { sockets, addresses: Vec::new() }
     }
 
+    pub(super) fn sockets(&self) -> &[OwnedFd] {
+        &self.sockets
+    }
+
     /// Updates the filters to the interface's current addresses. `control` is a socket of its network namespace.
     pub(super) fn refresh(&mut self, control: &OwnedFd, interface: &str) -> io::Result<()> {
         if self.sockets.is_empty() {

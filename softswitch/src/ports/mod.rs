@@ -166,6 +166,31 @@ impl TxReport {
     }
 }
 
+/// The MTU of an interface in the network namespace of the calling thread.
+///
+/// # Errors
+/// There is no such interface.
+#[doc(hidden)]
+pub fn interface_mtu(name: &str) -> std::io::Result<usize> {
+    interface::Interface::new(name)?.mtu()
+}
+
+/// The transmitting half of a port whose interface is gone. It counts each frame as a failure.
+#[derive(Default)]
+pub(crate) struct ClosedTransmit {
+    failures: u64,
+}
+
+impl Transmit for ClosedTransmit {
+    fn transmit(&mut self, _frame: &[u8]) {
+        self.failures += 1;
+    }
+
+    fn flush(&mut self) -> u64 {
+        std::mem::take(&mut self.failures)
+    }
+}
+
 /// A device, opened for several workers.
 pub(crate) struct Opened {
     /// One half, or one for each worker with its share of the flows.
@@ -223,11 +248,13 @@ pub(crate) fn open(device: &Device, replay: &Replay, receive: usize, transmit: u
         }
         Device::Tap(name) => {
             let (receive, half) = tap::open(name)?;
+            let mut carrier = carrier(name)?;
+            carrier.set_tap(receive.file());
             Opened {
                 receive: vec![Box::new(receive)],
                 transmit: transmitting(vec![half; transmit]),
                 address: None,
-                carrier: Some(carrier(name)?),
+                carrier: Some(carrier),
             }
         }
         Device::Files { input, output } => {

@@ -68,6 +68,17 @@ pub(super) fn interface_index(interface: &str) -> Result<libc::c_int, PortError>
     }
 }
 
+/// The index of the interface that a raw socket is bound to. It is -1 for ever after the interface has been deleted or
+/// has left the network namespace, even if another one gets its index.
+pub(super) fn bound_index(socket: &OwnedFd) -> io::Result<libc::c_int> {
+    // SAFETY: a plain C structure for which all-zero bytes are valid.
+    let mut address: libc::sockaddr_ll = unsafe { mem::zeroed() };
+    let mut length = mem::size_of::<libc::sockaddr_ll>() as libc::socklen_t;
+    // SAFETY: both point at live values, and at most `length` bytes are written.
+    let result = unsafe { libc::getsockname(socket.as_raw_fd(), (&raw mut address).cast(), &raw mut length) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(address.sll_ifindex) }
+}
+
 /// An unbound socket. Its options must be set before the first frame arrives.
 pub(super) struct Unbound {
     pub(super) socket: OwnedFd,

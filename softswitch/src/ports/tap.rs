@@ -69,6 +69,19 @@ pub(crate) struct TapReceive {
     losses: RxErrors,
 }
 
+impl TapReceive {
+    pub(super) fn file(&self) -> Arc<File> {
+        Arc::clone(&self.file)
+    }
+}
+
+/// Whether the interface of an open file still exists, under any name and in any network namespace.
+pub(super) fn is_attached(file: &File) -> bool {
+    let mut request = interface_request("");
+    // SAFETY: the request is live. The call writes its name and its flags.
+    unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNGETIFF, &raw mut request) >= 0 }
+}
+
 impl Receive for TapReceive {
     fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
         let mut count = 0;

@@ -196,6 +196,12 @@ impl TxPort {
         }
     }
 
+    /// Continues on another device, and returns the previous one. Frames on the emulated link stay there.
+    pub(crate) fn replace_device(&mut self, device: Box<dyn Transmit>) -> Box<dyn Transmit> {
+        self.counters.sent(self.device.flush_counted());
+        std::mem::replace(&mut self.device, device)
+    }
+
     /// The time at which the next frame is due on the emulated link.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.link.as_ref().and_then(Link::next_deadline)

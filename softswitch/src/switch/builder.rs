@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use super::links::LinkPollers;
 use super::{Switch, SwitchError};
 use crate::entities::config::Compile;
 use crate::pipeline::{FlowCaching, MAX_PRIORITIES, Marking, Program, Target};
-use crate::ports::carrier::LinkPoller;
 use crate::ports::files::Replay;
 use crate::ports::{Observe, PortId, PortSpec};
 use crate::server::control::Control;
@@ -135,7 +135,7 @@ impl SwitchBuilder {
             control: Arc::new(Control::new(self.device_id, Arc::clone(&shared))),
             workers: Workers::start(&shared, packet_outs, self.caching)?,
             shared,
-            links: LinkPoller::default(),
+            links: LinkPollers::default(),
             observe: self.observe,
             replay: Replay::default(),
         };

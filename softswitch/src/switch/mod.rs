@@ -1,6 +1,7 @@
 //! The switch: ports, one pipeline, and the P4Runtime server.
 
 mod builder;
+mod links;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -19,7 +20,6 @@ use crate::entities::config::ForwardingPipeline;
 use crate::entities::error::Refused;
 use crate::pipeline::queue::{QueueConfig, QueueStatistics};
 use crate::pipeline::{MAX_PRIORITIES, WorkerStats};
-use crate::ports::carrier::LinkPoller;
 use crate::ports::files::Replay;
 use crate::ports::observer::Observer;
 use crate::ports::tx::PortCounters;
@@ -30,7 +30,8 @@ use crate::server::control::Control;
 use crate::server::listener::Tls;
 use crate::server::{self, ServeError};
 use crate::shared::Shared;
-use crate::workers::Workers;
+use crate::workers::{AttachedPort, Workers};
+use links::LinkPollers;
 
 pub use crate::shared::{INJECT_QUEUE, SwitchStatistics};
 pub use builder::SwitchBuilder;
@@ -72,7 +73,7 @@ pub struct Switch {
     shared: Arc<Shared>,
     control: Arc<Control>,
     workers: Workers,
-    links: LinkPoller,
+    links: LinkPollers,
     observe: Observe,
     replay: Replay,
 }
@@ -105,10 +106,10 @@ impl Switch {
         if let Some(egress) = spec.egress {
             self.set_egress_queues(spec.number, egress);
         }
-        self.attach(spec.number, opened.receive, opened.transmit, &spec.link, observer)?;
+        let port = self.attach(spec.number, opened.receive, opened.transmit, &spec.link, observer)?;
         match carrier {
             Some(carrier) => {
-                self.links.add(&self.shared.port_states, spec.number, carrier).map_err(PortError::no_thread)?
+                self.links.add(&self.shared, port, &spec.device, carrier).map_err(PortError::no_thread)?;
             }
             None => drop(self.shared.port_states.set(spec.number, true)),
         }
@@ -146,7 +147,7 @@ impl Switch {
         transmit: Vec<Box<dyn Transmit>>,
         link: &LinkConfig,
         observer: Option<Box<Observer>>,
-    ) -> Result<(), PortError> {
+    ) -> Result<AttachedPort, PortError> {
         if number == self.shared.target.drop_port {
             return Err(PortError::DropPort(number));
         }
@@ -157,8 +158,9 @@ impl Switch {
         if ports.contains_key(&number) {
             return Err(PortError::Duplicate(number));
         }
-        ports.insert(number, self.workers.attach(number, receive, transmit, link, observer)?);
-        Ok(())
+        let port = self.workers.attach(number, receive, transmit, link, observer)?;
+        ports.insert(number, port.counters.clone());
+        Ok(port)
     }
 
     fn ports(&self) -> MutexGuard<'_, BTreeMap<PortId, Vec<Arc<PortCounters>>>> {

@@ -36,6 +36,7 @@ mod pipeline_wide;
 mod ports_files;
 mod ports_hosts;
 mod ports_packet;
+mod ports_recreated;
 mod ports_spec;
 mod ports_udp;
 mod ports_workers;

@@ -56,13 +56,18 @@ pub(super) struct XdpPort {
 /// Keeps an interface from removing the VLAN tags of received frames, because AF_XDP does not report them.
 struct KeptVlanTags {
     interface: Interface,
+    index: u32,
     was_stripping: bool,
 }
 
 impl Drop for KeptVlanTags {
     fn drop(&mut self) {
-        // An error leaves tags to the kernel, which is only slower.
-        let _ = self.was_stripping.then(|| self.interface.set_vlan_stripping(true));
+        // The name may belong to another interface by now.
+        let is_same = self.interface.index().is_ok_and(|index| index.unsigned_abs() == self.index);
+        if self.was_stripping && is_same {
+            // An error leaves tags to the kernel, which is only slower.
+            let _ = self.interface.set_vlan_stripping(true);
+        }
     }
 }
 
@@ -111,7 +116,7 @@ impl XdpPort {
         let queues = (0..count).map(|queue| Queue::open(settings, queue)).collect::<io::Result<Vec<_>>>()?;
         let (address, is_veth, max_frame) = (interface.address()?, interface.is_veth(), bytes - HEADROOM);
         let was_stripping = interface.set_vlan_stripping(false)?;
-        let _vlan_tags = KeptVlanTags { interface, was_stripping };
+        let _vlan_tags = KeptVlanTags { interface, index, was_stripping };
         let sockets: Vec<_> = queues.iter().map(Queue::descriptor).collect();
         let program = Program::attach(index, address, &sockets, max_frame)?;
         let mode = if zero_copy { "zero copy" } else { "copy" };
