@@ -46,6 +46,7 @@ mod protocols;
 mod registry;
 mod rejoin;
 mod remote;
+mod site_new;
 mod sites;
 mod sockets;
 mod standby;

@@ -1,0 +1,145 @@
+//! `dmux site new` writes a configuration that works as it is, or writes nothing and names the remedy.
+
+use std::fs;
+use std::path::Path;
+
+use dmux_controller::config::ConfigFile;
+use dmux_lab::namespace::NetNamespace;
+use tempfile::TempDir;
+
+use crate::support::namespace::{inside, ip};
+use crate::support::{DMUX, Process, wait};
+
+/// Machines on one LAN, with a shared folder. Machine N has the addresses 10.0.0.N and fd00::N, and its controller's
+/// credentials in `certN`. The providers' CA is in `providers`.
+struct Lan {
+    folder: TempDir,
+    machines: Vec<NetNamespace>,
+}
+
+impl Lan {
+    fn new(count: usize) -> Self {
+        ip("link add lan up type bridge");
+        let machine = |n| {
+            let machine = NetNamespace::new().unwrap();
+            machine.cable(&format!("m{n}"), "eth0").unwrap();
+            ip(&format!("link set m{n} master lan"));
+            machine.ip(&format!("address add 10.0.0.{n}/24 dev eth0")).unwrap();
+            machine.ip(&format!("address add fd00::{n}/64 dev eth0 nodad")).unwrap();
+            machine
+        };
+        let lan = Self { folder: tempfile::tempdir().unwrap(), machines: (1..=count).map(machine).collect() };
+        for ca in ["controllers", "providers"] {
+            lan.run(1, &format!("ca init --out {ca} --name {ca}")).unwrap();
+        }
+        for n in 1..=count {
+            lan.run(1, &format!("ca controller --ca controllers --name g{n} --host fd00::{n} --out cert{n}")).unwrap();
+        }
+        lan
+    }
+
+    fn dir(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// The output of a command of dmux, or its error message.
+    fn run(&self, machine: usize, arguments: &str) -> Result<String, String> {
+        let mut dmux = self.machines[machine - 1].command(DMUX);
+        let output = dmux.args(arguments.split_whitespace()).current_dir(self.dir()).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Writes the configuration of machine N to `siteN`.
+    fn site_new(&self, n: usize, more: &str) -> Result<String, String> {
+        let gateway = format!("--id {n} --name g{n} --address 10.0.0.10{n} --interface eth0 --next-hop 10.0.0.254");
+        self.run(n, &format!("site new {gateway} --out site{n} {more}"))
+    }
+
+    fn config(&self, n: usize) -> ConfigFile {
+        let path = self.dir().join(format!("site{n}/controller.toml"));
+        ConfigFile::parse(&fs::read_to_string(&path).unwrap(), &path).unwrap()
+    }
+
+    /// Writes a configuration, and starts the controller by the printed command.
+    fn start(&self, n: usize, more: &str) -> Process {
+        let printed = self.site_new(n, &format!("--credentials cert{n} --authority providers/ca.crt {more}")).unwrap();
+        let arguments = printed.lines().find_map(|line| line.strip_prefix("  dmux controller")).unwrap();
+        let mut shell = self.machines[n - 1].command("sh");
+        shell.args(["-c", &format!("exec \"$0\" controller {arguments}"), DMUX]).current_dir(self.dir());
+        Process::spawn(self.dir(), &format!("controller{n}"), &shell).unwrap()
+    }
+
+    fn wait_for_nodes(&self, machine: usize, count: usize) {
+        wait("the nodes form a cluster", || {
+            let nodes = self.run(machine, "get nodes -o wide").ok()?;
+            (nodes.contains("leader") && nodes.matches(":51720").count() == count).then_some(())
+        });
+    }
+}
+
+#[test]
+fn controllers_with_ipv6_addresses_form_a_cluster_and_another_joins() {
+    inside(|| {
+        let lan = Lan::new(3);
+        let _first = [1, 2].map(|n| lan.start(n, "--controller 1=[fd00::1]:51720,2=[fd00::2]:51720"));
+        lan.wait_for_nodes(1, 2);
+        let _third = lan.start(3, "--join [fd00::1]:51720");
+        lan.wait_for_nodes(3, 3);
+        let read = |file| fs::read(lan.dir().join(file)).ok();
+        assert_eq!(read("site3/authority/ca.crt"), read("providers/ca.crt"));
+        assert_eq!(read("site3/authority/ca.key"), None);
+    });
+}
+
+#[test]
+fn a_site_that_would_not_work_is_not_written() {
+    inside(|| {
+        let lan = Lan::new(1);
+        let missing = "site1/authority/ca.crt is missing";
+        for (more, remedy) in [
+            ("--join 10.0.0.2:51720", missing),
+            ("--controller 1=10.0.0.1:51720,2=10.0.0.2:51720", missing),
+            ("--controller 2=10.0.0.2:51720", missing),
+            ("--authority cert1/ca.crt", "this is the controllers' CA"),
+            ("--authority providers/ca.key", "--authority: providers/ca.key"),
+            ("--authority absent", "cannot be read"),
+            ("--controller 1=fd00::1:51720", "in brackets"),
+            ("--join 10.0.0.2", "write HOST:PORT"),
+            ("--join [fe80::2]:51720", "link-local"),
+            ("--join [fd01::2]:51720", "no route"),
+            ("--join 10.0.0.1:51720", "this controller's own address"),
+            ("--controller 1=10.0.0.1:9559", "give another one"),
+        ] {
+            let error = lan.site_new(1, &format!("--credentials cert1 {more}")).unwrap_err();
+            assert!(error.contains(remedy), "{more}: {error}");
+        }
+        let error = lan.site_new(1, "--credentials controllers").unwrap_err();
+        assert!(error.contains("there is no controller.crt"), "{error}");
+        assert!(!lan.dir().join("site1").exists());
+
+        lan.run(1, "ca init --out site1/authority --name other").unwrap();
+        let error = lan.site_new(1, "--authority providers/ca.crt").unwrap_err();
+        assert!(error.contains("has another certificate"), "{error}");
+    });
+}
+
+#[test]
+fn the_configuration_fits_the_machine() {
+    inside(|| {
+        let lan = Lan::new(2);
+        lan.machines[0].ip("link set eth0 mtu 1460").unwrap();
+        lan.site_new(1, "--credentials cert1").unwrap();
+        let config = lan.config(1);
+        assert_eq!(config.site.next_hops["upstream"].mtu, 1460);
+        assert_eq!(config.cluster.members["1"], "10.0.0.1:51720", "reachable without a default route");
+        assert!(lan.dir().join("site1/authority/ca.key").exists(), "a site that starts alone creates the CA");
+
+        // This machine has the address of the lost node 7.
+        lan.machines[1].ip("link set eth0 mtu 9000").unwrap();
+        let first = "--controller 7=10.0.0.2:51720,8=10.0.0.8:51720";
+        let printed = lan.site_new(2, &format!("--credentials cert2 --authority providers/ca.crt {first}")).unwrap();
+        assert!(printed.contains("--join 10.0.0.8:51720"), "{printed}");
+        assert_eq!(lan.config(2).site.next_hops["upstream"].mtu, 1500);
+    });
+}
