@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::members;
 use crate::transport::proto::Applied;
-use crate::transport::{Outcome, Remote};
+use crate::transport::{Outcome, Peers, Remote};
 use crate::types::{Blob, Proposal, Raft};
 
 /// Largest command. With [`MAX_BATCH_BYTES`] this keeps a record below the engine's limit.
@@ -43,7 +43,7 @@ struct Pending {
 #[derive(Clone)]
 enum BatchDestination {
     /// This node's log, if this node is the leader.
-    Log(Raft),
+    Log(Raft, Arc<Peers>),
     /// The leader, if that is another node.
     Leader(Raft, Remote),
 }
@@ -56,8 +56,8 @@ pub(crate) struct Batcher {
 
 impl Batcher {
     /// A batcher that writes into this node's log, for when this node is the leader.
-    pub(crate) fn to_log(raft: Raft) -> Batcher {
-        Batcher::start(BatchDestination::Log(raft), MAX_ENTRIES_IN_FLIGHT)
+    pub(crate) fn to_log(raft: Raft, peers: Arc<Peers>) -> Batcher {
+        Batcher::start(BatchDestination::Log(raft, peers), MAX_ENTRIES_IN_FLIGHT)
     }
 
     /// A batcher that forwards to the leader, for when that is another node.
@@ -130,7 +130,10 @@ async fn gather(way: BatchDestination, window: usize, mut pending: mpsc::Receive
             let commands: Vec<Bytes> = batch.iter().map(|p| p.command.clone()).collect();
             let latest = batch.iter().map(|p| p.deadline).max().unwrap_or_else(Instant::now);
             let outcomes = match way {
-                BatchDestination::Log(raft) => write(&raft, commands, latest).await,
+                BatchDestination::Log(raft, peers) => match peers.contacts().reason_to_refuse_commands() {
+                    Some(why) => vec![Outcome::NotTaken(why.to_owned()); commands.len()],
+                    None => write(&raft, commands, latest).await,
+                },
                 BatchDestination::Leader(raft, remote) => send(&raft, &remote, commands, latest).await,
             };
             drop(permit);

@@ -2,30 +2,33 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 use crate::engine::{Engine, Op, SledEngine};
 use crate::error::StoreError;
 use crate::format::{self, KEY_IDENTITY, log_key, peer_key};
-use crate::open::{Opened, begin_journal, close, open};
+use crate::open::{Opened, begin_writing, close, open};
 
 fn open_dir(engine: &Arc<dyn Engine>) -> Result<Opened, StoreError> {
     open(engine, Path::new("test"), 1, Some(&|| 7))
 }
 
-/// A copy of a directory in its present state, as after a kill.
+/// A copy of a directory as after a kill. It is taken between checkpoints, because a copy is not atomic.
 fn killed(dir: &Path) -> (TempDir, SledEngine) {
+    let files = |dir: &Path| std::fs::read_dir(dir).unwrap().map(Result::unwrap).filter(|file| file.path().is_file());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while files(dir).filter(|file| file.file_name().to_string_lossy().starts_with("journal")).count() > 1 {
+        assert!(Instant::now() < deadline, "the checkpoint does not end");
+        std::thread::sleep(Duration::from_millis(10));
+    }
     let copy = tempfile::tempdir().unwrap();
     for from in [dir.to_owned(), dir.join("sled")] {
         let to = copy.path().join(from.strip_prefix(dir).unwrap());
         std::fs::create_dir_all(&to).unwrap();
-        for file in std::fs::read_dir(from).unwrap().map(Result::unwrap).filter(|f| f.file_type().unwrap().is_file()) {
-            match std::fs::copy(file.path(), to.join(file.file_name())) {
-                // A journal that has moved to sled in the meantime. Sled is copied after the journals.
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-                copied => drop(copied.unwrap()),
-            }
+        for file in files(&from) {
+            std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
         }
     }
     let engine = SledEngine::open(copy.path()).unwrap();
@@ -37,7 +40,7 @@ fn a_kill_while_journals_fill_loses_nothing_that_was_synced() {
     let dir = tempfile::tempdir().unwrap();
     let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(dir.path()).unwrap());
     let identity = open_dir(&engine).unwrap().identity;
-    begin_journal(&engine, identity).unwrap();
+    begin_writing(&engine, identity).unwrap();
     let all = |engine: &dyn Engine| engine.scan(&log_key(0), &format::log_end(), usize::MAX).unwrap();
     for round in 0..10_u64 {
         // 5 MB a round, so every third round starts another journal. A few entries of each round remain.
@@ -70,7 +73,7 @@ fn a_directory_with_a_journal_has_a_format_of_its_own_and_a_damaged_one_is_refus
     let dir = tempfile::tempdir().unwrap();
     let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(dir.path()).unwrap());
     let identity = open_dir(&engine).unwrap().identity;
-    begin_journal(&engine, identity).unwrap();
+    begin_writing(&engine, identity).unwrap();
     engine.write(vec![Op::Put(peer_key(3), vec![3])]).unwrap();
     engine.sync().unwrap();
     engine.close();

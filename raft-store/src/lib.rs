@@ -61,8 +61,11 @@
 //! store.linearizable(within)                       then read() sees everything acknowledged before the call
 //! store.changed()                                  a watch of the last applied index
 //! store.status(), store.wait_for(within, |s| ..)   role, leader, term, members, failure
+//! store.has_quorum()                               whether commands of this node can be committed now
+//! store.hand_over_leadership(to, within)           on the leader, for example before maintenance
 //! store.remove_member(id, within)                  through the leader; joining is Start::Join
 //! store.backup(within), Store::restore(..)         the state as a file, and a new cluster from it
+//! StoppedNode::open(dir)                           a backup without a quorum, or a new cluster from a survivor
 //! store.mount(services)                            serves gRPC services of the application to the other members
 //! store.channel(id, within)                        a transport for gRPC clients, to the services of another member
 //! store.ask(id, question, within)                  a request to another member's application, which has called store.answer(..)
@@ -79,7 +82,7 @@
 //!
 //! # Modules
 //! `engine` and `format` store bytes; `log_store`, `state` and `flusher` build openraft's storage on them. `transport`
-//! calls other members; `batcher`, `members`, `start` and the election task use it. `service` answers other members.
+//! calls other members; `batcher`, `members`, `start`, `leadership`, `own_address` and the election task use it. `service` answers other members.
 //! `member_server` has the listener, and adds the application's services. `store` joins these modules, and their tasks
 //! run on one thread.
 //!
@@ -89,6 +92,7 @@
 //!   at all, every other error means not at all. It retries only if no log can have the command, so callers with
 //!   idempotent commands may simply propose again.
 //! * A directory that is damaged, lost or another node's is refused ([`StoreError`]). Nothing is ever reset.
+//! * A write that fails stops the node, and damages nothing. [`Store::read`] goes on working.
 //! * A node that lost its directory cannot vote again under its old id: every directory has an incarnation, which
 //!   the node's peers record ([incarnations](crate#incarnations)).
 //!
@@ -108,12 +112,14 @@ pub mod engine;
 mod error;
 mod flusher;
 mod format;
+mod leadership;
 mod levels;
 mod log_store;
 mod member_runtime;
 mod member_server;
 mod members;
 mod open;
+mod own_address;
 mod request_handler;
 mod retry_backoff;
 mod runtime;
@@ -123,6 +129,7 @@ mod snapshot_watermark;
 mod start;
 mod state;
 mod status;
+mod stopped_node;
 mod store;
 mod transport;
 mod types;
@@ -141,6 +148,7 @@ pub use member_server::Caller;
 pub use request_handler::RequestHandler;
 pub use simulated::Simulated;
 pub use status::{Contact, Member, Role, Status};
+pub use stopped_node::StoppedNode;
 pub use store::{Store, StoreBuilder};
 pub use transport::{Answer, Call, CallFuture, MemberChannel, Server, Transport, TransportError, who_listens};
 

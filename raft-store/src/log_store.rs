@@ -201,7 +201,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.bounds().vote)
     }
 
-    /// Without a sync: if the record is lost, the entries are applied again when a leader reports them as committed.
+    /// The sync follows later: if the record is lost, the entries are applied again when a leader reports them as committed.
     /// The engine loses only a suffix of the batches, so the commit index on disk is never ahead of the entries.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let record = format::encode(KEY_COMMITTED, &committed).map_err(write_failed)?;

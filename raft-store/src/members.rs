@@ -1,5 +1,7 @@
 //! The leader's duties for the members: membership changes, the index for linearizable reads, and the format level.
 
+mod hand_over;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +16,7 @@ use crate::app::Application;
 use crate::levels;
 use crate::status::Member;
 use crate::transport::proto::{Changed, JoinRequest, Leader, MembershipReply, membership_reply};
-use crate::transport::{Peers, check_addr, is_unspecified};
+use crate::transport::{Peers, Remote, check_addr, is_unspecified};
 use crate::types::{Blob, Metrics, NodeId, Proposal, Raft};
 
 type WriteError = RaftError<NodeId, ClientWriteError<NodeId, Member>>;
@@ -25,6 +27,8 @@ const LEVEL_CHECK_HEARTBEATS: u32 = 3;
 const LAST_ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// Timeout of the command that raises the cluster's level. After it the leader checks the members again.
 const RAISE_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout of the call that tests a member's address.
+const ADDRESS_TEST_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(crate) struct Members {
@@ -100,6 +104,13 @@ impl Members {
         self.reply(result)
     }
 
+    /// Records another address of a member, if it answers there and not at the recorded one.
+    pub(crate) async fn set_address(&self, id: u64, addr: &str, within: Duration) -> MembershipReply {
+        let deadline = Instant::now() + within;
+        let result = self.one_at_a_time(deadline, self.do_set_address(id, addr, deadline)).await;
+        self.reply(result)
+    }
+
     /// On the leader: returns the index that a linearizable read must wait for.
     pub(crate) async fn read_index(&self, within: Duration) -> Result<u64, String> {
         match tokio::time::timeout(within, self.do_read_index()).await {
@@ -112,6 +123,9 @@ impl Members {
     /// saved. Its log also has the entries that were acknowledged after that, and openraft 0.9 does not count them as
     /// committed yet. So the first read of a term in this process commits an empty entry, which commits all of them.
     async fn do_read_index(&self) -> Result<u64, String> {
+        if let Some(why) = self.peers.contacts().reason_to_refuse_commands() {
+            return Err(why.to_owned());
+        }
         let term = self.metrics().current_term;
         if self.confirmed_term.load(Ordering::Acquire) != term {
             let barrier = self.raft.client_write(Proposal::default()).await.map_err(|e| e.to_string())?;
@@ -215,6 +229,9 @@ impl Members {
     fn as_leader(&self) -> Result<Metrics, ChangeError> {
         let metrics = self.metrics();
         match metrics.current_leader {
+            Some(id) if id == metrics.id && self.peers.contacts().lacks_majority() => {
+                Err(ChangeError::Retry("no majority answers the leader".to_owned()))
+            }
             Some(id) if id == metrics.id => Ok(metrics),
             Some(id) => {
                 let addr = metrics.membership_config.membership().get_node(&id).map(|m| m.addr.clone());
@@ -291,6 +308,29 @@ impl Members {
         }
         tracing::info!(id = request.id, ?replaces, "a node has become a voter");
         Ok(())
+    }
+
+    async fn do_set_address(&self, id: u64, addr: &str, deadline: Instant) -> Result<(), ChangeError> {
+        let metrics = self.as_leader()?;
+        check_addr(addr, self.peers.has_tls()).map_err(|e| ChangeError::Refused(e.to_string()))?;
+        let Some(recorded) = metrics.membership_config.membership().get_node(&id) else {
+            return Err(ChangeError::Refused(format!("node {id} is not a member of the cluster")));
+        };
+        let remote = Remote { peers: self.peers.clone() };
+        let (answers_at_old, answers_at_new) = tokio::join!(
+            remote.answers_at(id, &recorded.addr, ADDRESS_TEST_WITHIN),
+            remote.answers_at(id, addr, ADDRESS_TEST_WITHIN)
+        );
+        if answers_at_old {
+            return Ok(());
+        }
+        if !answers_at_new {
+            return Err(ChangeError::Retry(format!("the leader cannot call node {id} at {addr}: is the port open?")));
+        }
+        tracing::info!(id, before = %recorded.addr, addr, "a member has changed its address");
+        let node = Member { addr: addr.to_owned(), ..recorded.clone() };
+        let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
+        self.finish(deadline, self.raft.change_membership(nodes, true)).await
     }
 
     async fn do_set_voter(&self, id: u64, votes: bool, deadline: Instant) -> Result<(), ChangeError> {

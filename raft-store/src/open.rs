@@ -41,33 +41,39 @@ pub(crate) fn open(
     node_id: u64,
     create: Option<&dyn Fn() -> u64>,
 ) -> Result<Opened, StoreError> {
-    let fail = |e: EngineError, step: OpenStep| match e {
-        EngineError::Corrupt(what) => StoreError::Corrupt { dir: dir.to_owned(), what },
-        other => StoreError::Io { step, dir: dir.to_owned(), error: other.to_string() },
-    };
-    let corrupt = |what: String| StoreError::Corrupt { dir: dir.to_owned(), what };
-    let Some(record) = engine.get(KEY_IDENTITY).map_err(|e| fail(e, OpenStep::Read))? else {
-        if !is_blank(engine).map_err(|e| fail(e, OpenStep::Read))? {
-            return Err(corrupt("it has data, but no identity record".to_owned()));
-        }
+    let Some(opened) = read(engine, dir)? else {
         let draw = create.ok_or_else(|| StoreError::Empty { dir: dir.to_owned() })?;
         let identity = Identity { node_id, incarnation: draw() };
-        initialize(engine, identity).map_err(|e| fail(e, OpenStep::Write))?;
+        initialize(engine, identity).map_err(|e| StoreError::of_engine(e, OpenStep::Write, dir))?;
         let bounds = Bounds { vote: Some(Vote::default()), ..Bounds::default() };
         return Ok(Opened { identity, bounds, peers: Vec::new(), member_by: None, snapshot: None });
     };
-    let format = format::decode_format(&record).map_err(|e| fail(e, OpenStep::Read))?;
+    if opened.identity.node_id != node_id {
+        return Err(StoreError::WrongNode { dir: dir.to_owned(), found: opened.identity.node_id, wanted: node_id });
+    }
+    Ok(opened)
+}
+
+/// Reads and checks the whole directory, and makes no change durable. `None`: it is empty.
+pub(crate) fn read(engine: &Arc<dyn Engine>, dir: &Path) -> Result<Option<Opened>, StoreError> {
+    let fail = |e: EngineError| StoreError::of_engine(e, OpenStep::Read, dir);
+    let corrupt = |what: &str| StoreError::Corrupt { dir: dir.to_owned(), what: what.to_owned() };
+    let Some(record) = engine.get(KEY_IDENTITY).map_err(fail)? else {
+        return if is_blank(engine).map_err(fail)? {
+            Ok(None)
+        } else {
+            Err(corrupt("it has data, but no identity record"))
+        };
+    };
+    let format = format::decode_format(&record).map_err(fail)?;
     if format > FORMAT_WITH_JOURNAL {
         return Err(StoreError::Format { dir: dir.to_owned(), found: format, supported: FORMAT_WITH_JOURNAL });
     }
     if format == 0 {
-        return Err(corrupt("its format is 0, which was never written".to_owned()));
+        return Err(corrupt("its format is 0, which was never written"));
     }
-    let identity = format::decode_identity(&record).map_err(|e| fail(e, OpenStep::Read))?;
-    if identity.node_id != node_id {
-        return Err(StoreError::WrongNode { dir: dir.to_owned(), found: identity.node_id, wanted: node_id });
-    }
-    read_all(engine, identity).map_err(|e| fail(e, OpenStep::Read))
+    let identity = format::decode_identity(&record).map_err(fail)?;
+    read_all(engine, identity).map(Some).map_err(fail)
 }
 
 /// Whether a directory is empty, or has only the remains of a crash in [`initialize`].
@@ -115,24 +121,28 @@ pub(crate) fn initialize_from_snapshot(
     Ok(true)
 }
 
-/// Starts the engine's journal, if it has one. The format in the identity record changes first, so that releases
-/// without support for journals refuse the directory.
-pub(crate) fn begin_journal(engine: &Arc<dyn Engine>, identity: Identity) -> Result<(), EngineError> {
-    if !engine.has_journal() {
-        return Ok(());
+/// Makes the first writes of a start: the second copy of the vote, and the engine's journal if it has one. The format
+/// in the identity record changes before the journal, so that releases without support for journals refuse the
+/// directory.
+pub(crate) fn begin_writing(engine: &Arc<dyn Engine>, identity: Identity) -> Result<(), EngineError> {
+    if engine.has_journal() {
+        engine.write(vec![Op::Put(KEY_IDENTITY.to_vec(), format::encode_identity(identity, FORMAT_WITH_JOURNAL)?)])?;
     }
-    engine.write(vec![Op::Put(KEY_IDENTITY.to_vec(), format::encode_identity(identity, FORMAT_WITH_JOURNAL)?)])?;
     engine.sync()?;
+    // A crash may have happened between the writes of the record and of the file.
+    let copy = format::encode_vote_file(&read_vote(engine)?)?;
+    if engine.read_file(VOTE_FILE)?.as_ref() != Some(&copy) {
+        engine.write_file(VOTE_FILE, &copy)?;
+    }
     engine.begin_journal()
 }
 
 /// Releases the directory in a format that every release can read.
 pub(crate) fn close(engine: &dyn Engine) {
     let settle = |identity| -> Result<(), EngineError> {
-        engine.end_journal()?;
-        engine
-            .write(vec![Op::Put(KEY_IDENTITY.to_vec(), format::encode_identity(identity, FORMAT_WITHOUT_JOURNAL)?)])?;
-        engine.sync()
+        let record = format::encode_identity(identity, FORMAT_WITHOUT_JOURNAL)?;
+        engine.write(vec![Op::Put(KEY_IDENTITY.to_vec(), record)])?;
+        engine.end_journal()
     };
     // A directory without a readable identity stays unchanged.
     if let Ok(Some(record)) = engine.get(KEY_IDENTITY)
@@ -178,10 +188,6 @@ fn read_vote(engine: &Arc<dyn Engine>) -> Result<Vote, EngineError> {
         return Err(EngineError::Corrupt(format!(
             "the vote went back from {copy} to {vote}, so later writes are lost"
         )));
-    }
-    if copy != vote {
-        // A crash happened between the writes of the record and of the file.
-        engine.write_file(VOTE_FILE, &format::encode_vote_file(&vote)?)?;
     }
     Ok(vote)
 }

@@ -9,23 +9,26 @@ use openraft::ServerState;
 use openraft::raft::AppendEntriesResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::batcher::Batcher;
+use crate::config::ElectionTimeouts;
 use crate::election::{Candidate, PreVoteDecision, Voter};
+use crate::error::StoreError;
 use crate::format::Meta;
+use crate::leadership;
 use crate::members::Members;
 use crate::request_handler::HandlerSlot;
 use crate::transport::proto::raft_server::Raft as RaftService;
 use crate::transport::proto::{
     Envelope, HelloReply, HelloRequest, JoinRequest, MembershipReply, Message, PreVoteReply, PreVoteRequest,
-    ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, RemoveRequest, Removed, SnapshotPart,
-    Voter as ProtoVoter, pre_vote_reply, read_index_reply,
+    ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, RemoveRequest, Removed, SetAddressRequest,
+    SnapshotPart, TakeOverReply, TakeOverRequest, Voter as ProtoVoter, pre_vote_reply, read_index_reply,
 };
-use crate::transport::{Outcome, PeerConnection, Peers};
+use crate::transport::{Outcome, PeerConnection, Peers, Remote};
 use crate::types::{Raft, SnapshotBytes, Vote};
 
 /// Maximum deadline that a caller can set for the leader.
@@ -45,8 +48,9 @@ pub(crate) struct Service {
     pub(crate) desk: HandlerSlot,
     /// Limits received snapshots to one at a time, which bounds the memory for them.
     pub(crate) receiving: Semaphore,
-    /// The leader lease: for this long after a message from the leader this member rejects candidates.
-    pub(crate) lease: Duration,
+    pub(crate) timeouts: ElectionTimeouts,
+    /// The error that has stopped this member.
+    pub(crate) failure: watch::Receiver<Option<StoreError>>,
 }
 
 fn within(ms: u32) -> Duration {
@@ -69,7 +73,7 @@ impl Service {
 
     fn answer<T: Serialize>(&self, to: u64, body: &T) -> Result<Response<Message>, Status> {
         let body = postcard::to_stdvec(body).map_err(|e| Status::internal(e.to_string()))?;
-        Ok(Response::new(Message { envelope: self.peers.envelope(to), body: body.into() }))
+        Ok(Response::new(Message { envelope: self.peers.envelope(to), body: body.into(), ..Message::default() }))
     }
 
     /// Checks the sender of a request that only members may send.
@@ -84,9 +88,9 @@ impl Service {
     fn is_led(&self) -> bool {
         if self.raft.server_metrics().borrow().state == ServerState::Leader {
             let acknowledged = self.raft.data_metrics().borrow().millis_since_quorum_ack;
-            return acknowledged.is_none_or(|ms| Duration::from_millis(ms) < self.lease);
+            return acknowledged.is_none_or(|ms| Duration::from_millis(ms) < self.timeouts.lease);
         }
-        self.peers.contacts().is_led(self.lease)
+        self.peers.contacts().is_led(self.timeouts.lease)
     }
 }
 
@@ -99,13 +103,14 @@ impl RaftService for Service {
     async fn append(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let (from, rpc) = self.receive(request.get_ref()).await?;
         let reply = self.raft.append_entries(rpc).await.map_err(raft_failed)?;
+        let mut answer = self.answer(from, &reply)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-            self.peers.contacts().led();
+            answer.get_mut().cannot_call_back = self.peers.contacts().led(from, request.get_ref().lacks_majority);
             if let Some(line) = PeerConnection::of(&request) {
                 line.mark_leader(from);
             }
         }
-        self.answer(from, &reply)
+        Ok(answer)
     }
 
     async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteReply>, Status> {
@@ -113,6 +118,9 @@ impl RaftService for Service {
         let id = self.peers.check(request.envelope).await?;
         if !self.peers.ready() {
             return Err(Status::unavailable("this node has not contacted every bootstrap member yet"));
+        }
+        if let Some(failure) = &*self.failure.borrow() {
+            return Err(Status::unavailable(format!("this node has stopped: {failure}")));
         }
         let membership = self.raft.server_metrics().borrow().membership_config.clone();
         let data = self.raft.data_metrics().borrow().clone();
@@ -177,12 +185,14 @@ impl RaftService for Service {
             Err(status) => status.message().to_owned(),
         };
         let me = self.peers.me();
+        let has_failed = self.failure.borrow().is_some();
         Ok(Response::new(HelloReply {
             id: me.node_id,
             incarnation: me.incarnation,
             refused,
             ready: self.peers.ready(),
             serves_application: true,
+            lacks_quorum: has_failed || !leadership::has_quorum(&self.raft, &self.peers, self.timeouts),
         }))
     }
 
@@ -227,12 +237,29 @@ impl RaftService for Service {
         Ok(Response::new(self.members.remove(request.id, within(request.within_ms)).await))
     }
 
+    async fn set_address(&self, request: Request<SetAddressRequest>) -> Result<Response<MembershipReply>, Status> {
+        let request = request.into_inner();
+        let from = self.check_member(request.envelope).await?;
+        Ok(Response::new(self.members.set_address(from, &request.addr, within(request.within_ms)).await))
+    }
+
+    async fn take_over(&self, request: Request<TakeOverRequest>) -> Result<Response<TakeOverReply>, Status> {
+        let request = request.into_inner();
+        let from = self.check_member(request.envelope).await?;
+        if self.raft.server_metrics().borrow().current_leader != Some(from) {
+            return Err(Status::failed_precondition(format!("it does not follow node {from}")));
+        }
+        let remote = Remote { peers: self.peers.clone() };
+        leadership::take_over(&self.raft, &remote, within(request.within_ms)).await.map_err(Status::aborted)?;
+        Ok(Response::new(TakeOverReply {}))
+    }
+
     async fn ask(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
-        let Message { envelope, body } = request.into_inner();
+        let Message { envelope, body, .. } = request.into_inner();
         let from = self.check_member(envelope).await?;
         let answering = self.desk.lock().clone();
         let answering = answering.ok_or_else(|| Status::unavailable("this node answers no questions yet"))?;
         let body = answering(from, body).await.map_err(Status::failed_precondition)?;
-        Ok(Response::new(Message { envelope: self.peers.envelope(from), body }))
+        Ok(Response::new(Message { envelope: self.peers.envelope(from), body, ..Message::default() }))
     }
 }

@@ -129,9 +129,16 @@ impl StateMachine {
     }
 }
 
-/// The last entry, the membership, and the application's versioned bytes.
-pub(crate) fn snapshot_of<A: Application>(shared: &Shared<A>) -> (Option<LogId>, StoredMembership, Vec<u8>) {
-    ErasedState::snapshot(shared)
+/// The state in the format of the `snapshot` file.
+pub(crate) fn backup_of<A: Application>(shared: &Shared<A>) -> Result<Vec<u8>, EngineError> {
+    let (last_log_id, last_membership, data) = ErasedState::snapshot(shared);
+    let snapshot_id = format!("backup-{}", format::log_id_text(last_log_id.as_ref()));
+    format::encode_snapshot_file(&SnapshotMeta { last_log_id, last_membership, snapshot_id }, &data)
+}
+
+/// Applies log entries without openraft.
+pub(crate) fn apply_to<A: Application>(shared: &Shared<A>, entries: Vec<Entry>) -> Result<(), Box<StorageError>> {
+    ErasedState::apply(shared, &mut entries.into_iter()).map(drop)
 }
 
 /// Checks that this program can read a snapshot.

@@ -35,7 +35,7 @@ pub enum Role {
     Leader,
     /// Votes, and replicates the leader's log.
     Follower,
-    /// Receives nothing from a leader, and starts elections.
+    /// A voter without a quorum: it has no leader that it can call, or is a leader that no majority answers.
     Candidate,
     /// Replicates the log without a vote. Also a node that has not bootstrapped or joined yet.
     Learner,
@@ -48,7 +48,7 @@ pub enum Role {
 pub struct Status {
     pub id: u64,
     pub role: Role,
-    /// The current leader, if this node has one.
+    /// The current leader, if this node has a [quorum](crate::Store::has_quorum).
     pub leader: Option<u64>,
     pub term: u64,
     /// Last index in this node's log.

@@ -21,7 +21,7 @@ use crate::format::{
 };
 use crate::levels::Levels;
 use crate::log_store::LogStore;
-use crate::open::{Opened, begin_journal, open};
+use crate::open::{Opened, begin_writing, open};
 use crate::snapshot_watermark::SnapshotWatermark;
 use crate::state::StateMachine;
 use crate::types::{Entry, LogId, Proposal, SnapshotBytes, StorageError, TypeConfig, Vote};
@@ -72,7 +72,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnSled {
         let dir = tempfile::tempdir().unwrap();
         let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(&dir.path().join("node")).unwrap());
         let opened = open_dir(&engine).unwrap();
-        begin_journal(&engine, opened.identity).unwrap();
+        begin_writing(&engine, opened.identity).unwrap();
         let machine = StateMachine::new(engine.clone(), None, Counter::default(), None, levels()).unwrap().0;
         Ok((dir, log_store(&engine, &opened), machine))
     }

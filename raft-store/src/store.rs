@@ -23,6 +23,7 @@ use crate::batcher::{Batcher, MAX_COMMAND_BYTES};
 use crate::config::{ElectionTimeouts, TlsConfig};
 use crate::engine::Engine;
 use crate::error::{MemberError, ProposeError, ReadError, StoreError};
+use crate::flusher::Flusher;
 use crate::levels;
 use crate::member_runtime::MemberRuntime;
 use crate::member_server::{MountSlot, RaftListener};
@@ -38,6 +39,8 @@ pub use self::builder::StoreBuilder;
 
 /// Pause before the next attempt to find a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// The same without a quorum, which may be missing for days.
+const NO_QUORUM_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum deadline of a call. Longer ones are shortened to it.
 const MAX_WITHIN: Duration = Duration::from_secs(60);
 /// Time in which a new cluster's leader receives the levels of all members. Until then the cluster has the first level.
@@ -63,6 +66,7 @@ struct Inner<A> {
     members: Members,
     remote: Remote,
     engine: Arc<dyn Engine>,
+    flusher: Flusher,
     addr: SocketAddr,
     desk: HandlerSlot,
     mounted: MountSlot,
@@ -143,8 +147,21 @@ impl<A: Application> Store<A> {
                 Outcome::Refused(why) => return Err(ProposeError::Codec(why)),
                 Outcome::NotTaken(why) => last = why,
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            self.pause(deadline).await;
         }
+    }
+
+    /// Pauses between two attempts. A new leader ends the pause.
+    async fn pause(&self, deadline: Instant) {
+        let mut server = self.inner.raft.server_metrics();
+        server.mark_unchanged();
+        let pause = if self.has_quorum() { RETRY_PAUSE } else { NO_QUORUM_PAUSE };
+        let new_leader = async {
+            if server.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let _ = timeout_at(deadline.min(Instant::now() + pause), new_leader).await;
     }
 
     /// Encodes a command in the cluster's level. A command that needs a newer level waits a little for it.
@@ -199,7 +216,7 @@ impl<A: Application> Store<A> {
                 Ok(index) => break index,
                 Err(why) => last = why,
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            self.pause(deadline).await;
         };
         let mut changed = self.changed();
         match timeout_at(deadline, changed.wait_for(|&applied| applied >= index)).await {
@@ -243,7 +260,7 @@ impl<A: Application> Store<A> {
                 Ok(Some(membership_reply::Outcome::Retry(why))) | Err(why) => why,
                 Ok(Some(membership_reply::Outcome::Ask(_))) | Ok(None) => "the leader has changed".to_owned(),
             };
-            tokio::time::sleep(RETRY_PAUSE).await;
+            self.pause(deadline).await;
         }
     }
 
@@ -262,6 +279,15 @@ impl<A: Application> Store<A> {
             }
             None => Err(MemberError::Refused("this node has no leader".to_owned())),
         }
+    }
+
+    /// On the leader: makes another voter the leader, `to` or the one with the longest log. Commands wait meanwhile, for
+    /// about two heartbeats. Returns the new leader.
+    ///
+    /// # Errors
+    /// [`MemberError`]. Refused if another node is the leader.
+    pub async fn hand_over_leadership(&self, to: Option<u64>, within: Duration) -> Result<u64, MemberError> {
+        self.inner.members.hand_over(to, self.inner.patience, within.min(MAX_WITHIN)).await
     }
 
     /// Replaces the certificates and the CA of the transport. Connections are reestablished one after the other.

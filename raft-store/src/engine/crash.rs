@@ -28,6 +28,8 @@ struct Disk {
     closed: bool,
     /// Remaining operations before the power fails. `None`: it never fails.
     fuse: Option<u64>,
+    /// Syncs and file writes fail.
+    is_full: bool,
 }
 
 #[derive(Clone)]
@@ -47,6 +49,12 @@ impl CrashEngine {
     /// all after it.
     pub fn cut_after(&self, operations: u64) {
         self.disk().fuse = Some(operations);
+    }
+
+    /// Simulates a full disk: from now on, syncs and file writes fail. The disks that [`after_crash`](Self::after_crash)
+    /// and [`reopen`](Self::reopen) return have room again.
+    pub fn fill(&self) {
+        self.disk().is_full = true;
     }
 
     /// Number of writes, syncs and file writes so far.
@@ -150,6 +158,10 @@ impl Disk {
         if self.closed { Err(EngineError::Closed) } else { Ok(()) }
     }
 
+    fn has_room(&self) -> Result<(), EngineError> {
+        if self.is_full { Err(EngineError::Io("no space left on the simulated disk".to_owned())) } else { Ok(()) }
+    }
+
     /// Counts one operation. Fails if the power has failed.
     fn operate(&mut self) -> Result<(), EngineError> {
         self.alive()?;
@@ -193,6 +205,7 @@ impl Engine for CrashEngine {
     fn sync(&self) -> Result<(), EngineError> {
         let mut disk = self.disk();
         disk.operate()?;
+        disk.has_room()?;
         disk.history.push(Event::Sync);
         Ok(())
     }
@@ -200,6 +213,7 @@ impl Engine for CrashEngine {
     fn write_file(&self, name: &str, bytes: &[u8]) -> Result<(), EngineError> {
         let mut disk = self.disk();
         disk.operate()?;
+        disk.has_room()?;
         disk.history.push(Event::File((name.to_owned(), bytes.to_vec())));
         disk.files.insert(name.to_owned(), bytes.to_vec());
         Ok(())

@@ -1,4 +1,4 @@
-//! The journal: a write-ahead log in front of sled. One write and one fdatasync make a group of changes durable, where
+//! The journal: the changes since the last checkpoint. One write and one fdatasync make a group of changes durable, where
 //! sled takes several writes and wakes a thread for each.
 //!
 //! ```text
@@ -19,11 +19,11 @@ use std::path::{Path, PathBuf};
 
 use super::{EngineError, Op, sync_dir};
 
-/// Size at which a journal is full: the next one is started, and its changes move to sled.
+/// Size at which a journal is full: the next one is started, and a checkpoint replaces it.
 pub(super) const JOURNAL_BYTES: u64 = 16 << 20;
-/// Largest journal that is read. A journal exceeds [`JOURNAL_BYTES`] only while the changes of the previous one move to
-/// sled.
-const MAX_JOURNAL_BYTES: u64 = 1 << 30;
+/// Largest journal that is read. A journal exceeds [`JOURNAL_BYTES`] only with a larger log, or while a checkpoint is
+/// written.
+const MAX_JOURNAL_BYTES: u64 = 4 << 30;
 const PREFIX: &str = "journal-";
 const HEADER: usize = 16;
 /// Number of zeros written ahead at once: room for some thousand groups of a single proposer.
@@ -34,7 +34,7 @@ const SECTOR: usize = 512;
 /// The journal that is open for writing.
 pub(super) struct Journal {
     file: File,
-    pub(super) number: u64,
+    number: u64,
     /// Offset of the next group.
     pub(super) end: u64,
     /// End of the written part of the file, groups and zeros.
@@ -63,9 +63,11 @@ impl Journal {
     /// Creates an empty journal and allocates its disk space, so that writing a group changes no file system metadata.
     pub(super) fn create(dir: &Path, number: u64) -> io::Result<Journal> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(path(dir, number))?;
-        allocate(&file)?;
-        file.sync_all()?;
-        sync_dir(dir)?;
+        if let Err(error) = allocate(&file).and_then(|()| file.sync_all()).and_then(|()| sync_dir(dir)) {
+            // The space is needed. A journal that remains is empty, and so harmless.
+            let _ = std::fs::remove_file(path(dir, number));
+            return Err(error);
+        }
         Ok(Journal { file, number, end: 0, written: 0, group: Vec::new() })
     }
 

@@ -4,19 +4,24 @@
 //! production engine. [`CrashEngine`] keeps live and durable bytes apart, so that tests and simulations can cut the
 //! power.
 
+mod checkpoint;
 mod crash;
 mod journal;
-mod layers;
 mod sled;
+mod watched;
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+
+use crate::error::{OpenStep, StoreError};
 
 pub use self::crash::{CrashEngine, FilePoint};
 pub use self::sled::SledEngine;
+pub(crate) use self::watched::WatchedEngine;
 
-/// Largest value that an engine must accept. Sled keeps 17 values in a page, and moves a page above a quarter of a
-/// segment into a file that it never syncs. [`SledEngine`] has the arithmetic for this limit.
+/// Largest value that an engine must accept. A page of sled has up to 17 values, and stays below a quarter of a segment
+/// with these. Earlier releases do not sync larger pages.
 pub const MAX_VALUE_BYTES: usize = 112 * 1024;
 
 /// A failed operation of an engine.
@@ -34,6 +39,16 @@ pub enum EngineError {
     /// A value larger than [`MAX_VALUE_BYTES`].
     #[error("a record of {0} bytes is above the limit of {MAX_VALUE_BYTES}")]
     TooLarge(usize),
+}
+
+impl StoreError {
+    /// An engine's error in a step of opening or writing a directory.
+    pub(crate) fn of_engine(error: EngineError, step: OpenStep, dir: &Path) -> StoreError {
+        match error {
+            EngineError::Corrupt(what) => StoreError::Corrupt { dir: dir.to_owned(), what },
+            other => StoreError::Io { step, dir: dir.to_owned(), error: other.to_string() },
+        }
+    }
 }
 
 /// One change of a batch.
@@ -123,6 +138,11 @@ pub trait Engine: Send + Sync + 'static {
 /// Makes the entries of a directory durable.
 fn sync_dir(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+/// Creates a directory that only this user may read, because a store has the operators' changes and all registrations.
+fn create_private_dir(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Checks the sizes of values before a write. Used by every engine.

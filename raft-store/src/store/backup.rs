@@ -10,7 +10,7 @@ use openraft::{Membership, SnapshotMeta};
 use super::Store;
 use crate::app::Application;
 use crate::config::MAX_ADDR_BYTES;
-use crate::engine::{Engine, EngineError, SledEngine};
+use crate::engine::{Engine, SledEngine};
 use crate::error::{OpenStep, ReadError, StoreError};
 use crate::format::{self, Identity};
 use crate::member_runtime::run_blocking;
@@ -27,13 +27,18 @@ impl<A: Application> Store<A> {
     /// [`ReadError`].
     pub async fn backup(&self, within: Duration) -> Result<Vec<u8>, ReadError> {
         self.linearizable(within).await?;
-        let shared = self.inner.shared.clone();
-        let backup = run_blocking(|| {
-            let (last_log_id, last_membership, data) = state::snapshot_of(&*shared);
-            let snapshot_id = format!("backup-{}", format::log_id_text(last_log_id.as_ref()));
-            format::encode_snapshot_file(&SnapshotMeta { last_log_id, last_membership, snapshot_id }, &data)
-        });
-        backup.map_err(|e| ReadError::Stopped(e.to_string()))
+        self.local_backup()
+    }
+
+    /// Returns this node's copy of the state, in the same format. It needs no quorum, and may lack the latest changes.
+    ///
+    /// # Errors
+    /// [`ReadError`] if this node has applied nothing yet.
+    pub fn local_backup(&self) -> Result<Vec<u8>, ReadError> {
+        if *self.changed().borrow() == 0 {
+            return Err(ReadError::Stopped("this node has no copy of the state yet".to_owned()));
+        }
+        run_blocking(|| state::backup_of(&*self.inner.shared)).map_err(|e| ReadError::Stopped(e.to_string()))
     }
 
     /// Creates the directory of the first member of a new cluster. Its initial state comes from a backup, or from the
@@ -62,8 +67,7 @@ impl<A: Application> Store<A> {
         match founded {
             Ok(true) => Ok(()),
             Ok(false) => Err(StoreError::NotEmpty { dir: dir.to_owned() }),
-            Err(EngineError::Corrupt(what)) => Err(StoreError::Corrupt { dir: dir.to_owned(), what }),
-            Err(e) => Err(StoreError::Io { step: OpenStep::Write, dir: dir.to_owned(), error: e.to_string() }),
+            Err(e) => Err(StoreError::of_engine(e, OpenStep::Write, dir)),
         }
     }
 }

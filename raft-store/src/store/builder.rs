@@ -15,6 +15,7 @@ use crate::simulated::Simulated;
 pub(super) struct Options {
     pub(super) level_limit: Option<u8>,
     pub(super) max_voters: Option<u32>,
+    pub(super) read_if_unwritable: bool,
 }
 
 /// Opens a store with optional settings.
@@ -41,6 +42,14 @@ impl StoreBuilder {
     #[must_use]
     pub fn max_voters(mut self, max: Option<u32>) -> StoreBuilder {
         self.options.max_voters = max;
+        self
+    }
+
+    /// Opens a member's directory even if it cannot be written, as on a full disk. The store has then stopped with
+    /// [`StoreError::Io`], as after a failed write, and [`Store::read`] serves the directory's state.
+    #[must_use]
+    pub fn read_if_unwritable(mut self) -> StoreBuilder {
+        self.options.read_if_unwritable = true;
         self
     }
 

@@ -14,7 +14,7 @@ use crate::app::Application;
 use crate::batcher::Batcher;
 use crate::config::{Listen, SnapshotPolicy, Start, StoreConfig, Timing};
 use crate::election_task::run_election_task;
-use crate::engine::{Engine, SledEngine};
+use crate::engine::{Engine, SledEngine, WatchedEngine};
 use crate::error::{OpenStep, StoreError};
 use crate::flusher::Flusher;
 use crate::levels::{self, Levels};
@@ -22,7 +22,7 @@ use crate::log_store::LogStore;
 use crate::member_runtime::MemberRuntime;
 use crate::member_server::{MemberServer, MountSlot, RaftListener, serve_on};
 use crate::members::Members;
-use crate::open::{begin_journal, close, open};
+use crate::open::{begin_writing, open};
 use crate::request_handler::HandlerSlot;
 use crate::service::Service;
 use crate::simulated::Simulated;
@@ -30,6 +30,7 @@ use crate::start;
 use crate::state::{StateMachine, restore_failed};
 use crate::transport::{Dialer, Network, Peers, Remote, bind, check_addr};
 use crate::types::{LogId, Raft};
+use crate::{leadership, own_address};
 
 /// Maximum log entries in one message to a lagging peer (and at most 1 MiB).
 const MAX_PAYLOAD_ENTRIES: u64 = 4096;
@@ -38,6 +39,8 @@ const MAX_PAYLOAD_ENTRIES: u64 = 4096;
 const SNAPSHOT_TIMEOUT_MS: u64 = 120_000;
 /// Minimum number of entries purged together, so that purges are rare.
 const PURGE_BATCH: u64 = 64;
+/// Delay of the sync of the commit index. Under load, the syncs of later entries cover it before.
+const COMMIT_SYNC_DELAY: Duration = Duration::from_millis(200);
 
 /// Not generic, so that openraft is compiled only once, in this crate.
 async fn start_raft(
@@ -65,7 +68,7 @@ impl<A: Application> Store<A> {
     pub(super) async fn engine_of(config: &StoreConfig) -> Result<Arc<dyn Engine>, StoreError> {
         start::check(config)?;
         let dir = config.dir.clone();
-        if config.start == Start::Existing && !dir.join("sled").exists() {
+        if config.start == Start::Existing && SledEngine::is_absent(&dir) {
             return Err(StoreError::Empty { dir });
         }
         let opened = tokio::task::spawn_blocking(move || SledEngine::open(&dir)).await;
@@ -106,7 +109,7 @@ impl<A: Application> Store<A> {
         };
         if opened.is_err() {
             // Releases the directory, so that a second attempt gets its real error.
-            close(&*engine);
+            engine.close();
         }
         opened
     }
@@ -120,6 +123,9 @@ impl<A: Application> Store<A> {
     ) -> Result<Store<A>, StoreError> {
         start::check(&config)?;
         let patience = config.timing.election_timeouts(config.node_id)?;
+        let (failure, _) = watch::channel(None);
+        let engine = WatchedEngine { engine, dir: config.dir.clone(), failure: failure.clone() };
+        let engine: Arc<dyn Engine> = Arc::new(engine);
         let draw = || rand::random::<u64>() | 1;
         let create: Option<&dyn Fn() -> u64> = if config.start == Start::Existing { None } else { Some(&draw) };
         let opened = open(&engine, &config.dir, config.node_id, create)?;
@@ -156,19 +162,20 @@ impl<A: Application> Store<A> {
         let pace = simulated.as_ref().map(|s| s.sync_time.clone());
         let (machine, shared) = StateMachine::new(engine.clone(), pace, initial, opened.snapshot, levels)
             .map_err(|e| restore_failed(&config.dir, &e))?;
-        begin_journal(&engine, identity).map_err(|e| StoreError::Io {
-            step: OpenStep::Write,
-            dir: config.dir.clone(),
-            error: e.to_string(),
-        })?;
-        let log = LogStore::new(engine.clone(), flusher, machine.covered(), opened.bounds);
+        if let Err(error) = begin_writing(&engine, identity) {
+            let is_unwritable = matches!(*failure.borrow(), Some(StoreError::Io { .. }));
+            if !(is_unwritable && has_history && options.read_if_unwritable) {
+                return Err(StoreError::of_engine(error, OpenStep::Write, &config.dir));
+            }
+        }
+        let log = LogStore::new(engine.clone(), flusher.clone(), machine.covered(), opened.bounds);
         let log = log.leading_as(config.node_id, machine.ahead());
         let raft_config = raft_config(config.timing, config.snapshots, patience.openraft_lease)?;
         let network = Network { peers: peers.clone(), appended: log.appended(), ahead: machine.ahead() };
         let raft = start_raft(config.node_id, raft_config, network, log, machine).await?;
 
         let remote = Remote { peers: peers.clone() };
-        let batcher = Batcher::to_log(raft.clone());
+        let batcher = Batcher::to_log(raft.clone(), peers.clone());
         let forwarder = Batcher::to_leader(raft.clone(), remote.clone());
         let members = Members::new(raft.clone(), peers.clone());
         let desk = HandlerSlot::default();
@@ -180,7 +187,8 @@ impl<A: Application> Store<A> {
             is_command: |bytes, newest| levels::decode::<A, A::Command>(bytes, newest).map(drop),
             desk: desk.clone(),
             receiving: Semaphore::new(1),
-            lease: patience.lease,
+            timeouts: patience,
+            failure: failure.subscribe(),
         };
         let mounted = MountSlot::default();
         let server = MemberServer::new(service, mounted.clone());
@@ -202,7 +210,6 @@ impl<A: Application> Store<A> {
             (None, None) => {}
         }
         let rising = tokio::spawn(members.clone().raise_levels::<A>(config.timing.heartbeat)).abort_handle();
-        let (failure, _) = watch::channel(None);
         let store = Store {
             inner: Arc::new(Inner {
                 raft,
@@ -212,6 +219,7 @@ impl<A: Application> Store<A> {
                 members,
                 remote,
                 engine,
+                flusher,
                 addr,
                 desk,
                 mounted,
@@ -242,8 +250,11 @@ impl<A: Application> Store<A> {
         let inner = &self.inner;
         let remote = inner.remote.clone();
         let (raft, failure, patience) = (inner.raft.clone(), inner.failure.clone(), inner.patience);
-        let task = async move {
-            let result = match start {
+        let members = inner.members.clone();
+        let flusher = inner.flusher.clone();
+        let applied = self.changed();
+        let take_part = move |raft: Raft| async move {
+            let started = match start {
                 Start::Bootstrap { members } if !has_history => start::bootstrap(members, &raft, &remote).await,
                 Start::Join { .. } | Start::Learn { .. } if member_by.is_some() || role.ends(&start, max_voters) => {
                     Ok(())
@@ -255,18 +266,49 @@ impl<A: Application> Store<A> {
                 Start::Learn { seeds } => start::join(seeds, start::JoinRole::default(), &advertise, &remote).await,
                 Start::Bootstrap { .. } | Start::Existing => Ok(()),
             };
-            let result = match result {
-                Ok(()) => run_election_task(raft.clone(), remote, patience, member_by).await,
-                Err(error) => Err(error),
+            started?;
+            let upkeep = async {
+                tokio::join!(
+                    leadership::watch_followers(raft.clone(), &remote.peers, members.clone(), patience),
+                    leadership::watch_leader(raft.clone(), remote.clone(), patience),
+                    own_address::keep_reachable(raft.clone(), remote.clone(), members.clone(), &advertise),
+                    sync_commit_index(applied, flusher),
+                )
             };
-            if let Err(error) = result {
+            tokio::select! {
+                ended = run_election_task(raft.clone(), remote.clone(), patience, member_by) => ended,
+                _ = upkeep => Ok(()),
+            }
+        };
+        let task = async move {
+            let mut failed = failure.subscribe();
+            let write_failed = async move { failed.wait_for(Option::is_some).await.is_ok() };
+            let ended = tokio::select! {
+                biased;
+                _ = write_failed => Ok(()),
+                ended = take_part(raft.clone()) => ended,
+            };
+            if let Err(error) = ended {
                 failure.send_replace(Some(error));
-                // A refused node must not vote either.
+            }
+            // A node that is refused, or cannot write, must not vote either.
+            if failure.borrow().is_some() {
                 let _ = raft.shutdown().await;
             }
         };
         let handle = tokio::spawn(task).abort_handle();
         *inner.background.lock() = Some(handle);
+    }
+}
+
+/// Makes the commit index durable soon after it has advanced, so that a node that restarts without a leader has the
+/// state that it had before.
+async fn sync_commit_index(mut applied: watch::Receiver<u64>, flusher: Flusher) {
+    while applied.changed().await.is_ok() {
+        tokio::time::sleep(COMMIT_SYNC_DELAY).await;
+        applied.mark_unchanged();
+        // The engine reports a failure to the store.
+        let _ = flusher.durable().await;
     }
 }
 

@@ -10,6 +10,13 @@ use super::Store;
 use crate::app::Application;
 
 impl<A: Application> Store<A> {
+    /// Whether another member answers within `within`, and has a quorum. Members of earlier releases only have to answer.
+    pub async fn member_has_quorum(&self, id: u64, within: Duration) -> bool {
+        let Ok(addr) = self.addr_of(id) else { return false };
+        let hello = timeout(within, self.inner.remote.hello(id, &addr, within)).await;
+        matches!(hello, Ok(Ok(reply)) if reply.id == id && !reply.lacks_quorum)
+    }
+
     /// The other members that respond to a request within `within`, by id. Sends a request to each of them in parallel,
     /// because followers receive messages from the leader only.
     pub async fn reachable_members(&self, within: Duration) -> BTreeSet<u64> {

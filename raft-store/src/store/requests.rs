@@ -55,7 +55,7 @@ impl<A: Application> Store<A> {
     }
 
     /// The address of another member.
-    fn addr_of(&self, id: u64) -> Result<String, AskError> {
+    pub(super) fn addr_of(&self, id: u64) -> Result<String, AskError> {
         let status = self.status();
         let member = status.voters.get(&id).or_else(|| status.learners.get(&id));
         let addr = member.filter(|_| id != self.id()).map(|member| member.addr.clone());

@@ -10,14 +10,21 @@ use tokio::time::Instant;
 use super::Store;
 use crate::app::Application;
 use crate::error::StoreError;
-use crate::members;
 use crate::status::{Contact, Role, Status};
 use crate::types::Metrics;
+use crate::{leadership, members};
 
 impl<A: Application> Store<A> {
-    /// The leader and its address, if this node has a leader.
+    /// The leader and its address, if this node has a quorum.
     pub(super) fn leader(&self) -> Option<(u64, String)> {
-        members::leader(&self.inner.raft)
+        members::leader(&self.inner.raft).filter(|_| self.has_quorum())
+    }
+
+    /// Whether commands of this node can be committed: it has a leader that it can call, and that a majority answers. It
+    /// takes this node some seconds to learn of a fault.
+    pub fn has_quorum(&self) -> bool {
+        let inner = &self.inner;
+        inner.failure.borrow().is_none() && leadership::has_quorum(&inner.raft, &inner.remote.peers, inner.patience)
     }
 
     /// Whether this node is the leader, in its own view.
@@ -35,12 +42,11 @@ impl<A: Application> Store<A> {
         let stopped = self.inner.stopped.load(Ordering::Acquire);
         let failure = self.failure();
         let contacts = self.inner.remote.peers.contacts();
-        // openraft reports the last leader until there is another one.
-        let is_led = metrics.state == ServerState::Leader || contacts.is_led(self.inner.patience.for_position(0).min);
+        let is_led = self.has_quorum();
         let role = match metrics.state {
             _ if stopped || failure.is_some() => Role::Stopped,
+            ServerState::Leader | ServerState::Follower if !is_led => Role::Candidate,
             ServerState::Leader => Role::Leader,
-            ServerState::Follower if !is_led => Role::Candidate,
             ServerState::Follower => Role::Follower,
             ServerState::Candidate => Role::Candidate,
             ServerState::Learner => Role::Learner,

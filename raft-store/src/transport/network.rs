@@ -114,7 +114,9 @@ impl Connection {
 
     fn message(&self, body: &impl Serialize) -> Result<Message, Failure> {
         let body = postcard::to_stdvec(body).map_err(other)?;
-        Ok(Message { envelope: self.peers.envelope(self.target), body: body.into() })
+        let envelope = self.peers.envelope(self.target);
+        let lacks_majority = self.peers.contacts().lacks_majority();
+        Ok(Message { envelope, body: body.into(), lacks_majority, cannot_call_back: false })
     }
 
     fn open<T: DeserializeOwned>(&self, reply: &Message) -> Result<T, Failure> {
@@ -150,6 +152,7 @@ impl Connection {
         self.ahead.wait_durable(rpc.leader_commit).await.map_err(other)?;
         let request = self.request(self.message(rpc)?, LONGEST_CALL);
         let reply = self.record_reachability(self.client()?.append(request).await)?;
+        self.peers.contacts().set_cannot_call_back(self.target, reply.cannot_call_back);
         self.open(&reply)
     }
 

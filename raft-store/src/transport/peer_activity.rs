@@ -3,7 +3,8 @@
 //! Calls to an unreachable member fail ten times a second. The log gets one line when the member becomes unreachable,
 //! one when it is reachable again, and rare reminders in between.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -28,6 +29,10 @@ enum ReachabilityChange {
 #[derive(Debug, Default)]
 struct Reachability {
     heard: Option<Instant>,
+    /// The last answer to a call of this node.
+    answered: Option<Instant>,
+    /// The member cannot call this node, which is its leader.
+    cannot_call_back: bool,
     silence: Option<Silence>,
 }
 
@@ -40,6 +45,7 @@ struct Silence {
 impl Reachability {
     fn answered(&mut self, now: Instant) -> Option<ReachabilityChange> {
         self.heard = Some(now);
+        self.answered = Some(now);
         let silence = self.silence.take()?;
         silence.told.map(|_| ReachabilityChange::Back(now.saturating_duration_since(silence.since)))
     }
@@ -64,6 +70,10 @@ pub(crate) struct PeerActivity {
     leader: Mutex<Leader>,
     /// Notified when a leader's connection has closed.
     ended: Notify,
+    /// This node is the leader, and no majority answers it.
+    lacks_majority: AtomicBool,
+    /// This node is the leader, and makes another one the leader.
+    is_handing_over: AtomicBool,
 }
 
 struct Leader {
@@ -74,6 +84,12 @@ struct Leader {
     gone: bool,
     /// Number of snapshots that a leader is sending. It sends no heartbeats meanwhile.
     sending: usize,
+    /// A leader has sent a message since this node started.
+    has_sent: bool,
+    /// The leader has reported that no majority answers it.
+    lacks_majority: bool,
+    /// The leader that this node cannot call.
+    uncallable: Option<u64>,
 }
 
 impl Leader {
@@ -89,8 +105,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl PeerActivity {
     /// Starts as if a leader had just sent a message, so that a leader has time to contact a started member.
     pub(crate) fn new() -> PeerActivity {
-        let leader = Leader { heard: Instant::now(), hung_up: None, gone: false, sending: 0 };
-        PeerActivity { members: Mutex::default(), leader: Mutex::new(leader), ended: Notify::new() }
+        let leader = Leader {
+            heard: Instant::now(),
+            hung_up: None,
+            gone: false,
+            sending: 0,
+            has_sent: false,
+            lacks_majority: false,
+            uncallable: None,
+        };
+        PeerActivity {
+            members: Mutex::default(),
+            leader: Mutex::new(leader),
+            ended: Notify::new(),
+            lacks_majority: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+        }
     }
 
     /// A message came from a member.
@@ -120,10 +150,66 @@ impl PeerActivity {
         Some(lock(&self.members).get(&id)?.heard?.elapsed())
     }
 
-    /// A message came from the leader, which this member follows.
-    pub(crate) fn led(&self) {
+    /// A message came from leader `id`, which this member follows. Returns whether this member cannot call that leader.
+    pub(crate) fn led(&self, id: u64, lacks_majority: bool) -> bool {
         let mut leader = lock(&self.leader);
-        (leader.heard, leader.gone) = (Instant::now(), false);
+        leader.heard = Instant::now();
+        leader.gone = false;
+        leader.has_sent = true;
+        leader.lacks_majority = lacks_majority;
+        leader.uncallable = leader.uncallable.filter(|uncallable| *uncallable == id);
+        leader.uncallable.is_some()
+    }
+
+    /// Whether a leader has reached this member since its start.
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        lock(&self.leader).has_sent
+    }
+
+    /// Whether leader `id` sent a message within this time, has a majority, and can be called.
+    pub(crate) fn has_useful_leader(&self, id: u64, within: Duration) -> bool {
+        let is_led = self.is_led(within);
+        let leader = lock(&self.leader);
+        is_led && !leader.lacks_majority && leader.uncallable != Some(id)
+    }
+
+    pub(crate) fn set_uncallable_leader(&self, id: Option<u64>) {
+        lock(&self.leader).uncallable = id;
+    }
+
+    /// Records whether a follower has reported that it cannot call this node.
+    pub(crate) fn set_cannot_call_back(&self, id: u64, cannot_call_back: bool) {
+        lock(&self.members).entry(id).or_default().cannot_call_back = cannot_call_back;
+    }
+
+    /// The members that have answered within this time, and those of them that cannot call this node.
+    pub(crate) fn followers(&self, within: Duration) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let members = lock(&self.members);
+        let answering = members.iter().filter(|(_, member)| member.answered.is_some_and(|at| at.elapsed() < within));
+        let unable_to_call = answering.clone().filter(|(_, member)| member.cannot_call_back);
+        (answering.map(|(id, _)| *id).collect(), unable_to_call.map(|(id, _)| *id).collect())
+    }
+
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.lacks_majority.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the value has changed.
+    pub(crate) fn set_lacks_majority(&self, lacks: bool) -> bool {
+        self.lacks_majority.swap(lacks, Ordering::AcqRel) != lacks
+    }
+
+    pub(crate) fn set_handing_over(&self, is_handing_over: bool) {
+        self.is_handing_over.store(is_handing_over, Ordering::Release);
+    }
+
+    /// The reason why this leader adds nothing to its log. An entry that cannot be committed now might be at any later
+    /// time, long after its proposer has given up.
+    pub(crate) fn reason_to_refuse_commands(&self) -> Option<&'static str> {
+        if self.lacks_majority() {
+            return Some("no majority answers the leader");
+        }
+        self.is_handing_over.load(Ordering::Acquire).then_some("the leader hands over to another node")
     }
 
     /// The connection from leader `id` has closed.
@@ -212,7 +298,15 @@ mod tests {
     #[test]
     fn a_leader_that_sends_a_snapshot_counts_as_heard() {
         let (start, now) = (Instant::now(), Instant::now() + UNREACHABLE_AFTER);
-        let leader = |sending| Leader { heard: start, hung_up: None, gone: false, sending };
+        let leader = |sending| Leader {
+            heard: start,
+            hung_up: None,
+            gone: false,
+            sending,
+            has_sent: false,
+            lacks_majority: false,
+            uncallable: None,
+        };
         assert_eq!(leader(1).heard(now), now);
         assert_eq!(leader(0).heard(now), start);
         let contacts = PeerActivity::new();
@@ -230,7 +324,7 @@ mod tests {
         assert!(contacts.is_led(UNREACHABLE_AFTER), "a connection may end for other reasons");
         contacts.gone();
         assert!(!contacts.is_led(UNREACHABLE_AFTER));
-        contacts.led();
+        contacts.led(2, false);
         assert!(contacts.is_led(UNREACHABLE_AFTER));
     }
 }

@@ -138,8 +138,10 @@ impl Peers {
         }
         if envelope.to_incarnation != 0 && envelope.to_incarnation != self.me.incarnation {
             return Err(Status::failed_precondition(format!(
-                "node {} has another directory than the one that node {} has recorded",
-                self.me.node_id, envelope.from
+                "node {me} has another directory than the one that node {from} has recorded: if node {me} has begun a new \
+                 cluster, the machine of node {from} joins it with an empty directory and a new node id",
+                me = self.me.node_id,
+                from = envelope.from
             )));
         }
         self.learn(envelope.from, envelope.from_incarnation).await.map_err(Status::failed_precondition)?;

@@ -16,7 +16,8 @@ use super::proto::propose_reply::Outcome;
 use super::proto::raft_client::RaftClient;
 use super::proto::{
     HelloReply, HelloRequest, JoinRequest, LogId as ProtoLogId, MembershipReply, Message, PreVoteRequest, ProposeReply,
-    ProposeRequest, ReadIndexRequest, RemoveRequest, pre_vote_reply, read_index_reply,
+    ProposeRequest, ReadIndexRequest, RemoveRequest, SetAddressRequest, TakeOverRequest, membership_reply,
+    pre_vote_reply, read_index_reply,
 };
 use super::tls::failure;
 use crate::config::TlsConfig;
@@ -177,7 +178,7 @@ impl Remote {
     /// Sends a request to the application of member `id`.
     pub(crate) async fn ask(&self, id: u64, addr: &str, question: Bytes, within: Duration) -> Result<Bytes, String> {
         let mut client = self.peers.client(addr).map_err(|e| e.to_string())?;
-        let request = Message { envelope: self.peers.envelope(id), body: question };
+        let request = Message { envelope: self.peers.envelope(id), body: question, ..Message::default() };
         let answer = client.ask(timed(request, within)).await.map_err(|s| failure(&s))?.into_inner();
         self.peers.check_reply(answer.envelope.as_ref(), id)?;
         Ok(answer.body)
@@ -215,6 +216,37 @@ impl Remote {
     ) -> Result<MembershipReply, String> {
         let mut client = self.peers.client(addr).map_err(|e| e.to_string())?;
         Ok(client.join(timed(request, within)).await.map_err(|s| failure(&s))?.into_inner())
+    }
+
+    /// Requests from member `id` at `addr` that the membership records this node at `own`.
+    pub(crate) async fn set_address(
+        &self,
+        id: u64,
+        addr: &str,
+        own: &str,
+        within: Duration,
+    ) -> Result<Option<membership_reply::Outcome>, String> {
+        let mut client = self.peers.client(addr).map_err(|e| e.to_string())?;
+        let request =
+            SetAddressRequest { envelope: self.peers.envelope(id), addr: own.to_owned(), within_ms: millis(within) };
+        Ok(client.set_address(timed(request, within)).await.map_err(|s| failure(&s))?.into_inner().outcome)
+    }
+
+    /// Whether node `id` answers at an address, with the directory that is recorded for it.
+    pub(crate) async fn answers_at(&self, id: u64, addr: &str, within: Duration) -> bool {
+        let Ok(mut client) = self.peers.client(addr) else { return false };
+        let Ok(reply) = client.hello(timed(HelloRequest { envelope: None }, within)).await else { return false };
+        reply.get_ref().id == id && reply.get_ref().incarnation == self.peers.incarnation_of(id)
+    }
+
+    /// Requests from voter `id` that it becomes the leader.
+    pub(crate) async fn take_over(&self, id: u64, addr: &str, within: Duration) -> Result<(), String> {
+        let mut client = self.peers.client(addr).map_err(|e| e.to_string())?;
+        let request = TakeOverRequest { envelope: self.peers.envelope(id), within_ms: millis(within) };
+        client.take_over(timed(request, within)).await.map(drop).map_err(|status| match status.code() {
+            Code::Unimplemented => "it runs an earlier release".to_owned(),
+            _ => failure(&status),
+        })
     }
 
     /// Requests the removal of member `id` from the leader `leader`.

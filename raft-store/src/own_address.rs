@@ -1,0 +1,58 @@
+//! A member that has moved to another address reports it to the leader.
+
+use std::time::Duration;
+
+use openraft::ServerState;
+use tokio::time::sleep;
+
+use crate::members::Members;
+use crate::retry_backoff::RetryBackoff;
+use crate::transport::proto::membership_reply::Outcome;
+use crate::transport::{Remote, address_for_peer, is_unspecified};
+use crate::types::Raft;
+
+/// Time for the leader's calls to arrive after a start, and the pause between attempts.
+const PAUSE: Duration = Duration::from_secs(2);
+/// Time that the leader has to try both addresses and to change the membership.
+const CHANGE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Returns once the membership has an address at which this node is reached. `advertise` is the configured one.
+pub(crate) async fn keep_reachable(raft: Raft, remote: Remote, members: Members, advertise: &str) {
+    let me = remote.peers.me().node_id;
+    let mut attempts = RetryBackoff::begin();
+    for attempt in 0_usize.. {
+        sleep(PAUSE).await;
+        let seen = raft.server_metrics().borrow().clone();
+        let Some(recorded) = seen.membership_config.membership().get_node(&me) else { continue };
+        if recorded.addr == advertise || remote.peers.contacts().has_heard_leader() {
+            return;
+        }
+        let others: Vec<_> = seen.membership_config.nodes().filter(|(id, _)| **id != me).collect();
+        let (addr, outcome) = if seen.state == ServerState::Leader {
+            // Behind a NAT, only the other members can tell whether the recorded address works.
+            if is_unspecified(advertise) {
+                continue;
+            }
+            (advertise.to_owned(), Ok(members.set_address(me, advertise, CHANGE_WITHIN).await.outcome))
+        } else {
+            let Some((id, other)) = others.get(attempt % others.len().max(1)) else { continue };
+            let addr = address_for_peer(&other.addr, advertise).await.unwrap_or_else(|_| recorded.addr.clone());
+            if addr == recorded.addr {
+                continue;
+            }
+            let mut reply = remote.set_address(**id, &other.addr, &addr, CHANGE_WITHIN).await;
+            if let Ok(Some(Outcome::Ask(leader))) = &reply {
+                reply = remote.set_address(leader.id, &leader.addr, &addr, CHANGE_WITHIN).await;
+            }
+            (addr, reply)
+        };
+        let why = match outcome {
+            Ok(Some(Outcome::Changed(_))) => return,
+            Ok(Some(Outcome::Refused(why) | Outcome::Retry(why))) | Err(why) => why,
+            Ok(Some(Outcome::Ask(_)) | None) => "the leader has changed".to_owned(),
+        };
+        if attempts.should_log(&addr, &why) {
+            tracing::warn!(why, "this node is at {addr}, and the cluster still calls it at {}", recorded.addr);
+        }
+    }
+}

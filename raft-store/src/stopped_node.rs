@@ -1,0 +1,138 @@
+//! The directory of a node that does not run: a backup of it, and a new cluster from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft::{CommittedLeaderId, EntryPayload, Membership};
+
+use crate::app::Application;
+use crate::engine::{Engine, EngineError, Op, SledEngine};
+use crate::error::{OpenStep, StoreError};
+use crate::format::{
+    self, FORMAT_WITHOUT_JOURNAL, Identity, KEY_COMMITTED, KEY_IDENTITY, KEY_MEMBER, KEY_VOTE, log_end, log_key,
+    peer_key,
+};
+use crate::levels::Levels;
+use crate::open::{self, Opened};
+use crate::state::{self, StateMachine, restore_failed};
+use crate::status::Member;
+use crate::transport::check_addr;
+use crate::types::{Entry, LogId, Vote};
+
+/// The recorded incarnation of a node that may never take part again. Real ones are odd.
+const RETIRED: u64 = 2;
+
+/// A locked directory. Its state includes the whole log: entries that this node did not see committed may have been
+/// acknowledged by the others.
+pub struct StoppedNode {
+    dir: PathBuf,
+    engine: Arc<dyn Engine>,
+    opened: Opened,
+    /// The log entries that the snapshot does not cover.
+    entries: Vec<Entry>,
+}
+
+impl StoppedNode {
+    /// Reads and checks a directory, and writes nothing.
+    ///
+    /// # Errors
+    /// [`StoreError`]; [`StoreError::InUse`] while the node runs.
+    pub fn open(dir: &Path) -> Result<StoppedNode, StoreError> {
+        let empty = || StoreError::Empty { dir: dir.to_owned() };
+        if SledEngine::is_absent(dir) {
+            return Err(empty());
+        }
+        let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(dir)?);
+        let opened = open::read(&engine, dir)?.ok_or_else(empty)?;
+        let covered = opened.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
+        let entries = entries_after(&*engine, covered).map_err(|e| StoreError::of_engine(e, OpenStep::Read, dir))?;
+        let node = StoppedNode { dir: dir.to_owned(), engine, opened, entries };
+        if node.membership().is_none() {
+            return Err(StoreError::NeverStarted { dir: node.dir });
+        }
+        Ok(node)
+    }
+
+    /// The node's id.
+    pub fn id(&self) -> u64 {
+        self.opened.identity.node_id
+    }
+
+    /// The voters of the node's last membership, by id.
+    pub fn voters(&self) -> BTreeMap<u64, Member> {
+        let Some(membership) = self.membership() else { return BTreeMap::new() };
+        membership.voter_ids().filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect()
+    }
+
+    fn membership(&self) -> Option<&Membership<u64, Member>> {
+        let in_log = self.entries.iter().rev().find_map(|entry| match &entry.payload {
+            EntryPayload::Membership(membership) => Some(membership),
+            _ => None,
+        });
+        in_log.or_else(|| Some(self.opened.snapshot.as_ref()?.0.last_membership.membership()))
+    }
+
+    /// The state in the format of [`Store::backup`](crate::Store::backup). `initial` is that of
+    /// [`Store::open`](crate::Store::open).
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if this program cannot read the snapshot or the log.
+    pub fn backup<A: Application>(&self, initial: A) -> Result<Vec<u8>, StoreError> {
+        let snapshot = self.opened.snapshot.clone();
+        let machine = StateMachine::new(self.engine.clone(), None, initial, snapshot, Levels::of::<A>(None));
+        let (_, shared) = machine.map_err(|e| restore_failed(&self.dir, &e))?;
+        let applied = state::apply_to(&*shared, self.entries.clone());
+        applied.map_err(|e| StoreError::Corrupt { dir: self.dir.clone(), what: e.to_string() })?;
+        state::backup_of(&*shared).map_err(|e| StoreError::of_engine(e, OpenStep::Read, &self.dir))
+    }
+
+    /// Makes the node the only member of a new cluster, at `addr`, in one atomic write. The node gets a new
+    /// [incarnation](crate#incarnations), and the ids of the other members are retired, so no message passes between the
+    /// two clusters.
+    ///
+    /// # Errors
+    /// [`StoreError`]; the directory is as before.
+    pub fn force_new_cluster(self, addr: &str) -> Result<(), StoreError> {
+        check_addr(addr, true)?;
+        let written = self.new_cluster(addr).and_then(|batch| self.engine.write(batch));
+        written.and_then(|()| self.engine.sync()).map_err(|e| StoreError::of_engine(e, OpenStep::Write, &self.dir))
+    }
+
+    fn new_cluster(&self, addr: &str) -> Result<Vec<Op>, EngineError> {
+        let id = self.id();
+        let identity = Identity { node_id: id, incarnation: rand::random::<u64>() | 1 };
+        let covered = self.opened.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
+        let last = self.entries.last().map(|entry| entry.log_id).or(covered).unwrap_or_default();
+        let term = self.opened.bounds.vote.unwrap_or_default().leader_id.term.max(last.leader_id.term) + 1;
+        let log_id = LogId::new(CommittedLeaderId::new(term, id), last.index + 1);
+        let member = Member { addr: addr.to_owned(), incarnation: identity.incarnation };
+        let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]));
+        let mut batch = vec![
+            Op::Put(KEY_IDENTITY.to_vec(), format::encode_identity(identity, FORMAT_WITHOUT_JOURNAL)?),
+            put(KEY_VOTE, &Vote::new(term, id))?,
+            put(KEY_COMMITTED, &Some(log_id))?,
+            put(KEY_MEMBER, &log_id)?,
+            put(&log_key(log_id.index), &Entry { log_id, payload: EntryPayload::Membership(alone) })?,
+        ];
+        if self.entries.is_empty() {
+            // The log may end before the snapshot, and must have no gap before the new entry.
+            batch.push(put(format::KEY_PURGED, &last)?);
+        }
+        let members = self.membership().into_iter().flat_map(|membership| membership.nodes().map(|(id, _)| *id));
+        for other in members.chain(self.opened.peers.iter().map(|(id, _)| *id)).filter(|other| *other != id) {
+            batch.push(put(&peer_key(other), &RETIRED)?);
+        }
+        Ok(batch)
+    }
+}
+
+fn put<T: serde::Serialize>(key: &[u8], value: &T) -> Result<Op, EngineError> {
+    Ok(Op::Put(key.to_vec(), format::encode(key, value)?))
+}
+
+/// The entries of the log that follow a snapshot.
+fn entries_after(engine: &dyn Engine, covered: Option<LogId>) -> Result<Vec<Entry>, EngineError> {
+    let records = engine.scan(&log_key(covered.map_or(0, |id| id.index + 1)), &log_end(), usize::MAX)?;
+    records.iter().map(|(key, record)| format::decode(key, record)).collect()
+}
