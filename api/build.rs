@@ -3,7 +3,15 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 5] = ["clear_penalty", "drain_gateway", "get_announcements", "get_clock", "get_next_hops"];
+const LATER_METHODS: [&str; 7] = [
+    "clear_penalty",
+    "drain_gateway",
+    "get_announcements",
+    "get_clock",
+    "get_disk",
+    "get_next_hops",
+    "hand_over_leadership",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =

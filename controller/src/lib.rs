@@ -22,6 +22,9 @@
 //! | [`site`] | the ports, links and routes of a site, and the rates of its meters |
 //! | [`certificates`] | checks of certificates and keys when they are loaded |
 //! | `replicated` | the adapter between the model and the replicated log |
+//! | `known_state` | the replica with this gateway's provisional registrations |
+//! | `local_drain` | a drain of this gateway that waits for a quorum |
+//! | `disk` | free space and failures of the data directory |
 //! | `messages` | conversions that several gRPC calls share |
 //! | `random` | random numbers of the operating system |
 //! | `switch` | the P4Runtime client |
@@ -39,6 +42,9 @@ pub mod api;
 mod calls;
 pub mod certificates;
 mod compat;
+mod disk;
+mod known_state;
+mod local_drain;
 mod messages;
 mod random;
 mod replicated;

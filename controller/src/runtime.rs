@@ -11,6 +11,7 @@
 mod credentials;
 mod own_certificates;
 mod preflight;
+mod recovery;
 mod renewal;
 mod shutdown;
 
@@ -40,6 +41,8 @@ use crate::api::{self, DmuxService, metrics};
 use crate::calls::PeerServices;
 use crate::certificates::{self, CertificateError, Endings};
 use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig, RoutingConfig};
+use crate::disk::DiskWatch;
+use crate::local_drain::LocalDrain;
 use crate::random::random_bytes;
 use crate::registration::AuthorityError;
 use crate::speaker;
@@ -47,6 +50,7 @@ use crate::switch::links::{self, ActorSwitch};
 use crate::switch::session::SwitchTask;
 
 pub use self::preflight::{check, preflight_check};
+pub use self::recovery::{RecoveryError, backup_of_directory, force_new_cluster, restore};
 pub use crate::actor::clock::WallClock;
 pub use crate::actor::inspection::ActorView;
 pub use crate::actor::simulated::{Parts, SimulatedController, SwitchInputs};
@@ -114,7 +118,7 @@ pub enum ControllerError {
 #[derive(Debug, PartialEq, Eq)]
 enum AfterStop {
     End,
-    /// This controller has taken over the gateway of a lost one, and restarts with that gateway's id.
+    /// This controller has taken over the gateway of a lost one, or its data directory can be written again.
     StartAgain,
 }
 
@@ -153,7 +157,7 @@ impl Controller {
             None => None,
         };
         let store = StoreBuilder::new(store_config(&config, start)?).max_voters(Some(MAX_VOTERS));
-        let store = store.open(Replicated::default()).await?;
+        let store = store.read_if_unwritable().open(Replicated::default()).await?;
         let config = match inherited_gateway(&config, &store) {
             Some(gateway) => {
                 tracing::warn!(
@@ -167,6 +171,7 @@ impl Controller {
             None => config,
         };
 
+        let local_drain = LocalDrain::open(&config.data);
         let (epoch_tx, epoch) = watch::channel(None);
         let (outbid_tx, outbid) = watch::channel(0);
         let (session_tx, session) = watch::channel::<Option<Session>>(None);
@@ -232,6 +237,7 @@ impl Controller {
             clock_unit,
             offered: offered.clone(),
             routing: routing.clone(),
+            local_drain: local_drain.subscribe(),
         };
         let actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
         let renewal = renewal::Renewal {
@@ -256,6 +262,8 @@ impl Controller {
             client_seen,
             epoch,
             snapshot: actor.snapshot(),
+            state: actor.known_state(),
+            local_drain: local_drain.clone(),
             inputs: inputs.clone(),
             door,
             probes,
@@ -298,7 +306,10 @@ impl Controller {
         };
         tasks.spawn(named("leases' task", leases));
         tasks.spawn(named("renewals' task", renewing));
-        let claimed = gateway_claim::claim_gateway(config.clone(), store.clone(), epoch_tx, outbid, wall);
+        tasks
+            .spawn(named("drain's task", local_drain.record(store.clone(), config.gateway_id(), wall.clone(), within)));
+        let replaces = if let Start::Join { replaces, .. } = started_by { replaces } else { None };
+        let claimed = gateway_claim::claim_gateway(config.clone(), replaces, store.clone(), epoch_tx, outbid, wall);
         // Not in `tasks`, because the end of any of those stops the controller, and the claim's task may end without a
         // fault.
         tokio::spawn(claimed);
@@ -318,7 +329,8 @@ impl Controller {
     /// Runs until `shutdown` completes or a task ends unexpectedly.
     pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), ControllerError> {
         tokio::pin!(shutdown);
-        while self.serve(&mut shutdown).await? == AfterStop::StartAgain {
+        let mut disk = DiskWatch::new(self.config.data.clone());
+        while self.serve(&mut shutdown, &mut disk).await? == AfterStop::StartAgain {
             let mut file = ConfigFile::from(ControllerConfig::clone(&self.config));
             file.routing = self.routing.clone();
             self = Self::start(file, self.started_by.clone()).await?;
@@ -326,7 +338,11 @@ impl Controller {
         Ok(())
     }
 
-    async fn serve(&mut self, mut shutdown: impl Future<Output = ()> + Unpin) -> Result<AfterStop, ControllerError> {
+    async fn serve(
+        &mut self,
+        mut shutdown: impl Future<Output = ()> + Unpin,
+        disk: &mut DiskWatch,
+    ) -> Result<AfterStop, ControllerError> {
         let mut watchdog = tokio::time::interval(Duration::from_millis(250));
         let outcome = loop {
             tokio::select! {
@@ -343,8 +359,16 @@ impl Controller {
                     break Err(ControllerError::Ended(name));
                 }
                 _ = watchdog.tick() => {
-                    if let Some(error) = self.store.failure() {
-                        break Err(error.into());
+                    disk.check_space();
+                    match self.store.failure() {
+                        // The gateway goes on with its copy of the state, if it has one.
+                        Some(error @ StoreError::Io { .. }) if *self.store.changed().borrow() > 0 => {
+                            if disk.may_restart(&error).await {
+                                break Ok(AfterStop::StartAgain);
+                            }
+                        }
+                        Some(error) => break Err(error.into()),
+                        None => {}
                     }
                     if inherited_gateway(&self.config, &self.store).is_some() {
                         break Ok(AfterStop::StartAgain);
@@ -358,16 +382,7 @@ impl Controller {
     }
 }
 
-/// Creates the data directory of the first controller of a new cluster, with a backup's state. Returns the address for
-/// members that join.
-pub fn restore(config: &ControllerConfig, backup: &[u8]) -> Result<String, ControllerError> {
-    let address = config.cluster.members.get(&config.node.to_string()).cloned();
-    let address = address.unwrap_or_else(|| config.cluster.listen.to_string());
-    Store::<Replicated>::restore(&config.data, config.node, &address, backup)?;
-    Ok(address)
-}
-
-/// The gateway that this node has inherited by its address, if the file has another id.
+/// The gateway that this node has inherited, if the file has another id.
 fn inherited_gateway(config: &ControllerConfig, store: &Store<Replicated>) -> Option<GatewayId> {
     let (own, address) = (config.gateway_id(), config.gateway.address);
     store.read(|r| gateway_to_inherit(r, own, address, config.node, |_| true).map(|gateway| gateway.id))

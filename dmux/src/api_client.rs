@@ -19,6 +19,7 @@ use dmux_api::v1::metanet_service_client::MetanetServiceClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::registry_client::RegistryClient;
 use dmux_api::{DRY_RUN_PACKAGE, PACKAGE, TRIED_KEY};
+use dmux_controller::api::{NO_QUORUM_KEY, OUTCOME_UNKNOWN, is_change};
 use dmux_controller::certificates::{Expiry, Operator, Pem, check_pair};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -44,6 +45,8 @@ const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
 const MAX_MESSAGE: usize = 256 << 20;
+
+const NO_QUORUM: &str = "no quorum: the controller answers from its own copy of the state, and changes wait; `dmux get nodes` shows which nodes are missing";
 
 /// Output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -110,8 +113,29 @@ impl Service<Request<Body>> for Connection {
             // A call without a dry run gets the default path, which no service has, so that it changes nothing.
             *request.uri_mut() = dry_run_uri(request.uri()).unwrap_or_default();
         }
-        Box::pin(self.channel.call(request))
+        let path = request.uri().path();
+        let is_change = !self.is_dry_run && is_change(path);
+        // The list of nodes has its own warning, and a backup its own.
+        let reports_quorum = path.ends_with("/GetNodes") || path.ends_with("/Backup");
+        let response = self.channel.call(request);
+        Box::pin(async move {
+            match response.await {
+                Err(error) if is_change => Ok(unknown_outcome(error).into_http()),
+                Ok(response) if !reports_quorum && response.headers().contains_key(NO_QUORUM_KEY) => {
+                    static WARNED: Once = Once::new();
+                    WARNED.call_once(|| print_warning(NO_QUORUM));
+                    Ok(response)
+                }
+                other => other,
+            }
+        })
     }
+}
+
+/// The error of a change without an answer. The controller may have received it.
+fn unknown_outcome(error: tonic::transport::Error) -> tonic::Status {
+    let why = status_error(tonic::Status::from_error(Box::new(error)));
+    tonic::Status::unavailable(format!("{why}. {OUTCOME_UNKNOWN}"))
 }
 
 /// The path of a call's dry run.

@@ -5,20 +5,24 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use dmux_api::v1::BackupRequest;
-use dmux_controller::config::ControllerConfig;
+use dmux_controller::config::ConfigFile;
 use dmux_controller::runtime;
 
 use crate::api_client::{ApiArgs, status_error};
-use crate::output::print_line;
+use crate::output::{print_line, print_warning};
 
-/// Save the cluster's replicated state to a file while the controllers run.
+/// Save the cluster's replicated state to a file.
 ///
-/// The state consists of registrations, configuration, access links, metalinks and groups.
+/// The state consists of registrations, configuration, access links, metalinks and groups. A controller without a
+/// quorum gives its own copy, with a warning.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// Output file. An existing file is replaced atomically.
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Read the data directory of a stopped controller, in place of asking a running one.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -39,11 +43,14 @@ pub struct RestoreArgs {
 
 /// Runs `dmux backup`.
 pub async fn backup(args: BackupArgs) -> anyhow::Result<()> {
-    let mut parts = args.api.nodes().await?.backup(BackupRequest {}).await.map_err(status_error)?.into_inner();
-    let mut backup = Vec::new();
-    while let Some(part) = parts.message().await.map_err(status_error)? {
-        backup.extend(part.data);
-    }
+    let backup = match &args.data {
+        Some(dir) => {
+            let backup = runtime::backup_of_directory(dir)?;
+            print_warning(format_args!("this is the copy in {}, which may lack the latest changes", dir.display()));
+            backup
+        }
+        None => download(&args.api).await?,
+    };
     let name = args.file.display();
     let folder = args.file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let write = || -> std::io::Result<()> {
@@ -57,9 +64,21 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     print_line(format_args!("{name}: {} bytes", backup.len()))
 }
 
+async fn download(api: &ApiArgs) -> anyhow::Result<Vec<u8>> {
+    let mut parts = api.nodes().await?.backup(BackupRequest {}).await.map_err(status_error)?.into_inner();
+    let mut backup = Vec::new();
+    while let Some(part) = parts.message().await.map_err(status_error)? {
+        if !part.warning.is_empty() {
+            print_warning(&part.warning);
+        }
+        backup.extend(part.data);
+    }
+    Ok(backup)
+}
+
 /// Runs `dmux restore`.
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    let config = ControllerConfig::read(&args.config)?;
+    let config = ConfigFile::read(&args.config)?;
     anyhow::ensure!(
         config.members().is_ok_and(|members| members.contains_key(&config.node))
             || !config.cluster.listen.ip().is_unspecified(),

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use dmux_api::v1::{Announcement, DrainGatewayRequest, GetRequest, HandOverRequest, RemoveGatewayRequest};
+use dmux_api::v1::{
+    Announcement, DrainGatewayReply, DrainGatewayRequest, GetRequest, HandOverRequest, RemoveGatewayRequest,
+};
 
 use crate::api_client::{ApiArgs, ChangeArgs, status_error};
 use crate::output::{print_line, print_warning};
@@ -35,7 +37,8 @@ enum Command {
     /// Withdraw the gateway's anycast prefixes, so that clients use other gateways, for example before maintenance.
     ///
     /// The site's routers prefer other gateways at once, and the prefixes are withdrawn after some seconds. Routers and
-    /// endpoints keep their registrations. `dmux gateway undrain` ends it; a restart does not.
+    /// endpoints keep their registrations. `dmux gateway undrain` ends it; a restart does not. Without a
+    /// quorum, give this command to the gateway's own controller.
     Drain(DrainArgs),
     /// Announce the gateway's anycast prefixes again.
     Undrain(DrainArgs),
@@ -115,9 +118,20 @@ async fn set_draining(DrainArgs { gateway, api }: DrainArgs, draining: bool) -> 
     let mut client = api.connect().await?;
     let began = Instant::now();
     let request = DrainGatewayRequest { gateway, draining };
-    let changed = client.drain_gateway(request).await.map_err(status_error)?.into_inner().changed;
+    let DrainGatewayReply { changed, warning } =
+        client.drain_gateway(request).await.map_err(status_error)?.into_inner();
+    if !warning.is_empty() {
+        print_warning(warning);
+    }
+    let mut is_first_answer = true;
     loop {
         let answer = client.get_announcements(GetRequest::default()).await.map_err(status_error)?.into_inner();
+        if std::mem::take(&mut is_first_answer) && draining && is_last_announcing(&answer.announcements, gateway) {
+            print_warning(format_args!(
+                "no other gateway is known to announce the prefixes, so clients lose their service; \
+                 `dmux gateway undrain {gateway}` ends the drain"
+            ));
+        }
         let own = answer.announcements.iter().find(|announcement| announcement.gateway == gateway);
         if let Some(text) = own.and_then(|own| outcome(own, draining, changed, began.elapsed())) {
             return print_line(text);
@@ -126,13 +140,22 @@ async fn set_draining(DrainArgs { gateway, api }: DrainArgs, draining: bool) -> 
             answer.silent.iter().for_each(print_warning);
             let state = own.map_or("its controller does not answer", |own| &own.state);
             bail!(
-                "the cluster has recorded the change, but gateway {gateway} has not followed within {} s: {state}; \
+                "the change is accepted, but gateway {gateway} has not followed within {} s: {state}; \
                  `dmux get announcements` shows when it does",
                 FOLLOW_TIMEOUT.as_secs()
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether no other gateway serves one of this gateway's prefixes. One without `[announce]` may have a static route.
+fn is_last_announcing(all: &[Announcement], gateway: u32) -> bool {
+    let serves = |other: &&Announcement| {
+        other.gateway != gateway && !other.drained && ["announced", "not configured"].contains(&other.state.as_str())
+    };
+    let mut own = all.iter().filter(|own| own.gateway == gateway && !own.via.is_empty()).flat_map(|own| &own.prefixes);
+    own.any(|prefix| !all.iter().filter(serves).any(|other| other.prefixes.contains(prefix)))
 }
 
 /// The result of a command for a gateway with this announcement; `None` while the gateway has not followed.

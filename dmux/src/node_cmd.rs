@@ -1,12 +1,16 @@
 //! `dmux node`: membership of the controllers' Raft cluster.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
-use dmux_api::v1::{NodeName, SetVoteRequest};
+use dmux_api::v1::{HandOverLeadershipRequest, NodeName, SetVoteRequest};
+use dmux_controller::config::ConfigFile;
+use dmux_controller::runtime;
 
 use crate::api_client::{ApiArgs, status_error};
 use crate::output::print_line;
 
-/// Change the controllers' Raft cluster: which nodes vote, and which belong to it.
+/// Change the controllers' Raft cluster: which nodes vote, which leads, and which belong to it.
 ///
 /// `dmux get nodes` lists them.
 #[derive(Debug, Args)]
@@ -26,6 +30,23 @@ enum NodeCommand {
     /// remove`.
     #[command(alias = "delete")]
     Remove(Name),
+    /// Make another voter the leader, for example before maintenance of the leader's machine.
+    HandOver {
+        /// Id of the next leader [default: the voter with the longest log].
+        #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
+        to: Option<u64>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Make a stopped controller the only node of a new cluster, after a majority of the voters is lost for good.
+    ///
+    /// The new cluster has the state of this controller's data directory. The other nodes can never return to it: their
+    /// machines join with empty directories and new node ids.
+    ForceNewCluster {
+        /// Configuration file of the surviving controller.
+        #[arg(short, long, value_name = "FILE")]
+        config: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -40,6 +61,26 @@ struct Name {
 /// Runs `dmux node`.
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
+        NodeCommand::HandOver { to, api } => {
+            let request = HandOverLeadershipRequest { to: to.unwrap_or(0) };
+            let reply = api.nodes().await?.hand_over_leadership(request).await.map_err(status_error)?.into_inner();
+            match reply.from == reply.to {
+                true => print_line(format_args!("node {} is the leader already", reply.to)),
+                false => print_line(format_args!("node {} is the leader; before, node {}", reply.to, reply.from)),
+            }
+        }
+        NodeCommand::ForceNewCluster { config: file } => {
+            let config = ConfigFile::read(&file)?;
+            let (address, lost) = runtime::force_new_cluster(&config).await?;
+            print_line(format_args!("node {} is the only node of a new cluster", config.node))?;
+            print_line(format_args!("start it: dmux controller --config {}", file.display()))?;
+            lost.iter().try_for_each(|node| {
+                print_line(format_args!(
+                    "replace node {node}, with a new node id and an empty data directory: dmux controller --config … \
+                     --join {address} --replaces {node}"
+                ))
+            })
+        }
         NodeCommand::Promote(Name { id, api }) => {
             api.nodes().await?.set_vote(SetVoteRequest { id, votes: true }).await.map_err(status_error)?;
             print_line(format_args!("node {id} is a voter"))

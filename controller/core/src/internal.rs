@@ -3,6 +3,8 @@
 pub use crate::admission::Refused;
 pub use crate::model::format::{decode, encode};
 pub use crate::probing::stamps::ClockUnit;
+pub use crate::provisional::Provisional;
+pub use crate::router_checks::RouterChecks;
 pub use crate::site::next_hop_cells::{Reachability, own_cells, routes_by};
 
 pub mod census {

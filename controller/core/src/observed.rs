@@ -92,10 +92,14 @@ impl LocalState {
         }
     }
 
-    /// Whether packets may be sent to the router.
+    /// Whether the router is neither dead nor suppressed. Others get clients only as a destination's last resort.
     pub fn is_live(&self, registration: &Registration) -> bool {
-        let held_out = self.dampened.contains(&registration.key);
-        !held_out && self.dead.get(&registration.key).is_none_or(|&died_at| registration.sequence > died_at)
+        !self.dampened.contains(&registration.key) && !self.is_dead(registration)
+    }
+
+    /// Whether the router's keepalives have stopped here, or it answers no checks.
+    pub(crate) fn is_dead(&self, registration: &Registration) -> bool {
+        self.dead.get(&registration.key).is_some_and(|&died_at| registration.sequence <= died_at)
     }
 
     /// Whether the router is registered at a gateway that does not answer (*suspect*, not dead).

@@ -106,7 +106,7 @@ impl PrefixAnnouncement {
         let (gateway, node, applied) = (cx.gateway(), cx.config.node, self.applied);
         let (owns_gateway, is_drained, applied, prefixes) = cx.store.read(|r| {
             let prefixes = (applied != Some(r.applied())).then(|| served_prefixes(r, gateway));
-            (r.is_held_by(gateway, node), r.is_gateway_drained(gateway), r.applied(), prefixes)
+            (r.is_held_by(gateway, node), cx.is_drained(r, gateway), r.applied(), prefixes)
         });
         self.applied = Some(applied);
         let is_programmed = cx.reconciler.is_fully_programmed();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::clock::{Clock, SwitchClock};
 use super::event_bus::EventBus;
@@ -13,6 +13,7 @@ use super::inbox::Input;
 use crate::arp_icmp::Outgoing;
 use crate::config::ControllerConfig;
 use crate::events::{self, Choices};
+use crate::known_state::KnownState;
 use crate::model::{Command, Model, Reply};
 use crate::plan::{Delta, Planner, Reconciler};
 use crate::registration::ProposalFailed;
@@ -25,6 +26,10 @@ use crate::switch::session::PacketOutSink;
 pub(super) struct Context {
     pub config: Arc<ControllerConfig>,
     pub store: Store<Replicated>,
+    /// The replica with the provisional registrations: the input of the plan and of the registrar.
+    pub state: KnownState,
+    /// A drain or undrain of this gateway that the cluster has not recorded yet.
+    pub local_drain: watch::Receiver<Option<bool>>,
     pub clock: Clock,
     /// The planned entries and their inputs.
     pub planner: Planner,
@@ -33,6 +38,8 @@ pub(super) struct Context {
     /// The gateways that destinations and groups use may have changed, so [`GatewayProbing`](super::probing::GatewayProbing)
     /// selects again which ones to watch.
     pub watch_selection_dirty: bool,
+    /// The same for the routers that [`RouterChecking`](super::router_checks::RouterChecking) checks.
+    pub checked_routers_dirty: bool,
     /// Table sizes of the switch's program; empty if unknown.
     pub sizes: io::Sizes,
     /// The switch's clock, as read from the last packet-in of this session.
@@ -58,9 +65,21 @@ impl Context {
         self.store.read(|r| r.is_held_by(self.gateway(), self.config.node))
     }
 
+    /// Whether an operator drains a gateway.
+    pub fn is_drained(&self, model: &Model, gateway: GatewayId) -> bool {
+        let requested = self.local_drain.borrow().filter(|_| gateway == self.gateway());
+        requested.unwrap_or_else(|| model.is_gateway_drained(gateway))
+    }
+
+    /// The gateways and routers that destinations use may have changed.
+    pub fn selection_changed(&mut self) {
+        self.watch_selection_dirty = true;
+        self.checked_routers_dirty = true;
+    }
+
     /// Changes the plan, and passes the changed entries to the reconciler.
     pub fn replan(&mut self, change: impl FnOnce(&mut Planner, &Model) -> Delta) {
-        let delta = self.store.read(|r| change(&mut self.planner, r));
+        let delta = self.state.read(|r| change(&mut self.planner, r));
         self.reconciler.on_plan_change(&delta);
     }
 

@@ -1,6 +1,7 @@
 //! The claim of the gateway: registers it in the cluster and claims its switch, at the start and whenever another node has
 //! taken either.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +13,15 @@ use tokio::time::Instant;
 use super::clock::WallClock;
 use super::gateway_ownership::{Ownership, gateway_to_inherit, ownership};
 use crate::config::ControllerConfig;
-use crate::model::{Command, Gateway, Level, NodeId, Reply};
+use crate::model::{Command, Config, Gateway, Level, NodeId, Reply};
 use crate::random::random_u64;
 use crate::replicated::Replicated;
 
 /// Pause between two attempts while the cluster does not answer.
 const RETRY: Duration = Duration::from_millis(200);
-/// Attempts without a quorum after which a controller that owned its switch before continues under its old epoch.
-const MAX_ATTEMPTS_WITHOUT_QUORUM: u32 = 10;
+/// Time after the start at which a controller that owned its switch before continues under its old epoch. Far below the
+/// time for which routers keep the gateway's routes.
+const WAIT_FOR_QUORUM: Duration = Duration::from_secs(2);
 /// Delay before the error that another node owns the gateway is logged. A node that is being replaced leaves the
 /// cluster within that time.
 const OWNERSHIP_ERROR_DELAY: Duration = Duration::from_secs(1);
@@ -28,6 +30,8 @@ const OWNERSHIP_ERROR_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of epochs that a controller claims to get above those that its switch has accepted. A controller
 /// claims one epoch at each start, so this is above what it claims between a backup and its restoration.
 const MAX_SKIPPED: u64 = 100_000;
+/// Failed attempts between two log lines: about ten minutes.
+const REMIND_EVERY_ATTEMPTS: u32 = 120;
 /// Concurrent claims while a controller raises its epoch.
 const MAX_CONCURRENT_CLAIMS: u64 = 500;
 
@@ -46,10 +50,11 @@ impl From<String> for Failure {
 }
 
 /// Registers the gateway and publishes the epoch under which this controller owns its switch; `None` while another node
-/// owns the gateway. `outbid` is the later epoch because of which the switch refuses this one. Ends when all receivers
-/// of `epoch` are dropped.
+/// owns the gateway. `outbid` is the later epoch because of which the switch refuses this one. `replaces` is the lost node whose
+/// gateway this one takes over. Ends when all receivers of `epoch` are dropped.
 pub(crate) async fn claim_gateway(
     config: Arc<ControllerConfig>,
+    replaces: Option<NodeId>,
     store: Store<Replicated>,
     epoch: watch::Sender<Option<u64>>,
     outbid: watch::Receiver<u64>,
@@ -61,6 +66,7 @@ pub(crate) async fn claim_gateway(
         // got.
         claim: random_u64(),
         config,
+        replaces,
         store,
         wall,
     };
@@ -83,6 +89,7 @@ async fn later_epoch(outbid: &mut watch::Receiver<u64>, claimed: u64) -> u64 {
 }
 
 struct Claimant {
+    replaces: Option<NodeId>,
     config: Arc<ControllerConfig>,
     store: Store<Replicated>,
     wall: WallClock,
@@ -97,7 +104,10 @@ impl Claimant {
         // Whether this process has owned the gateway before: then the present owner took it from this controller.
         let mut held = false;
         loop {
-            let (index, mut claimed) = self.claim(epoch, held).await;
+            let (index, mut claimed) = tokio::select! {
+                claimed = self.claim(epoch, held) => claimed,
+                never = self.continue_without_quorum(epoch) => match never {},
+            };
             tracing::info!(epoch = claimed, gateway = self.config.gateway.id, "this controller owns its switch");
             epoch.send_replace(Some(claimed));
             held = true;
@@ -168,11 +178,8 @@ impl Claimant {
                 Err(_) if self.store.failure().is_some() => std::future::pending().await,
                 Err(Failure::Other(why)) => {
                     attempts = attempts.saturating_add(1);
-                    if attempts == 1 || attempts.is_multiple_of(25) {
+                    if attempts == 1 || attempts.is_multiple_of(REMIND_EVERY_ATTEMPTS) {
                         tracing::warn!(%why, attempts, "the cluster has not confirmed this gateway yet");
-                    }
-                    if attempts == MAX_ATTEMPTS_WITHOUT_QUORUM && epoch.borrow().is_none() {
-                        self.continue_without_quorum(epoch);
                     }
                     tokio::time::sleep(RETRY).await;
                 }
@@ -192,17 +199,19 @@ impl Claimant {
         }
     }
 
-    /// Continues under the last known epoch. This is safe without a quorum, because the switch refuses this controller
-    /// if another one has claimed a later epoch.
-    fn continue_without_quorum(&self, epoch: &watch::Sender<Option<u64>>) {
+    /// Continues under the last known epoch after a while. This is safe without a quorum, because the switch refuses this
+    /// controller if another one has claimed a later epoch.
+    async fn continue_without_quorum(&self, epoch: &watch::Sender<Option<u64>>) -> Infallible {
+        tokio::time::sleep(WAIT_FOR_QUORUM).await;
         let owner = self.store.read(|r| r.owner(self.config.gateway_id()).copied());
-        if let Some(owner) = owner.filter(|_| self.owns()) {
+        if let Some(owner) = owner.filter(|_| self.owns() && epoch.borrow().is_none()) {
             tracing::warn!(
                 epoch = owner.epoch,
                 "no quorum: this controller continues to control the switch under its last epoch"
             );
             epoch.send_replace(Some(owner.epoch));
         }
+        std::future::pending().await
     }
 
     /// Predicate that holds for nodes of the cluster, voters and learners.
@@ -219,7 +228,10 @@ impl Claimant {
     fn gateway_to_inherit(&self) -> Option<Gateway> {
         let (gateway, address, node) = (self.config.gateway_id(), self.config.gateway.address, self.config.node);
         let is_member = self.membership();
-        self.store.read(|r| gateway_to_inherit(r, gateway, address, node, is_member).cloned())
+        self.store.read(|r| {
+            let replaced = r.gateways().find(|known| Some(known.node) == self.replaces && r.gateway(gateway).is_none());
+            gateway_to_inherit(r, gateway, address, node, is_member).or(replaced).cloned()
+        })
     }
 
     fn claim_command(&self, claim: u64) -> Command {
@@ -253,6 +265,9 @@ impl Claimant {
             && let Some(Gateway { id, node: from, .. }) = self.gateway_to_inherit()
         {
             let (at, to) = (wall.unix_ms(), config.node);
+            if from != to && self.membership()(from) {
+                return Err(format!("node {from} has not left the cluster yet").into());
+            }
             if from != to {
                 self.propose(Command::HandOver { at, gateway: id, from, to }).await?;
             }
@@ -266,7 +281,7 @@ impl Claimant {
         let current = store.read(|r| r.config().clone());
         if current.version == 0 {
             self.propose(Command::PutConfig { at: wall.unix_ms(), config: wanted }).await?;
-        } else if (crate::model::Config { version: current.version, ..wanted }) != current {
+        } else if differs(wanted, &current) {
             tracing::warn!(
                 version = current.version,
                 "the [dmux] section of this controller's file differs from the cluster's configuration; the \
@@ -288,4 +303,11 @@ impl Claimant {
             (_, other) => Err(format!("the cluster answered a claim with {other:?}").into()),
         }
     }
+}
+
+/// Whether the `[dmux]` section of a file differs from the cluster's configuration, apart from what `dmux config set`
+/// may have changed since the first version.
+fn differs(file: Config, cluster: &Config) -> bool {
+    let protocols = if cluster.version > 1 { cluster.protocols.clone() } else { file.protocols.clone() };
+    Config { version: cluster.version, protocols, ..file } != *cluster
 }

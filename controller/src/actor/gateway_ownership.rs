@@ -78,9 +78,9 @@ pub(crate) fn ownership(
     }
 }
 
-/// The gateway that node `node` inherits by its address: the owner has left the cluster, and the file has the address
-/// with a gateway id that the cluster does not have. `dmux site new` writes such a file for a machine that replaces a
-/// lost one.
+/// The gateway of node `node` if its file has a gateway id that the cluster does not have: the one that the node owns
+/// already, or the one with the file's address if its owner has left the cluster. `dmux site new` writes such a file for
+/// a machine that replaces a lost one.
 pub(crate) fn gateway_to_inherit(
     model: &Model,
     gateway: GatewayId,
@@ -88,9 +88,11 @@ pub(crate) fn gateway_to_inherit(
     node: NodeId,
     is_member: impl Fn(NodeId) -> bool,
 ) -> Option<&Gateway> {
-    let at_address = model.gateways().find(|known| known.unicast == address && known.id != gateway)?;
-    let is_free = at_address.node == node || !is_member(at_address.node);
-    (is_free && model.gateway(gateway).is_none()).then_some(at_address)
+    if model.gateway(gateway).is_some() {
+        return None;
+    }
+    let owned = model.gateways().find(|known| known.node == node);
+    owned.or_else(|| model.gateways().find(|known| known.unicast == address && !is_member(known.node)))
 }
 
 #[cfg(test)]

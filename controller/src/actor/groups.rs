@@ -52,7 +52,7 @@ impl AnycastGroups {
                 let _ = reply.send(self.members.leave(group, member));
             }
             Membership::ListMembers(reply) => {
-                let _ = reply.send(cx.store.read(|r| self.list(r)));
+                let _ = reply.send(cx.state.read(|r| self.list(r)));
             }
             Membership::FlowClock(reply) => {
                 let _ = reply.send(cx.switch_clock.filter(|_| !self.members.groups().is_empty()));
@@ -68,7 +68,7 @@ impl AnycastGroups {
             }
             Membership::Sample(query, reply) => {
                 let members = self.sample(&query);
-                let others = cx.store.read(|r| cx.planner.nodes_elsewhere(r, query.group));
+                let others = cx.state.read(|r| cx.planner.nodes_elsewhere(r, query.group));
                 let _ = reply.send((members, others));
             }
             Membership::Serving(reply) => {
@@ -118,10 +118,10 @@ impl AnycastGroups {
         if !cx.sizes.is_empty() && !cx.sizes.contains_key(&GroupTable::TABLE_ID) {
             return Err(JoinError::NoGroupsHere);
         }
-        if cx.store.read(|r| r.group(group).is_none()) {
+        if cx.state.read(|r| r.group(group).is_none()) {
             return Err(JoinError::Refused(Refusal::NoSuchGroup));
         }
-        let (elsewhere, is_scope) = cx.store.read(|r| {
+        let (elsewhere, is_scope) = cx.state.read(|r| {
             let prefix = r.anycast_prefix(*group.address.ip()).filter(|prefix| !prefix.is_served_by(cx.gateway()));
             (prefix.map(|prefix| prefix.registration), r.is_scope(group))
         });
@@ -144,12 +144,12 @@ impl AnycastGroups {
         peers: &mut PeerExchange,
         now: Duration,
     ) -> Option<Duration> {
-        cx.store.read(|r| self.follow_settings(r));
+        cx.state.read(|r| self.follow_settings(r));
         let due = self.members.tick(registrar.listening_clock(now));
         let due = due.and_then(|end| registrar.when_listening(end));
         self.report_events(cx, now);
         if self.statistics.due().is_some_and(|due| due <= now) {
-            let members = cx.store.read(|r| self.list(r));
+            let members = cx.state.read(|r| self.list(r));
             self.statistics.update(now, &members, self.flows.as_deref());
         }
         let changes = self.members.changes_due(now);
@@ -236,7 +236,7 @@ impl AnycastGroups {
 fn flow_targets(cx: &Context) -> BTreeMap<GroupAddress, FlowTargets> {
     let local = cx.planner.local();
     let groups: BTreeSet<_> = local.members.keys().chain(local.elsewhere.keys()).copied().collect();
-    cx.store.read(|r| {
+    cx.state.read(|r| {
         let serving = groups.into_iter().map(|group| {
             let elsewhere = local.elsewhere.get(&group).into_iter().flat_map(BTreeMap::values);
             let elsewhere = elsewhere.map(|count| count.total());

@@ -15,7 +15,7 @@ use super::inspection::Inspection;
 use super::membership::Membership;
 use super::metanet_owners::{MetanetOwnerId, OwnerMessage};
 use crate::internal::statistics::GroupStatistics;
-use crate::model::{Endpoint, MetalinkId, Mli, NodeId, Reply};
+use crate::model::{Command, Endpoint, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
 use crate::probing::PeerView;
 use crate::provisioning::Violations;
 use crate::registration::{Authorities, ProposalFailed, Token};
@@ -37,7 +37,9 @@ pub(crate) enum Input {
     /// The ports without a link, sent when they change.
     PortsDown(PortsDown),
     /// Registration: the outcome of a proposal.
-    Proposed(Token, Result<Reply, ProposalFailed>),
+    Proposed(Token, Box<Command>, Result<Reply, ProposalFailed>),
+    /// Router checks: the gateway of these routers has a quorum, so it would have reported their failure.
+    Vouched(Vec<RegistrationKey>),
     /// Attachment: the outcome of an endpoint's proposal, with its log index.
     Claimed(attachment::Token, Result<(u64, Reply), ProposalFailed>),
     /// Attachment: the operator API requests the attached endpoints and the rate violations.
@@ -101,6 +103,8 @@ pub(crate) struct Snapshot {
     pub applied: u64,
     pub peers: Arc<BTreeMap<GatewayId, PeerView>>,
     pub tables: Vec<v1::TableUse>,
+    /// Number of provisional registrations.
+    pub provisional: usize,
     pub packet_ins: u64,
     pub packet_outs: u64,
     /// Number of attached endpoints.
@@ -129,6 +133,7 @@ impl Snapshot {
             applied: 0,
             peers: Arc::default(),
             tables: Vec::new(),
+            provisional: 0,
             packet_ins: 0,
             packet_outs: 0,
             attached: 0,

@@ -26,11 +26,13 @@ mod observations;
 mod peer_exchange;
 pub(crate) mod probes;
 mod probing;
+mod provisional;
 mod provisioning;
 mod punts;
 mod reconciliation;
 mod registration;
 pub(crate) mod renewals;
+mod router_checks;
 pub(crate) mod simulated;
 mod status;
 
@@ -63,6 +65,7 @@ use self::punts::PuntReplies;
 use self::reconciliation::Reconciliation;
 use self::registration::RouterRegistration;
 use self::renewals::LeaseRenewals;
+use self::router_checks::RouterChecking;
 use self::status::StatusPublisher;
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
@@ -70,6 +73,7 @@ use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::explain::all_not_programmed;
 use crate::internal::ClockUnit;
+use crate::known_state::KnownState;
 use crate::plan::{Planner, Reconciler, ReconcilerOptions};
 use crate::random::random_u64;
 use crate::registration::{Authorities, LISTEN_EVERY, Now};
@@ -109,6 +113,8 @@ pub(crate) struct ActorChannels {
     /// gRPC services offered to peer controllers.
     pub offered: PeerServices,
     pub routing: RoutingConfig,
+    /// A drain or undrain of this gateway that the cluster has not recorded yet.
+    pub local_drain: watch::Receiver<Option<bool>>,
 }
 
 pub(crate) struct Actor {
@@ -117,6 +123,7 @@ pub(crate) struct Actor {
     clock_unit: ClockUnit,
     registration: RouterRegistration,
     probing: GatewayProbing,
+    router_checks: RouterChecking,
     observations: Observations,
     mac_learning: MacLearning,
     next_hops: NextHops,
@@ -139,7 +146,7 @@ impl Actor {
         channels: ActorChannels,
     ) -> Self {
         let ActorChannels { actions, inputs, frames, session, wall, hub, probes, renewals, .. } = channels;
-        let ActorChannels { sizes, choices, group_numbers, clock_unit, offered, routing, .. } = channels;
+        let ActorChannels { sizes, choices, group_numbers, clock_unit, offered, routing, local_drain, .. } = channels;
         let gateway = config.gateway_id();
         let options = ReconcilerOptions {
             audit_every: Duration::from_secs(config.timers.audit_s),
@@ -159,6 +166,7 @@ impl Actor {
             clock_unit,
             registration: RouterRegistration::new(admission.clone()),
             probing: GatewayProbing::new(gateway, config.timers.probes()),
+            router_checks: RouterChecking::default(),
             observations: Observations::default(),
             mac_learning: MacLearning::new(&config.site),
             next_hops: NextHops::new(&config, &routing.next_hop_addresses),
@@ -172,11 +180,14 @@ impl Actor {
             status: StatusPublisher::new(reconciler.status()),
             cx: Context {
                 config,
+                state: KnownState::new(store.clone()),
                 store,
+                local_drain,
                 clock,
                 planner,
                 reconciler,
                 watch_selection_dirty: true,
+                checked_routers_dirty: true,
                 sizes,
                 switch_clock: None,
                 frames,
@@ -192,6 +203,11 @@ impl Actor {
         self.status.subscribe()
     }
 
+    /// The state from which this gateway serves, for the operator API.
+    pub(crate) fn known_state(&self) -> KnownState {
+        self.cx.state.clone()
+    }
+
     /// Receivers of the prefixes for the neighbours, and of the state for the operator API.
     pub(crate) fn announcement(&self) -> (watch::Receiver<Announcement>, watch::Receiver<AnnouncementStatus>) {
         (self.announcement.announcement(), self.announcement.status())
@@ -200,6 +216,7 @@ impl Actor {
     /// Runs until all senders of inputs are dropped.
     pub(crate) async fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
         let mut changed = self.cx.store.changed();
+        let mut local_drain = self.cx.local_drain.clone();
         self.peers.register_handler(&self.cx);
         self.replicated_changed();
         loop {
@@ -223,6 +240,7 @@ impl Actor {
                     changed.mark_unchanged();
                     self.replicated_changed();
                 }
+                Ok(()) = local_drain.changed() => self.registration.follow_drains(&self.cx, self.cx.clock.mono()),
                 () = tokio::time::sleep_until(wake) => {}
             }
         }
@@ -230,10 +248,17 @@ impl Actor {
 
     /// Runs all state machines. Returns the earliest deadline.
     fn run_state_machines(&mut self) -> Duration {
+        let RouterRegistration { provisional, registrar, .. } = &mut self.registration;
+        let now = self.cx.clock.mono();
+        let (provisional_due, has_changed) = provisional.tick(&mut self.cx, registrar, now);
+        if has_changed {
+            self.known_state_changed();
+        }
         let Self { cx, registration, probing, observations, mac_learning, next_hops, attachment, .. } = self;
-        let Self { announcement, groups, peers, lending, reconciliation, status, .. } = self;
+        let Self { announcement, groups, peers, lending, reconciliation, router_checks, status, .. } = self;
         let now = cx.clock.now();
         let mut wake = Deadline(now.mono + LISTEN_EVERY);
+        wake.add(provisional_due);
 
         let is_owner = cx.owns_gateway();
         registration.report_reception(cx, now.mono, is_owner);
@@ -243,7 +268,9 @@ impl Actor {
             wake.add(probing.tick(cx, now.mono));
             registration.report_rtts(cx, now.mono);
             wake.add(next_hops.tick(cx, observations, now.mono));
-            wake.add(observations.tick(cx, &mut registration.registrar, probing, peers, now.mono));
+            wake.add(router_checks.tick(cx, &registration.registrar, now.mono));
+            let checks = &router_checks.checks;
+            wake.add(observations.tick(cx, &mut registration.registrar, probing, checks, peers, now.mono));
             wake.add(probing.select_watched(cx, now.mono));
             mac_learning.tick(cx);
             wake.add(attachment.tick(cx, now));
@@ -254,6 +281,7 @@ impl Actor {
             wake.add(reconciliation.tick(cx, now.mono));
         }
         wake.add(announcement.tick(cx, now.mono));
+        status.provisional = registration.provisional.len();
         status.groups = groups.statistics();
         status.publish(cx, attachment, &probing.prober, now.mono);
         wake.0
@@ -266,9 +294,10 @@ impl Actor {
         match input {
             Input::Switch(SwitchInput { generation, event }) => self.on_switch(now, generation, event),
             Input::PortsDown(PortsDown(ports)) => self.observations.ports_down = ports,
-            Input::Proposed(token, outcome) => {
-                self.registration.on_proposal(cx, &mut self.groups, now, token, outcome);
+            Input::Proposed(token, command, outcome) => {
+                self.registration.on_proposal(cx, &mut self.groups, now, (token, &command), outcome);
             }
+            Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.checks.vouch(key)),
             Input::RegistryCall(kind, reply) => self.registration.on_call(cx, &mut self.groups, now, &kind, reply),
             Input::Claimed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
             Input::Renewed(outcomes) => {
@@ -372,7 +401,9 @@ impl Actor {
         let cx = &mut self.cx;
         match packet {
             Packet::Control { from, to, message } => {
-                self.registration.on_message(cx, &mut self.groups, now, (from, to), message);
+                if !self.router_checks.on_message(from, message) {
+                    self.registration.on_message(cx, &mut self.groups, now, (from, to), message);
+                }
             }
             Packet::ProbeReply { from, probe, .. } if from == cx.config.gateway.address => {
                 self.announcement.on_test_frame(&probe);
@@ -399,13 +430,19 @@ impl Actor {
         }
     }
 
-    /// Plans the changes of the replicated state and passes them to all subsystems.
     fn replicated_changed(&mut self) {
+        self.registration.provisional.replicated_changed(&self.cx);
+        self.registration.follow_drains(&self.cx, self.cx.clock.mono());
+        self.known_state_changed();
+    }
+
+    /// Plans the changes of the state and passes them to all subsystems.
+    fn known_state_changed(&mut self) {
         let cx = &mut self.cx;
         let chosen = cx.choices_for_events();
         cx.replan(|planner, model| planner.update(model));
         cx.publish_choices(chosen);
-        cx.watch_selection_dirty = true;
+        cx.selection_changed();
         let now = cx.clock.now();
         self.probing.select_peers(cx, now.mono);
         self.peers.sync(cx, now.mono);

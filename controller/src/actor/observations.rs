@@ -4,12 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dmux_wire::GatewayId;
+
 use super::context::Context;
 use super::peer_exchange::PeerExchange;
 use super::probing::GatewayProbing;
 use crate::arp_icmp::PathMtus;
 use crate::events;
-use crate::model::{Model, RegistrationKey};
+use crate::internal::RouterChecks;
+use crate::model::{Model, Registration, RegistrationKey};
 use crate::registration::Registrar;
 use crate::selection::LocalState;
 use crate::site::ArpEntry;
@@ -36,6 +39,7 @@ impl Observations {
         cx: &mut Context,
         registrar: &mut Registrar,
         probing: &GatewayProbing,
+        checks: &RouterChecks,
         peers: &mut PeerExchange,
         now: Duration,
     ) -> Option<Duration> {
@@ -54,8 +58,9 @@ impl Observations {
         local.next_hops.clone_from(&self.next_hops);
         let unix_ms = cx.clock.unix_ms();
         let mut router_due = None;
-        let replanned = cx.store.read(|r| {
-            router_due = self.observe_routers(&mut local, registrar, r, now, unix_ms);
+        let replanned = cx.state.read(|r| {
+            router_due = self.observe_routers(&mut local, r, now, unix_ms);
+            local.dead = dead_routers(r, registrar, checks, local.gateway, unix_ms);
             (local != *cx.planner.local()).then(|| {
                 cx.hub.publish(events::observation_events(cx.planner.local(), &local));
                 let chosen = cx.hub.has_subscribers().then(|| events::choices(cx.planner.selection()));
@@ -64,7 +69,7 @@ impl Observations {
         });
         if let Some((delta, chosen)) = replanned {
             cx.reconciler.on_plan_change(&delta);
-            cx.watch_selection_dirty = true;
+            cx.selection_changed();
             peers.sync(cx, now);
             cx.publish_choices(chosen);
         }
@@ -91,7 +96,6 @@ impl Observations {
     fn observe_routers(
         &mut self,
         local: &mut LocalState,
-        registrar: &Registrar,
         model: &Model,
         now: Duration,
         unix_ms: u64,
@@ -100,14 +104,29 @@ impl Observations {
         let reuse_at = suppressed.first().map(|(_, reuse_at)| *reuse_at);
         let reuse = reuse_at.map(|at| now + Duration::from_millis(at.saturating_sub(unix_ms)));
         local.dampened = suppressed.into_iter().map(|(key, _)| key).collect();
-        let sequence = |key| model.registration(key).map(|r| r.registration.sequence);
-        local.dead = registrar.silent().iter().filter_map(|key| Some((*key, sequence(key)?))).collect();
         let learning_phase = Duration::from_millis(model.config().draining.learn_ms.into());
         let draining = model.draining().map(|drains| drains.registration.key);
         let (learned, next_learned) = self.draining.update(now, learning_phase, draining);
         local.learned = learned;
         reuse.into_iter().chain(next_learned).min()
     }
+}
+
+/// This gateway's silent routers, and other gateways' routers that answer no checks, each with its sequence number. A
+/// silent router that answers checks has moved to another gateway, and the cluster could not record that.
+fn dead_routers(
+    model: &Model,
+    registrar: &Registrar,
+    checks: &RouterChecks,
+    own: GatewayId,
+    unix_ms: u64,
+) -> BTreeMap<RegistrationKey, u64> {
+    let registration = |key: &RegistrationKey| model.registration(key).map(|known| &known.registration);
+    let has_moved =
+        |router: &Registration| checks.answering().contains(&router.key) && router.not_after > unix_ms / 1000;
+    let silent = registrar.silent().iter().filter_map(registration).filter(|router| !has_moved(router));
+    let unanswering = checks.failed().iter().filter_map(registration).filter(|router| router.gateway != own);
+    silent.chain(unanswering).map(|router| (router.key, router.sequence)).collect()
 }
 
 /// Draining routers, and when this controller learned that they drain.

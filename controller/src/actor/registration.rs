@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::context::Context;
 use super::groups::AnycastGroups;
 use super::inbox::Input;
+use super::provisional::ProvisionalRegistrations;
 use crate::events::ClusterEvent;
 use crate::internal::Refused;
 use crate::model::{Command, Reply};
@@ -23,6 +24,7 @@ const MAX_CALLS: usize = 1024;
 pub(super) struct RouterRegistration {
     /// Sessions and keepalives of routers.
     pub registrar: Registrar,
+    pub provisional: ProvisionalRegistrations,
     /// Pending calls of the `Registry` service.
     calls: BTreeMap<CallId, oneshot::Sender<Kind>>,
     last_call: u64,
@@ -30,7 +32,12 @@ pub(super) struct RouterRegistration {
 
 impl RouterRegistration {
     pub fn new(config: RegistrarConfig) -> Self {
-        Self { registrar: Registrar::new(config), calls: BTreeMap::new(), last_call: 0 }
+        Self {
+            registrar: Registrar::new(config),
+            provisional: ProvisionalRegistrations::default(),
+            calls: BTreeMap::new(),
+            last_call: 0,
+        }
     }
 
     /// Handles a control message that was sent by `from` to `to`.
@@ -42,7 +49,7 @@ impl RouterRegistration {
         (from, to): (SocketAddrV4, SocketAddrV4),
         message: &[u8],
     ) {
-        let effects = cx.store.read(|r| self.registrar.handle(now, &r.0, from, to, message));
+        let effects = cx.state.read(|r| self.registrar.handle(now, r, from, to, message));
         self.perform(cx, groups, effects);
     }
 
@@ -68,21 +75,43 @@ impl RouterRegistration {
         self.last_call += 1;
         let call = CallId(self.last_call);
         self.calls.insert(call, reply);
-        let effects = cx.store.read(|r| self.registrar.handle_call(now, &r.0, call, kind));
+        let effects = cx.state.read(|r| self.registrar.handle_call(now, r, call, kind));
         self.perform(cx, groups, effects);
     }
 
-    /// Handles the outcome of a proposal.
+    /// Handles the outcome of a proposal. A registration that the cluster has not taken becomes a provisional one.
     pub fn on_proposal(
         &mut self,
         cx: &mut Context,
         groups: &mut AnycastGroups,
         now: Now,
-        token: Token,
+        (token, command): (Token, &Command),
         outcome: Result<Reply, ProposalFailed>,
     ) {
+        let outcome = outcome.or_else(|failed| self.provisional.accept(cx, &mut self.registrar, command).ok_or(failed));
         let effects = self.registrar.committed(now, token, outcome);
         self.perform(cx, groups, effects);
+    }
+
+    /// Passes the drained gateways to the registrar.
+    pub fn follow_drains(&mut self, cx: &Context, now: Duration) {
+        let drained = cx.store.read(|r| r.gateways().map(|g| g.id).filter(|id| cx.is_drained(r, *id)).collect());
+        self.registrar.set_drained(now, &drained);
+    }
+
+    fn propose(&mut self, cx: &mut Context, groups: &mut AnycastGroups, token: Token, command: Command) {
+        if let Command::Expire { key, .. } | Command::ExpireExcused { key, .. } | Command::Deregister { key, .. } =
+            &command
+        {
+            self.provisional.withdraw(cx, key);
+        }
+        if cx.store.has_quorum() {
+            let proposed = Box::new(command.clone());
+            cx.propose(command, move |outcome| Input::Proposed(token, proposed, outcome.map(|(_, reply)| reply)));
+        } else {
+            let failed = ProposalFailed("this controller has no quorum".to_owned());
+            self.on_proposal(cx, groups, cx.clock.now(), (token, &command), Err(failed));
+        }
     }
 
     /// Reports whether routers' messages arrive, because their silence counts only then.
@@ -93,7 +122,7 @@ impl RouterRegistration {
 
     /// Handles timeouts. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, groups: &mut AnycastGroups, now: Now) -> Option<Duration> {
-        let (effects, due) = cx.store.read(|r| self.registrar.tick(now, &r.0));
+        let (effects, due) = cx.state.read(|r| self.registrar.tick(now, r));
         self.perform(cx, groups, effects);
         due
     }
@@ -122,9 +151,7 @@ impl RouterRegistration {
                         let _ = reply.send(*kind);
                     }
                 }
-                Effect::Propose { token, command } => {
-                    cx.propose(command, move |outcome| Input::Proposed(token, outcome.map(|(_, reply)| reply)))
-                }
+                Effect::Propose { token, command } => self.propose(cx, groups, token, command),
                 // The registrar keeps the set of silent routers; `Observations` compares it with what was planned.
                 Effect::Liveness { key, alive } => {
                     tracing::info!(router = %key.router, alive, "liveness");

@@ -23,7 +23,8 @@ use crate::attachment::{ApprovalRequestId, MAX_APPROVAL_REQUESTS, Verdict};
 use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::internal::ClockUnit;
-use crate::model::Destination;
+use crate::known_state::KnownState;
+use crate::model::{Destination, Model};
 use crate::registration::Authorities;
 use crate::replicated::Replicated;
 use crate::switch::session::{PacketOutSink, SwitchAction, SwitchInput};
@@ -46,6 +47,7 @@ pub struct Parts {
 pub struct SimulatedController {
     inputs: mpsc::Sender<Input>,
     epoch: watch::Receiver<Option<u64>>,
+    state: KnownState,
     _tasks: JoinSet<()>,
 }
 
@@ -75,21 +77,29 @@ impl SimulatedController {
             clock_unit: ClockUnit::Micros,
             offered: PeerServices::default(),
             routing: RoutingConfig::default(),
+            local_drain: watch::channel(None).1,
         };
         let actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
+        let state = actor.known_state();
         let mut tasks = JoinSet::new();
         tasks.spawn(actor.run(input_rx));
         tasks.spawn(renewing);
         tasks.spawn(leases::expire_leases(config.clone(), store.clone(), wall.clone()));
         // A simulated switch does not refuse epochs.
         let outbid = watch::channel(0).1;
-        tasks.spawn(gateway_claim::claim_gateway(config, store, epoch_tx, outbid, wall));
-        (Self { inputs, epoch, _tasks: tasks }, action_rx)
+        tasks.spawn(gateway_claim::claim_gateway(config, None, store, epoch_tx, outbid, wall));
+        (Self { inputs, epoch, state, _tasks: tasks }, action_rx)
     }
 
     /// The epoch under which this controller owns its switch; `None` until the cluster has granted one.
     pub fn epoch(&self) -> watch::Receiver<Option<u64>> {
         self.epoch.clone()
+    }
+
+    /// Reads the state from which the gateway serves: its replica, with the registrations that it has accepted without a
+    /// quorum.
+    pub fn read_known_state<T>(&self, read: impl FnOnce(&Model) -> T) -> T {
+        self.state.read(read)
     }
 
     /// Sender for the switch's events.

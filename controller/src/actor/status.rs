@@ -27,6 +27,8 @@ const PEERS_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct StatusPublisher {
     snapshot: watch::Sender<Snapshot>,
+    /// Number of provisional registrations.
+    pub provisional: usize,
     /// Packet-ins since the start.
     pub packet_ins: u64,
     /// Usage of the switch's tables.
@@ -51,6 +53,7 @@ impl StatusPublisher {
     pub fn new(switch: Status) -> Self {
         Self {
             snapshot: watch::channel(Snapshot::new(switch)).0,
+            provisional: 0,
             packet_ins: 0,
             tables: Vec::new(),
             table_use_dirty: true,
@@ -91,6 +94,7 @@ impl StatusPublisher {
             applied: plan.applied(),
             peers: self.peers.clone(),
             tables: self.tables.clone(),
+            provisional: self.provisional,
             packet_ins: self.packet_ins,
             packet_outs: cx.packet_outs,
             attached: attachment.endpoints.len(),

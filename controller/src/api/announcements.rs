@@ -5,14 +5,17 @@ use std::time::Duration;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::audit;
 use super::proposal::propose;
 use super::services::DmuxService;
 use crate::model::{Command, Level};
 
 /// Deadline for another controller's answer.
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum wait for the cluster. Below the timeout of `dmux`, so that the operator learns of a local drain.
+const MAX_WAIT: Duration = Duration::from_secs(4);
 
 impl DmuxService {
     /// The announcements of all gateways, by gateway.
@@ -49,7 +52,28 @@ impl DmuxService {
         }
         let within = Duration::from_millis(self.config.timers.propose_ms);
         let command = Command::DrainGateway { at: self.wall.unix_ms(), gateway, draining };
-        propose(&self.store, command, within).await?;
-        Ok(v1::DrainGatewayReply { changed: was_draining != draining })
+        let is_own = gateway == self.config.gateway_id() && audit::dry_run().is_none();
+        let requested = self.local_drain.requested().filter(|_| is_own);
+        let changed = requested.unwrap_or(was_draining) != draining;
+        // A request that still waits for the cluster is replaced, so that it cannot undo this one.
+        if !is_own || (self.store.has_quorum() && requested.is_none()) {
+            match propose(&self.store, command.clone(), within.min(MAX_WAIT)).await {
+                Ok(_) => return Ok(v1::DrainGatewayReply { changed, warning: String::new() }),
+                Err(status) if status.code() != Code::Unavailable => return Err(status),
+                Err(status) if !is_own => {
+                    let advice = format!("the controller of gateway {gateway} takes this command without a quorum");
+                    return Err(Status::unavailable(format!("{}; {advice}", status.message())));
+                }
+                Err(_) => {}
+            }
+        }
+        audit::describe_command(&self.store, &command);
+        let mut warning = "the cluster has not confirmed this: it takes effect at this gateway now, and the cluster \
+                           records it later"
+            .to_owned();
+        if let Err(error) = self.local_drain.request(draining) {
+            warning += &format!("; a restart before that ends it, because its file cannot be written: {error}");
+        }
+        Ok(v1::DrainGatewayReply { changed, warning })
     }
 }

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
-use tonic::codegen::http::{Request, Response, Uri};
+use tonic::codegen::http::{HeaderValue, Request, Response, Uri};
 use tonic::metadata::MetadataValue;
 
 use descriptions::describe;
@@ -81,6 +81,16 @@ const MAX_FILE: u64 = 4 << 20;
 const MAX_DESCRIPTION: usize = 400;
 /// Maximum number of changes in an answer.
 pub(super) const MAX_CHANGES: usize = 1000;
+
+/// Metadata key of the answers of a controller that has no quorum.
+pub const NO_QUORUM_KEY: &str = "dmux-no-quorum";
+
+/// Whether the call at this path is an operator's change.
+#[doc(hidden)]
+pub fn is_change(path: &str) -> bool {
+    let call = path.rsplit('/').next().unwrap_or_default();
+    Role::needed_for(path) != Role::Read && !UNLOGGED_CALLS.contains(&call)
+}
 
 tokio::task_local! {
     static ACTIVE_CALL: Arc<ActiveCall>;
@@ -199,15 +209,21 @@ pub(super) struct LogEntry {
 #[derive(Clone)]
 pub(crate) struct AuditLayer {
     trial: DryRun,
+    store: Store<Replicated>,
     wall: WallClock,
     /// Locked while a line is written.
     file: Arc<Mutex<PathBuf>>,
 }
 
 impl AuditLayer {
-    pub(crate) fn new(config: &Arc<ControllerConfig>, wall: &WallClock, inputs: mpsc::Sender<Input>) -> Self {
+    pub(crate) fn new(
+        config: &Arc<ControllerConfig>,
+        store: Store<Replicated>,
+        wall: &WallClock,
+        inputs: mpsc::Sender<Input>,
+    ) -> Self {
         let file = Arc::new(Mutex::new(config.data.join(FILE)));
-        Self { trial: DryRun { config: config.clone(), inputs }, wall: wall.clone(), file }
+        Self { trial: DryRun { config: config.clone(), inputs }, store, wall: wall.clone(), file }
     }
 
     pub(crate) fn around<S>(&self, services: S) -> AuditService<S> {
@@ -282,12 +298,20 @@ where
         }
         let by = request.extensions().get::<CallerName>().map(|CallerName(name)| name.clone()).unwrap_or_default();
         let answer = self.services.call(request);
-        if reads || UNLOGGED_CALLS.contains(&call.as_str()) {
-            return Box::pin(answer);
+        if !is_change(&path) {
+            let store = self.changing.store.clone();
+            return Box::pin(async move {
+                let mut response = answer.await?;
+                if !store.has_quorum() {
+                    response.headers_mut().insert(NO_QUORUM_KEY, HeaderValue::from_static("yes"));
+                }
+                Ok(response)
+            });
         }
         let trial = is_tried.then(|| self.changing.trial.clone());
         let (changing, asked) = (self.changing.clone(), Arc::new(ActiveCall { trial, what: Mutex::default() }));
-        Box::pin(async move {
+        // A task of its own, so that a change is completed and logged even if its caller gives up.
+        let change = tokio::spawn(async move {
             let response = ACTIVE_CALL.scope(asked.clone(), answer).await?;
             if !is_tried {
                 let refused = Status::from_header_map(response.headers()).map(|status| status.message().to_owned());
@@ -305,6 +329,7 @@ where
                 changing.record(&line);
             }
             Ok(response)
-        })
+        });
+        Box::pin(async move { change.await.unwrap_or_else(|_| Ok(backend::stopping().into_http())) })
     }
 }

@@ -9,9 +9,26 @@ use tonic::Status;
 use crate::actor::inbox::Input;
 use crate::replicated::Replicated;
 
+/// Time that an election takes at most. Below the timeout of `dmux`, so that the operator gets the answer.
+const ELECTION_TIME: Duration = Duration::from_secs(3);
+
 /// Waits until this replica has all changes that any controller has acknowledged before.
 pub(crate) async fn up_to_date(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {
-    store.linearizable(within).await.map(drop).map_err(|error| Status::unavailable(error.to_string()))
+    wait_for_quorum(store, within).await?;
+    let unconfirmed = |error| Status::unavailable(format!("{error}; nothing is changed"));
+    store.linearizable(within).await.map(drop).map_err(unconfirmed)
+}
+
+/// Waits for the end of an election. A change that fails here has reached no log, so it is never applied.
+pub(crate) async fn wait_for_quorum(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {
+    if store.has_quorum() || store.wait_for(within.min(ELECTION_TIME), |status| status.leader.is_some()).await.is_some()
+    {
+        return Ok(());
+    }
+    let why = store.failure().map_or("this controller has no quorum".to_owned(), |failure| failure.to_string());
+    Err(Status::unavailable(format!(
+        "{why}, so nothing is changed, now or later; `dmux get nodes` shows which nodes are missing"
+    )))
 }
 
 /// Sends a request to the actor, which answers at once.

@@ -43,6 +43,7 @@ const MAX_LISTED: usize = 8;
 pub(crate) struct Explainer<'a> {
     pub config: &'a ControllerConfig,
     pub store: &'a dmux_raft_store::Store<Replicated>,
+    pub state: &'a crate::known_state::KnownState,
     pub inputs: &'a mpsc::Sender<Input>,
     pub session: Option<Session>,
     pub client_seen: ClientSeen,
@@ -73,7 +74,7 @@ impl Explainer<'_> {
                 tokio::time::sleep(REREAD_PAUSE).await;
                 continue;
             }
-            let mut answer = self.store.read(|r| explanation(r, own, question, &decision));
+            let mut answer = self.state.read(|r| explanation(r, own, question, &decision));
             let back = proof.split_off(walked.as_ref().map_or(0, |ways| ways.there.hops().len()));
             if self.snapshot.silent_since.is_some() {
                 answer.switch_state = switches::state(&self.snapshot);

@@ -18,10 +18,6 @@ use crate::probing::PeerView;
 /// Deadline for a sign of life from another controller.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
-/// Time without a quorum after which a leader counts as cut off. Heartbeats of a majority arrive several times a
-/// second, also over intercontinental links.
-pub(crate) const QUORUM_WITHIN: Duration = Duration::from_secs(3);
-
 /// Maximum number of other controllers that contribute probe results while this gateway's switch cannot probe.
 const MAX_PROBE_SOURCES: usize = 3;
 
@@ -184,8 +180,8 @@ fn gateways(model: &Model, seen: &ControllerView<'_>) -> Vec<v1::Gateway> {
 
 /// The role of this controller. A leader without a majority is "cut off", because there may be another leader.
 fn own_role(raft: &Status) -> &'static str {
-    let unheard = raft.quorum_ack_ms.is_some_and(|ms| ms > QUORUM_WITHIN.as_millis() as u64);
-    if raft.role == Role::Leader && unheard { "cut off" } else { role_name(raft.role) }
+    // Only a leader has this time.
+    if raft.role == Role::Candidate && raft.quorum_ack_ms.is_some() { "cut off" } else { role_name(raft.role) }
 }
 
 /// The role of a controller that does not answer.

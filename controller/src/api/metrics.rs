@@ -20,6 +20,7 @@ use crate::announce::health::State as AnnouncementState;
 use crate::announce::{bfd, bgp};
 use crate::certificates::Expiry;
 use crate::config::ControllerConfig;
+use crate::disk;
 use crate::model::{LeaseKind, LinkKey, LinkUse, Model};
 use crate::plan::{SiteConfig, State};
 use crate::replicated::Replicated;
@@ -39,6 +40,7 @@ pub(crate) fn scrape(
     let is_announcing = announcement.via.is_some();
     text += &announced(is_announcing.then(|| announcement.status.borrow().clone()), &announcement.sessions.borrow());
     text += &certificates(endings);
+    text += &free_space(disk::free_bytes(&config.data));
     text += &clock.map(clock_offset).unwrap_or_default();
     text
 }
@@ -94,6 +96,15 @@ fn clock_offset(offset: Offset) -> String {
     text.finish()
 }
 
+fn free_space(bytes: Option<u64>) -> String {
+    let mut text = Text::default();
+    let mut family = text.family("dmux_disk_free_bytes", "Free space of the data directory's file system.");
+    if let Some(bytes) = bytes {
+        family.sample(&[], bytes);
+    }
+    text.finish()
+}
+
 fn certificates(endings: &[Expiry]) -> String {
     let mut text = Text::default();
     let help = "Earliest expiry of a certificate in the file, in seconds since the Unix epoch.";
@@ -110,6 +121,8 @@ fn render(own: GatewayId, site: &SiteConfig, model: &Model, status: &Status, sna
     switch(&mut text, snapshot);
     gateways(&mut text, snapshot);
     registrations(&mut text, own, model);
+    let help = "Routers that this gateway has accepted without a quorum, and the cluster has not recorded yet.";
+    text.family("dmux_provisional_registrations", help).sample(&[], snapshot.provisional as u64);
     endpoints(&mut text, snapshot);
     groups::groups(&mut text, &snapshot.groups);
     access_links(&mut text, own, site, model, &snapshot.violations);
@@ -121,7 +134,7 @@ fn raft(text: &mut Text, status: &Status) {
     let help = "Raft role of this controller: 1 for the present role, 0 for the others.";
     text.family("dmux_raft_role", help).state("role", &roles, &role_name(status.role));
     for (name, help, value) in [
-        ("leader", "Node id of the leader; 0 if this controller has none.", status.leader),
+        ("leader", "Node id of the leader; 0 if this controller has no quorum.", status.leader),
         ("term", "Current term.", Some(status.term)),
         ("applied_index", "Log index up to which this controller has applied the log.", status.applied),
         ("level", "Format version of the cluster.", Some(status.level.into())),

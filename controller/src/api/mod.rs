@@ -41,6 +41,8 @@ mod usage;
 
 pub use dmux_api::{DESCRIPTORS, Part, collect_stream, v1};
 
+pub use audit::{NO_QUORUM_KEY, is_change};
+pub use proposal::OUTCOME_UNKNOWN;
 pub use refusals::{FITS_KEY, RETRY_AT_KEY};
 pub use registry::{REFUSAL_KEY, RETRY_AFTER_KEY};
 pub(crate) use services::{AccessService, DmuxService, GroupsService};

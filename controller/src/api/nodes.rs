@@ -1,8 +1,10 @@
 //! The `Nodes` service: the cluster of controllers (proto/dmux/api/v1/nodes.proto).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::nodes_server::Nodes;
 use dmux_api::v1::{self, GetRequest};
@@ -13,13 +15,16 @@ use tokio::task::JoinSet;
 use tonic::{Request, Response, Status};
 
 use super::audit::{describe_change, describe_command};
-use super::gateways::{ANSWER_WITHIN, QUORUM_WITHIN};
+use super::backend::{up_to_date, wait_for_quorum};
+use super::gateways::ANSWER_WITHIN;
 use super::parts::{self, Parts};
-use super::proposal::propose;
+use super::proposal::{OUTCOME_UNKNOWN, propose};
 use crate::actor::clock::WallClock;
 use crate::actor::clocks::{self, Comparison, Reading, Reference};
 use crate::calls::PeerChannel;
 use crate::certificates::Endings;
+use crate::config::ControllerConfig;
+use crate::disk;
 use crate::model::{Command, Model, NodeId};
 use crate::replicated::Replicated;
 
@@ -27,9 +32,12 @@ use crate::replicated::Replicated;
 const MAX_CONCURRENT_COMMANDS: usize = 64;
 /// Size of a backup's parts, in bytes.
 const BACKUP_PART: usize = 256 << 10;
+/// Maximum wait of a backup for a quorum, and for its confirmation. Twice this is below the timeout of `dmux`.
+const MAX_BACKUP_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(crate) struct NodesService {
+    pub config: Arc<ControllerConfig>,
     pub store: Store<Replicated>,
     pub wall: WallClock,
     /// Deadline of a proposal, and of a membership change.
@@ -44,6 +52,7 @@ pub(crate) struct NodesService {
 struct NodeReport {
     certificates: Vec<v1::Certificate>,
     clock: Option<Reading>,
+    disk: Option<v1::Disk>,
 }
 
 impl NodesService {
@@ -62,8 +71,9 @@ impl NodesService {
         let reference =
             self.clocks.borrow().reference.unwrap_or_else(|| Reference::Leader(clocks::read_own(&self.wall)));
         for node in &mut list.nodes {
-            let NodeReport { certificates, clock } = reports.remove(&node.id).unwrap_or_default();
+            let NodeReport { certificates, clock, disk } = reports.remove(&node.id).unwrap_or_default();
             node.certificates = certificates;
+            node.disk = disk;
             node.clock = clock.map(|clock| {
                 let offset = reference.compare(clock);
                 let warning =
@@ -83,15 +93,38 @@ impl NodesService {
                 let mut peer = NodesClient::new(PeerChannel::at(&self.store, id, ANSWER_WITHIN));
                 let (store, wall) = (self.store.clone(), self.wall.clone());
                 async move {
+                    let mut same_peer = peer.clone();
                     let certificates = peer.get_certificates(v1::GetCertificatesRequest {});
-                    let (certificates, clock) = tokio::join!(certificates, clocks::read(&store, id, &wall));
+                    let disk = same_peer.get_disk(v1::GetDiskRequest {});
+                    let (certificates, disk, clock) = tokio::join!(certificates, disk, clocks::read(&store, id, &wall));
                     let certificates = certificates.map(|answer| answer.into_inner().certificates).unwrap_or_default();
-                    (id, NodeReport { certificates, clock })
+                    (id, NodeReport { certificates, clock, disk: disk.ok().map(Response::into_inner) })
                 }
             })
             .collect();
-        let own = NodeReport { certificates: self.own_certificates(), clock: Some(clocks::read_own(&self.wall)) };
+        let own = NodeReport {
+            certificates: self.own_certificates(),
+            clock: Some(clocks::read_own(&self.wall)),
+            disk: Some(self.own_disk()),
+        };
         asked.join_all().await.into_iter().chain([(status.id, own)]).collect()
+    }
+
+    fn own_disk(&self) -> v1::Disk {
+        let dir = &self.config.data;
+        let failure = self.store.failure().map(|failure| disk::unwritable_warning(&failure));
+        let warning = failure.or_else(|| disk::low_space_warning(dir)).unwrap_or_default();
+        v1::Disk { free_bytes: disk::free_bytes(dir), warning }
+    }
+
+    /// Whether a node reports that it runs another gateway than this one. Earlier releases could leave a node with two.
+    async fn runs_other_gateway(&self, node: NodeId, gateway: GatewayId) -> bool {
+        if node == self.config.node {
+            return self.config.gateway_id() != gateway;
+        }
+        let mut peer = DmuxClient::new(PeerChannel::at(&self.store, node, ANSWER_WITHIN));
+        let answer = peer.get_announcements(GetRequest { local: true, ..GetRequest::default() }).await;
+        answer.is_ok_and(|answer| answer.get_ref().announcements.iter().any(|own| own.gateway != u32::from(gateway.0)))
     }
 
     fn own_certificates(&self) -> Vec<v1::Certificate> {
@@ -147,13 +180,13 @@ fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<N
             name: gateway.map(|gateway| gateway.name.clone()).unwrap_or_default(),
             certificates: Vec::new(),
             clock: None,
+            disk: None,
         }
     });
     let mut nodes: Vec<_> = told.collect();
     nodes.sort_by_key(|node| node.id);
     let majority = status.voters.keys().filter(|id| is_there(id)).count() * 2 > status.voters.len();
-    let confirmed = status.quorum_ack_ms.is_none_or(|ms| Duration::from_millis(ms) <= QUORUM_WITHIN);
-    v1::NodeList { nodes, quorum: majority && confirmed && status.leader.is_some(), told_by: status.id }
+    v1::NodeList { nodes, quorum: majority && status.leader.is_some(), told_by: status.id }
 }
 
 fn status_of(error: MemberError) -> Status {
@@ -162,7 +195,7 @@ fn status_of(error: MemberError) -> Status {
             Status::not_found(format!("{why}; `dmux get nodes` shows all"))
         }
         MemberError::Refused(why) => Status::failed_precondition(why),
-        other => Status::unavailable(other.to_string()),
+        other => Status::unavailable(format!("{other}. {OUTCOME_UNKNOWN}")),
     }
 }
 
@@ -190,9 +223,32 @@ impl Nodes for NodesService {
         Ok(Response::new(v1::Clock { unix_ms: self.wall.machine_ms() }))
     }
 
+    async fn get_disk(&self, _: Request<v1::GetDiskRequest>) -> Result<Response<v1::Disk>, Status> {
+        Ok(Response::new(self.own_disk()))
+    }
+
+    async fn hand_over_leadership(
+        &self,
+        request: Request<v1::HandOverLeadershipRequest>,
+    ) -> Result<Response<v1::HandOverLeadershipReply>, Status> {
+        let request = request.into_inner();
+        let to = Some(request.to).filter(|to| *to != 0);
+        describe_change(&format!("leadership: to {}", to.map_or("any voter".to_owned(), |to| format!("node {to}"))));
+        wait_for_quorum(&self.store, self.within).await?;
+        if let Some(mut leader) = self.leader(self.within + ANSWER_WITHIN) {
+            return leader.hand_over_leadership(request).await;
+        }
+        let to = self.store.hand_over_leadership(to, self.within).await.map_err(|error| match error {
+            MemberError::Refused(why) => Status::failed_precondition(why),
+            other => Status::unavailable(format!("{other}; `dmux get nodes` shows the leader")),
+        })?;
+        Ok(Response::new(v1::HandOverLeadershipReply { from: self.config.node, to }))
+    }
+
     async fn set_vote(&self, request: Request<v1::SetVoteRequest>) -> Result<Response<v1::SetVoteReply>, Status> {
         let v1::SetVoteRequest { id, votes } = request.into_inner();
         describe_change(&format!("node {id}: {}", if votes { "a vote" } else { "no vote" }));
+        wait_for_quorum(&self.store, self.within).await?;
         if let Some(mut leader) = self.leader(self.within + ANSWER_WITHIN) {
             return leader.set_vote(v1::SetVoteRequest { id, votes }).await;
         }
@@ -209,6 +265,7 @@ impl Nodes for NodesService {
                 "node {id} is not a member of the cluster; `dmux get nodes` shows all"
             )));
         }
+        wait_for_quorum(&self.store, self.within).await?;
         self.store.remove_member(id, self.within).await.map_err(status_of)?;
         Ok(Response::new(v1::RemoveNodeReply {}))
     }
@@ -216,10 +273,14 @@ impl Nodes for NodesService {
     type BackupStream = Parts<v1::BackupPart>;
 
     async fn backup(&self, _: Request<v1::BackupRequest>) -> Result<Response<Parts<v1::BackupPart>>, Status> {
-        let backup = self.store.backup(self.within).await.map_err(|e| Status::unavailable(e.to_string()))?;
+        let is_current = up_to_date(&self.store, self.within.min(MAX_BACKUP_WAIT)).await.is_ok();
+        let backup = self.store.local_backup().map_err(|e| Status::unavailable(e.to_string()))?;
+        let mut warning = (!is_current).then(|| {
+            format!("no quorum: this is the copy of node {}, which may lack the latest changes", self.config.node)
+        });
         let pieces = (0..backup.len()).step_by(BACKUP_PART);
         let pieces = pieces.map(move |at| backup[at..(at + BACKUP_PART).min(backup.len())].to_vec());
-        Ok(parts::stream(pieces.map(|data| v1::BackupPart { data })))
+        Ok(parts::stream(pieces.map(move |data| v1::BackupPart { data, warning: warning.take().unwrap_or_default() })))
     }
 
     async fn remove_gateway(
@@ -230,7 +291,7 @@ impl Nodes for NodesService {
         let gateway = u16::try_from(gateway).map_or(GatewayId(0), GatewayId);
         let remove = Command::RemoveGateway { at: self.wall.unix_ms(), gateway };
         describe_command(&self.store, &remove);
-        self.store.linearizable(self.within).await.map_err(|e| Status::unavailable(e.to_string()))?;
+        up_to_date(&self.store, self.within).await?;
         let status = self.store.status();
         let at = self.wall.unix_ms();
         let (node, registrations, metalinks, links) = self.store.read(|r| {
@@ -250,7 +311,8 @@ impl Nodes for NodesService {
         let Some(node) = node else {
             return Err(Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` shows all")));
         };
-        if status.voters.contains_key(&node) || status.learners.contains_key(&node) {
+        let is_member = status.voters.contains_key(&node) || status.learners.contains_key(&node);
+        if is_member && !self.runs_other_gateway(node, gateway).await {
             return Err(Status::failed_precondition(format!(
                 "node {node} controls gateway {gateway}: stop it for good, and remove it first with `dmux node remove {node}`"
             )));

@@ -22,6 +22,7 @@ impl DmuxService {
         explain::Explainer {
             config: &self.config,
             store: &self.store,
+            state: &self.state,
             inputs: &self.inputs,
             session: self.session(),
             client_seen: self.client_seen,
@@ -44,7 +45,7 @@ impl DmuxService {
         let silent = counters.as_ref().err().map(|why| no_packet_counts(self.config.gateway_id(), why));
         let counters = counters.unwrap_or_default();
         let known = routers::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
-        Ok((routers::routers(self.store.clone(), known), Vec::from_iter(silent)))
+        Ok((routers::routers(self.state.clone(), known), Vec::from_iter(silent)))
     }
 
     fn distances(&self, request: &GetRequest) -> Result<Distances, Status> {

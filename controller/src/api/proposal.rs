@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
-use dmux_raft_store::Store;
+use dmux_raft_store::{ProposeError, Store};
 use tonic::Status;
 
-use super::audit;
 use super::refusals::status_of;
+use super::{audit, backend};
 use crate::model::{Command, Reply};
 use crate::replicated::Replicated;
+
+/// The end of the message about a change that may or may not be applied.
+#[doc(hidden)]
+pub const OUTCOME_UNKNOWN: &str =
+    "The outcome is unknown: once `dmux get nodes` shows a quorum, look with `dmux get`, or repeat the command";
 
 /// Proposes a command. Returns the log index at which it was applied, and its reply.
 pub(crate) async fn propose(
@@ -20,9 +25,11 @@ pub(crate) async fn propose(
     if let Some(trial) = audit::dry_run() {
         return Err(trial.of(store, command).await);
     }
+    backend::wait_for_quorum(store, within).await?;
     match store.propose(command, within).await {
         Ok((_, Reply::Refused(refusal))) => Err(status_of(&refusal)),
         Ok(applied) => Ok(applied),
-        Err(error) => Err(Status::unavailable(error.to_string())),
+        Err(error @ ProposeError::Unknown { .. }) => Err(Status::unavailable(format!("{error}. {OUTCOME_UNKNOWN}"))),
+        Err(error) => Err(Status::unavailable(format!("{error}; nothing is changed, now or later"))),
     }
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use dmux_api::v1;
-use dmux_raft_store::Store;
 
+use crate::known_state::KnownState;
 use crate::model::{Model, Registered, RegistrationKey};
-use crate::replicated::Replicated;
 use crate::selection::LocalState;
 use crate::switch::io::Counted;
 
@@ -25,24 +24,27 @@ pub(crate) struct RouterContext {
 }
 
 /// The routers by protocol and address, then suppressed ones that are not registered.
-pub(crate) fn routers(
-    store: Store<Replicated>,
-    known: RouterContext,
-) -> impl Iterator<Item = v1::Router> + Send + 'static {
-    let held_out: Vec<RegistrationKey> = store.read(|r| {
+pub(crate) fn routers(state: KnownState, known: RouterContext) -> impl Iterator<Item = v1::Router> + Send + 'static {
+    let held_out: Vec<RegistrationKey> = state.read(|r| {
         let held_out = r.suppressed(known.now_ms).map(|(key, _)| key);
         held_out.filter(|key| r.registration(key).is_none()).collect()
     });
     let held_out = held_out.into_iter().map({
-        let (store, now_ms) = (store.clone(), known.now_ms);
-        move |key| store.read(|r| suppressed_router(r, key, now_ms))
+        let state = state.clone();
+        let now_ms = known.now_ms;
+        move |key| state.read(|r| suppressed_router(r, key, now_ms))
     });
+    let provisional = state.provisional();
     let mut from = Some(Bound::Unbounded);
     let registered = std::iter::from_fn(move || {
-        store.read(|r| {
+        state.read(|r| {
             let page: Vec<_> = r.registrations_from(from?).take(PAGE_SIZE).collect();
             from = page.last().map(|last| Bound::Excluded(last.registration.key));
-            Some(page.into_iter().map(|registered| router(r, registered, &known)).collect::<Vec<_>>())
+            let listed = |registered: &Registered| v1::Router {
+                provisional: provisional.contains(&registered.registration.key),
+                ..router(r, registered, &known)
+            };
+            Some(page.into_iter().map(listed).collect::<Vec<_>>())
         })
     });
     registered.flatten().chain(held_out)
@@ -68,6 +70,7 @@ fn router(model: &Model, registered: &Registered, known: &RouterContext) -> v1::
         draining_since_ms: registration.draining,
         penalty: penalty.map_or(0, |p| p.penalty),
         reuse_at_ms,
+        provisional: false,
     }
 }
 

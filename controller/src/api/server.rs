@@ -34,10 +34,11 @@ impl DmuxService {
         groups: GroupsService,
     ) {
         let store = self.store.clone();
-        let changing = AuditLayer::new(&self.config, &self.wall, self.inputs.clone());
+        let changing = AuditLayer::new(&self.config, store.clone(), &self.wall, self.inputs.clone());
         let metanets = MetanetApi::new(self.store.clone(), self.config.gateway_id(), self.inputs.clone());
         let within = Duration::from_millis(self.config.timers.propose_ms);
         let nodes = NodesService {
+            config: self.config.clone(),
             store: self.store.clone(),
             wall: self.wall.clone(),
             within,

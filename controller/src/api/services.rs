@@ -22,6 +22,8 @@ use crate::actor::renewals::LeaseRenewals;
 use crate::certificates::Endings;
 use crate::config::ControllerConfig;
 use crate::explain::ClientSeen;
+use crate::known_state::KnownState;
+use crate::local_drain::LocalDrain;
 use crate::replicated::Replicated;
 
 pub(crate) struct DmuxService {
@@ -31,6 +33,8 @@ pub(crate) struct DmuxService {
     pub client_seen: ClientSeen,
     pub epoch: watch::Receiver<Option<u64>>,
     pub snapshot: watch::Receiver<Snapshot>,
+    pub state: KnownState,
+    pub local_drain: LocalDrain,
     pub inputs: mpsc::Sender<Input>,
     pub door: event_bus::SubscribeHandle,
     pub probes: Probes,

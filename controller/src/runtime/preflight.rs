@@ -11,6 +11,7 @@ use super::credentials::{Loaded, operator_api_identity, read_pem, switch_target}
 use super::{ControllerError, store_config};
 use crate::actor::clock::WallClock;
 use crate::config::ControllerConfig;
+use crate::disk;
 use crate::switch::links;
 
 /// Timeout for a peer or switch.
@@ -28,6 +29,7 @@ pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> 
         warnings.extend(operator_api_identity(remote, &wall)?.1.iter().map(ToString::to_string));
     }
     warnings.extend(shared_authorities(config)?);
+    warnings.extend(disk::low_space_warning(&config.data));
     Ok(warnings)
 }
 

@@ -6,15 +6,17 @@ use serde::Serialize;
 use super::{Columns, silent_for};
 use crate::input::unix_now;
 
-/// Warnings: no quorum, wrong clocks, certificates that expire soon.
+/// Warnings: no quorum, wrong clocks, full disks, certificates that expire soon.
 pub fn warnings(list: &NodeList) -> Vec<String> {
     let mut all = Vec::new();
     if !list.quorum {
-        all.push("no quorum: a majority of the voters does not answer, so nothing can be changed".to_owned());
+        all.push("no quorum: this controller reaches no leader with a majority of the voters. Gateways go on serving, and changes wait".to_owned());
     }
     for node in &list.nodes {
         let clock = node.clock.iter().map(|clock| &clock.warning);
-        let own = clock.chain(node.certificates.iter().map(|certificate| &certificate.warning));
+        let own = clock
+            .chain(node.disk.iter().map(|disk| &disk.warning))
+            .chain(node.certificates.iter().map(|certificate| &certificate.warning));
         all.extend(own.filter(|warning| !warning.is_empty()).map(|warning| format!("node {}: {warning}", node.id)));
     }
     all

@@ -18,7 +18,8 @@ pub(super) fn routers(list: &[Router]) -> Columns {
             r.gateway.to_string(),
             r.weight.to_string(),
             // The reuse time has a column of its own in wide format only.
-            r.reuse_at_ms.map_or_else(|| r.state.clone(), |at| format!("{}, back {}", r.state, in_time(at))),
+            r.reuse_at_ms.map_or_else(|| r.state.clone(), |at| format!("{}, back {}", r.state, in_time(at)))
+                + if r.provisional { ", provisional" } else { "" },
             if r.registered_at_ms == 0 { "-".into() } else { age(r.registered_at_ms) },
             count(r.packets),
             count(r.bytes),

@@ -4,8 +4,8 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_wire::control::{
-    self, Accepted, Deregister, Domain, Keepalive, KeepaliveAck, Kind, RefusalCode, Refused, Register, RegisterBody,
-    SessionBody,
+    self, Accepted, CheckAck, Deregister, Domain, Keepalive, KeepaliveAck, Kind, RefusalCode, Refused, Register,
+    RegisterBody, SessionBody,
 };
 use dmux_wire::frame::Datagram;
 use dmux_wire::{GatewayId, ProtocolId, ProviderId, Shim, ShimKind};
@@ -261,21 +261,32 @@ impl RouterCore {
         ours.then_some(Delivery { gateway: from, shim, origin: origin?, packet: payload })
     }
 
-    /// Handles the payload of any other datagram: answers to the pending request. Ignores all others.
+    /// Handles the payload of any other datagram: answers to the pending request, and checks by gateways. Ignores all
+    /// others.
     pub fn datagram(&mut self, now: Now, from: SocketAddrV4, payload: &[u8]) -> Vec<Action> {
-        if from != self.config.registration {
-            return Vec::new();
-        }
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return Vec::new() };
         match control::decode(message) {
+            Ok((nonce, Kind::Check(check))) => self.answer_check(from, nonce, check.protocol, payload.len()),
             // The nonce proves that the answer's sender has seen the request.
-            Ok((nonce, kind)) if self.nonce == Some(nonce) => {
+            Ok((nonce, kind)) if from == self.config.registration && self.nonce == Some(nonce) => {
                 self.nonce = None;
                 self.path.returned(now.mono, KEEPALIVE_LENGTH);
                 self.handle_answer(now, kind)
             }
             _ => Vec::new(),
         }
+    }
+
+    /// Answers a gateway's check, registered or not: a gateway without a quorum cannot learn of registrations.
+    fn answer_check(&self, from: SocketAddrV4, nonce: u64, protocol: u32, length: usize) -> Vec<Action> {
+        let is_serving = !matches!(self.state, State::Idle | State::Leaving { .. } | State::Stopped);
+        if !is_serving || protocol != u32::from(self.config.protocol.0) {
+            return Vec::new();
+        }
+        // The source may be forged, so the answer is no longer than the check.
+        let answer =
+            control_datagram(nonce, Kind::CheckAck(CheckAck { protocol })).filter(|bytes| bytes.len() <= length);
+        answer.map(|bytes| Action::Send { to: from, bytes }).into_iter().collect()
     }
 
     /// Handles a deadline that has passed.
@@ -569,9 +580,7 @@ impl RouterCore {
     fn send(&mut self, kind: Kind) -> Vec<Action> {
         let nonce = self.random.random();
         self.nonce = Some(nonce);
-        let Ok(message) = control::encode(nonce, kind) else { return Vec::new() };
-        let shim = Shim::of_no_protocol(ShimKind::Control);
-        let bytes = Datagram { shim, origin: None, payload: &message }.to_vec();
+        let Some(bytes) = control_datagram(nonce, kind) else { return Vec::new() };
         vec![Action::Send { to: self.config.registration, bytes }]
     }
 
@@ -589,4 +598,10 @@ impl RouterCore {
     fn jittered(&mut self, time: Duration) -> Duration {
         time.mul_f64(self.random.random_range(0.75..=1.0))
     }
+}
+
+/// The payload of a datagram with a control message; `None` if the message is too long.
+fn control_datagram(nonce: u64, kind: Kind) -> Option<Vec<u8>> {
+    let message = control::encode(nonce, kind).ok()?;
+    Some(Datagram { shim: Shim::of_no_protocol(ShimKind::Control), origin: None, payload: &message }.to_vec())
 }

@@ -11,8 +11,8 @@ use thiserror::Error;
 pub use body::{BodyError, JoinBody, MemberBody, RegisterBody, SessionBody};
 pub use generated::control_message::Kind;
 pub use generated::{
-    Accepted, Challenge, ControlMessage, Deregister, DeregisterAck, Join, Joined, Keepalive, KeepaliveAck, RefusalCode,
-    Refused, Register,
+    Accepted, Challenge, Check, CheckAck, ControlMessage, Deregister, DeregisterAck, Join, Joined, Keepalive,
+    KeepaliveAck, RefusalCode, Refused, Register,
 };
 
 pub(crate) mod generated {

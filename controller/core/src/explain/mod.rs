@@ -119,7 +119,7 @@ impl fmt::Display for Reason {
         let ms = |d: &Duration| d.as_secs_f64() * 1000.0;
         match self {
             Self::OtherProvider { asked } => write!(f, "the client requests provider {asked}"),
-            Self::Silent => f.write_str("its keepalives have stopped"),
+            Self::Silent => f.write_str("its keepalives have stopped, or it answers no checks"),
             Self::Dampened => f.write_str("it flapped, and is suppressed for a while"),
             Self::Suspect => f.write_str("its gateway does not answer"),
             Self::Draining => f.write_str("it drains: it gets no new clients"),

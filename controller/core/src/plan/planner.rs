@@ -152,12 +152,18 @@ impl Planner {
 
     /// Follows the replicated state. Returns the changed keys.
     pub fn update(&mut self, model: &Model) -> Delta {
-        self.advance(model, None)
+        self.advance(model, None, BTreeSet::new())
+    }
+
+    /// The same with registrations that have changed without a log entry.
+    #[doc(hidden)]
+    pub fn update_with(&mut self, model: &Model, registrations: BTreeSet<RegistrationKey>) -> Delta {
+        self.advance(model, None, registrations)
     }
 
     /// Follows the replicated state and takes the gateway's latest observations. Returns the changed keys.
     pub fn observe(&mut self, model: &Model, local: LocalState) -> Delta {
-        self.advance(model, Some(local))
+        self.advance(model, Some(local), BTreeSet::new())
     }
 
     /// Updates learned MAC addresses incrementally; `None` removes one. Returns the changed keys.
@@ -187,7 +193,7 @@ impl Planner {
         }
     }
 
-    fn advance(&mut self, model: &Model, local: Option<LocalState>) -> Delta {
+    fn advance(&mut self, model: &Model, local: Option<LocalState>, mut keys: BTreeSet<RegistrationKey>) -> Delta {
         let changes = model.changes_since(self.plan.applied);
         let moved = local.as_ref().is_some_and(|local| local.gateway != self.local.gateway);
         let Some(changes) = changes.filter(|_| !moved) else {
@@ -195,6 +201,7 @@ impl Planner {
         };
         self.plan.applied = model.applied();
         let mut work = AffectedParts::of(changes, self.local.gateway);
+        work.keys.append(&mut keys);
         if let Some(local) = local {
             work.links = local.ports_down != self.local.ports_down || local.next_hops != self.local.next_hops;
             work.section |= local.path_mtus != self.local.path_mtus;

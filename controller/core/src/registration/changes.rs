@@ -6,7 +6,7 @@
 //! | changes at its own gateway | accepted; the gateway keeps the latest change and proposes it at reuse ([`Accepted::held_ms`]) |
 //! | begins to drain | proposed at once; the end of draining is postponed, so one write per suppression at most |
 //! | registers at a gateway that does not own it | adopted there and the change postponed; refused as busy if it moved recently |
-//! | is not registered | refused as dampened until reuse |
+//! | is not registered | refused as dampened until reuse, unless its destination has no other router |
 //!
 //! [`Accepted::held_ms`]: dmux_wire::control::Accepted::held_ms
 
@@ -20,10 +20,12 @@ use super::pending::{Purpose, Requester, SlotStatus};
 use super::registrar::{Proven, Registrar, reply_effects};
 use super::{EXPIRE_RETRY, Effect, Level, Now, RegistrationView, describe};
 use crate::admission::{PROPOSAL_DEADLINE, ProposalFailed, Refused};
-use crate::model::{Command, Registration, RegistrationKey, Reply};
+use crate::model::{Command, Destination, Registration, RegistrationKey, Reply};
 
 /// Interval of checks for a postponed change, because penalties and configuration may change before it is due.
 pub(super) const POSTPONED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum pause of a refused router, because its destination may lose the other routers meanwhile.
+const MAX_DAMPENED_PAUSE: Duration = Duration::from_secs(10);
 
 impl Registrar {
     /// Sets the gateways that do not answer this one. Their registrations may be adopted at once.
@@ -58,7 +60,9 @@ impl Registrar {
             .get(&key)
             .filter(|session| session.last_message_at.is_some())
             .map(|session| &session.registration);
-        let Some(known) = own.or_else(|| view.registration(&key)) else { return Err(dampened(wait)) };
+        let refuse_unless_needed =
+            || if self.has_substitute(now, view, wanted) { Err(dampened(wait)) } else { Ok(None) };
+        let Some(known) = own.or_else(|| view.registration(&key)) else { return refuse_unless_needed() };
         if wanted.draining.is_some() && known.draining.is_none() {
             return Ok(None);
         }
@@ -67,7 +71,7 @@ impl Registrar {
             // An expiry or a deregistration may still be under way.
             let doubtful = self.sessions.get(&key).is_some_and(|session| session.outcome_unknown);
             if doubtful || self.sessions.silent().contains(&key) {
-                return Err(dampened(wait));
+                return refuse_unless_needed();
             }
             let text = format!(
                 "router {} changed while it is suppressed; the change takes effect when the suppression ends",
@@ -91,6 +95,20 @@ impl Registrar {
         let purpose = Purpose::Move { asker, registration, wanted, due, keepalive_ms, expire_ms };
         let token = self.pending.insert(now.mono, purpose);
         Ok(Some(vec![Effect::Propose { token, command }]))
+    }
+
+    /// Whether another router can serve all clients of this one.
+    fn has_substitute(&self, now: Now, view: &dyn RegistrationView, router: &Registration) -> bool {
+        let is_usable = |other: &Registration| {
+            let is_failing = self.unreachable.contains(&other.gateway) || self.sessions.silent().contains(&other.key);
+            other.key != router.key && !is_failing && view.suppressed_until(&other.key, now.unix_ms()).is_none()
+        };
+        view.has_router(Destination { protocol: router.key.protocol, provider: router.provider }, &is_usable)
+    }
+
+    /// Whether an operator's drain or undrain may have moved a router from its gateway to this one.
+    fn is_moved_by_drain(&self, now: Now, known: &Registration) -> bool {
+        [known.gateway, self.gateway].into_iter().any(|gateway| self.gateway_drains.affects(now.mono, gateway))
     }
 
     /// Minimum time until the router's latest change is proposed to the cluster, in ms; 0 if nothing is postponed.
@@ -123,8 +141,8 @@ impl Registrar {
         sequence: u64,
     ) -> bool {
         let (key, unix) = (known.key, now.unix_ms());
-        if known.gateway == self.gateway || self.unreachable.contains(&known.gateway) || !view.moved_lately(&key, unix)
-        {
+        let has_cause = self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
+        if known.gateway == self.gateway || has_cause || !view.moved_lately(&key, unix) {
             return true;
         }
         let interval = Duration::from_millis(view.config().timers.keepalive_ms.into());
@@ -133,7 +151,8 @@ impl Registrar {
     }
 
     /// The command by which this gateway adopts a router of another gateway. It is excused, that is without a penalty,
-    /// if the owner does not answer, or the router moved there during an outage of this gateway.
+    /// if the owner does not answer, the router moved there during an outage of this gateway, or an operator's
+    /// drain has moved it.
     pub(super) fn adopt_command(
         &self,
         now: Now,
@@ -144,7 +163,8 @@ impl Registrar {
         let listens_for = now.mono.saturating_sub(self.sessions.reception_clock.outage_end());
         let listens_since = u64::try_from(now.unix.saturating_sub(listens_for).as_millis()).unwrap_or(u64::MAX);
         let was_away = view.moved_at(&known.key).is_some_and(|moved_at| moved_at <= listens_since);
-        let excused = view.excuses() && (was_away || self.unreachable.contains(&known.gateway));
+        let has_cause = was_away || self.unreachable.contains(&known.gateway) || self.is_moved_by_drain(now, known);
+        let excused = view.excuses() && has_cause;
         let (at, key, gateway) = (now.unix_ms(), known.key, self.gateway);
         match excused {
             true => Command::AdoptExcused { at, key, gateway, sequence },
@@ -216,7 +236,7 @@ fn dampened(wait: Duration) -> Refused {
         "the router flapped and is suppressed for {} s more; it registers again automatically",
         wait.as_secs().saturating_add(1)
     );
-    Refused { retry_after: wait, ..Refused::new(RefusalCode::Dampened, text) }
+    Refused { retry_after: wait.min(MAX_DAMPENED_PAUSE), ..Refused::new(RefusalCode::Dampened, text) }
 }
 
 /// Refuses an adoption because the router moved recently and its owner may still receive its keepalives.

@@ -43,7 +43,9 @@
 //! | the gateway's switch is unreachable, or its controller stalls | no router falls silent, because the clock of silence stands still (see [`reception_clock`]) |
 //! | the outage ends, and a router is still silent | it keeps its clients for the longest pause between its retries, unless another router can take them (see [`grace`]) |
 //! | the router goes silent | removed from this gateway's plan at once, with or without a quorum; `Expire` is proposed until it is committed |
-//! | the router flaps | each end of a registration is a flap; a suppressed router that is not registered is refused as dampened until reuse, and nothing is written (see [`model`](crate::model)) |
+//! | an operator drains or undrains a gateway | moves and expiries of its routers cost no penalty (see [`gateway_drains`]) |
+//! | the cluster cannot record a registration or an adoption | the caller applies it provisionally, and reports it as committed (see [`provisional`](crate::provisional)) |
+//! | the router flaps | each end of a registration is a flap; a suppressed router that is not registered is refused as dampened until reuse, unless it would be the only router of its destination (see [`model`](crate::model)) |
 //! | a suppressed, registered router changes its attributes | accepted; its keepalives continue, and the change is proposed at reuse, but the begin of draining at once (see [`changes`]) |
 //! | a key of its chain is revoked | the same command removes the registration on all gateways; the next keepalive and each registration are refused as revoked |
 //! | the gateway is dead and no other one adopts the router | the registration stays, suspect, until the gateway is back (full expiry time, then expiry) |
@@ -51,6 +53,7 @@
 
 mod changes;
 mod foreign_keepalives;
+mod gateway_drains;
 mod grace;
 mod members;
 mod pending;

@@ -11,6 +11,7 @@ use dmux_wire::control::{
 
 use super::changes::POSTPONED_CHECK_INTERVAL;
 use super::foreign_keepalives::ForeignKeepalives;
+use super::gateway_drains::GatewayDrains;
 use super::members::VerifiedServers;
 use super::pending::{Pending, Purpose, RequestChannel, Requester, SlotStatus};
 use super::refusal::Throttle;
@@ -54,6 +55,7 @@ pub struct Registrar {
     /// The gateways that do not answer this one.
     pub(super) unreachable: BTreeSet<GatewayId>,
     pub(super) is_isolated: bool,
+    pub(super) gateway_drains: GatewayDrains,
 }
 
 impl Registrar {
@@ -72,12 +74,25 @@ impl Registrar {
             verified_servers: VerifiedServers::default(),
             unreachable: BTreeSet::new(),
             is_isolated: false,
+            gateway_drains: GatewayDrains::default(),
         }
     }
 
     /// Replaces the trusted authorities. Registrations stay until their certificates expire.
     pub fn set_authorities(&mut self, authorities: Authorities) {
         self.authorities = authorities;
+    }
+
+    /// Sets the gateways that operators drain.
+    #[doc(hidden)]
+    pub fn set_drained(&mut self, now: Duration, gateways: &BTreeSet<GatewayId>) {
+        self.gateway_drains.update(now, gateways);
+    }
+
+    /// Names registrations that have changed without a log entry.
+    #[doc(hidden)]
+    pub fn recheck(&mut self, keys: impl Iterator<Item = RegistrationKey>) {
+        self.sessions.unsynced.extend(keys);
     }
 
     /// Registrations of this gateway that exceeded their expiry time. The plan excludes them, whether or not the
@@ -238,7 +253,9 @@ impl Registrar {
         let token = self.pending.insert(now.mono, Purpose::Expire { key, why });
         self.sessions.set_deadline(&key, now.mono, PROPOSAL_DEADLINE + EXPIRE_RETRY);
         let interval = Duration::from_millis(view.config().timers.keepalive_ms.into());
-        let excused = view.excuses() && !lapsed && self.sessions.is_excused(&key, interval, self.is_isolated);
+        let is_outage = self.gateway_drains.affects(now.mono, self.gateway)
+            || self.sessions.is_excused(&key, interval, self.is_isolated);
+        let excused = view.excuses() && !lapsed && is_outage;
         let (at, gateway) = (now.unix_ms(), self.gateway);
         let command = match excused {
             true => Command::ExpireExcused { at, key, gateway, sequence },

@@ -96,6 +96,8 @@ pub(crate) struct Sessions {
     /// Committed registrations that the local copy of the state lacks yet, with the time of the commit.
     unconfirmed: BTreeMap<RegistrationKey, Duration>,
     synced: Option<u64>,
+    /// Registrations that have changed without a log entry.
+    pub(super) unsynced: Vec<RegistrationKey>,
     pub(super) reception_clock: ReceptionClock,
     /// The two routers that sent the latest messages, the latest first. Two, because [`Sessions::is_excused`] compares
     /// a router with a different one.
@@ -302,6 +304,9 @@ impl Sessions {
             self.unconfirmed.iter().filter(|(_, since)| now.mono >= **since + APPLY_GRACE).map(|(k, _)| *k).collect();
         for key in overdue {
             self.unconfirmed.remove(&key);
+            self.sync_key(now, view, gateway, expire, key);
+        }
+        for key in std::mem::take(&mut self.unsynced) {
             self.sync_key(now, view, gateway, expire, key);
         }
         let silent = &mut self.silent;

@@ -51,6 +51,11 @@ pub trait RegistrationView {
         true
     }
 
+    /// Whether the destination has a registration for which `is_usable` holds.
+    fn has_router(&self, _: Destination, _is_usable: &dyn Fn(&Registration) -> bool) -> bool {
+        true
+    }
+
     /// Whether every controller supports excused expiries and adoptions, which add no penalty.
     fn excuses(&self) -> bool {
         false
@@ -105,6 +110,11 @@ impl RegistrationView for Model {
 
     fn is_served_elsewhere(&self, destination: Destination, own: GatewayId, unreachable: &BTreeSet<GatewayId>) -> bool {
         self.gateways_serving(destination).any(|gateway| gateway != own && !unreachable.contains(&gateway))
+    }
+
+    fn has_router(&self, destination: Destination, is_usable: &dyn Fn(&Registration) -> bool) -> bool {
+        let mut routers = self.gateways_serving(destination).flat_map(|gateway| self.serving(destination, gateway));
+        routers.any(|registered| is_usable(&registered.registration))
     }
 
     fn excuses(&self) -> bool {

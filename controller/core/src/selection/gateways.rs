@@ -4,8 +4,8 @@
 //!
 //! | criterion | rule |
 //! | --- | --- |
-//! | failed and dampened routers | do not count |
-//! | draining routers | count only if no gateway has others |
+//! | this gateway's failed routers | do not count |
+//! | draining routers; then suppressed ones; then those that answer no checks | count only if no gateway has others ([`Tier`]) |
 //! | reachability | a gateway that does not answer is chosen only if no other has a router that counts |
 //! | distance | the closest gateway by the protocol's [`Policy`], but the previous one if it is nearly as close |
 //! | ties | the lowest gateway id |
@@ -13,6 +13,7 @@
 use dmux_wire::GatewayId;
 
 use super::distance::{hysteresis, is_markedly_closer};
+use super::tier::Tier;
 use super::{Distance, Distances, LocalState, SelectionState};
 use crate::model::{Destination, Model, Policy, Registered};
 
@@ -46,8 +47,8 @@ struct Chooser<'a> {
     destination: Destination,
     /// A gateway to exclude.
     except: Option<GatewayId>,
-    /// Whether draining routers count, because there are no others.
-    draining: bool,
+    /// The last tier whose routers count.
+    tier: Tier,
 }
 
 /// Step 1 of selection: chooses the gateways that serve a destination, and those that take over if they fail. `None`
@@ -59,22 +60,21 @@ pub fn choose_gateways(
     destination: Destination,
     previous: Option<&SelectionState>,
 ) -> Option<(Choice, Option<Choice>)> {
-    let chooser = Chooser { model, local, distances, destination, except: None, draining: false };
-    let choice = chooser.choose_or_draining(previous.map(|chosen| &chosen.choice))?;
+    let chooser = Chooser { model, local, distances, destination, except: None, tier: Tier::Serving };
+    let choice = chooser.choose_up_to(Tier::Unanswering, previous.map(|chosen| &chosen.choice))?;
     let next = Chooser { except: Some(choice.gateway), ..chooser };
-    let backup = next.choose_or_draining(previous.and_then(|chosen| chosen.backup.as_ref()));
+    let backup = next.choose_up_to(Tier::Draining, previous.and_then(|chosen| chosen.backup.as_ref()));
     Some((choice, backup))
 }
 
 impl Chooser<'_> {
-    /// Draining routers get new clients only if there are no others.
-    fn choose_or_draining(self, previous: Option<&Choice>) -> Option<Choice> {
-        self.choose(previous).or_else(|| Self { draining: true, ..self }.choose(previous))
+    /// Chooses among the routers of the first tier that has any.
+    fn choose_up_to(self, last: Tier, previous: Option<&Choice>) -> Option<Choice> {
+        Tier::ALL.into_iter().filter(|tier| *tier <= last).find_map(|tier| Self { tier, ..self }.choose(previous))
     }
 
     fn takes(self, registered: &Registered) -> bool {
-        let registration = &registered.registration;
-        self.local.is_live(registration) && (self.draining || registration.draining.is_none())
+        Tier::of(self.local, &registered.registration).is_some_and(|tier| tier <= self.tier)
     }
 
     fn choose(self, previous: Option<&Choice>) -> Option<Choice> {
@@ -121,7 +121,7 @@ impl Chooser<'_> {
 
     fn is_served(self, gateway: GatewayId) -> bool {
         // Avoids a scan of all routers if all of them drain.
-        let may_take = self.draining || !self.model.all_drain(self.destination, gateway);
+        let may_take = self.tier > Tier::Serving || !self.model.all_drain(self.destination, gateway);
         may_take && self.model.serving(self.destination, gateway).any(|registered| self.takes(registered))
     }
 

@@ -16,7 +16,7 @@
 //!
 //! | step | files |
 //! | --- | --- |
-//! | 1 | `gateways.rs`, with the distances and the hysteresis of `distance.rs` |
+//! | 1 | `gateways.rs`, with the distances and the hysteresis of `distance.rs`, and the order of `tier.rs` |
 //! | 2 | `routers.rs`, with the candidates in `pool.rs`. `members.rs` and `owners.rs` distribute the buckets, and are separate because anycast groups use them, too |
 //! | result | `state.rs`; `client.rs` has the hashes by which the switch finds a client's bucket |
 
@@ -30,6 +30,7 @@ mod pool;
 mod probe_targets;
 mod routers;
 mod state;
+mod tier;
 
 pub(crate) use client::client_and_router_hash;
 pub use client::{client_cell, client_hash, flow_hash};

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use dmux_wire::{GatewayId, ProtocolId};
 
 use super::distance::hysteresis;
+use super::tier::Tier;
 use super::{BucketOwners, LocalState, Member, Members};
 use crate::model::{Destination, Model, Policy, RegistrationKey};
 
@@ -20,15 +21,14 @@ pub struct Pool {
     destination: Destination,
     gateways: Vec<GatewayId>,
     policy: Policy,
-    takers: Candidates,
-    /// Draining routers: members only if there are no others.
-    drainers: Candidates,
+    /// The routers of each [`Tier`].
+    tiers: [Candidates; Tier::ALL.len()],
     /// Whether the members may have changed since their buckets were assigned.
     changed: bool,
 }
 
-/// The routers at these gateways that may get new clients of a destination: all live ones that do not drain, or all
-/// live ones if all drain. With [`Policy::ClosestRouter`], only those about as close to their gateway as the closest.
+/// The routers at these gateways that may get new clients of a destination: all live ones that do not drain, or else
+/// those that drain, are suppressed, or answer no checks. With [`Policy::ClosestRouter`], only those about as close to their gateway as the closest.
 pub fn members(model: &Model, local: &LocalState, destination: Destination, gateways: &[GatewayId]) -> Members {
     Pool::new(model, local, destination, gateways).members().clone()
 }
@@ -37,8 +37,8 @@ impl Pool {
     /// From the replicated state and this gateway's observations.
     pub fn new(model: &Model, local: &LocalState, destination: Destination, gateways: &[GatewayId]) -> Self {
         let policy = model.config().protocol(destination.protocol).policy;
-        let (takers, drainers) = (Candidates::default(), Candidates::default());
-        let mut pool = Self { destination, gateways: gateways.to_vec(), policy, takers, drainers, changed: true };
+        let tiers = Default::default();
+        let mut pool = Self { destination, gateways: gateways.to_vec(), policy, tiers, changed: true };
         for &gateway in gateways {
             for registered in model.serving(destination, gateway) {
                 pool.update_router(model, local, &registered.registration.key);
@@ -59,7 +59,7 @@ impl Pool {
 
     /// The routers that share the destination's clients.
     pub fn members(&self) -> &Members {
-        if self.takers.all.is_empty() { self.drainers.members() } else { self.takers.members() }
+        self.tiers.iter().find(|tier| !tier.all.is_empty()).unwrap_or(&self.tiers[0]).members()
     }
 
     /// Assigns `buckets` buckets to the members. `before` is their previous assignment, which stays if they have not
@@ -78,16 +78,13 @@ impl Pool {
             let registration = &registered.registration;
             self.gateways.contains(&registration.gateway)
                 && Destination::served_by(registration).contains(&self.destination)
-                && local.is_live(registration)
         });
-        let (mut takes, mut drains) = (None, None);
-        if let Some(registered) = candidate {
-            let member = Member { router: registered.router, weight: registered.registration.weight };
-            let rtt = model.router_rtt(key).map(u64::from).filter(|_| self.policy == Policy::ClosestRouter);
-            let group = if registered.registration.draining.is_some() { &mut drains } else { &mut takes };
-            *group = Some((member, rtt));
+        let own_tier = candidate.and_then(|registered| Tier::of(local, &registered.registration));
+        let rtt = model.router_rtt(key).map(u64::from).filter(|_| self.policy == Policy::ClosestRouter);
+        let member = candidate.map(|known| (Member { router: known.router, weight: known.registration.weight }, rtt));
+        for (tier, candidates) in Tier::ALL.into_iter().zip(&mut self.tiers) {
+            self.changed |= candidates.set(*key, member.filter(|_| own_tier == Some(tier)));
         }
-        self.changed |= self.takers.set(*key, takes) | self.drainers.set(*key, drains);
     }
 }
 

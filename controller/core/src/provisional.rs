@@ -1,0 +1,148 @@
+//! Provisional registrations: those that this gateway has accepted while the cluster could not record them.
+//!
+//! The gateway plans from a copy of its replica with these registrations added, and proposes them once it has a quorum.
+//! Sequence numbers order them against everything that other gateways have recorded meanwhile, so a late proposal
+//! undoes nothing.
+//!
+//! Removals are never provisional. A router that falls silent here may have moved to another gateway, so it stays in
+//! the replica, where [`router_checks`](crate::router_checks) finds it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dmux_wire::GatewayId;
+
+use crate::model::{Command, Level, Model, Registration, RegistrationKey, Reply};
+
+/// Pause before a registration is proposed again, if the replica does not have it by then.
+const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// Maximum number of proposals of one call of [`Provisional::due`].
+const MAX_PROPOSALS: usize = 256;
+
+/// What a router has requested.
+#[derive(Debug, Clone)]
+enum Request {
+    Register(Box<Registration>),
+    /// Only its keepalives have arrived, so the cluster's attributes hold.
+    Adopt {
+        gateway: GatewayId,
+        sequence: u64,
+    },
+}
+
+#[derive(Debug)]
+struct Waiting {
+    request: Request,
+    /// The earliest time of the next proposal.
+    not_before: Duration,
+}
+
+/// The provisional registrations. The model bounds their number, because each is part of the copy.
+#[derive(Debug, Default)]
+pub struct Provisional {
+    waiting: BTreeMap<RegistrationKey, Waiting>,
+}
+
+impl Provisional {
+    /// Whether a gateway may apply a command without the cluster.
+    pub fn supports(command: &Command) -> bool {
+        Request::of(command).is_some()
+    }
+
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = RegistrationKey> {
+        self.waiting.keys().copied()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Applies a command to the copy, and keeps it for the cluster. Returns the registration's key and the reply; `None`
+    /// for a command that is not [supported](Self::supports).
+    pub fn accept(&mut self, copy: &mut Model, at: u64, command: &Command) -> Option<(RegistrationKey, Reply)> {
+        let (key, request) = Request::of(command)?;
+        // The copy keeps the replica's log index, because it has no further log entry.
+        let reply = copy.apply(copy.applied(), &request.command(copy, key, at));
+        if reply.refusal().is_none() {
+            self.waiting.insert(key, Waiting { request, not_before: Duration::ZERO });
+        }
+        Some((key, reply))
+    }
+
+    /// Drops the registration of a router that has left this gateway. Returns whether there was one. It stays if the
+    /// replica has the router at this gateway, because the router may return without registering again.
+    pub fn withdraw(&mut self, replica: &Model, own: GatewayId, key: &RegistrationKey) -> bool {
+        let is_recorded_here = replica.registration(key).is_some_and(|known| known.registration.gateway == own);
+        !is_recorded_here && self.waiting.remove(key).is_some()
+    }
+
+    /// Drops the registrations that the replica has or refuses, and returns a copy of it with the others. `None` if none
+    /// is left.
+    pub fn rebase(&mut self, replica: &Model, at: u64) -> Option<Model> {
+        self.waiting.retain(|key, waiting| {
+            replica.registration(key).is_none_or(|known| known.registration.sequence < waiting.request.sequence())
+        });
+        if self.waiting.is_empty() {
+            return None;
+        }
+        let mut copy = replica.clone();
+        self.waiting.retain(|key, waiting| {
+            copy.apply(copy.applied(), &waiting.request.command(&copy, *key, at)).refusal().is_none()
+        });
+        Some(copy).filter(|_| !self.waiting.is_empty())
+    }
+
+    /// The commands to propose now. Their outcomes are not needed: the replica shows them.
+    pub fn due(&mut self, replica: &Model, now: Duration, at: u64) -> Vec<Command> {
+        let due = self.waiting.iter_mut().filter(|(_, waiting)| waiting.not_before <= now).take(MAX_PROPOSALS);
+        due.map(|(key, waiting)| {
+            waiting.not_before = now + PROPOSE_AGAIN_AFTER;
+            waiting.request.command(replica, *key, at)
+        })
+        .collect()
+    }
+}
+
+impl Request {
+    fn of(command: &Command) -> Option<(RegistrationKey, Self)> {
+        match *command {
+            Command::Register { ref registration, .. } => {
+                Some((registration.key, Self::Register(Box::new(registration.clone()))))
+            }
+            Command::Adopt { key, gateway, sequence, .. } | Command::AdoptExcused { key, gateway, sequence, .. } => {
+                Some((key, Self::Adopt { gateway, sequence }))
+            }
+            _ => None,
+        }
+    }
+
+    fn sequence(&self) -> u64 {
+        match self {
+            Self::Register(registration) => registration.sequence,
+            Self::Adopt { sequence, .. } => *sequence,
+        }
+    }
+
+    /// The command for a state. A move costs no penalty, because the cluster's fault may have caused it.
+    fn command(&self, model: &Model, key: RegistrationKey, at: u64) -> Command {
+        let gateway = match self {
+            Self::Adopt { gateway, .. } => *gateway,
+            Self::Register(wanted) if is_only_moved(model, wanted) => wanted.gateway,
+            Self::Register(wanted) => return Command::Register { at, registration: Registration::clone(wanted) },
+        };
+        let sequence = self.sequence();
+        match model.level() >= Level::V16 {
+            true => Command::AdoptExcused { at, key, gateway, sequence },
+            false => Command::Adopt { at, key, gateway, sequence },
+        }
+    }
+}
+
+/// Whether the state has the registration with the same attributes at another gateway.
+fn is_only_moved(model: &Model, wanted: &Registration) -> bool {
+    let Some(known) = model.registration(&wanted.key).map(|known| &known.registration) else { return false };
+    // An operator's draining is no attribute of the request.
+    let draining = if model.is_drained(&wanted.key) { known.draining } else { wanted.draining };
+    let there = Registration { gateway: known.gateway, draining, ..wanted.clone() };
+    known.gateway != wanted.gateway && known.has_same_attributes(&there)
+}

@@ -1,0 +1,105 @@
+//! Checks of the routers in use at other gateways, and of silent ones here: which are checked, and their messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use dmux_wire::control::{self, Check, Kind};
+use dmux_wire::{DMUX_PORT, ProtocolId};
+
+use super::context::Context;
+use super::inbox::Input;
+use crate::internal::RouterChecks;
+use crate::model::{Model, NodeId, RegistrationKey};
+use crate::random::random_u64;
+use crate::registration::Registrar;
+use crate::selection::Side;
+use crate::switch::packets;
+
+/// Maximum length of an answer to a check. Longer messages need not be decoded here.
+const MAX_ANSWER: usize = 24;
+
+#[derive(Debug, Default)]
+pub(super) struct RouterChecking {
+    pub checks: RouterChecks,
+    /// The routers of other gateways that have clients of this one, or would after a failure.
+    in_use: BTreeSet<RegistrationKey>,
+}
+
+impl RouterChecking {
+    /// Handles a control message. Returns whether it was an answer to a check.
+    pub fn on_message(&mut self, from: SocketAddrV4, message: &[u8]) -> bool {
+        if message.len() > MAX_ANSWER {
+            return false;
+        }
+        let Ok((nonce, Kind::CheckAck(ack))) = control::decode(message) else { return false };
+        if let Ok(protocol) = u16::try_from(ack.protocol) {
+            self.checks.on_answer(&RegistrationKey { protocol: ProtocolId(protocol), router: from }, nonce);
+        }
+        true
+    }
+
+    /// Sends the checks that are due. Returns when to call again.
+    pub fn tick(&mut self, cx: &mut Context, registrar: &Registrar, now: Duration) -> Option<Duration> {
+        if registrar.total_outage().is_none() || cx.frames.silent_since().is_some() {
+            self.checks.pause();
+            return None;
+        }
+        let interval = Duration::from_millis(cx.state.read(|model| model.config().timers.keepalive_ms).into());
+        if self.checks.is_round_over(now) {
+            self.begin_round(cx, registrar, interval);
+        }
+        let (checks, due) = self.checks.tick(now, interval);
+        let own = SocketAddrV4::new(cx.config.gateway.address, DMUX_PORT);
+        for (key, nonce) in checks {
+            let message = control::encode(nonce, Kind::Check(Check { protocol: key.protocol.0.into() }));
+            if let Some(outgoing) = message.ok().and_then(|message| packets::control(own, key.router, &message).ok()) {
+                cx.send(&outgoing);
+            }
+        }
+        Some(due)
+    }
+
+    fn begin_round(&mut self, cx: &mut Context, registrar: &Registrar, interval: Duration) {
+        let is_outdated = std::mem::take(&mut cx.checked_routers_dirty);
+        let by_node = cx.state.read(|model| {
+            if is_outdated {
+                self.in_use = routers_in_use(cx, model);
+            }
+            let owner = |key: &RegistrationKey| Some(model.registration(key)?.registration.gateway);
+            // Failed routers have no clients, and are checked for their return.
+            let failed = self.checks.failed().iter().filter(|key| owner(key).is_some_and(|at| at != cx.gateway()));
+            let routers = self.in_use.iter().chain(failed).chain(registrar.silent()).copied().collect();
+            self.checks.begin_round(&routers, random_u64);
+            let mut by_node: BTreeMap<NodeId, Vec<RegistrationKey>> = BTreeMap::new();
+            for key in self.checks.in_doubt() {
+                if let Some(gateway) = owner(&key).and_then(|gateway| model.gateway(gateway)) {
+                    by_node.entry(gateway.node).or_default().push(key);
+                }
+            }
+            by_node
+        });
+        for (node, routers) in by_node.into_iter().filter(|_| cx.store.has_quorum()) {
+            let store = cx.store.clone();
+            let inputs = cx.inputs.clone();
+            tokio::spawn(async move {
+                if store.member_has_quorum(node, interval).await {
+                    // Fails only when the controller stops.
+                    let _ = inputs.send(Input::Vouched(routers)).await;
+                }
+            });
+        }
+    }
+}
+
+fn routers_in_use(cx: &Context, model: &Model) -> BTreeSet<RegistrationKey> {
+    let own = cx.gateway();
+    let mut routers = BTreeSet::new();
+    for (_, chosen) in cx.planner.selection().iter() {
+        let remote_sides = Side::ALL.into_iter().filter(|side| chosen.at(*side).is_some_and(|at| at.pool != [own]));
+        routers.extend(remote_sides.flat_map(|side| chosen.owners[side.number()].buckets()).flatten());
+        routers.extend(chosen.leaving.values());
+    }
+    routers.retain(|key| model.registration(key).is_some_and(|known| known.registration.gateway != own));
+    routers
+}

@@ -1,0 +1,52 @@
+//! The state from which this gateway serves: its replica, with its provisional registrations.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dmux_raft_store::Store;
+use parking_lot::{RwLock, RwLockWriteGuard};
+
+use crate::model::{Model, RegistrationKey};
+use crate::replicated::Replicated;
+
+/// A copy of the replica with further registrations.
+#[derive(Debug)]
+pub(crate) struct Overlay {
+    pub model: Model,
+    /// The registrations that the replica lacks.
+    pub provisional: BTreeSet<RegistrationKey>,
+}
+
+/// A handle that is cheap to clone. Only the actor writes.
+#[derive(Clone)]
+pub(crate) struct KnownState {
+    store: Store<Replicated>,
+    /// `None` while there are no provisional registrations.
+    overlay: Arc<RwLock<Option<Overlay>>>,
+}
+
+impl KnownState {
+    pub fn new(store: Store<Replicated>) -> Self {
+        Self { store, overlay: Arc::default() }
+    }
+
+    /// Reads the state. It is locked meanwhile, so keep `read` short.
+    pub fn read<T>(&self, read: impl FnOnce(&Model) -> T) -> T {
+        match &*self.overlay.read_recursive() {
+            Some(overlay) => read(&overlay.model),
+            None => self.store.read(|replica| read(replica)),
+        }
+    }
+
+    pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
+        self.overlay.read_recursive().as_ref().map(|overlay| overlay.provisional.clone()).unwrap_or_default()
+    }
+
+    pub fn has_overlay(&self) -> bool {
+        self.overlay.read_recursive().is_some()
+    }
+
+    pub fn overlay(&self) -> RwLockWriteGuard<'_, Option<Overlay>> {
+        self.overlay.write()
+    }
+}

@@ -1,0 +1,88 @@
+//! The ways back from a disaster, for a controller that does not run: a backup of its directory, a new cluster from a
+//! backup, and a new cluster from the directory of a survivor.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dmux_raft_store::{StoppedNode, Store, StoreError, who_listens};
+use thiserror::Error;
+
+use super::ControllerError;
+use super::credentials::cluster_tls;
+use crate::config::ControllerConfig;
+use crate::model::NodeId;
+use crate::replicated::Replicated;
+
+/// Timeout for another voter's answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// The reason why a survivor does not become a new cluster.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The cluster is not lost.
+    #[error(
+        "nodes {answering:?} answer, so the cluster has a majority of its voters: start this controller as it is, and \
+         remove lost nodes with `dmux node remove`"
+    )]
+    NotLost { answering: Vec<NodeId> },
+    /// The controller could not read files that this user writes.
+    #[error("{} belongs to user {owner}: run this command as that user, as in `runuser -u dmux -- dmux …`", dir.display())]
+    OtherUser { dir: PathBuf, owner: u32 },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Controller(#[from] ControllerError),
+}
+
+/// Creates the data directory of the first controller of a new cluster, with a backup's state. Returns the address for
+/// members that join.
+pub fn restore(config: &ControllerConfig, backup: &[u8]) -> Result<String, ControllerError> {
+    let address = own_address(config).unwrap_or_else(|| config.cluster.listen.to_string());
+    Store::<Replicated>::restore(&config.data, config.node, &address, backup)?;
+    Ok(address)
+}
+
+/// A backup of the data directory of a controller that does not run. The directory is only read.
+pub fn backup_of_directory(dir: &Path) -> Result<Vec<u8>, ControllerError> {
+    Ok(StoppedNode::open(dir)?.backup(Replicated::default())?)
+}
+
+/// Makes a stopped controller the only node of a new cluster, with the state of its directory. Returns its address, and
+/// the other voters of the old cluster.
+pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec<NodeId>), RecoveryError> {
+    let dir = &config.data;
+    // SAFETY: the call has no arguments, and cannot fail.
+    let user = unsafe { libc::geteuid() };
+    if let Some(owner) = std::fs::metadata(dir).ok().map(|known| known.uid()).filter(|owner| *owner != user) {
+        return Err(RecoveryError::OtherUser { dir: dir.clone(), owner });
+    }
+    let node = StoppedNode::open(dir)?;
+    if node.id() != config.node {
+        return Err(StoreError::WrongNode { dir: dir.clone(), found: node.id(), wanted: config.node }.into());
+    }
+    // A log that this program cannot apply must not become a cluster.
+    node.backup(Replicated::default())?;
+    let mut others = node.voters();
+    let voters = others.len();
+    let recorded = others.remove(&config.node);
+    let tls = cluster_tls(config)?;
+    let mut answering = Vec::new();
+    for (id, voter) in &others {
+        answering.extend(who_listens(&voter.addr, tls.as_ref(), ANSWER_WITHIN).await.ok().filter(|found| found == id));
+    }
+    if !answering.is_empty() && 2 * (answering.len() + usize::from(recorded.is_some())) > voters {
+        return Err(RecoveryError::NotLost { answering });
+    }
+    let address = own_address(config).or(recorded.map(|member| member.addr));
+    let address = address.unwrap_or_else(|| config.cluster.listen.to_string());
+    node.force_new_cluster(&address)?;
+    Ok((address, others.into_keys().collect()))
+}
+
+/// The address of this node, if the file has one at which others can reach it.
+fn own_address(config: &ControllerConfig) -> Option<String> {
+    let listen = Some(config.cluster.listen).filter(|listen| !listen.ip().is_unspecified());
+    config.cluster.members.get(&config.node.to_string()).cloned().or(listen.map(|listen| listen.to_string()))
+}
