@@ -22,6 +22,11 @@ impl Sessions {
         self.sessions.insert(neighbour, Session::new(interval, discriminator));
     }
 
+    /// Removes a session, without a message to the neighbour.
+    pub fn remove(&mut self, neighbour: Ipv4Addr) {
+        self.sessions.remove(&neighbour);
+    }
+
     /// Handles the payload of a UDP packet that arrived at the port of control packets. An error is the reason for
     /// ignoring it.
     pub fn receive(&mut self, now: Duration, from: Ipv4Addr, ttl: u8, payload: &[u8]) -> Result<(), Rejected> {

@@ -106,7 +106,7 @@ impl SessionError {
             | Self::HoldTimer
             | Self::SendHoldTimer
             | Self::BfdDown => false,
-            Self::Notification(notification) => notification.code != 4,
+            Self::Notification(notification) => !notification.is_path_failure(),
             _ => true,
         }
     }

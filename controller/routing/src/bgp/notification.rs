@@ -6,9 +6,13 @@ use super::message::{self, MessageType, Reader};
 
 /// Maximum characters of a shutdown communication that are shown.
 const MAX_SHOWN: usize = 128;
+const HOLD_TIMER_EXPIRED: u8 = 4;
 const CEASE: u8 = 6;
 const ADMINISTRATIVE_SHUTDOWN: u8 = 2;
+const PEER_DECONFIGURED: u8 = 3;
 const ADMINISTRATIVE_RESET: u8 = 4;
+/// RFC 9384.
+const BFD_DOWN: u8 = 10;
 
 /// The error that ends a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +25,16 @@ pub struct Notification {
 impl Notification {
     pub(super) fn new(code: u8, subcode: u8, data: &[u8]) -> Self {
         Self { code, subcode, data: data.to_vec() }
+    }
+
+    /// RFC 4486 §4.
+    pub(super) fn peer_deconfigured() -> Self {
+        Self::new(CEASE, PEER_DECONFIGURED, &[])
+    }
+
+    /// Whether the neighbour reports silence, and no objection to the session.
+    pub(super) fn is_path_failure(&self) -> bool {
+        matches!((self.code, self.subcode), (HOLD_TIMER_EXPIRED, _) | (CEASE, BFD_DOWN))
     }
 
     /// Parses the body of a message; missing codes count as 0.

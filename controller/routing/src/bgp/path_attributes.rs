@@ -5,9 +5,11 @@ use std::net::Ipv4Addr;
 
 use super::open::AS_TRANS;
 
-/// Additional AS numbers in the path of a standby gateway, and of one that drains. By default, BIRD ignores the community
-/// of draining gateways and obeys only these.
-const LESS_PREFERRED_PREPENDS: usize = 3;
+/// Additional AS numbers in the path of a standby gateway.
+const STANDBY_PREPENDS: usize = 3;
+/// Additional AS numbers in the path of a draining gateway. More than a standby gateway has, because BIRD by default
+/// ignores the community and obeys the path only.
+const DRAINING_PREPENDS: usize = 2 * STANDBY_PREPENDS;
 /// LOCAL_PREF within an AS: the default of all implementations, and less for standby and draining gateways.
 const LOCAL_PREF: u32 = 100;
 const STANDBY_LOCAL_PREF: u32 = 50;
@@ -35,7 +37,7 @@ pub(super) const AS_SEQUENCE: u8 = 2;
 /// Attributes that the configuration sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathConfig {
-    /// The gateway's address.
+    /// The gateway's address on the neighbour's link.
     pub next_hop: Ipv4Addr,
     /// Number of times that the own AS number is added to the path.
     pub prepend: u8,
@@ -82,8 +84,9 @@ impl PathConfig {
     }
 
     fn path(&self, own: u32, draining: bool) -> Vec<u32> {
-        let less_preferred = [self.standby, draining].into_iter().filter(|reason| *reason).count();
-        let length = 1 + usize::from(self.prepend) + LESS_PREFERRED_PREPENDS * less_preferred;
+        let for_standby = if self.standby { STANDBY_PREPENDS } else { 0 };
+        let for_draining = if draining { DRAINING_PREPENDS } else { 0 };
+        let length = 1 + usize::from(self.prepend) + for_standby + for_draining;
         repeat_n(own, length.min(MAX_SEGMENT)).collect()
     }
 }

@@ -11,7 +11,7 @@ pub use self::types::{Action, SessionConfig, State};
 use super::adj_rib_out::{AdjRibOut, append_end_of_rib};
 use super::message::{self, MessageType};
 use super::open::{GracefulRestart, IPV4_UNICAST, Open};
-use super::{ReceivedRoute, SessionError};
+use super::{Notification, PathConfig, ReceivedRoute, SessionError};
 use crate::Announcement;
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::splitmix;
@@ -238,6 +238,22 @@ impl Session {
             self.announcement = announcement;
         }
         self.send_routes(now);
+    }
+
+    /// Changes the attributes of the routes. The neighbour replaces its routes, and the session stays.
+    pub fn set_path(&mut self, now: Duration, path: PathConfig) {
+        if self.config.path != path {
+            self.config.path = path;
+            self.advertised.refresh();
+            self.send_routes(now);
+        }
+    }
+
+    /// Ends the session for good. Returns the last bytes for an open connection: without their NOTIFICATION the
+    /// neighbour would keep the routes for the restart time.
+    pub fn deconfigure(mut self) -> Vec<u8> {
+        Notification::peer_deconfigured().append(&mut self.output);
+        self.output
     }
 
     /// BFD lost the neighbour.

@@ -43,12 +43,12 @@ fn routes_have_the_gateway_as_next_hop_and_the_configured_attributes() {
 }
 
 #[test]
-fn standby_and_draining_gateways_have_longer_paths() {
+fn a_standby_gateway_has_a_longer_path_and_a_draining_one_the_longest() {
     let standby = || with_path(|path| path.standby = true);
     let length = |config, announcement| route(config, announcement).as_path.len();
     assert_eq!(length(standby(), announcement(&[PREFIX])), 4);
-    assert_eq!(length(gateway(), draining(&[PREFIX])), 4);
-    assert_eq!(length(standby(), draining(&[PREFIX])), 7);
+    assert_eq!(length(gateway(), draining(&[PREFIX])), 7);
+    assert_eq!(length(standby(), draining(&[PREFIX])), 10);
     assert_eq!(route(gateway(), draining(&[PREFIX])).communities, [0xffff_0000]);
 }
 
@@ -169,7 +169,30 @@ proptest! {
             }
             exchange(START, &mut gateway, &mut router);
             prop_assert!(router.routes().keys().eq(&prefixes));
-            prop_assert!(router.routes().values().all(|route| (route.as_path.len() == 4) == draining));
+            prop_assert!(router.routes().values().all(|route| (route.as_path.len() == 7) == draining));
         }
     }
+}
+
+#[test]
+fn changed_attributes_replace_the_routes_within_the_session() {
+    let (mut session, mut router) = connected_pair(gateway(), router());
+    session.announce(START, announcement(&[PREFIX]));
+    exchange(START, &mut session, &mut router);
+    session.set_path(START, gateway().path);
+    assert!(session.output().is_empty());
+
+    let next_hop = Ipv4Addr::new(10, 0, 11, 1);
+    session.set_path(START, PathConfig { next_hop, ..gateway().path });
+    assert_eq!(messages(session.output()).len(), 1, "no withdrawal");
+    exchange(START, &mut session, &mut router);
+    assert_eq!(router.routes()[&prefix(PREFIX)].next_hop, next_hop);
+}
+
+#[test]
+fn a_deconfigured_neighbour_keeps_no_routes() {
+    let (session, mut router) = connected_pair(gateway(), router());
+    router.received(START, &session.deconfigure());
+    assert!(is_error(&router, &SessionError::Notification(Notification::new(6, 3, &[]))));
+    assert_eq!(router.kept_after_end(), None);
 }

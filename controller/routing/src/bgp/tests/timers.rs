@@ -42,6 +42,21 @@ fn endless_rejection_is_tried_once_a_minute() {
 }
 
 #[test]
+fn a_cease_because_of_bfd_is_no_rejection() {
+    let bfd_down = message_bytes(MessageType::Notification, &[6, 10]);
+    let delays = delays(4, |session, now| {
+        session.connected(now);
+        session.received(now, &bfd_down);
+    });
+    assert!(are_within(&delays, &[1, 1, 1, 1]), "{delays:?}");
+
+    let mut session = session_in(State::Established, gateway());
+    session.received(START, &bfd_down);
+    session.path_up(START);
+    assert_eq!(session.state(), State::Connect);
+}
+
+#[test]
 fn a_session_that_lasted_resets_the_delay() {
     for (lasted, longest) in [(29, 5), (30, 1)] {
         let mut session = Session::new(gateway(), START, 7);
