@@ -5,6 +5,8 @@ mod builder;
 mod check;
 mod file;
 mod first_start;
+mod port_address;
+mod reload;
 mod section;
 
 use std::collections::BTreeMap;
@@ -24,6 +26,9 @@ use crate::site::SiteConfig;
 pub use announce::{AnnounceConfig, AnnounceVia, Community, MAX_NEIGHBOURS, NeighbourConfig};
 pub use builder::ConfigBuilder;
 pub use file::{ConfigFile, RoutingConfig};
+pub use port_address::PortAddress;
+#[doc(hidden)]
+pub use reload::Reload;
 pub use section::{ApiSection, GatewaySection, SwitchSection};
 
 #[doc(hidden)]
@@ -251,7 +256,7 @@ impl DmuxConfig {
 }
 
 /// `[timers]`
-#[derive(Debug, Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimerConfig {
     /// Probe interval of a gateway that is not watched.
@@ -352,7 +357,7 @@ impl ControllerConfig {
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let ConfigFile { controller, routing } = ConfigFile::parse(text, path)?;
         if routing != RoutingConfig::default() {
-            let text = "this program uses neither [announce] nor `address` of next hops".into();
+            let text = "this program uses neither [announce] nor `address` of next hops or ports".into();
             return Err(ConfigError::Value { path: path.to_owned(), text });
         }
         Ok(controller)

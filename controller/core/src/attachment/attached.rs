@@ -102,6 +102,11 @@ impl AttachedEndpoints {
         self.changed(*endpoint, false);
     }
 
+    pub(super) fn remove_port(&mut self, port: u16) {
+        let at_port: Vec<_> = self.members.keys().filter(|endpoint| endpoint.port == port).copied().collect();
+        at_port.iter().for_each(|endpoint| self.remove(endpoint));
+    }
+
     /// Detaches endpoints that were silent for [`IDLE`], except those that are `needed`.
     pub(super) fn expire(&mut self, now: Duration, needed: impl Fn(&Endpoint) -> bool) {
         while let Some(&(until, endpoint)) = self.by_end.first().filter(|(until, _)| *until <= now) {

@@ -259,6 +259,18 @@ impl Attachments {
         self.authorities = authorities;
     }
 
+    /// Adopts a changed site. Endpoints are detached if their port has left its access link, because another link may
+    /// have other conditions.
+    #[doc(hidden)]
+    pub fn set_site(&mut self, site: &SiteConfig) {
+        let before = std::mem::replace(&mut self.ports, site.lan_ports());
+        for (number, old) in before {
+            if self.ports.get(&number).is_none_or(|new| new.link != old.link) {
+                self.members.remove_port(number);
+            }
+        }
+    }
+
     /// Handles a frame that the switch punted with `reason` from `port`.
     ///
     /// # Errors

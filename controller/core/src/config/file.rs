@@ -5,18 +5,22 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dmux_wire::{MacAddr, PuntReason};
 use serde::Deserialize;
 
 use super::announce::AnnounceConfig;
 use super::{
-    ApiSection, ClusterConfig, ConfigError, ControllerConfig, DmuxConfig, GatewaySection, MetricsConfig, SwitchSection,
-    TimerConfig,
+    ApiSection, ClusterConfig, ConfigError, ControllerConfig, DmuxConfig, GatewaySection, MetricsConfig, PortAddress,
+    SwitchSection, TimerConfig,
 };
-use crate::site::{AccessLan, NextHop, Port, PuntRate, Route, SiteConfig, default_cpu_port};
+use crate::site::{AccessLan, NextHop, Port, PortRole, PuntRate, Route, SiteConfig, default_cpu_port};
 
-/// The announcement of the anycast prefixes, and the addresses of next hops.
+/// Shortest and longest time that a next hop may leave ARP requests unanswered.
+const ARP_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 100..=20_000;
+
+/// The announcement of the anycast prefixes, and the addresses of ports and next hops.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RoutingConfig {
@@ -25,6 +29,10 @@ pub struct RoutingConfig {
     /// Addresses of the next hops that have one in place of a MAC address, by name. Their [`NextHop::mac`] is
     /// [`MacAddr::ZERO`].
     pub next_hop_addresses: BTreeMap<String, Ipv4Addr>,
+    /// Time without an ARP answer after which a next hop is unreachable, by name, where it is not the default.
+    pub arp_timeouts: BTreeMap<String, Duration>,
+    /// The gateway's addresses in the networks of its uplinks, by port number.
+    pub port_addresses: BTreeMap<u16, PortAddress>,
 }
 
 /// A configuration file.
@@ -71,7 +79,13 @@ impl ConfigFile {
         Ok(file)
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// The next hop of the routes for a BGP neighbour: the gateway's address in the neighbour's network.
+    pub fn next_hop_for(&self, neighbour: Ipv4Addr) -> Ipv4Addr {
+        let on_link = self.routing.port_addresses.values().filter(|own| own.network.contains(neighbour));
+        on_link.max_by_key(|own| own.network.length()).map_or(self.gateway.address, |own| own.address)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
         let gateway = self.gateway.address;
         if let Some(announce) = &self.routing.announce {
             announce.check(gateway).map_err(|why| format!("announce.{why}"))?;
@@ -81,15 +95,50 @@ impl ConfigFile {
             if *address == gateway {
                 return wrong("is the gateway's own address; give that of the next router");
             }
-            if address.is_unspecified() || address.is_multicast() || address.is_broadcast() || address.is_loopback() {
+            if !is_unicast(*address) {
                 return wrong("is not an address that a router can have");
             }
             if self.dmux.prefix.contains(*address) {
                 return wrong("lies in the dmux-prefix, which leads to all gateways; give that of the next router");
             }
         }
+        for (at, port) in self.site.ports.iter().enumerate() {
+            if let Some(own) = self.routing.port_addresses.get(&port.number) {
+                self.check_port_address(port, own).map_err(|why| format!("site.ports[{at}].address: {own} {why}"))?;
+            }
+        }
         Ok(())
     }
+
+    fn check_port_address(&self, port: &Port, own: &PortAddress) -> Result<(), String> {
+        const REMEDY: &str = "give the gateway a free address in the port's network";
+        if port.role != PortRole::Wan {
+            return Err("is on an access port; only ports with role \"wan\" have addresses".into());
+        }
+        if !is_unicast(own.address) || !own.is_of_host() {
+            return Err(format!("is not an address that a host can have; {REMEDY}"));
+        }
+        if self.dmux.prefix.contains(own.address) {
+            return Err(format!("lies in the dmux-prefix, which leads to all gateways; {REMEDY}"));
+        }
+        let neighbours = self.routing.announce.iter().flat_map(|announce| &announce.neighbours);
+        let of_sessions = neighbours.flat_map(|neighbour| neighbour.source.into_iter().chain([neighbour.address]));
+        let mut taken = of_sessions.chain(self.routing.next_hop_addresses.values().copied());
+        if taken.any(|address| address == own.address) {
+            return Err(format!("belongs to a router or to this machine's kernel; {REMEDY}"));
+        }
+        for (name, address) in &self.routing.next_hop_addresses {
+            let is_behind_port = self.site.next_hops.get(name).is_some_and(|hop| hop.port == port.number);
+            if is_behind_port && !own.network.contains(*address) {
+                return Err(format!("is not in one network with the port's next hop {name}, {address}; {REMEDY}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_unicast(address: Ipv4Addr) -> bool {
+    !(address.is_unspecified() || address.is_multicast() || address.is_broadcast() || address.is_loopback())
 }
 
 /// The keys of a file.
@@ -118,7 +167,7 @@ struct Keys {
 struct SiteKeys {
     #[serde(default = "default_cpu_port")]
     cpu_port: u16,
-    ports: Vec<Port>,
+    ports: Vec<PortKeys>,
     #[serde(default)]
     next_hops: BTreeMap<String, NextHopKeys>,
     #[serde(default)]
@@ -131,6 +180,16 @@ struct SiteKeys {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct PortKeys {
+    number: u16,
+    role: PortRole,
+    mac: MacAddr,
+    #[serde(default)]
+    address: Option<PortAddress>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct NextHopKeys {
     port: u16,
     #[serde(default)]
@@ -138,6 +197,20 @@ struct NextHopKeys {
     #[serde(default)]
     address: Option<Ipv4Addr>,
     mtu: u16,
+    #[serde(default)]
+    arp_timeout_ms: Option<u32>,
+}
+
+impl NextHopKeys {
+    fn arp_timeout(&self) -> Result<Option<Duration>, String> {
+        match self.arp_timeout_ms {
+            Some(_) if self.address.is_none() => Err("only a next hop with an `address` is checked by ARP".into()),
+            Some(ms) if !ARP_TIMEOUT_MS.contains(&ms) => {
+                Err(format!("{ms} ms; give {} to {}", ARP_TIMEOUT_MS.start(), ARP_TIMEOUT_MS.end()))
+            }
+            ms => Ok(ms.map(|ms| Duration::from_millis(ms.into()))),
+        }
+    }
 }
 
 impl Keys {
@@ -145,8 +218,13 @@ impl Keys {
         let Self { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site, announce } = self;
         let SiteKeys { cpu_port, ports, next_hops: keys, routes, access_links, punt_rates } = site;
         let mut routing = RoutingConfig { announce, ..RoutingConfig::default() };
+        routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
+        let ports = ports.into_iter().map(|PortKeys { number, role, mac, .. }| Port { number, role, mac }).collect();
         let mut next_hops = BTreeMap::new();
-        for (name, NextHopKeys { port, mac, address, mtu }) in keys {
+        for (name, hop) in keys {
+            let timeout = hop.arp_timeout().map_err(|why| format!("site.next_hops.{name}.arp_timeout_ms: {why}"))?;
+            routing.arp_timeouts.extend(timeout.map(|timeout| (name.clone(), timeout)));
+            let NextHopKeys { port, mac, address, mtu, .. } = hop;
             let mac = match (mac, address) {
                 (Some(mac), None) => mac,
                 (None, Some(address)) => {
@@ -169,5 +247,63 @@ impl Keys {
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };
         Ok(ConfigFile { controller, routing })
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A site with two uplinks in two networks.
+    const FILE: &str = r#"
+        node = 1
+        data = "data"
+        authority = "ca.crt"
+        gateway = { id = 1, name = "berlin", address = "10.0.1.1" }
+        switch = { p4runtime = "127.0.0.1:9559" }
+        cluster = { listen = "127.0.0.1:51720" }
+        api = { listen = "127.0.0.1:51710" }
+        dmux = { prefix = "198.51.100.0/24", registration = "198.51.100.2", services = { 1 = "198.51.100.1" } }
+        announce = { as = 64512, neighbours = [{ address = "10.0.11.253", as = 65001 }] }
+        [site]
+        ports = [
+            { number = 1, role = "wan", mac = "02:00:00:00:01:01" },
+            { number = 2, role = "wan", mac = "02:00:00:00:01:02", address = "10.0.11.1/24" },
+        ]
+        next_hops.first = { port = 1, address = "10.0.1.254", mtu = 1500 }
+        next_hops.second = { port = 2, address = "10.0.11.254", mtu = 1500, arp_timeout_ms = 4000 }
+    "#;
+
+    /// The file with these replacements.
+    pub(in crate::config) fn edited(edits: &[(&str, &str)]) -> Result<ConfigFile, ConfigError> {
+        let text = edits.iter().fold(FILE.to_owned(), |text, (old, new)| text.replace(old, new));
+        ConfigFile::parse(&text, Path::new("c.toml"))
+    }
+
+    #[test]
+    fn a_neighbour_gets_the_gateways_address_in_its_network_as_next_hop() {
+        let file = edited(&[]).unwrap();
+        assert_eq!(file.next_hop_for([10, 0, 11, 253].into()), Ipv4Addr::new(10, 0, 11, 1));
+        assert_eq!(file.next_hop_for([10, 0, 1, 254].into()), Ipv4Addr::new(10, 0, 1, 1));
+        assert_eq!(file.routing.arp_timeouts, [("second".to_owned(), Duration::from_secs(4))].into());
+        edited(&[("10.0.11.1/24", "10.0.11.255/31")]).expect("both addresses of a /31 are usable");
+    }
+
+    #[test]
+    fn unusable_port_addresses_and_arp_timeouts_are_refused() {
+        for (old, new, why) in [
+            ("10.0.11.1/24", "10.0.11.1", "with the prefix length"),
+            ("10.0.11.1/24", "10.0.11.1/32", "with the prefix length"),
+            ("10.0.11.1/24", "10.0.11.0/24", "site.ports[1].address: 10.0.11.0/24 is not an address that a host"),
+            ("10.0.11.1/24", "10.0.11.254/24", "belongs to a router"),
+            ("10.0.11.1/24", "10.0.11.253/24", "belongs to a router"),
+            ("10.0.11.1/24", "198.51.100.9/24", "lies in the dmux-prefix"),
+            ("10.0.11.1/24", "10.0.12.1/24", "next hop second, 10.0.11.254"),
+            ("4000", "99", "site.next_hops.second.arp_timeout_ms: 99 ms; give 100 to"),
+            ("address = \"10.0.11.254\"", "mac = \"02:00:00:00:ff:02\"", "only a next hop with an `address`"),
+        ] {
+            let error = edited(&[(old, new)]).expect_err(new).to_string();
+            assert!(error.contains(why), "{error}");
+        }
     }
 }

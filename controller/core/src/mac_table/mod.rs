@@ -118,6 +118,20 @@ impl MacTable {
         }
     }
 
+    /// The table for a changed site, with the addresses that are still valid at their ports. Its changes list them all.
+    #[doc(hidden)]
+    pub fn for_site(&self, site: &SiteConfig) -> Self {
+        let mut table = Self::new(site);
+        for (station, known) in &self.known {
+            // The index of an access link is its position in the file, which may have changed.
+            if let Some((link, _)) = site.links().find(|(_, link)| link.ports.contains(&known.port.get())) {
+                // Rejected addresses are dropped, such as those of a VLAN that has become the provisioned one.
+                let _ = table.learn_at(known.last_digest.0, LanMac { link, ..*station }, known.port, false);
+            }
+        }
+        table
+    }
+
     /// Number of learned addresses.
     pub fn len(&self) -> usize {
         self.known.len()

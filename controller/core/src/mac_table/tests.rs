@@ -224,3 +224,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn addresses_stay_at_their_ports_when_another_access_link_is_removed() {
+    let mut table = stations();
+    table.heard(seconds(1), station(FIRST, 1), port(3)).unwrap();
+    table.heard(seconds(1), station(SECOND, 2), port(5)).unwrap();
+    let site = ConfigBuilder::default().access_lan("two", [5], OWN, 7).site().unwrap();
+    assert_eq!(table.for_site(&site).take_changes(), [(station(FIRST, 2), Some(port(5)))].into());
+}

@@ -6,9 +6,9 @@
 //!   broadcast requests         a unicast request each second          answer      broadcast requests
 //! ```
 //!
-//! Requests never end, because a lost router may return at any time. Only an answer to a pending request changes an
-//! entry, so forged announcements have no effect. A next hop that ignores unicast requests is asked by broadcast before
-//! it counts as unreachable.
+//! The 300 ms are the default of a next hop's `arp_timeout_ms`. Requests never end, because a lost router may return at
+//! any time. Only an answer to a pending request changes an entry, so forged announcements have no effect. A next hop
+//! that ignores unicast requests is asked by broadcast before it counts as unreachable.
 //!
 //! Time without a session to the switch, or without a link at the port, does not count: no requests are sent, and the
 //! entry stays as it is.
@@ -23,11 +23,12 @@ use dmux_wire::{Arp, Ethernet, MacAddr, WireError, ethernet};
 use thiserror::Error;
 
 use crate::arp_icmp::{Egress, Outgoing};
+use crate::config::RoutingConfig;
 use crate::site::{ArpEntry, SiteConfig};
 
 /// Interval of requests to each next hop (RFC 1122 §2.3.2.1 recommends no more than one per second).
 pub const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for an answer before a request is repeated.
+/// Default time for an answer before a request is repeated.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(75);
 /// Requests without an answer after which a next hop is unreachable.
 const MAX_UNANSWERED: u8 = 4;
@@ -82,8 +83,6 @@ pub enum Ignored {
 /// Resolves the next hops whose configuration has an IPv4 address in place of a MAC address.
 #[derive(Debug)]
 pub struct Resolver {
-    /// The gateway's address, from which requests are sent.
-    own: Ipv4Addr,
     neighbours: Vec<Neighbour>,
     ports: Vec<Port>,
     changed: Vec<Status>,
@@ -94,16 +93,22 @@ pub struct Resolver {
 struct Port {
     id: PortId,
     mac: MacAddr,
+    /// The gateway's address at this port.
+    own: Ipv4Addr,
     is_usable: bool,
     announced: Option<Duration>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Neighbour {
     name: String,
     address: Ipv4Addr,
     port: PortId,
     port_mac: MacAddr,
+    /// The gateway's address at the port, from which requests are sent.
+    own: Ipv4Addr,
+    /// Time for an answer before a request is repeated.
+    answer_timeout: Duration,
     mac: Option<MacAddr>,
     state: State,
     since: Duration,
@@ -120,19 +125,55 @@ struct Neighbour {
 impl Resolver {
     /// `addresses` are those of next hops, by name; `own` is the gateway's address.
     pub fn new(site: &SiteConfig, addresses: &BTreeMap<String, Ipv4Addr>, own: Ipv4Addr) -> Self {
-        let neighbours = addresses.iter().filter_map(|(name, &address)| {
+        Self::with_routing(site, &RoutingConfig { next_hop_addresses: addresses.clone(), ..Default::default() }, own)
+    }
+
+    /// As [`new`](Self::new), with ARP timeouts and addresses of ports. `gateway` is the address at other ports.
+    pub fn with_routing(site: &SiteConfig, routing: &RoutingConfig, gateway: Ipv4Addr) -> Self {
+        let neighbours = routing.next_hop_addresses.iter().filter_map(|(name, &address)| {
             let number = site.next_hops.get(name)?.port;
             let port = site.ports.iter().find(|port| port.number == number)?;
-            Some(Neighbour::new(name.clone(), address, PortId::new(number)?, port.mac))
+            let own = routing.port_addresses.get(&number).map_or(gateway, |own| own.address);
+            let mut neighbour = Neighbour::new(name.clone(), address, PortId::new(number)?, port.mac, own);
+            if let Some(timeout) = routing.arp_timeouts.get(name) {
+                neighbour.answer_timeout = *timeout / u32::from(MAX_UNANSWERED);
+            }
+            Some(neighbour)
         });
         let neighbours: Vec<_> = neighbours.collect();
         let mut ports: Vec<Port> = Vec::new();
-        for &Neighbour { port: id, port_mac: mac, .. } in &neighbours {
+        for &Neighbour { port: id, port_mac: mac, own, .. } in &neighbours {
             if ports.iter().all(|port| port.id != id) {
-                ports.push(Port { id, mac, is_usable: false, announced: None });
+                ports.push(Port { id, mac, own, is_usable: false, announced: None });
             }
         }
-        Self { own, neighbours, ports, changed: Vec::new() }
+        Self { neighbours, ports, changed: Vec::new() }
+    }
+
+    /// Takes over the state of the next hops that the resolver of an earlier configuration has, too, under any name.
+    #[doc(hidden)]
+    pub fn inherit(&mut self, earlier: &Self) {
+        for new in &mut self.neighbours {
+            if let Some(old) = earlier.neighbours.iter().find(|old| (old.port, old.address) == (new.port, new.address))
+            {
+                let Neighbour { port_mac, own, answer_timeout, .. } = *new;
+                *new = Neighbour { name: new.name.clone(), port_mac, own, answer_timeout, ..old.clone() };
+            }
+        }
+        for new in &mut self.ports {
+            if let Some(old) = earlier.ports.iter().find(|old| (old.id, old.mac, old.own) == (new.id, new.mac, new.own))
+            {
+                new.is_usable = old.is_usable;
+                new.announced = old.announced;
+            }
+        }
+    }
+
+    /// Whether a next hop may still answer its first requests.
+    #[doc(hidden)]
+    pub fn is_resolving(&self) -> bool {
+        let unresolved = self.neighbours.iter().filter(|neighbour| neighbour.state == State::Resolving);
+        unresolved.filter(|neighbour| neighbour.due.is_some()).any(|neighbour| neighbour.unanswered <= MAX_UNANSWERED)
     }
 
     /// Adopts the MAC address that the switch held when the controller started, until an answer differs.
@@ -157,7 +198,7 @@ impl Resolver {
             if port.is_usable && !was_usable && !is_early {
                 port.announced = Some(now);
                 // Updates the ARP caches of neighbours that have a different MAC address for the gateway (RFC 5227 §3).
-                let frame = Arp::request(port.mac, self.own, self.own).frame();
+                let frame = Arp::request(port.mac, port.own, port.own).frame();
                 frames.push(Outgoing { egress: Egress::Port(port.id), frame });
             }
         }
@@ -168,7 +209,7 @@ impl Resolver {
             }
             let before = neighbour.resolution();
             let mut is_absent = false;
-            if let Some(frame) = neighbour.request(now, self.own) {
+            if let Some(frame) = neighbour.request(now) {
                 frames.push(Outgoing { egress: Egress::Port(neighbour.port), frame });
                 is_absent = neighbour.state == State::Resolving && neighbour.unanswered == MAX_UNANSWERED + 1;
             }
@@ -196,7 +237,7 @@ impl Resolver {
         // Several next hops may have one address, with different MTUs.
         let asked = self.neighbours.iter_mut().filter(|neighbour| {
             (neighbour.port, neighbour.address) == (port, reply.sender)
-                && (neighbour.port_mac, self.own) == (reply.target_mac, reply.target)
+                && (neighbour.port_mac, neighbour.own) == (reply.target_mac, reply.target)
                 && neighbour.port_mac != reply.sender_mac
         });
         for neighbour in asked {
@@ -240,12 +281,14 @@ impl Resolver {
 }
 
 impl Neighbour {
-    fn new(name: String, address: Ipv4Addr, port: PortId, port_mac: MacAddr) -> Self {
+    fn new(name: String, address: Ipv4Addr, port: PortId, port_mac: MacAddr, own: Ipv4Addr) -> Self {
         Self {
             name,
             address,
             port,
             port_mac,
+            own,
+            answer_timeout: ANSWER_TIMEOUT,
             mac: None,
             state: State::Resolving,
             since: Duration::ZERO,
@@ -267,7 +310,7 @@ impl Neighbour {
     }
 
     /// Returns the next request if it is due.
-    fn request(&mut self, now: Duration, own: Ipv4Addr) -> Option<Vec<u8>> {
+    fn request(&mut self, now: Duration) -> Option<Vec<u8>> {
         let due = *self.due.get_or_insert(now);
         if now < due {
             return None;
@@ -284,8 +327,8 @@ impl Neighbour {
         }
         let to = self.mac.filter(|_| self.state == State::Reachable && self.unanswered < UNICAST_REQUESTS);
         self.unanswered = self.unanswered.saturating_add(1);
-        self.due = Some(now + if self.unanswered <= MAX_UNANSWERED { ANSWER_TIMEOUT } else { REQUEST_INTERVAL });
-        Some(request(self.port_mac, own, self.address, to.unwrap_or(MacAddr::BROADCAST)))
+        self.due = Some(now + if self.unanswered <= MAX_UNANSWERED { self.answer_timeout } else { REQUEST_INTERVAL });
+        Some(request(self.port_mac, self.own, self.address, to.unwrap_or(MacAddr::BROADCAST)))
     }
 
     /// Handles a well-formed reply from the next hop's address to this gateway.
@@ -297,7 +340,7 @@ impl Neighbour {
                 if is_pending && is_broadcast && self.candidate.is_none_or(|candidate| candidate == mac) {
                     // The held station may answer, too.
                     self.candidate = Some(mac);
-                    self.due = self.due.map(|due| due.min(now + ANSWER_TIMEOUT));
+                    self.due = self.due.map(|due| due.min(now + self.answer_timeout));
                     return Ok(());
                 }
                 Err(self.duplicate(held, mac))

@@ -25,11 +25,18 @@ struct Lan {
 
 impl Lan {
     fn new(stations: &[(MacAddr, bool)]) -> Self {
+        Self::with(stations, |_| ())
+    }
+
+    fn with(stations: &[(MacAddr, bool)], edit: impl FnOnce(&mut RoutingConfig)) -> Self {
         let site = SiteConfig::parse(
             "[[ports]]\nnumber = 1\nrole = \"wan\"\nmac = \"02:00:00:00:00:01\"\n\
              [next_hops.upstream]\nport = 1\nmac = \"02:00:00:00:ff:ff\"\nmtu = 1500\n",
         );
-        let resolver = Resolver::new(&site.unwrap(), &[("upstream".to_owned(), ROUTER)].into(), OWN);
+        let mut routing = RoutingConfig::default();
+        routing.next_hop_addresses.insert("upstream".into(), ROUTER);
+        edit(&mut routing);
+        let resolver = Resolver::with_routing(&site.unwrap(), &routing, OWN);
         Self { resolver, now: ms(0), stations: stations.to_vec(), requests: Vec::new() }
     }
 
@@ -41,7 +48,7 @@ impl Lan {
             for frame in frames.iter().map(|outgoing| &outgoing.frame) {
                 let (ethernet, packet) = Ethernet::parse(frame).unwrap();
                 let request = Arp::parse(packet).unwrap();
-                if request.target == OWN {
+                if request.target == request.sender {
                     continue;
                 }
                 self.requests.push((self.now, ethernet.dst));
@@ -261,4 +268,48 @@ fn a_next_hop_that_never_answers_is_reported_once() {
     lan.run_until(60_000);
     assert_eq!(lan.states(), [(State::Resolving, ms(0))]);
     assert_eq!(lan.resolver.is_any_answering(), Some(false));
+}
+
+#[test]
+fn a_longer_arp_timeout_spreads_the_requests_and_delays_the_failure() {
+    let mut lan = Lan::with(&[(A, true)], |routing| routing.arp_timeouts = [("upstream".into(), ms(4_000))].into());
+    lan.run_until(500);
+    lan.stations.clear();
+    lan.run_until(5_000);
+    assert_eq!(lan.entry(), (Some(A), true));
+    assert_eq!(lan.times(500).iter().map(|(at, _)| *at).collect::<Vec<_>>(), [1_001, 2_001, 3_001, 4_001]);
+    lan.run_until(5_001);
+    assert_eq!(lan.entry(), (Some(A), false));
+}
+
+#[test]
+fn requests_and_announcements_have_the_address_of_their_port() {
+    let own = crate::config::PortAddress::try_from("10.0.1.7/24".to_owned()).unwrap();
+    let mut lan = Lan::with(&[(A, true)], |routing| routing.port_addresses = [(1, own)].into());
+    let (frames, _) = lan.resolver.tick(ms(0), |_| true);
+    let sender = |outgoing: &Outgoing| Arp::parse(Ethernet::parse(&outgoing.frame).unwrap().1).unwrap().sender;
+    assert_eq!(frames.iter().map(sender).collect::<Vec<_>>(), [own.address; 2]);
+    lan.run_until(100);
+    assert_eq!(lan.entry(), (Some(A), true));
+}
+
+#[test]
+fn a_changed_configuration_resolves_only_its_new_next_hops() {
+    let mut before = Lan::new(&[(A, true)]);
+    before.run_until(100);
+
+    let mut same = Lan::new(&[]);
+    same.resolver.inherit(&before.resolver);
+    assert_eq!(same.entry(), (Some(A), true));
+    assert_eq!(same.resolver.tick(ms(100), |_| true).0, []);
+    assert!(!same.resolver.is_resolving());
+
+    let other = Ipv4Addr::new(10, 0, 1, 253);
+    let mut moved = Lan::with(&[], |routing| routing.next_hop_addresses = [("upstream".into(), other)].into());
+    moved.resolver.inherit(&before.resolver);
+    moved.run_until(299);
+    assert_eq!(moved.entry(), (None, false));
+    assert!(moved.resolver.is_resolving());
+    moved.run_until(300);
+    assert!(!moved.resolver.is_resolving());
 }

@@ -277,6 +277,8 @@ impl SwitchContents {
                 let order = key.stage().min(MAX_STAGE);
                 let make = match key {
                     Key::Bucket(key) if plan.backups.contains(&key.set) => BACKUP,
+                    // A port refers to the VLANs, MLIs and addresses of its link, which the P4Info cannot express.
+                    Key::AccessPort(_) if self.entries.contains_key(key) => FIRST_INSERT + order + 1,
                     _ => FIRST_INSERT + order,
                 };
                 let meter = plan.meters.get(key).copied();

@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use dmux_tables::{AccessVlanAction, Mli, VlanId};
 use dmux_wire::{GatewayId, MacAddr};
 
+use super::site_change::PlannedSite;
 use super::{Entry, Key, entries};
 use crate::model::{Gateway, Ipv4Prefix, Model};
 use crate::selection::LocalState;
@@ -28,16 +29,22 @@ const MARTIANS: [Ipv4Prefix; 5] = [
 const LAST_NEXT_HOP: u16 = 4095;
 
 /// The entries of this gateway. A gateway that is not in the model yet only routes.
-pub(super) fn gateway_entries(site: &SiteConfig, model: &Model, local: &LocalState) -> BTreeMap<Key, Entry> {
-    let mut section = GatewayEntries::default();
+pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &LocalState) -> BTreeMap<Key, Entry> {
+    let site = &planned.config;
+    let mut section = GatewayEntries { entries: BTreeMap::new(), cell_offset: planned.cell_offset };
     section.ports(site);
-    section.access_vlans(site);
-    section.shared_mlis(site, model);
+    section.access_vlans(planned);
+    section.shared_mlis(planned, model);
     section.routes(site, local);
     section.put(entries::punt_arp());
     section.put(entries::punt_arp_reply());
     for martian in MARTIANS {
         section.put(entries::deny_source(martian));
+    }
+    for &address in &planned.port_addresses {
+        // The switch answers ARP requests and pings for local addresses.
+        section.put(entries::drop_local(Ipv4Prefix::host(address)));
+        section.put(entries::deny_source(Ipv4Prefix::host(address)));
     }
     section.dmux_prefix(model);
     section.anycast_prefixes(model, local.gateway);
@@ -46,15 +53,16 @@ pub(super) fn gateway_entries(site: &SiteConfig, model: &Model, local: &LocalSta
         if local.proxies {
             section.proxy_sources(model, gateway.unicast);
         }
-        section.access_ports(site, gateway);
+        section.access_ports(planned, gateway);
     }
     section.entries
 }
 
 /// Entries by key. A later entry replaces an earlier one of the same key, so the gateway's own entries come last.
-#[derive(Default)]
 struct GatewayEntries {
     entries: BTreeMap<Key, Entry>,
+    /// Added to the numbers of all `nexthop` cells.
+    cell_offset: u16,
 }
 
 impl GatewayEntries {
@@ -78,7 +86,7 @@ impl GatewayEntries {
         }
     }
 
-    fn access_vlans(&mut self, site: &SiteConfig) {
+    fn access_vlans(&mut self, site: &PlannedSite) {
         for (index, link) in site.links() {
             for (vid, action) in [
                 (link.provisioned_vid, AccessVlanAction::Provisioned),
@@ -91,13 +99,13 @@ impl GatewayEntries {
     }
 
     /// A metanet on multipoint VLANs is on those of all access links.
-    fn shared_mlis(&mut self, site: &SiteConfig, model: &Model) {
+    fn shared_mlis(&mut self, site: &PlannedSite, model: &Model) {
         for (link, _) in site.links() {
             self.extend(model.shared_mlis().filter_map(|(_, mli)| Some(entries::shared_mli(link, Mli::new(mli.0)?))));
         }
     }
 
-    fn access_ports(&mut self, site: &SiteConfig, gateway: &Gateway) {
+    fn access_ports(&mut self, site: &PlannedSite, gateway: &Gateway) {
         for (index, link) in site.links() {
             let entry = |port| entries::access_port(port, index, gateway.id, gateway.unicast);
             self.extend(link.port_ids().map(entry));
@@ -109,7 +117,7 @@ impl GatewayEntries {
     fn next_hop(&mut self, site: &SiteConfig, number: u16, Cell { hop, mac, .. }: Cell<'_>, mtu: u16) {
         // `SiteConfig::check` rejects next hops behind unknown ports.
         if let (Some(port), Some(mac)) = (site.ports.iter().find(|port| port.number == hop.port), mac) {
-            self.extend(entries::next_hop(number, hop.port, port.mac, mac, mtu));
+            self.extend(entries::next_hop(number.saturating_add(self.cell_offset), hop.port, port.mac, mac, mtu));
         }
     }
 
@@ -129,18 +137,18 @@ impl GatewayEntries {
                 Target::One(cell) => (cell, 1, Target::One(free)),
                 Target::Group { first, mask } => (first, mask.saturating_add(1), Target::Group { first: free, mask }),
             };
-            if free.saturating_add(count) > LAST_NEXT_HOP {
+            if free.saturating_add(count) > LAST_NEXT_HOP - self.cell_offset {
                 break;
             }
             for (_, cell) in cells.cells().skip(usize::from(first) - 1).take(count.into()) {
                 self.next_hop(site, free, cell, cell.hop.mtu.min(mtu));
                 free += 1;
             }
-            self.put(entries::route(Ipv4Prefix::host(to), own));
+            self.put(entries::route(Ipv4Prefix::host(to), own.shifted(self.cell_offset)));
         }
         for route in &site.routes {
             if let Some(target) = cells.target(&route.next_hops) {
-                self.put(entries::route(route.prefix, target));
+                self.put(entries::route(route.prefix, target.shifted(self.cell_offset)));
             }
         }
     }

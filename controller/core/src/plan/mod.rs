@@ -18,6 +18,7 @@ mod metalinks;
 mod planner;
 mod reconcile;
 mod restore;
+mod site_change;
 mod static_entities;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,11 +98,13 @@ impl Plan {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Delta {
     keys: BTreeSet<Key>,
+    /// Punt rates, multicast groups or digests have changed, too.
+    has_static_changes: bool,
 }
 
 impl Delta {
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.keys.is_empty() && !self.has_static_changes
     }
 
     pub fn keys(&self) -> &BTreeSet<Key> {
@@ -111,6 +114,7 @@ impl Delta {
     /// Adds the keys of another change.
     pub fn extend(&mut self, other: Self) {
         self.keys.extend(other.keys);
+        self.has_static_changes |= other.has_static_changes;
     }
 }
 

@@ -23,6 +23,7 @@ use super::endpoint_numbers::EndpointNumbers;
 use super::groups::Groups;
 use super::metalinks::Metalinks;
 use super::restore;
+use super::site_change::PlannedSite;
 use super::{DEFAULT_PUNT_RATES, Delta, Entry, Key, MeterRate, Plan, SiteConfig, entries, gateway, static_entities};
 use crate::mac_table::LanMac;
 use crate::model::{Change, Destination, GroupAddress, Mli, Model, Registered, RegistrationKey, RouterIndex};
@@ -39,7 +40,7 @@ struct PlannedRegistration {
 /// The plan, and the state for incremental updates.
 #[derive(Debug)]
 pub struct Planner {
-    site: SiteConfig,
+    pub(super) site: PlannedSite,
     pub(super) local: LocalState,
     pub(super) distances: Distances,
     pub(super) selection: Selection,
@@ -57,12 +58,12 @@ pub struct Planner {
 impl Planner {
     /// Plans from scratch. `previous` is the selection of an earlier planner, for hysteresis.
     pub fn new(site: SiteConfig, model: &Model, local: LocalState, previous: &Selection) -> Self {
-        Self::resume(site, model, local, previous, EndpointNumbers::default(), Groups::default())
+        Self::resume(site.into(), model, local, previous, EndpointNumbers::default(), Groups::default())
     }
 
     /// Plans from scratch, but keeps the endpoint numbers and the bucket assignment of groups.
     pub(super) fn resume(
-        site: SiteConfig,
+        site: PlannedSite,
         model: &Model,
         local: LocalState,
         previous: &Selection,
@@ -72,8 +73,8 @@ impl Planner {
         let rate = |(reason, default): (PuntReason, _)| {
             let rate = match reason {
                 // Each port has its own limit, so the limit of the punt reason is their sum.
-                PuntReason::Discovery => site.discovery_rate().times(site.access_port_count().max(1)),
-                _ => site.punt_rate(reason, default),
+                PuntReason::Discovery => site.config.discovery_rate().times(site.config.access_port_count().max(1)),
+                _ => site.config.punt_rate(reason, default),
             };
             (reason, rate)
         };
@@ -90,7 +91,7 @@ impl Planner {
                 applied: model.applied(),
                 ..Plan::default()
             },
-            metalinks: Metalinks::new(&site, numbering),
+            metalinks: Metalinks::new(&site.config, numbering),
             groups,
             delta: Delta::default(),
             records_delta: false,
@@ -181,6 +182,7 @@ impl Planner {
     }
 
     fn plan_station(&mut self, station: &LanMac, before: Option<PortId>, now: Option<PortId>) {
+        let station = &LanMac { link: self.site.link_index(station.link), ..*station };
         if let Some(before) = before.filter(|_| before != now) {
             for entry in entries::station(station, before) {
                 self.remove(&entry.key());
@@ -239,7 +241,7 @@ impl Planner {
         self.start_over_with(model, self.local.clone(), numbering)
     }
 
-    fn start_over(&mut self, model: &Model, local: LocalState) -> Delta {
+    pub(super) fn start_over(&mut self, model: &Model, local: LocalState) -> Delta {
         self.start_over_with(model, local, self.metalinks.endpoint_numbers().clone())
     }
 
@@ -248,8 +250,9 @@ impl Planner {
             Self::resume(self.site.clone(), model, local, &self.selection, numbering, self.groups.with_history_only());
         let mut keys = changed_keys(&self.plan.entries, &new.plan.entries);
         keys.extend(changed_keys(&self.plan.meters, &new.plan.meters));
+        let has_static_changes = self.plan.fixtures != new.plan.fixtures || self.plan.punt_rates != new.plan.punt_rates;
         *self = new;
-        Delta { keys }
+        Delta { keys, has_static_changes }
     }
 
     fn perform(&mut self, model: &Model, work: AffectedParts) {
@@ -306,7 +309,7 @@ impl Planner {
         }
     }
 
-    fn plan_gateway_entries(&mut self, model: &Model) {
+    pub(super) fn plan_gateway_entries(&mut self, model: &Model) {
         let new = gateway::gateway_entries(&self.site, model, &self.local);
         let old = std::mem::take(&mut self.gateway_entries);
         for key in old.keys().filter(|key| !new.contains_key(key)) {
@@ -314,7 +317,7 @@ impl Planner {
         }
         for entry in new.values() {
             let meter = match entry {
-                Entry::DiscoveryPort(..) => Some(self.site.discovery_rate().into()),
+                Entry::DiscoveryPort(..) => Some(self.site.config.discovery_rate().into()),
                 _ => None,
             };
             self.put_metered(*entry, meter);

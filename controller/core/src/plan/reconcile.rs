@@ -75,6 +75,8 @@ pub struct Reconciler {
     queue: BTreeSet<(Phase, Item)>,
     /// Keys changed in the plan since the last call of `next`, not yet compared with the switch.
     touched: BTreeSet<Key>,
+    /// Punt rates, multicast groups or digests changed in the plan, and are not yet compared with the switch.
+    is_static_touched: bool,
     failures: BTreeMap<Item, Failure>,
     /// Failure of a step (pipeline, read) rather than of a single update.
     step: Option<Failure>,
@@ -103,6 +105,7 @@ impl Reconciler {
             actual: SwitchContents::default(),
             queue: BTreeSet::new(),
             touched: BTreeSet::new(),
+            is_static_touched: false,
             failures: BTreeMap::new(),
             step: None,
             fully_programmed: false,
@@ -138,6 +141,7 @@ impl Reconciler {
         // The first read-back will compare everything.
         if !matches!(self.state, State::Disconnected | State::Pipeline | State::Reading) {
             self.touched.extend(delta.keys());
+            self.is_static_touched |= delta.has_static_changes;
         }
     }
 
@@ -172,6 +176,10 @@ impl Reconciler {
     }
 
     fn write_or_wait(&mut self, now: Duration, plan: &Plan) -> Action {
+        if std::mem::take(&mut self.is_static_touched) {
+            let differing = self.actual.differing_items(plan).into_iter();
+            self.queue.extend(differing.filter(|(_, item)| matches!(item, Item::Rate(_) | Item::Fixture(_))));
+        }
         self.queue_touched(plan);
         self.queue_retries(now, plan);
         let work = self.batch(plan);
@@ -379,7 +387,7 @@ impl Reconciler {
         self.failures.retain(|item, _| differs.contains(item) && !matches!(item, Item::Foreign(_)));
         let mut unexpected = Vec::new();
         for (phase, item) in &out_of_step {
-            let touched = matches!(item, Item::Entry(key) if self.touched.contains(key));
+            let touched = item.key().map_or(self.is_static_touched, |key| self.touched.contains(&key));
             if touched || !verifying && !self.failures.contains_key(item) {
                 self.queue.insert((*phase, item.clone()));
             } else if !self.failures.contains_key(item) {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use dmux_tables::{LanSourceDigest, MulticastGroup, PortId, ViolationDigest};
 
-use super::{SiteConfig, entries};
+use super::entries;
+use super::site_change::PlannedSite;
 use crate::model::MAX_COPIES;
 
 /// Configuration of a digest (P4Runtime §9.8). Each list is limited in size, and waits for further messages until a
@@ -88,7 +89,7 @@ pub(super) fn copy_group(copies: u8) -> MulticastGroup {
 
 /// The static configuration of a site: a multicast group for each access link, digests if there are access links, and
 /// the groups for copies if the program supports them.
-pub(super) fn site_entities(site: &SiteConfig, makes_copies: bool) -> BTreeMap<FixtureKey, StaticEntity> {
+pub(super) fn site_entities(site: &PlannedSite, makes_copies: bool) -> BTreeMap<FixtureKey, StaticEntity> {
     let links =
         site.links().map(|(index, link)| StaticEntity::Group(entries::flood_group(index), link.port_ids().collect()));
     // The port is the number of the copy; the packet does not leave by it.
@@ -100,7 +101,7 @@ pub(super) fn site_entities(site: &SiteConfig, makes_copies: bool) -> BTreeMap<F
     let digests = [(LanSourceDigest::ID, MAC_LEARNING_DIGESTS), (ViolationDigest::ID, VIOLATION_DIGESTS)];
     let digests = digests.map(|(id, rate)| StaticEntity::Digest(id, Some(rate)));
     groups
-        .chain(digests.into_iter().filter(|_| !site.access_links.is_empty()))
+        .chain(digests.into_iter().filter(|_| !site.config.access_links.is_empty()))
         .map(|fixture| (fixture.key(), fixture))
         .collect()
 }

@@ -70,6 +70,16 @@ pub(crate) enum Target {
     Group { first: u16, mask: u16 },
 }
 
+impl Target {
+    /// The same target in cells whose numbers are higher by `offset`.
+    pub(crate) fn shifted(self, offset: u16) -> Self {
+        match self {
+            Self::One(cell) => Self::One(cell.saturating_add(offset)),
+            Self::Group { first, mask } => Self::Group { first: first.saturating_add(offset), mask },
+        }
+    }
+}
+
 /// The contents of a cell.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cell<'a> {

@@ -218,3 +218,17 @@ fn a_later_certificate_requirement_applies_to_attached_endpoints() {
     assert_eq!(code(&bench.asks(&mut station, &wish)), RefusalCode::AuthenticationRequired);
     assert!(bench.attachments.is_empty());
 }
+
+#[test]
+fn a_changed_site_detaches_only_the_endpoints_whose_port_has_left_its_link() {
+    let mut bench = setup();
+    let mut stays = bench.attached(3, 1);
+    let leaves = bench.attached(4, 2);
+    bench.attachments.take_changes();
+    let mut site = site();
+    site.access_links[0].ports = vec![3];
+    site.access_links[1].ports = vec![4, 5];
+    bench.attachments.set_site(&site);
+    assert_eq!(bench.attachments.take_changes(), [(leaves.endpoint(), false)].into());
+    bench.connected(&mut stays, 10);
+}

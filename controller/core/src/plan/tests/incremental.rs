@@ -235,7 +235,7 @@ proptest! {
                 };
             }
             let numbering = planner.metalinks.endpoint_numbers().clone();
-            let whole = Planner::resume(site.clone(), &log.model, local.clone(), &before, numbering, Groups::default());
+            let whole = Planner::resume(site.clone().into(), &log.model, local.clone(), &before, numbering, Groups::default());
             let (whole, selection) = whole.into_parts();
             prop_assert_eq!(&select(&log.model, &local, &before), planner.selection());
             prop_assert_eq!(&selection, planner.selection());

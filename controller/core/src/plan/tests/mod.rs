@@ -11,6 +11,7 @@ mod reconcile;
 mod rig;
 mod section;
 mod site;
+mod site_change;
 mod urgent;
 mod whole;
 

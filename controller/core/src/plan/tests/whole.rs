@@ -14,7 +14,7 @@ pub(super) fn reference(
     site: &SiteConfig,
     selection: &Selection,
 ) -> BTreeMap<Key, Entry> {
-    let mut all: Vec<Entry> = gateway::gateway_entries(site, model, local).into_values().collect();
+    let mut all: Vec<Entry> = gateway::gateway_entries(&site.clone().into(), model, local).into_values().collect();
     for registered in model.registrations() {
         let key = registered.registration.key;
         all.push(entries::router(registered.router, key.router));

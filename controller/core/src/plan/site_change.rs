@@ -1,0 +1,103 @@
+//! Changes of the site's configuration while the switch forwards.
+//!
+//! The numbers of `nexthop` cells and of access links depend on the configuration alone, so that a restarted controller
+//! finds them again. A cell that is renumbered in place would send the packets of its routes to another next hop until
+//! the routes have followed; the same holds for a link and its ports. So they move twice, each time make before break:
+//!
+//! ```text
+//!   old site, numbers from 1 ──replace_site──▶ new site, spare numbers ──leave_spare_numbers──▶ numbers from 1
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use dmux_tables::AccessLinkIndex;
+
+use super::{Delta, Planner, SiteConfig};
+use crate::model::Model;
+use crate::selection::LocalState;
+use crate::site::AccessLan;
+use crate::site::next_hop_cells::{NextHopCells, Reachability};
+
+/// Offset of the spare cells: the upper half of the `nexthop` table. Sites that need it are renumbered in place.
+const SPARE_CELLS: u16 = 2_048;
+/// Offset of the spare indices of access links. Each link has a port, so there are fewer links than this.
+const SPARE_LINKS: u16 = 512;
+
+/// The site, as the plan has it.
+#[derive(Debug, Clone)]
+pub(super) struct PlannedSite {
+    pub(super) config: SiteConfig,
+    /// The gateway's addresses in the networks of its uplinks.
+    pub(super) port_addresses: BTreeSet<Ipv4Addr>,
+    /// Added to the numbers of all `nexthop` cells.
+    pub(super) cell_offset: u16,
+    /// Added to the indices of all access links.
+    link_offset: u16,
+}
+
+impl PlannedSite {
+    /// The index in the switch of the access link with this index in the configuration.
+    pub(super) fn link_index(&self, link: AccessLinkIndex) -> AccessLinkIndex {
+        AccessLinkIndex(link.0.saturating_add(self.link_offset))
+    }
+
+    /// The access links with their indices in the switch.
+    pub(super) fn links(&self) -> impl Iterator<Item = (AccessLinkIndex, &AccessLan)> {
+        self.config.links().map(|(index, link)| (self.link_index(index), link))
+    }
+}
+
+impl From<SiteConfig> for PlannedSite {
+    fn from(config: SiteConfig) -> Self {
+        Self { config, port_addresses: BTreeSet::new(), cell_offset: 0, link_offset: 0 }
+    }
+}
+
+#[doc(hidden)]
+impl Planner {
+    /// Sets the gateway's addresses on its uplinks. Returns the changed keys.
+    pub fn set_port_addresses(&mut self, model: &Model, addresses: BTreeSet<Ipv4Addr>) -> Delta {
+        self.site.port_addresses = addresses;
+        self.plan_gateway_entries(model);
+        std::mem::take(&mut self.delta)
+    }
+
+    pub fn is_port_address(&self, address: Ipv4Addr) -> bool {
+        self.site.port_addresses.contains(&address)
+    }
+
+    /// Plans a changed site, with observations that refer to its next hops and access links. Clients keep their
+    /// routers. Returns the changes.
+    pub fn replace_site(&mut self, model: &Model, site: SiteConfig, local: LocalState) -> Delta {
+        let old = &self.site.config;
+        let is_renumbered = !old.next_hops.keys().eq(site.next_hops.keys()) || old.routes != site.routes;
+        if is_renumbered && leaves_spare_cells(old) && leaves_spare_cells(&site) {
+            self.site.cell_offset = SPARE_CELLS;
+        } else if is_renumbered {
+            self.site.cell_offset = 0;
+        }
+        if old.access_links.iter().zip(&site.access_links).any(|(old, new)| old.name != new.name) {
+            self.site.link_offset = SPARE_LINKS;
+        }
+        self.site.config = site;
+        self.start_over(model, local)
+    }
+
+    /// Whether [`leave_spare_numbers`](Self::leave_spare_numbers) is due once the switch has the plan.
+    pub fn uses_spare_numbers(&self) -> bool {
+        self.site.cell_offset != 0 || self.site.link_offset != 0
+    }
+
+    /// Gives cells and access links the numbers that their configuration determines. Returns the changes.
+    pub fn leave_spare_numbers(&mut self, model: &Model) -> Delta {
+        self.site.cell_offset = 0;
+        self.site.link_offset = 0;
+        self.start_over(model, self.local.clone())
+    }
+}
+
+fn leaves_spare_cells(site: &SiteConfig) -> bool {
+    let reachability = Reachability { ports_down: &BTreeSet::new(), arp: &BTreeMap::new() };
+    NextHopCells::new(site, reachability).len() < usize::from(SPARE_CELLS)
+}
