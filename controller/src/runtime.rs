@@ -12,6 +12,7 @@ mod credentials;
 mod own_certificates;
 mod preflight;
 mod recovery;
+mod reload;
 mod renewal;
 mod shutdown;
 
@@ -31,6 +32,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use self::credentials::{Loaded, cluster_tls, operator_api_identity, switch_target};
+use self::reload::Configuration;
 use crate::actor::clocks::{self, Comparison};
 use crate::actor::gateway_ownership::gateway_to_inherit;
 use crate::actor::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
@@ -40,7 +42,7 @@ use crate::api::remote::Remote;
 use crate::api::{self, DmuxService, metrics};
 use crate::calls::PeerServices;
 use crate::certificates::{self, CertificateError, Endings};
-use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig, RoutingConfig};
+use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig};
 use crate::disk::DiskWatch;
 use crate::local_drain::LocalDrain;
 use crate::random::random_bytes;
@@ -125,11 +127,10 @@ enum AfterStop {
 /// A started controller.
 pub struct Controller {
     config: Arc<ControllerConfig>,
-    routing: RoutingConfig,
+    configuration: Configuration,
     started_by: Start,
     store: Store<Replicated>,
     tasks: JoinSet<&'static str>,
-    actor: mpsc::Sender<Input>,
     api: SocketAddr,
 }
 
@@ -171,6 +172,10 @@ impl Controller {
             None => config,
         };
 
+        let mut file = ConfigFile::from(ControllerConfig::clone(&config));
+        file.routing = routing.clone();
+        let current = watch::Sender::new(Arc::new(file));
+
         let local_drain = LocalDrain::open(&config.data);
         let (epoch_tx, epoch) = watch::channel(None);
         let (outbid_tx, outbid) = watch::channel(0);
@@ -198,7 +203,7 @@ impl Controller {
         let (renewals, renewing) = renewals::LeaseRenewals::new(store.clone(), wall.clone(), within, inputs.clone());
         let access = api::AccessService {
             gateway: config.gateway_id(),
-            config: config.clone(),
+            current: current.subscribe(),
             session: session.clone(),
             store: store.clone(),
             wall: wall.clone(),
@@ -241,7 +246,7 @@ impl Controller {
         };
         let actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
         let renewal = renewal::Renewal {
-            config: config.clone(),
+            config: current.borrow().clone(),
             store: store.clone(),
             wall: wall.clone(),
             endings: endings.clone(),
@@ -252,11 +257,12 @@ impl Controller {
         };
         let (comparisons, clocks) = watch::channel(Comparison::default());
         let (announced, status) = actor.announcement();
-        let (session_states, neighbours) = watch::channel(speaker::Sessions::default());
+        let session_states = actor.sessions();
         let via = routing.announce.as_ref().map(|announce| announce.via);
-        let announcement = OwnAnnouncement { via, status, sessions: neighbours };
+        let announcement = OwnAnnouncement { via, status, sessions: session_states.subscribe() };
         let service = DmuxService {
             config: config.clone(),
+            current: current.subscribe(),
             store: store.clone(),
             session,
             client_seen,
@@ -276,24 +282,23 @@ impl Controller {
 
         let mut tasks = JoinSet::new();
         if let Some(listener) = scrapes {
-            let (config, store, snapshot) = (config.clone(), store.clone(), actor.snapshot());
+            let (config, store, snapshot) = (current.subscribe(), store.clone(), actor.snapshot());
             let (endings, clocks) = (endings.clone(), clocks.clone());
             let render = move || {
+                let config = config.borrow().clone();
                 let endings = endings.read();
                 metrics::scrape(&config, &store, &snapshot, &announcement, &endings, clocks.borrow().own)
             };
             tasks.spawn(named("metrics", dmux_metrics::serve(listener, render)));
         }
-        tasks.spawn(named("renewal of certificates", renewal.follow(certificates)));
+        tasks.spawn(named("renewal of certificates", renewal.follow(certificates, current.subscribe())));
         let (clock, endings) = (wall.clone(), move || endings.read().clone());
         tasks.spawn(named("certificates' task", certificates::warn_daily(endings, move || clock.now())));
         tasks.spawn(named("switch session", switch.run()));
-        let actor_inputs = inputs.clone();
-        tasks.spawn(named("links' task", links::follow(sessions, config.site.clone(), cut_off, inputs)));
+        tasks.spawn(named("links' task", links::follow(sessions, current.subscribe(), cut_off, inputs.clone())));
         tasks.spawn(named("actor", actor.run(input_rx)));
-        if let Some(announce) = routing.announce.clone() {
-            let speaker = speaker::run(announce, config.gateway.address, announced, session_states);
-            tasks.spawn(named("BGP speaker", speaker));
+        if via.is_some() {
+            tasks.spawn(named("BGP speaker", speaker::run(current.subscribe(), announced, session_states)));
         }
         tasks.spawn(named("operator API", service.serve(listener, remote, offered, registry, access, groups)));
         tasks.spawn(named("watchers' task", follow.run()));
@@ -313,7 +318,7 @@ impl Controller {
         // Not in `tasks`, because the end of any of those stops the controller, and the claim's task may end without a
         // fault.
         tokio::spawn(claimed);
-        Ok(Self { config, routing, started_by, store, tasks, actor: actor_inputs, api })
+        Ok(Self { config, configuration: Configuration { current, actor: inputs }, started_by, store, tasks, api })
     }
 
     /// Address of the operator API.
@@ -327,12 +332,21 @@ impl Controller {
     }
 
     /// Runs until `shutdown` completes or a task ends unexpectedly.
-    pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), ControllerError> {
+    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), ControllerError> {
+        self.run_with_reloads(shutdown, mpsc::channel(1).1).await
+    }
+
+    /// As [`run`](Self::run), and adopts each received file as far as that needs no restart (docs/configuration.md,
+    /// "Reloading"). The log has the outcome.
+    pub async fn run_with_reloads(
+        mut self,
+        shutdown: impl Future<Output = ()>,
+        mut files: mpsc::Receiver<ConfigFile>,
+    ) -> Result<(), ControllerError> {
         tokio::pin!(shutdown);
         let mut disk = DiskWatch::new(self.config.data.clone());
-        while self.serve(&mut shutdown, &mut disk).await? == AfterStop::StartAgain {
-            let mut file = ConfigFile::from(ControllerConfig::clone(&self.config));
-            file.routing = self.routing.clone();
+        while self.serve(&mut shutdown, &mut files, &mut disk).await? == AfterStop::StartAgain {
+            let file = ConfigFile::clone(&self.configuration.current.borrow());
             self = Self::start(file, self.started_by.clone()).await?;
         }
         Ok(())
@@ -341,19 +355,22 @@ impl Controller {
     async fn serve(
         &mut self,
         mut shutdown: impl Future<Output = ()> + Unpin,
+        files: &mut mpsc::Receiver<ConfigFile>,
         disk: &mut DiskWatch,
     ) -> Result<AfterStop, ControllerError> {
         let mut watchdog = tokio::time::interval(Duration::from_millis(250));
         let outcome = loop {
             tokio::select! {
                 () = &mut shutdown => {
-                    if self.routing.announce.is_some() && shutdown::machine_shuts_down().await {
+                    let announces = self.configuration.current.borrow().routing.announce.is_some();
+                    if announces && shutdown::machine_shuts_down().await {
                         // Fails only if the actor has ended.
-                        let _ = self.actor.send(Input::ShutDown).await;
+                        let _ = self.configuration.actor.send(Input::ShutDown).await;
                         tokio::time::sleep(shutdown::WITHDRAW_TIME).await;
                     }
                     break Ok(AfterStop::End);
                 }
+                Some(file) = files.recv() => self.configuration.reload(&file).await,
                 ended = self.tasks.join_next() => {
                     let name = ended.and_then(Result::ok).unwrap_or("task");
                     break Err(ControllerError::Ended(name));

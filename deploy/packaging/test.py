@@ -58,6 +58,16 @@ timeout 30 sh -c "until journalctl --unit dmux-router | grep 'new certificates a
 test "$router" = "$(systemctl show --property MainPID dmux-router)"
 """
 
+RELOAD = """
+controller=$(systemctl show --property MainPID dmux-controller)
+echo "no key" >> /etc/dmux/controller.toml
+if systemctl reload dmux-controller; then exit 1; fi
+sed -i '$d' /etc/dmux/controller.toml
+systemctl reload dmux-controller
+timeout 30 sh -c "until journalctl --unit dmux-controller | grep 'configuration is reloaded'; do sleep 0.5; done"
+test "$controller" = "$(systemctl show --property MainPID dmux-controller)"
+"""
+
 # The switch retries while other checks run.
 LATE = """
 sed -i 's/"$/ --port 2@late0 --port 3@tap:tap0"/' /etc/default/dmux-switch
@@ -116,6 +126,7 @@ CHECKS = [
     ("its switch is in step", "timeout 20 sh -c 'until dmux get switches 2>&1 | grep synced; do sleep 0.2; done'", "synced"),
     ("the units of routers and clients start", HOSTS, "v6:"),
     ("a running router takes up a renewed certificate", RENEWAL, "in use"),
+    ("the controller reloads a valid file only", RELOAD, "is reloaded"),
     ("the switch's unit starts while an interface is missing", LATE, r"\A\Z"),
     ("systemd has nothing to say against the units", "systemd-analyze verify /usr/lib/systemd/system/dmux-*", r"\A\Z"),
     ("there is a manual page", "man dmux-site-new", "--interface"),

@@ -7,12 +7,17 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_controller::config::{ConfigFile, ControllerConfig};
 use dmux_controller::runtime::{self, Controller};
+use dmux_controller::speaker;
 use dmux_raft_store::Start;
+use tokio::signal::unix::Signal;
+use tokio::sync::mpsc;
 
 use crate::kernel_conflicts::{Conflicts, conflicts};
 use crate::output::print_line;
 
 /// Run a gateway's controller, which programs the gateway's switch.
+///
+/// SIGHUP reloads the configuration file.
 #[derive(Debug, Args)]
 pub struct ControllerArgs {
     /// Configuration file (docs/configuration.md). `dmux site new` writes one.
@@ -35,6 +40,8 @@ pub struct ControllerArgs {
 
 /// Runs `dmux controller` until SIGTERM or SIGINT.
 pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
+    // First of all, because SIGHUP would end a controller that is still starting.
+    let hangups = crate::signals::hangups()?;
     // clap requires one of the two.
     let file = args.config.as_ref().or(args.check.as_ref()).cloned().unwrap_or_default();
     let config = ConfigFile::read(&file)?;
@@ -50,13 +57,29 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
     if is_check {
         return check(&file, &config, &start, conflicts).await;
     }
-    for conflict in conflicts.errors.iter().chain(&conflicts.warnings) {
-        tracing::warn!("{conflict}");
-    }
+    conflicts.log();
     let controller = Controller::start(config, start).await.context("the controller cannot start")?;
     tracing::info!(api = %controller.api(), gateway = controller.name(), "controller started");
-    controller.run(crate::signals::terminated()?).await?;
+    let (sender, files) = mpsc::channel(1);
+    tokio::spawn(read_at_hangups(file, hangups, sender));
+    controller.run_with_reloads(crate::signals::terminated()?, files).await?;
     Ok(())
+}
+
+/// Reads the file at each SIGHUP, and sends it to the controller if it is valid.
+async fn read_at_hangups(file: PathBuf, mut hangups: Signal, controller: mpsc::Sender<ConfigFile>) {
+    // The room comes first, so that a file does not grow stale in the queue.
+    while let (Ok(room), Some(())) = (controller.reserve().await, hangups.recv().await) {
+        match ConfigFile::read(&file) {
+            Ok(config) => {
+                conflicts(&config).log();
+                room.send(config);
+            }
+            Err(error) => {
+                tracing::error!("the configuration is not reloaded, and the previous one stays in use: {error}")
+            }
+        }
+    }
 }
 
 /// Whether this node is among the first members of a new cluster. The configuration of a node that only joins does not
@@ -73,11 +96,13 @@ fn first_members(config: &ControllerConfig, file: &Path) -> anyhow::Result<BTree
 }
 
 /// Prints the problems that a controller would have with this file.
-async fn check(file: &Path, config: &ControllerConfig, start: &Start, conflicts: Conflicts) -> anyhow::Result<()> {
+async fn check(file: &Path, config: &ConfigFile, start: &Start, conflicts: Conflicts) -> anyhow::Result<()> {
     let Conflicts { errors, warnings, .. } = conflicts;
     ensure!(errors.is_empty(), "{}: {}", file.display(), errors.join("\n"));
     let mut odd = runtime::check(config)?;
     odd.extend(warnings);
+    odd.extend(speaker::off_link_warnings(config));
+    odd.extend(speaker::check_passwords(config).await.err());
     odd.extend(runtime::preflight_check(config).await?);
     let only_joins = matches!(start, Start::Existing) && config.is_new();
     if only_joins && !config.cluster.members.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use dmux_controller::config::{ConfigFile, ControllerConfig};
+use dmux_controller::config::ConfigFile;
 use dmux_host::kernel;
 use dmux_wire::MacAddr;
 
@@ -44,6 +44,15 @@ pub struct Conflicts {
     pub rules: Vec<String>,
 }
 
+impl Conflicts {
+    /// Logs errors, too, as warnings: a running gateway is better than none.
+    pub fn log(&self) {
+        for conflict in self.errors.iter().chain(&self.warnings) {
+            tracing::warn!("{conflict}");
+        }
+    }
+}
+
 /// Compares a configuration with the kernel of this machine.
 pub fn conflicts(config: &ConfigFile) -> Conflicts {
     let gateway = config.gateway.address;
@@ -51,7 +60,8 @@ pub fn conflicts(config: &ConfigFile) -> Conflicts {
         let first = flows.address().to_bits();
         (0..1 << (32 - flows.length())).map(move |n: u32| Ipv4Addr::from_bits(first + n))
     });
-    let addresses: Vec<_> = std::iter::once(gateway).chain(flows).collect();
+    let of_ports = config.routing.port_addresses.values().map(|own| own.address).filter(|own| *own != gateway);
+    let addresses: Vec<_> = std::iter::once(gateway).chain(flows).chain(of_ports).collect();
     let interfaces = kernel::ethernet_interfaces().unwrap_or_default().into_iter().map(|(name, mac)| {
         let is_port = config.site.ports.iter().any(|port| port.mac == mac);
         let router = kernel::default_router(&name);
@@ -70,11 +80,17 @@ pub fn conflicts(config: &ConfigFile) -> Conflicts {
     judge(config, &Kernel { interfaces, own: addresses.into_iter().filter(|address| kernel::has(*address)).collect() })
 }
 
-fn judge(config: &ControllerConfig, kernel: &Kernel) -> Conflicts {
+fn judge(config: &ConfigFile, kernel: &Kernel) -> Conflicts {
     let (gateway, ports) = (config.gateway.address, &config.site.ports);
     let mut found = Conflicts::default();
     for address in &kernel.own {
-        let key = if *address == gateway { "gateway.address" } else { "gateway.flow_addresses" };
+        let key = if *address == gateway {
+            "gateway.address"
+        } else if config.routing.port_addresses.values().any(|own| own.address == *address) {
+            "site.ports.address"
+        } else {
+            "gateway.flow_addresses"
+        };
         found.errors.push(format!(
             "{key}: {address} is this machine's own, so its kernel answers packets for the switch; give the gateway an address that no machine has"
         ));
@@ -107,11 +123,13 @@ fn judge(config: &ControllerConfig, kernel: &Kernel) -> Conflicts {
     found
 }
 
-fn rules(interface: &str, config: &ControllerConfig) -> Vec<String> {
+fn rules(interface: &str, config: &ConfigFile) -> Vec<String> {
     let gateway = format!("{}/32", config.gateway.address);
     let flows = config.gateway.flow_addresses.map(|flows| flows.to_string());
     let prefixes = [Some(gateway), flows, Some(config.dmux.prefix.to_string())];
-    prefixes.into_iter().flatten().map(|to| format!("ip rule add iif {interface} to {to} blackhole")).collect()
+    let of_ports = config.routing.port_addresses.values().filter(|own| own.address != config.gateway.address);
+    let prefixes = prefixes.into_iter().flatten().chain(of_ports.map(|own| format!("{}/32", own.address)));
+    prefixes.map(|to| format!("ip rule add iif {interface} to {to} blackhole")).collect()
 }
 
 #[cfg(test)]
@@ -129,11 +147,11 @@ mod tests {
         Interface { name: "eth0".into(), mac: OWN, router: Some([10, 0, 1, 254].into()), rival: None, forwards: true }
     }
 
-    fn site(mac: MacAddr) -> ControllerConfig {
+    fn site(mac: MacAddr) -> ConfigFile {
         let [raft, api, p4runtime] = [51720, 51710, 9559].map(|port| ([127, 0, 0, 1], port).into());
         let draft = ConfigBuilder::new(1, "berlin", [10, 0, 1, 1].into()).listen(raft, api, p4runtime);
         let draft = draft.neighbour(1, mac, "upstream", ROUTER, &["0.0.0.0/0"]);
-        ControllerConfig::parse(&draft.to_string(), Path::new("controller.toml")).expect("a configuration")
+        ConfigFile::parse(&draft.to_string(), Path::new("controller.toml")).expect("a configuration")
     }
 
     fn found(mac: MacAddr, interfaces: impl IntoIterator<Item = Interface>, own: &[[u8; 4]]) -> Conflicts {

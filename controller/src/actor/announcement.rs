@@ -10,15 +10,20 @@ use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, Probe, ProbeType, Shim, ShimKind,
 use tokio::sync::watch;
 
 use super::context::Context;
-use crate::announce::Announcement;
 use crate::announce::health::{Conditions, Health, State};
+use crate::announce::{Announcement, bgp};
+use crate::config::AnnounceVia;
 use crate::events::ClusterEvent;
 use crate::model::{Ipv4Prefix, Model};
 use crate::plan;
 use crate::random::random_u64;
 use crate::selection::LocalState;
 use crate::site::{PortRole, SiteConfig};
+use crate::speaker::Sessions;
 use crate::switch::packets;
+
+/// Reason why a healthy gateway does not announce its prefixes.
+const NO_SESSION: &str = "no BGP session is established";
 
 /// State of the announcement for the operator API and the metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,12 +41,30 @@ pub(crate) struct AnnouncementStatus {
     pub lost_test_frames: u64,
 }
 
+impl AnnouncementStatus {
+    /// Corrects the state of the gateway's health by what the neighbours have of it. `before` is the last such state.
+    fn account_for(&mut self, sessions: &Sessions, before: State) {
+        let mut reasons = vec![self.reason.as_str()];
+        let is_offered = matches!(self.state, State::Announced | State::Draining);
+        if is_offered && sessions.values().all(|session| session.state != bgp::State::Established) {
+            let is_first_attempt = sessions.values().all(|session| session.last_error.is_empty());
+            self.state = if before == State::Starting && is_first_attempt { State::Starting } else { State::Withdrawn };
+            reasons.push(NO_SESSION);
+        }
+        reasons.extend(sessions.values().filter_map(|session| session.off_link.as_deref()));
+        reasons.retain(|reason| !reason.is_empty());
+        self.reason = reasons.join("; ");
+    }
+}
+
 /// Announces and withdraws the gateway's prefixes.
 #[derive(Debug)]
 pub(super) struct PrefixAnnouncement {
     health: Health,
-    /// The configuration has an `[announce]` section. Otherwise the state is computed for operators only.
-    is_configured: bool,
+    /// `None`: the configuration has no `[announce]`, and the state is computed for operators only.
+    via: Option<AnnounceVia>,
+    /// States of the BGP sessions. Their changes do not wake the actor: test frames do so ten times a second.
+    sessions: watch::Sender<Sessions>,
     /// Input of the BGP sessions, or of the kernel's routes.
     announcement: watch::Sender<Announcement>,
     status: watch::Sender<AnnouncementStatus>,
@@ -53,9 +76,9 @@ pub(super) struct PrefixAnnouncement {
 
 impl PrefixAnnouncement {
     /// `now` is the actor's monotonic time.
-    pub fn new(is_configured: bool, now: Duration, unix_ms: u64) -> Self {
+    pub fn new(via: Option<AnnounceVia>, now: Duration, unix_ms: u64) -> Self {
         // Without `[announce]` a hung switch changes nothing, so no test frames are needed.
-        let health = Health::new(now, is_configured.then(|| random_u64() as u32));
+        let health = Health::new(now, via.map(|_| random_u64() as u32));
         let status = AnnouncementStatus {
             state: health.state(),
             reason: health.reason(),
@@ -66,7 +89,8 @@ impl PrefixAnnouncement {
         };
         Self {
             health,
-            is_configured,
+            via,
+            sessions: watch::Sender::default(),
             announcement: watch::channel(Announcement::Undecided).0,
             status: watch::channel(status).0,
             applied: None,
@@ -87,6 +111,11 @@ impl PrefixAnnouncement {
     /// Receiver of the state for operators.
     pub fn status(&self) -> watch::Receiver<AnnouncementStatus> {
         self.status.subscribe()
+    }
+
+    /// Sender for the states of the BGP sessions.
+    pub fn sessions(&self) -> watch::Sender<Sessions> {
+        self.sessions.clone()
     }
 
     /// Handles any frame that the switch has punted.
@@ -140,20 +169,22 @@ impl PrefixAnnouncement {
             is_drained,
             lost_test_frames: self.health.lost_test_frames(),
         };
+        if self.via == Some(AnnounceVia::Bgp) {
+            status.account_for(&self.sessions.borrow(), before.state);
+        }
+        // Before the comparison, because the announcement changes also while no session is there to show it.
+        let announcement = self.health.announcement(&status.prefixes);
+        if *self.announcement.borrow() != announcement {
+            self.announcement.send_replace(announcement);
+        }
         if status == before {
             return;
         }
         if status.state != before.state {
             status.since_ms = cx.clock.unix_ms();
         }
-        if self.is_configured {
+        if self.via.is_some() {
             self.report(cx, &before, &status);
-            let announcement = self.health.announcement(&status.prefixes);
-            self.announcement.send_if_modified(|sent| {
-                let is_new = *sent != announcement;
-                *sent = announcement;
-                is_new
-            });
         }
         self.status.send_replace(status);
     }
@@ -248,6 +279,35 @@ mod tests {
         }
         let expected = ["198.51.100.0/24", "203.0.113.0/28"].map(|text| text.parse().unwrap());
         assert_eq!(served_prefixes(&model, own), expected.into());
+    }
+
+    #[test]
+    fn prefixes_count_as_announced_only_with_an_established_session() {
+        let shown = |before, state, sessions: &[(bgp::State, &str)]| {
+            let session = |&(state, last_error): &(bgp::State, &str)| crate::speaker::SessionStatus {
+                remote_as: 65_001,
+                state,
+                since: tokio::time::Instant::now(),
+                last_error: last_error.into(),
+                bfd: None,
+                established: 0,
+                rejected: 0,
+                off_link: None,
+            };
+            let sessions = (1..).map(Ipv4Addr::from_bits).zip(sessions.iter().map(session)).collect();
+            let first = PrefixAnnouncement::new(None, Duration::ZERO, 0).status.borrow().clone();
+            let mut status = AnnouncementStatus { state, reason: String::new(), ..first };
+            status.account_for(&sessions, before);
+            (status.state, status.reason == NO_SESSION)
+        };
+        let [up, connecting, refused] =
+            [(bgp::State::Established, ""), (bgp::State::Connect, ""), (bgp::State::Idle, "refused")];
+        assert_eq!(shown(State::Starting, State::Announced, &[refused, up]), (State::Announced, false));
+        assert_eq!(shown(State::Starting, State::Announced, &[connecting]), (State::Starting, true));
+        assert_eq!(shown(State::Starting, State::Announced, &[refused]), (State::Withdrawn, true));
+        assert_eq!(shown(State::Announced, State::Announced, &[connecting]), (State::Withdrawn, true));
+        assert_eq!(shown(State::Announced, State::Draining, &[refused]), (State::Withdrawn, true));
+        assert_eq!(shown(State::Announced, State::Withdrawn, &[refused]), (State::Withdrawn, false));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use super::explain::PathQuestion;
 use super::inspection::Inspection;
 use super::membership::Membership;
 use super::metanet_owners::{MetanetOwnerId, OwnerMessage};
+use crate::config::ConfigFile;
 use crate::internal::statistics::GroupStatistics;
 use crate::model::{Command, Endpoint, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
 use crate::probing::PeerView;
@@ -74,6 +75,8 @@ pub(crate) enum Input {
     Published(bool),
     /// Registration and attachment: the replacement of the CAs that certify routers and endpoints.
     Authorities(Authorities),
+    /// Reload: a changed configuration, and the channel for the end of its adoption.
+    Reload(Arc<ConfigFile>, oneshot::Sender<()>),
     /// Reconciliation: an operator requests that the switch is read and corrected at once.
     Reconcile,
     /// An inspection of the state machines.

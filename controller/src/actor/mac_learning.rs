@@ -1,10 +1,11 @@
 //! MAC learning on access LANs: digests and idle timeouts from the switch.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dmux_p4rt::p4::v1::{DigestList, IdleTimeoutNotification, TableEntry};
 use dmux_tables::codec::KeyReader;
-use dmux_tables::{DecodeError, LanSourceDigest, LanSourceKey, LanSourceTable, Table};
+use dmux_tables::{DecodeError, LanSourceDigest, LanSourceKey, LanSourceTable, PortId, Table};
 
 use super::context::Context;
 use crate::mac_table::{LanMac, MacTable};
@@ -24,6 +25,12 @@ impl MacLearning {
     /// Adopts the entries that the switch had when this controller started.
     pub fn restore<'a>(&mut self, now: Duration, entries: impl Iterator<Item = &'a Entry> + Clone) {
         self.table.restore(now, entries);
+    }
+
+    /// Adopts a changed site. Returns all addresses that stay learned.
+    pub fn set_site(&mut self, site: &SiteConfig) -> BTreeMap<LanMac, PortId> {
+        self.table = self.table.for_site(site);
+        self.table.take_changes().into_iter().filter_map(|(station, port)| Some((station, port?))).collect()
     }
 
     /// Handles a digest of unknown source MACs.

@@ -31,6 +31,7 @@ mod provisioning;
 mod punts;
 mod reconciliation;
 mod registration;
+mod reload;
 pub(crate) mod renewals;
 mod router_checks;
 pub(crate) mod simulated;
@@ -64,6 +65,7 @@ use self::provisioning::Caller;
 use self::punts::PuntReplies;
 use self::reconciliation::Reconciliation;
 use self::registration::RouterRegistration;
+use self::reload::{SiteReload, SiteUsers};
 use self::renewals::LeaseRenewals;
 use self::router_checks::RouterChecking;
 use self::status::StatusPublisher;
@@ -79,6 +81,7 @@ use crate::random::random_u64;
 use crate::registration::{Authorities, LISTEN_EVERY, Now};
 use crate::replicated::Replicated;
 use crate::selection::{LocalState, Selection};
+use crate::speaker::Sessions;
 use crate::switch::io;
 use crate::switch::links::PortsDown;
 use crate::switch::packets::{Packet, Punt};
@@ -134,6 +137,7 @@ pub(crate) struct Actor {
     lending: MetalinkLending,
     punts: PuntReplies,
     reconciliation: Reconciliation,
+    reload: SiteReload,
     status: StatusPublisher,
 }
 
@@ -159,6 +163,8 @@ impl Actor {
         if !group_numbers {
             planner.share_member_entries();
         }
+        let port_addresses = routing.port_addresses.values().map(|own| own.address).collect();
+        store.read(|r| planner.set_port_addresses(r, port_addresses));
         let reconciler = Reconciler::new(options);
         let clock = Clock::start(wall);
         let admission = AttachmentsConfig { gateway, authorities, secret };
@@ -169,14 +175,19 @@ impl Actor {
             router_checks: RouterChecking::default(),
             observations: Observations::default(),
             mac_learning: MacLearning::new(&config.site),
-            next_hops: NextHops::new(&config, &routing.next_hop_addresses),
-            announcement: PrefixAnnouncement::new(routing.announce.is_some(), clock.mono(), clock.unix_ms()),
+            next_hops: NextHops::new(&config, &routing),
+            announcement: PrefixAnnouncement::new(
+                routing.announce.map(|announce| announce.via),
+                clock.mono(),
+                clock.unix_ms(),
+            ),
             attachment: EndpointAttachment::new(admission, &config.site, renewals),
             groups: AnycastGroups::default(),
             peers: PeerExchange::new(gateway, clock.mono(), random_u64(), offered),
             lending: MetalinkLending::new(gateway, session),
             punts: PuntReplies::new(probes),
             reconciliation: Reconciliation::new(actions),
+            reload: SiteReload::default(),
             status: StatusPublisher::new(reconciler.status()),
             cx: Context {
                 config,
@@ -211,6 +222,11 @@ impl Actor {
     /// Receivers of the prefixes for the neighbours, and of the state for the operator API.
     pub(crate) fn announcement(&self) -> (watch::Receiver<Announcement>, watch::Receiver<AnnouncementStatus>) {
         (self.announcement.announcement(), self.announcement.status())
+    }
+
+    /// Sender for the states of the BGP sessions.
+    pub(crate) fn sessions(&self) -> watch::Sender<Sessions> {
+        self.announcement.sessions()
     }
 
     /// Runs until all senders of inputs are dropped.
@@ -255,7 +271,7 @@ impl Actor {
             self.known_state_changed();
         }
         let Self { cx, registration, probing, observations, mac_learning, next_hops, attachment, .. } = self;
-        let Self { announcement, groups, peers, lending, reconciliation, router_checks, status, .. } = self;
+        let Self { announcement, groups, peers, lending, reconciliation, reload, router_checks, status, .. } = self;
         let now = cx.clock.now();
         let mut wake = Deadline(now.mono + LISTEN_EVERY);
         wake.add(provisional_due);
@@ -280,6 +296,7 @@ impl Actor {
             wake.add(attachment.provision(cx, now, |cx, attachment| lending.revoke_refused(cx, attachment, now)));
             wake.add(reconciliation.tick(cx, now.mono));
         }
+        wake.add(reload.tick(cx, SiteUsers { next_hops, observations, mac_learning, attachment }, now.mono));
         wake.add(announcement.tick(cx, now.mono));
         status.provisional = registration.provisional.len();
         status.groups = groups.statistics();
@@ -329,6 +346,7 @@ impl Actor {
                 self.attachment.endpoints.set_authorities(authorities.clone());
                 self.registration.registrar.set_authorities(authorities);
             }
+            Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
             Input::Reconcile => cx.reconciler.audit_now(),
             Input::Explain(question) => question.answer(&cx.planner, &cx.reconciler),
             // The receivers of the following answers may have been dropped.

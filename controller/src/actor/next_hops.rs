@@ -2,7 +2,6 @@
 //! for the plan.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_api::v1;
@@ -11,7 +10,7 @@ use dmux_wire::MacAddr;
 
 use super::context::Context;
 use super::observations::Observations;
-use crate::config::ControllerConfig;
+use crate::config::{ConfigFile, ControllerConfig, RoutingConfig};
 use crate::internal::{Reachability, own_cells};
 use crate::next_hops::{Ignored, Resolver, State, Status};
 use crate::plan::Entry;
@@ -22,12 +21,33 @@ use crate::switch::links::silent_next_hop;
 #[derive(Debug)]
 pub(super) struct NextHops {
     resolver: Resolver,
+    /// The resolver of a reloaded configuration. It runs beside the other one until the plan has that configuration.
+    prepared: Option<Resolver>,
 }
 
 impl NextHops {
-    /// `addresses` are those of next hops, by name.
-    pub fn new(config: &ControllerConfig, addresses: &BTreeMap<String, Ipv4Addr>) -> Self {
-        Self { resolver: Resolver::new(&config.site, addresses, config.gateway.address) }
+    pub fn new(config: &ControllerConfig, routing: &RoutingConfig) -> Self {
+        Self { resolver: Resolver::with_routing(&config.site, routing, config.gateway.address), prepared: None }
+    }
+
+    /// Begins to resolve the next hops of a reloaded configuration.
+    pub fn prepare(&mut self, file: &ConfigFile) {
+        let mut resolver = Resolver::with_routing(&file.site, &file.routing, file.gateway.address);
+        resolver.inherit(&self.resolver);
+        self.prepared = Some(resolver);
+    }
+
+    /// Whether each new next hop has answered, or has left its first requests unanswered.
+    pub fn is_prepared(&self) -> bool {
+        !self.prepared.as_ref().is_some_and(Resolver::is_resolving)
+    }
+
+    /// Replaces the next hops by those of the reloaded configuration.
+    pub fn adopt_prepared(&mut self, observations: &mut Observations) {
+        if let Some(resolver) = self.prepared.take() {
+            observations.next_hops = resolver.entries();
+            self.resolver = resolver;
+        }
     }
 
     /// Adopts the MAC addresses that the switch had when this controller started, so that a restart interrupts nothing.
@@ -50,6 +70,10 @@ impl NextHops {
 
     /// Handles a punted ARP frame. Returns `false` if it is not a reply, so that a different handler answers it.
     pub fn on_arp(&mut self, now: Duration, ingress: PortId, frame: &[u8]) -> bool {
+        if let Some(prepared) = &mut self.prepared {
+            // The other resolver reports the frames that are ignored.
+            let _ = prepared.on_arp(now, ingress, frame);
+        }
         match self.resolver.on_arp(now, ingress, frame) {
             Ok(()) => true,
             Err(Ignored::NoReply | Ignored::Malformed(_)) => false,
@@ -70,9 +94,11 @@ impl NextHops {
         let is_answering = cx.frames.is_connected() && cx.frames.silent_since().is_none();
         let is_ready = is_answering && cx.reconciler.is_fully_programmed();
         let ports_down = &observations.ports_down;
-        let (frames, due) = self.resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
-        for frame in &frames {
-            cx.send(frame);
+        let mut due = None;
+        for resolver in self.prepared.iter_mut().chain([&mut self.resolver]) {
+            let (frames, next) = resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
+            frames.iter().for_each(|frame| cx.send(frame));
+            due = due.into_iter().chain(next).min();
         }
         let entries = self.resolver.entries();
         if entries != observations.next_hops {

@@ -61,8 +61,8 @@ impl PuntReplies {
     pub fn on_arp(&self, cx: &mut Context, ingress: PortId, frame: &[u8]) {
         let port = cx.config.site.ports.iter().find(|port| port.number == ingress.get());
         let Some(mac) = port.map(|port| port.mac) else { return };
-        let own = cx.config.gateway.address;
-        let is_ours = |address| address == own || cx.store.read(|r| r.is_announced(cx.gateway(), address));
+        let is_own = |address| address == cx.config.gateway.address || cx.planner.is_port_address(address);
+        let is_ours = |address| is_own(address) || cx.store.read(|r| r.is_announced(cx.gateway(), address));
         let answer = arp_icmp::answer_arp(frame, ingress, mac, is_ours);
         send_answer(cx, ingress, answer);
     }

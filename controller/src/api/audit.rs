@@ -21,7 +21,7 @@ use dmux_api::{DRY_RUN_PACKAGE, PACKAGE, TRIED_KEY};
 use dmux_raft_store::Store;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -35,7 +35,7 @@ use super::refusals::status_of;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::certificates::Role;
-use crate::config::ControllerConfig;
+use crate::config::ConfigFile;
 use crate::model::Command;
 use crate::plan::{Difference, plan};
 use crate::replicated::Replicated;
@@ -134,7 +134,7 @@ pub(crate) fn describe_change(text: &str) {
 /// Context of a dry run.
 #[derive(Clone)]
 pub(crate) struct DryRun {
-    config: Arc<ControllerConfig>,
+    config: watch::Receiver<Arc<ConfigFile>>,
     inputs: mpsc::Sender<Input>,
 }
 
@@ -146,7 +146,7 @@ impl DryRun {
             Err(status) => return status,
         };
         let (before, applied) = store.read(|r| (r.clone(), *store.changed().borrow()));
-        let site: SiteConfig = self.config.site.clone();
+        let site: SiteConfig = self.config.borrow().site.clone();
         let description: String = describe(&before, &command).chars().take(MAX_DESCRIPTION).collect();
         let tried = tokio::task::spawn_blocking(move || {
             let mut after = before.clone();
@@ -175,7 +175,7 @@ impl DryRun {
             (count(Difference::Missing), count(Difference::Unexpected), count(Difference::Different));
         let mut text = format!(
             "the cluster would accept it; the switch of {} would get {new} entries, lose {gone}, and change {other}",
-            self.config.gateway.name
+            self.config.borrow().gateway.name
         );
         for (how, what) in changes.iter().take(MAX_NAMED) {
             let sign = match how {
@@ -217,12 +217,12 @@ pub(crate) struct AuditLayer {
 
 impl AuditLayer {
     pub(crate) fn new(
-        config: &Arc<ControllerConfig>,
+        config: &watch::Receiver<Arc<ConfigFile>>,
         store: Store<Replicated>,
         wall: &WallClock,
         inputs: mpsc::Sender<Input>,
     ) -> Self {
-        let file = Arc::new(Mutex::new(config.data.join(FILE)));
+        let file = Arc::new(Mutex::new(config.borrow().data.join(FILE)));
         Self { trial: DryRun { config: config.clone(), inputs }, store, wall: wall.clone(), file }
     }
 

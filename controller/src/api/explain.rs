@@ -4,6 +4,7 @@
 mod metalinks;
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_api::v1::dmux_client::DmuxClient;
@@ -18,7 +19,7 @@ use crate::actor::clock::WallClock;
 use crate::actor::explain::{PacketPath, PathQuestion, PlannedPath};
 use crate::actor::inbox::{Input, Snapshot};
 use crate::calls::PeerChannel;
-use crate::config::ControllerConfig;
+use crate::config::ConfigFile;
 use crate::explain::{self, ClientSeen, Hop, Ingress, Outcome, Presence, Question, Walk};
 use crate::messages::to_considered;
 use crate::model::{Destination, MetalinkId, Mli, Model};
@@ -41,7 +42,7 @@ const MAX_LISTED: usize = 8;
 
 /// The sources of an explanation.
 pub(crate) struct Explainer<'a> {
-    pub config: &'a ControllerConfig,
+    pub config: Arc<ConfigFile>,
     pub store: &'a dmux_raft_store::Store<Replicated>,
     pub state: &'a crate::known_state::KnownState,
     pub inputs: &'a mpsc::Sender<Input>,
@@ -60,7 +61,7 @@ impl Explainer<'_> {
         }
         let metalink = Some(MetalinkId { gateway: own, mli: Mli(request.mli) }).filter(|id| id.mli != Mli(0));
         let question = self.store.read(|r| match metalink {
-            Some(id) => metalinks::question(r, self.config, id, &request, self.wall.unix_ms()),
+            Some(id) => metalinks::question(r, &self.config, id, &request, self.wall.unix_ms()),
             None => question(r, self.config.gateway.address, &request),
         })?;
         let mut looks = 0;

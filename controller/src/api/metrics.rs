@@ -368,6 +368,7 @@ mod tests {
             bfd: Some(bfd::State::Up),
             established: 3,
             rejected: 1,
+            off_link: None,
         };
         let without = SessionStatus { state: bgp::State::Idle, bfd: None, ..with_bfd.clone() };
         let [a, b] = [1, 2].map(|host| Ipv4Addr::new(10, 0, 1, host));

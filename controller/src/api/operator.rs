@@ -20,7 +20,7 @@ use crate::switch::io;
 impl DmuxService {
     fn explainer(&self) -> explain::Explainer<'_> {
         explain::Explainer {
-            config: &self.config,
+            config: self.current.borrow().clone(),
             store: &self.store,
             state: &self.state,
             inputs: &self.inputs,

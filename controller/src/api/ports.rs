@@ -36,7 +36,7 @@ impl DmuxService {
             }
         }
         let violations = self.snapshot.borrow().violations.clone();
-        let site = &self.config.site;
+        let site = &self.current.borrow().site;
         let port = |port: &crate::site::Port| {
             let number = u32::from(port.number);
             let counts = counts.as_ref().and_then(|counts| counts.get(&number));

@@ -34,7 +34,7 @@ impl DmuxService {
         groups: GroupsService,
     ) {
         let store = self.store.clone();
-        let changing = AuditLayer::new(&self.config, store.clone(), &self.wall, self.inputs.clone());
+        let changing = AuditLayer::new(&self.current, store.clone(), &self.wall, self.inputs.clone());
         let metanets = MetanetApi::new(self.store.clone(), self.config.gateway_id(), self.inputs.clone());
         let within = Duration::from_millis(self.config.timers.propose_ms);
         let nodes = NodesService {

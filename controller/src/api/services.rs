@@ -20,14 +20,17 @@ use crate::actor::membership::Membership;
 use crate::actor::probes::Probes;
 use crate::actor::renewals::LeaseRenewals;
 use crate::certificates::Endings;
-use crate::config::ControllerConfig;
+use crate::config::{ConfigFile, ControllerConfig};
 use crate::explain::ClientSeen;
 use crate::known_state::KnownState;
 use crate::local_drain::LocalDrain;
 use crate::replicated::Replicated;
 
 pub(crate) struct DmuxService {
+    /// The configuration at the start, for the keys that no reload changes.
     pub config: Arc<ControllerConfig>,
+    /// The configuration after the last reload.
+    pub current: watch::Receiver<Arc<ConfigFile>>,
     pub store: Store<Replicated>,
     pub session: watch::Receiver<Option<Session>>,
     pub client_seen: ClientSeen,
@@ -55,7 +58,8 @@ impl DmuxService {
 pub(crate) struct AccessService {
     /// The gateway of this controller.
     pub gateway: GatewayId,
-    pub config: Arc<ControllerConfig>,
+    /// The configuration after the last reload.
+    pub current: watch::Receiver<Arc<ConfigFile>>,
     /// The session with this gateway's switch; `None` without one.
     pub session: watch::Receiver<Option<Session>>,
     pub store: Store<Replicated>,

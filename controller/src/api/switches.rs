@@ -123,7 +123,7 @@ impl DmuxService {
                     }
                     Err(_) => Default::default(),
                 };
-                let site = &self.config.site;
+                let site = &self.current.borrow().site;
                 let dead = match ports {
                     Some(ports) => links::dead_uplinks(site, &ports, &arp),
                     // The switch does not report links.

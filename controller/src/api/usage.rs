@@ -89,7 +89,7 @@ impl AccessService {
                 r.access_links().map(|link| link.key.gateway).filter(|id| only == 0 || u32::from(id.0) == only);
             (wanted.collect::<BTreeSet<_>>(), self.lent(r, &loans))
         });
-        let (store, config, own) = (self.store.clone(), self.config.clone(), self.gateway);
+        let (store, config, own) = (self.store.clone(), self.current.borrow().clone(), self.gateway);
         let of_gateway = move |gateway: GatewayId| {
             let (config, lent) = (&config, &lent);
             let link_to_api = |model: &Model, link: &AccessLink| {
@@ -183,7 +183,8 @@ impl AccessService {
     }
 
     fn link_at(&self, port: u16) -> String {
-        let link = self.config.site.access_links.iter().find(|link| link.ports.contains(&port));
+        let config = self.current.borrow();
+        let link = config.site.access_links.iter().find(|link| link.ports.contains(&port));
         link.map_or_else(String::new, |link| link.name.clone())
     }
 }

@@ -1,4 +1,4 @@
-//! Reloads certificates that are replaced on disk while the controller runs.
+//! Reloads certificates that are replaced on disk, or by a reload of the configuration, while the controller runs.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use super::{ControllerError, store_config};
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::certificates::Endings;
-use crate::config::ControllerConfig;
+use crate::config::{ConfigFile, ControllerConfig};
 use crate::replicated::Replicated;
 
 /// The users of the configured certificates.
 pub(super) struct Renewal {
-    pub config: Arc<ControllerConfig>,
+    pub config: Arc<ConfigFile>,
     pub store: Store<Replicated>,
     pub wall: WallClock,
     pub endings: Endings,
@@ -34,8 +34,18 @@ pub(super) struct Renewal {
 
 impl Renewal {
     /// Loads new certificates when they appear. Invalid ones are ignored, and the current ones stay in use.
-    pub(super) async fn follow(self, files: FileWatch) {
-        files.follow(|| self.renew()).await;
+    pub(super) async fn follow(mut self, mut files: FileWatch, mut current: watch::Receiver<Arc<ConfigFile>>) {
+        loop {
+            tokio::select! {
+                () = files.follow(|| self.renew()) => return,
+                changed = current.changed() => if changed.is_err() { return },
+            }
+            self.config = current.borrow_and_update().clone();
+            files = watch(&self.config);
+            if let Err(error) = self.renew().await {
+                tracing::warn!(%error, "the new certificate is unusable: the previous one stays in use");
+            }
+        }
     }
 
     /// Each part is independent: a bad certificate for the switch does not prevent the renewal of the cluster's.

@@ -5,22 +5,25 @@
 mod socket;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
-use crate::announce::bfd::{LENGTH, PORT, Packet, Rejected, Sessions, State};
+use crate::announce::bfd::{PORT, Packet, Rejected, Sessions, State};
 use crate::random::random_u64;
 
-/// Maximum time until the thread ends after [`run`] was dropped.
+/// Maximum time until the thread follows a change of its [`BfdThread`].
 const MAX_WAIT: Duration = Duration::from_millis(100);
 /// Maximum packets between two looks at the clock. A flood may not prevent transmission.
 const MAX_BATCH: usize = 256;
 /// Time between attempts to open the socket.
 const RETRY: Duration = Duration::from_secs(2);
+/// Maximum of a packet's length field. Packets with authentication are rejected with advice only if they arrive whole.
+const MAX_PACKET: usize = u8::MAX as usize;
 
 /// A neighbour with BFD.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,24 +34,32 @@ pub(crate) struct BfdPeer {
     pub interval: Duration,
 }
 
-/// Runs a session to each neighbour, and publishes their states by address.
+/// The handle of the thread, which runs a session to each peer. The thread starts with the first peer, and ends when
+/// this is dropped.
 ///
-/// The sessions end without a message, and neighbours detect that after the detection time. Most would treat
-/// `AdminDown` as a failure and drop the routes at once.
-pub(super) async fn run(peers: Vec<BfdPeer>, states: watch::Sender<BTreeMap<Ipv4Addr, State>>) {
-    if peers.is_empty() {
-        return;
+/// Sessions end without a message, and neighbours detect that after the detection time. Most would treat `AdminDown` as
+/// a failure and drop the routes at once.
+#[derive(Default)]
+pub(super) struct BfdThread {
+    peers: watch::Sender<Vec<BfdPeer>>,
+    states: watch::Sender<BTreeMap<Ipv4Addr, State>>,
+}
+
+impl BfdThread {
+    /// Replaces the peers. The sessions of unchanged ones continue.
+    pub(super) fn set_peers(&mut self, peers: Vec<BfdPeer>) {
+        if !peers.is_empty() && self.peers.receiver_count() == 0 {
+            let speaker = Speaker::new(self.peers.subscribe(), self.states.clone());
+            if let Err(error) = std::thread::Builder::new().name("dmux-bfd".to_owned()).spawn(|| speaker.run()) {
+                tracing::error!(%error, "no BFD, because its thread cannot start");
+            }
+        }
+        self.peers.send_replace(peers);
     }
-    // The thread ends when this future is dropped, and this future when the thread ends.
-    let (_running, stop) = oneshot::channel();
-    let (thread, ended) = oneshot::channel::<()>();
-    let main = move || {
-        let _thread = thread;
-        Speaker::new(peers, states, stop).run();
-    };
-    match std::thread::Builder::new().name("dmux-bfd".to_owned()).spawn(main) {
-        Ok(_) => _ = ended.await,
-        Err(error) => tracing::error!(%error, "no BFD, because its thread cannot start"),
+
+    /// The states of the sessions, by address.
+    pub(super) fn states(&self) -> watch::Receiver<BTreeMap<Ipv4Addr, State>> {
+        self.states.subscribe()
     }
 }
 
@@ -56,38 +67,40 @@ struct Speaker {
     start: Instant,
     sessions: Sessions,
     transmitters: BTreeMap<Ipv4Addr, Transmitter>,
-    states: watch::Sender<BTreeMap<Ipv4Addr, State>>,
     /// Closed when the thread has to end.
-    stop: oneshot::Receiver<()>,
+    peers: watch::Receiver<Vec<BfdPeer>>,
+    states: watch::Sender<BTreeMap<Ipv4Addr, State>>,
 }
 
 impl Speaker {
-    fn new(peers: Vec<BfdPeer>, states: watch::Sender<BTreeMap<Ipv4Addr, State>>, stop: oneshot::Receiver<()>) -> Self {
-        let mut sessions = Sessions::default();
-        for peer in &peers {
-            let discriminator = NonZeroU32::new(random_u64() as u32).unwrap_or(NonZeroU32::MIN);
-            sessions.add(peer.address, peer.interval, discriminator);
-        }
-        let transmitters = peers.into_iter().map(|peer| (peer.address, Transmitter::new(peer))).collect();
-        Self { start: Instant::now(), sessions, transmitters, states, stop }
+    fn new(peers: watch::Receiver<Vec<BfdPeer>>, states: watch::Sender<BTreeMap<Ipv4Addr, State>>) -> Self {
+        Self { start: Instant::now(), sessions: Sessions::default(), transmitters: BTreeMap::new(), peers, states }
     }
 
     fn run(mut self) {
         if let Err(error) = socket::raise_priority() {
             tracing::debug!(%error, "BFD has the priority of an ordinary thread");
         }
-        self.publish();
-        let Some(receiver) = self.open() else { return };
-        while !self.is_stopped() {
+        while self.peers.has_changed().is_ok() {
+            // Without peers the port is free for other programs.
+            match self.open() {
+                Some(receiver) => self.serve(&receiver),
+                None => std::thread::sleep(MAX_WAIT),
+            }
+        }
+    }
+
+    fn serve(&mut self, receiver: &UdpSocket) {
+        while self.follow_peers() {
             let until = self.sessions.deadline().unwrap_or(Duration::MAX);
             let wait = until.saturating_sub(self.start.elapsed()).min(MAX_WAIT);
-            if let Err(error) = socket::wait(&receiver, wait) {
+            if let Err(error) = socket::wait(receiver, wait) {
                 tracing::warn!(%error, "BFD cannot wait for packets");
                 std::thread::sleep(wait);
             }
             // Before the packets are read: if this thread was suspended, they may be all that keeps a session up.
             let now = self.start.elapsed();
-            self.receive(&receiver, now);
+            self.receive(receiver, now);
             for (neighbour, packet) in self.sessions.poll(now, random_u64() as u8) {
                 if let Some(transmitter) = self.transmitters.get_mut(&neighbour) {
                     transmitter.send(&packet);
@@ -97,14 +110,34 @@ impl Speaker {
         }
     }
 
-    fn is_stopped(&mut self) -> bool {
-        self.stop.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+    /// Adds and removes sessions. Returns whether there are any to serve.
+    fn follow_peers(&mut self) -> bool {
+        let Ok(has_changed) = self.peers.has_changed() else { return false };
+        if has_changed {
+            let peers = self.peers.borrow_and_update().clone();
+            self.transmitters.retain(|&address, transmitter| {
+                let stays = peers.contains(&transmitter.peer);
+                if !stays {
+                    self.sessions.remove(address);
+                }
+                stays
+            });
+            for peer in peers {
+                if let Entry::Vacant(vacant) = self.transmitters.entry(peer.address) {
+                    let discriminator = NonZeroU32::new(random_u64() as u32).unwrap_or(NonZeroU32::MIN);
+                    self.sessions.add(peer.address, peer.interval, discriminator);
+                    vacant.insert(Transmitter::new(peer));
+                }
+            }
+            self.publish();
+        }
+        !self.transmitters.is_empty()
     }
 
-    /// Opens the socket at the port of control packets. `None` if the thread has to end.
+    /// Opens the socket at the port of control packets. `None` if there are no sessions to serve.
     fn open(&mut self) -> Option<UdpSocket> {
         let mut last = None;
-        while !self.is_stopped() {
+        while self.follow_peers() {
             match socket::receiver() {
                 Ok(receiver) => return Some(receiver),
                 Err(error) => {
@@ -119,7 +152,7 @@ impl Speaker {
             }
             // Short, because the thread may have to end.
             let attempt = Instant::now();
-            while attempt.elapsed() < RETRY && !self.is_stopped() {
+            while attempt.elapsed() < RETRY && self.follow_peers() {
                 std::thread::sleep(MAX_WAIT);
             }
         }
@@ -128,8 +161,7 @@ impl Speaker {
 
     fn receive(&mut self, receiver: &UdpSocket, now: Duration) {
         for _ in 0..MAX_BATCH {
-            // Longer packets are truncated and then rejected by their length.
-            let mut payload = [0; LENGTH + 1];
+            let mut payload = [0; MAX_PACKET];
             match socket::receive(receiver, &mut payload) {
                 Ok((length, from, ttl)) => {
                     if let Err(reason) = self.sessions.receive(now, from, ttl, &payload[..length]) {
@@ -200,5 +232,53 @@ impl Transmitter {
             none => none.insert(socket::transmitter(self.peer.source.unwrap_or(Ipv4Addr::UNSPECIFIED))?),
         };
         socket.send_to(&packet.encode(), (self.peer.address, PORT)).map(|_| ())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::announce::bfd::{LENGTH, Session};
+
+    const INTERVAL: Duration = Duration::from_millis(100);
+
+    fn speaker() -> (BfdThread, Speaker) {
+        let handle = BfdThread::default();
+        let speaker = Speaker::new(handle.peers.subscribe(), handle.states.clone());
+        (handle, speaker)
+    }
+
+    #[test]
+    fn an_authenticated_packet_is_rejected_for_its_authentication() {
+        /// RFC 5880 §4.4: the section of keyed SHA1, which is the longest.
+        const WITH_SHA1: usize = LENGTH + 28;
+        const AUTHENTICATION_PRESENT: u8 = 0x04;
+        let mut packet = Session::new(INTERVAL, NonZeroU32::MIN).poll(Duration::ZERO, 0).unwrap().encode().to_vec();
+        packet.resize(WITH_SHA1, 0);
+        packet[1] |= AUTHENTICATION_PRESENT;
+        packet[3] = WITH_SHA1 as u8;
+        let receiver = socket::receiver_at(0).unwrap();
+        let to = (Ipv4Addr::LOCALHOST, receiver.local_addr().unwrap().port());
+        socket::transmitter(Ipv4Addr::LOCALHOST).unwrap().send_to(&packet, to).unwrap();
+        socket::wait(&receiver, Duration::from_secs(60)).unwrap();
+
+        let (_, mut speaker) = speaker();
+        speaker.receive(&receiver, Duration::ZERO);
+        assert_eq!(speaker.sessions.rejected(&Rejected::Authenticated), 1);
+    }
+
+    #[test]
+    fn the_session_of_an_unchanged_peer_outlasts_changes_of_others() {
+        let peer = |host| BfdPeer { address: Ipv4Addr::new(127, 0, 0, host), source: None, interval: INTERVAL };
+        let (mut handle, mut speaker) = speaker();
+        let mut follow = |peers| {
+            handle.set_peers(peers);
+            speaker.follow_peers();
+            speaker.sessions.iter().map(|(address, session)| (address, session.discriminator())).collect::<Vec<_>>()
+        };
+        let before = follow(vec![peer(1), peer(2)]);
+        let after = follow(vec![peer(1), peer(3)]);
+        assert_eq!(after[0], before[0]);
+        assert_eq!((after.len(), after[1].0), (2, peer(3).address));
     }
 }

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
@@ -13,10 +14,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::socket::{self, ConnectError};
-use super::{SessionStatus, Sessions};
+use super::{Peer, SessionStatus, Sessions, off_link};
 use crate::announce::bgp::{Action, Session, SessionConfig, SessionError, State};
 use crate::announce::{Announcement, bfd};
-use crate::config::NeighbourConfig;
+use crate::config::{ConfigFile, NeighbourConfig};
 use crate::random::random_u64;
 
 /// Bytes that are read at once.
@@ -26,30 +27,22 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type BfdStates = watch::Receiver<BTreeMap<Ipv4Addr, bfd::State>>;
 
-/// Runs a session until the sender of `announcement` is dropped.
+/// Runs the session with a neighbour until the configuration no longer has it, or a sender is dropped.
 pub(super) async fn run(
-    neighbour: NeighbourConfig,
-    config: SessionConfig,
+    address: Ipv4Addr,
+    mut config: watch::Receiver<Arc<ConfigFile>>,
     mut announcement: watch::Receiver<Announcement>,
-    mut bfd_states: Option<BfdStates>,
+    mut bfd_states: BfdStates,
     sessions: watch::Sender<Sessions>,
 ) {
-    let address = neighbour.address;
-    let mut status = SessionStatus {
-        remote_as: neighbour.remote_as,
-        state: State::Idle,
-        since: Instant::now(),
-        last_error: String::new(),
-        bfd: None,
-        established: 0,
-        rejected: 0,
-    };
-    let mut connected = ConnectedSession::new(config, Connection::Closed, Some(neighbour));
-    let first = announcement.borrow_and_update().clone();
-    connected.session.announce(connected.now(), first);
+    let Some(mut peer) = Peer::of(&config.borrow_and_update(), address) else { return };
+    let mut connected = ConnectedSession::to(&peer, announcement.borrow_and_update().clone());
+    let mut status = SessionStatus::new(&peer);
+    // The BFD session may have its state already.
+    bfd_states.mark_changed();
     loop {
         connected.settle();
-        status.update(address, &connected.session);
+        status.update(&peer, &connected.session);
         sessions.send_if_modified(|all| all.insert(address, status.clone()).as_ref() != Some(&status));
         // The announcement comes first: a neighbour that sends without end must not delay a withdrawal.
         tokio::select! {
@@ -61,7 +54,24 @@ pub(super) async fn run(
                 let next = announcement.borrow_and_update().clone();
                 connected.session.announce(connected.now(), next);
             }
-            state = next_bfd_state(&mut bfd_states, address) => {
+            changed = config.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let Some(new) = Peer::of(&config.borrow_and_update(), address) else { break };
+                if new.can_continue(&peer) {
+                    connected.session.set_path(connected.now(), new.session.path.clone());
+                    status.check_next_hop(&new);
+                } else {
+                    tracing::info!("BGP session with {address} restarts with new parameters");
+                    // No NOTIFICATION, so that the neighbour keeps the routes meanwhile (RFC 4724).
+                    connected = ConnectedSession::to(&new, announcement.borrow_and_update().clone());
+                    status = SessionStatus { bfd: status.bfd, ..SessionStatus::new(&new) };
+                }
+                peer = new;
+            }
+            Ok(()) = bfd_states.changed() => {
+                let state = bfd_states.borrow_and_update().get(&address).copied();
                 let was_up = status.bfd == Some(bfd::State::Up);
                 match state {
                     Some(bfd::State::Up) if !was_up => connected.session.path_up(connected.now()),
@@ -74,14 +84,35 @@ pub(super) async fn run(
             () = connected.wait() => {}
         }
     }
+    tracing::info!("BGP session with {address} ends, because the configuration no longer has the neighbour");
+    connected.deconfigure();
+    sessions.send_modify(|all| _ = all.remove(&address));
 }
 
 impl SessionStatus {
-    fn update(&mut self, address: Ipv4Addr, session: &Session) {
+    fn new(peer: &Peer) -> Self {
+        let mut status = Self {
+            remote_as: peer.neighbour.remote_as,
+            state: State::Idle,
+            since: Instant::now(),
+            last_error: String::new(),
+            bfd: None,
+            established: 0,
+            rejected: 0,
+            off_link: None,
+        };
+        status.check_next_hop(peer);
+        status
+    }
+
+    fn update(&mut self, peer: &Peer, session: &Session) {
+        let address = peer.neighbour.address;
         let last_error = session.last_error().map(ToString::to_string).unwrap_or_default();
         if self.state != session.state() {
             if session.state() == State::Established {
                 tracing::info!("BGP session with {address} is established");
+                // The interface may have got its address after the start.
+                self.check_next_hop(peer);
             }
             (self.state, self.since) = (session.state(), Instant::now());
         }
@@ -91,18 +122,14 @@ impl SessionStatus {
         }
         (self.established, self.rejected) = (session.established(), session.rejected());
     }
-}
 
-/// The next state of a neighbour's BFD session. Never returns without BFD.
-async fn next_bfd_state(states: &mut Option<BfdStates>, address: Ipv4Addr) -> Option<bfd::State> {
-    if let Some(receiver) = states {
-        if receiver.changed().await.is_ok() {
-            return receiver.borrow_and_update().get(&address).copied();
+    fn check_next_hop(&mut self, peer: &Peer) {
+        let warning = off_link::warning(peer.neighbour.address, peer.session.path.next_hop);
+        if let Some(new) = warning.as_ref().filter(|_| warning != self.off_link) {
+            tracing::warn!("{new}");
         }
-        *states = None;
-        return None;
+        self.off_link = warning;
     }
-    pending().await
 }
 
 type Connecting = Pin<Box<dyn Future<Output = Result<TcpStream, ConnectError>> + Send>>;
@@ -132,6 +159,13 @@ impl ConnectedSession {
         Self { session, connection, neighbour, start: Instant::now(), buffer: vec![0; READ_BUFFER].into() }
     }
 
+    /// A session that connects to its neighbour.
+    fn to(peer: &Peer, announcement: Announcement) -> Self {
+        let mut connected = Self::new(peer.session.clone(), Connection::Closed, Some(peer.neighbour.clone()));
+        connected.session.announce(Duration::ZERO, announcement);
+        connected
+    }
+
     pub(super) fn now(&self) -> Duration {
         self.start.elapsed()
     }
@@ -143,6 +177,13 @@ impl ConnectedSession {
         if let Err(error) = self.write() {
             self.session.failed(self.now(), SessionError::Connection(error.to_string()));
             self.act();
+        }
+    }
+
+    /// Ends the session for good, so that the neighbour drops the routes.
+    fn deconfigure(self) {
+        if let Connection::Open(stream) = self.connection {
+            tokio::spawn(timeout(CLOSE_TIMEOUT, close(stream, self.session.deconfigure())));
         }
     }
 

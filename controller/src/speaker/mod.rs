@@ -9,17 +9,21 @@
 //!                 │
 //!                 └─▶ kernel_routes, in place of both with via = "kernel"
 //! ```
+//!
+//! The tasks follow the configuration, so a reload leaves the sessions of unchanged neighbours alone.
 
 mod bfd;
 mod bgp;
 mod collector;
 mod kernel_routes;
+mod off_link;
 mod socket;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -29,7 +33,7 @@ use tokio::time::Instant;
 pub use self::collector::{CollectedRoutes, CollectorConfig, collect};
 use crate::announce::bgp::{PathConfig, SessionConfig, State};
 use crate::announce::{Announcement, bfd as bfd_session};
-use crate::config::{AnnounceConfig, AnnounceVia, NeighbourConfig};
+use crate::config::{AnnounceVia, ConfigFile, NeighbourConfig};
 
 /// The sessions of the site, by the neighbour's address.
 pub(crate) type Sessions = BTreeMap<Ipv4Addr, SessionStatus>;
@@ -49,37 +53,70 @@ pub(crate) struct SessionStatus {
     pub(crate) established: u64,
     /// Messages that were refused or ignored.
     pub(crate) rejected: u64,
+    /// A warning if the routes' next hop is not on the neighbour's link.
+    pub(crate) off_link: Option<String>,
 }
 
 /// Runs the BGP and BFD sessions, or keeps the kernel's routes, until the sender of `announcement` is dropped. The
 /// sessions then end without a NOTIFICATION, so that neighbours keep the routes for the restart time (RFC 4724). To
 /// withdraw them, announce no prefixes first.
 pub(crate) async fn run(
-    config: AnnounceConfig,
-    gateway: Ipv4Addr,
-    announcement: watch::Receiver<Announcement>,
+    mut config: watch::Receiver<Arc<ConfigFile>>,
+    mut announcement: watch::Receiver<Announcement>,
     sessions: watch::Sender<Sessions>,
 ) {
-    if config.via == AnnounceVia::Kernel {
-        return kernel_routes::run(gateway, announcement).await;
+    let first = config.borrow().clone();
+    if first.routing.announce.as_ref().is_some_and(|announce| announce.via == AnnounceVia::Kernel) {
+        return kernel_routes::run(first.gateway.address, announcement).await;
     }
-    let peers: Vec<bfd::BfdPeer> = config.neighbours.iter().filter_map(bfd_peer).collect();
-    let (bfd_sender, bfd_states) = watch::channel(BTreeMap::new());
-    let mut bfd_task = JoinSet::new();
-    if !peers.is_empty() {
-        bfd_task.spawn(bfd::run(peers, bfd_sender));
-    }
+    let mut bfd = bfd::BfdThread::default();
     let mut tasks = JoinSet::new();
-    for neighbour in &config.neighbours {
-        let session = session_config(&config, neighbour, gateway);
-        let bfd_states = neighbour.bfd_ms.map(|_| bfd_states.clone());
-        tasks.spawn(bgp::run(neighbour.clone(), session, announcement.clone(), bfd_states, sessions.clone()));
-    }
-    while let Some(result) = tasks.join_next().await {
-        if let Err(error) = result {
-            tracing::error!("the task of a BGP session failed, restart the controller: {error}");
+    let mut running = BTreeSet::new();
+    loop {
+        let file = config.borrow_and_update().clone();
+        bfd.set_peers(neighbours(&file).filter_map(bfd_peer).collect());
+        for address in neighbours(&file).map(|neighbour| neighbour.address) {
+            if running.insert(address) {
+                let session = bgp::run(address, config.clone(), announcement.clone(), bfd.states(), sessions.clone());
+                tasks.spawn(async move {
+                    session.await;
+                    address
+                });
+            }
+        }
+        tokio::select! {
+            biased;
+            changed = announcement.changed() => if changed.is_err() { return },
+            changed = config.changed() => if changed.is_err() { return },
+            Some(ended) = tasks.join_next() => match ended {
+                Ok(address) => _ = running.remove(&address),
+                Err(error) => tracing::error!("the task of a BGP session failed, restart the controller: {error}"),
+            },
         }
     }
+}
+
+/// Warnings about neighbours that would get a next hop which is not on their link.
+#[doc(hidden)]
+pub fn off_link_warnings(file: &ConfigFile) -> Vec<String> {
+    let addresses = neighbours(file).map(|neighbour| neighbour.address);
+    addresses.filter_map(|address| off_link::warning(address, file.next_hop_for(address))).collect()
+}
+
+/// Reads the passwords of all neighbours.
+///
+/// # Errors
+/// The first file that is unusable, with the reason.
+#[doc(hidden)]
+pub async fn check_passwords(file: &ConfigFile) -> Result<(), String> {
+    for path in neighbours(file).filter_map(|neighbour| neighbour.password_file.as_ref()) {
+        socket::read_password(path).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+fn neighbours(file: &ConfigFile) -> impl Iterator<Item = &NeighbourConfig> {
+    file.routing.announce.iter().flat_map(|announce| &announce.neighbours)
 }
 
 fn bfd_peer(neighbour: &NeighbourConfig) -> Option<bfd::BfdPeer> {
@@ -87,21 +124,41 @@ fn bfd_peer(neighbour: &NeighbourConfig) -> Option<bfd::BfdPeer> {
     Some(bfd::BfdPeer { address: neighbour.address, source: neighbour.source, interval })
 }
 
-fn session_config(config: &AnnounceConfig, neighbour: &NeighbourConfig, gateway: Ipv4Addr) -> SessionConfig {
-    SessionConfig {
-        local_as: config.local_as,
-        remote_as: neighbour.remote_as,
-        router_id: config.router_id.unwrap_or(gateway),
-        hold_s: config.hold_s,
-        restart_s: config.restart_s,
-        path: PathConfig {
-            next_hop: gateway,
-            prepend: neighbour.prepend,
-            standby: config.standby,
-            med: neighbour.med,
-            communities: neighbour.communities.iter().map(|community| community.0).collect(),
-        },
-        is_passive: false,
-        accepts: None,
+/// The configuration of the session with one neighbour.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Peer {
+    neighbour: NeighbourConfig,
+    session: SessionConfig,
+}
+
+impl Peer {
+    /// `None` if the file has no such neighbour.
+    fn of(file: &ConfigFile, address: Ipv4Addr) -> Option<Self> {
+        let announce = file.routing.announce.as_ref()?;
+        let neighbour = neighbours(file).find(|neighbour| neighbour.address == address)?.clone();
+        let session = SessionConfig {
+            local_as: announce.local_as,
+            remote_as: neighbour.remote_as,
+            router_id: announce.router_id.unwrap_or(file.gateway.address),
+            hold_s: announce.hold_s,
+            restart_s: announce.restart_s,
+            path: PathConfig {
+                next_hop: file.next_hop_for(address),
+                prepend: neighbour.prepend,
+                standby: announce.standby,
+                med: neighbour.med,
+                communities: neighbour.communities.iter().map(|community| community.0).collect(),
+            },
+            is_passive: false,
+            accepts: None,
+        };
+        Some(Self { neighbour, session })
+    }
+
+    /// Whether a connection that was opened for `earlier` serves this configuration: sockets and OPEN are the same.
+    fn can_continue(&self, earlier: &Self) -> bool {
+        let socket = |n: &NeighbourConfig| (n.port, n.source, n.password_file.clone(), n.ttl_security);
+        let with_earlier_path = SessionConfig { path: earlier.session.path.clone(), ..self.session.clone() };
+        socket(&self.neighbour) == socket(&earlier.neighbour) && with_earlier_path == earlier.session
     }
 }

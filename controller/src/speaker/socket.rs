@@ -60,7 +60,7 @@ pub(super) fn set_options(socket: &impl AsFd) -> io::Result<()> {
 }
 
 /// Reads a password, without the newline that editors append.
-async fn read_password(path: &Path) -> Result<Vec<u8>, ConnectError> {
+pub(super) async fn read_password(path: &Path) -> Result<Vec<u8>, ConnectError> {
     let read = async {
         let mut text = Vec::new();
         // Two more bytes for the newline, and one to detect a longer file.

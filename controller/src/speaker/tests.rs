@@ -3,12 +3,14 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_wire::MacAddr;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
+use crate::config::ConfigBuilder;
 use crate::model::Ipv4Prefix;
 
 const ROUTER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 1);
@@ -17,21 +19,31 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 1);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Speaker {
+    config: watch::Sender<Arc<ConfigFile>>,
     announcement: watch::Sender<Announcement>,
     sessions: watch::Receiver<Sessions>,
     task: JoinHandle<()>,
 }
 
+/// A file with one neighbour. `keys`: further ones of the neighbour.
+fn file(neighbour: Ipv4Addr, port: u16, keys: &str) -> Arc<ConfigFile> {
+    let any = (Ipv4Addr::LOCALHOST, 0).into();
+    let base =
+        ConfigBuilder::new(1, "berlin", GATEWAY).listen(any, any, any).port(1, "wan", MacAddr([2, 0, 0, 0, 0, 1]));
+    let text = format!(
+        "{base}[announce]\nas = 64512\n[[announce.neighbours]]\naddress = \"{neighbour}\"\nas = 65001\nport = {port}\n\
+         source = \"{CONTROLLER}\"\n{keys}"
+    );
+    Arc::new(ConfigFile::parse(&text, "controller.toml".as_ref()).unwrap())
+}
+
 impl Speaker {
-    /// `keys`: further ones of the neighbour.
     fn new(port: u16, keys: &str) -> Self {
-        let text = format!(
-            "as = 64512\n[[neighbours]]\naddress = \"{ROUTER}\"\nas = 65001\nport = {port}\nsource = \"{CONTROLLER}\"\n{keys}"
-        );
+        let config = watch::Sender::new(file(ROUTER, port, keys));
         let (announcement, receiver) = watch::channel(Announcement::Undecided);
         let (sender, sessions) = watch::channel(Sessions::new());
-        let task = tokio::spawn(run(toml::from_str(&text).unwrap(), GATEWAY, receiver, sender));
-        Self { announcement, sessions, task }
+        let task = tokio::spawn(run(config.subscribe(), receiver, sender));
+        Self { config, announcement, sessions, task }
     }
 
     fn announce(&self, prefixes: &[&str]) {
@@ -109,7 +121,31 @@ async fn errors_of_the_configuration_are_in_the_status() {
 
 #[tokio::test]
 async fn the_task_ends_with_the_sender_of_the_announcement() {
-    let Speaker { announcement, task, .. } = Speaker::new(1, "");
+    let Speaker { announcement, task, config: _config, .. } = Speaker::new(1, "");
     drop(announcement);
     timeout(TIMEOUT, task).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_reload_changes_attributes_within_the_session_and_ends_that_of_a_removed_neighbour() {
+    let (port, mut routes) = router().await;
+    let mut speaker = Speaker::new(port, "");
+    speaker.announce(&["198.51.100.0/24"]);
+    wait_for(&mut routes, has(&["198.51.100.0/24"])).await;
+    speaker.wait_for(|status| status.state == State::Established).await;
+    let before = speaker.sessions.borrow().clone();
+    let path_length = |routes: &CollectedRoutes| Some(routes.get(&CONTROLLER)?.values().next()?.as_path.len());
+
+    speaker.config.send_replace(file(ROUTER, port, "prepend = 2"));
+    wait_for(&mut routes, |routes| path_length(routes) == Some(3)).await;
+    assert_eq!(*speaker.sessions.borrow(), before);
+
+    let (port, mut routes) = router().await;
+    speaker.config.send_replace(file(ROUTER, port, ""));
+    wait_for(&mut routes, |routes| path_length(routes) == Some(1)).await;
+
+    let other = Ipv4Addr::new(127, 0, 0, 3);
+    speaker.config.send_replace(file(other, port, ""));
+    wait_for(&mut speaker.sessions, |sessions| sessions.keys().eq([&other])).await;
+    wait_for(&mut routes, CollectedRoutes::is_empty).await;
 }

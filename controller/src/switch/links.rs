@@ -2,6 +2,7 @@
 //! and which next hops are usable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_p4rt::client::Session;
@@ -10,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::session::PacketOutSink;
+use crate::config::ConfigFile;
 use crate::internal::{Reachability, routes_by};
 use crate::site::{ArpEntry, NextHop, PortRole, SiteConfig};
 
@@ -106,17 +108,19 @@ pub(crate) fn missing_ports(site: &SiteConfig, ports: &BTreeMap<u32, bool>) -> V
 /// Reports which ports are down, and whether all WAN ports are, until a receiver is dropped.
 pub(crate) async fn follow<I: From<PortsDown>>(
     mut session: watch::Receiver<Option<Session>>,
-    site: SiteConfig,
+    config: watch::Receiver<Arc<ConfigFile>>,
     cut_off: watch::Sender<bool>,
     inputs: mpsc::Sender<I>,
 ) {
-    let wan: BTreeSet<_> = site.ports.iter().filter(|p| p.role == PortRole::Wan).map(|port| port.number).collect();
     let (mut told, mut pause) = (PortsDown::default(), POLL_INTERVAL);
     while let Ok(Some(current)) = session.wait_for(Option::is_some).await.map(|session| session.clone()) {
         pause = match current.read_port_states().await {
             Ok(ports) => {
+                let file = config.borrow().clone();
+                let wan = file.site.ports.iter().filter(|port| port.role == PortRole::Wan);
+                let wan: BTreeSet<_> = wan.map(|port| port.number).collect();
                 // The previous switch may have reported links and this one may not.
-                let down = ports.as_ref().map_or_else(PortsDown::default, |ports| PortsDown::of(&site, ports));
+                let down = ports.as_ref().map_or_else(PortsDown::default, |ports| PortsDown::of(&file.site, ports));
                 let all_dead = !wan.is_empty() && wan.is_subset(&down.0);
                 cut_off.send_if_modified(|before| std::mem::replace(before, all_dead) != all_dead);
                 if told != down {

@@ -1,10 +1,13 @@
 //! Draining of gateways, and what `dmux` reports about their announcements.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use dmux_api::v1::event::What;
 use serde_json::Value;
 
+use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
-use crate::support::{Gateway, prometheus, refused, reserve_processors, succeed, wait};
+use crate::support::{Gateway, free_addresses, prometheus, refused, reserve_processors, succeed, wait};
 
 /// Adds `[announce]` to the configuration and restarts the controller. A routing daemon would redistribute the routes.
 fn announce(gateway: &mut Gateway, section: &str) {
@@ -21,23 +24,38 @@ fn get(api: &str) -> Value {
     all[0].clone()
 }
 
-/// A neighbour that refuses connections, so that no session is established.
-fn neighbour() -> String {
-    let port = crate::support::free_addresses(1)[0].port();
-    format!("[announce]\nas = 64512\n[[announce.neighbours]]\naddress = \"127.0.0.1\"\nas = 65001\nport = {port}\n")
+fn section(neighbour: SocketAddr) -> String {
+    let address = neighbour.ip();
+    let port = neighbour.port();
+    format!("[announce]\nas = 64512\n[[announce.neighbours]]\naddress = \"{address}\"\nas = 65001\nport = {port}\n")
+}
+
+fn start_neighbour(address: SocketAddr) {
+    start_router(address, &[Ipv4Addr::LOCALHOST], |_| ());
 }
 
 #[test]
 fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
     let mut gateway = Gateway::start(1);
-    announce(&mut gateway, &neighbour());
+    let neighbour = free_addresses(1)[0];
+    announce(&mut gateway, &section(neighbour));
     let api = gateway.api.address().to_string();
     let does = |command: &str| succeed(&["gateway", command, "1", "--api", &api]);
+    let no_session = |own: &Value| own["state"] == "withdrawn" && own["detail"] == "no BGP session is established";
+    wait("nothing is announced without a session", || Some(get(&api)).filter(no_session));
+    prometheus::has(&prometheus::scrape(gateway.metrics).unwrap(), &["dmux_announced 0"]);
+    assert!(does("undrain").contains("does not announce 198.51.100.0/24: no BGP session is established"));
+
+    start_neighbour(neighbour);
     let announced = wait("it announces", || Some(get(&api)).filter(|own| own["state"] == "announced"));
     assert_eq!((&announced["prefixes"][0], &announced["via"]), (&"198.51.100.0/24".into(), &"bgp".into()));
     let session = &announced["sessions"][0];
-    assert_eq!((&session["address"], &session["remote_as"]), (&"127.0.0.1".into(), &65_001.into()), "{announced}");
-    assert_ne!(session["state"], "established");
+    assert_eq!(
+        (&session["address"], &session["remote_as"]),
+        (&neighbour.ip().to_string().into(), &65_001.into()),
+        "{announced}"
+    );
+    assert_eq!(session["state"], "established");
 
     let tried = succeed(&["gateway", "drain", "1", "--dry-run", "--api", &api]);
     assert!(tried.contains("the cluster would accept it"), "{tried}");
@@ -65,6 +83,7 @@ fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
     wait("it is still withdrawn", || {
         Some(get(&api)).filter(|own| own["state"] == "withdrawn" && own["drained"] == true)
     });
+    wait("the session is back", || Some(get(&api)).filter(|own| own["sessions"][0]["state"] == "established"));
     assert!(does("undrain").contains("gateway 1 announces 198.51.100.0/24 again"));
     assert!(does("undrain").contains("was not drained"));
     refused(&["gateway", "drain", "9", "--api", &api], &["no gateway 9", "dmux get gateways"]);
@@ -74,7 +93,9 @@ fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
 fn a_switch_that_hangs_or_ends_is_withdrawn_within_a_second() {
     let _processors = reserve_processors();
     let mut gateway = Gateway::start(1);
-    announce(&mut gateway, &neighbour());
+    let neighbour = free_addresses(1)[0];
+    start_neighbour(neighbour);
+    announce(&mut gateway, &section(neighbour));
     let api = gateway.api.address().to_string();
     let is = |state: &str, why: &str| {
         wait(why, || {

@@ -45,6 +45,7 @@ mod programs;
 mod protocols;
 mod registry;
 mod rejoin;
+mod reload;
 mod remote;
 mod site_new;
 mod sites;

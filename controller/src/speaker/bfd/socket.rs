@@ -25,7 +25,7 @@ pub(super) fn receiver() -> io::Result<UdpSocket> {
     receiver_at(PORT)
 }
 
-fn receiver_at(port: u16) -> io::Result<UdpSocket> {
+pub(super) fn receiver_at(port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
     socket.set_nonblocking(true)?;
     let on: libc::c_int = 1;

@@ -1,0 +1,73 @@
+//! Reloads of the configuration file.
+
+use std::sync::Arc;
+
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::ControllerError;
+use super::credentials::{self, Loaded};
+use super::own_certificates::OwnCertificates;
+use crate::actor::clock::WallClock;
+use crate::actor::inbox::Input;
+use crate::config::{ConfigFile, Reload};
+use crate::speaker;
+
+/// The reason why a reload changed nothing.
+#[derive(Debug, Error)]
+enum ReloadError {
+    /// The key and its correction.
+    #[error("{0}")]
+    Value(String),
+    #[error(transparent)]
+    Controller(#[from] ControllerError),
+}
+
+/// The configuration in effect. The actor adopts a changed one first; all other tasks then receive it from here.
+pub(super) struct Configuration {
+    pub current: watch::Sender<Arc<ConfigFile>>,
+    pub actor: mpsc::Sender<Input>,
+}
+
+impl Configuration {
+    /// Adopts what a running controller can change of a file, or nothing if it is unusable. Logs the outcome.
+    pub(super) async fn reload(&self, new: &ConfigFile) {
+        if let Err(error) = self.try_reload(new).await {
+            tracing::error!("the configuration is not reloaded, and the previous one stays in use: {error}");
+        }
+    }
+
+    async fn try_reload(&self, new: &ConfigFile) -> Result<(), ReloadError> {
+        let running = self.current.borrow().clone();
+        let Reload { file, needs_restart } = Reload::new(&running, new).map_err(ReloadError::Value)?;
+        check_certificates(&file)?;
+        speaker::check_passwords(&file).await.map_err(ReloadError::Value)?;
+
+        let file = Arc::new(file);
+        let (adopted, adoption) = oneshot::channel();
+        // A failure drops `adopted`.
+        let _ = self.actor.send(Input::Reload(file.clone(), adopted)).await;
+        adoption.await.map_err(|_| ControllerError::Ended("actor"))?;
+        self.current.send_replace(file);
+
+        if running.dmux.to_cluster() != new.dmux.to_cluster() {
+            tracing::warn!("[dmux] has the initial values of a new cluster only; `dmux config` changes the cluster's");
+        }
+        match needs_restart.is_empty() {
+            true => tracing::info!("the configuration is reloaded"),
+            false => tracing::warn!(
+                "the configuration is reloaded, except for keys that need a restart: {}",
+                needs_restart.join(", ")
+            ),
+        }
+        Ok(())
+    }
+}
+
+/// Reads the certificates as a start does. Their warnings are logged when they are put to use.
+fn check_certificates(file: &ConfigFile) -> Result<(), ControllerError> {
+    let wall = WallClock::system();
+    credentials::authorities(file, &wall)?;
+    OwnCertificates::of(file, &wall)?;
+    Loaded::expiries(file).map(drop)
+}
