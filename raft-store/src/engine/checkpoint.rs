@@ -106,22 +106,26 @@ fn read_copy(database: &Path, dir: &Path) -> Result<Records, EngineError> {
     read_in(dir)
 }
 
-/// Opens a database for the time of `work`. Sled may panic on damaged bytes, so a panic counts as damage.
+/// Opens a database for the time of `work`. Sled may panic on damaged bytes, and on a failed write.
 fn with_sled<T>(path: &Path, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, EngineError> {
     let config = sled::Config::new().path(path).segment_size(SEGMENT_BYTES);
     let config = config.cache_capacity(CACHE_BYTES).flush_every_ms(None);
     match catch_unwind(AssertUnwindSafe(|| work(&config.open()?))) {
         Ok(Ok(done)) => Ok(done),
-        Ok(Err(sled::Error::Io(error))) if is_system_error(&error) => Err(failed(error)),
+        Ok(Err(sled::Error::Io(error))) if error.raw_os_error().is_some() || names_system_error(&error.to_string()) => {
+            Err(failed(error))
+        }
         Ok(Err(error)) => Err(EngineError::Corrupt(format!("sled cannot read it: {error}"))),
-        Err(panic) => Err(EngineError::Corrupt(format!("sled panicked: {}", panic_text(panic.as_ref())))),
+        Err(panic) => match format!("sled panicked: {}", panic_text(panic.as_ref())) {
+            text if names_system_error(&text) => Err(EngineError::Io(text)),
+            text => Err(EngineError::Corrupt(text)),
+        },
     }
 }
 
-/// Whether the operating system has caused the error. Sled's copies of such an error keep only its text.
-fn is_system_error(error: &io::Error) -> bool {
-    let text = error.to_string();
-    error.raw_os_error().is_some() || text.contains("os error") || text.contains("Os {")
+/// Whether a text names an error of the operating system. Sled's copies of such an error, and its panics, keep only that.
+fn names_system_error(text: &str) -> bool {
+    text.contains("os error") || text.contains("Os {")
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -51,10 +51,10 @@ impl CrashEngine {
         self.disk().fuse = Some(operations);
     }
 
-    /// Simulates a full disk: from now on, syncs and file writes fail. The disks that [`after_crash`](Self::after_crash)
-    /// and [`reopen`](Self::reopen) return have room again.
-    pub fn fill(&self) {
-        self.disk().is_full = true;
+    /// Simulates a full disk, on which syncs and file writes fail. The disks that [`after_crash`](Self::after_crash) and
+    /// [`reopen`](Self::reopen) return have room.
+    pub fn set_full(&self, is_full: bool) {
+        self.disk().is_full = is_full;
     }
 
     /// Number of writes, syncs and file writes so far.

@@ -6,5 +6,6 @@ mod common;
 mod faults;
 mod levels;
 mod mounted;
+mod recovery;
 mod tls;
 mod ways;

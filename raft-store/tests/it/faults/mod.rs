@@ -4,6 +4,8 @@
 //! The test prints its seed. `DMUX_SEED=n` repeats the same faults, but not the same timing of the processes.
 
 mod disk;
+mod failed_writes;
+mod failing_calls;
 mod history;
 mod hung;
 mod process;
