@@ -2,6 +2,7 @@
 
 pub use crate::admission::Refused;
 pub use crate::model::format::{decode, encode};
+pub use crate::observed::NOT_EXPIRED;
 pub use crate::probing::stamps::ClockUnit;
 pub use crate::provisional::Provisional;
 pub use crate::router_checks::RouterChecks;

@@ -66,6 +66,9 @@ pub struct LocalState {
     pub next_hops: BTreeMap<String, ArpEntry>,
 }
 
+/// In [`LocalState::dead`]: a router of this gateway that answers no checks, but has not expired.
+pub const NOT_EXPIRED: u64 = u64::MAX;
+
 impl LocalState {
     /// A controller without observations.
     pub fn new(gateway: GatewayId) -> Self {

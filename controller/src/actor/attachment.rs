@@ -42,6 +42,7 @@ impl EndpointAttachment {
 
     /// Handles a frame on MLI 0 or a control MLI.
     pub fn on_frame(&mut self, cx: &mut Context, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
+        self.endpoints.set_quorum(cx.store.has_quorum());
         let answer = cx.store.read(|r| self.endpoints.handle(now, r, reason, port, frame));
         match answer {
             Ok(effects) => self.perform(cx, effects),

@@ -22,6 +22,9 @@ use crate::switch::io;
 use crate::switch::packets;
 use crate::switch::session::PacketOutSink;
 
+/// Minimum time until a proposal fails. A stopped store refuses at once, and callers propose again at once.
+const MIN_FAILURE_TIME: Duration = Duration::from_millis(200);
+
 /// An argument of the subsystems' handlers.
 pub(super) struct Context {
     pub config: Arc<ControllerConfig>,
@@ -115,7 +118,11 @@ impl Context {
     ) {
         let (store, inputs, within) = (self.store.clone(), self.inputs.clone(), self.propose_within());
         tokio::spawn(async move {
+            let earliest_failure = tokio::time::Instant::now() + MIN_FAILURE_TIME;
             let outcome = store.propose(command, within).await;
+            if outcome.is_err() {
+                tokio::time::sleep_until(earliest_failure).await;
+            }
             let outcome = outcome.map_err(|error| ProposalFailed(error.to_string()));
             // Fails only when the controller stops.
             let _ = inputs.send(input(outcome)).await;

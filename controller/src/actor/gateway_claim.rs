@@ -311,3 +311,22 @@ fn differs(file: Config, cluster: &Config) -> bool {
     let protocols = if cluster.version > 1 { cluster.protocols.clone() } else { file.protocols.clone() };
     Config { version: cluster.version, protocols, ..file } != *cluster
 }
+
+#[cfg(test)]
+mod tests {
+    use dmux_wire::ProtocolId;
+
+    use super::*;
+    use crate::model::{Model, ProtocolConfig};
+
+    #[test]
+    fn selection_that_an_operator_has_set_is_no_difference() {
+        let file = Model::new().config().clone();
+        let mut cluster = Config { version: 2, ..file.clone() };
+        cluster.protocols.insert(ProtocolId(41), ProtocolConfig { buckets: 64, ..ProtocolConfig::default() });
+        assert!(!differs(file.clone(), &cluster));
+        assert!(differs(file.clone(), &Config { version: 1, ..cluster.clone() }));
+        cluster.timers.keepalive_ms += 1;
+        assert!(differs(file, &cluster));
+    }
+}

@@ -11,7 +11,7 @@ use super::peer_exchange::PeerExchange;
 use super::probing::GatewayProbing;
 use crate::arp_icmp::PathMtus;
 use crate::events;
-use crate::internal::RouterChecks;
+use crate::internal::{NOT_EXPIRED, RouterChecks};
 use crate::model::{Model, Registration, RegistrationKey};
 use crate::registration::Registrar;
 use crate::selection::LocalState;
@@ -112,7 +112,7 @@ impl Observations {
     }
 }
 
-/// This gateway's silent routers, and other gateways' routers that answer no checks, each with its sequence number. A
+/// This gateway's silent routers, and routers that answer no checks, each with its sequence number. A
 /// silent router that answers checks has moved to another gateway, and the cluster could not record that.
 fn dead_routers(
     model: &Model,
@@ -125,8 +125,12 @@ fn dead_routers(
     let has_moved =
         |router: &Registration| checks.answering().contains(&router.key) && router.not_after > unix_ms / 1000;
     let silent = registrar.silent().iter().filter_map(registration).filter(|router| !has_moved(router));
-    let unanswering = checks.failed().iter().filter_map(registration).filter(|router| router.gateway != own);
-    silent.chain(unanswering).map(|router| (router.key, router.sequence)).collect()
+    let unanswering =
+        checks.failed().iter().filter_map(registration).filter_map(|router| match router.gateway == own {
+            true => registrar.is_unheard(&router.key).then_some((router.key, NOT_EXPIRED)),
+            false => Some((router.key, router.sequence)),
+        });
+    unanswering.chain(silent.map(|router| (router.key, router.sequence))).collect()
 }
 
 /// Draining routers, and when this controller learned that they drain.

@@ -50,6 +50,7 @@ impl ProvisionalRegistrations {
                 "no quorum: routers that register here are served by this gateway until the cluster records them"
             );
         }
+        registrar.set_provisional(true);
         replan(cx, registrar, [key].into());
         Some(reply)
     }
@@ -80,6 +81,7 @@ impl ProvisionalRegistrations {
         if is_rebased {
             let model = cx.store.read(|replica| self.waiting.rebase(replica, at));
             let overlay = model.map(|model| Overlay { model, provisional: self.waiting.keys().collect() });
+            registrar.set_provisional(overlay.is_some());
             let before = std::mem::replace(&mut *cx.state.overlay(), overlay);
             replan(cx, registrar, before.map(|overlay| overlay.provisional).unwrap_or_default());
         }

@@ -1,4 +1,4 @@
-//! Checks of the routers in use at other gateways, and of silent ones here: which are checked, and their messages.
+//! Checks of the routers in use at other gateways, and of those here that are silent or not heard yet: which are checked, and their messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
@@ -18,6 +18,8 @@ use crate::switch::packets;
 
 /// Maximum length of an answer to a check. Longer messages need not be decoded here.
 const MAX_ANSWER: usize = 24;
+/// Maximum number of this gateway's routers that are checked after an outage, so that a round stays short.
+const MAX_UNHEARD: usize = 400;
 
 #[derive(Debug, Default)]
 pub(super) struct RouterChecking {
@@ -47,7 +49,7 @@ impl RouterChecking {
         }
         let interval = Duration::from_millis(cx.state.read(|model| model.config().timers.keepalive_ms).into());
         if self.checks.is_round_over(now) {
-            self.begin_round(cx, registrar, interval);
+            self.begin_round(cx, registrar, now, interval);
         }
         let (checks, due) = self.checks.tick(now, interval);
         let own = SocketAddrV4::new(cx.config.gateway.address, DMUX_PORT);
@@ -60,7 +62,7 @@ impl RouterChecking {
         Some(due)
     }
 
-    fn begin_round(&mut self, cx: &mut Context, registrar: &Registrar, interval: Duration) {
+    fn begin_round(&mut self, cx: &mut Context, registrar: &Registrar, now: Duration, interval: Duration) {
         let is_outdated = std::mem::take(&mut cx.checked_routers_dirty);
         let by_node = cx.state.read(|model| {
             if is_outdated {
@@ -69,11 +71,14 @@ impl RouterChecking {
             let owner = |key: &RegistrationKey| Some(model.registration(key)?.registration.gateway);
             // Failed routers have no clients, and are checked for their return.
             let failed = self.checks.failed().iter().filter(|key| owner(key).is_some_and(|at| at != cx.gateway()));
-            let routers = self.in_use.iter().chain(failed).chain(registrar.silent()).copied().collect();
+            let routers = self.in_use.iter().chain(failed).chain(registrar.silent()).copied();
+            let routers = routers.chain(registrar.unheard(now, model).take(MAX_UNHEARD)).collect();
             self.checks.begin_round(&routers, random_u64);
             let mut by_node: BTreeMap<NodeId, Vec<RegistrationKey>> = BTreeMap::new();
             for key in self.checks.in_doubt() {
-                if let Some(gateway) = owner(&key).and_then(|gateway| model.gateway(gateway)) {
+                if let Some(gateway) =
+                    owner(&key).filter(|at| *at != cx.gateway()).and_then(|gateway| model.gateway(gateway))
+                {
                     by_node.entry(gateway.node).or_default().push(key);
                 }
             }

@@ -60,7 +60,7 @@ impl Explainer<'_> {
             return self.forward(request).await;
         }
         let metalink = Some(MetalinkId { gateway: own, mli: Mli(request.mli) }).filter(|id| id.mli != Mli(0));
-        let question = self.store.read(|r| match metalink {
+        let question = self.state.read(|r| match metalink {
             Some(id) => metalinks::question(r, &self.config, id, &request, self.wall.unix_ms()),
             None => question(r, self.config.gateway.address, &request),
         })?;

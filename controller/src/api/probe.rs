@@ -45,7 +45,7 @@ pub(crate) async fn probe(
         ..ExplainRequest::default()
     };
     let own = explainer.config.gateway.address;
-    let question = explainer.store.read(|r| question(r, own, &asked))?;
+    let question = explainer.state.read(|r| question(r, own, &asked))?;
     let Some(session) = &explainer.session else {
         let why = &explainer.snapshot.switch.detail;
         return Err(Status::unavailable(format!("the switch is not connected: {why}")));

@@ -108,6 +108,8 @@ struct Session {
     rtt: Option<Duration>,
     /// End of the suppression (flap dampening). Until then only the gateway that accepted the registration has it.
     held: Option<Duration>,
+    /// The gateway has accepted the registration without a quorum, and loses it with a restart.
+    is_provisional: bool,
 }
 
 impl Session {
@@ -384,8 +386,10 @@ impl RouterCore {
                 self.send_registration(now, cookie, challenges)
             }
             // This gateway has no registration of the router yet, because only the one that accepted it stores a
-            // suppressed router.
-            State::Registered(session) if session.held.is_some_and(|until| now.mono < until) => {
+            // suppressed or provisional one.
+            State::Registered(session)
+                if session.is_provisional || session.held.is_some_and(|until| now.mono < until) =>
+            {
                 self.send_registration(now, cookie, 1)
             }
             State::Registered(session) if !session.challenged => {
@@ -415,8 +419,18 @@ impl RouterCore {
         let challenged = false;
         let held = Some(Duration::from_millis(accepted.held_ms.into())).filter(|held| !held.is_zero());
         let (sent, rtt, held_until) = (None, None, held.map(|held| now.mono + held));
-        let session =
-            Session { gateway, keepalive, expires_after, next, heard, challenged, sent, rtt, held: held_until };
+        let session = Session {
+            gateway,
+            keepalive,
+            expires_after,
+            next,
+            heard,
+            challenged,
+            sent,
+            rtt,
+            held: held_until,
+            is_provisional: accepted.provisional,
+        };
         self.state = State::Registered(session);
         (self.confirmed, self.unconfirmed, self.lifetime) = (Some(heard + expires_after), None, expires_after);
         let mut actions = vec![Action::Tell(Event::Registered { gateway, keepalive, expires_after })];

@@ -105,6 +105,7 @@ mod tests {
                 gateway: 3,
                 sequence: 4,
                 held_ms: 5,
+                provisional: true,
             }),
             Kind::Refused(Refused { code: RefusalCode::Busy.into(), text: "later".into(), retry_after_ms: 500 }),
             Kind::Keepalive(Keepalive { body: vec![6], signature: vec![7; 64] }),

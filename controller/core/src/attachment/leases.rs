@@ -16,6 +16,9 @@ use crate::model::{Command, Metalink, MetalinkId, Mli, Model};
 /// state. This makes repeated renewals, and renewals that confirm a notice, cheap. Endpoints renew automatically after
 /// more than a third.
 const MIN_RENEWAL_FRACTION: u64 = 4;
+/// Maximum extension of a lease without a quorum, ms. The capacity stays promised meanwhile, because only this gateway
+/// ends its leases.
+const MAX_EXTENSION_MS: u64 = 60_000;
 
 impl Attachments {
     pub(super) fn renew(
@@ -26,11 +29,21 @@ impl Attachments {
         mli: u32,
     ) -> Result<Vec<Effect>, Dropped> {
         let metalink = match self.own_metalink(model, &asker, Mli(mli)) {
-            Ok(Some(metalink)) if now.unix_ms() < metalink.until => metalink.clone(),
+            Ok(Some(metalink)) if now.unix_ms() < metalink.until || !self.has_quorum => metalink.clone(),
+            // The cluster has ended a lease that only this gateway had extended, so the endpoint need not pause.
+            Ok(_) if now.unix_ms() < self.extended_until => {
+                return self.refuse(&asker, Refused::retry(RefusalCode::NoSuchMetalink, no_such_metalink().text));
+            }
             Ok(_) => return self.refuse(&asker, no_such_metalink()),
             Err(refusal) => return self.refuse(&asker, refusal),
         };
         let lasts = model.access_link(&metalink.link).map_or(0, |link| link.lease_ms(metalink.lease));
+        if !self.has_quorum {
+            let extended = now.unix_ms().saturating_add(lasts.min(MAX_EXTENSION_MS));
+            self.extended_until = self.extended_until.max(extended);
+            let metalink = Metalink { until: metalink.until.max(extended), ..metalink };
+            return Ok(self.send_connected(now, &asker, &metalink));
+        }
         if metalink.until.saturating_sub(now.unix_ms()) > lasts - lasts / MIN_RENEWAL_FRACTION && !metalink.yields {
             return Ok(self.send_connected(now, &asker, &metalink));
         }

@@ -231,6 +231,9 @@ pub struct Attachments {
     verifications: RateLimiter<u16>,
     requests: RateLimiter<Endpoint>,
     counts: Counts,
+    has_quorum: bool,
+    /// End of the last lease that this gateway has extended without a quorum, ms since the Unix epoch.
+    extended_until: u64,
 }
 
 impl Attachments {
@@ -251,7 +254,15 @@ impl Attachments {
             verifications: RateLimiter::new(VERIFICATIONS_PER_PORT, VERIFICATIONS_PER_SECOND),
             requests: RateLimiter::new(REQUESTS_PER_ENDPOINT, REQUESTS_PER_SECOND),
             counts: Counts::default(),
+            has_quorum: true,
+            extended_until: 0,
         }
+    }
+
+    /// Sets whether the cluster can record renewals.
+    #[doc(hidden)]
+    pub fn set_quorum(&mut self, has_quorum: bool) {
+        self.has_quorum = has_quorum;
     }
 
     /// Replaces the trusted authorities. Attached endpoints stay attached.

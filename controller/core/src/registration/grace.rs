@@ -2,7 +2,7 @@
 //!
 //! A router without answers doubles its pause between retries. So after an outage a live router may be silent for its
 //! longest pause. Until then it keeps its clients, unless another router can take them, because the router may also
-//! have failed during the outage.
+//! have failed during the outage. If it answers no checks either, it keeps only the clients that have no other router.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +16,25 @@ pub const MAX_ROUTER_PAUSE: Duration = Duration::from_secs(10);
 const GRACE_CHECK_INTERVAL: Duration = LISTEN_EVERY;
 
 impl Registrar {
+    /// The routers that have sent nothing since an outage, while their grace period lasts.
+    #[doc(hidden)]
+    pub fn unheard(&self, now: Duration, view: &dyn RegistrationView) -> impl Iterator<Item = RegistrationKey> {
+        let is_in_grace = !self.grace_left(now, view).is_zero();
+        is_in_grace.then(|| self.sessions.unheard_since_outage()).into_iter().flatten()
+    }
+
+    /// Whether a router of this gateway has sent nothing since an outage.
+    #[doc(hidden)]
+    pub fn is_unheard(&self, key: &RegistrationKey) -> bool {
+        !self.sessions.is_heard_since_outage(key)
+    }
+
+    fn grace_left(&self, now: Duration, view: &dyn RegistrationView) -> Duration {
+        let expire = Duration::from_millis(view.config().timers.expire_after_ms.into());
+        let listening = &self.sessions.reception_clock;
+        (listening.outage_end() + expire + listening.last_outage()).saturating_sub(now)
+    }
+
     /// Filters the routers that are due to expire: returns those without a grace period, or at its end.
     pub(super) fn without_grace_period(
         &mut self,
@@ -23,10 +42,7 @@ impl Registrar {
         view: &dyn RegistrationView,
         due: Vec<RegistrationKey>,
     ) -> Vec<RegistrationKey> {
-        let expire = Duration::from_millis(view.config().timers.expire_after_ms.into());
-        let listening = &self.sessions.reception_clock;
-        let ends = listening.outage_end() + expire + listening.last_outage();
-        let left = ends.saturating_sub(now.mono);
+        let left = self.grace_left(now.mono, view);
         let is_unheard =
             |key: &RegistrationKey| !self.sessions.is_heard_since_outage(key) && !self.sessions.has_lapsed(now, key);
         if left.is_zero() || !due.iter().any(is_unheard) {

@@ -56,6 +56,7 @@ pub struct Registrar {
     pub(super) unreachable: BTreeSet<GatewayId>,
     pub(super) is_isolated: bool,
     pub(super) gateway_drains: GatewayDrains,
+    pub(super) has_provisional: bool,
 }
 
 impl Registrar {
@@ -75,6 +76,7 @@ impl Registrar {
             unreachable: BTreeSet::new(),
             is_isolated: false,
             gateway_drains: GatewayDrains::default(),
+            has_provisional: false,
         }
     }
 
@@ -87,6 +89,12 @@ impl Registrar {
     #[doc(hidden)]
     pub fn set_drained(&mut self, now: Duration, gateways: &BTreeSet<GatewayId>) {
         self.gateway_drains.update(now, gateways);
+    }
+
+    /// Sets whether the view has registrations that the cluster has not recorded.
+    #[doc(hidden)]
+    pub fn set_provisional(&mut self, has_provisional: bool) {
+        self.has_provisional = has_provisional;
     }
 
     /// Names registrations that have changed without a log entry.
@@ -321,6 +329,7 @@ impl Registrar {
                     gateway: gateway.0.into(),
                     sequence: registration.sequence,
                     held_ms: 0,
+                    provisional: self.has_provisional,
                 };
                 let text = format!("registered router {}", describe(&registration));
                 self.throttle.forget(registration.key.router);
@@ -356,6 +365,7 @@ impl Registrar {
                     gateway: gateway.0.into(),
                     sequence,
                     held_ms,
+                    provisional: self.has_provisional,
                 };
                 effects.extend(reply_effects(asker, Kind::Accepted(accepted), Proven::Yes));
                 effects.push(Effect::Log { level: Level::Info, text });

@@ -73,6 +73,7 @@ impl Registrar {
             gateway: self.gateway.0.into(),
             sequence: body.sequence,
             held_ms: 0,
+            provisional: self.has_provisional,
         };
         if !asker.is_call() && self.throttle.is_on_probation(now.mono, asker.from) {
             return Ok(Vec::new());

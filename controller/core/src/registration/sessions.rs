@@ -154,6 +154,11 @@ impl Sessions {
         heard.map(|(_, session)| session.current())
     }
 
+    /// The other routers that are not silent.
+    pub(crate) fn unheard_since_outage(&self) -> impl Iterator<Item = RegistrationKey> {
+        self.by_key.keys().copied().filter(|key| !self.is_heard_since_outage(key) && !self.silent.contains(key))
+    }
+
     /// The clock of the router that sent the latest message, as [`Session::expected_sequence`].
     pub(crate) fn latest_clock(&self, now: Duration) -> Option<u64> {
         self.latest_senders.iter().flatten().find_map(|(_, key)| self.by_key.get(key)?.expected_sequence(now))

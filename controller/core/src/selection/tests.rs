@@ -82,6 +82,20 @@ fn the_closest_gateway_with_a_live_router_wins() {
 }
 
 #[test]
+fn suppressed_and_unanswering_routers_are_a_last_resort() {
+    let mut local = local(&[(2, 1_000), (3, 5_000), (4, 9_000)]);
+    local.dead.insert(key(1), 10);
+    local.dead.insert(key(2), 10);
+    local.dampened.insert(key(3));
+    assert_eq!(first(&model(&[1, 2, 3, 4]), &local), Some(4));
+    assert_eq!(first(&model(&[1, 2, 3]), &local), Some(3));
+    assert_eq!(first(&model(&[1, 2]), &local), Some(2));
+    assert_eq!(first(&model(&[1]), &local), None, "its own keepalives have stopped");
+    local.dead.insert(key(1), crate::observed::NOT_EXPIRED);
+    assert_eq!((first(&model(&[1]), &local), first(&model(&[1, 3]), &local)), (Some(1), Some(3)));
+}
+
+#[test]
 fn a_named_provider_is_chosen_for_itself() {
     let mut model = model(&[2]);
     model.apply(100, &Command::Register { at: 0, registration: registration(30, 8, 3) });

@@ -2,6 +2,7 @@
 
 use super::LocalState;
 use crate::model::Registration;
+use crate::observed::NOT_EXPIRED;
 
 /// A destination uses the routers of the first tier that has any. So neither dampening nor a failed check takes its
 /// last router away.
@@ -11,7 +12,7 @@ pub(super) enum Tier {
     Draining,
     /// Suppressed for flapping.
     Suppressed,
-    /// A router of another gateway that answers no checks. The checks may be wrong, or its release may lack them.
+    /// A router that answers no checks. The checks may be wrong, or its release may lack them.
     Unanswering,
 }
 
@@ -21,7 +22,8 @@ impl Tier {
     /// `None` for a router of this gateway whose keepalives have stopped.
     pub(super) fn of(local: &LocalState, registration: &Registration) -> Option<Self> {
         if local.is_dead(registration) {
-            (registration.gateway != local.gateway).then_some(Self::Unanswering)
+            let may_live = local.dead.get(&registration.key) == Some(&NOT_EXPIRED);
+            (may_live || registration.gateway != local.gateway).then_some(Self::Unanswering)
         } else if local.dampened.contains(&registration.key) {
             Some(Self::Suppressed)
         } else if registration.draining.is_some() {

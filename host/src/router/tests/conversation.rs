@@ -88,6 +88,29 @@ fn sequence(kind: &Kind) -> u64 {
 }
 
 #[test]
+fn a_running_router_answers_checks_of_its_protocol_from_any_gateway() {
+    let gateway = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 9), 51700);
+    let answers = |bench: &mut Fixture, protocol| {
+        let check = Gateway::write(77, Kind::Check(control::Check { protocol }));
+        match &bench.core.datagram(bench.now, gateway, &check)[..] {
+            [Action::Send { to, bytes }] => {
+                assert_eq!(Gateway::read(bytes), (77, Kind::CheckAck(control::CheckAck { protocol })));
+                assert!(*to == gateway && bytes.len() <= check.len());
+                true
+            }
+            others => !others.is_empty(),
+        }
+    };
+    let mut unregistered = Fixture::new();
+    unregistered.start();
+    assert!(answers(&mut unregistered, 41));
+    let mut bench = Fixture::registered();
+    assert!(answers(&mut bench, 41) && !answers(&mut bench, 42));
+    bench.stop();
+    assert!(!answers(&mut bench, 41));
+}
+
+#[test]
 fn it_registers_and_keeps_alive_with_rising_sequences() {
     let mut bench = Fixture::registered();
     assert_eq!(bench.core.gateway(), Some(GatewayId(1)));
@@ -391,7 +414,7 @@ proptest! {
                 2 => refuse(RefusalCode::try_from(i32::from(noise.first().copied().unwrap_or(0) % 23)).unwrap(), u32::MAX),
                 3 => Kind::KeepaliveAck(KeepaliveAck { sequence: 0, gateway: u32::MAX }),
                 4 => Kind::DeregisterAck(DeregisterAck { sequence: 0 }),
-                _ => Kind::Accepted(Accepted { keepalive_interval_ms: 0, expires_after_ms: u32::MAX, gateway: 9, sequence: 0, held_ms: 0 }),
+                _ => Kind::Accepted(Accepted { keepalive_interval_ms: 0, expires_after_ms: u32::MAX, gateway: 9, sequence: 0, held_ms: 0, provisional: false }),
             };
             let mut bytes = Gateway::write(if right { nonce } else { 0 }, kind);
             if !right {
@@ -505,6 +528,18 @@ fn a_suppressed_router_registers_again_at_another_gateway() {
     let [(nonce, Kind::Keepalive(_))] = bench.wait()[..] else { panic!("keepalive") };
     let requests = bench.reply(nonce, Kind::Challenge(Challenge { cookie: COOKIE.to_vec() }));
     assert!(matches!(requests[..], [(_, Kind::Keepalive(_))]), "{requests:?}");
+}
+
+#[test]
+fn a_router_with_a_provisional_registration_registers_again_when_it_is_challenged() {
+    let mut bench = Fixture::new();
+    let [(nonce, hello)] = &bench.start()[..] else { panic!("hello") };
+    let [(nonce, signed)] = &bench.reply(*nonce, Gateway::answer(hello))[..] else { panic!("signed") };
+    let Kind::Accepted(accepted) = Gateway::answer(signed) else { panic!("accepted") };
+    bench.reply(*nonce, Kind::Accepted(Accepted { provisional: true, ..accepted }));
+    let [(nonce, Kind::Keepalive(_))] = bench.wait()[..] else { panic!("keepalive") };
+    let requests = bench.reply(nonce, Kind::Challenge(Challenge { cookie: COOKIE.to_vec() }));
+    assert!(matches!(requests[..], [(_, Kind::Register(_))]), "{requests:?}");
 }
 
 #[test]

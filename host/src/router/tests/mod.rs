@@ -61,6 +61,7 @@ impl Gateway {
             gateway: 1,
             sequence,
             held_ms: 0,
+            provisional: false,
         })
     }
 

@@ -30,11 +30,15 @@ pub(super) fn reference(
                 .registrations()
                 .filter(|r| choice.pool.contains(&r.registration.gateway))
                 .filter(|r| Destination::served_by(&r.registration).contains(&destination))
-                .filter(|r| local.is_live(&r.registration))
+                .filter(|r| !(local.is_dead(&r.registration) && r.registration.gateway == local.gateway))
                 .collect();
-            let taking: Vec<&Registered> =
-                members.iter().copied().filter(|r| r.registration.draining.is_none()).collect();
-            let members = if taking.is_empty() { members } else { taking };
+            let rank = |r: &Registered| match &r.registration {
+                router if local.is_dead(router) => 3,
+                router if local.dampened.contains(&router.key) => 2,
+                router => u8::from(router.draining.is_some()),
+            };
+            let best = members.iter().map(|r| rank(r)).min();
+            let members: Vec<&Registered> = members.into_iter().filter(|r| Some(rank(r)) == best).collect();
             let sharing: Vec<&Registered> =
                 members.iter().copied().filter(|r| is_close(model, destination, &members, r)).collect();
             let members = sharing;

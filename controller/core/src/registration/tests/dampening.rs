@@ -6,6 +6,7 @@ use super::*;
 /// writes before and after the first suppression.
 fn flap(go: impl Fn(&mut Site, &mut Router)) -> (usize, usize) {
     let (mut site, mut router, _) = setup();
+    site.add_substitute();
     let mut before = None;
     let end = site.now.mono + Duration::from_secs(600);
     while site.now.mono < end {
@@ -62,8 +63,8 @@ fn two_routers_with_one_address_are_soon_suppressed() {
     assert!(proposals(&site) - writes <= 10, "{} writes in ten minutes of fight", proposals(&site) - writes);
 }
 
-#[test]
-fn an_unregistered_suppressed_router_is_refused_until_reuse() {
+/// A router that has flapped until it is suppressed, and is not registered.
+fn flapped() -> (Site, Router) {
     let (mut site, mut router, _) = setup();
     while !suppressed(&site) {
         router.body.sequence += 1;
@@ -72,17 +73,57 @@ fn an_unregistered_suppressed_router_is_refused_until_reuse() {
         site.send(&farewell);
         site.pass(ms(1000));
     }
+    router.body.sequence += 1;
+    (site, router)
+}
+
+#[test]
+fn an_unregistered_suppressed_router_is_refused_until_reuse() {
+    let (mut site, mut router) = flapped();
+    site.add_substitute();
     let until = site.model.suppressed_until(&key(), site.now.unix_ms()).unwrap();
     let before = proposals(&site);
-    router.body.sequence += 1;
-    let Kind::Refused(refused) = site.register(&mut router) else { panic!("refused") };
-    assert_eq!(refused.code(), RefusalCode::Dampened);
-    assert_eq!(u64::from(refused.retry_after_ms), until - site.now.unix_ms());
-    assert_eq!(proposals(&site), before);
-    site.pass(ms(refused.retry_after_ms.into()));
-    router.body.sequence += 1;
+    while let Kind::Refused(refused) = site.register(&mut router) {
+        assert_eq!(refused.code(), RefusalCode::Dampened);
+        assert_eq!(u64::from(refused.retry_after_ms), (until - site.now.unix_ms()).min(10_000));
+        assert_eq!(proposals(&site), before);
+        site.pass(ms(refused.retry_after_ms.into()));
+        router.body.sequence += 1;
+    }
+    assert_eq!(site.now.unix_ms(), until);
+}
+
+#[test]
+fn a_suppressed_router_is_accepted_if_no_other_can_serve_its_clients() {
+    let (mut site, mut router) = flapped();
     assert!(matches!(site.register(&mut router), Kind::Accepted(_)));
-    assert!(!suppressed(&site));
+
+    let (mut site, mut router) = flapped();
+    site.add_substitute();
+    site.registrar.set_unreachable([THERE].into());
+    assert!(matches!(site.register(&mut router), Kind::Accepted(_)));
+    assert!(suppressed(&site));
+}
+
+#[test]
+fn moves_by_drains_of_a_gateway_cost_a_router_nothing() {
+    let (mut site, mut router, authority) = setup();
+    site.apply(&Command::RaiseLevel { level: crate::model::Level::V16 });
+    site.register(&mut router);
+    let mut away = registrar(THERE, &authority);
+    for turn in 0..20 {
+        let drained = [HERE].into_iter().filter(|_| turn % 2 == 0).collect();
+        site.pass(ms(1000));
+        std::mem::swap(&mut site.registrar, &mut away);
+        for registrar in [&mut site.registrar, &mut away] {
+            registrar.set_drained(site.now.mono, &drained);
+        }
+        site.prove(&mut router);
+        let replies = site.send(&router.keepalive());
+        assert!(matches!(replies[..], [Kind::KeepaliveAck(_)]), "{turn}: {replies:?}");
+        assert_eq!(site.registered().unwrap().gateway, [THERE, HERE][turn % 2]);
+    }
+    assert_eq!(site.model.penalty(&key(), site.now.unix_ms()), None);
 }
 
 #[test]

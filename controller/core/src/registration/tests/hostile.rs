@@ -205,6 +205,7 @@ fn messages_of_gateways_are_ignored() {
             gateway: 1,
             sequence: u64::MAX,
             held_ms: 0,
+            provisional: false,
         }),
         Kind::Refused(Refused { code: RefusalCode::NotRegistered.into(), text: "go".into(), retry_after_ms: 0 }),
         Kind::KeepaliveAck(KeepaliveAck { sequence: u64::MAX, gateway: 2 }),

@@ -8,6 +8,7 @@ mod dampening;
 mod hostile;
 mod members;
 mod outages;
+mod provisional;
 mod refusals;
 mod revocation;
 mod transitions;
@@ -187,6 +188,27 @@ impl Site {
         let replies = self.send_from(from, &router.register());
         let [reply] = &replies[..] else { panic!("one reply, not {replies:?}") };
         reply.clone()
+    }
+
+    /// Registers another router of the same provider at the other gateway, so that the first one can be refused.
+    pub(super) fn add_substitute(&mut self) {
+        let registration = Registration {
+            key: RegistrationKey {
+                protocol: PROTOCOL,
+                router: SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 200), 4000),
+            },
+            provider: PROVIDER,
+            weight: 1,
+            gateway: THERE,
+            public_key: [0; 32],
+            sequence: 1,
+            name: "substitute".into(),
+            registered_at: 0,
+            not_after: u64::MAX,
+            draining: None,
+            chain: Vec::new(),
+        };
+        assert_eq!(self.apply(&Command::Register { at: 0, registration }).refusal(), None);
     }
 
     pub(super) fn registered(&self) -> Option<&Registration> {
