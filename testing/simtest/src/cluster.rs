@@ -1,4 +1,4 @@
-//! Scenarios of the Raft cluster: distant members, a partitioned member, a member that crashes while it receives a
+//! Scenarios of the Raft cluster: distant members, a partitioned member, leaders in trouble, a member that crashes while it receives a
 //! snapshot, and a replaced member that returns.
 
 use std::time::Duration;
@@ -7,8 +7,10 @@ use dmux_controller::model::Command;
 
 use crate::access;
 use crate::faults::Fault;
-use crate::run::{Failure, Run};
-use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_in, wait, with_log};
+use crate::node::Node;
+use crate::quorum_loss;
+use crate::run::{Failure, Run, ScheduledEvent};
+use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_in, settled_cluster_with, wait, with_log};
 use crate::setup::Setup;
 use crate::topology::Site;
 use crate::world::World;
@@ -125,6 +127,108 @@ async fn hung(run: &mut Run) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The quorum is lost for a long time, in which controllers, switches and routers restart. Clients are answered all the
+/// time, and the cluster settles afterwards.
+///
+/// # Errors
+/// The condition that did not hold.
+pub async fn the_quorum_is_lost(seed: u64, time: Duration) -> Result<(), Failure> {
+    let mut run = settled_cluster_with(seed, Setup { buckets: 16, ..Setup::PLAIN }).await?;
+    let outcome = without_quorum(&mut run, seed, time).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn without_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), String> {
+    let end = run.world.now() + time;
+    let max_pause = OUTAGE.max(time / 100);
+    for (at, fault) in quorum_loss::draw(seed, SITES, run.routers.len(), run.world.now()..end, max_pause) {
+        run.plan(at, ScheduledEvent::Fault(fault));
+    }
+    run.until(end).await?;
+    run.heal().await?;
+    run.settle().await.map(|_| ())
+}
+
+/// A firewall closes the leader's port. Another controller takes over, and the others can write.
+///
+/// # Errors
+/// The condition that did not hold.
+pub async fn a_leader_cannot_be_called(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let outcome = port_closed(&mut run).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn port_closed(run: &mut Run) -> Result<(), String> {
+    let old = leader(run).ok_or("nobody leads")?;
+    run.perform(Fault::ClosePort(old, true)).await?;
+    until(run, 2 * LED_WITHIN, "another one leads", |run| leader(run).is_some_and(|leader| leader != old)).await?;
+    let led = leader(run);
+    wait(run, OUTAGE).await?;
+    for site in (0..SITES).filter(|site| *site != old) {
+        write(run, site).await?;
+    }
+    if leader(run) != led || has_quorum(run, old) {
+        return Err(format!("site {:?} leads, and the old leader has a quorum: {}", leader(run), has_quorum(run, old)));
+    }
+    run.perform(Fault::ClosePort(old, false)).await?;
+    run.settle().await.map(|_| ())
+}
+
+/// Both followers are lost. The leader reports that, and a write that it refuses is not applied when they return.
+///
+/// # Errors
+/// The condition that did not hold.
+pub async fn a_leader_loses_its_majority(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let outcome = left_alone(&mut run).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn left_alone(run: &mut Run) -> Result<(), String> {
+    let site = leader(run).ok_or("nobody leads")?;
+    run.perform(Fault::Sever(site, true)).await?;
+    run.perform(Fault::Sever((site + 1) % SITES, true)).await?;
+    let names_a_leader = |node: &Node| node.store().is_some_and(|store| store.status().leader == Some(store.id()));
+    let is_known = |run: &Run| (0..SITES).all(|any| !has_quorum(run, any)) && !run.nodes.iter().any(names_a_leader);
+    until(run, LED_WITHIN, "all report the loss of the quorum", is_known).await?;
+    if write(run, site).await.is_ok() {
+        return Err("a write has succeeded without a quorum".into());
+    }
+    run.heal().await?;
+    run.settle().await?;
+    match run.nodes[site].known(|model| model.metanets().count()) {
+        Some(0) => write(run, site).await,
+        _ => Err("the refused write was applied later".into()),
+    }
+}
+
+/// An operator hands leadership to each controller in turn. Writes succeed after each.
+///
+/// # Errors
+/// The condition that did not hold.
+pub async fn leadership_is_handed_over(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let outcome = handed_over(&mut run, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn handed_over(run: &mut Run, through: Site) -> Result<(), String> {
+    for _ in 0..SITES {
+        let old = leader(run).ok_or("nobody leads")?;
+        let next = (old + 1) % SITES;
+        let store = run.nodes[old].store().ok_or("a node is off")?;
+        store.hand_over_leadership(Some(run.nodes[next].process().0), LED_WITHIN).await.map_err(|e| e.to_string())?;
+        until(run, ROUND_TRIP, "the chosen one leads", |run| leader(run) == Some(next)).await?;
+        write(run, through).await?;
+    }
+    run.settle().await.map(|_| ())
+}
+
+fn has_quorum(run: &Run, site: Site) -> bool {
+    run.nodes[site].store().is_some_and(|store| store.has_quorum())
 }
 
 /// A controller repeatedly loses power while it stores a snapshot from the leader.

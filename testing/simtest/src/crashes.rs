@@ -122,6 +122,40 @@ async fn died(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
     has_nothing(run).await
 }
 
+/// The quorum is lost for several leases, and the endpoint's controller restarts. The endpoint keeps its metalink, and
+/// soon has another one when the cluster has ended the lease.
+///
+/// # Errors
+/// The condition that did not hold.
+pub async fn a_metalink_outlasts_the_quorum(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let mut endpoint = Endpoint::new(run.world.clone(), HOME, access::mac(HOME));
+    let outcome = outlasted(&mut run, &mut endpoint).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn outlasted(run: &mut Run, endpoint: &mut Endpoint) -> Result<(), String> {
+    prepare(run).await?;
+    endpoint.start(access::wanted(Lease::Long));
+    let first = connected(run, endpoint).await?;
+    wait(run, DOWNTIME).await?;
+    run.perform(Fault::Sever(HOME, true)).await?;
+    for _ in 0..2 {
+        wait(run, Duration::from_millis(access::LONG_LEASE_MS * 3 / 2)).await?;
+        run.perform(Fault::Crash(HOME)).await?;
+        run.perform(Fault::Boot(HOME)).await?;
+    }
+    wait(run, PATIENCE).await?;
+    let is_programmed = run.world.switch(HOME).metalinks_of(ACCESS_PORT, access::mac(HOME)) == Some(1);
+    if !is_programmed || endpoint.belief().held.is_none_or(|held| held.mli != first.mli) {
+        return Err(format!("it had {first:?} and has {:?}", endpoint.belief().held));
+    }
+    run.perform(Fault::Sever(HOME, false)).await?;
+    until(run, "the lease has ended", |_| endpoint.belief().held.is_none_or(|held| held.mli != first.mli)).await?;
+    wait(run, Duration::from_secs(2)).await?;
+    has_exactly(run, &endpoint.belief().held.ok_or("the endpoint pauses before it connects again")?).await
+}
+
 /// All metalinks.
 fn metalinks(model: &Model) -> Vec<Metalink> {
     model.metalinks_from(Bound::Unbounded).cloned().collect()

@@ -60,6 +60,10 @@ pub enum Fault {
     Revoke(usize, bool),
     /// A controller loses its power and its disk.
     Wipe(Site),
+    /// A firewall drops the calls to a controller, but not its own calls and their answers (`true`), or ends that.
+    ClosePort(Site, bool),
+    /// A controller's disk is full, or has room again.
+    FillDisk(Site, bool),
 }
 
 impl Fault {
@@ -97,9 +101,11 @@ enum Kind {
     Drain,
     Revoke,
     Endpoint,
+    ClosedPort,
+    FullDisk,
 }
 
-const KINDS: [Kind; 17] = [
+const KINDS: [Kind; 19] = [
     Kind::Succession,
     Kind::Partition,
     Kind::OneWay,
@@ -117,9 +123,11 @@ const KINDS: [Kind; 17] = [
     Kind::LastWords,
     Kind::Stall,
     Kind::Hang,
+    Kind::ClosedPort,
+    Kind::FullDisk,
 ];
 
-/// Generates the faults between `from` and `to`, in order of time.
+/// Generates the faults that begin between `from` and `to`, and their ends, in order of time.
 pub fn draw(
     seed: u64,
     setup: &Setup,
@@ -147,7 +155,6 @@ pub fn draw(
             one(&mut random, *kind, setup, sites, routers, at, until, &mut drawn);
         }
     }
-    drawn.retain(|(at, _)| *at < to);
     drawn.sort_by_key(|(at, _)| *at);
     drawn
 }
@@ -204,6 +211,8 @@ fn one(
             for_a_while(Fault::Weather(weather), Fault::Weather(DatagramFaults::FAIR));
         }
         Kind::Hang => for_a_while(Fault::Hang(site, true), Fault::Hang(site, false)),
+        Kind::ClosedPort => for_a_while(Fault::ClosePort(site, true), Fault::ClosePort(site, false)),
+        Kind::FullDisk => for_a_while(Fault::FillDisk(site, true), Fault::FillDisk(site, false)),
         Kind::Succession => out.push((at, Fault::Replace(site))),
         Kind::Disk => {
             let time = Duration::from_millis(random.random_range(20..800));

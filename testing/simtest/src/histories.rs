@@ -1,6 +1,7 @@
 //! History of all nodes' states, and the parts of it that must never be reverted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dmux_controller::model::{Fingerprint, Model, RegistrationKey};
 use dmux_controller::runtime::Replicated;
@@ -33,6 +34,8 @@ struct Seen {
     chains: BTreeMap<RegistrationKey, Vec<Fingerprint>>,
     /// Latest term of each node. It must never decrease, because the node could vote twice in one term.
     terms: BTreeMap<u64, u64>,
+    /// Provisional registrations that a crash has lost, and when.
+    lost: BTreeMap<RegistrationKey, Duration>,
     /// Highest log index that any node has applied.
     top: u64,
     broken: Option<String>,
@@ -110,6 +113,16 @@ impl AppliedStates {
     /// Records that a node has lost its disk, and must not take part under its old id.
     pub fn wiped(&self, node: u64) {
         self.seen().terms.remove(&node);
+    }
+
+    /// Records the registrations that only a crashed controller had.
+    pub fn lose_provisional(&self, keys: BTreeSet<RegistrationKey>, now: Duration) {
+        self.seen().lost.extend(keys.into_iter().map(|key| (key, now)));
+    }
+
+    /// When a crash has last lost a provisional registration.
+    pub fn lost_at(&self, key: &RegistrationKey) -> Option<Duration> {
+        self.seen().lost.get(key).copied()
     }
 
     /// The keys of a router's certificate chain, its own first; empty if it was never registered.

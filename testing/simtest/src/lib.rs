@@ -28,6 +28,7 @@ mod histories;
 mod net;
 mod node;
 mod outages;
+mod quorum_loss;
 mod router;
 mod run;
 mod scenarios;
@@ -40,11 +41,12 @@ mod world;
 
 pub use claims::claims_are_exact;
 pub use cluster::{
-    a_cut_off_controller_returns, a_leader_hangs, a_replaced_controller_returns, a_snapshot_is_interrupted,
-    continents_agree,
+    a_cut_off_controller_returns, a_leader_cannot_be_called, a_leader_hangs, a_leader_loses_its_majority,
+    a_replaced_controller_returns, a_snapshot_is_interrupted, continents_agree, leadership_is_handed_over,
+    the_quorum_is_lost,
 };
 pub use crash_points::FaultPoint;
-pub use crashes::{Crash, Request, an_endpoint_dies, nothing_leaks};
+pub use crashes::{Crash, Request, a_metalink_outlasts_the_quorum, an_endpoint_dies, nothing_leaks};
 pub use duplicate_gateway_id::{a_gateway_id_is_copied, a_gateway_is_taken_back};
 pub use groups::{FailoverTimes, a_group_outlives_its_parts};
 pub use outages::outages_are_not_counted_as_flaps;

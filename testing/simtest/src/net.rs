@@ -45,6 +45,8 @@ struct State {
     cut: BTreeSet<(Site, Site)>,
     /// Sites whose Raft connections are cut, while datagrams are not affected.
     severed: BTreeSet<Site>,
+    /// Sites whose Raft port is closed, while their own calls pass.
+    closed: BTreeSet<Site>,
     /// Maximum additional latency of calls from a site: stalled connections.
     stalls: BTreeMap<Site, Duration>,
     /// Sites whose controller neither sends nor reads, while its connections stay open.
@@ -84,6 +86,7 @@ impl Net {
             distances,
             cut: BTreeSet::new(),
             severed: BTreeSet::new(),
+            closed: BTreeSet::new(),
             stalls: BTreeMap::new(),
             hung: watch::Sender::default(),
             weather: DatagramFaults::FAIR,
@@ -134,6 +137,22 @@ impl Net {
         };
     }
 
+    /// Closes a site's Raft port, or opens it.
+    pub fn close_port(&self, site: Site, closed: bool) {
+        let mut state = self.state();
+        if closed {
+            state.closed.insert(site)
+        } else {
+            state.closed.remove(&site)
+        };
+    }
+
+    /// Whether datagrams pass between two sites in both directions, without loss.
+    pub fn connects(&self, a: Site, b: Site) -> bool {
+        let state = self.state();
+        state.weather == DatagramFaults::FAIR && !state.cut.contains(&(a, b)) && !state.cut.contains(&(b, a))
+    }
+
     /// Sets the maximum additional latency of a site's future calls.
     pub fn stall(&self, site: Site, time: Option<Duration>) {
         let mut state = self.state();
@@ -180,6 +199,7 @@ impl Net {
         let mut state = self.state();
         state.cut.clear();
         state.severed.clear();
+        state.closed.clear();
         state.stalls.clear();
         state.hung.send_replace(BTreeSet::new());
         state.weather = DatagramFaults::FAIR;
@@ -225,8 +245,10 @@ impl Net {
         Some(state.way(from, to) + jitter + again + stall)
     }
 
+    /// The member that accepts calls at an address.
     fn member(&self, addr: &str) -> Option<Member> {
-        self.state().members.get(addr).cloned()
+        let state = self.state();
+        state.members.get(addr).filter(|member| !state.closed.contains(&member.site)).cloned()
     }
 
     fn is_current(&self, addr: &str, boot: u64) -> bool {

@@ -1,6 +1,7 @@
 //! One controller: the real store on a disk that can lose power, the real actor, and a session with the simulated
 //! switch of its site.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dmux_controller::config::{ConfigBuilder, ControllerConfig};
-use dmux_controller::model::Level;
+use dmux_controller::model::{Level, Model, RegistrationKey};
 use dmux_controller::plan::{Action, Event, Update};
 use dmux_controller::runtime::{
     ActorView, PacketOutSink, Parts, Replicated, SimulatedController, SwitchAction, SwitchEvent, SwitchInput,
@@ -17,7 +18,7 @@ use dmux_controller::runtime::{
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::p4::v1::PacketOut;
 use dmux_raft_store::engine::CrashEngine;
-use dmux_raft_store::{Listen, Simulated, SnapshotPolicy, Start, Store, StoreBuilder, StoreConfig, Timing};
+use dmux_raft_store::{Listen, Simulated, SnapshotPolicy, Start, Store, StoreBuilder, StoreConfig, StoreError, Timing};
 use dmux_tables::{AnyEntry, MetalinkRxAction};
 use dmux_wire::{CONTROL_MLI, Ethernet, MacAddr, Substrate, ethernet};
 use tokio::sync::{mpsc, watch};
@@ -51,6 +52,7 @@ pub struct Node {
     /// Newest format version that its release supports; `None` for the latest.
     format_limit: Option<Level>,
     disk: CrashEngine,
+    is_disk_full: bool,
     running: Option<Running>,
 }
 
@@ -95,6 +97,7 @@ impl Node {
             boot: 0,
             format_limit: knows,
             disk,
+            is_disk_full: false,
             running: None,
         }
     }
@@ -120,6 +123,31 @@ impl Node {
     pub fn wipe(&mut self) {
         self.disk = CrashEngine::new();
         self.histories.wiped(self.id);
+    }
+
+    /// Fills the disk, or frees it. A controller restarts its store then, if a write has failed.
+    pub async fn set_disk_full(&mut self, is_full: bool) -> Result<(), String> {
+        self.is_disk_full = is_full;
+        self.disk.set_full(is_full);
+        if !is_full && self.store().is_some_and(|store| matches!(store.failure(), Some(StoreError::Io { .. }))) {
+            self.crash();
+            self.start().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the state from which its gateway serves, while it runs.
+    pub fn known<T>(&self, read: impl FnOnce(&Model) -> T) -> Option<T> {
+        self.running.as_ref().map(|running| running.bare.read_known_state(read))
+    }
+
+    /// The routers whose latest registrations its gateway knows, and its replica lacks.
+    pub fn provisional(&self) -> BTreeSet<RegistrationKey> {
+        let registered = |model: &Model| -> BTreeSet<_> {
+            model.registrations().map(|r| (r.registration.key, r.registration.sequence)).collect()
+        };
+        let replica = self.store().map(|store| store.read(|r| registered(r))).unwrap_or_default();
+        self.known(registered).unwrap_or_default().difference(&replica).map(|(key, _)| *key).collect()
     }
 
     /// Selects the release for the next start.
@@ -171,6 +199,7 @@ impl Node {
         store_config.timing = Timing { heartbeat: HEARTBEAT, ..Timing::default() };
         store_config.snapshots = SNAPSHOTS;
         let builder = StoreBuilder::new(store_config).level_limit(self.format_limit.take().map(|level| level.0));
+        self.disk.set_full(self.is_disk_full);
         let net = world.net.clone();
         let simulated = Simulated {
             engine: Arc::new(self.disk.clone()),
@@ -183,12 +212,14 @@ impl Node {
                 traps: world.traps.clone(),
             }),
         };
-        let store = match builder.open_simulated(simulated, Replicated::default()).await {
+        let store = match builder.read_if_unwritable().open_simulated(simulated, Replicated::default()).await {
             Ok(store) => store,
             Err(error) => {
                 // The new process opens the directory again.
                 self.disk = self.disk.reopen();
-                return Err(format!("node {id} does not start: {error}"));
+                // A node that has not joined yet has no state to serve from.
+                let is_expected = self.joins && self.is_disk_full;
+                return if is_expected { Ok(()) } else { Err(format!("node {id} does not start: {error}")) };
             }
         };
         let connected = Arc::new(AtomicBool::new(false));
@@ -213,7 +244,8 @@ impl Node {
         let (histories, fresh) = (self.histories.clone(), store.clone());
         tokio::spawn(async move {
             // A store reports term 0 until it has read its disk.
-            if let Some(status) = fresh.wait_for(Duration::from_secs(1), |status| status.term > 0).await {
+            let status = fresh.wait_for(Duration::from_secs(1), |status| status.term > 0).await;
+            if let Some(status) = status.filter(|_| fresh.failure().is_none()) {
                 histories.in_term(id, status.term);
             }
         });
@@ -225,9 +257,13 @@ impl Node {
 
     /// Cuts the power: unsynced data may be lost, and all tasks stop.
     pub fn crash(&mut self) {
+        self.histories.lose_provisional(self.provisional(), self.world.now());
         let Some(running) = self.running.take() else { return };
         self.partition();
-        self.histories.in_term(self.id, running.store.status().term);
+        // A term that a full disk has not stored has had no effect either.
+        if !self.is_disk_full && running.store.failure().is_none() {
+            self.histories.in_term(self.id, running.store.status().term);
+        }
         for task in running.tasks {
             task.abort();
         }

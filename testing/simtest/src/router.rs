@@ -35,6 +35,8 @@ pub struct Router {
     stopped: Duration,
     /// Whether a fault may have caused a penalty for the router.
     pub may_have_flapped: bool,
+    /// Whether its clock was wrong, so that gateways may refuse its sequence numbers.
+    pub may_be_refused: bool,
 }
 
 impl Router {
@@ -49,6 +51,7 @@ impl Router {
             drains: watch::channel(false).0,
             stopped: Duration::ZERO,
             may_have_flapped: false,
+            may_be_refused: false,
         }
     }
 

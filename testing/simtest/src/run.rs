@@ -15,6 +15,7 @@ use crate::endpoint::Endpoint;
 use crate::faults::{self, Fault};
 use crate::histories::{AppliedStates, MOVED_SERVICE};
 use crate::node::Node;
+use crate::quorum_loss;
 use crate::router::Router;
 use crate::setup::Setup;
 use crate::topology::{self, MAX_ROUTERS, Site};
@@ -26,8 +27,12 @@ const LOOK: Duration = Duration::from_millis(250);
 const PROMISES_AT: Duration = Duration::from_secs(2);
 /// Start of the faults: the cluster is running by then.
 const FAULTS_FROM: Duration = Duration::from_secs(4);
-/// End of all faults.
-const HEAL: Duration = Duration::from_secs(20);
+/// End of the short faults.
+const FAULTS_UNTIL: Duration = Duration::from_secs(20);
+/// End of a loss of the quorum.
+const QUORUM_LOST_UNTIL: Duration = Duration::from_secs(60);
+/// Longest pause between the events of that time. It exceeds the time in which clients must be answered.
+const MAX_PAUSE: Duration = Duration::from_secs(20);
 /// Timeout for the cluster to settle after that.
 const SETTLE: Duration = Duration::from_secs(60);
 /// Time for which an operator retries a command.
@@ -158,7 +163,13 @@ impl Run {
             }
             self.plan(PROMISES_AT, ScheduledEvent::Promises);
         }
-        let drawn = faults::draw(seed, self.world.setup(), self.nodes.len(), routers, FAULTS_FROM, HEAL);
+        let mut drawn = faults::draw(seed, self.world.setup(), self.nodes.len(), routers, FAULTS_FROM, FAULTS_UNTIL);
+        let mut heal_at = FAULTS_UNTIL;
+        if self.world.setup().quorum_loss {
+            heal_at = QUORUM_LOST_UNTIL;
+            let lost_at = FAULTS_FROM + Duration::from_millis(self.world.net.pick(0..16_000));
+            drawn.extend(quorum_loss::draw(seed, self.nodes.len(), routers, lost_at..heal_at, MAX_PAUSE));
+        }
         if drawn.iter().any(|(_, fault)| matches!(fault, Fault::Forget(..))) {
             self.world.set_audits(4);
         }
@@ -167,14 +178,14 @@ impl Run {
         }
         self.start().await?;
         self.plan(FAULTS_FROM, ScheduledEvent::Churn);
-        self.until(HEAL).await?;
+        self.until(heal_at).await?;
         self.heal().await?;
         let settled = self.settle().await?;
         self.until(settled + STABLE_FOR).await?;
         self.settle().await.map_err(|why| format!("it had settled, and then: {why}"))?;
         let applied = self.nodes[0].store().map_or(0, |store| store.read(|r| r.applied()));
         let digest = crc32fast::hash(self.world.story().join("\n").as_bytes());
-        Ok(Report { settled_after: settled - HEAL, simulated: self.world.now(), applied, digest })
+        Ok(Report { settled_after: settled - heal_at, simulated: self.world.now(), applied, digest })
     }
 
     /// Starts all controllers and the checks.
@@ -227,6 +238,7 @@ impl Run {
         let world = &self.world;
         for (n, router) in self.routers.iter_mut().enumerate() {
             router.may_have_flapped |= fault.may_be_a_flap_of(n);
+            router.may_be_refused |= matches!(fault, Fault::Clock(whose, _) if whose == Clock::Router(n));
         }
         match fault {
             Fault::Cut(pairs, cut) => pairs.into_iter().for_each(|(from, to)| world.net.cut(from, to, cut)),
@@ -271,6 +283,8 @@ impl Run {
             Fault::EndpointStart(n) => self.endpoints[n].start(access::wanted(Lease::Short)),
             Fault::EndpointStop(n, true) => self.endpoints[n].leave(),
             Fault::EndpointStop(n, false) => self.endpoints[n].pull(),
+            Fault::ClosePort(site, closed) => world.net.close_port(site, closed),
+            Fault::FillDisk(site, is_full) => self.nodes[site].set_disk_full(is_full).await?,
             Fault::Wipe(site) => {
                 self.nodes[site].crash();
                 self.nodes[site].wipe();
@@ -335,7 +349,8 @@ impl Run {
         });
     }
 
-    async fn heal(&mut self) -> Result<(), String> {
+    /// Ends all faults.
+    pub async fn heal(&mut self) -> Result<(), String> {
         self.world.log(|| "everything heals".into());
         self.due.retain(|_, due| matches!(due, ScheduledEvent::Look));
         self.world.net.heal();
@@ -349,6 +364,7 @@ impl Run {
                 switch.forgotten_updates = 0;
             }
             self.switch_on(site);
+            self.nodes[site].set_disk_full(false).await?;
             self.nodes[site].start().await?;
         }
         // Repeated, because the first attempt may have been too early.

@@ -32,6 +32,8 @@ pub struct Setup {
     /// Rolling upgrade: controllers start with the release of this format version, and with the newest one after a
     /// restart.
     pub upgrade: Option<Level>,
+    /// The quorum is lost for longer than clients may go without an answer.
+    pub quorum_loss: bool,
 }
 
 impl Setup {
@@ -45,6 +47,7 @@ impl Setup {
         policies: [Policy::Closest, Policy::Closest],
         buckets: 256,
         upgrade: None,
+        quorum_loss: false,
     };
 
     /// Enables each feature for some seeds.
@@ -65,6 +68,7 @@ impl Setup {
             // Usually few, because small plans are faster and use the same code as large ones.
             buckets: if random.random_bool(0.2) { 256 } else { 16 },
             upgrade: random.random_bool(0.2).then_some(PREVIOUS_FORMAT),
+            quorum_loss: random.random_bool(0.3),
         }
     }
 

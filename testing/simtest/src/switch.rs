@@ -181,6 +181,16 @@ impl Switch {
         self.entries.values()
     }
 
+    /// All table entries by their keys.
+    pub fn tables(&self) -> &BTreeMap<Key, Entry> {
+        &self.entries
+    }
+
+    /// Whether it is on, and stores all updates.
+    pub fn works(&self) -> bool {
+        self.boot != 0 && self.refused_updates == 0 && self.forgotten_updates == 0
+    }
+
     /// An epoch in which two controllers wrote, if there is one.
     pub fn written_by_two(&self) -> Option<u64> {
         self.writers.iter().find(|(_, nodes)| nodes.len() > 1).map(|(epoch, _)| *epoch)

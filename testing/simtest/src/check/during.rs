@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dmux_controller::model::{Level, Registration, RegistrationKey, RouterIndex};
+use dmux_controller::model::{Destination, Level, Registration, RegistrationKey, RouterIndex};
 use dmux_controller::registration::{APPLY_GRACE, MAX_ROUTER_PAUSE};
 use dmux_controller::runtime::Replicated;
+use dmux_controller::selection::LocalState;
 use dmux_raft_store::Store;
+use dmux_wire::GatewayId;
 
-use super::MIN_REGISTRATION_LIFETIME;
+use super::answered::unanswered_clients;
 use super::plan_destinations::PlanDestinations;
+use super::{MIN_REGISTRATION_LIFETIME, TemporaryViolation};
 use crate::histories::AppliedStates;
 use crate::node::Node;
 use crate::router::Router;
@@ -23,6 +26,8 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_millis(2_900 + 500);
 /// The same for a router without an answer since an outage of the gateway's switch or controller, because its pauses
 /// between retries may be this long.
 const EXPIRY_TIMEOUT_AFTER_OUTAGE: Duration = EXPIRY_TIMEOUT.saturating_add(MAX_ROUTER_PAUSE);
+/// Time in which a gateway finds that a router has stopped answering its checks.
+const CHECKS_FAIL_AFTER: Duration = Duration::from_secs(5);
 
 /// By then the cluster has chosen its format version: that of the newest controllers, or of an older release.
 const FORMAT_CHOSEN_AT: Duration = Duration::from_secs(4);
@@ -34,6 +39,8 @@ pub struct Checks {
     unexcused: bool,
     /// Temporary violations, and when they began.
     wrong: BTreeMap<String, Duration>,
+    /// The last time at which each gateway had no quorum.
+    lacked_quorum: BTreeMap<GatewayId, Duration>,
     /// For each gateway and router, when the gateway last received a message.
     heard: BTreeMap<(Process, RegistrationKey), Reception>,
 }
@@ -52,8 +59,6 @@ struct Reception {
     /// Silence after which the router must be expired.
     silent: Duration,
 }
-/// A violation that is allowed for a limited time, and that time.
-type TemporaryViolation = (String, Duration);
 
 /// State of one actor.
 struct ActorSnapshot {
@@ -62,6 +67,7 @@ struct ActorSnapshot {
     /// Total time in which it could not receive; `None` during an outage.
     missed: Option<Duration>,
     leads: PlanDestinations,
+    local: LocalState,
 }
 
 /// A registration in a gateway's replica.
@@ -91,7 +97,11 @@ impl Checks {
         }
         let mut wrong = Vec::new();
         for (site, node) in nodes.iter().enumerate() {
-            self.gateway(world, site, node, routers.len(), &mut wrong).await;
+            self.gateway(world, site, node, routers, &mut wrong).await;
+            wrong.extend(unanswered_clients(world, histories, site, nodes, routers));
+            if node.store().is_some_and(|store| !store.has_quorum()) {
+                self.lacked_quorum.insert(gateway(site), world.now());
+            }
         }
         self.none_for_long(world, wrong)?;
         let excused = |store: &Store<Replicated>| store.read(|r| r.level() >= Level::V16);
@@ -99,7 +109,7 @@ impl Checks {
         if !self.unexcused {
             only_flapping_routers_have_penalties(nodes, routers)?;
         }
-        acknowledged_registrations_exist(world, histories, nodes, routers)
+        acknowledged_registrations_exist(world, histories, nodes, routers, &self.lacked_quorum)
     }
 
     /// Fails if a temporary violation has lasted longer than allowed.
@@ -115,36 +125,42 @@ impl Checks {
         Ok(())
     }
 
-    /// Compares a gateway with its own replica: its sessions and its plan must follow from the replicated state.
+    /// Compares a gateway with the state that it knows: its sessions and its plan must follow from that.
     async fn gateway(
         &mut self,
         world: &World,
         site: Site,
         node: &Node,
-        routers: usize,
+        routers: &[Router],
         wrong: &mut Vec<TemporaryViolation>,
     ) {
-        let Some(store) = node.store() else { return };
-        let keys: Vec<_> = (0..routers).map(topology::key).collect();
+        let keys: Vec<_> = (0..routers.len()).map(topology::key).collect();
         let asked = keys.clone();
         let found = node.look(move |inside| ActorSnapshot {
             heard: asked.iter().map(|key| inside.registrar.last_heard(key)).collect(),
             missed: inside.registrar.total_outage(),
             leads: PlanDestinations::of(inside.planner.plan().entries().values()),
+            local: inside.planner.local().clone(),
         });
         let Some(found) = found.await else { return };
         let now = u64::try_from(world.wall(Clock::Site(site)).as_millis()).unwrap_or(u64::MAX);
         let me = gateway(site);
-        let known: BTreeMap<_, _> = store.read(|r| {
+        let known = node.known(|r| {
             let registered = keys.iter().filter_map(|key| {
                 let suppressed = r.suppressed_until(key, now).is_some();
                 r.registration(key)
                     .map(|r| (*key, ReplicaEntry { index: r.router, registration: r.registration.clone(), suppressed }))
             });
-            registered.collect()
+            registered.collect::<BTreeMap<_, _>>()
         });
+        let known = known.unwrap_or_default();
+        let has_other_router = |destination: &Destination| {
+            let is_usable = |other: &&ReplicaEntry| !other.suppressed && found.local.is_live(&other.registration);
+            let mut usable = known.values().filter(is_usable);
+            usable.any(|other| Destination::served_by(&other.registration).contains(destination))
+        };
         let indices: BTreeSet<_> = known.values().map(|own| own.index.0).collect();
-        for (key, heard) in keys.into_iter().zip(found.heard) {
+        for ((key, &heard), router) in keys.into_iter().zip(&found.heard).zip(routers) {
             let own = known.get(&key);
             let is_owner = own.is_some_and(|own| own.registration.gateway == me);
             if heard.is_some() && !is_owner {
@@ -161,10 +177,12 @@ impl Checks {
                 continue;
             };
             let planned = found.leads.to.contains(&own.index.0);
-            if own.suppressed && planned {
+            if own.suppressed && planned && Destination::served_by(&own.registration).iter().all(has_other_router) {
                 wrong.push((format!("{me} sends clients to {}, which is suppressed", key.router), MAX_REACTION));
             }
             // The owner removes a silent router from its plan even without a quorum, as long as it can receive itself.
+            // One that answers checks has only moved.
+            let may_answer = router.is_running() || world.now().saturating_sub(router.stopped()) < CHECKS_FAIL_AFTER;
             let now =
                 Reception { heard, missed: found.missed, since: world.now(), silent: EXPIRY_TIMEOUT_AFTER_OUTAGE };
             let last = self.heard.entry((node.process(), key)).or_insert(now);
@@ -172,7 +190,7 @@ impl Checks {
                 *last = now;
             } else if last.heard != heard {
                 *last = Reception { silent: EXPIRY_TIMEOUT, ..now };
-            } else if planned && world.now().saturating_sub(last.since) > last.silent {
+            } else if planned && !may_answer && world.now().saturating_sub(last.since) > last.silent {
                 wrong.push((format!("{me} sends clients to {}, which is silent", key.router), MAX_REACTION));
             }
         }
@@ -194,12 +212,13 @@ fn only_flapping_routers_have_penalties(nodes: &[Node], routers: &[Router]) -> R
     Ok(())
 }
 
-/// A registration that was acknowledged must be in the newest state, unless it may have expired.
+/// A registration that was acknowledged must be in the newest state, unless it may have expired or is provisional.
 fn acknowledged_registrations_exist(
     world: &World,
     histories: &AppliedStates,
     nodes: &[Node],
     routers: &[Router],
+    lacked_quorum: &BTreeMap<GatewayId, Duration>,
 ) -> Result<(), String> {
     let stores = nodes.iter().filter_map(Node::store);
     let Some(newest) = stores.max_by_key(|store| store.read(|r| r.applied())) else { return Ok(()) };
@@ -210,8 +229,15 @@ fn acknowledged_registrations_exist(
     for (n, router) in routers.iter().enumerate() {
         let Some(accepted) = router.belief().accepted.filter(|_| router.is_running()) else { continue };
         let recently = world.now().saturating_sub(accepted) < MIN_REGISTRATION_LIFETIME;
-        let chain = histories.chain(&topology::key(n));
-        if recently && newest.read(|r| r.registration(&topology::key(n)).is_none() && r.revoked(&chain).is_none()) {
+        let key = topology::key(n);
+        let chain = histories.chain(&key);
+        let is_lost = histories.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
+        // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
+        let lacked_at = router.belief().gateway.and_then(|gateway| lacked_quorum.get(&gateway));
+        let was_cut_off = lacked_at.is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
+        let is_provisional = || is_lost || was_cut_off || nodes.iter().any(|node| node.provisional().contains(&key));
+        let is_missing = newest.read(|r| r.registration(&key).is_none() && r.revoked(&chain).is_none());
+        if recently && is_missing && !is_provisional() {
             return Err(format!("the registration of router {n} was accepted at {accepted:?} and is missing"));
         }
     }

@@ -2,18 +2,24 @@
 
 use crate::common;
 use std::future::Future;
+use std::ops::Range;
 
 use dmux_simtest::{
     FailoverTimes, Failure, a_clock_is_set, a_cluster_is_upgraded, a_controller_is_wiped, a_cut_off_controller_returns,
-    a_gateway_id_is_copied, a_gateway_is_taken_back, a_group_outlives_its_parts, a_leader_hangs,
-    a_replaced_controller_returns, a_snapshot_is_interrupted, claims_are_exact, continents_agree, keys_are_revoked,
-    outages_are_not_counted_as_flaps,
+    a_gateway_id_is_copied, a_gateway_is_taken_back, a_group_outlives_its_parts, a_leader_cannot_be_called,
+    a_leader_hangs, a_leader_loses_its_majority, a_metalink_outlasts_the_quorum, a_replaced_controller_returns,
+    a_snapshot_is_interrupted, claims_are_exact, continents_agree, keys_are_revoked, leadership_is_handed_over,
+    outages_are_not_counted_as_flaps, the_quorum_is_lost,
 };
 
 const SEEDS: u64 = 10;
 
 fn each<F: Future<Output = Result<(), Failure>> + 'static>(story: fn(u64) -> F) {
-    for seed in 0..SEEDS {
+    each_of(0..SEEDS, story);
+}
+
+fn each_of<F: Future<Output = Result<(), Failure>> + 'static>(seeds: Range<u64>, story: fn(u64) -> F) {
+    for seed in seeds {
         let told = common::simulated(seed, move || story(seed));
         if let Some(Err(failure)) = told.as_ref().filter(|told| told.is_err()) {
             panic!("{failure}");
@@ -75,6 +81,35 @@ fn a_partitioned_controller_catches_up_without_an_election() {
 #[test]
 fn a_leader_that_hangs_is_replaced_and_follows_when_it_goes_on() {
     each(a_leader_hangs);
+}
+
+#[test]
+fn a_leader_that_cannot_be_called_hands_over() {
+    each(a_leader_cannot_be_called);
+}
+
+#[test]
+fn a_leader_without_a_majority_says_so_and_keeps_no_write_for_later() {
+    each(a_leader_loses_its_majority);
+}
+
+#[test]
+fn leadership_goes_to_the_controller_that_an_operator_names() {
+    each(leadership_is_handed_over);
+}
+
+#[test]
+fn an_endpoint_keeps_its_metalink_without_a_quorum() {
+    each_of(0..3, a_metalink_outlasts_the_quorum);
+}
+
+/// The five seeds are the kinds of loss. `DMUX_SIM_MINUTES=1440` makes each last a day.
+#[test]
+fn clients_are_answered_during_a_long_loss_of_the_quorum() {
+    each_of(common::seeds(0..5), |seed| {
+        let minutes = std::env::var("DMUX_SIM_MINUTES").map_or(5, |text| text.parse().expect("a number"));
+        the_quorum_is_lost(seed, std::time::Duration::from_mins(minutes))
+    });
 }
 
 #[test]

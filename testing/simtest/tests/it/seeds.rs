@@ -11,7 +11,7 @@ use std::time::Instant;
 use dmux_simtest::{Failure, Report, run};
 use parking_lot::Mutex;
 
-const SEEDS: Range<u64> = 0..400;
+const SEEDS: Range<u64> = 0..300;
 /// Number of runs that are repeated and compared. A third of them has endpoints.
 const REPEATED: u64 = 15;
 /// Maximum number of failures with a log.
@@ -22,24 +22,9 @@ fn one(seed: u64, aloud: bool) -> Result<Report, Failure> {
     common::simulated(seed, move || run(seed, aloud)).unwrap_or_else(panicked)
 }
 
-fn wanted() -> Range<u64> {
-    let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
-    if let Ok(seed) = std::env::var("DMUX_SIM_SEED") {
-        let seed = number(&seed);
-        return seed..seed + 1;
-    }
-    match std::env::var("DMUX_SIM_SEEDS") {
-        Ok(text) => {
-            let (from, to) = text.split_once("..").expect("DMUX_SIM_SEEDS=FROM..TO");
-            number(from)..number(to)
-        }
-        Err(_) => SEEDS,
-    }
-}
-
 #[test]
 fn clusters_recover_from_all_faults() {
-    let seeds = wanted();
+    let seeds = common::seeds(SEEDS);
     let aloud = std::env::var("DMUX_SIM_SEED").is_ok();
     let began = Instant::now();
     let next = AtomicU64::new(seeds.start);

@@ -1,6 +1,7 @@
 //! A thread with a seed and a paused clock.
 
 use std::future::Future;
+use std::ops::Range;
 
 use dmux_simtest::entropy;
 use tokio::runtime::RngSeed;
@@ -24,4 +25,20 @@ pub fn simulated<T: Send + 'static, F: Future<Output = T>>(
         runtime.block_on(run())
     });
     thread.join().ok()
+}
+
+/// The seeds that `DMUX_SIM_SEED` or `DMUX_SIM_SEEDS` selects, or else the usual ones.
+pub fn seeds(usual: Range<u64>) -> Range<u64> {
+    let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
+    if let Ok(seed) = std::env::var("DMUX_SIM_SEED") {
+        let seed = number(&seed);
+        return seed..seed + 1;
+    }
+    match std::env::var("DMUX_SIM_SEEDS") {
+        Ok(text) => {
+            let (from, to) = text.split_once("..").expect("DMUX_SIM_SEEDS=FROM..TO");
+            number(from)..number(to)
+        }
+        Err(_) => usual,
+    }
 }

@@ -1,0 +1,54 @@
+//! A long loss of the quorum, in which controllers, switches and routers restart, and routers die and move.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::faults::Fault;
+use crate::topology::Site;
+
+/// Downtime of a controller, a switch or a router that restarts, ms.
+const RESTART_MS: Range<u64> = 300..5_000;
+
+/// Generates the loss at the start of `time`, and events until its end, at most `max_pause` apart. The seed's remainder
+/// by 5 selects the kind of loss, which has no end.
+pub(crate) fn draw(
+    seed: u64,
+    sites: usize,
+    routers: usize,
+    time: Range<Duration>,
+    max_pause: Duration,
+) -> Vec<(Duration, Fault)> {
+    let mut random = StdRng::seed_from_u64(seed ^ 0x1055);
+    let site = random.random_range(0..sites);
+    let others = || (0..sites).filter(move |other| *other != site);
+    let loss: Vec<Fault> = match seed % 5 {
+        0 => others().map(Fault::Crash).collect(),
+        1 => others().map(|other| Fault::Sever(other, true)).collect(),
+        2 => others().map(|other| Fault::FillDisk(other, true)).collect(),
+        3 => (0..sites).map(|any| Fault::ClosePort(any, true)).collect(),
+        // Only this site loses the quorum.
+        _ => vec![Fault::Sever(site, true)],
+    };
+    let mut drawn: Vec<_> = loss.iter().map(|fault| (time.start, fault.clone())).collect();
+    let mut at = time.start;
+    while at < time.end {
+        let any: Site = random.random_range(0..sites);
+        let running = if loss.contains(&Fault::Crash(any)) { site } else { any };
+        let router = random.random_range(0..routers);
+        let back = at + Duration::from_millis(random.random_range(RESTART_MS));
+        let stop = Fault::RouterStop(router, random.random_bool(0.3));
+        match random.random_range(0..7) {
+            0 | 1 => drawn.extend([(at, Fault::Crash(running)), (back, Fault::Boot(running))]),
+            2 => drawn.extend([(at, Fault::SwitchOff(running)), (back, Fault::SwitchOn(running))]),
+            3 => drawn.extend([(at, stop), (back, Fault::RouterStart(router))]),
+            4 => drawn.push((at, stop)),
+            5 => drawn.push((at, Fault::RouterStart(router))),
+            _ => drawn.push((at, Fault::RouterMove(router, any))),
+        }
+        at += max_pause.mul_f64(random.random_range(0.0..1.0));
+    }
+    drawn
+}
