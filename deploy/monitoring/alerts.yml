@@ -15,8 +15,16 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The controller at {{ $labels.instance }} has no leader, so routers cannot register and endpoints cannot connect there.
+          summary: The controller at {{ $labels.instance }} has no quorum. Its gateway serves from what it knows, and changes and new metalinks wait.
           action: A majority of the voters must be able to reach each other; `dmux get nodes` shows which ones are missing.
+
+      - alert: DmuxDiskLow
+        expr: dmux_disk_free_bytes < 256 * 1024 * 1024
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of the controller at {{ $labels.instance }} has only {{ $value | humanize1024 }}B free.
+          action: Free some space, because a controller with a full disk leaves the quorum.
 
       - alert: DmuxControllerBehind
         expr: scalar(max(dmux_raft_applied_index)) - dmux_raft_applied_index > 1000

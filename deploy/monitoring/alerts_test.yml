@@ -9,6 +9,8 @@ tests:
       - {series: 'up{job="dmux", instance="paris"}', values: "1x40"}
       - {series: 'dmux_raft_leader{instance="berlin"}', values: "2x9 0x30"}
       - {series: 'dmux_raft_leader{instance="paris"}', values: "2x40"}
+      - {series: 'dmux_disk_free_bytes{instance="berlin"}', values: "300000000x9 200000000x30"}
+      - {series: 'dmux_disk_free_bytes{instance="paris"}', values: "300000000x40"}
       - {series: 'dmux_raft_applied_index{instance="berlin"}', values: "5000x40"}
       - {series: 'dmux_raft_applied_index{instance="paris"}', values: "5000x9 7000x30"}
       - {series: 'dmux_switch_state{instance="berlin", state="synced"}', values: "1x9 0x30"}
@@ -63,6 +65,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="DmuxControllerSilent", instance="rome"}', value: 1}
           - {labels: '{alertname="DmuxNoLeader", instance="berlin"}', value: 1}
+          - {labels: '{alertname="DmuxDiskLow", instance="berlin"}', value: 1}
           - {labels: '{alertname="DmuxControllerBehind", instance="berlin"}', value: 1}
           - {labels: '{alertname="DmuxSwitchOutOfStep", instance="berlin"}', value: 1}
           - {labels: '{alertname="DmuxSwitchHangs", instance="berlin"}', value: 1}

@@ -3,7 +3,9 @@
 
 mod anycast;
 mod client;
+mod disaster;
 mod explained;
+mod flow;
 mod hosts;
 mod internet;
 mod metalinks;
@@ -65,6 +67,10 @@ pub struct LabArgs {
     /// drained, both return. Uses FRR and BIRD if they are installed. Requires `ip` and `unshare`.
     #[arg(long, conflicts_with_all = ["pcap", "hold", "hosts", "anycast", "metalinks"])]
     internet: bool,
+    /// Run another lab: two of three controllers are destroyed with their disks. The survivor becomes a new cluster, and
+    /// two new machines join it.
+    #[arg(long, conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "metalinks"])]
+    disaster: bool,
     /// Kill a gateway of --internet this many more times, and check how long packets are lost.
     #[arg(long, value_name = "TIMES", requires = "internet", default_value_t = 0)]
     repeat: u32,
@@ -138,6 +144,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
                 anycast::all(&mut lab, &mut report).await
             } else if args.internet {
                 internet::all(&mut lab, &mut report, args.repeat).await
+            } else if args.disaster {
+                disaster::all(&mut lab, &mut report).await
             } else {
                 steps::all(&mut lab, &mut report).await.map(|attached| clients = Some(attached))
             }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dmux_api::v1::dmux_client::DmuxClient;
+use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::{
-    Announcement, DrainGatewayRequest, ExplainRequest, Explanation, Gateway, GetRequest, Latency, Router, Switch,
+    Announcement, DrainGatewayRequest, ExplainRequest, Explanation, Gateway, GetRequest, Latency, Node, Router, Switch,
 };
 use dmux_lab::wait::until_async;
 use tonic::transport::{Channel, Endpoint};
@@ -20,50 +21,59 @@ const ANSWER: Duration = Duration::from_secs(2);
 
 /// A controller's API.
 #[derive(Debug, Clone)]
-pub struct Operator(DmuxClient<Channel>);
+pub struct Operator(Channel);
 
 impl Operator {
     /// Connects at the first query, and again after the controller restarts.
     pub fn new(api: SocketAddr) -> anyhow::Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{api}"))?.connect_timeout(ANSWER).timeout(ANSWER);
-        Ok(Self(DmuxClient::new(endpoint.connect_lazy())))
+        Ok(Self(endpoint.connect_lazy()))
+    }
+
+    fn client(&self) -> DmuxClient<Channel> {
+        DmuxClient::new(self.0.clone())
+    }
+
+    /// `dmux get nodes`
+    pub async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
+        Ok(NodesClient::new(self.0.clone()).get_nodes(GetRequest::default()).await?.into_inner().nodes)
     }
 
     /// `dmux get gateways`
     pub async fn gateways(&self) -> anyhow::Result<Vec<Gateway>> {
-        Ok(self.0.clone().get_gateways(GetRequest::default()).await?.into_inner().gateways)
+        Ok(self.client().get_gateways(GetRequest::default()).await?.into_inner().gateways)
     }
 
     /// `dmux get routers`
     pub async fn routers(&self) -> anyhow::Result<Vec<Router>> {
-        Ok(self.0.clone().get_routers(GetRequest::default()).await?.into_inner().routers)
+        Ok(self.client().get_routers(GetRequest::default()).await?.into_inner().routers)
     }
 
     /// `dmux get latencies`
     pub async fn latencies(&self) -> anyhow::Result<Vec<Latency>> {
-        Ok(self.0.clone().get_latencies(GetRequest::default()).await?.into_inner().latencies)
+        Ok(self.client().get_latencies(GetRequest::default()).await?.into_inner().latencies)
     }
 
     /// `dmux explain`
     pub async fn explain(&self, request: ExplainRequest) -> anyhow::Result<Explanation> {
-        Ok(self.0.clone().explain(request).await?.into_inner())
+        Ok(self.client().explain(request).await?.into_inner())
     }
 
     /// `dmux get announcements`
     pub async fn announcements(&self) -> anyhow::Result<Vec<Announcement>> {
-        Ok(self.0.clone().get_announcements(GetRequest::default()).await?.into_inner().announcements)
+        Ok(self.client().get_announcements(GetRequest::default()).await?.into_inner().announcements)
     }
 
     /// `dmux gateway drain`, or `undrain`
     pub async fn drain_gateway(&self, gateway: u32, draining: bool) -> anyhow::Result<()> {
-        self.0.clone().drain_gateway(DrainGatewayRequest { gateway, draining }).await?;
+        self.client().drain_gateway(DrainGatewayRequest { gateway, draining }).await?;
         Ok(())
     }
 
     /// `dmux get switches --local`
     pub async fn own_switch(&self) -> anyhow::Result<Switch> {
         let answer =
-            self.0.clone().get_switches(GetRequest { local: true, ..GetRequest::default() }).await?.into_inner();
+            self.client().get_switches(GetRequest { local: true, ..GetRequest::default() }).await?.into_inner();
         answer.switches.into_iter().next().context("the controller has no switch")
     }
 }

@@ -10,6 +10,7 @@ use dmux_wire::ProviderId;
 use serde_json::json;
 
 use super::client::{Answer, Client};
+use super::flow::{Flow, LATE, ROUND};
 use super::operator::{LOAD_PATIENCE, Operator, PATIENCE, until_synced};
 use super::report::{Report, human, ms};
 use super::setup::Lab;
@@ -17,10 +18,6 @@ use super::topology::{LINKS, PROVIDERS, Role};
 
 /// Timeout of a ping that may be lost, longer than the longest round trip.
 const LOST: Duration = Duration::from_millis(250);
-/// Timeout of a ping that must be answered. On a busy machine a process can stall for longer than [`LOST`].
-const LATE: Duration = Duration::from_secs(3);
-/// Pause between rounds of pings.
-const ROUND: Duration = Duration::from_millis(20);
 /// Number of pings for a median.
 const PINGS: usize = 5;
 
@@ -310,7 +307,7 @@ impl LabState<'_> {
         let gateways = self.operator(1)?.gateways().await?;
         let leader = gateways.iter().find(|g| g.role == "leader").context("no leader is known")?;
         let (leader, leader_name) = (u16::try_from(leader.id)?, leader.name.clone());
-        let flow = Flow::start(&self.c1, &self.c2);
+        let flow = Flow::start(&[(&self.c1, ProviderId::ANY), (&self.c2, ProviderId::ANY)]);
         // The router must register at a gateway whose controller is running.
         let newcomer = if leader == self.lab.topology.host("r4").gateway { "r3" } else { "r4" };
         let living: Vec<u16> = self.operators.keys().copied().filter(|&g| g != leader).collect();
@@ -401,40 +398,5 @@ impl LabState<'_> {
         });
         self.report.step("wiped_switch", ok, lines, measured);
         Ok(())
-    }
-}
-
-/// Background pings from both clients during another step.
-struct Flow {
-    stop: tokio::sync::watch::Sender<bool>,
-    task: tokio::task::JoinHandle<anyhow::Result<(usize, usize)>>,
-}
-
-impl Flow {
-    fn start(c1: &Client, c2: &Client) -> Self {
-        let (stop, stopped) = tokio::sync::watch::channel(false);
-        let (c1, c2) = (c1.clone(), c2.clone());
-        let task = tokio::spawn(async move {
-            let (mut sent, mut lost) = (0, 0);
-            while !*stopped.borrow() {
-                let (a, b) = tokio::join!(
-                    c1.ping(c1.addresses()[0], ProviderId::ANY, LATE),
-                    c2.ping(c2.addresses()[sent % c2.addresses().len()], ProviderId::ANY, LATE)
-                );
-                for answer in [a?, b?] {
-                    sent += 1;
-                    lost += usize::from(answer.is_none());
-                }
-                tokio::time::sleep(ROUND).await;
-            }
-            Ok((sent, lost))
-        });
-        Self { stop, task }
-    }
-
-    /// Stops the pings. Returns the numbers of sent and lost ones.
-    async fn stop(self) -> anyhow::Result<(usize, usize)> {
-        self.stop.send_replace(true);
-        self.task.await.context("the pings in the background")?
     }
 }

@@ -64,6 +64,14 @@ fn every_step_of_the_lab_of_machines_holds() {
 }
 
 #[test]
+fn clients_lose_nothing_in_the_lab_of_a_disaster() {
+    assert_eq!(
+        names(&steps_of(&["--disaster"])),
+        ["start", "destroyed", "restarted", "new_cluster", "joined", "joined"]
+    );
+}
+
+#[test]
 fn every_step_of_the_lab_of_an_anycast_group_holds() {
     let expected = ["start", "joined", "program", "program", "left", "full", "killed_gateway"];
     assert_eq!(names(&steps_of(&["--anycast"])), expected);

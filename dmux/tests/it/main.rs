@@ -38,6 +38,7 @@ mod next_hops;
 mod no_gateway;
 mod nodes;
 mod operators;
+mod outages;
 mod output_formats;
 mod peers;
 mod ping;

@@ -1,19 +1,23 @@
-//! Runs the commands of docs/sites.md in their order, in network namespaces. Their kernels forward packets, as kernels
-//! with Docker do.
+//! Runs the commands of docs/sites.md and docs/outages.md in their order, in network namespaces. Their kernels forward
+//! packets, as kernels with Docker do.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::FromRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dmux_controller::speaker::CollectedRoutes;
 use dmux_lab::namespace::NetNamespace;
+use tempfile::TempDir;
 
 use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
 use crate::support::{DMUX, PATIENCE, Process, wait};
 
+const INSTALLATION: &str = include_str!("../../../docs/sites.md");
+const RECOVERY: &str = include_str!("../../../docs/outages.md");
 /// The first three form the cluster.
 const SITES: [&str; 4] = ["berlin", "paris", "rome", "madrid"];
 const FIRST: usize = 3;
@@ -118,71 +122,146 @@ fn announce_section(page: &str, site: usize) -> String {
     section.replace("10.0.1.254", &format!("10.0.{}.254", site + 1))
 }
 
+/// The machines of the pages, and their daemons.
+struct Sites {
+    /// By site and subcommand.
+    running: BTreeMap<(usize, String), Process>,
+    machines: Vec<NetNamespace>,
+    client: NetNamespace,
+    folder: TempDir,
+}
+
+impl Sites {
+    /// Machines without any files. This namespace routes packets between them.
+    fn new() -> Self {
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a router");
+        start_router((Ipv4Addr::UNSPECIFIED, 179).into(), &[1, 2, 3, 4].map(|n| Ipv4Addr::new(10, 0, n, 10)), route);
+        let machines = (1..).zip(SITES).map(|(n, site)| machine(site, n)).collect();
+        let folder = tempfile::tempdir().expect("a folder");
+        Self { running: BTreeMap::new(), machines, client: machine("client", 9), folder }
+    }
+
+    /// The working directory of a site, with the files that the page copies by hand.
+    fn home(&self, site: usize) -> PathBuf {
+        let dir = self.folder.path();
+        let home = dir.join(format!("at {}", SITES[site]));
+        if !home.join("dmux").exists() {
+            std::fs::create_dir_all(home.join("dmux/authority")).expect("a folder");
+            std::fs::copy(dir.join("dmux/authority/ca.crt"), home.join("dmux/authority/ca.crt")).expect("copied");
+            assert!(Command::new("cp").arg("-r").arg(dir.join(SITES[site])).arg(&home).status().expect("cp").success());
+        }
+        home
+    }
+
+    /// Runs the commands of a part of a page.
+    fn follow(&mut self, text: &str) {
+        for (place, command) in commands(text) {
+            if place == "anywhere" {
+                run(Command::new(DMUX), self.folder.path(), &words(command)[1..]);
+            }
+            for site in (0..SITES.len()).filter(|n| if place == "each" { *n < FIRST } else { place == SITES[*n] }) {
+                self.run_at(site, command);
+            }
+        }
+    }
+
+    fn run_at(&mut self, site: usize, command: &str) {
+        let home = self.home(site);
+        let words = words(command);
+        let arguments = &words[1..];
+        let mut dmux = self.machines[site].command(DMUX);
+        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["#", "stop", "the", "controller" | "controller,", ..] => {
+                let mut controller = self.running.remove(&(site, "controller".to_owned())).expect("a controller");
+                controller.terminate().unwrap();
+                assert!(controller.succeeds().unwrap(), "{}", controller.log());
+            }
+            ["dmux", daemon @ ("switch" | "controller"), option, ..] if option != "--check" => {
+                dmux.args(arguments).current_dir(&home);
+                let process = Process::spawn(self.folder.path(), &format!("{}-{daemon}", SITES[site]), &dmux).unwrap();
+                assert!(self.running.insert((site, daemon.to_owned()), process).is_none(), "{command}: it runs");
+            }
+            ["dmux", "get", what] => self.wait_until_healthy(site, what),
+            ["dmux", "site", "new", ..] => {
+                run(dmux, &home, arguments);
+                let file = home.join("dmux/controller.toml");
+                let config = std::fs::read_to_string(&file).expect("a configuration");
+                std::fs::write(&file, config + &announce_section(INSTALLATION, site)).expect("written");
+            }
+            ["dmux", ..] => drop(run(dmux, &home, arguments)),
+            _ => panic!("not a command of dmux: {command}"),
+        }
+    }
+
+    /// The output of a command that reads.
+    fn read(&self, site: usize, arguments: &[&str]) -> String {
+        let output = self.machines[site].command(DMUX).args(arguments).output().expect("dmux");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Waits until a list shows all running sites as the pages say.
+    fn wait_until_healthy(&self, site: usize, list: &str) {
+        let sites = self.running.len() / 2;
+        let expected = match list {
+            "nodes" => [("leader", 1), ("follower", sites - 1)],
+            "switches" => [("synced", sites), ("unreachable", 0)],
+            "gateways" => [("reachable", sites), ("unreachable", 0)],
+            "announcements" => [("announced", sites), ("established", sites)],
+            _ => panic!("say here what `dmux get {list}` must show"),
+        };
+        wait(&format!("dmux get {list} shows {expected:?}"), || {
+            let said = self.read(site, &["get", list]);
+            expected.iter().all(|(word, times)| said.matches(word).count() == *times).then_some(())
+        });
+    }
+
+    /// Destroys a machine. Only its backups remain.
+    fn lose(&mut self, site: usize) {
+        self.running.retain(|(at, _), _| *at != site);
+        std::fs::remove_dir_all(self.home(site).join("dmux")).expect("removed");
+    }
+}
+
 #[test]
 fn three_sites_start_as_documented_and_a_fourth_joins() {
     inside(|| {
-        let page = include_str!("../../../docs/sites.md");
-        let folder = tempfile::tempdir().expect("a folder");
-        // This namespace routes packets between the sites.
-        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a router");
-        start_router((Ipv4Addr::UNSPECIFIED, 179).into(), &[1, 2, 3, 4].map(|n| Ipv4Addr::new(10, 0, n, 10)), route);
-        let machines: Vec<_> = (1..).zip(SITES).map(|(n, site)| machine(site, n)).collect();
-        let client = machine("client", 9);
-        let dir = folder.path();
-        let mut running = Vec::new();
-        for (place, command) in commands(page) {
-            let arguments = &words(command)[1..];
-            if place == "anywhere" {
-                run(Command::new(DMUX), dir, arguments);
-                continue;
-            }
-            let here = |n: usize| if place == "each" { n < FIRST } else { place == SITES[n] };
-            for (n, (site, machine)) in SITES.iter().zip(&machines).enumerate().filter(|(n, _)| here(*n)) {
-                let own = dir.join(format!("at {site}"));
-                if !own.exists() {
-                    // Copied by hand on the page.
-                    std::fs::create_dir_all(own.join("dmux/authority")).expect("a folder");
-                    std::fs::copy(dir.join("dmux/authority/ca.crt"), own.join("dmux/authority/ca.crt"))
-                        .expect("copied");
-                    let copied = Command::new("cp").arg("-r").arg(dir.join(site)).arg(&own).status().expect("cp");
-                    assert!(copied.success());
-                }
-                let dmux = || machine.command(DMUX);
-                if matches!(arguments[0].as_str(), "switch" | "controller") && arguments[1] != "--check" {
-                    let mut daemon = dmux();
-                    daemon.args(arguments).current_dir(&own);
-                    running.push(Process::spawn(dir, &format!("{site}-{}", arguments[0]), &daemon).unwrap());
-                    continue;
-                }
-                let sites = running.len() / 2;
-                let expected = match arguments.get(1).map(String::as_str) {
-                    Some("nodes") => [("leader", 1), ("follower", sites - 1)],
-                    Some("switches") => [("synced", sites), ("unreachable", 0)],
-                    Some("gateways") => [("reachable", sites), ("unreachable", 0)],
-                    Some("announcements") => [("announced", sites), ("established", sites)],
-                    _ => {
-                        run(dmux(), &own, arguments);
-                        if arguments[..2] == ["site", "new"] {
-                            let file = own.join("dmux/controller.toml");
-                            let config = std::fs::read_to_string(&file).expect("a configuration");
-                            std::fs::write(&file, config + &announce_section(page, n)).expect("written");
-                        }
-                        continue;
-                    }
-                };
-                wait(command, || {
-                    let said = String::from_utf8_lossy(&dmux().args(arguments).output().ok()?.stdout).into_owned();
-                    expected.iter().all(|(word, times)| said.matches(word).count() == *times).then_some(())
-                });
-            }
-        }
-        assert_eq!(running.len(), 2 * SITES.len());
+        let mut sites = Sites::new();
+        sites.follow(INSTALLATION);
+        assert_eq!(sites.running.len(), 2 * SITES.len());
         let rate = packet_rate("berlin");
         assert!(rate < MAX_IDLE_RATE, "{rate} packets a second in an idle cluster");
         // Addresses of the machine, its gateway, and the service.
         for address in [[10, 0, 1, 10], [10, 0, 1, 1], [198, 51, 100, 1]].map(Ipv4Addr::from) {
-            assert_eq!(answers(&client, address), PINGS, "{address}");
+            assert_eq!(answers(&sites.client, address), PINGS, "{address}");
         }
+    });
+}
+
+#[test]
+fn three_sites_are_upgraded_replaced_and_restored_as_documented() {
+    inside(|| {
+        let mut sites = Sites::new();
+        sites.follow(INSTALLATION.split_once("## 5. Later changes").expect("a heading").0);
+        sites.run_at(0, "dmux config set --protocol 41 --buckets 512");
+        // The sections with commands, each with the sites that are lost before it.
+        let mut losses: BTreeMap<&str, &[usize]> = BTreeMap::from([
+            ("Backup", &[][..]),
+            ("Maintenance and upgrades", &[]),
+            ("One machine is lost", &[2]),
+            ("The majority is lost", &[1, 2]),
+            ("All machines are lost", &[0, 1]),
+        ]);
+        for section in RECOVERY.split("\n## ").filter(|section| !commands(section).is_empty()) {
+            let heading = section.lines().next().expect("a heading");
+            losses.remove(heading).expect(heading).iter().for_each(|site| sites.lose(*site));
+            sites.follow(section);
+            assert!(sites.read(0, &["config", "get"]).contains("512"), "{heading}: the state is lost");
+            wait("berlin announces", || {
+                sites.read(0, &["get", "announcements", "--local"]).contains("announced").then_some(())
+            });
+            assert_eq!(answers(&sites.client, Ipv4Addr::new(10, 0, 1, 1)), PINGS, "{heading}");
+        }
+        assert!(losses.is_empty(), "{losses:?}");
     });
 }
 

@@ -52,7 +52,7 @@ impl Machine {
         let controllers = format!("1={first}:51720,2={second}:51720");
         let new = format!("site new --id {node} --name {name} --address {gateway} --interface eth0 --out {name}");
         let credentials = format!("cert{node}");
-        let more = ["--credentials", &credentials, "--controller", &controllers];
+        let more = ["--credentials", &credentials, "--controller", &controllers, "--authority", "authority/ca.crt"];
         run(host.command(DMUX).args(new.split(' ')).args(more).current_dir(dir)).unwrap();
         let file = dir.join(&name).join("controller.toml");
         let config = std::fs::read_to_string(&file).expect("a configuration");
@@ -62,8 +62,6 @@ impl Machine {
              [[announce.neighbours]]\naddress = \"{ROUTER}\"\nas = {ROUTER_AS}\n"
         );
         std::fs::write(&file, announce).expect("written");
-        std::fs::create_dir_all(dir.join(&name).join("authority")).expect("a folder");
-        std::fs::copy(dir.join("authority/ca.crt"), dir.join(&name).join("authority/ca.crt")).expect("copied");
         let mut switch = Switch::new().unwrap();
         // The address in the configuration.
         switch.p4runtime = ([127, 0, 0, 1], 9559).into();
