@@ -377,15 +377,14 @@ impl Controller {
                 }
                 _ = watchdog.tick() => {
                     disk.check_space();
-                    match self.store.failure() {
+                    if let Some(error) = self.store.failure() {
                         // The gateway goes on with its copy of the state, if it has one.
-                        Some(error @ StoreError::Io { .. }) if *self.store.changed().borrow() > 0 => {
-                            if disk.may_restart(&error).await {
-                                break Ok(AfterStop::StartAgain);
-                            }
+                        if !matches!(error, StoreError::Io { .. }) || *self.store.changed().borrow() == 0 {
+                            break Err(error.into());
                         }
-                        Some(error) => break Err(error.into()),
-                        None => {}
+                        if disk.may_restart(&error).await {
+                            break Ok(AfterStop::StartAgain);
+                        }
                     }
                     if inherited_gateway(&self.config, &self.store).is_some() {
                         break Ok(AfterStop::StartAgain);
