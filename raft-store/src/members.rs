@@ -275,7 +275,11 @@ impl Members {
             return Err(ChangeError::Refused(format!("node {other} has the address {} already", request.addr)));
         }
         // Record the incarnation before the membership has the node, so that the id is bound to this directory.
-        self.peers.learn(request.id, request.incarnation).await.map_err(ChangeError::Refused)?;
+        if let Err(why) = self.peers.learn(request.id, request.incarnation).await {
+            // A record that this node's disk has not stored is no reason for the next leader to refuse.
+            let is_accepted = request.incarnation != 0 && self.peers.incarnation_of(request.id) == request.incarnation;
+            return Err(if is_accepted { ChangeError::Retry(why) } else { ChangeError::Refused(why) });
+        }
         let node = Member { addr: request.addr.clone(), incarnation: request.incarnation };
         match membership.get_node(&request.id) {
             None => {
