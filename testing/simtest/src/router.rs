@@ -17,10 +17,8 @@ use crate::world::{Clock, Port, World};
 /// State of a router, as it sees it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RouterView {
-    /// The gateway that receives its keepalives, while registered.
-    pub gateway: Option<GatewayId>,
-    /// Time at which its registration was last accepted.
-    pub accepted: Option<Duration>,
+    /// Time at which its registration was last accepted, and by which gateway.
+    pub accepted: Option<(Duration, GatewayId)>,
 }
 
 /// The machine of a router.
@@ -128,7 +126,6 @@ impl Router {
             return;
         }
         task.abort();
-        lock(&self.belief).gateway = None;
         if let Some(port) = self.world.port(address(self.n)) {
             self.world.set_port(address(self.n), Port { inbox: None, ..port });
         }
@@ -194,13 +191,12 @@ impl Daemon {
             match action {
                 Action::Send { to, bytes } => self.world.from_router(address(self.n), to, &bytes),
                 Action::Tell(event) => {
-                    if let Event::Registered { .. } = event {
-                        lock(&self.belief).accepted = Some(self.world.now());
+                    if let Event::Registered { gateway, .. } = event {
+                        lock(&self.belief).accepted = Some((self.world.now(), gateway));
                     }
                     self.world.log(|| format!("router {}: {event:?}", self.n));
                 }
             }
         }
-        lock(&self.belief).gateway = self.core.gateway();
     }
 }

@@ -17,7 +17,7 @@ use crate::world::World;
 
 /// Maximum time without an answer, with default timers. It counts from the failure of the router that has the clients,
 /// and from each restart of this gateway or that router's. The longest case: a dead router has never answered this
-/// gateway's checks, and its own gateway restarts, waits 2 s for a quorum, and then 13 s for its keepalives.
+/// gateway's checks, and its own gateway restarts and waits 13 s for its keepalives.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(16);
 
 /// The destinations whose new clients get no answer at a site, each with a router that could answer them.
@@ -46,7 +46,7 @@ pub(super) fn unanswered_clients(
         });
         known == Some(true)
     };
-    let starts = |site: Site| (nodes[site].process(), world.switch(site).boot());
+    let starts = |site: Site| (nodes[site].process(), nodes[site].has_announced(), world.switch(site).boot());
     // The text of a violation identifies it, so each change of these begins another one.
     let history = |n: usize| {
         let owner = node.known(|model| model.registration(&topology::key(n)).map(|known| known.registration.gateway));

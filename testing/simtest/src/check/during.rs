@@ -227,14 +227,13 @@ fn acknowledged_registrations_exist(
         return Ok(());
     }
     for (n, router) in routers.iter().enumerate() {
-        let Some(accepted) = router.belief().accepted.filter(|_| router.is_running()) else { continue };
+        let Some((accepted, gateway)) = router.belief().accepted.filter(|_| router.is_running()) else { continue };
         let recently = world.now().saturating_sub(accepted) < MIN_REGISTRATION_LIFETIME;
         let key = topology::key(n);
         let chain = histories.chain(&key);
         let is_lost = histories.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
         // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
-        let lacked_at = router.belief().gateway.and_then(|gateway| lacked_quorum.get(&gateway));
-        let was_cut_off = lacked_at.is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
+        let was_cut_off = lacked_quorum.get(&gateway).is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
         let is_provisional = || is_lost || was_cut_off || nodes.iter().any(|node| node.provisional().contains(&key));
         let is_missing = newest.read(|r| r.registration(&key).is_none() && r.revoked(&chain).is_none());
         if recently && is_missing && !is_provisional() {
