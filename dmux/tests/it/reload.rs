@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use dmux_lab::Switch;
 use dmux_lab::bgp_routers::start_bird;
 use dmux_lab::namespace::NetNamespace;
 use dmux_wire::checksum::Sum;
@@ -158,8 +159,9 @@ fn uplinks_and_neighbours_change_without_a_lost_packet_or_a_closed_session() {
         let route = |router: &NetNamespace| router.ip("route show 198.51.100.0/24").unwrap();
         let path = testbed.path("controller.toml");
         fs::write(&path, SITE).unwrap();
-        let switch = "switch --p4runtime 127.0.0.1:9559 --device-id 1 --port 1@eth1 --port 2@eth2 --port 3@eth3";
-        let _switch = testbed.start("switch", &switch.split(' ').collect::<Vec<_>>()).unwrap();
+        let mut switch = Switch { p4runtime: ([127, 0, 0, 1], 9559).into(), ..Switch::new().unwrap() };
+        (1..=3).for_each(|port| switch.add_port(port, &format!("eth{port}")));
+        let _switch = testbed.start_switch("switch", &switch).unwrap();
         let controller = testbed.start("controller", &["controller", "--config", &path, "--bootstrap"]).unwrap();
         let reload = |text: &str| reload(&controller, path.as_ref(), text);
         wait("the first router has the route", || route(&first).contains("via 10.0.1.1 ").then_some(()));

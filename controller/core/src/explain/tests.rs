@@ -167,7 +167,7 @@ fn a_silent_router_is_rejected_and_the_next_is_chosen() {
     local.dead.insert(registration(1, 7, 1).key, 10);
     assert_eq!(first(&model, &local, 1), is("r2", &[("r1", Reason::Silent)]));
     local.dead.insert(registration(2, 7, 2).key, 10);
-    assert_eq!(first(&model, &local, 1), is("", &[("r1", Reason::Silent), ("r2", Reason::Silent)]));
+    assert_eq!(first(&model, &local, 1), is("r2", &[("r1", Reason::Silent)]), "a last resort");
 }
 
 #[test]

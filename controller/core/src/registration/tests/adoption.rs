@@ -96,6 +96,7 @@ fn a_registration_of_a_dead_gateway_is_adopted_at_once() {
 #[test]
 fn permanently_flapping_routes_lead_to_suppression() {
     let mut two = Two::new();
+    two.site.add_substitute();
     let before = two.writes();
     let mut until_suppressed = None;
     for turn in 0..900 {

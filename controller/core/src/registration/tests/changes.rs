@@ -219,6 +219,7 @@ fn a_router_with_a_postponed_change_can_expire_leave_and_be_revoked() {
     let farewell = router.farewell();
     assert!(matches!(site.send(&farewell)[..], [Kind::DeregisterAck(_)]));
     assert_eq!((site.registered(), site.registrar.load().0), (None, 0));
+    site.add_substitute();
     assert_eq!(refusal(&change(&mut site, &mut router)).0, RefusalCode::Dampened, "as one that is not registered");
 }
 

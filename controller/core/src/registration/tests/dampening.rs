@@ -100,7 +100,7 @@ fn a_suppressed_router_is_accepted_if_no_other_can_serve_its_clients() {
 
     let (mut site, mut router) = flapped();
     site.add_substitute();
-    site.registrar.set_unreachable([THERE].into());
+    site.registrar.set_unreachable([ELSEWHERE].into());
     assert!(matches!(site.register(&mut router), Kind::Accepted(_)));
     assert!(suppressed(&site));
 }

@@ -29,6 +29,7 @@ use crate::model::{Gateway, Model, Refusal as ModelRefusal, Reply};
 
 pub(super) const HERE: GatewayId = GatewayId(1);
 pub(super) const THERE: GatewayId = GatewayId(2);
+const ELSEWHERE: GatewayId = GatewayId(3);
 pub(super) const PROTOCOL: ProtocolId = ProtocolId(41);
 pub(super) const PROVIDER: ProviderId = ProviderId(7);
 pub(super) const ROUTER: SocketAddrV4 = SocketAddrV4::new(authority::ROUTER_ADDRESS, 4000);
@@ -190,8 +191,11 @@ impl Site {
         reply.clone()
     }
 
-    /// Registers another router of the same provider at the other gateway, so that the first one can be refused.
+    /// Registers another router of the same provider at a third gateway, so that the first one can be refused.
     pub(super) fn add_substitute(&mut self) {
+        let unicast = Ipv4Addr::new(192, 0, 2, 3);
+        let gateway = Gateway { id: ELSEWHERE, name: "g3".into(), unicast, api: String::new(), node: 3 };
+        assert_eq!(self.apply(&Command::PutGateway { at: 0, gateway }), Reply::Done);
         let registration = Registration {
             key: RegistrationKey {
                 protocol: PROTOCOL,
@@ -199,7 +203,7 @@ impl Site {
             },
             provider: PROVIDER,
             weight: 1,
-            gateway: THERE,
+            gateway: ELSEWHERE,
             public_key: [0; 32],
             sequence: 1,
             name: "substitute".into(),
