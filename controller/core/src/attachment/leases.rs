@@ -38,6 +38,8 @@ impl Attachments {
             Err(refusal) => return self.refuse(&asker, refusal),
         };
         let lasts = model.access_link(&metalink.link).map_or(0, |link| link.lease_ms(metalink.lease));
+        // A clock that was set back must not promise more than a lease.
+        let metalink = Metalink { until: metalink.until.min(now.unix_ms().saturating_add(lasts)), ..metalink };
         if !self.has_quorum {
             let extended = now.unix_ms().saturating_add(lasts.min(MAX_EXTENSION_MS));
             self.extended_until = self.extended_until.max(extended);

@@ -137,6 +137,19 @@ fn a_request_without_a_quorum_is_refused_with_a_retry_time() {
 }
 
 #[test]
+fn a_clock_that_was_set_back_promises_no_longer_lease() {
+    let mut bench = setup();
+    let mut station = bench.attached(3, 1);
+    let wish = station.wish(VIDEO, 10, Lease::Short);
+    bench.asks(&mut station, &wish);
+    bench.now.unix -= Duration::from_secs(400);
+    let Kind::Connected(renewed) = bench.asks(&mut station, &Kind::Renew(Renew { mli: 1 })) else {
+        panic!("connected")
+    };
+    assert_eq!(renewed.lease_ms, SHORT_MS);
+}
+
+#[test]
 fn leases_are_renewed_and_metalinks_released() {
     let mut bench = setup();
     let mut station = bench.attached(3, 1);
