@@ -20,7 +20,7 @@ use rustls::ClientConfig;
 
 use super::Protected;
 use super::message::{DATA, MAX_PARTS, Message, is_message, parts, session_and_counter};
-use super::session::{MIN_PACKET, Session};
+use super::session::{MIN_PACKET, OpenError, Session};
 use super::tls::{CheckChain, CheckedName, HandshakeError, Initiator, client_config};
 use crate::device::MIN_MTU;
 use crate::status::EncryptionStatus;
@@ -69,6 +69,8 @@ pub struct ClientEncryption {
     has_new_keys: bool,
     /// The reason for the last failure, which is logged once.
     failure: Option<HandshakeError>,
+    /// Number of data messages that failed authentication, with all keys.
+    failed_decryptions: u64,
     packet: Vec<u8>,
 }
 
@@ -153,6 +155,7 @@ impl ClientEncryption {
             change: None,
             has_new_keys: false,
             failure: None,
+            failed_decryptions: 0,
             packet: Vec::new(),
         })
     }
@@ -164,6 +167,7 @@ impl ClientEncryption {
             required: self.is_required,
             router: self.current.as_ref().and_then(|current| current.router.clone()),
             problem: self.failure.as_ref().map(ToString::to_string),
+            failed_decryptions: self.failed_decryptions,
         }
     }
 
@@ -286,7 +290,7 @@ impl ClientEncryption {
                     current.is_stale = true;
                 }
             }
-            Message::Hello { .. } | Message::Finish { .. } => {}
+            Message::Hello { .. } | Message::Finish { .. } | Message::Query | Message::Required => {}
         }
         None
     }
@@ -326,7 +330,11 @@ impl ClientEncryption {
         let current = self.current.as_mut().map(|current| &mut current.session);
         let sessions = [next, current, self.previous.as_mut()];
         let session = sessions.into_iter().flatten().find(|session| session.id() == id)?;
-        let at = session.open(&mut self.packet).ok()?;
+        let opened = session.open(&mut self.packet);
+        if opened == Err(OpenError::Forged) {
+            self.failed_decryptions += 1;
+        }
+        let at = opened.ok()?;
         if is_next {
             self.establish(now);
         }

@@ -8,6 +8,8 @@
 //! | 0xe3 | retry | handshake, cookie |
 //! | 0xe4 | finish | handshake, the client's TLS messages; at least [`FINISH_LEN`] bytes |
 //! | 0xe5 | unknown | the other 7 bytes of the header of a data message |
+//! | 0xe6 | query | zeros, [`HEADER_LEN`] bytes in all |
+//! | 0xe7 | required | the same |
 //!
 //! No IPv6 packet and no keepalive starts with these bytes. Zeros may follow each message except for data, because
 //! Ethernet pads short frames.
@@ -28,6 +30,8 @@ const ANSWER: u8 = 0xe2;
 const RETRY: u8 = 0xe3;
 const FINISH: u8 = 0xe4;
 const UNKNOWN: u8 = 0xe5;
+const QUERY: u8 = 0xe6;
+const REQUIRED: u8 = 0xe7;
 
 /// First byte, part, length, handshake.
 const HEADER_LEN: usize = 12;
@@ -66,6 +70,10 @@ pub(super) enum Message<'a> {
         session: u32,
         counter: u32,
     },
+    /// Asks whether the router requires encryption.
+    Query,
+    /// The answer to a query. Other routers send none.
+    Required,
 }
 
 /// Whether a packet is a message of this protocol.
@@ -118,6 +126,8 @@ impl<'a> Message<'a> {
             FINISH if bytes.len() >= FINISH_LEN => {
                 Some(Self::Finish { handshake, finished: rest.get(..usize::from(length))? })
             }
+            QUERY => Some(Self::Query),
+            REQUIRED => Some(Self::Required),
             _ => None,
         }
     }
@@ -150,6 +160,8 @@ impl<'a> Message<'a> {
                 let [_, rest @ ..] = data_header(session, counter);
                 [&[UNKNOWN][..], &rest].concat()
             }
+            Self::Query => header(QUERY, 0, 0, 0),
+            Self::Required => header(REQUIRED, 0, 0, 0),
         }
     }
 }
@@ -173,6 +185,8 @@ mod tests {
             Message::Retry { handshake: 6, cookie: 7 },
             Message::Finish { handshake: 8, finished: &[9; 36] },
             Message::Unknown { session: 0xab_cdef, counter: 0x1234_5678 },
+            Message::Query,
+            Message::Required,
         ] {
             let mut bytes = message.to_vec();
             assert!(is_message(&bytes) && bytes.len() <= HELLO_LEN);

@@ -18,6 +18,7 @@
 //! | `replay` | replay window |
 //! | `session` | protection of packets with the keys of a handshake |
 //! | `client`, `router` | state machines of both sides (pure) |
+//! | `requirement` | the query of a client without encryption whether its router requires it |
 //!
 //! No answer to a handshake is longer than its request, and the router limits its state (`router.rs`). A client that reaches another router gets an *unknown* message for its next packet, and starts a
 //! handshake. No message can end a session, because the client uses it until the next handshake is complete.
@@ -25,11 +26,13 @@
 mod client;
 mod message;
 mod replay;
+mod requirement;
 mod router;
 mod session;
 mod tls;
 
 pub use client::ClientEncryption;
+pub(crate) use requirement::RequirementQuery;
 pub use router::RouterEncryption;
 pub(crate) use router::{Received, session_origin};
 pub(crate) use session::OVERHEAD;

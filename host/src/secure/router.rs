@@ -200,6 +200,7 @@ impl RouterEncryption {
                 self.hello(now, from, handshake, cookie, client_hello, part)
             }
             Some(Message::Finish { handshake, finished }) => self.finish(now, (from, handshake), finished),
+            Some(Message::Query) if self.is_required => Some(Message::Required.to_vec()),
             _ => None,
         };
         answer.map_or(Received::Dropped, Received::Answer)

@@ -67,6 +67,9 @@ pub struct EncryptionStatus {
     pub router: Option<String>,
     /// Reason why the last handshake failed.
     pub problem: Option<String>,
+    /// Number of packets that were dropped because they were forged or damaged.
+    #[serde(default)]
+    pub failed_decryptions: u64,
 }
 
 /// Collects the status of a client.
@@ -83,6 +86,8 @@ pub(crate) struct ClientMonitor {
     /// The last router advertisement.
     notice: RouterNotice,
     encryption: Option<EncryptionStatus>,
+    /// Reason why client and router cannot agree on encryption, if no packets pass because of it.
+    encryption_problem: Option<String>,
     /// Whether the device has the path's MTU.
     has_path_mtu: bool,
     /// Remaining lookups of the address after an advertisement.
@@ -110,6 +115,7 @@ impl ClientMonitor {
             path: PathStatistics::default(),
             notice: RouterNotice::default(),
             encryption: None,
+            encryption_problem: None,
             has_path_mtu: false,
             lookups: 0,
             logged: None,
@@ -129,6 +135,11 @@ impl ClientMonitor {
     /// Sets the state of the encryption, for the next answer.
     pub(crate) fn encrypts(&mut self, encryption: Option<EncryptionStatus>) {
         self.encryption = encryption;
+    }
+
+    /// Sets the reason why encryption, or its absence, lets no packets pass, for the next answer.
+    pub(crate) fn set_encryption_problem(&mut self, problem: Option<String>) {
+        self.encryption_problem = problem;
     }
 
     /// Answers a request. Returns whether the client should send probes now, so that the next status is up to date.
@@ -194,6 +205,7 @@ impl ClientMonitor {
         let problem = match name {
             // With other protocols, silence may be normal.
             _ if !self.is_probed => None,
+            _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
             _ if path.silent => Some(format!(
                 "{}; or no router of protocol {} is registered{}",
                 likely_cause(self.service),
@@ -287,7 +299,8 @@ mod tests {
         let mut monitor = monitor(Some("a/b"), true);
         [1, 200, 700].into_iter().for_each(|at| monitor.probed(Duration::from_millis(at), &[1456]));
         for (required, end) in [(true, "the encryption that this client requires"), (false, "is registered")] {
-            let state = EncryptionStatus { active: false, required, router: None, problem: None };
+            let state =
+                EncryptionStatus { active: false, required, router: None, problem: None, failed_decryptions: 0 };
             monitor.encrypts(Some(state.clone()));
             let (status, _) = ask(&monitor, 60_000);
             assert!(status.problem.is_some_and(|problem| problem.ends_with(end)));

@@ -25,6 +25,14 @@ impl Tunnel {
         tell: &mut impl FnMut(Duration, &Event),
     ) -> io::Result<()> {
         let now = self.started.elapsed();
+        let is_unreachable = self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable());
+        if self.encryption.is_none()
+            && is_unreachable
+            && let Some(query) = self.requirement.unanswered(now)
+        {
+            let datagram = [&packets[..SHIM_LEN], &query].concat();
+            self.transmit(&datagram, datagram.len(), 0, tell).await?;
+        }
         let encryption = self.encryption.as_mut();
         match encryption.map_or(Protected::Clear, |encryption| encryption.protect(now, packets, length, SHIM_LEN)) {
             Protected::Clear => self.transmit(packets, length, 0, tell).await,
@@ -58,11 +66,31 @@ impl Tunnel {
 
     /// Handles a packet from the router, which may be encrypted.
     pub(super) fn arrived(&mut self, now: Duration, packet: &[u8]) {
-        let Some(mut encryption) = self.encryption.take() else { return self.take(now, packet) };
+        let Some(mut encryption) = self.encryption.take() else {
+            // Packets of other protocols may look like the answer to a query.
+            if self.ipv6.is_none() || self.requirement.received(now, packet) {
+                self.take(now, packet);
+            }
+            return;
+        };
         if let Some(packet) = encryption.received(now, packet) {
             self.take(now, packet);
         }
         self.encryption = Some(encryption);
+    }
+
+    /// Passes the state of the encryption to the status, with the problem if it is the reason why no packets pass.
+    pub(super) fn report_encryption(&mut self, now: Duration) {
+        let status = self.encryption.as_deref().map(ClientEncryption::status);
+        let problem = match &status {
+            Some(status) if status.required && !status.active => {
+                status.problem.as_ref().map(|problem| format!("no encryption with this router: {problem}"))
+            }
+            Some(_) => None,
+            None => self.requirement.problem(now).map(str::to_owned),
+        };
+        self.monitor.encrypts(status);
+        self.monitor.set_encryption_problem(problem);
     }
 
     /// Whether packets are encrypted, or in the clear, from now on. The path takes shorter or longer packets then.

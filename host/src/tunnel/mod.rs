@@ -47,7 +47,7 @@ use crate::device::MIN_PROBE;
 use crate::endpoint::{AccessPort, EndpointCore, Event, WakeReason};
 use crate::interface::index_of;
 use crate::link::MAX_FRAME;
-use crate::secure::ClientEncryption;
+use crate::secure::{ClientEncryption, RequirementQuery};
 use crate::silence_reports::{Silence, likely_cause};
 use crate::status::{ClientMonitor, ClientStatus, StatusRequests};
 use crate::transport::Transport;
@@ -120,6 +120,8 @@ pub struct Tunnel {
     source: Option<SourceMonitor>,
     /// `None`: packets are in the clear.
     encryption: Option<Box<ClientEncryption>>,
+    /// Finds out whether the router requires the encryption that this client lacks.
+    requirement: RequirementQuery,
     monitor: ClientMonitor,
     started: Instant,
     carried: PacketCounters,
@@ -161,6 +163,7 @@ impl Tunnel {
             _inbound: None,
             source,
             encryption: None,
+            requirement: RequirementQuery::default(),
             monitor,
             started: Instant::now(),
             carried: PacketCounters::default(),
@@ -300,7 +303,7 @@ impl Tunnel {
                     }
                     request = self.monitor.request() => {
                         let now = self.started.elapsed();
-                        self.monitor.encrypts(self.encryption.as_deref().map(ClientEncryption::status));
+                        self.report_encryption(now);
                         if self.monitor.answer(now, self.uses_metalink, request) && let Some(path) = &mut self.path {
                             path.probe_now(now);
                         }
