@@ -61,8 +61,7 @@ impl Provisional {
     /// for a command that is not [supported](Self::supports).
     pub fn accept(&mut self, copy: &mut Model, at: u64, command: &Command) -> Option<(RegistrationKey, Reply)> {
         let (key, request) = Request::of(command)?;
-        // The copy keeps the replica's log index, because it has no further log entry.
-        let reply = copy.apply(copy.applied(), &request.command(copy, key, at));
+        let reply = request.apply_to(copy, key, at);
         if reply.refusal().is_none() {
             self.waiting.insert(key, Waiting { request, not_before: Duration::ZERO });
         }
@@ -86,9 +85,7 @@ impl Provisional {
             return None;
         }
         let mut copy = replica.clone();
-        self.waiting.retain(|key, waiting| {
-            copy.apply(copy.applied(), &waiting.request.command(&copy, *key, at)).refusal().is_none()
-        });
+        self.waiting.retain(|key, waiting| waiting.request.apply_to(&mut copy, *key, at).refusal().is_none());
         Some(copy).filter(|_| !self.waiting.is_empty())
     }
 
@@ -123,14 +120,22 @@ impl Request {
         }
     }
 
-    /// The command for a state. A move costs no penalty, because the cluster's fault may have caused it.
+    /// Applies all of the request's commands to a copy, which keeps the replica's log index.
+    fn apply_to(&self, copy: &mut Model, key: RegistrationKey, at: u64) -> Reply {
+        if matches!(self, Self::Register(wanted) if is_only_moved(copy, wanted)) {
+            copy.apply(copy.applied(), &self.command(copy, key, at));
+        }
+        copy.apply(copy.applied(), &self.command(copy, key, at))
+    }
+
+    /// The next command for a state. A move costs no penalty, because the cluster's fault may have caused it.
     fn command(&self, model: &Model, key: RegistrationKey, at: u64) -> Command {
-        let gateway = match self {
-            Self::Adopt { gateway, .. } => *gateway,
-            Self::Register(wanted) if is_only_moved(model, wanted) => wanted.gateway,
+        let (gateway, sequence) = match self {
+            Self::Adopt { gateway, sequence } => (*gateway, *sequence),
+            // The registration follows its adoption, because the previous gateway may record other attributes first.
+            Self::Register(wanted) if is_only_moved(model, wanted) => (wanted.gateway, wanted.sequence - 1),
             Self::Register(wanted) => return Command::Register { at, registration: Registration::clone(wanted) },
         };
-        let sequence = self.sequence();
         match model.level() >= Level::V16 {
             true => Command::AdoptExcused { at, key, gateway, sequence },
             false => Command::Adopt { at, key, gateway, sequence },
@@ -138,11 +143,13 @@ impl Request {
     }
 }
 
-/// Whether the state has the registration with the same attributes at another gateway.
+/// Whether the state has the registration with the same attributes at another gateway, and a sequence number is
+/// free for its adoption.
 fn is_only_moved(model: &Model, wanted: &Registration) -> bool {
     let Some(known) = model.registration(&wanted.key).map(|known| &known.registration) else { return false };
     // An operator's draining is no attribute of the request.
     let draining = if model.is_drained(&wanted.key) { known.draining } else { wanted.draining };
     let there = Registration { gateway: known.gateway, draining, ..wanted.clone() };
-    known.gateway != wanted.gateway && known.has_same_attributes(&there)
+    let has_free_number = known.sequence < wanted.sequence.saturating_sub(1);
+    known.gateway != wanted.gateway && has_free_number && known.has_same_attributes(&there)
 }

@@ -52,7 +52,7 @@ use self::clock::{Clock, SwitchClock, WallClock};
 use self::context::Context;
 use self::event_bus::EventBus;
 use self::groups::AnycastGroups;
-use self::inbox::{Input, Snapshot};
+use self::inbox::{Input, PeerMessage, Snapshot};
 use self::inspection::ActorView;
 use self::lending::MetalinkLending;
 use self::mac_learning::MacLearning;
@@ -75,6 +75,7 @@ use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::explain::all_not_programmed;
 use crate::internal::ClockUnit;
+use crate::internal::messages::is_unheard_request;
 use crate::known_state::KnownState;
 use crate::plan::{Planner, Reconciler, ReconcilerOptions};
 use crate::random::random_u64;
@@ -330,6 +331,9 @@ impl Actor {
             Input::Counted(counted) => self.lending.on_counted(cx, &mut self.attachment, now, counted),
             Input::Membership(request) => {
                 self.groups.on(cx, self.registration.registrar.listening_clock(now.mono), request);
+            }
+            Input::Controller(PeerMessage::Request { question, reply, .. }) if is_unheard_request(&question) => {
+                router_checks::answer_unheard(cx, &self.registration.registrar, now.mono, reply);
             }
             Input::Controller(message) => self.peers.on(cx, now.mono, message, |query| self.groups.sample(query)),
             Input::Reported(peers, accepted) => {

@@ -31,6 +31,8 @@ impl ProvisionalRegistrations {
         if !Provisional::supports(command) {
             return None;
         }
+        let registration = requested_registration(cx, registrar, command);
+        let command = registration.as_ref().unwrap_or(command);
         let is_first = self.waiting.is_empty();
         let (key, reply) = {
             let mut overlay = cx.state.overlay();
@@ -92,6 +94,15 @@ impl ProvisionalRegistrations {
         }
         (Some(self.next_step), is_rebased)
     }
+}
+
+/// The registration behind an adoption. The attributes must wait with it, because the cluster's may change meanwhile.
+fn requested_registration(cx: &Context, registrar: &Registrar, command: &Command) -> Option<Command> {
+    let (Command::Adopt { at, key, sequence, .. } | Command::AdoptExcused { at, key, sequence, .. }) = command else {
+        return None;
+    };
+    let registration = cx.state.read(|model| registrar.requested(model, key))?;
+    (registration.sequence == *sequence).then_some(Command::Register { at: *at, registration })
 }
 
 /// Follows changes of registrations that the replica's journal does not have.

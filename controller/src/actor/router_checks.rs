@@ -8,8 +8,8 @@ use dmux_wire::control::{self, Check, Kind};
 use dmux_wire::{DMUX_PORT, ProtocolId};
 
 use super::context::Context;
-use super::inbox::Input;
-use crate::internal::RouterChecks;
+use super::inbox::{Input, PeerReply};
+use crate::internal::{RouterChecks, messages};
 use crate::model::{Model, NodeId, RegistrationKey};
 use crate::random::random_u64;
 use crate::registration::Registrar;
@@ -84,17 +84,30 @@ impl RouterChecking {
             }
             by_node
         });
-        for (node, routers) in by_node.into_iter().filter(|_| cx.store.has_quorum()) {
+        for (node, mut routers) in by_node.into_iter().filter(|_| cx.store.has_quorum()) {
             let store = cx.store.clone();
             let inputs = cx.inputs.clone();
             tokio::spawn(async move {
-                if store.member_has_quorum(node, interval).await {
+                let has_quorum = store.member_has_quorum(node, interval);
+                let (has_quorum, unheard) =
+                    tokio::join!(has_quorum, store.ask(node, messages::unheard_request(), interval));
+                // Earlier releases refuse the request.
+                let unheard = unheard.ok().and_then(messages::decode_unheard).unwrap_or_default();
+                routers.retain(|key| !unheard.contains(key));
+                if has_quorum {
                     // Fails only when the controller stops.
                     let _ = inputs.send(Input::Vouched(routers)).await;
                 }
             });
         }
     }
+}
+
+/// Names the routers for which this gateway does not vouch to another one.
+pub(super) fn answer_unheard(cx: &Context, registrar: &Registrar, now: Duration, reply: PeerReply) {
+    let unheard = cx.state.read(|model| messages::encode_unheard(registrar.unheard(now, model).take(MAX_UNHEARD)));
+    // The receiver may have been dropped.
+    let _ = reply.send(Ok(unheard));
 }
 
 fn routers_in_use(cx: &Context, model: &Model) -> BTreeSet<RegistrationKey> {

@@ -114,6 +114,10 @@ impl Node {
         Self { replaces: Some(self.id), ..self.copy(id) }
     }
 
+    pub fn site(&self) -> Site {
+        self.site
+    }
+
     /// Node id and number of starts.
     pub fn process(&self) -> (u64, u64) {
         (self.id, self.boot)

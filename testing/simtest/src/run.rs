@@ -214,6 +214,7 @@ impl Run {
             tokio::time::sleep_until(self.world.at(at)).await;
             match due {
                 ScheduledEvent::Look => {
+                    self.checks.note_replaced(&self.world, &self.replaced_nodes);
                     self.checks.during(&self.world, &self.histories, &self.nodes, &self.routers).await?;
                     self.plan(at + LOOK, ScheduledEvent::Look);
                 }

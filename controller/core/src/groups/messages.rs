@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
-use dmux_wire::GatewayId;
+use dmux_wire::{GatewayId, ProtocolId};
 use prost::Message;
 use prost::bytes::Bytes;
 
@@ -11,7 +11,7 @@ use self::peers::question::What;
 use super::MAX_SAMPLED_MEMBERS;
 use super::join::MemberReport;
 use super::rendezvous::{Count, MembersByGateway, MembershipDelta};
-use crate::model::{GroupAddress, Transport};
+use crate::model::{GroupAddress, RegistrationKey, Transport};
 
 #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
 pub mod peers {
@@ -56,7 +56,7 @@ impl PeerRequest {
                 exclude: exclude.iter().copied().map(host_message).collect(),
             }),
         };
-        peers::Question { what: Some(what) }.encode_to_vec().into()
+        peers::Question { what: Some(what), unheard: false }.encode_to_vec().into()
     }
 
     /// The error is a sentence for the sender of the request.
@@ -80,6 +80,29 @@ impl PeerRequest {
             }
         }
     }
+}
+
+/// The request for a gateway's routers that have sent nothing since its last outage.
+pub fn unheard_request() -> Bytes {
+    peers::Question { what: None, unheard: true }.encode_to_vec().into()
+}
+
+pub fn is_unheard_request(bytes: &Bytes) -> bool {
+    peers::Question::decode(bytes.clone()).is_ok_and(|question| question.unheard)
+}
+
+/// The reply to [`unheard_request`].
+pub fn encode_unheard(routers: impl Iterator<Item = RegistrationKey>) -> Bytes {
+    let router =
+        |key: RegistrationKey| peers::Router { protocol: key.protocol.0.into(), host: Some(host_message(key.router)) };
+    peers::Unheard { routers: routers.map(router).collect() }.encode_to_vec().into()
+}
+
+pub fn decode_unheard(bytes: Bytes) -> Option<BTreeSet<RegistrationKey>> {
+    let key = |router: peers::Router| {
+        Some(RegistrationKey { protocol: ProtocolId(router.protocol.try_into().ok()?), router: host(router.host?)? })
+    };
+    peers::Unheard::decode(bytes).ok()?.routers.into_iter().map(key).collect()
 }
 
 /// The reply to [`PeerRequest::Joined`].
@@ -185,7 +208,7 @@ mod tests {
         assert!(PeerRequest::decode(Bytes::new()).unwrap_err().contains("does not support the request"));
         assert!(PeerRequest::decode("nonsense".into()).is_err());
         let nameless = peers::Joined { all: false, counts: vec![peers::Count::default()] };
-        let question = peers::Question { what: Some(What::Joined(nameless)) }.encode_to_vec();
+        let question = peers::Question { what: Some(What::Joined(nameless)), unheard: false }.encode_to_vec();
         assert!(PeerRequest::decode(question.into()).unwrap_err().contains("address"));
         let nowhere = peers::At { gateway: 1 << 16, members: 1, ..Default::default() };
         let group = Some(peers::Group { address: 1, port: 80, protocol: 6 });

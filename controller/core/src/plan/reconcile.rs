@@ -26,6 +26,8 @@ pub use types::{Action, Event, ReadBack, ReconcilerOptions, State, Status, Unkno
 
 /// Refusals of one update after which it counts as permanent, for any error.
 const MAX_REFUSALS: u32 = 10;
+/// Maximum pause before a retry while all refused updates fit one write. That costs little, and clients may wait for it.
+const MAX_CHEAP_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// google.rpc.Code values that show that the known state of the switch is wrong.
 const NOT_FOUND: i32 = 5;
 const ALREADY_EXISTS: i32 = 6;
@@ -451,7 +453,10 @@ impl Reconciler {
                 Err(error) => {
                     surprised |= matches!(error.code, NOT_FOUND | ALREADY_EXISTS);
                     let attempts = self.failures.get(&item).map_or(0, |failure| failure.attempts);
-                    let failure = self.failure(now, attempts, error.to_string());
+                    let mut failure = self.failure(now, attempts, error.to_string());
+                    if self.failures.len() < self.options.batch {
+                        failure.retry_at = failure.retry_at.min(now + MAX_CHEAP_RETRY_PAUSE);
+                    }
                     let permanent = error.is_permanent() || failure.attempts >= MAX_REFUSALS;
                     self.failures.insert(item, Failure { permanent, ..failure });
                 }

@@ -229,6 +229,16 @@ impl Registrar {
         self.rtts.report(now)
     }
 
+    /// The registration that a router has requested, if a pending proposal is for one. The proposal itself may be an
+    /// adoption, which lacks the attributes.
+    #[doc(hidden)]
+    pub fn requested(&self, view: &dyn RegistrationView, key: &RegistrationKey) -> Option<model::Registration> {
+        let Purpose::Register { registration, .. } = self.pending.get(key)? else { return None };
+        // An operator's draining is decided by the state to which the registration is applied.
+        let draining = registration.draining.filter(|_| !view.is_drained(key));
+        Some(model::Registration { draining, ..*registration.clone() })
+    }
+
     /// Handles the outcome of an [`Effect::Propose`].
     pub fn committed(&mut self, now: Now, token: Token, outcome: Result<Reply, ProposalFailed>) -> Vec<Effect> {
         match self.pending.take(token) {

@@ -16,8 +16,8 @@ use crate::topology::{self, Site};
 use crate::world::World;
 
 /// Maximum time without an answer, with default timers. It counts from the failure of the router that has the clients,
-/// and from each restart of this gateway or that router's. The longest case: a dead router has never answered this
-/// gateway's checks, and its own gateway restarts and waits 13 s for its keepalives.
+/// and from each restart of this gateway or that router's. It stands above the sum of a router's longest pause (10 s)
+/// and the longest pause before the retry of a refused update (5 s).
 const ANSWERED_WITHIN: Duration = Duration::from_secs(16);
 
 /// The destinations whose new clients get no answer at a site, each with a router that could answer them.

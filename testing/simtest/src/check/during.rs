@@ -112,6 +112,13 @@ impl Checks {
         acknowledged_registrations_exist(world, histories, nodes, routers, &self.lacked_quorum)
     }
 
+    /// Records provisional registrations of replaced controllers, which serve until their successors take the switch.
+    pub fn note_replaced(&mut self, world: &World, replaced: &[Node]) {
+        for node in replaced.iter().filter(|node| !node.provisional().is_empty()) {
+            self.lacked_quorum.insert(gateway(node.site()), world.now());
+        }
+    }
+
     /// Fails if a temporary violation has lasted longer than allowed.
     fn none_for_long(&mut self, world: &World, wrong: Vec<TemporaryViolation>) -> Result<(), String> {
         let before = std::mem::take(&mut self.wrong);

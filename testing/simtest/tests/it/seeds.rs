@@ -22,6 +22,17 @@ fn one(seed: u64, aloud: bool) -> Result<Report, Failure> {
     common::simulated(seed, move || run(seed, aloud)).unwrap_or_else(panicked)
 }
 
+/// Rare orders of faults: a dead router in its grace period, two moves without a quorum, a replaced controller that
+/// accepts a router, and a long run of refusals.
+#[test]
+fn rare_seeds_pass() {
+    for seed in [4612, 8360, 8744, 8889] {
+        if let Err(failure) = one(seed, false) {
+            panic!("{failure}");
+        }
+    }
+}
+
 #[test]
 fn clusters_recover_from_all_faults() {
     let seeds = common::seeds(SEEDS);

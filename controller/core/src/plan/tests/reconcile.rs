@@ -109,8 +109,8 @@ fn a_refused_update_is_reported_and_retried_with_back_off() {
         rig.switch.writes().flatten().filter(|u| matches!(u, Update::Insert(e, _) if e.key() == refused)).count()
     };
     rig.run_for(&plan, Duration::from_secs(30));
-    // 0.1 + 0.2 + … + 12.8 s is within 30 s; the tenth attempt would be at 51 s.
-    assert_eq!(attempts(&rig), 9);
+    // Six pauses of 0.1 to 3.2 s, then four of 5 s.
+    assert_eq!(attempts(&rig), 11);
 
     rig.switch.refuses.clear();
     rig.run_for(&plan, Duration::from_secs(30));

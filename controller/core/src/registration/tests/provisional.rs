@@ -51,10 +51,26 @@ fn a_revocation_ends_it() {
 #[test]
 fn a_move_from_another_gateway_is_excused() {
     let (mut site, mut provisional, registration) = accepted();
-    let earlier = Registration { gateway: THERE, sequence: registration.sequence - 1, ..registration };
+    let earlier = Registration { gateway: THERE, sequence: registration.sequence - 10, ..registration };
     site.apply(&Command::Register { at: 0, registration: earlier });
     let commands = provisional.due(&site.model, ms(0), 0);
     assert!(matches!(commands[..], [Command::AdoptExcused { gateway: HERE, .. }]), "{commands:?}");
+}
+
+#[test]
+fn a_move_ends_with_its_own_attributes_if_the_previous_gateway_records_a_change_first() {
+    let (mut site, mut provisional, registration) = accepted();
+    let earlier = Registration { gateway: THERE, sequence: registration.sequence - 10, ..registration.clone() };
+    site.apply(&Command::Register { at: 0, registration: earlier.clone() });
+    let adoption = provisional.due(&site.model, ms(0), 0);
+    let draining = Registration { sequence: earlier.sequence + 1, draining: Some(0), ..earlier };
+    site.apply(&Command::Register { at: 0, registration: draining });
+    site.apply(&adoption[0]);
+    assert!(provisional.rebase(&site.model, 0).is_some());
+    for command in provisional.due(&site.model, ms(2_000), 0) {
+        site.apply(&command);
+    }
+    assert_eq!(site.registered(), Some(&registration));
 }
 
 #[test]
