@@ -112,7 +112,8 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
     }
     let args = Arc::new(args);
     let mut terminated = std::pin::pin!(signals::terminated().context("signals cannot be waited for")?);
-    let probe = health.probe(args.group, args.serve)?;
+    let probe = health.probe(args.group, args.serve, args.direct)?;
+    let check = health.gateway_check(args.group);
     let gateways: Vec<_> = match &args.credentials {
         Some(dir) => Nearest::at_each(&args, dir).await?.into_iter().map(|at| Gateway::Nearest(Box::new(at))).collect(),
         None => vec![Gateway::Api(api.groups().await?)],
@@ -128,7 +129,7 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
             _ => args.group.to_string(),
         };
         let log = StatusLog::new(args.serve, group);
-        let membership = Membership { args: args.clone(), gateway, lease_end: None };
+        let membership = Membership { args: args.clone(), gateway, check: check.clone(), lease_end: None };
         memberships.spawn(membership.run(health.clone(), log, stopped.clone()));
     }
     let mut result = Ok(());
@@ -166,6 +167,8 @@ struct Share {
 struct Membership {
     args: Arc<JoinArgs>,
     gateway: Gateway,
+    /// The request for the gateway's checks.
+    check: Option<Vec<u8>>,
     /// `None` while the server is not a member.
     lease_end: Option<Instant>,
 }
@@ -223,10 +226,14 @@ impl Membership {
             Condition::Healthy => false,
             Condition::Draining => true,
         };
-        let error = match self.gateway.join(&self.args, draining).await {
-            Ok(lease) => {
+        let error = match self.gateway.join(&self.args, draining, self.check.clone()).await {
+            Ok((lease, unreachable)) => {
                 self.lease_end = Some(Instant::now() + lease);
-                let status = if draining { Status::Draining(why) } else { Status::Member };
+                let status = match (draining, unreachable.is_empty()) {
+                    (true, _) => Status::Draining(why),
+                    (false, false) => Status::Draining(unreachable),
+                    (false, true) => Status::Member,
+                };
                 return (Some(status), Some(lease / RENEWALS));
             }
             Err(error) => error,
@@ -253,18 +260,27 @@ enum Gateway {
 }
 
 impl Gateway {
-    async fn join(&mut self, args: &JoinArgs, draining: bool) -> Result<Duration, JoinError> {
+    /// Returns the lease, and why the gateway's checks fail, if they do.
+    async fn join(
+        &mut self,
+        args: &JoinArgs,
+        draining: bool,
+        check: Option<Vec<u8>>,
+    ) -> Result<(Duration, String), JoinError> {
         let backup = args.backup || args.full_while.as_ref().is_some_and(|file| file.exists());
         let client = match self {
             Self::Api(client) => client,
-            Self::Nearest(nearest) => return nearest.join(Share { backup, draining }).await,
+            Self::Nearest(nearest) => {
+                let lease = nearest.join(Share { backup, draining }, check).await?;
+                return Ok((lease, nearest.unreachable().to_owned()));
+            }
         };
         let MemberName { group, member } = name(args);
         // For controllers of earlier releases, a draining server is a backup.
         let (backup, weight) = (backup || draining, args.weight.into());
-        let wanted = JoinRequest { group, member, weight, backup, draining, ..JoinRequest::default() };
-        let joined = client.join(wanted).await.map_err(join_error)?;
-        Ok(Duration::from_millis(joined.into_inner().lease_ms.into()))
+        let wanted = JoinRequest { group, member, weight, backup, draining, check, ..JoinRequest::default() };
+        let joined = client.join(wanted).await.map_err(join_error)?.into_inner();
+        Ok((Duration::from_millis(joined.lease_ms.into()), joined.unreachable))
     }
 
     async fn leave(&mut self, args: &JoinArgs) -> Result<(), JoinError> {

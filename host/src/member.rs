@@ -69,12 +69,23 @@ pub struct MemberCore {
     sequence: u64,
     cookie: Vec<u8>,
     draining: bool,
+    check: Option<Vec<u8>>,
+    unreachable: String,
 }
 
 impl MemberCore {
     /// A server that has not sent a request yet.
     pub fn new(config: MemberConfig, credentials: Credentials) -> Self {
-        Self { config, credentials, nonce: 0, sequence: 0, cookie: Vec::new(), draining: false }
+        Self {
+            config,
+            credentials,
+            nonce: 0,
+            sequence: 0,
+            cookie: Vec::new(),
+            draining: false,
+            check: None,
+            unreachable: String::new(),
+        }
     }
 
     /// A request, as the payload of a datagram to the registration address. `unix` is the time since the epoch, `nonce`
@@ -104,6 +115,16 @@ impl MemberCore {
         self.draining = draining;
     }
 
+    /// Asks the gateway to check the server on the path of its clients; for UDP, with this question.
+    pub fn set_check(&mut self, check: Option<Vec<u8>>) {
+        self.check = check;
+    }
+
+    /// Why the gateway's checks fail according to its last answer, as a clause for people. Empty while they succeed.
+    pub fn unreachable(&self) -> &str {
+        &self.unreachable
+    }
+
     fn request(&mut self, unix: Duration, nonce: u64, leaves: bool, direct: bool) -> Vec<u8> {
         let MemberConfig { group, transport, member, weight, backup } = self.config;
         self.nonce = nonce;
@@ -112,6 +133,7 @@ impl MemberCore {
         let join = JoinBody { group, transport, member, weight, backup, leaves, sequence, cookie, direct };
         let mut body = MemberBody::new(join);
         body.draining = self.draining;
+        body.check.clone_from(&self.check);
         let body = body.encode();
         // The first request is unsigned, because the source address is not confirmed yet.
         let join = if self.cookie.is_empty() {
@@ -136,7 +158,10 @@ impl MemberCore {
                 self.cookie = challenge.cookie;
                 Some(Answer::Again)
             }
-            Kind::Joined(joined) => Some(Answer::Joined(Duration::from_millis(joined.lease_ms.into()))),
+            Kind::Joined(joined) => {
+                self.unreachable = printable(&joined.unreachable);
+                Some(Answer::Joined(Duration::from_millis(joined.lease_ms.into())))
+            }
             Kind::Refused(refused) => {
                 let passes = matches!(
                     refused.code(),
@@ -187,7 +212,7 @@ mod tests {
         assert!(body.sequence > before && body.cookie == [9; 17] && body.member == member && body.weight == 3);
         let signature = ed25519_dalek::Signature::from_slice(&second.signature).unwrap();
         key.verifying_key().verify_strict(&Domain::Join.signed_bytes(&second.body), &signature).unwrap();
-        let joined = Kind::Joined(Joined { lease_ms: 10_000, gateway: 1 });
+        let joined = Kind::Joined(Joined { lease_ms: 10_000, gateway: 1, unreachable: String::new() });
         assert_eq!(answered(&mut core, 7, joined.clone()), Some(Answer::Joined(Duration::from_secs(10))));
         assert_eq!(answered(&mut core, 7, joined), None, "it was answered already");
 

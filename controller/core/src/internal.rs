@@ -20,6 +20,10 @@ pub mod messages {
     pub use crate::groups::messages::*;
 }
 
+pub mod path_checks {
+    pub use crate::path_checks::*;
+}
+
 pub mod statistics {
     pub use crate::groups::statistics::*;
 }

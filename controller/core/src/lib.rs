@@ -18,6 +18,7 @@ pub mod mac_table;
 pub mod model;
 pub mod next_hops;
 mod observed;
+mod path_checks;
 pub mod plan;
 pub mod probing;
 mod provisional;

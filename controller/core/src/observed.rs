@@ -66,7 +66,7 @@ pub struct LocalState {
     pub next_hops: BTreeMap<String, ArpEntry>,
 }
 
-/// In [`LocalState::dead`]: a router of this gateway that answers no checks, but has not expired.
+/// In [`LocalState::dead`]: a router that answers no checks, but has not expired.
 pub const NOT_EXPIRED: u64 = u64::MAX;
 
 impl LocalState {
@@ -93,6 +93,12 @@ impl LocalState {
             ports_down: BTreeSet::new(),
             next_hops: BTreeMap::new(),
         }
+    }
+
+    /// The source of the checks of members: the first address at which they see their clients.
+    #[doc(hidden)]
+    pub fn check_source(&self, gateway: Ipv4Addr) -> Ipv4Addr {
+        self.flow_addresses.filter(|_| self.choices).map_or(gateway, |prefix| prefix.address())
     }
 
     /// Whether the router is neither dead nor suppressed. Others get clients only as a destination's last resort.

@@ -1,10 +1,13 @@
 //! State that the subsystems of the actor share: the plan, the replicated state, the clock, and the outputs.
 
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_p4rt::p4::v1::PacketOut;
 use dmux_raft_store::Store;
-use dmux_wire::GatewayId;
+use dmux_wire::control::{self, Check, Kind};
+use dmux_wire::{DMUX_PORT, GatewayId, ProtocolId};
 use tokio::sync::{mpsc, watch};
 
 use super::clock::{Clock, SwitchClock};
@@ -14,7 +17,7 @@ use crate::arp_icmp::Outgoing;
 use crate::config::ControllerConfig;
 use crate::events::{self, Choices};
 use crate::known_state::KnownState;
-use crate::model::{Command, Model, Reply};
+use crate::model::{Command, Model, RegistrationKey, Reply};
 use crate::plan::{Delta, Planner, Reconciler};
 use crate::registration::ProposalFailed;
 use crate::replicated::Replicated;
@@ -101,10 +104,34 @@ impl Context {
 
     /// Sends a frame through the switch, if it is connected.
     pub fn send(&mut self, outgoing: &Outgoing) {
+        self.send_packet_out(packets::packet_out(outgoing));
+    }
+
+    /// Sends a check to a router.
+    pub fn send_check(&mut self, key: RegistrationKey, nonce: u64) {
+        if let Some(check) = self.check(key, nonce) {
+            self.send(&check);
+        }
+    }
+
+    /// Sends a check to this gateway itself, which the switch punts like a received one.
+    pub fn send_self_test(&mut self, nonce: u32) {
+        let router = SocketAddrV4::new(self.config.gateway.address, DMUX_PORT);
+        if let Some(check) = self.check(RegistrationKey { protocol: ProtocolId(0), router }, nonce.into()) {
+            self.send_packet_out(packets::as_received(check.frame));
+        }
+    }
+
+    fn check(&self, key: RegistrationKey, nonce: u64) -> Option<Outgoing> {
+        let message = control::encode(nonce, Kind::Check(Check { protocol: key.protocol.0.into() })).ok()?;
+        packets::control(SocketAddrV4::new(self.config.gateway.address, DMUX_PORT), key.router, &message).ok()
+    }
+
+    fn send_packet_out(&mut self, packet: PacketOut) {
         if !self.frames.is_connected() {
             return;
         }
-        match self.frames.send(packets::packet_out(outgoing)) {
+        match self.frames.send(packet) {
             Ok(()) => self.packet_outs = self.packet_outs.saturating_add(1),
             Err(error) => tracing::debug!(%error, "a frame for the switch was dropped"),
         }

@@ -9,6 +9,7 @@ use dmux_tables::{GroupTable, Table};
 use dmux_wire::control::RefusalCode;
 
 use super::context::Context;
+use super::member_checks::MemberChecking;
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
 use super::peer_exchange::PeerExchange;
 use crate::events::ClusterEvent;
@@ -28,6 +29,7 @@ use crate::registration::{MemberRequest, Registrar};
 #[derive(Debug, Default)]
 pub(super) struct AnycastGroups {
     members: Members,
+    pub checks: MemberChecking,
     /// The log index up to which `members` has the operators' settings.
     followed: Option<u64>,
     flows: Option<Arc<FlowCounts>>,
@@ -45,8 +47,8 @@ impl AnycastGroups {
     pub fn on(&mut self, cx: &Context, listening: Duration, request: Membership) {
         // The receivers may have been dropped.
         match request {
-            Membership::Join { group, member, share, is_failing, reply } => {
-                let _ = reply.send(self.join(cx, listening, (group, member), share, is_failing));
+            Membership::Join { group, member, share, is_failing, check, reply } => {
+                let _ = reply.send(self.join(cx, listening, (group, member), share, is_failing, check.as_deref()));
             }
             Membership::Leave { group, member, reply } => {
                 let _ = reply.send(self.members.leave(group, member));
@@ -83,13 +85,14 @@ impl AnycastGroups {
         cx: &Context,
         listening: Duration,
         request: &MemberRequest,
-    ) -> Result<Duration, Refused> {
+    ) -> Result<(Duration, String), Refused> {
         let &MemberRequest { group, member, share, is_failing, leaves, .. } = request;
         if leaves {
             self.members.leave(group, member);
-            return Ok(Duration::ZERO);
+            return Ok((Duration::ZERO, String::new()));
         }
-        self.join(cx, listening, (group, member), share, is_failing).map_err(|why| match why {
+        let check = request.check.as_deref();
+        self.join(cx, listening, (group, member), share, is_failing, check).map_err(|why| match why {
             JoinError::TooMany(why) => Refused::new(RefusalCode::Limit, why.to_string()),
             JoinError::Elsewhere(registration) => {
                 Refused::new(RefusalCode::NoSuchGroup, wrong_gateway_text(registration))
@@ -113,7 +116,8 @@ impl AnycastGroups {
         (group, member): (GroupAddress, SocketAddrV4),
         share: Share,
         is_failing: bool,
-    ) -> Result<Duration, JoinError> {
+        check: Option<&[u8]>,
+    ) -> Result<(Duration, String), JoinError> {
         // Without table sizes, the program is unknown.
         if !cx.sizes.is_empty() && !cx.sizes.contains_key(&GroupTable::TABLE_ID) {
             return Err(JoinError::NoGroupsHere);
@@ -132,7 +136,11 @@ impl AnycastGroups {
         // packets that are redirected from another group, because they carry that group's address.
         let share = Share { direct: share.direct && cx.planner.local().choices && !is_scope, ..share };
         self.members.renew(listening, group, member, share, is_failing).map_err(JoinError::TooMany)?;
-        Ok(self.members.lease())
+        // Programs of the first releases do not get the punt entry for the answers.
+        let check = check.filter(|_| cx.planner.local().proxies || cx.planner.local().choices);
+        let is_unreachable = self.checks.on_renewal(cx.clock.mono(), (group, member), share.direct, check);
+        self.members.set_unreachable(group, member, is_unreachable);
+        Ok((self.members.lease(), self.checks.failure_text(cx, group, member)))
     }
 
     /// Removes silent members, plans the changes, and reports them to other gateways. Returns the time of the next
@@ -147,6 +155,7 @@ impl AnycastGroups {
         cx.state.read(|r| self.follow_settings(r));
         let due = self.members.tick(registrar.listening_clock(now));
         let due = due.and_then(|end| registrar.when_listening(end));
+        let checks_due = self.checks.tick(cx, &mut self.members, now);
         self.report_events(cx, now);
         if self.statistics.due().is_some_and(|due| due <= now) {
             let members = cx.state.read(|r| self.list(r));
@@ -161,7 +170,7 @@ impl AnycastGroups {
             cx.watch_selection_dirty = true;
         }
         let reports = self.log.due().into_iter().chain(self.statistics.due());
-        due.into_iter().chain(self.members.next_change()).chain(reports).min()
+        due.into_iter().chain(self.members.next_change()).chain(reports).chain(checks_due).min()
     }
 
     /// Figures for the metrics.
@@ -194,6 +203,7 @@ impl AnycastGroups {
         let changes = self.members.take_events();
         if !changes.is_empty() {
             self.statistics.mark_changed();
+            self.checks.on_changes(&changes, &self.members);
         }
         if let Some(omitted) = self.log.summary(now) {
             tracing::info!("{omitted} more changes of group members; `dmux watch` prints all");
@@ -204,7 +214,9 @@ impl AnycastGroups {
                 continue;
             }
             match change.now {
-                Some(MemberState::Failing | MemberState::Silent) => tracing::warn!(%group, %member, "member {change}"),
+                Some(MemberState::Failing | MemberState::Silent | MemberState::Unreachable) => {
+                    tracing::warn!(%group, %member, "member {change}")
+                }
                 _ => tracing::info!(%group, %member, "member {change}"),
             }
         }

@@ -15,6 +15,7 @@ use super::inspection::Inspection;
 use super::membership::Membership;
 use super::metanet_owners::{MetanetOwnerId, OwnerMessage};
 use crate::config::ConfigFile;
+use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::statistics::GroupStatistics;
 use crate::model::{Command, Endpoint, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
 use crate::probing::PeerView;
@@ -41,6 +42,8 @@ pub(crate) enum Input {
     Proposed(Token, Box<Command>, Result<Reply, ProposalFailed>),
     /// Router checks: the gateway of these routers has a quorum, so it would have reported their failure.
     Vouched(Vec<RegistrationKey>),
+    /// Router paths: the switch's counters of the routers in use.
+    RoutersCounted(RouterCounters),
     /// Attachment: the outcome of an endpoint's proposal, with its log index.
     Claimed(attachment::Token, Result<(u64, Reply), ProposalFailed>),
     /// Attachment: the operator API requests the attached endpoints and the rate violations.

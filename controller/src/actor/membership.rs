@@ -19,14 +19,16 @@ use crate::plan::{Entry, Key};
 /// A request about the members of anycast groups.
 #[derive(Debug)]
 pub(crate) enum Membership {
-    /// Adds a member or renews its lease. The answer is the lease: how long the member may be silent.
+    /// Adds a member or renews its lease. The answer is the lease, and why the gateway's checks fail, if they do.
     Join {
         group: GroupAddress,
         member: SocketAddrV4,
         share: Share,
         /// The server's health checks fail.
         is_failing: bool,
-        reply: oneshot::Sender<Result<Duration, JoinError>>,
+        /// The server asks for checks; for UDP, with this question.
+        check: Option<Vec<u8>>,
+        reply: oneshot::Sender<Result<(Duration, String), JoinError>>,
     },
     /// Removes a member. The answer is whether it was one.
     Leave { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },

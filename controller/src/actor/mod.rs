@@ -19,6 +19,7 @@ pub(crate) mod inspection;
 pub(crate) mod leases;
 mod lending;
 mod mac_learning;
+mod member_checks;
 pub(crate) mod membership;
 pub(crate) mod metanet_owners;
 mod next_hops;
@@ -34,6 +35,7 @@ mod registration;
 mod reload;
 pub(crate) mod renewals;
 mod router_checks;
+mod router_paths;
 pub(crate) mod simulated;
 mod status;
 
@@ -43,6 +45,7 @@ use std::time::Duration;
 use dmux_p4rt::client::Session;
 use dmux_raft_store::Store;
 use dmux_tables::{LanSourceDigest, ViolationDigest};
+use dmux_wire::DMUX_PORT;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -67,7 +70,8 @@ use self::reconciliation::Reconciliation;
 use self::registration::RouterRegistration;
 use self::reload::{SiteReload, SiteUsers};
 use self::renewals::LeaseRenewals;
-use self::router_checks::RouterChecking;
+use self::router_checks::{CheckMessage, RouterChecking};
+use self::router_paths::RouterPaths;
 use self::status::StatusPublisher;
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
@@ -76,6 +80,7 @@ use crate::config::{ControllerConfig, RoutingConfig};
 use crate::explain::all_not_programmed;
 use crate::internal::ClockUnit;
 use crate::internal::messages::is_unheard_request;
+use crate::internal::path_checks::frames::CheckReply;
 use crate::known_state::KnownState;
 use crate::plan::{Planner, Reconciler, ReconcilerOptions};
 use crate::random::random_u64;
@@ -128,6 +133,7 @@ pub(crate) struct Actor {
     registration: RouterRegistration,
     probing: GatewayProbing,
     router_checks: RouterChecking,
+    router_paths: RouterPaths,
     observations: Observations,
     mac_learning: MacLearning,
     next_hops: NextHops,
@@ -174,6 +180,7 @@ impl Actor {
             registration: RouterRegistration::new(admission.clone()),
             probing: GatewayProbing::new(gateway, config.timers.probes()),
             router_checks: RouterChecking::default(),
+            router_paths: RouterPaths::new(session.clone()),
             observations: Observations::default(),
             mac_learning: MacLearning::new(&config.site),
             next_hops: NextHops::new(&config, &routing),
@@ -286,7 +293,8 @@ impl Actor {
             registration.report_rtts(cx, now.mono);
             wake.add(next_hops.tick(cx, observations, now.mono));
             wake.add(router_checks.tick(cx, &registration.registrar, now.mono));
-            let checks = &router_checks.checks;
+            wake.add(self.router_paths.tick(cx, &router_checks.in_use, now.mono));
+            let checks = (&router_checks.checks, self.router_paths.failed());
             wake.add(observations.tick(cx, &mut registration.registrar, probing, checks, peers, now.mono));
             wake.add(probing.select_watched(cx, now.mono));
             mac_learning.tick(cx);
@@ -316,6 +324,7 @@ impl Actor {
                 self.registration.on_proposal(cx, &mut self.groups, now, (token, &command), outcome);
             }
             Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.checks.vouch(key)),
+            Input::RoutersCounted(counters) => self.router_paths.on_counted(now.mono, counters),
             Input::RegistryCall(kind, reply) => self.registration.on_call(cx, &mut self.groups, now, &kind, reply),
             Input::Claimed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
             Input::Renewed(outcomes) => {
@@ -422,9 +431,25 @@ impl Actor {
     fn on_punt(&mut self, now: Now, Punt { ingress_port, packet, .. }: Punt<'_>) {
         let cx = &mut self.cx;
         match packet {
-            Packet::Control { from, to, message } => {
-                if !self.router_checks.on_message(from, message) {
-                    self.registration.on_message(cx, &mut self.groups, now, (from, to), message);
+            Packet::Control { from, to, message } => match CheckMessage::decode(cx, from, message) {
+                Some(CheckMessage::Answer(router, nonce)) => {
+                    self.router_checks.checks.on_answer(&router, nonce);
+                    self.router_paths.on_answer(now.mono, router, nonce);
+                }
+                Some(CheckMessage::SelfTest(nonce)) => {
+                    self.router_paths.on_self_test(now.mono, nonce);
+                    self.groups.checks.on_self_test(now.mono, nonce);
+                }
+                None => self.registration.on_message(cx, &mut self.groups, now, (from, to), message),
+            },
+            Packet::CheckReply { reply: CheckReply::Undeliverable { from_port: DMUX_PORT, to, payload }, .. } => {
+                self.router_paths.on_undeliverable(now.mono, to, payload);
+            }
+            Packet::CheckReply { frame, reply } => {
+                self.groups.checks.on_reply(now.mono, reply);
+                // The reset ends the server's half-open connection.
+                if let CheckReply::Accepted(_) | CheckReply::Segment = reply {
+                    self.punts.on_unreachable(cx, ingress_port, frame);
                 }
             }
             Packet::ProbeReply { from, probe, .. } if from == cx.config.gateway.address => {

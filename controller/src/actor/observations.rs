@@ -39,7 +39,7 @@ impl Observations {
         cx: &mut Context,
         registrar: &mut Registrar,
         probing: &GatewayProbing,
-        checks: &RouterChecks,
+        (checks, failed_paths): (&RouterChecks, &BTreeSet<RegistrationKey>),
         peers: &mut PeerExchange,
         now: Duration,
     ) -> Option<Duration> {
@@ -61,6 +61,9 @@ impl Observations {
         let replanned = cx.state.read(|r| {
             router_due = self.observe_routers(&mut local, r, now, unix_ms);
             local.dead = dead_routers(r, registrar, checks, local.gateway, unix_ms);
+            for key in failed_paths {
+                local.dead.entry(*key).or_insert(NOT_EXPIRED);
+            }
             (local != *cx.planner.local()).then(|| {
                 cx.hub.publish(events::observation_events(cx.planner.local(), &local));
                 let chosen = cx.hub.has_subscribers().then(|| events::choices(cx.planner.selection()));

@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use dmux_wire::control::{self, Check, Kind};
-use dmux_wire::{DMUX_PORT, ProtocolId};
+use dmux_wire::ProtocolId;
+use dmux_wire::control::{self, Kind};
 
 use super::context::Context;
 use super::inbox::{Input, PeerReply};
 use crate::internal::{RouterChecks, messages};
-use crate::model::{Model, NodeId, RegistrationKey};
+use crate::model::{NodeId, RegistrationKey};
 use crate::random::random_u64;
 use crate::registration::Registrar;
 use crate::selection::Side;
-use crate::switch::packets;
 
 /// Maximum length of an answer to a check. Longer messages need not be decoded here.
 const MAX_ANSWER: usize = 24;
@@ -24,23 +23,36 @@ const MAX_UNHEARD: usize = 400;
 #[derive(Debug, Default)]
 pub(super) struct RouterChecking {
     pub checks: RouterChecks,
-    /// The routers of other gateways that have clients of this one, or would after a failure.
-    in_use: BTreeSet<RegistrationKey>,
+    /// The routers that have clients of this gateway, or would after a failure.
+    pub in_use: BTreeSet<RegistrationKey>,
+}
+
+/// A control message of the checks, with its nonce.
+pub(super) enum CheckMessage {
+    Answer(RegistrationKey, u64),
+    SelfTest(u32),
+}
+
+impl CheckMessage {
+    pub fn decode(cx: &Context, from: SocketAddrV4, message: &[u8]) -> Option<Self> {
+        if message.len() > MAX_ANSWER {
+            return None;
+        }
+        match control::decode(message).ok()? {
+            (nonce, Kind::CheckAck(ack)) => {
+                let protocol = ProtocolId(ack.protocol.try_into().ok()?);
+                Some(Self::Answer(RegistrationKey { protocol, router: from }, nonce))
+            }
+            // The switch drops received packets from the gateway's own address.
+            (nonce, Kind::Check(_)) if *from.ip() == cx.config.gateway.address => {
+                nonce.try_into().ok().map(Self::SelfTest)
+            }
+            _ => None,
+        }
+    }
 }
 
 impl RouterChecking {
-    /// Handles a control message. Returns whether it was an answer to a check.
-    pub fn on_message(&mut self, from: SocketAddrV4, message: &[u8]) -> bool {
-        if message.len() > MAX_ANSWER {
-            return false;
-        }
-        let Ok((nonce, Kind::CheckAck(ack))) = control::decode(message) else { return false };
-        if let Ok(protocol) = u16::try_from(ack.protocol) {
-            self.checks.on_answer(&RegistrationKey { protocol: ProtocolId(protocol), router: from }, nonce);
-        }
-        true
-    }
-
     /// Sends the checks that are due. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, registrar: &Registrar, now: Duration) -> Option<Duration> {
         if registrar.total_outage().is_none() || cx.frames.silent_since().is_some() {
@@ -52,13 +64,7 @@ impl RouterChecking {
             self.begin_round(cx, registrar, now, interval);
         }
         let (checks, due) = self.checks.tick(now, interval);
-        let own = SocketAddrV4::new(cx.config.gateway.address, DMUX_PORT);
-        for (key, nonce) in checks {
-            let message = control::encode(nonce, Kind::Check(Check { protocol: key.protocol.0.into() }));
-            if let Some(outgoing) = message.ok().and_then(|message| packets::control(own, key.router, &message).ok()) {
-                cx.send(&outgoing);
-            }
-        }
+        checks.into_iter().for_each(|(key, nonce)| cx.send_check(key, nonce));
         Some(due)
     }
 
@@ -66,12 +72,13 @@ impl RouterChecking {
         let is_outdated = std::mem::take(&mut cx.checked_routers_dirty);
         let by_node = cx.state.read(|model| {
             if is_outdated {
-                self.in_use = routers_in_use(cx, model);
+                self.in_use = routers_in_use(cx);
             }
             let owner = |key: &RegistrationKey| Some(model.registration(key)?.registration.gateway);
             // Failed routers have no clients, and are checked for their return.
-            let failed = self.checks.failed().iter().filter(|key| owner(key).is_some_and(|at| at != cx.gateway()));
-            let routers = self.in_use.iter().chain(failed).chain(registrar.silent()).copied();
+            let routers = self.in_use.iter().chain(self.checks.failed());
+            let remote = routers.filter(|key| owner(key).is_some_and(|at| at != cx.gateway()));
+            let routers = remote.chain(registrar.silent()).copied();
             let routers = routers.chain(registrar.unheard(now, model).take(MAX_UNHEARD)).collect();
             self.checks.begin_round(&routers, random_u64);
             let mut by_node: BTreeMap<NodeId, Vec<RegistrationKey>> = BTreeMap::new();
@@ -110,14 +117,12 @@ pub(super) fn answer_unheard(cx: &Context, registrar: &Registrar, now: Duration,
     let _ = reply.send(Ok(unheard));
 }
 
-fn routers_in_use(cx: &Context, model: &Model) -> BTreeSet<RegistrationKey> {
-    let own = cx.gateway();
+fn routers_in_use(cx: &Context) -> BTreeSet<RegistrationKey> {
     let mut routers = BTreeSet::new();
     for (_, chosen) in cx.planner.selection().iter() {
-        let remote_sides = Side::ALL.into_iter().filter(|side| chosen.at(*side).is_some_and(|at| at.pool != [own]));
-        routers.extend(remote_sides.flat_map(|side| chosen.owners[side.number()].buckets()).flatten());
+        let sides = Side::ALL.into_iter().filter(|side| chosen.at(*side).is_some());
+        routers.extend(sides.flat_map(|side| chosen.owners[side.number()].buckets()).flatten());
         routers.extend(chosen.leaving.values());
     }
-    routers.retain(|key| model.registration(key).is_some_and(|known| known.registration.gateway != own));
     routers
 }

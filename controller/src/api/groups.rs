@@ -8,6 +8,7 @@ use std::time::Duration;
 use dmux_api::v1::groups_server::Groups;
 use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
+use dmux_wire::control::MemberBody;
 use tonic::{Request, Response, Status};
 
 use super::group_messages::{group, member, prefix, scope};
@@ -144,14 +145,19 @@ impl Groups for GroupsService {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
-        let v1::JoinRequest { group: address, member: host, weight, backup, direct, draining: is_failing } =
+        let v1::JoinRequest { group: address, member: host, weight, backup, direct, draining: is_failing, check } =
             request.into_inner();
         let (group, member) = (group(&address)?, member(&host)?);
         let weight = u16::try_from(weight)
             .map_err(|_| Status::invalid_argument(format!("a weight of {weight} is more than {}", u16::MAX)))?;
+        if check.as_ref().is_some_and(|question| question.len() > MemberBody::MAX_QUESTION) {
+            return Err(Status::invalid_argument(format!("a question has at most {} bytes", MemberBody::MAX_QUESTION)));
+        }
         let share = Share { weight, backup, direct, silent: false };
-        match self.request_members(|reply| Membership::Join { group, member, share, is_failing, reply }).await? {
-            Ok(lease) => Ok(Response::new(v1::JoinReply { lease_ms: lease.as_millis() as u32 })),
+        match self.request_members(|reply| Membership::Join { group, member, share, is_failing, check, reply }).await? {
+            Ok((lease, unreachable)) => {
+                Ok(Response::new(v1::JoinReply { lease_ms: lease.as_millis() as u32, unreachable }))
+            }
             Err(JoinError::Refused(refusal)) => Err(status_of(&refusal)),
             Err(JoinError::TooMany(why)) => Err(Status::resource_exhausted(why.to_string())),
             Err(JoinError::Elsewhere(registration)) => {

@@ -15,7 +15,7 @@ use crate::model::{Cell, Mli};
 use crate::plan::{Entry, Key};
 
 /// Maximum counters in one read, because a switch accepts no writes while it prepares an answer.
-const READ_AT_ONCE: usize = 1_024;
+pub(super) const READ_AT_ONCE: usize = 1_024;
 
 /// One direction of a metalink in the switch.
 #[derive(Debug, Clone, Copy)]

@@ -20,6 +20,7 @@ mod member_keys;
 mod metering;
 pub(crate) mod packets;
 pub(crate) mod pipeline;
+pub(crate) mod router_counters;
 pub(crate) mod session;
 mod static_entities;
 #[cfg(test)]

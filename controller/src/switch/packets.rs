@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::internal::ClockUnit;
+use crate::internal::path_checks::frames::CheckReply;
 use crate::model::Destination;
 use crate::probing::{ProbeRequest, Stamps};
 
@@ -45,6 +46,11 @@ pub(crate) enum Packet<'a> {
         from: SocketAddrV4,
         to: SocketAddrV4,
         message: &'a [u8],
+    },
+    /// An answer to a check of a member, or an ICMP error about a packet to a router or member.
+    CheckReply {
+        frame: &'a [u8],
+        reply: CheckReply<'a>,
     },
     Arp {
         frame: &'a [u8],
@@ -88,7 +94,10 @@ impl<'a> Punt<'a> {
     pub fn decode(packet: &'a v1::PacketIn, clock: ClockUnit) -> Result<Self, PuntError> {
         let header = PacketInHeader::decode(&packet.metadata)?;
         let frame = &packet.payload[..];
+        let may_concern_checks = matches!(header.reason, PuntReason::Control | PuntReason::Unreachable);
+        let reply = may_concern_checks.then(|| CheckReply::parse(frame)).flatten();
         let packet = match header.reason {
+            _ if let Some(reply) = reply => Packet::CheckReply { frame, reply },
             PuntReason::Control => {
                 let udp = UdpFrame::parse(frame)?;
                 let datagram = expect(&udp, ShimKind::Control)?;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use dmux_controller::model::{GroupAddress, Transport};
-use dmux_host::member::check::Check;
+use dmux_host::member::check::{Check, HttpRequest};
 use dmux_host::member::health::HealthPolicy;
 use dmux_host::member::monitor::{HealthReport, monitor_health};
 use dmux_host::member::probe::Probe;
+use dmux_wire::control::MemberBody;
 use tokio::sync::watch;
 
 /// Shortest and longest interval or timeout.
@@ -46,7 +47,7 @@ pub(super) struct HealthArgs {
     #[arg(long, alias = "healthy-threshold", value_name = "N", default_value_t = 2,
         value_parser = clap::value_parser!(u32).range(1..=1000))]
     rise: u32,
-    /// Disable the health check, for example because this host cannot reach the server.
+    /// Disable all checks, also those by the gateway.
     #[arg(long = "no-health-check", alias = "unchecked")]
     unchecked: bool,
 }
@@ -66,18 +67,35 @@ fn time(text: &str) -> Result<Duration, String> {
 }
 
 impl HealthArgs {
-    /// The check, unless it is disabled. Fails if it cannot work.
+    /// The request for the gateway's checks: empty for TCP, a question for UDP. `None` if there can be none.
+    pub(super) fn gateway_check(&self, group: GroupAddress) -> Option<Vec<u8>> {
+        match group.transport {
+            _ if self.unchecked => None,
+            Transport::Tcp => Some(Vec::new()),
+            Transport::Udp => {
+                self.check(group).ok()?.udp_question().filter(|asked| asked.len() <= MemberBody::MAX_QUESTION)
+            }
+        }
+    }
+
+    fn check(&self, group: GroupAddress) -> anyhow::Result<Check> {
+        let default = if group.transport == Transport::Udp { "udp" } else { "tcp" };
+        let check = self.check.as_deref().unwrap_or(default);
+        Check::parse(check, self.send.as_deref(), self.expect.as_deref()).context("--check")
+    }
+
+    /// The check, unless it is disabled. Fails if it cannot work. With `is_direct` it asks the group's address on this
+    /// host, as clients do.
     pub(super) fn probe(
         &self,
         group: GroupAddress,
         server: SocketAddrV4,
+        is_direct: bool,
     ) -> anyhow::Result<Option<(Probe, HealthPolicy)>> {
         if self.unchecked {
             return Ok(None);
         }
-        let default = if group.transport == Transport::Udp { "udp" } else { "tcp" };
-        let check = self.check.as_deref().unwrap_or(default);
-        let check = Check::parse(check, self.send.as_deref(), self.expect.as_deref()).context("--check")?;
+        let check = self.check(group)?;
         let policy = HealthPolicy {
             interval: self.interval,
             fall: self.fall,
@@ -85,7 +103,15 @@ impl HealthArgs {
             refusal_ends_flows: group.transport == Transport::Udp && matches!(check, Check::Udp { port: None, .. }),
             is_local: is_local(*server.ip()),
         };
-        let probe = Probe::new(check, server, self.timeout).map_err(|why| anyhow!("--check: {why}"))?;
+        // Another port is for checks only, and need not be open at the group's address.
+        let has_own_port = matches!(
+            &check,
+            Check::Tcp { port: Some(_), .. }
+                | Check::Udp { port: Some(_), .. }
+                | Check::Http(HttpRequest { port: Some(_), .. })
+        );
+        let asked = if is_direct && !has_own_port { group.address } else { server };
+        let probe = Probe::new(check, asked, self.timeout).map_err(|why| anyhow!("--check: {why}"))?;
         Ok(Some((probe, policy)))
     }
 }

@@ -2,6 +2,7 @@
 //! unicast address of a gateway.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::SocketAddrV4;
 use std::path::Path;
 use std::sync::Arc;
@@ -58,8 +59,17 @@ impl GroupHost {
     fn open(args: &JoinArgs) -> anyhow::Result<Arc<Self>> {
         let GroupAddress { address: group, transport } = args.group;
         let direct = DsrInterface::open(&args.tun, group, transport.number(), *args.serve.ip());
-        let direct = direct.with_context(|| {
-            format!("--direct: device {} cannot be created; this requires root, or CAP_NET_ADMIN and CAP_NET_RAW, and access to /dev/net/tun", args.tun)
+        let direct = direct.map_err(|error| {
+            let advice = match error.kind() {
+                ErrorKind::ResourceBusy | ErrorKind::AlreadyExists => {
+                    "it is in use; give each `dmux member` another name by --tun"
+                }
+                ErrorKind::PermissionDenied | ErrorKind::NotFound => {
+                    "this requires root, or CAP_NET_ADMIN and CAP_NET_RAW, and access to /dev/net/tun"
+                }
+                _ => "give --tun an unused name of at most 15 characters",
+            };
+            anyhow::Error::new(error).context(format!("--direct: device {} cannot be created; {advice}", args.tun))
         })?;
         let clamp = if transport == Transport::Tcp { Some(MssClamp::new(&args.tun, *group.ip())) } else { None };
         let warn = |error: &std::io::Error| {
@@ -157,13 +167,23 @@ impl Nearest {
         self.registration
     }
 
+    /// Why the gateway's checks fail; empty while they succeed.
+    pub fn unreachable(&self) -> &str {
+        self.core.unreachable()
+    }
+
     /// Joins or renews the membership. Returns the duration of the lease.
-    pub async fn join(&mut self, Share { backup, draining }: Share) -> Result<Duration, JoinError> {
+    pub async fn join(
+        &mut self,
+        Share { backup, draining }: Share,
+        check: Option<Vec<u8>>,
+    ) -> Result<Duration, JoinError> {
         if self.renewed.has_changed().unwrap_or(false) {
             self.core.renew(self.renewed.borrow_and_update().clone());
         }
         self.core.set_backup(backup);
         self.core.set_draining(draining);
+        self.core.set_check(check);
         let state = self.direct.as_ref().map_or(DirectReturn::Drops, |direct| direct.state);
         if state == DirectReturn::Passes
             && let Ok(lease) = self.request(MemberRequest::JoinsDirect).await

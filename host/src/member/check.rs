@@ -114,6 +114,15 @@ impl Check {
             _ => Err(CheckError::Kind(check.to_owned())),
         }
     }
+
+    /// The question by UDP that the server answers at its own port, if the check has one.
+    pub fn udp_question(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Udp { port: None, exchange } => Some(exchange.send.clone()).filter(|question| !question.is_empty()),
+            Self::Dns { name } => dns::question(0, name),
+            _ => None,
+        }
+    }
 }
 
 impl HttpRequest {

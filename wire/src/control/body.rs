@@ -179,26 +179,36 @@ pub struct MemberBody {
     pub join: JoinBody,
     /// The server keeps its flows, and gets new ones only while the group has no other members.
     pub draining: bool,
+    /// The server asks the gateway to check it; for UDP, with this question.
+    pub check: Option<Vec<u8>>,
 }
 
 impl MemberBody {
+    /// Maximum length of the question in [`Self::check`], which leaves room for the certificates.
+    pub const MAX_QUESTION: usize = 256;
+
     /// A body with the default of each added field.
     pub fn new(join: JoinBody) -> Self {
-        Self { join, draining: false }
+        Self { join, draining: false, check: None }
     }
 
     /// Encodes the body, for signing and sending. Gateways of earlier releases ignore `draining`, so a draining server
     /// is a backup, too.
     pub fn encode(&self) -> Vec<u8> {
         let join = self.join.to_message();
-        generated::JoinBody { backup: join.backup || self.draining, draining: self.draining, ..join }.encode_to_vec()
+        let backup = join.backup || self.draining;
+        generated::JoinBody { backup, draining: self.draining, check: self.check.clone(), ..join }.encode_to_vec()
     }
 
     /// Decodes and validates a body.
     pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
-        let raw = generated::JoinBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
+        let mut raw = generated::JoinBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
         let draining = raw.draining;
-        Ok(Self { join: JoinBody::from_message(raw)?, draining })
+        let check = raw.check.take();
+        if check.as_ref().is_some_and(|question| question.len() > Self::MAX_QUESTION) {
+            return Err(BodyError::Malformed(format!("a question has at most {} bytes", Self::MAX_QUESTION)));
+        }
+        Ok(Self { join: JoinBody::from_message(raw)?, draining, check })
     }
 }
 
@@ -227,6 +237,7 @@ impl JoinBody {
             cookie: self.cookie.clone(),
             direct: self.direct,
             draining: false,
+            check: None,
         }
     }
 
@@ -329,7 +340,7 @@ mod tests {
             // A gateway of an earlier release reads the same bytes as those of a backup.
             prop_assert!(received.draining && received.join.backup);
             let join = JoinBody { backup: drains.join.backup, ..received.join };
-            prop_assert_eq!(MemberBody { join, draining: true }, drains);
+            prop_assert_eq!(MemberBody { join, draining: true, check: None }, drains);
             prop_assert_eq!(RegisterBody::decode(&body.encode()), Ok(body));
         }
     }

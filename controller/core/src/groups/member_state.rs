@@ -19,10 +19,18 @@ pub enum MemberState {
     Failing,
     /// No renewal arrived within the last lease.
     Silent,
+    /// The gateway's checks of the server fail.
+    Unreachable,
 }
 
 impl MemberState {
+    /// The states that servers and operators cause. [`Self::all`] has the others, too.
     pub const ALL: [Self; 5] = [Self::Serving, Self::Backup, Self::Drained, Self::Failing, Self::Silent];
+
+    /// Every state.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().chain([Self::Unreachable])
+    }
 }
 
 impl fmt::Display for MemberState {
@@ -33,6 +41,7 @@ impl fmt::Display for MemberState {
             Self::Drained => "drained",
             Self::Failing => "failing",
             Self::Silent => "silent",
+            Self::Unreachable => "unreachable",
         })
     }
 }

@@ -39,6 +39,8 @@ struct Renewal {
     share: Share,
     /// The server reports that its health checks fail.
     is_failing: bool,
+    /// The gateway's checks fail.
+    is_unreachable: bool,
     /// The lease has ended since.
     is_silent: bool,
     /// The member's state after the last change. `None` until it has joined.
@@ -51,6 +53,7 @@ impl Renewal {
             Self { is_silent: true, .. } => MemberState::Silent,
             Self { is_failing: true, .. } => MemberState::Failing,
             _ if settings.draining => MemberState::Drained,
+            Self { is_unreachable: true, .. } => MemberState::Unreachable,
             Self { share: Share { backup: true, .. }, .. } => MemberState::Backup,
             _ => MemberState::Serving,
         }
@@ -108,9 +111,19 @@ impl Members {
         self.keep(group, member, now + self.lease());
         let share = Share { weight: share.weight.max(1), silent: false, ..share };
         let state = self.renewals.get(&key).and_then(|known| known.state);
-        self.renewals.insert(key, Renewal { share, is_failing, is_silent: false, state });
+        let is_unreachable = self.renewals.get(&key).is_some_and(|known| known.is_unreachable);
+        self.renewals.insert(key, Renewal { share, is_failing, is_unreachable, is_silent: false, state });
         self.update_share(group, member);
         Ok(())
+    }
+
+    /// Sets whether the gateway's checks of a member fail. Then it gets new flows only if the group has no other members.
+    #[doc(hidden)]
+    pub fn set_unreachable(&mut self, group: GroupAddress, member: SocketAddrV4, is_unreachable: bool) {
+        if let Some(renewal) = self.renewals.get_mut(&(group, member)) {
+            renewal.is_unreachable = is_unreachable;
+            self.update_share(group, member);
+        }
     }
 
     /// The lease of a new or renewed member. With four renewals in a lease, a single lost datagram removes no member.

@@ -88,7 +88,7 @@ impl Statistics {
             let figures = statistics.groups.entry(group).or_insert_with(|| {
                 let total = self.latest.groups.get(&group).map_or(0, |before| before.flows.total);
                 let flows = FlowFigures { running: 0, total };
-                GroupFigures { states: MemberState::ALL.map(|state| (state, 0)).into(), flows }
+                GroupFigures { states: MemberState::all().map(|state| (state, 0)).collect(), flows }
             });
             *figures.states.entry(status.state).or_default() += 1;
             figures.flows.running += flows.running;

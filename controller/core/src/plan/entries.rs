@@ -17,6 +17,7 @@ use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, ProbeType, PuntReason, ServiceInd
 use super::{Entry, Key};
 use crate::mac_table::LanMac;
 use crate::model::{Destination, Ipv4Prefix, Metalink, RegistrationKey, RouterIndex, SetId};
+use crate::path_checks::frames::CHECK_PORT;
 use crate::selection::Side;
 use crate::site::LanPort;
 use crate::site::next_hop_cells::Target;
@@ -132,6 +133,12 @@ fn punt_arp_operation(protocol: u8, reason: PuntReason) -> Entry {
 
 pub(super) fn punt_control(dst: Ipv4Addr) -> Entry {
     let key = PuntKey { shim_kind: Ternary::exact(ShimKind::Control as u8), ..punt_dmux(dst) };
+    (key, PuntAction::Punt { reason: PuntReason::Control }).into()
+}
+
+/// The answers to checks of members, by TCP and UDP.
+pub(super) fn punt_check_reply(dst: Ipv4Addr) -> Entry {
+    let key = PuntKey { protocol: Ternary::<u8>::ANY, dst_port: Ternary::exact(CHECK_PORT), ..punt_dmux(dst) };
     (key, PuntAction::Punt { reason: PuntReason::Control }).into()
 }
 

@@ -53,6 +53,9 @@ pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &Loca
         if local.proxies {
             section.proxy_sources(model, gateway.unicast);
         }
+        if local.proxies || local.choices {
+            section.put(entries::punt_check_reply(local.check_source(gateway.unicast)));
+        }
         section.access_ports(planned, gateway);
     }
     section.entries

@@ -26,6 +26,8 @@ pub struct MemberRequest {
     pub is_failing: bool,
     /// The server leaves the group.
     pub leaves: bool,
+    /// The server asks the gateway to check it; for UDP, with this question.
+    pub check: Option<Vec<u8>>,
     pub(super) asker: Requester,
 }
 
@@ -107,7 +109,7 @@ impl Registrar {
         view: &dyn RegistrationView,
         asker: Requester,
         request: &Join,
-        MemberBody { join: body, draining: is_failing, .. }: &MemberBody,
+        MemberBody { join: body, draining: is_failing, check, .. }: &MemberBody,
     ) -> Result<Vec<Effect>, Refused> {
         // `MemberBody` decodes only known transports.
         let transport = Transport::numbered(body.transport).unwrap_or(Transport::Tcp);
@@ -154,15 +156,20 @@ impl Registrar {
         self.verified_servers.by_member.insert(key, known);
         let share = Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false };
         let (member, is_failing, leaves) = (body.member, *is_failing, body.leaves);
-        Ok(vec![Effect::Join(MemberRequest { group, member, share, is_failing, leaves, asker })])
+        Ok(vec![Effect::Join(MemberRequest { group, member, share, is_failing, leaves, check: check.clone(), asker })])
     }
 
-    /// Answers a join with the outcome of its [`Effect::Join`].
+    /// Answers a join with the outcome of its [`Effect::Join`]: the lease, and why the gateway's checks fail, if they do.
     #[doc(hidden)]
-    pub fn joined(&mut self, now: Now, joining: &MemberRequest, outcome: Result<Duration, Refused>) -> Vec<Effect> {
+    pub fn joined(
+        &mut self,
+        now: Now,
+        joining: &MemberRequest,
+        outcome: Result<(Duration, String), Refused>,
+    ) -> Vec<Effect> {
         match outcome {
-            Ok(lease) => {
-                let joined = Joined { lease_ms: lease.as_millis() as u32, gateway: self.gateway.0.into() };
+            Ok((lease, unreachable)) => {
+                let joined = Joined { lease_ms: lease.as_millis() as u32, gateway: self.gateway.0.into(), unreachable };
                 reply_effects(joining.asker, Kind::Joined(joined), Proven::Yes)
             }
             Err(refusal) => self.refuse(now, joining.asker, &refusal, Proven::Yes),

@@ -162,7 +162,7 @@ impl Site {
                 }
                 Effect::Answer { kind, .. } => replies.push(*kind),
                 Effect::Join(joining) => {
-                    queue.extend(self.registrar.joined(self.now, &joining, Ok(crate::groups::LEASE)))
+                    queue.extend(self.registrar.joined(self.now, &joining, Ok((crate::groups::LEASE, String::new()))))
                 }
                 Effect::Liveness { .. } | Effect::Log { .. } => {}
             }

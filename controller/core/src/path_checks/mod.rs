@@ -1,0 +1,359 @@
+//! Checks of routers and members on the path that clients take (PIAS §3.2, §3.6.1).
+//!
+//! Missing answers to clients and ICMP errors are suspicions. A suspicion only starts a series of checks, so forged
+//! errors and one-way protocols move no client.
+//!
+//! ```text
+//!   Up ─ suspicion, routine ─▶ Checking ⇄ SelfTest ─ four misses, or a refusal ─▶ Down
+//!    ▲                            │                                               │
+//!    └────────── answer ──────────┴───────────────────────────────────────────────┘
+//! ```
+//!
+//! A self-test is a frame through this gateway's own switch. One follows the second check, and proves that it has left.
+//! Another one queues behind any answer before the verdict. So a stalled switch or controller accuses no target.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `frames` | checks of members and ICMP errors, as bytes |
+//! | `traffic` | suspicions about routers, from the switch's counters |
+
+pub mod frames;
+#[cfg(test)]
+mod tests;
+pub mod traffic;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dmux_wire::splitmix::mix;
+
+/// Unanswered checks after which a target has failed.
+const CHECKS: u32 = 4;
+/// Duration of a series, without two round trips: in general, and after an error from the target's address.
+const PATIENCE: Duration = Duration::from_millis(280);
+const PATIENCE_AFTER_ERROR: Duration = Duration::from_millis(60);
+/// Assumed until a target has answered, and the most that counts.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// Time for which errors get the general patience after an answer has refuted one, because they may be forged.
+const DOUBT_ERRORS_FOR: Duration = Duration::from_mins(10);
+/// A later self-test proves nothing, and the series is repeated.
+const SELF_TEST_TIMEOUT: Duration = Duration::from_millis(100);
+/// Minimum time between the starts of two series.
+const SERIES_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for a target that need not answer checks, and never has.
+const MUTE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between checks of a failed target.
+const RETURN_INTERVAL: Duration = Duration::from_millis(250);
+/// Indices of the queues. Routine checks of many targets must not delay a series.
+const SERIES: usize = 0;
+const ROUTINE: usize = 1;
+/// Mean time between two checks of each queue: 500 a second for series, 100 for routine and failed targets.
+const SPACING: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
+/// Checks of a queue that may be sent together.
+const BURST: u32 = 50;
+
+/// A sign that clients get no answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Suspicion {
+    /// Packets go to the target, and none come back.
+    Silence,
+    /// An ICMP error or a reset.
+    Error,
+}
+
+/// How a target has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    Silent,
+    Refused,
+}
+
+/// A frame to send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outbound<K> {
+    /// A check, whose answer must contain the nonce.
+    Check(K, u32),
+    SelfTest(u32),
+}
+
+/// What is expected of all targets.
+#[derive(Debug, Clone, Copy)]
+pub struct CheckPolicy {
+    /// Interval between checks without a suspicion.
+    pub routine: Duration,
+    /// Whether a target that has never answered can fail. Routers of earlier releases answer no checks.
+    pub must_answer: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Up,
+    Checking { cause: Suspicion, sent: u32 },
+    SelfTest { cause: Suspicion, sent: u32, nonce: u32 },
+    Down { failure: Failure, since: Duration },
+}
+
+impl State {
+    fn queue(self) -> usize {
+        if matches!(self, Self::Up | Self::Down { .. }) { ROUTINE } else { SERIES }
+    }
+}
+
+#[derive(Debug)]
+struct Target {
+    state: State,
+    due: Duration,
+    /// The same for a series and the failure after it, so that a late answer counts.
+    nonce: u32,
+    /// Start of the last series.
+    began: Duration,
+    round_trip: Option<Duration>,
+    next_series: Duration,
+    doubts_errors_until: Duration,
+}
+
+impl Target {
+    /// Time between two checks of a series.
+    fn pause(&self, cause: Suspicion) -> Duration {
+        let patience = if cause == Suspicion::Error { PATIENCE_AFTER_ERROR } else { PATIENCE };
+        (patience + 2 * self.round_trip.unwrap_or(MAX_ROUND_TRIP)) / CHECKS
+    }
+}
+
+/// The checked routers or members.
+#[derive(Debug)]
+pub struct PathChecks<K> {
+    policy: CheckPolicy,
+    targets: BTreeMap<K, Target>,
+    by_nonce: BTreeMap<u32, K>,
+    queues: [BTreeSet<(Duration, K)>; 2],
+    /// The time up to which each queue has used its rate.
+    used_until: [Duration; 2],
+    failed: BTreeSet<K>,
+    /// Targets that have failed or returned since [`Self::take_changes`].
+    changed: BTreeSet<K>,
+    /// Secret, so that only a target and the path to it know its nonce.
+    seed: u64,
+    nonces: u64,
+}
+
+impl<K: Ord + Copy> PathChecks<K> {
+    pub fn new(policy: CheckPolicy, seed: u64) -> Self {
+        Self {
+            policy,
+            targets: BTreeMap::new(),
+            by_nonce: BTreeMap::new(),
+            queues: Default::default(),
+            used_until: [Duration::ZERO; 2],
+            failed: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            seed,
+            nonces: 0,
+        }
+    }
+
+    /// Adds a target, unless it is known. Its first check is due at once.
+    pub fn add(&mut self, now: Duration, key: K) {
+        if self.targets.contains_key(&key) {
+            return;
+        }
+        let nonce = self.new_nonce();
+        let target = Target {
+            state: State::Up,
+            due: now,
+            nonce,
+            began: now,
+            round_trip: None,
+            next_series: Duration::ZERO,
+            doubts_errors_until: Duration::ZERO,
+        };
+        self.queues[ROUTINE].insert((now, key));
+        self.by_nonce.insert(nonce, key);
+        self.targets.insert(key, target);
+    }
+
+    pub fn remove(&mut self, key: &K) {
+        if let Some(target) = self.targets.remove(key) {
+            self.queues[target.state.queue()].remove(&(target.due, *key));
+            self.by_nonce.remove(&target.nonce);
+            self.failed.remove(key);
+        }
+    }
+
+    pub fn targets(&self) -> impl Iterator<Item = K> {
+        self.targets.keys().copied()
+    }
+
+    pub fn failed(&self) -> &BTreeSet<K> {
+        &self.failed
+    }
+
+    /// How the target has failed, and when.
+    pub fn failure(&self, key: &K) -> Option<(Failure, Duration)> {
+        let State::Down { failure, since } = self.targets.get(key)?.state else { return None };
+        Some((failure, since))
+    }
+
+    pub fn take_changes(&mut self) -> BTreeSet<K> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// The target whose checks have this nonce.
+    pub fn with_nonce(&self, nonce: u32) -> Option<K> {
+        self.by_nonce.get(&nonce).copied()
+    }
+
+    pub fn suspect(&mut self, now: Duration, key: K, suspicion: Suspicion) {
+        let Some(target) = self.targets.get(&key) else { return };
+        let cause = if now < target.doubts_errors_until { Suspicion::Silence } else { suspicion };
+        match target.state {
+            State::Up => {
+                let due = now.max(target.next_series);
+                self.set(key, State::Checking { cause, sent: 0 }, due);
+            }
+            State::Checking { cause: Suspicion::Silence, sent } if cause == Suspicion::Error => {
+                let due = if sent == 0 { target.due } else { now };
+                self.set(key, State::Checking { cause, sent: 0 }, due);
+            }
+            State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => {}
+        }
+    }
+
+    /// Handles an answer to a check.
+    pub fn on_answer(&mut self, now: Duration, key: K) {
+        let Some(target) = self.targets.get_mut(&key) else { return };
+        match target.state {
+            State::Up | State::Checking { sent: 0, .. } => return,
+            State::Checking { .. } | State::SelfTest { .. } => {
+                // The estimate rises at once and falls slowly, because it has to cover the next delay.
+                let measured = now.saturating_sub(target.began).min(MAX_ROUND_TRIP);
+                let before = target.round_trip.unwrap_or_default();
+                target.round_trip = Some(measured.max(before * 7 / 8));
+            }
+            State::Down { .. } => target.round_trip = target.round_trip.or(Some(MAX_ROUND_TRIP)),
+        }
+        if let State::Checking { cause: Suspicion::Error, .. } | State::SelfTest { cause: Suspicion::Error, .. } =
+            target.state
+        {
+            target.doubts_errors_until = now + DOUBT_ERRORS_FOR;
+        }
+        self.set(key, State::Up, now + self.policy.routine);
+    }
+
+    /// Handles a reset or an ICMP error that contains the nonce of a check.
+    pub fn on_refusal(&mut self, now: Duration, key: K) {
+        let state = self.targets.get(&key).map(|target| target.state);
+        if matches!(state, Some(State::Checking { sent: 1.., .. } | State::SelfTest { .. })) {
+            self.fail(now, key, Failure::Refused);
+        }
+    }
+
+    /// Handles the return of a self-test.
+    pub fn on_self_test(&mut self, now: Duration, nonce: u32) {
+        let waiting = |&(due, key): &(Duration, K)| {
+            let target = self.targets.get(&key).filter(|_| now < due)?;
+            let State::SelfTest { cause, sent, nonce: awaited } = target.state else { return None };
+            (awaited == nonce).then(|| (key, cause, sent, target.pause(cause)))
+        };
+        let waiting: Vec<_> = self.queues[SERIES].iter().filter_map(waiting).collect();
+        for (key, cause, sent, pause) in waiting {
+            match sent {
+                CHECKS => self.fail(now, key, Failure::Silent),
+                _ => self.set(key, State::Checking { cause, sent }, now + pause),
+            }
+        }
+    }
+
+    /// The frames to send now, and the time of the next call.
+    pub fn tick(&mut self, now: Duration) -> (Vec<Outbound<K>>, Option<Duration>) {
+        let mut frames = Vec::new();
+        let mut self_test = None;
+        for (queue, spacing) in SPACING.into_iter().enumerate().rev() {
+            self.used_until[queue] = self.used_until[queue].max(now.saturating_sub(spacing * BURST));
+            while let Some(&(due, key)) = self.queues[queue].first()
+                && due.max(self.used_until[queue]) <= now
+            {
+                if let Some(nonce) = self.step(now, key, &mut self_test) {
+                    self.used_until[queue] += spacing;
+                    frames.push(Outbound::Check(key, nonce));
+                }
+            }
+        }
+        frames.extend(self_test.map(Outbound::SelfTest));
+        let next = |(queue, used): (&BTreeSet<(Duration, K)>, Duration)| queue.first().map(|(due, _)| used.max(*due));
+        (frames, self.queues.iter().zip(self.used_until).filter_map(next).min())
+    }
+
+    /// Advances a target that is due. Returns the nonce if it gets a check.
+    fn step(&mut self, now: Duration, key: K, self_test: &mut Option<u32>) -> Option<u32> {
+        let target = self.targets.get_mut(&key)?;
+        let (cause, sent) = match target.state {
+            State::Up | State::SelfTest { .. } => (Suspicion::Silence, 0),
+            State::Checking { cause, sent } => (cause, sent),
+            state @ State::Down { .. } => {
+                let nonce = target.nonce;
+                self.set(key, state, now + RETURN_INTERVAL);
+                return Some(nonce);
+            }
+        };
+        if sent == CHECKS && !self.policy.must_answer && target.round_trip.is_none() {
+            target.next_series = now + MUTE_INTERVAL;
+            self.set(key, State::Up, now + MUTE_INTERVAL.max(self.policy.routine));
+            return None;
+        }
+        let pause = target.pause(cause);
+        let check = match sent {
+            0 => self.begin_series(now, key),
+            CHECKS => None,
+            _ => Some(target.nonce),
+        };
+        let needs_self_test = sent == 1 || sent == CHECKS;
+        let sent = sent + u32::from(check.is_some());
+        if needs_self_test {
+            let nonce = *self_test.get_or_insert_with(|| self.new_nonce());
+            self.set(key, State::SelfTest { cause, sent, nonce }, now + SELF_TEST_TIMEOUT);
+        } else {
+            self.set(key, State::Checking { cause, sent }, now + pause);
+        }
+        check
+    }
+
+    fn begin_series(&mut self, now: Duration, key: K) -> Option<u32> {
+        let nonce = self.new_nonce();
+        let target = self.targets.get_mut(&key)?;
+        self.by_nonce.remove(&target.nonce);
+        self.by_nonce.insert(nonce, key);
+        target.nonce = nonce;
+        target.began = now;
+        target.next_series = now + SERIES_INTERVAL;
+        Some(nonce)
+    }
+
+    fn fail(&mut self, now: Duration, key: K, failure: Failure) {
+        self.set(key, State::Down { failure, since: now }, now + RETURN_INTERVAL);
+    }
+
+    fn set(&mut self, key: K, state: State, due: Duration) {
+        let Some(target) = self.targets.get_mut(&key) else { return };
+        self.queues[target.state.queue()].remove(&(target.due, key));
+        self.queues[state.queue()].insert((due, key));
+        target.state = state;
+        target.due = due;
+        let is_down = matches!(state, State::Down { .. });
+        let has_changed = if is_down { self.failed.insert(key) } else { self.failed.remove(&key) };
+        if has_changed {
+            self.changed.insert(key);
+        }
+    }
+
+    fn new_nonce(&mut self) -> u32 {
+        loop {
+            self.nonces += 1;
+            // The lower half of a mixed number.
+            let nonce = mix(self.seed ^ mix(self.nonces)) as u32;
+            if !self.by_nonce.contains_key(&nonce) {
+                return nonce;
+            }
+        }
+    }
+}
