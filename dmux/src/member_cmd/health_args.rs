@@ -33,6 +33,9 @@ pub(super) struct HealthArgs {
     /// [default: 200-399].
     #[arg(long, value_name = "TEXT", conflicts_with = "unchecked")]
     expect: Option<String>,
+    /// Part of the body that a check by http or https expects.
+    #[arg(long, value_name = "TEXT", conflicts_with = "unchecked")]
+    expect_body: Option<String>,
     /// Time between the starts of two checks, such as 500ms, 2s or 1m.
     #[arg(long, alias = "inter", value_name = "TIME", default_value = "750ms", value_parser = time)]
     interval: Duration,
@@ -111,7 +114,10 @@ impl HealthArgs {
                 | Check::Http(HttpRequest { port: Some(_), .. })
         );
         let asked = if is_direct && !has_own_port { group.address } else { server };
-        let probe = Probe::new(check, asked, self.timeout).map_err(|why| anyhow!("--check: {why}"))?;
+        let mut probe = Probe::new(check, asked, self.timeout).map_err(|why| anyhow!("--check: {why}"))?;
+        if let Some(text) = &self.expect_body {
+            probe = probe.expect_body(text)?;
+        }
         Ok(Some((probe, policy)))
     }
 }

@@ -81,6 +81,8 @@ pub enum CheckError {
     NoAnswer,
     #[error("--expect needs --send with --check udp, because the server answers questions only")]
     UnaskedAnswer,
+    #[error("--expect-body needs --check http or https")]
+    NoBody,
 }
 
 impl Check {
@@ -171,7 +173,7 @@ fn statuses(text: &str) -> Result<Vec<RangeInclusive<u16>>, CheckError> {
 }
 
 /// Decodes the escape sequences of a question or an answer, which may be binary.
-fn unescape(option: &'static str, text: &str) -> Result<Vec<u8>, CheckError> {
+pub(super) fn unescape(option: &'static str, text: &str) -> Result<Vec<u8>, CheckError> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {

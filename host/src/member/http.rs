@@ -1,87 +1,99 @@
 //! Health checks by HTTP and HTTPS.
 
-use std::io;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
+use std::time::Duration;
 
+use http_body_util::BodyExt;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::check::HttpRequest;
-use super::probe::Failure;
+use super::probe::{Failure, contains};
 
-/// Maximum length of a status line.
-const MAX_STATUS_LINE: usize = 1024;
-/// Maximum bytes that are read of a response, so that servers do not log that the client has gone.
-const MAX_RESPONSE: u64 = 64 * 1024;
+/// Maximum bytes that are read of a body.
+const MAX_BODY: usize = 64 * 1024;
+/// Time for reading a body after the verdict, so that servers do not log that the client has gone.
+const LINGER: Duration = Duration::from_secs(1);
 
-/// Sends a GET request. The status must be among the expected ones.
+/// Sends a GET request. The status must be among the expected ones, and the body must contain `body`.
 pub(super) async fn get(
     stream: TcpStream,
     to: SocketAddrV4,
     request: &HttpRequest,
+    body: &[u8],
     tls: &TlsClient,
 ) -> Result<(), Failure> {
-    let status = if request.tls {
-        let name = match &request.host {
-            Some(host) => ServerName::try_from(host.clone()).map_err(|error| Failure::unhealthy(error.to_string()))?,
-            None => ServerName::from(std::net::IpAddr::from(*to.ip())),
-        };
-        let shaken = tls.0.connect(name, stream).await;
-        let stream = shaken.map_err(|error| Failure::unhealthy(format!("its TLS handshake fails ({error})")))?;
-        status(stream, to, request).await
-    } else {
-        status(stream, to, request).await
-    };
-    match status {
-        Ok(Some(status)) if request.expect.iter().any(|range| range.contains(&status)) => Ok(()),
-        Ok(Some(status)) => Err(Failure::unhealthy(format!("it answers GET {} with status {status}", request.path))),
-        Ok(None) => Err(Failure::unhealthy(format!("it does not answer GET {} by HTTP", request.path))),
-        Err(error) => Err(Failure::unhealthy(format!("it ends the connection of GET {} ({error})", request.path))),
+    if !request.tls {
+        return exchange(stream, to, request, body).await;
     }
+    let name = match &request.host {
+        Some(host) => ServerName::try_from(host.clone()).map_err(|error| Failure::unhealthy(error.to_string()))?,
+        None => ServerName::from(std::net::IpAddr::from(*to.ip())),
+    };
+    let shaken = tls.0.connect(name, stream).await;
+    let stream = shaken.map_err(|error| Failure::unhealthy(format!("its TLS handshake fails ({error})")))?;
+    exchange(stream, to, request, body).await
 }
 
-/// The status of the response. `None` if it is not HTTP.
-async fn status(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     to: SocketAddrV4,
     request: &HttpRequest,
-) -> io::Result<Option<u16>> {
-    let host = request.host.clone().unwrap_or_else(|| to.to_string());
-    let request = format!(
-        "GET {} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: dmux-member\r\nAccept: */*\r\nConnection: close\r\n\r\n",
-        request.path
-    );
-    stream.write_all(request.as_bytes()).await?;
-    stream.flush().await?;
-    let mut response = Vec::new();
-    let mut status = None;
-    while !response.contains(&b'\n') && response.len() < MAX_STATUS_LINE {
-        if stream.read_buf(&mut response).await? == 0 {
-            break;
-        }
-    }
-    if let Some(line) = response.split(|byte| *byte == b'\n').next() {
-        status = parse_status(line);
-    }
-    if status.is_some() {
-        // The status decides, even if the rest does not arrive.
-        let _ = tokio::io::copy(&mut stream.take(MAX_RESPONSE), &mut tokio::io::sink()).await;
-    }
-    Ok(status)
+    expected: &[u8],
+) -> Result<(), Failure> {
+    let path = &request.path;
+    let failure = |error: hyper::Error| match error.is_parse() {
+        true => Failure::unhealthy(format!("it does not answer GET {path} by HTTP")),
+        false => Failure::unhealthy(format!("it ends the connection of GET {path} ({error})")),
+    };
+    let message = Request::get(path)
+        .header(HOST, request.host.clone().unwrap_or_else(|| to.to_string()))
+        .header(USER_AGENT, "dmux-member")
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(String::new())
+        .map_err(|error| Failure::unhealthy(format!("GET {path} cannot be sent ({error})")))?;
+    // Small servers of health pages are often careless with headers.
+    let mut options = http1::Builder::new();
+    options.title_case_headers(true).ignore_invalid_headers_in_responses(true);
+    let (mut sender, connection) = options.handshake(TokioIo::new(stream)).await.map_err(failure)?;
+    // The task ends when the response is dropped.
+    tokio::spawn(connection);
+    let response = sender.send_request(message).await.map_err(failure)?;
+    let status = response.status().as_u16();
+    let mut body = response.into_body();
+    let verdict = if !request.expect.iter().any(|range| range.contains(&status)) {
+        Err(Failure::unhealthy(format!("it answers GET {path} with status {status}")))
+    } else if read_until(&mut body, |read| contains(read, expected)).await.map_err(failure)? {
+        Ok(())
+    } else {
+        Err(Failure::unhealthy(format!("its answer to GET {path} lacks the expected text")))
+    };
+    tokio::spawn(timeout(LINGER, async move { read_until(&mut body, |_| false).await }));
+    verdict
 }
 
-/// The status code in a status line (RFC 9112, section 4). The reason after it may have any encoding.
-fn parse_status(line: &[u8]) -> Option<u16> {
-    let line = line.trim_ascii_end();
-    let mut parts = std::str::from_utf8(&line[..line.len().min("HTTP/1.1 200 ".len())]).ok()?.split(' ');
-    parts.next().filter(|version| version.starts_with("HTTP/1."))?;
-    parts.next().filter(|code| code.len() == 3)?.parse().ok()
+/// Reads a body until a condition holds. Returns whether it did.
+async fn read_until(body: &mut Incoming, is_done: impl Fn(&[u8]) -> bool) -> hyper::Result<bool> {
+    let mut read = Vec::new();
+    while !is_done(&read) {
+        let frame = if read.len() < MAX_BODY { body.frame().await } else { None };
+        let Some(frame) = frame else { return Ok(false) };
+        read.extend(frame?.into_data().unwrap_or_default());
+    }
+    Ok(true)
 }
 
 /// TLS without authentication: the check goes to the server's address, and the certificate is for the names that
@@ -143,27 +155,5 @@ impl ServerCertVerifier for AnyCertificate {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_status_line_has_a_status() {
-        for (line, status) in [
-            (&b"HTTP/1.1 200 OK\r"[..], Some(200)),
-            (b"HTTP/1.0 503\r", Some(503)),
-            (b"HTTP/1.1 404 \xe9", Some(404)),
-            (b"HTTP/1.1 2000", None),
-            (b"HTTP/2 200", None),
-            (b"SSH-2.0-OpenSSH_9.2", None),
-            (b"HTTP/1.1", None),
-            (b"", None),
-            (b"\xff\xfe", None),
-        ] {
-            assert_eq!(parse_status(line), status, "{:?}", String::from_utf8_lossy(line));
-        }
     }
 }

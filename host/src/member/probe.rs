@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::check::{Check, Exchange};
+use super::check::{Check, CheckError, Exchange, unescape};
 use super::health::FailureKind;
 use super::{dns, http, script};
 
@@ -38,6 +38,8 @@ pub struct Probe {
     check: Check,
     server: SocketAddrV4,
     timeout: Duration,
+    /// A part of the body that an HTTP check expects.
+    body: Vec<u8>,
     tls: http::TlsClient,
 }
 
@@ -48,7 +50,18 @@ impl Probe {
         if let Check::Script(file) = &check {
             script::check_executable(file)?;
         }
-        Ok(Self { check, server, timeout, tls: http::TlsClient::new()? })
+        Ok(Self { check, server, timeout, body: Vec::new(), tls: http::TlsClient::new()? })
+    }
+
+    /// Makes an HTTP check expect a text in the first 64 KiB of the body. The text may have escape sequences.
+    ///
+    /// # Errors
+    /// The check is of another kind, or the text is malformed.
+    pub fn expect_body(self, text: &str) -> Result<Self, CheckError> {
+        match self.check {
+            Check::Http(_) => Ok(Self { body: unescape("--expect-body", text)?, ..self }),
+            _ => Err(CheckError::NoBody),
+        }
     }
 
     /// Checks the server once, within the timeout.
@@ -67,7 +80,7 @@ impl Probe {
             Check::Http(request) => {
                 let to = at(request.port);
                 let stream = self.connect(to).await?;
-                let answered = timeout_at(deadline, http::get(stream, to, request, &self.tls)).await;
+                let answered = timeout_at(deadline, http::get(stream, to, request, &self.body, &self.tls)).await;
                 answered.unwrap_or_else(|_| Err(self.late("accepts connections, but does not answer the request")))
             }
             Check::Script(file) => script::run(file, self.server, self.timeout).await,
@@ -196,7 +209,7 @@ async fn ask(
     }
 }
 
-fn contains(text: &[u8], part: &[u8]) -> bool {
+pub(super) fn contains(text: &[u8], part: &[u8]) -> bool {
     part.is_empty() || text.windows(part.len()).any(|window| window == part)
 }
 
@@ -315,6 +328,38 @@ mod tests {
         assert!(https.why.starts_with("its TLS handshake fails"), "{https:?}");
     }
 
+    /// Runs an HTTP check of a server that keeps the connection open after this response.
+    async fn check_response(response: &'static str, body: &str) -> Result<(), Failure> {
+        let listener = TcpListener::bind(LOCAL).unwrap();
+        let SocketAddr::V4(server) = listener.local_addr().unwrap() else { panic!("no IPv4") };
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            assert!(stream.read(&mut [0; 1000]).unwrap() > 0);
+            stream.write_all(response.as_bytes()).unwrap();
+            let _ = stream.read_to_end(&mut Vec::new());
+        });
+        let probe = Probe::new(Check::parse("http:/", None, None).unwrap(), server, PATIENCE).unwrap();
+        probe.expect_body(body).unwrap().run().await
+    }
+
+    #[tokio::test]
+    async fn an_http_check_takes_the_final_status_and_does_not_wait_for_the_end() {
+        let hints = "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
+        assert_eq!(check_response(hints, "").await, Ok(()));
+        assert_eq!(check_response("HTTP/1.0 200 OK\nno header\n\nan endless stream", "endless").await, Ok(()));
+        let busy = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 503 Busy\r\n\r\n";
+        assert_eq!(check_response(busy, "").await, unhealthy("it answers GET / with status 503"));
+    }
+
+    #[tokio::test]
+    async fn an_http_check_may_expect_a_text_in_the_body() {
+        let chunks = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nrea\r\n2\r\ndy\r\n0\r\n\r\n";
+        assert_eq!(check_response(chunks, "ready").await, Ok(()));
+        assert_eq!(check_response(chunks, "chunked").await, unhealthy("its answer to GET / lacks the expected text"));
+        let tcp = Probe::new(Check::parse("tcp", None, None).unwrap(), "127.0.0.1:1".parse().unwrap(), SHORT).unwrap();
+        assert_eq!(tcp.expect_body("ready").unwrap_err(), CheckError::NoBody);
+    }
+
     #[tokio::test]
     async fn a_server_that_hangs_is_unhealthy() {
         let listener = TcpListener::bind(LOCAL).unwrap();
@@ -387,6 +432,21 @@ mod tests {
         // Ends the reader's wait for a writer if the script was too late to be one.
         let _ = std::fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open(fifo);
         assert_eq!(reader.join().unwrap(), b"");
+    }
+
+    #[tokio::test]
+    async fn the_programs_of_a_script_end_with_a_cancelled_check() {
+        let dir = tempfile::tempdir().unwrap();
+        let fifo = dir.path().join("output");
+        let hangs = script(dir.path(), "hangs", &format!("sleep 1000 > {}\n:", fifo.display()));
+        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        let opened = tokio::task::spawn_blocking(move || std::fs::File::open(fifo).unwrap());
+        let check = format!("script:{hangs}");
+        let mut output = tokio::select! {
+            result = run(&check, ["", ""], SocketAddr::from(([127, 0, 0, 1], 53)), PATIENCE) => panic!("{result:?}"),
+            output = opened => output.unwrap(),
+        };
+        assert_eq!(output.read(&mut [0]).unwrap(), 0, "no writer is left");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::probe::Failure;
@@ -30,24 +30,30 @@ pub(super) fn check_executable(file: &Path) -> Result<(), String> {
 /// Runs a program with the server's address and port as arguments. Status 0 is success.
 pub(super) async fn run(file: &Path, server: SocketAddrV4, within: Duration) -> Result<(), Failure> {
     let name = file.display();
-    let mut command = Command::new(file);
+    // A bare name would be searched in PATH. An absolute path replaces the dot.
+    let mut command = Command::new(Path::new(".").join(file));
     command.arg(server.ip().to_string()).arg(server.port().to_string());
     // Its own process group, so that the programs that it has started end with it.
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|error| {
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    let mut script = command.spawn().map(RunningScript).map_err(|error| {
         Failure::unhealthy(format!("the script {name} cannot be run ({error}); does its first line name a shell?"))
     })?;
-    match timeout(within, child.wait()).await {
+    match timeout(within, script.0.wait()).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(Failure::unhealthy(format!("the script {name} {}", ended(status)))),
         Ok(Err(error)) => Err(Failure::unhealthy(format!("the script {name} cannot be waited for ({error})"))),
-        Err(_) => {
-            if let Some(group) = child.id().and_then(|id| i32::try_from(id).ok()) {
-                // SAFETY: kill takes no pointers. The child has not been waited for, so the id is still its group's.
-                unsafe { libc::kill(-group, libc::SIGKILL) };
-            }
-            let _ = child.wait().await;
-            Err(Failure::unhealthy(format!("the script {name} does not end within {within:?}")))
+        Err(_) => Err(Failure::unhealthy(format!("the script {name} does not end within {within:?}"))),
+    }
+}
+
+/// The leader of a process group, which is killed if the check ends before it does.
+struct RunningScript(Child);
+
+impl Drop for RunningScript {
+    fn drop(&mut self) {
+        if let Some(group) = self.0.id().and_then(|id| i32::try_from(id).ok()) {
+            // SAFETY: kill takes no pointers. The child has not been waited for, so the id is still its group's.
+            unsafe { libc::kill(-group, libc::SIGKILL) };
         }
     }
 }
