@@ -11,7 +11,7 @@ help:
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
-	@echo 'make fuzz   ten minutes of each fuzzer of the embedded switch'
+	@echo 'make fuzz   ten minutes of each fuzzer: of the embedded switch, and of the encryption'
 	@echo 'make p4     recompile p4src/ into bmv2-configs/ and tofino-configs/ (needs p4c on PATH)'
 
 lab:
@@ -47,6 +47,7 @@ fuzz:
 	    cargo run --quiet --release --bin dmux-conformance -- fuzz $$what $(ARGS) || exit 1; \
 	done
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-softswitch --test it p4runtime_oracle
+	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-host --lib secure::tests::fuzz
 
 compat:
 	python3 testing/compat/check.py $(ARGS)

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use dmux_controller::registration::chain::{Authorities, ChainError, certificate_fingerprint};
 use dmux_host::credentials::Credentials;
@@ -60,20 +60,15 @@ fn router_check(path: &Path, protocol: ProtocolId, provider: ProviderId) -> anyh
 pub fn of_router(
     encrypt: Encrypt,
     protocols: &[ProtocolId],
-    has_peers: bool,
     credentials: &Credentials,
 ) -> anyhow::Result<Option<RouterEncryption>> {
-    let obstacle = if protocols != [IPV6] {
-        Some("only IPv6 can be encrypted, so --protocol 41 must be the only protocol")
-    } else if has_peers {
-        Some("routers with --peer send packets to each other's clients, for which they have no keys")
-    } else {
-        None
-    };
-    match (encrypt, obstacle) {
-        (Encrypt::Require, Some(obstacle)) => bail!("--encrypt require: {obstacle}"),
-        (Encrypt::No, _) | (Encrypt::Auto, Some(_)) => return Ok(None),
-        _ => {}
+    let is_ipv6 = protocols == [IPV6];
+    ensure!(
+        is_ipv6 || encrypt != Encrypt::Require,
+        "--encrypt require: only IPv6 can be encrypted, so --protocol {IPV6} must be the only protocol"
+    );
+    if !is_ipv6 || encrypt == Encrypt::No {
+        return Ok(None);
     }
     match RouterEncryption::new(encrypt == Encrypt::Require, credentials, RandomState::new()) {
         Ok(encryption) => Ok(Some(encryption)),
@@ -115,9 +110,9 @@ mod tests {
         issue_provider(&authority, &provider, PROVIDER, &[IPV6], "provider").unwrap();
         issue_router(&provider, &router, "203.0.113.1".parse().unwrap(), "router").unwrap();
         let credentials = Credentials::load(&router).unwrap();
-        assert!(of_router(Encrypt::Require, &[IPV6], false, &credentials).unwrap().is_some());
-        assert!(of_router(Encrypt::Auto, &[IPV6], true, &credentials).unwrap().is_none());
-        assert!(of_router(Encrypt::Require, &[IPV6], true, &credentials).is_err());
+        assert!(of_router(Encrypt::Require, &[IPV6], &credentials).unwrap().is_some());
+        assert!(of_router(Encrypt::Auto, &[IPV6, ProtocolId(42)], &credentials).unwrap().is_none());
+        assert!(of_router(Encrypt::Require, &[IPV6, ProtocolId(42)], &credentials).is_err());
         let verify = |authority: &Path, protocol, provider| {
             let file = authority.join(CA_CERTIFICATE_FILE);
             router_check(&file, ProtocolId(protocol), ProviderId(provider)).unwrap()(unix_now(), &credentials.chain)

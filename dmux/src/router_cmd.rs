@@ -99,11 +99,11 @@ pub struct RouterArgs {
     #[arg(long, requires = "tun")]
     no_offload: bool,
     /// Exchange the clients' packets with a program on this machine, at this address and UDP port. The program can
-    /// implement any protocol (docs/protocols.md).
+    /// implement any protocol (docs/protocols.md). The router is registered only while the program runs.
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["tun", "echo"])]
     socket: Option<SocketAddr>,
     /// Encrypt packets between clients and this router. With "auto", each client decides; with "require", clients without
-    /// encryption get no answers.
+    /// encryption get no IPv6.
     #[arg(long, value_enum, default_value_t = Encrypt::Auto)]
     encrypt: Encrypt,
     /// Answer ICMPv6 echo requests, and echo UDP datagrams over IPv6. Without --echo, --tun and --socket all packets
@@ -162,7 +162,7 @@ pub async fn run(args: RouterArgs) -> anyhow::Result<()> {
     let credentials = files.load()?;
     let cores = configs.iter().map(|&config| RouterCore::new(config, credentials.clone(), rand::random())).collect();
     let routed_to = args.link.is_none().then_some(args.registration);
-    let encryption = of_router(args.encrypt, &args.protocols, !args.peer.is_empty(), &credentials)?;
+    let encryption = of_router(args.encrypt, &args.protocols, &credentials)?;
     let monitor = RouterMonitor::default();
     let own = RouterState { cores, renewed: files.follow(credentials), routed_to, monitor, encryption };
     let router = SocketAddrV4::new(args.address, args.port);

@@ -130,11 +130,15 @@ fn client_rows(status: &ClientStatus) -> Rows {
 
 fn encryption(state: &EncryptionStatus) -> String {
     let reason = state.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
-    match (state.active, &state.router) {
+    let text = match (state.active, &state.router) {
         (true, Some(router)) => format!("yes, with router {router}"),
         (true, None) => "yes; the router's certificate is not checked without --authority".into(),
         (false, _) if state.required => format!("required, but there are no keys yet{reason}"),
         (false, _) => format!("no, packets are in the clear{reason}"),
+    };
+    match state.failed_decryptions {
+        0 => text,
+        count => format!("{text}; {count} failed decryptions"),
     }
 }
 
@@ -153,14 +157,25 @@ fn router_rows(status: &RouterStatus) -> Rows {
         let mtu = status.mtu.map(|mtu| format!(", MTU {mtu} bytes")).unwrap_or_default();
         rows.push(("device", format!("{device}{address}{mtu}")));
     }
+    rows.extend(status.encryption.as_ref().map(|state| ("encryption", router_encryption(state))));
     rows.push(("packets", format!("{} from clients, {} to clients", status.delivered, status.returned)));
     rows
+}
+
+fn router_encryption(state: &status::RouterEncryptionStatus) -> String {
+    let counts = format!("{} sessions, {} failed decryptions", state.sessions, state.failed_decryptions);
+    if state.required {
+        format!("required; {counts}, {} packets in the clear refused", state.refused_in_clear)
+    } else {
+        format!("if the client starts it; {counts}")
+    }
 }
 
 fn registration_rows(status: &RegistrationStatus) -> Rows {
     let RegistrationStatus { router, protocol, provider, path, .. } = status;
     let state = match status.gateway {
         Some(_) if path.silent => format!("registered; {}", connection(path)),
+        Some(_) if status.problem.is_some() => "registered, but it serves no clients".into(),
         Some(_) => connection(path),
         None => "not registered".into(),
     };
@@ -301,6 +316,7 @@ problem     this host has no route there";
         let status: RouterStatus = serde_json::from_value(json!({
             "device": "v6", "address": "2001:db8:7::1", "mtu": 1456, "delivered": 5, "returned": 6,
             "registrations": [registration(41), refused],
+            "encryption": { "required": true, "sessions": 212, "failed_decryptions": 3, "refused_in_clear": 40 },
         }))
         .unwrap();
         let expected = "\
@@ -313,6 +329,7 @@ router      203.0.113.11:51700, protocol 42 of provider 7
 state       not registered
 problem     revoked
 device      v6, address 2001:db8:7::1, MTU 1456 bytes
+encryption  required; 212 sessions, 3 failed decryptions, 40 packets in the clear refused
 packets     5 from clients, 6 to clients";
         assert_eq!(text(&router_rows(&status)), expected);
     }

@@ -1,5 +1,6 @@
 //! Hosts without IPv6 between them use it through `dmux client` and `dmux router --tun`, with unmodified programs.
 
+mod encryption;
 mod home_routers;
 mod moves;
 mod native_ipv6;
@@ -165,45 +166,51 @@ fn a_link_that_swallows_long_packets_is_found_out() {
 
 #[test]
 fn routers_of_one_prefix_hand_a_client_over() {
-    inside(|| {
-        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
-        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
-        let server = serve(&first);
-        // The provider's own network, with the server behind the first router.
-        first.join("inner", &second, "inner");
-        first.ip("address add 2001:db8:fffe::1/64 dev inner nodad");
-        second.ip("address add 2001:db8:fffe::2/64 dev inner nodad");
-        second.ip(&format!("route add {SERVER} via 2001:db8:fffe::1"));
-        second.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")).expect("it forwards");
+    inside(|| hand_a_client_over("no"));
+}
 
-        let [one, two] = [2, 3]
-            .map(|port| (gateway.certify(&format!("r{port}"), 7, host_address(port)), host_address(port).to_string()));
-        let first_router = router_with(&gateway, &first, 2, &one.0, &["--peer", &two.1]);
-        let client = client(&gateway, &here, "client", &[]);
-        let mut stream = connect(&here, server);
-        talk(&mut stream);
-        let mut second_router = router_with(&gateway, &second, 3, &two.0, &["--peer", &one.1]);
-        wait("two routers are registered", || (gateway.api.routers()?.len() == 2).then_some(()));
-        // New clients get the second router, and with another address the client counts as new.
-        first_router.signal(libc::SIGUSR1).unwrap();
-        let moved =
-            ExplainRequest { client: client_address(1, 9).to_string(), protocol: 41, ..ExplainRequest::default() };
-        wait("the second router gets the client", || {
-            let explained = gateway.api.explain(moved.clone()).ok()?;
-            explained.outcome.contains(&two.1).then_some(())
-        });
-        here.ip(&format!("address add {}/32 dev cable1", client_address(1, 9)));
-        here.ip(&format!("address del {}/32 dev cable1", host_address(1)));
-        talk(&mut stream);
+#[test]
+fn routers_of_one_prefix_hand_an_encrypted_client_over() {
+    inside(|| hand_a_client_over("require"));
+}
 
-        second_router.terminate().unwrap();
-        assert!(second_router.succeeds().unwrap());
-        let log = second_router.log();
-        let delivered =
-            log.split_once(" delivered=").and_then(|(_, rest)| rest.split(' ').next()?.parse::<usize>().ok());
-        assert!(delivered.is_some_and(|packets| packets > AMOUNT / 1500), "{log}");
-        drop((client, first_router));
+/// The server's packets arrive at the first router, also after the client has moved to the second.
+fn hand_a_client_over(encrypt: &str) {
+    let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+    let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+    let server = serve(&first);
+    // The provider's own network, with the server behind the first router.
+    first.join("inner", &second, "inner");
+    first.ip("address add 2001:db8:fffe::1/64 dev inner nodad");
+    second.ip("address add 2001:db8:fffe::2/64 dev inner nodad");
+    second.ip(&format!("route add {SERVER} via 2001:db8:fffe::1"));
+    second.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")).expect("it forwards");
+
+    let [one, two] = [2, 3]
+        .map(|port| (gateway.certify(&format!("r{port}"), 7, host_address(port)), host_address(port).to_string()));
+    let first_router = router_with(&gateway, &first, 2, &one.0, &["--peer", &two.1, "--encrypt", encrypt]);
+    let client = client(&gateway, &here, "client", &["--encrypt", encrypt]);
+    let mut stream = connect(&here, server);
+    talk(&mut stream);
+    let mut second_router = router_with(&gateway, &second, 3, &two.0, &["--peer", &one.1, "--encrypt", encrypt]);
+    wait("two routers are registered", || (gateway.api.routers()?.len() == 2).then_some(()));
+    // New clients get the second router, and with another address the client counts as new.
+    first_router.signal(libc::SIGUSR1).unwrap();
+    let moved = ExplainRequest { client: client_address(1, 9).to_string(), protocol: 41, ..ExplainRequest::default() };
+    wait("the second router gets the client", || {
+        let explained = gateway.api.explain(moved.clone()).ok()?;
+        explained.outcome.contains(&two.1).then_some(())
     });
+    here.ip(&format!("address add {}/32 dev cable1", client_address(1, 9)));
+    here.ip(&format!("address del {}/32 dev cable1", host_address(1)));
+    talk(&mut stream);
+
+    second_router.terminate().unwrap();
+    assert!(second_router.succeeds().unwrap());
+    let log = second_router.log();
+    let delivered = log.split_once(" delivered=").and_then(|(_, rest)| rest.split(' ').next()?.parse::<usize>().ok());
+    assert!(delivered.is_some_and(|packets| packets > AMOUNT / 1500), "{log}");
+    drop((client, first_router));
 }
 
 /// Number of a process's open files, and of its resident memory pages.

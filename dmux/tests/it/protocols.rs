@@ -71,6 +71,33 @@ fn a_protocol_of_ones_own_gets_from_host_to_host() {
     });
 }
 
+#[test]
+fn a_router_is_registered_only_while_its_program_runs() {
+    inside(|| {
+        let there = Host::on(1, "port1");
+        let gateway = Gateway::start_on(&["port1"], 1);
+        let dir = gateway.dir.path();
+        let credentials = gateway.certify("r", 7, host_address(1));
+        let mut command = there.command(DMUX);
+        command.args(["router", "--protocol", "253", "--provider", "7", "--address", &host_address(1).to_string()]);
+        command.args(["--credentials", &credentials, "--socket", "127.0.0.1:6000"]);
+        let adaptor = Process::spawn(dir, "adaptor", &command).unwrap();
+        for _ in 0..2 {
+            wait("the router is not registered, and its status says why", || {
+                let output = there.command(DMUX).args(["router", "status"]).output().expect("dmux runs");
+                let shown = String::from_utf8_lossy(&output.stdout);
+                let is_shown =
+                    shown.contains("not registered") && shown.contains("no program listens at 127.0.0.1:6000");
+                (is_shown && gateway.api.routers()?.is_empty()).then_some(())
+            });
+            let program = there.run(|| UdpSocket::bind("127.0.0.1:6000").expect("bound"));
+            wait("the router is registered", || (!gateway.api.routers()?.is_empty()).then_some(()));
+            drop(program);
+        }
+        drop(adaptor);
+    });
+}
+
 /// The test plays the network: the service address for the host, and `dmux router` for the router.
 #[test]
 fn the_programs_ignore_datagrams_that_are_no_text() {

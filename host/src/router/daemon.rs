@@ -74,8 +74,11 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         let mut buffer = vec![0; MAX_FRAME];
         let draining = *drain.borrow_and_update();
         let mut may_drain = true;
+        let mut outages = self.sink.outage();
+        let outage = outages.as_mut().and_then(|outages| outages.borrow_and_update().clone());
         self.each(&mut tell, |core, now| {
             let mut actions = core.set_draining(now, draining);
+            actions.extend(core.set_outage(now, outage.clone()));
             actions.extend(core.start(now));
             actions
         })
@@ -106,7 +109,11 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
                 request = self.monitor.request() => {
                     let now = self.now().mono;
                     let registrations = self.cores.iter().map(|core| core.status(now)).collect();
-                    self.monitor.answer((self.stats.delivered, self.stats.returned), registrations, request);
+                    let packets = (self.stats.delivered, self.stats.returned);
+                    self.monitor.answer(packets, self.sink.encryption(), registrations, request);
+                }
+                outage = next_outage(outages.as_mut()) => {
+                    self.each(&mut tell, |core, now| core.set_outage(now, outage.clone())).await?;
                 }
                 () = &mut stop, if !stopping => {
                     stopping = true;
@@ -165,4 +172,14 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now { mono: self.started.elapsed(), unix }
     }
+}
+
+/// The next change of a sink's [outage](Sink::outage). Cancel safe.
+async fn next_outage(outages: Option<&mut watch::Receiver<Option<String>>>) -> Option<String> {
+    if let Some(outages) = outages
+        && outages.changed().await.is_ok()
+    {
+        return outages.borrow_and_update().clone();
+    }
+    std::future::pending().await
 }

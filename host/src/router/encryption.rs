@@ -1,5 +1,6 @@
 //! A sink behind the encryption of clients' packets.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::time::Instant;
@@ -8,12 +9,15 @@ use dmux_wire::frame::Datagram;
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use tokio::sync::watch;
 
-use super::{Delivery, Outgoing, Sink};
+use super::{Delivery, Outgoing, Sink, relay};
 use crate::credentials::Credentials;
 use crate::secure::{OVERHEAD, Protected, Received, RouterEncryption, session_origin};
+use crate::status::RouterEncryptionStatus;
 
 /// Length of the headers before each outgoing packet.
 const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
+/// Maximum number of queued messages. Each packet from a new address causes one, so the next replaces a dropped one.
+const MAX_QUEUED: usize = 256;
 
 /// Decrypts packets for another sink, and encrypts its answers for the clients that support it.
 pub struct EncryptedSink<S> {
@@ -22,33 +26,43 @@ pub struct EncryptedSink<S> {
     encryption: Option<(RouterEncryption, watch::Receiver<Credentials>)>,
     /// Bytes that encryption has added to each of the last outgoing packets.
     added: usize,
+    /// Messages that follow the answer to a packet.
+    queued: VecDeque<Outgoing>,
     started: Instant,
 }
 
 impl<S> EncryptedSink<S> {
     /// Passes packets to `sink`.
     pub fn new(sink: S, encryption: Option<(RouterEncryption, watch::Receiver<Credentials>)>) -> Self {
-        Self { sink, encryption, added: 0, started: Instant::now() }
+        Self { sink, encryption, added: 0, queued: VecDeque::new(), started: Instant::now() }
     }
 }
 
 impl<S: Sink> Sink for EncryptedSink<S> {
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
         let Some((encryption, _)) = &mut self.encryption else { return self.sink.packet(delivery) };
-        let (packet, session) = match encryption.received(self.started.elapsed(), delivery.origin, delivery.packet) {
+        let now = self.started.elapsed();
+        let (packet, session) = match encryption.received(now, delivery.origin, delivery.packet) {
             Received::Packet { packet, session } => (packet, session),
             Received::Answer(answer) => return Some(answer),
             Received::Dropped => return None,
         };
         let origin = session.map_or(delivery.origin, |(id, _)| session_origin(id));
         let answer = self.sink.packet(&Delivery { packet, origin, ..*delivery });
-        encryption.answer(&delivery.origin, session, answer)
+        let mut answers = encryption.answers(now, &delivery.origin, session, answer).into_iter();
+        let first = answers.next();
+        for message in answers.take(MAX_QUEUED - self.queued.len()) {
+            let payloads = delivery.answer(&message);
+            self.queued.push_back(Outgoing { gateway: delivery.gateway, length: payloads.len(), payloads });
+        }
+        first
     }
 
     fn flush(&mut self) {
         self.sink.flush();
-        if let Some((encryption, renewed)) = &mut self.encryption
-            && renewed.has_changed().unwrap_or(false)
+        let Some((encryption, renewed)) = &mut self.encryption else { return };
+        encryption.expire(self.started.elapsed());
+        if renewed.has_changed().unwrap_or(false)
             && let Err(error) = encryption.renew(&renewed.borrow_and_update())
         {
             tracing::warn!(%error, "handshakes with clients still use the previous certificate");
@@ -56,6 +70,9 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     }
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
+        if let Some(message) = self.queued.pop_front() {
+            return Ok(message);
+        }
         loop {
             let mut outgoing = self.sink.outgoing().await?;
             self.added = 0;
@@ -64,6 +81,9 @@ impl<S: Sink> Sink for EncryptedSink<S> {
             let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&outgoing.payloads) else {
                 return Ok(outgoing);
             };
+            if relay::is_relayed(outgoing.gateway, &origin) {
+                return Ok(outgoing);
+            }
             if let Some(address) = encryption.address(&origin) {
                 let headers = Datagram { shim, origin: Some(address), payload: &[] }.to_vec();
                 for payload in outgoing.payloads.chunks_mut(outgoing.length.max(HEADERS)) {
@@ -72,7 +92,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
                     }
                 }
             }
-            match encryption.protect(&origin, &outgoing.payloads, outgoing.length, HEADERS) {
+            match encryption.protect(self.started.elapsed(), &origin, &outgoing.payloads, outgoing.length, HEADERS) {
                 Protected::Clear => return Ok(outgoing),
                 Protected::Encrypted { payloads, length } => {
                     self.added = OVERHEAD;
@@ -85,6 +105,14 @@ impl<S: Sink> Sink for EncryptedSink<S> {
 
     fn too_long(&mut self, longest: usize) {
         self.sink.too_long(longest.saturating_sub(self.added));
+    }
+
+    fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
+        self.sink.outage()
+    }
+
+    fn encryption(&self) -> Option<RouterEncryptionStatus> {
+        self.encryption.as_ref().map(|(encryption, _)| encryption.status())
     }
 }
 
@@ -123,23 +151,59 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_batch_for_a_client_is_encrypted_packet_by_packet() {
-        let origin = Origin::Client { address: Ipv4Addr::new(198, 18, 0, 1), port: 1000, service: ServiceIndex(1) };
+    /// A packet from a client at this port.
+    fn delivery(port: u16, packet: &[u8]) -> Delivery<'_> {
+        let origin = Origin::Client { address: Ipv4Addr::new(198, 18, 0, 1), port, service: ServiceIndex(1) };
         let shim = Shim::new(ShimKind::Forward, ProtocolId(41), ProviderId(7));
-        let gateway = "192.0.2.1:51700".parse().unwrap();
-        let encryption = RouterEncryption::new(true, &credentials(1), RandomState::new()).unwrap();
-        let (_renew, renewed) = watch::channel(credentials(1));
-        let mut sink = EncryptedSink::new(Batch(None), Some((encryption, renewed)));
+        Delivery { gateway: "192.0.2.1:51700".parse().unwrap(), shim, origin, packet }
+    }
 
-        let (mut client, mut now) = (ClientEncryption::new(true, None, 1).unwrap(), Duration::ZERO);
+    /// A sink that requires encryption, and a client at port 1000 that has a session with it.
+    fn established() -> (EncryptedSink<Batch>, ClientEncryption) {
+        let encryption = RouterEncryption::new(true, &credentials(1), RandomState::new()).unwrap();
+        let mut sink = EncryptedSink::new(Batch(None), Some((encryption, watch::channel(credentials(1)).1)));
+        let mut client = ClientEncryption::new(true, None, 1).unwrap();
         while client.take_change().is_none() {
-            now += Duration::from_millis(1);
-            for message in client.messages(now) {
-                let answer = sink.packet(&Delivery { gateway, shim, origin, packet: &message });
-                client.received(now, &answer.expect("an answer to each message"));
+            for message in client.messages(Duration::ZERO) {
+                let answer = sink.packet(&delivery(1000, &message));
+                client.received(Duration::ZERO, &answer.expect("an answer to each message"));
             }
         }
+        (sink, client)
+    }
+
+    #[tokio::test]
+    async fn a_client_at_a_new_port_gets_its_answer_and_a_request_for_a_handshake() {
+        let (mut sink, mut client) = established();
+        let now = Duration::from_secs(2);
+        let Protected::Encrypted { payloads, .. } = client.protect(now, &[0x60; 100], 100, 0) else {
+            panic!("there are keys")
+        };
+        let moved = delivery(2000, &payloads);
+        let echo = sink.packet(&moved).expect("an echo");
+        assert!(client.received(now, &echo).is_some() && client.due() > now);
+        let sent = sink.outgoing().await.unwrap();
+        let request = Datagram::parse(&sent.payloads).unwrap();
+        assert_eq!((sent.gateway, request.origin), (moved.gateway, Some(moved.origin)));
+        client.received(now, request.payload);
+        assert!(client.due() <= now);
+    }
+
+    #[tokio::test]
+    async fn packets_for_a_client_of_a_peer_are_left_to_its_encryption() {
+        let (mut sink, _) = established();
+        let peer = "203.0.113.2:51701".parse().unwrap();
+        let way = relay::for_peers(peer, ReturnPath { origin: session_origin(5), ..delivery(0, &[]).way() });
+        sink.sink.0 = Some(way);
+        let sent = sink.outgoing().await.unwrap();
+        assert_eq!((sent.gateway, &sent.payloads[..sent.length]), (peer, &way.answer(&[0x60; 1000])[..]));
+    }
+
+    #[tokio::test]
+    async fn a_batch_for_a_client_is_encrypted_packet_by_packet() {
+        let (mut sink, mut client) = established();
+        let now = Duration::ZERO;
+        let Delivery { gateway, shim, origin, .. } = delivery(1000, &[]);
         let Protected::Encrypted { payloads, .. } = client.protect(now, &[0x60; 100], 100, 0) else {
             panic!("there are keys")
         };

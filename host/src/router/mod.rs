@@ -12,6 +12,7 @@ mod core;
 mod daemon;
 mod encryption;
 pub mod ipv6;
+mod relay;
 mod sequence;
 mod sink;
 mod socket;

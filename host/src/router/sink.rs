@@ -4,8 +4,10 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddrV4};
 
 use dmux_wire::ipv6;
+use tokio::sync::watch;
 
 use super::Delivery;
+use crate::status::RouterEncryptionStatus;
 
 /// Receiver of de-tunnelled packets.
 pub trait Sink: Send {
@@ -26,6 +28,17 @@ pub trait Sink: Send {
 
     /// An outgoing payload was dropped because it exceeds the path's maximum, `longest` bytes.
     fn too_long(&mut self, _longest: usize) {}
+
+    /// For a sink that can fail: the reason why it cannot serve clients, or `None` while it can. During an outage the
+    /// router answers no checks of gateways, and it deregisters if the outage lasts.
+    fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
+        None
+    }
+
+    /// The state of the encryption, if the sink encrypts packets.
+    fn encryption(&self) -> Option<RouterEncryptionStatus> {
+        None
+    }
 }
 
 /// Packets for one client, as payloads of UDP datagrams ([`ReturnPath::answer`](super::ReturnPath::answer)).

@@ -1,18 +1,23 @@
 //! A sink for any protocol: a local program, connected by UDP.
 
+mod presence;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Instant;
 
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::{Delivery, GATEWAY_LEN, Outgoing, Sink, split_addressed};
 use crate::link::MAX_FRAME;
-use crate::silence_reports::Silence;
+use presence::Presence;
 
 /// Length of the return path before each packet. A program sends it back with its answers.
 pub const WAY_LEN: usize = GATEWAY_LEN + SHIM_LEN + ORIGIN_LEN;
+/// A probe for the program: a packet of one byte, as any client may send one, on a return path that leads nowhere.
+const PROBE: [u8; WAY_LEN + 1] = [0; WAY_LEN + 1];
 
 /// Passes packets to a local program and takes packets from it. The program implements the router of any protocol, in
 /// any language.
@@ -26,12 +31,15 @@ pub struct SocketSink {
     buffer: Vec<u8>,
     program: SocketAddr,
     opened: Instant,
-    /// Warnings while no program listens at `program`.
-    missing_program: Option<Silence>,
+    /// The socket's port, if the program has an address of this host.
+    local_port: Option<u16>,
+    presence: Presence,
+    outage: watch::Sender<Option<String>>,
 }
 
 impl SocketSink {
-    /// For the program at this address and port. It may start and stop at any time.
+    /// For the program at this address and port. It may start and stop at any time; the sink has an
+    /// [outage](Sink::outage) while it is missing.
     pub async fn open(program: SocketAddr) -> io::Result<Self> {
         let local: SocketAddr = if program.is_ipv4() {
             (Ipv4Addr::UNSPECIFIED, 0).into()
@@ -42,22 +50,63 @@ impl SocketSink {
         socket.connect(program).await?;
         // `try_send` works only after tokio has seen the socket writable.
         socket.writable().await?;
-        let buffer = vec![0; WAY_LEN + MAX_FRAME];
-        Ok(Self { socket, buffer, program, opened: Instant::now(), missing_program: None })
+        let own = socket.local_addr()?;
+        // The kernel sends to an address of its own from the same one.
+        let is_local = program.ip().is_loopback() || program.ip().is_unspecified() || program.ip() == own.ip();
+        let mut sink = Self {
+            // The kernel has replaced an unspecified address.
+            program: socket.peer_addr()?,
+            socket,
+            buffer: vec![0; WAY_LEN + MAX_FRAME],
+            opened: Instant::now(),
+            local_port: is_local.then_some(own.port()),
+            presence: Presence::new(is_local),
+            outage: watch::Sender::new(None),
+        };
+        sink.check_presence();
+        Ok(sink)
     }
 
-    /// Logs a dropped packet. An absent program is a warning: at the first packet, and then rarely.
-    fn lost(&mut self, error: &io::Error) {
-        tracing::debug!(%error, "cannot send a packet to the program");
-        if error.kind() != io::ErrorKind::ConnectionRefused {
+    fn check_presence(&mut self) {
+        let is_listed = self.local_port.is_some_and(|own| presence::is_listed(self.program, own));
+        if self.presence.check(self.opened.elapsed(), is_listed) {
+            self.send(&PROBE);
+            // This host refuses it at once, so a router without its program does not begin to register.
+            if let Ok(Some(error)) = self.socket.take_error() {
+                self.lost(&error);
+            }
+        }
+        self.report_presence();
+    }
+
+    /// Starts or ends the outage.
+    fn report_presence(&self) {
+        let program = self.program;
+        let is_missing = self.presence.is_missing();
+        if is_missing == self.outage.borrow().is_some() {
             return;
         }
-        let now = self.opened.elapsed();
-        let is_due = self.missing_program.as_mut().is_none_or(|absence| absence.report(now).is_some());
-        self.missing_program.get_or_insert(Silence::reported(now));
-        if is_due {
-            let program = self.program;
-            tracing::warn!(%program, "no program listens at this address, so all packets are dropped: start it");
+        let reason =
+            is_missing.then(|| format!("no program listens at {program}, so the router takes no clients: start it"));
+        match &reason {
+            Some(reason) => tracing::warn!("{reason}"),
+            None => tracing::info!(%program, "the program listens, so the router takes clients"),
+        }
+        self.outage.send_replace(reason);
+    }
+
+    fn send(&mut self, datagram: &[u8]) {
+        if let Err(error) = self.socket.try_send(datagram) {
+            self.lost(&error);
+        }
+    }
+
+    /// Handles the error of a datagram to the program.
+    fn lost(&mut self, error: &io::Error) {
+        tracing::debug!(%error, "cannot send a packet to the program");
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            self.presence.refused();
+            self.report_presence();
         }
     }
 }
@@ -68,16 +117,20 @@ impl Sink for SocketSink {
         if delivery.packet.is_empty() {
             return None;
         }
-        let datagram = delivery.way().addressed(delivery.packet);
-        if let Err(error) = self.socket.try_send(&datagram) {
-            self.lost(&error);
-        }
+        self.send(&delivery.way().addressed(delivery.packet));
         None
     }
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
         loop {
-            let length = match self.socket.recv(&mut self.buffer).await {
+            let received = tokio::select! {
+                received = self.socket.recv(&mut self.buffer) => received,
+                () = sleep_until(self.opened + self.presence.due()) => {
+                    self.check_presence();
+                    continue;
+                }
+            };
+            let length = match received {
                 Ok(length) => length,
                 // ICMP "port unreachable" for an earlier packet.
                 Err(error) => {
@@ -85,15 +138,20 @@ impl Sink for SocketSink {
                     continue;
                 }
             };
-            self.missing_program = None;
+            self.presence.received(self.opened.elapsed());
             match outgoing(&self.buffer[..length]) {
                 Some(outgoing) => return Ok(outgoing),
+                None if self.buffer[..length].starts_with(&PROBE[..WAY_LEN]) => {}
                 None => tracing::warn!(
                     length,
                     "dropped a datagram of the program: it does not begin with the {WAY_LEN} bytes of a client's packet"
                 ),
             }
         }
+    }
+
+    fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
+        Some(self.outage.subscribe())
     }
 }
 

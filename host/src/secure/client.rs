@@ -7,10 +7,12 @@
 //! ```
 //!
 //! A handshake starts without a session, after a while, when the client's address changes, when the router does not know
-//! the session, and when nothing comes back. The previous session is used until the next one is complete, so that an attacker cannot end it.
+//! the session, and when nothing comes back. The previous session is used until the next one is complete, so that an
+//! attacker cannot end it.
 //!
-//! If encryption is optional, a router that answers in the clear and not to handshakes ends the session. Without any
-//! answer it remains, because the network may have failed for a moment.
+//! No packet in the clear is accepted while there is a session. If encryption is optional, a router that answers in the
+//! clear and not to handshakes ends the session. Without any answer it remains for the lifetime of its keys, because the
+//! network may have failed for a moment.
 
 use std::mem;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use std::time::Duration;
 use rustls::ClientConfig;
 
 use super::Protected;
-use super::message::{DATA, MAX_PARTS, Message, is_message, parts, session_and_counter};
+use super::message::{DATA, MAX_PARTS, Message, NO_COOKIE, is_message, parts, session_and_counter};
 use super::session::{MIN_PACKET, OpenError, Session};
 use super::tls::{CheckChain, CheckedName, HandshakeError, Initiator, client_config};
 use crate::device::MIN_MTU;
@@ -32,16 +34,22 @@ const TIMEOUTS: [Duration; 4] =
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval while no router answers. The first packet of a router ends it.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// The same without a session: then no packet causes a router to answer, if either side requires encryption.
+const MAX_INTERVAL_WITHOUT_SESSION: Duration = Duration::from_secs(4);
 /// Interval after a router has answered in the clear only. Doubled after each handshake, up to the maximum.
 const CLEAR_INTERVALS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
 /// Maximum time of an answer. Routers with encryption also return probes in the clear, so only lost answers show that the
 /// router is another one.
 const MAX_ANSWER_TIME: Duration = Duration::from_secs(1);
-/// Lifetime of the keys. Later theft of a key does not reveal earlier packets.
+/// Interval of new keys. Later theft of a key does not reveal earlier packets.
 const REKEY_INTERVAL: Duration = Duration::from_secs(600);
 /// Time without an answer to a packet after which the router may be another one that does not support encryption.
 /// Doubled after each handshake for this reason, up to [`MAX_INTERVAL`], because a stream may be unidirectional.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reason for a failure if a router answers in the clear, and ignores handshakes.
+const UNSUPPORTED: &str =
+    "it answers in the clear only; it needs `--encrypt auto` or `require`, and a release that has them";
 
 /// Encryption of a client's packets. Pure: each call gets the time, on any monotonic clock.
 #[derive(Debug)]
@@ -90,6 +98,7 @@ struct Current {
 #[derive(Debug)]
 struct Handshake {
     id: u64,
+    started: Duration,
     step: Step,
     /// Number of transmissions of the current message.
     tries: usize,
@@ -171,6 +180,11 @@ impl ClientEncryption {
         }
     }
 
+    /// Whether packets are dropped while there is no session.
+    pub(crate) fn is_required(&self) -> bool {
+        self.is_required
+    }
+
     /// Whether packets are encrypted, if this has changed since the last call.
     pub(crate) fn take_change(&mut self) -> Option<bool> {
         self.change.take()
@@ -183,7 +197,9 @@ impl ClientEncryption {
 
     /// Starts a handshake at once: the client has another address, for which the router has no session.
     pub(crate) fn path_changed(&mut self, now: Duration) {
-        (self.handshake, self.not_before) = (None, now);
+        // Changes of the path must not keep the client from finding out that its router has no encryption.
+        self.handshake.take_if(|handshake| !handshake.is_ignored());
+        self.not_before = now;
         if let Some(current) = &mut self.current {
             current.is_stale = true;
         }
@@ -206,6 +222,7 @@ impl ClientEncryption {
 
     /// Messages to send now, unchanged.
     pub(crate) fn messages(&mut self, now: Duration) -> Vec<Vec<u8>> {
+        self.expire(now);
         if now < self.due() {
             return Vec::new();
         }
@@ -216,25 +233,27 @@ impl ClientEncryption {
                 if is_unanswered { MAX_INTERVAL.min(2 * self.answer_timeout) } else { ANSWER_TIMEOUT };
             match Initiator::start(self.tls.clone()) {
                 Ok((initiator, client_hello)) => {
-                    let step = Step::Hello { initiator, client_hello, cookie: 0, answer: Answer::default() };
+                    let step = Step::Hello { initiator, client_hello, cookie: NO_COOKIE, answer: Answer::default() };
                     let id = self.next_id;
                     self.next_id = id.wrapping_add(1);
-                    self.handshake = Some(Handshake { id, step, tries: 0, due: now, is_answered_in_clear: false });
+                    self.handshake =
+                        Some(Handshake { id, started: now, step, tries: 0, due: now, is_answered_in_clear: false });
                 }
                 Err(error) => self.fail(now, false, Some(error)),
             }
         }
         let Some(handshake) = &mut self.handshake else { return Vec::new() };
         let Some(timeout) = TIMEOUTS.get(handshake.tries) else {
-            let is_answered_in_clear = handshake.is_answered_in_clear;
-            self.fail(now, is_answered_in_clear, None);
+            let is_ignored = handshake.is_ignored();
+            self.fail(now, is_ignored, is_ignored.then(|| HandshakeError::Rejected(UNSUPPORTED.into())));
             return Vec::new();
         };
         handshake.tries += 1;
         handshake.due = now + *timeout;
         let mut messages = handshake.messages();
-        if self.current.is_some() && !self.is_required {
-            // All routers return it, also in the clear.
+        // A probe in the clear distinguishes a router without encryption from silence, because all others return it.
+        let is_probed = if self.is_required { handshake.tries > 1 } else { self.current.is_some() };
+        if is_probed {
             messages.push(vec![0; MIN_MTU.into()]);
         }
         messages
@@ -243,6 +262,7 @@ impl ClientEncryption {
     /// Protects datagrams that start with `headers` bytes in the clear. Each has `length` bytes, except for the last,
     /// which may be shorter.
     pub(crate) fn protect(&mut self, now: Duration, datagrams: &[u8], length: usize, headers: usize) -> Protected {
+        self.expire(now);
         match &mut self.current {
             Some(current) => {
                 // Routers do not answer keepalives, which are empty.
@@ -261,6 +281,7 @@ impl ClientEncryption {
 
     /// Handles a packet from the router. Returns it if it is for this machine.
     pub(crate) fn received<'a>(&'a mut self, now: Duration, packet: &'a [u8]) -> Option<&'a [u8]> {
+        self.expire(now);
         if self.handshake.is_none() && mem::take(&mut self.is_silent) {
             self.not_before = now;
         }
@@ -268,20 +289,14 @@ impl ClientEncryption {
             if let Some(handshake) = &mut self.handshake {
                 handshake.is_answered_in_clear = true;
             }
-            return (!self.is_required).then_some(packet);
+            return (!self.is_required && self.current.is_none()).then_some(packet);
         }
         if packet.first() == Some(&DATA) {
             return self.open(now, packet);
         }
         match Message::parse(packet)? {
             Message::Answer { part, handshake, length, bytes } => self.answered(now, handshake, part, length, bytes),
-            Message::Retry { handshake: id, cookie: new } => {
-                if let Some(Handshake { id: own, step: Step::Hello { cookie, .. }, due, .. }) = &mut self.handshake
-                    && (*own, *cookie != new) == (id, true)
-                {
-                    (*cookie, *due) = (new, now);
-                }
-            }
+            Message::Retry { handshake, cookie } => self.retry(now, handshake, cookie),
             Message::Unknown { session, counter } => {
                 if let Some(current) = &mut self.current
                     && current.session.id() == session
@@ -295,6 +310,32 @@ impl ClientEncryption {
         None
     }
 
+    /// Handles the router's request to repeat a hello with a cookie, or to start again.
+    fn retry(&mut self, now: Duration, id: u64, new: u64) {
+        let Some(handshake) = self.handshake.as_mut().filter(|handshake| handshake.id == id) else { return };
+        match &mut handshake.step {
+            Step::Hello { cookie, .. } if *cookie != new => {
+                *cookie = new;
+                handshake.due = now;
+            }
+            Step::Finish { .. } if new == NO_COOKIE => {
+                self.not_before = handshake.started + MIN_INTERVAL;
+                self.handshake = None;
+            }
+            Step::Hello { .. } | Step::Finish { .. } => {}
+        }
+    }
+
+    /// Discards the keys that must not be used any more.
+    fn expire(&mut self, now: Duration) {
+        self.previous.take_if(|session| session.has_ended(now));
+        self.handshake
+            .take_if(|handshake| matches!(&handshake.step, Step::Finish { session, .. } if session.has_ended(now)));
+        if self.current.take_if(|current| current.session.has_ended(now)).is_some() {
+            self.change = Some(false);
+        }
+    }
+
     /// Handles a part of the router's answer.
     fn answered(&mut self, now: Duration, id: u64, part: u8, length: u16, bytes: &[u8]) {
         let whole = match &mut self.handshake {
@@ -304,14 +345,15 @@ impl ClientEncryption {
             _ => None,
         };
         let Some(whole) = whole else { return };
-        let Some(Handshake { step: Step::Hello { initiator, .. }, is_answered_in_clear, .. }) = self.handshake.take()
+        let Some(Handshake { started, step: Step::Hello { initiator, .. }, is_answered_in_clear, .. }) =
+            self.handshake.take()
         else {
             return;
         };
-        match initiator.complete(&whole) {
+        match initiator.complete(now, &whole) {
             Ok((session, finished)) => {
                 let step = Step::Finish { session, finished };
-                self.handshake = Some(Handshake { id, step, tries: 0, due: now, is_answered_in_clear });
+                self.handshake = Some(Handshake { id, started, step, tries: 0, due: now, is_answered_in_clear });
             }
             Err(error) => self.fail(now, is_answered_in_clear, Some(error)),
         }
@@ -362,13 +404,17 @@ impl ClientEncryption {
     /// Ends a failed handshake. `error`: `None` if an answer is missing.
     fn fail(&mut self, now: Duration, is_answered_in_clear: bool, error: Option<HandshakeError>) {
         self.handshake = None;
-        if let Some(error) = error
-            && self.failure.as_ref() != Some(&error)
-        {
+        if let Some(error) = error.as_ref().filter(|error| self.failure.as_ref() != Some(error)) {
             tracing::warn!("no encryption with this router: {error}");
-            self.failure = Some(error);
         }
-        let (min, max) = if is_answered_in_clear { CLEAR_INTERVALS } else { (MIN_INTERVAL, MAX_INTERVAL) };
+        self.failure = error;
+        let (min, max) = if is_answered_in_clear && !self.is_required {
+            CLEAR_INTERVALS
+        } else if self.failure.is_none() && self.current.is_none() {
+            (MIN_INTERVAL, MAX_INTERVAL_WITHOUT_SESSION)
+        } else {
+            (MIN_INTERVAL, MAX_INTERVAL)
+        };
         self.interval = (2 * self.interval).clamp(min, max);
         self.not_before = now + self.interval;
         self.is_silent = !is_answered_in_clear;
@@ -382,6 +428,13 @@ impl ClientEncryption {
 }
 
 impl Handshake {
+    /// Whether packets arrive in the clear, but no answer to the hello.
+    fn is_ignored(&self) -> bool {
+        let is_unanswered =
+            matches!(self.step, Step::Hello { cookie: NO_COOKIE, answer: Answer { length: None, .. }, .. });
+        self.is_answered_in_clear && is_unanswered
+    }
+
     /// The current message, once for each missing part of the answer.
     fn messages(&self) -> Vec<Vec<u8>> {
         let handshake = self.id;

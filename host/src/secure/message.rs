@@ -23,6 +23,9 @@ pub(super) const MAX_PARTS: usize = 2;
 /// Length of the header of an unknown message and of data: first byte, session, and counter modulo 2³².
 pub(super) const DATA_HEADER_LEN: usize = 8;
 
+/// The cookie of a first hello, and of a retry that answers the finish of an unknown handshake.
+pub(super) const NO_COOKIE: u64 = 0;
+
 /// First byte of a data message.
 pub(super) const DATA: u8 = 0xe0;
 const HELLO: u8 = 0xe1;
@@ -57,6 +60,7 @@ pub(super) enum Message<'a> {
         bytes: &'a [u8],
     },
     /// Requests a repetition of the hello with this cookie, which shows that the client receives at its address.
+    /// With [`NO_COOKIE`], requests a new handshake.
     Retry {
         handshake: u64,
         cookie: u64,

@@ -17,11 +17,13 @@
 //! | `tls` | the handshake's cryptography |
 //! | `replay` | replay window |
 //! | `session` | protection of packets with the keys of a handshake |
+//! | `session_table` | a router's sessions, and their limits |
 //! | `client`, `router` | state machines of both sides (pure) |
 //! | `requirement` | the query of a client without encryption whether its router requires it |
 //!
-//! No answer to a handshake is longer than its request, and the router limits its state (`router.rs`). A client that reaches another router gets an *unknown* message for its next packet, and starts a
-//! handshake. No message can end a session, because the client uses it until the next handshake is complete.
+//! No answer to a handshake is longer than its request, and the router limits its state (`router.rs`). A client that
+//! reaches another router, or its router from another address, gets an *unknown* message for its next packet, and starts
+//! a handshake. No message can end a session, because the client uses it until the next handshake is complete.
 
 mod client;
 mod message;
@@ -29,12 +31,13 @@ mod replay;
 mod requirement;
 mod router;
 mod session;
+mod session_table;
 mod tls;
 
 pub use client::ClientEncryption;
 pub(crate) use requirement::RequirementQuery;
 pub use router::RouterEncryption;
-pub(crate) use router::{Received, session_origin};
+pub(crate) use router::{Received, session_at, session_origin};
 pub(crate) use session::OVERHEAD;
 pub use tls::{CheckChain, HandshakeError};
 

@@ -5,7 +5,8 @@
 //! | amplification with forged sources | no answer is longer than its request |
 //! | handshakes from forged sources | [`MAX_UNVERIFIED`] per second; others must return a cookie |
 //! | handshakes from one host | [`MAX_PER_SOURCE`] per second |
-//! | handshakes from many hosts | [`MAX_HANDSHAKES`] per second, [`MAX_PENDING`] incomplete ones, [`MAX_SESSIONS`] |
+//! | handshakes from many hosts | [`MAX_HANDSHAKES`] per second, [`MAX_PENDING`] incomplete ones |
+//! | sessions from one host, or from many | [limits](super::session_table) by source and in all |
 //! | replayed packets | replay window |
 //! | packets in the clear, or of the attacker's own session, from a client's address | each session has an [origin](session_origin) of its own, so they count as another client's |
 //! | packets of the attacker's own session from another client's address | a session is only used for packets to the address of its handshake |
@@ -19,10 +20,12 @@ use dmux_wire::{GatewayId, Origin};
 use rustls::ServerConfig;
 
 use super::Protected;
-use super::message::{DATA, Message, is_message, part, session_and_counter};
-use super::session::{OpenError, Session};
+use super::message::{DATA, Message, NO_COOKIE, is_message, part, session_and_counter};
+use super::session::OpenError;
+use super::session_table::{Client, SessionTable, Source};
 use super::tls::{HandshakeError, Responder, server_config};
 use crate::credentials::Credentials;
+use crate::status::RouterEncryptionStatus;
 
 /// Maximum number of handshakes per second without a cookie.
 const MAX_UNVERIFIED: u32 = 200;
@@ -35,14 +38,7 @@ const SOURCES: usize = 32;
 /// Maximum number of incomplete handshakes. Each takes some kilobytes.
 const MAX_PENDING: usize = 4096;
 /// Lifetime of an incomplete handshake: longer than all transmissions of a message.
-const PENDING_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_SESSIONS: usize = 100_000;
-/// A session ends after this much silence. Clients send a keepalive every 20 s.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(180);
-/// The same if there are many sessions.
-const SHORT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
-/// Interval of the search for sessions that have ended.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Validity of a cookie: between one and two of these.
 const COOKIE_PERIOD_S: u64 = 60;
 /// The gateway in the origins of sessions. No gateway has this id.
@@ -55,7 +51,7 @@ pub(crate) fn session_origin(id: u32) -> Origin {
 }
 
 /// The session that has this origin.
-fn session_at(origin: &Origin) -> Option<u32> {
+pub(crate) fn session_at(origin: &Origin) -> Option<u32> {
     match *origin {
         Origin::Metalink { mli, gateway: NO_GATEWAY } => Some(mli),
         _ => None,
@@ -65,7 +61,7 @@ fn session_at(origin: &Origin) -> Option<u32> {
 /// Result for a packet from a client.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Received<'a> {
-    /// The packet, decrypted if it was encrypted. Its answer must pass [`RouterEncryption::answer`].
+    /// The packet, decrypted if it was encrypted. Its answer must pass [`RouterEncryption::answers`].
     Packet {
         packet: &'a [u8],
         /// Session and counter, if the packet was encrypted.
@@ -83,7 +79,7 @@ pub struct RouterEncryption {
     is_required: bool,
     /// Key of cookies and session identifiers.
     secret: RandomState,
-    sessions: HashMap<u32, Client>,
+    sessions: SessionTable,
     pending: HashMap<(Origin, u64), Pending>,
     /// The handshakes in the order of their start.
     order: VecDeque<(Duration, (Origin, u64))>,
@@ -93,16 +89,11 @@ pub struct RouterEncryption {
     handshakes: PerSecond,
     /// Handshakes by the hash of their IPv4 address.
     by_source: [PerSecond; SOURCES],
-    swept: Duration,
+    /// Number of data messages that failed authentication, with all keys.
+    failed_decryptions: u64,
+    /// Number of packets that were dropped because they were in the clear.
+    refused_in_clear: u64,
     packet: Vec<u8>,
-}
-
-#[derive(Debug)]
-struct Client {
-    session: Session,
-    /// Origin of its handshake.
-    origin: Origin,
-    heard: Duration,
 }
 
 #[derive(Debug)]
@@ -133,14 +124,15 @@ impl RouterEncryption {
             tls: server_config(credentials)?,
             is_required,
             secret,
-            sessions: HashMap::new(),
+            sessions: SessionTable::default(),
             pending: HashMap::new(),
             order: VecDeque::new(),
             started: 0,
             unverified: PerSecond::default(),
             handshakes: PerSecond::default(),
             by_source: Default::default(),
-            swept: Duration::ZERO,
+            failed_decryptions: 0,
+            refused_in_clear: 0,
             packet: Vec::new(),
         })
     }
@@ -151,50 +143,72 @@ impl RouterEncryption {
         Ok(())
     }
 
+    pub(crate) fn status(&self) -> RouterEncryptionStatus {
+        RouterEncryptionStatus {
+            required: self.is_required,
+            sessions: self.sessions.len(),
+            failed_decryptions: self.failed_decryptions,
+            refused_in_clear: self.refused_in_clear,
+        }
+    }
+
     /// The address of a session's client; `None` for other origins, and after the end of the session.
     pub(crate) fn address(&self, of: &Origin) -> Option<Origin> {
-        self.sessions.get(&session_at(of)?).map(|client| client.origin)
+        self.sessions.origin(session_at(of)?)
     }
 
     /// Protects datagrams to a client, which start with `headers` bytes in the clear. Each has `length` bytes, except for
     /// the last, which may be shorter.
-    pub(crate) fn protect(&mut self, to: &Origin, datagrams: &[u8], length: usize, headers: usize) -> Protected {
+    pub(crate) fn protect(
+        &mut self,
+        now: Duration,
+        to: &Origin,
+        datagrams: &[u8],
+        length: usize,
+        headers: usize,
+    ) -> Protected {
         let Some(id) = session_at(to) else {
             return if self.is_required { Protected::Dropped } else { Protected::Clear };
         };
         // Without a session, the client's next packet causes a handshake.
-        let client = self.sessions.get_mut(&id);
+        let client = self.sessions.usable(now, id);
         match client.and_then(|client| client.session.seal_all(datagrams, length, headers)) {
             Some((payloads, length)) => Protected::Encrypted { payloads, length },
             None => Protected::Dropped,
         }
     }
 
-    /// Protects the answer to a packet, with the packet's own session if it was encrypted. If there is no answer, and the
-    /// client has changed its address, requests a handshake, which shows that the client receives there.
-    pub(crate) fn answer(
+    /// The messages to the origin of a packet. First the sink's answer, with the packet's own session if it was
+    /// encrypted. Then a request for a handshake if the client has another address, because only a handshake shows that
+    /// the client receives there. A client behind a NAT cannot notice such a change by itself.
+    pub(crate) fn answers(
         &mut self,
+        now: Duration,
         to: &Origin,
         session: Option<(u32, u32)>,
         answer: Option<Vec<u8>>,
-    ) -> Option<Vec<u8>> {
-        let Some((id, counter)) = session else { return answer };
-        let client = self.sessions.get_mut(&id)?;
-        let Some(answer) = answer else {
-            return (client.origin != *to).then(|| Message::Unknown { session: id, counter }.to_vec());
-        };
-        client.session.seal_all(&answer, answer.len(), 0).map(|(sealed, _)| sealed)
+    ) -> Vec<Vec<u8>> {
+        let Some((id, counter)) = session else { return Vec::from_iter(answer) };
+        let Some(client) = self.sessions.usable(now, id) else { return Vec::new() };
+        let sealed = answer.and_then(|answer| client.session.seal_all(&answer, answer.len(), 0));
+        let request = (client.origin != *to).then(|| Message::Unknown { session: id, counter }.to_vec());
+        sealed.map(|(sealed, _)| sealed).into_iter().chain(request).collect()
     }
 
     /// Handles a packet from a client.
     pub(crate) fn received<'a>(&'a mut self, now: Duration, from: Origin, packet: &'a [u8]) -> Received<'a> {
         if !is_message(packet) {
             let is_accepted = !self.is_required && session_at(&from).is_none();
-            return if is_accepted { Received::Packet { packet, session: None } } else { Received::Dropped };
+            if is_accepted {
+                return Received::Packet { packet, session: None };
+            }
+            self.refused_in_clear += 1;
+            return Received::Dropped;
         }
         if packet.first() == Some(&DATA) {
             return self.open(now, packet);
         }
+        self.expire(now);
         let answer = match Message::parse(packet) {
             Some(Message::Hello { part, handshake, cookie, client_hello }) => {
                 self.hello(now, from, handshake, cookie, client_hello, part)
@@ -208,19 +222,21 @@ impl RouterEncryption {
 
     fn open(&mut self, now: Duration, message: &[u8]) -> Received<'_> {
         let Some((id, counter)) = session_and_counter(message) else { return Received::Dropped };
+        // The client may have reached another router before, or this one before its restart.
+        let unknown = || Received::Answer(Message::Unknown { session: id, counter }.to_vec());
+        let Some(client) = self.sessions.usable(now, id) else { return unknown() };
         self.packet.clear();
         self.packet.extend_from_slice(message);
-        let client = self.sessions.get_mut(&id);
-        let opened = client.ok_or(OpenError::Forged).and_then(|client| {
-            let at = client.session.open(&mut self.packet)?;
-            client.heard = now;
-            Ok(at)
-        });
-        match opened {
-            Ok(at) => Received::Packet { packet: &self.packet[at], session: Some((id, counter)) },
+        match client.session.open(&mut self.packet) {
+            Ok(at) => {
+                client.heard = now;
+                Received::Packet { packet: &self.packet[at], session: Some((id, counter)) }
+            }
             Err(OpenError::Replayed) => Received::Dropped,
-            // The client may have reached another router before, or this one before its restart.
-            Err(OpenError::Forged) => Received::Answer(Message::Unknown { session: id, counter }.to_vec()),
+            Err(OpenError::Forged) => {
+                self.failed_decryptions += 1;
+                unknown()
+            }
         }
     }
 
@@ -236,24 +252,20 @@ impl RouterEncryption {
     ) -> Option<Vec<u8>> {
         let key = (from, handshake);
         if !self.pending.contains_key(&key) {
-            self.expire(now);
             let period = now.as_secs() / COOKIE_PERIOD_S;
             let cookies = [period, period.saturating_sub(1)].map(|period| self.secret.hash_one((from, period)));
             if !cookies.contains(&cookie) && !self.unverified.allows(now, MAX_UNVERIFIED) {
                 return Some(Message::Retry { handshake, cookie: cookies[0] }.to_vec());
             }
-            let source = match from {
-                Origin::Client { address, .. } => self.secret.hash_one(address),
-                Origin::Metalink { mli, .. } => self.secret.hash_one(mli),
-            };
-            if self.sessions.len() >= MAX_SESSIONS
-                || !self.by_source[source as usize % SOURCES].allows(now, MAX_PER_SOURCE)
+            let source = Source::from(from);
+            if !self.sessions.has_room(source)
+                || !self.by_source[self.secret.hash_one(source) as usize % SOURCES].allows(now, MAX_PER_SOURCE)
                 || !self.handshakes.allows(now, MAX_HANDSHAKES)
             {
                 return None;
             }
             let id = self.free_id()?;
-            let responder = Responder::start(self.tls.clone(), id, client_hello);
+            let responder = Responder::start(now, self.tls.clone(), id, client_hello);
             let responder =
                 responder.inspect_err(|error| tracing::debug!(?from, %error, "a handshake has failed")).ok()?;
             self.pending.insert(key, Pending::Answered(responder));
@@ -266,19 +278,23 @@ impl RouterEncryption {
 
     /// Completes a handshake. The answer shows the client that the router uses the session.
     fn finish(&mut self, now: Duration, key: (Origin, u64), finished: &[u8]) -> Option<Vec<u8>> {
-        let id = match self.pending.remove(&key)? {
+        let Some(pending) = self.pending.remove(&key) else {
+            // The hello came from another address, or reached another router.
+            return Some(Message::Retry { handshake: key.1, cookie: NO_COOKIE }.to_vec());
+        };
+        let id = match pending {
             Pending::Complete(id) => id,
             Pending::Answered(responder) => {
                 let session = responder.complete(finished);
                 let session = session.inspect_err(|error| tracing::debug!(%error, "a handshake has failed")).ok()?;
                 let id = session.id();
-                self.sessions.insert(id, Client { session, origin: key.0, heard: now });
+                self.sessions.insert(Client { session, origin: key.0, heard: now });
                 id
             }
         };
         self.pending.insert(key, Pending::Complete(id));
         let mut answer = Vec::new();
-        self.sessions.get_mut(&id)?.session.seal(&[], &mut answer).then_some(answer)
+        self.sessions.usable(now, id)?.session.seal(&[], &mut answer).then_some(answer)
     }
 
     /// An unpredictable identifier of 24 bits without a session. The next 2²⁴ handshakes have others, because sinks may
@@ -293,22 +309,18 @@ impl RouterEncryption {
                 (left, right) = (right, mixed);
             }
             let id = (left << 12) | right;
-            (!self.sessions.contains_key(&id)).then_some(id)
+            self.sessions.origin(id).is_none().then_some(id)
         })
     }
 
     /// Removes old handshakes and sessions.
-    fn expire(&mut self, now: Duration) {
+    pub(crate) fn expire(&mut self, now: Duration) {
         while let Some((started, key)) = self.order.front().copied()
-            && (now >= started + PENDING_TIMEOUT || self.order.len() >= MAX_PENDING)
+            && (now >= started + PENDING_TIMEOUT || self.order.len() > MAX_PENDING)
         {
             self.order.pop_front();
             self.pending.remove(&key);
         }
-        if now >= self.swept + SWEEP_INTERVAL {
-            self.swept = now;
-            let timeout = if self.sessions.len() < MAX_SESSIONS / 2 { SESSION_TIMEOUT } else { SHORT_SESSION_TIMEOUT };
-            self.sessions.retain(|_, client| now.saturating_sub(client.heard) < timeout);
-        }
+        self.sessions.expire(now);
     }
 }

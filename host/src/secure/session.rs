@@ -9,6 +9,7 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::time::Duration;
 
 use rustls::quic::{Keys, PacketKey};
 
@@ -21,6 +22,8 @@ pub(crate) const OVERHEAD: usize = DATA_HEADER_LEN + TAG_LEN;
 /// Shorter packets are padded with zeros, because Ethernet pads short frames, and the tag must be at the end. IPv6
 /// packets are never shorter; a packet of zeros is a keepalive.
 pub(super) const MIN_PACKET: usize = 40;
+/// Time after which keys are not used, even if no handshake has replaced them. Clients start one after half of it.
+pub(super) const KEY_LIFETIME: Duration = Duration::from_secs(1200);
 /// An unknown message is only valid for one of the last packets, so that others cannot guess it.
 const RECENT_PACKETS: u32 = 1 << 16;
 
@@ -41,17 +44,33 @@ pub(super) struct Session {
     /// Counter of the next packet.
     next: u64,
     received: ReplayWindow,
+    expires: Duration,
+    /// Number of packets that failed authentication.
+    failed_decryptions: u64,
 }
 
 impl Session {
     /// `id`: 24 bits.
-    pub(super) fn new(id: u32, keys: Keys) -> Self {
-        let (local, remote) = (keys.local.packet, keys.remote.packet);
-        Self { id, local, remote, next: 0, received: ReplayWindow::default() }
+    pub(super) fn new(id: u32, keys: Keys, now: Duration) -> Self {
+        Self {
+            id,
+            local: keys.local.packet,
+            remote: keys.remote.packet,
+            next: 0,
+            received: ReplayWindow::default(),
+            expires: now + KEY_LIFETIME,
+            failed_decryptions: 0,
+        }
     }
 
     pub(super) fn id(&self) -> u32 {
         self.id
+    }
+
+    /// Whether the keys must be discarded: they are too old, or so many forgeries were tried that one may succeed (the
+    /// integrity limit of RFC 9001 §6.6).
+    pub(super) fn has_ended(&self, now: Duration) -> bool {
+        now >= self.expires || self.failed_decryptions >= self.remote.integrity_limit()
     }
 
     /// Whether the keys have protected half of the packets that they may.
@@ -113,7 +132,10 @@ impl Session {
             return Err(OpenError::Replayed);
         }
         let (header, body) = message.split_at_mut(DATA_HEADER_LEN);
-        let packet = self.remote.decrypt_in_place(counter, header, body).map_err(|_| OpenError::Forged)?;
+        let Ok(packet) = self.remote.decrypt_in_place(counter, header, body) else {
+            self.failed_decryptions += 1;
+            return Err(OpenError::Forged);
+        };
         let at = DATA_HEADER_LEN..DATA_HEADER_LEN + packet.len();
         self.received.receive(counter);
         Ok(at)
@@ -128,7 +150,7 @@ impl fmt::Debug for Session {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use rustls::SupportedCipherSuite;
     use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
     use rustls::quic::Version;
@@ -141,7 +163,14 @@ mod tests {
         let suite: quic::Suite = suite.tls13().unwrap().quic_suite().unwrap();
         // The connection id of RFC 9001, appendix A.
         let id = 0x8394_c8f0_3e51_5708_u64.to_be_bytes();
-        [Side::Client, Side::Server].map(|side| Session::new(0xab_cdef, suite.keys(&id, side, Version::V1)))
+        [Side::Client, Side::Server]
+            .map(|side| Session::new(0xab_cdef, suite.keys(&id, side, Version::V1), Duration::ZERO))
+    }
+
+    /// A session that starts at time zero.
+    pub(in crate::secure) fn session(id: u32) -> Session {
+        let [session, _] = pair(TLS13_AES_128_GCM_SHA256);
+        Session { id, ..session }
     }
 
     fn sealed(session: &mut Session, packet: &[u8]) -> Vec<u8> {
@@ -229,6 +258,22 @@ mod tests {
         assert!(client.has_sent(0) && !client.has_sent(1) && !client.has_sent(u32::MAX));
         client.next += u64::from(RECENT_PACKETS);
         assert!(!client.has_sent(0) && client.has_sent(1));
+    }
+
+    #[test]
+    fn failed_decryptions_end_a_session_at_the_integrity_limit() {
+        for (suite, limit) in [(TLS13_AES_128_GCM_SHA256, 1 << 52), (TLS13_CHACHA20_POLY1305_SHA256, 1 << 36)] {
+            let [mut client, mut router] = pair(suite);
+            let genuine = sealed(&mut client, &[]);
+            let forged = [&sealed(&mut client, &[])[..], &[0]].concat();
+            router.failed_decryptions = limit - 2;
+            assert!(open(&mut router, &genuine).is_ok());
+            assert_eq!(open(&mut router, &genuine), Err(OpenError::Replayed));
+            assert_eq!(open(&mut router, &forged), Err(OpenError::Forged));
+            assert!(!router.has_ended(Duration::ZERO), "a replay is not decrypted");
+            assert_eq!(open(&mut router, &forged), Err(OpenError::Forged));
+            assert!(router.has_ended(Duration::ZERO));
+        }
     }
 
     #[test]

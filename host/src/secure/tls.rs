@@ -144,7 +144,7 @@ impl Initiator {
     }
 
     /// Handles the router's messages. Also returns the client's last ones.
-    pub(super) fn complete(self, answer: &[u8]) -> Result<(Session, Vec<u8>), HandshakeError> {
+    pub(super) fn complete(self, now: Duration, answer: &[u8]) -> Result<(Session, Vec<u8>), HandshakeError> {
         let Self(mut connection) = self;
         // TLS requires separate calls for the ServerHello and for the messages that QUIC encrypts.
         let [_, length @ ..] = answer.first_chunk::<TLS_HEADER_LEN>().ok_or(HandshakeError::Incomplete)?;
@@ -157,7 +157,7 @@ impl Initiator {
         let keys = packet_keys(&mut connection, &mut finished)?;
         let id = connection.quic_transport_parameters().and_then(|id| <[u8; 3]>::try_from(id).ok());
         let [a, b, c] = id.ok_or(HandshakeError::Incomplete)?;
-        Ok((Session::new(u32::from_be_bytes([0, a, b, c]), keys), finished))
+        Ok((Session::new(u32::from_be_bytes([0, a, b, c]), keys, now), finished))
     }
 }
 
@@ -177,13 +177,18 @@ pub(super) struct Responder {
 
 impl Responder {
     /// Answers a ClientHello. `id`: of the new session, 24 bits. TLS authenticates it as a transport parameter.
-    pub(super) fn start(config: Arc<ServerConfig>, id: u32, client_hello: &[u8]) -> Result<Self, HandshakeError> {
+    pub(super) fn start(
+        now: Duration,
+        config: Arc<ServerConfig>,
+        id: u32,
+        client_hello: &[u8],
+    ) -> Result<Self, HandshakeError> {
         let [_, parameters @ ..] = id.to_be_bytes();
         let mut connection = Connection::from(ServerConnection::new(config, Version::V1, parameters.to_vec())?);
         connection.read_hs(client_hello)?;
         let mut answer = Vec::new();
         let keys = packet_keys(&mut connection, &mut answer)?;
-        Ok(Self { connection: connection.into(), session: Session::new(id, keys), answer })
+        Ok(Self { connection: connection.into(), session: Session::new(id, keys, now), answer })
     }
 
     pub(super) fn answer(&self) -> &[u8] {

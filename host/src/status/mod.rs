@@ -15,5 +15,5 @@ pub(crate) use client::ClientMonitor;
 pub use client::{ClientStatus, EncryptionStatus};
 pub use path_statistics::PathReport;
 pub(crate) use path_statistics::PathStatistics;
-pub use router::{RegistrationStatus, RouterMonitor, RouterStatus};
+pub use router::{RegistrationStatus, RouterEncryptionStatus, RouterMonitor, RouterStatus};
 pub use socket::{Daemon, Status, StatusError, StatusRequests, listen, query, running};

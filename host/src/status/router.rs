@@ -24,11 +24,27 @@ pub struct RouterStatus {
     pub delivered: u64,
     /// Number of packets to clients.
     pub returned: u64,
+    /// `None` if the router does not encrypt.
+    pub encryption: Option<RouterEncryptionStatus>,
     /// One for each protocol.
     pub registrations: Vec<RegistrationStatus>,
 }
 
 impl Status for RouterStatus {}
+
+/// Encryption between a router and its clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RouterEncryptionStatus {
+    /// Whether the router serves no clients in the clear.
+    pub required: bool,
+    /// Number of sessions. A client has two for some minutes after a handshake.
+    pub sessions: usize,
+    /// Number of packets that were dropped because they were forged or damaged.
+    pub failed_decryptions: u64,
+    /// Number of packets that were dropped because they were in the clear.
+    pub refused_in_clear: u64,
+}
 
 /// The status of a router's registration for one protocol.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -52,7 +68,8 @@ pub struct RegistrationStatus {
     /// Quality of the path to the gateway, from keepalives.
     #[serde(flatten)]
     pub path: PathReport,
-    /// Reason why the router is not registered: a gateway's refusal, or the likely cause of silence.
+    /// Reason why the router is not registered or serves no clients: its missing program, a gateway's refusal,
+    /// or the likely cause of silence.
     pub problem: Option<String>,
 }
 
@@ -80,6 +97,7 @@ impl RouterMonitor {
     pub(crate) fn answer(
         &self,
         packets: (u64, u64),
+        encryption: Option<RouterEncryptionStatus>,
         mut registrations: Vec<RegistrationStatus>,
         request: oneshot::Sender<RouterStatus>,
     ) {
@@ -97,6 +115,7 @@ impl RouterMonitor {
             mtu,
             delivered,
             returned,
+            encryption,
             registrations,
         });
     }
@@ -126,7 +145,7 @@ mod tests {
             let (request, mut answer) = oneshot::channel();
             let registrations =
                 vec![registration(false, None), registration(true, None), registration(true, Some("no"))];
-            RouterMonitor::new(StatusRequests::default(), None, is_routed).answer((3, 4), registrations, request);
+            RouterMonitor::new(StatusRequests::default(), None, is_routed).answer((3, 4), None, registrations, request);
             let status = answer.try_recv().unwrap();
             assert_eq!((status.delivered, status.returned), (3, 4));
             let json = serde_json::to_string(&status).unwrap();

@@ -102,9 +102,13 @@ impl Tunnel {
             ipv6.path_changed(self.started.elapsed());
         }
         let change = self.encryption.as_deref_mut().and_then(ClientEncryption::take_change);
+        let is_required = self.encryption.as_deref().is_some_and(ClientEncryption::is_required);
         match change {
             Some(true) => tracing::info!("packets to the router are encrypted"),
-            Some(false) => tracing::warn!("the router does not support encryption: packets are in the clear"),
+            Some(false) if is_required => {
+                tracing::warn!("the keys have expired: no packets pass until a handshake succeeds")
+            }
+            Some(false) => tracing::warn!("the session with the router has ended: packets are in the clear"),
             None => {}
         }
         change.is_some()

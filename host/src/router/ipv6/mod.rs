@@ -224,6 +224,16 @@ impl FirstHop {
         way
     }
 
+    /// The return path for a packet that a peer has relayed. `None` if the client has moved on, because two routers
+    /// could otherwise pass the packet back and forth.
+    fn relayed(&mut self, packet: &[u8]) -> Option<ReturnPath> {
+        let (header, _) = Ipv6::parse(packet).ok()?;
+        let client = self.clients.get(self.prefix.subnet(header.dst)?);
+        let way = client.filter(|client| client.here).map(|client| client.way);
+        self.dropped.no_client += u64::from(way.is_none());
+        way
+    }
+
     /// Clients to send to the other routers with this prefix: those with a changed return path, and all of them
     /// periodically.
     pub fn news(&mut self) -> Vec<ClientLocation> {

@@ -3,19 +3,23 @@
 //! ```text
 //!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ gateway │ shim │ origin )
 //!  version, kind │ upper half of the client's addresses │ path MTU
+//!  shim │ origin │ packet for an encrypted client, from the port of the peer's router (`relay.rs`)
 //! ```
 //!
 //! Routers authenticate each other by IPv4 address only, as routers and gateways do for tunnelled packets.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_wire::ShimKind;
 use dmux_wire::frame::Datagram;
+use socket2::SockRef;
 use tokio::net::UdpSocket;
 
-use crate::router::{ReturnPath, WAY_LEN, split_addressed};
+use crate::link::MAX_FRAME;
+use crate::router::{ReturnPath, WAY_LEN, relay, split_addressed};
 
 /// UDP port of the routers.
 pub const PEER_PORT: u16 = 51_701;
@@ -29,7 +33,8 @@ const PATH_MTU: u8 = 2;
 const CLIENT_LEN: usize = 8 + 8 + WAY_LEN;
 /// Fits a datagram that no path fragments.
 const MAX_CLIENTS: usize = 1200 / CLIENT_LEN;
-const MAX_DATAGRAM: usize = 2 + MAX_CLIENTS * CLIENT_LEN;
+/// Requested size of the receive buffer, because relayed packets arrive in bursts.
+const RECEIVE_BUFFER: usize = 4 << 20;
 /// Datagrams between two pauses when all clients are sent: fewer than a socket buffer holds.
 const DATAGRAMS_PER_BURST: usize = 32;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -77,6 +82,8 @@ pub(super) enum PeerMessage {
         upper: u64,
         mtu: u16,
     },
+    /// A packet for a client whose keys this router has.
+    Relayed(Vec<u8>),
 }
 
 fn parse(datagram: &[u8]) -> Option<PeerMessage> {
@@ -89,7 +96,10 @@ fn parse(datagram: &[u8]) -> Option<PeerMessage> {
             let upper = u64::from_be_bytes(upper.try_into().ok()?);
             Some(PeerMessage::PathMtu { upper, mtu: u16::from_be_bytes([*high, *low]) })
         }
-        _ => None,
+        _ => {
+            let relayed = Datagram::parse(datagram).ok().filter(|relayed| relayed.shim.kind == ShimKind::Return)?;
+            Some(PeerMessage::Relayed(relayed.payload.to_vec()))
+        }
     }
 }
 
@@ -97,37 +107,48 @@ fn parse(datagram: &[u8]) -> Option<PeerMessage> {
 #[derive(Debug)]
 pub struct Peers {
     socket: Arc<UdpSocket>,
+    own: SocketAddrV4,
     peers: Vec<SocketAddr>,
+    buffer: Vec<u8>,
 }
 
 impl Peers {
     /// Binds an address of this machine, and requests the clients of `peers`.
     pub async fn open(own: Ipv4Addr, peers: &[Ipv4Addr]) -> io::Result<Self> {
-        let socket = UdpSocket::bind((own, PEER_PORT)).await?;
+        let own = SocketAddrV4::new(own, PEER_PORT);
+        let socket = UdpSocket::bind(own).await?;
+        // A larger buffer only reduces loss under load, so a refusal is not an error.
+        let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER);
         let peers: Vec<_> = peers.iter().map(|peer| (*peer, PEER_PORT).into()).collect();
         for peer in &peers {
             // A peer that is not running yet sends its own request when it starts.
             let _ = socket.send_to(&[VERSION, HELLO], peer).await;
         }
-        Ok(Self { socket: Arc::new(socket), peers })
+        Ok(Self { socket: Arc::new(socket), own, peers, buffer: vec![0; MAX_FRAME] })
     }
 
     /// The next message and its sender. Cancel safe.
-    pub(super) async fn receive(&self) -> (SocketAddr, PeerMessage) {
-        let mut buffer = [0; MAX_DATAGRAM];
+    pub(super) async fn receive(&mut self) -> (SocketAddr, PeerMessage) {
         loop {
             // An ICMP error from a peer that is not running.
-            let Ok((length, from)) = self.socket.recv_from(&mut buffer).await else { continue };
-            match parse(&buffer[..length]).filter(|_| self.peers.contains(&from)) {
+            let Ok((length, from)) = self.socket.recv_from(&mut self.buffer).await else { continue };
+            match parse(&self.buffer[..length]).filter(|message| self.is_from_peer(from, message)) {
                 Some(said) => return (from, said),
                 None => tracing::debug!(%from, "ignored a datagram from an unknown peer or in an unknown format"),
             }
         }
     }
 
+    fn is_from_peer(&self, from: SocketAddr, message: &PeerMessage) -> bool {
+        match message {
+            PeerMessage::Relayed(_) => self.peers.iter().any(|peer| peer.ip() == from.ip()),
+            _ => self.peers.contains(&from),
+        }
+    }
+
     /// Sends some clients to all peers.
     pub(super) fn send_to_all(&self, clients: &[ClientLocation]) {
-        datagrams(clients).for_each(|datagram| self.send(&datagram));
+        datagrams(self.own, clients).for_each(|datagram| self.send(&datagram));
     }
 
     /// Sends the path MTU of a client to all peers.
@@ -145,7 +166,8 @@ impl Peers {
 
     /// Sends clients to a peer that has started, in a separate task.
     pub(super) fn answer(&self, peer: SocketAddr, clients: &[ClientLocation]) {
-        let (socket, datagrams) = (self.socket.clone(), datagrams(clients).collect::<Vec<_>>());
+        let socket = self.socket.clone();
+        let datagrams: Vec<_> = datagrams(self.own, clients).collect();
         tokio::spawn(async move {
             for piece in datagrams.chunks(DATAGRAMS_PER_BURST) {
                 for datagram in piece {
@@ -162,19 +184,26 @@ fn path_mtu(upper: u64, mtu: u16) -> Vec<u8> {
     [&[VERSION, PATH_MTU][..], &upper.to_be_bytes(), &mtu.to_be_bytes()].concat()
 }
 
-fn datagrams(clients: &[ClientLocation]) -> impl Iterator<Item = Vec<u8>> + '_ {
-    clients.chunks(MAX_CLIENTS).map(|clients| {
+fn datagrams(own: SocketAddrV4, clients: &[ClientLocation]) -> impl Iterator<Item = Vec<u8>> + '_ {
+    clients.chunks(MAX_CLIENTS).map(move |clients| {
         let mut datagram = vec![VERSION, CLIENTS];
-        clients.iter().for_each(|client| client.emit(&mut datagram));
+        for client in clients {
+            ClientLocation { way: relay::for_peers(own, client.way), ..*client }.emit(&mut datagram);
+        }
         datagram
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+    use std::net::Ipv6Addr;
+
+    use dmux_wire::ipv6::Echo;
+    use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim};
 
     use super::*;
+    use crate::router::ipv6::FirstHop;
+    use crate::secure::session_origin;
 
     fn known(n: u16) -> ClientLocation {
         let origin = Origin::Client { address: Ipv4Addr::new(198, 18, 0, 1), port: n, service: ServiceIndex(1) };
@@ -186,8 +215,8 @@ mod tests {
     #[tokio::test]
     async fn a_router_gets_ten_thousand_clients_at_its_start() {
         let addresses = [Ipv4Addr::new(127, 41, 7, 1), Ipv4Addr::new(127, 41, 7, 2)];
-        let first = Peers::open(addresses[0], &addresses[1..]).await.unwrap();
-        let second = Peers::open(addresses[1], &addresses[..1]).await.unwrap();
+        let mut first = Peers::open(addresses[0], &addresses[1..]).await.unwrap();
+        let mut second = Peers::open(addresses[1], &addresses[..1]).await.unwrap();
         let patience = Duration::from_secs(20);
         let (from, said) = tokio::time::timeout(patience, first.receive()).await.unwrap();
         assert_eq!(said, PeerMessage::Hello);
@@ -197,10 +226,46 @@ mod tests {
         while heard.len() < all.len() {
             match tokio::time::timeout(patience, second.receive()).await.unwrap().1 {
                 PeerMessage::Clients(clients) => heard.extend(clients),
-                PeerMessage::Hello | PeerMessage::PathMtu { .. } => {}
+                PeerMessage::Hello | PeerMessage::PathMtu { .. } | PeerMessage::Relayed(_) => {}
             }
         }
         assert!(heard == all);
+    }
+
+    /// The next message that is no request for all clients.
+    async fn next(peers: &mut Peers) -> PeerMessage {
+        loop {
+            let (_, message) = tokio::time::timeout(Duration::from_secs(20), peers.receive()).await.unwrap();
+            if message != PeerMessage::Hello {
+                return message;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_packet_for_an_encrypted_client_reaches_the_router_with_its_keys() {
+        let now = Duration::ZERO;
+        let addresses = [1, 2, 3].map(|host| Ipv4Addr::new(127, 41, 8, host));
+        let mut near_peers = Peers::open(addresses[0], &[addresses[1]]).await.unwrap();
+        let mut far_peers = Peers::open(addresses[1], &[addresses[0]]).await.unwrap();
+        let [mut near, mut far] = [(); 2].map(|()| FirstHop::new("2001:db8:7::/48".parse().unwrap(), 1456));
+        let way = ReturnPath { origin: session_origin(0xab_cdef), ..known(1).way };
+        let subnet = near.clients.assign(now, 0xa1, way, None).unwrap();
+        near_peers.send_to_all(&near.everybody());
+        let PeerMessage::Clients(clients) = next(&mut far_peers).await else { panic!("the client") };
+        far.learn(now, &clients[0]);
+
+        let echo = Echo { reply: false, identifier: 1, sequence: 2, data: &[7; 1400] };
+        let server = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 9);
+        let packet = echo.packet(server, near.prefix.address(subnet, 5)).unwrap();
+        let relay = far.routed(&packet).unwrap();
+        for (address, packet) in [(addresses[2], &b"of no peer"[..]), (addresses[1], &packet)] {
+            let router = UdpSocket::bind((address, 0)).await.unwrap();
+            router.send_to(&relay.answer(packet), relay.gateway).await.unwrap();
+        }
+        assert_eq!(next(&mut near_peers).await, PeerMessage::Relayed(packet.clone()));
+        assert_eq!(near.relayed(&packet), Some(way));
+        assert_eq!(far.relayed(&packet), None, "a packet is relayed once, so that it cannot loop");
     }
 
     #[test]

@@ -53,7 +53,8 @@ impl TunSink {
         self.peers = Some(peers);
     }
 
-    fn handle_peer_message(&mut self, from: SocketAddr, said: &PeerMessage) {
+    /// Handles a message of a peer. Returns the packet in it, with its return path.
+    fn handle_peer_message(&mut self, from: SocketAddr, said: PeerMessage) -> Option<(ReturnPath, Vec<u8>)> {
         match said {
             PeerMessage::Hello => {
                 if let Some(peers) = &self.peers {
@@ -65,12 +66,14 @@ impl TunSink {
                 clients.iter().for_each(|known| self.first_hop.learn(now, known));
             }
             PeerMessage::PathMtu { upper, mtu } => {
-                let client = Ipv6Addr::from_bits(u128::from(*upper) << 64);
+                let client = Ipv6Addr::from_bits(u128::from(upper) << 64);
                 if let Some(subnet) = self.first_hop.prefix.subnet(client) {
-                    self.path_mtus.client(self.started.elapsed(), subnet, *mtu);
+                    self.path_mtus.client(self.started.elapsed(), subnet, mtu);
                 }
             }
+            PeerMessage::Relayed(packet) => return Some((self.first_hop.relayed(&packet)?, packet)),
         }
+        None
     }
 }
 
@@ -125,19 +128,15 @@ impl Sink for TunSink {
                 none => {
                     let Some(way) = first_hop.routed(packet) else { return };
                     let mtu = path_mtus.to(started.elapsed(), destination(first_hop, packet), way.gateway);
-                    if packet.len() <= mtu.into() {
-                        *none = Some(alone(&way, packet));
-                    } else if too_big.is_none() {
-                        // One error for all packets of a stream that arrive together.
-                        too_big = packet_too_big::answer(packet, mtu);
-                    }
+                    *none = fitting(&way, packet, mtu, &mut too_big);
                 }
             };
             tokio::select! {
                 received = self.device.receive(each) => received?,
-                (from, said) = next_peer_message(self.peers.as_ref()) => {
-                    self.handle_peer_message(from, &said);
-                    continue;
+                (from, said) = next_peer_message(self.peers.as_mut()) => {
+                    let Some((way, packet)) = self.handle_peer_message(from, said) else { continue };
+                    let mtu = self.path_mtus.to(started.elapsed(), destination(&self.first_hop, &packet), way.gateway);
+                    outgoing = fitting(&way, &packet, mtu, &mut too_big);
                 }
             }
             if let Some(error) = too_big
@@ -186,16 +185,24 @@ fn destination(first_hop: &FirstHop, packet: &[u8]) -> Option<u64> {
     first_hop.prefix.subnet(header.dst)
 }
 
-async fn next_peer_message(peers: Option<&Peers>) -> (SocketAddr, PeerMessage) {
+async fn next_peer_message(peers: Option<&mut Peers>) -> (SocketAddr, PeerMessage) {
     match peers {
         Some(peers) => peers.receive().await,
         None => std::future::pending().await,
     }
 }
 
-fn alone(way: &ReturnPath, packet: &[u8]) -> Outgoing {
+/// The payload for a packet that fits the path. Otherwise sets the error for its sender: one for all packets of a stream
+/// that arrive together.
+fn fitting(way: &ReturnPath, packet: &[u8], mtu: u16, too_big: &mut Option<Vec<u8>>) -> Option<Outgoing> {
+    if packet.len() > mtu.into() {
+        if too_big.is_none() {
+            *too_big = packet_too_big::answer(packet, mtu);
+        }
+        return None;
+    }
     let payloads = way.answer(packet);
-    Outgoing { gateway: way.gateway, length: payloads.len(), payloads }
+    Some(Outgoing { gateway: way.gateway, length: payloads.len(), payloads })
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 mod clock;
+mod outages;
 
 use proptest::prelude::*;
 

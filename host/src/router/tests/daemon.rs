@@ -183,3 +183,96 @@ async fn several_protocols_of_one_address_register_drain_and_leave_together() {
     }
     timeout(PATIENCE, running).await.unwrap().unwrap().unwrap();
 }
+
+/// A gateway on loopback that accepts everything.
+struct LoopbackGateway {
+    socket: UdpSocket,
+    router: std::net::SocketAddr,
+}
+
+impl LoopbackGateway {
+    /// Starts a router for this gateway.
+    async fn start(sink: impl Sink + 'static) -> Self {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let std::net::SocketAddr::V4(registration) = socket.local_addr().unwrap() else { panic!("IPv4") };
+        let transport = UdpTransport::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let router = transport.local_addr().unwrap();
+        let core = RouterCore::new(RouterConfig { registration, ..config() }, credentials(), [5; 32]);
+        let daemon = RouterDaemon::new(vec![core], transport, EncryptedSink::new(sink, None));
+        tokio::spawn(daemon.run(std::future::pending(), watch::channel(false).1, |_, _| ()));
+        Self { socket, router }
+    }
+
+    async fn send(&self, payload: &[u8]) {
+        self.socket.send_to(payload, self.router).await.unwrap();
+    }
+
+    async fn check(&self, nonce: u64) {
+        self.send(&Gateway::write(nonce, Kind::Check(control::Check { protocol: 41 }))).await;
+    }
+
+    /// Answers requests until it has sent an answer, or received an answer to a check, that `is_last`. Returns the
+    /// nonces of the answered checks.
+    async fn until(&self, mut is_last: impl FnMut(&Kind) -> bool) -> Vec<u64> {
+        let mut buffer = [0; 2048];
+        let mut checks = Vec::new();
+        let conversation = async {
+            loop {
+                let length = self.socket.recv(&mut buffer).await.unwrap();
+                let (nonce, mut message) = Gateway::read(&buffer[..length]);
+                if let Kind::CheckAck(_) = message {
+                    checks.push(nonce);
+                } else {
+                    message = Gateway::answer(&message);
+                    self.send(&Gateway::write(nonce, message.clone())).await;
+                }
+                if is_last(&message) {
+                    break;
+                }
+            }
+        };
+        timeout(PATIENCE, conversation).await.unwrap();
+        checks
+    }
+}
+
+#[tokio::test]
+async fn a_router_is_registered_only_while_its_program_runs() {
+    // The address is this test's own, so that no other socket takes the port meanwhile.
+    let address = UdpSocket::bind("127.41.10.1:0").await.unwrap().local_addr().unwrap();
+    let sink = SocketSink::open(address).await.unwrap();
+    let mut outage = sink.outage().unwrap();
+    let gateway = LoopbackGateway::start(sink).await;
+    for has_traffic in [false, true] {
+        let reason = timeout(PATIENCE, outage.wait_for(Option::is_some)).await.unwrap().unwrap().clone();
+        assert!(reason.unwrap().contains(&address.to_string()));
+        let program = UdpSocket::bind(address).await.unwrap();
+        gateway.until(|message| matches!(message, Kind::Accepted(_))).await;
+        gateway.check(1).await;
+        assert_eq!(gateway.until(|message| matches!(message, Kind::CheckAck(_))).await, [1]);
+        gateway.send(&forward(b"first").1).await;
+        let mut buffer = [0; 100];
+        let length = timeout(PATIENCE, program.recv(&mut buffer)).await.unwrap().unwrap();
+        assert_eq!(&buffer[WAY_LEN..length], b"first", "the program gets no probes");
+
+        drop(program);
+        if has_traffic {
+            gateway.send(&forward(b"refused").1).await;
+        }
+        gateway.until(|message| matches!(message, Kind::DeregisterAck(_))).await;
+    }
+}
+
+#[tokio::test]
+async fn every_check_between_packets_is_answered() {
+    let gateway = LoopbackGateway::start(Count).await;
+    gateway.until(|message| matches!(message, Kind::Accepted(_))).await;
+    let (_, packet) = forward(&ping());
+    for nonce in 0..100 {
+        for _ in 0..50 {
+            gateway.send(&packet).await;
+        }
+        gateway.check(nonce).await;
+        assert_eq!(gateway.until(|message| matches!(message, Kind::CheckAck(_))).await, [nonce]);
+    }
+}

@@ -1,0 +1,40 @@
+//! An accepted registration, as the router sees it.
+
+use std::time::Duration;
+
+use dmux_wire::GatewayId;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Session {
+    pub(super) gateway: GatewayId,
+    pub(super) keepalive: Duration,
+    pub(super) expires_after: Duration,
+    /// Time of the next keepalive.
+    pub(super) next: Duration,
+    /// Time of the last answer from a gateway.
+    pub(super) heard: Duration,
+    /// The last keepalive was already answered with a cookie.
+    pub(super) challenged: bool,
+    /// Time of the last keepalive.
+    pub(super) sent: Option<Duration>,
+    /// Smoothed round-trip time of keepalives.
+    pub(super) rtt: Option<Duration>,
+    /// End of the suppression (flap dampening). Until then only the gateway that accepted the registration has it.
+    pub(super) held: Option<Duration>,
+    /// The gateway has accepted the registration without a quorum, and loses it with a restart.
+    pub(super) is_provisional: bool,
+}
+
+impl Session {
+    /// Updates the round-trip time after an answer. The first answer of another gateway does not count, because it may
+    /// include a query to the other controllers.
+    pub(super) fn measure(&mut self, now: Duration, moved: bool) {
+        let sample = self.sent.take().map(|sent| now.saturating_sub(sent));
+        self.rtt = match (self.rtt, sample) {
+            _ if moved => None,
+            // RFC 6298 §2.
+            (Some(rtt), Some(sample)) => Some((rtt * 7 + sample) / 8),
+            (rtt, sample) => rtt.or(sample),
+        };
+    }
+}
