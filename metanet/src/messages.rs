@@ -19,8 +19,10 @@ pub enum Request {
     Register(Registration),
 }
 
-/// A protocol, as its control daemon describes it.
+/// A protocol, as its control daemon describes it. Unknown keys are refused, because a misspelt `filter` would let all
+/// packets pass.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Registration {
     /// Name by which programs open sockets: a lower-case letter, then letters, digits, `-` and `_`.
     pub name: String,
@@ -223,5 +225,13 @@ mod tests {
         let refused = json!({"id": 4, "refused": {"code": "of_a_later_release", "message": "no"}});
         let refusal = Refusal::new(RefusalCode::Failed, "no");
         assert_eq!(from_value::<Reply>(refused).unwrap().answer, Answer::Refused(refusal));
+    }
+
+    #[test]
+    fn a_registration_with_a_misspelt_key_is_refused() {
+        let register = json!({"call": "register", "name": "p", "protocol": 253, "source": [], "destination": [],
+            "filters": [[6, 0, 0, 0]]});
+        let error = from_value::<Request>(register).unwrap_err().to_string();
+        assert!(error.contains("unknown field `filters`") && error.contains("`filter`"), "{error}");
     }
 }
