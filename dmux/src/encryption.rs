@@ -53,7 +53,25 @@ fn router_check(path: &Path, protocol: ProtocolId, provider: ProviderId) -> anyh
         let router = chain.first().ok_or(ChainError::Length(0))?;
         certificate_fingerprint(router).map(|(_, name)| name)
     };
-    Ok(Arc::new(move |unix: Duration, chain: &[Vec<u8>]| name(unix, chain).map_err(|error| error.to_string())))
+    Ok(Arc::new(move |unix: Duration, chain: &[Vec<u8>]| name(unix, chain).map_err(|error| rejection(&error))))
+}
+
+/// Why a client rejects a router's certificate. Gateways have accepted it, so the likely fault is on this host, while the
+/// error's own text advises the certificate's holder.
+fn rejection(error: &ChainError) -> String {
+    const REMEDY: &str = "set it, for example with `timedatectl set-ntp true`";
+    match error {
+        ChainError::NotYetValid(_) => {
+            format!("this host's clock is behind, so the router's certificate seems not valid yet; {REMEDY}")
+        }
+        ChainError::Expired(_) => {
+            format!("the router's certificate has expired by this host's clock; if that is ahead, {REMEDY}")
+        }
+        ChainError::UnknownAuthority => {
+            "the certificate is not from the authority of --authority; give the ca.crt of this network".into()
+        }
+        other => other.to_string(),
+    }
 }
 
 /// Encryption of a router; `None` without.
@@ -122,5 +140,9 @@ mod tests {
         for (authority, protocol, provider) in [(&other, 41, 7), (&authority, 42, 7), (&authority, 41, 8)] {
             assert!(verify(authority, protocol, provider).is_err(), "{protocol} {provider}");
         }
+        let check = router_check(&authority.join(CA_CERTIFICATE_FILE), IPV6, PROVIDER).unwrap();
+        let month = Duration::from_secs(30 * 86_400);
+        let late = check(unix_now() - month, &credentials.chain).unwrap_err();
+        assert!(late.starts_with("this host's clock is behind"), "{late}");
     }
 }
