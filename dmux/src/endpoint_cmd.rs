@@ -2,7 +2,7 @@
 
 mod sockets;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::path::PathBuf;
@@ -61,8 +61,8 @@ pub struct EndpointArgs {
     /// Exchange the packets of a metanet with a program on this machine, one in each UDP datagram: 41=udp:LOCAL>REMOTE.
     #[arg(long, value_name = "PROTOCOL[:PROVIDER]=LINK", requires = "connect")]
     carry: Vec<Carry>,
-    /// Service address of the dmux network, or its name, to which packets are tunnelled while there is no metalink. The
-    /// port is 51700 unless given.
+    /// Service address of the dmux network, or its name, to which packets are tunnelled while there is no metalink, or
+    /// it does not answer. The port is 51700 unless given.
     #[arg(long, value_name = "ADDRESS[:PORT]", requires = "packets", value_parser = network_address)]
     tunnel: Option<SocketAddrV4>,
     /// Directory with endpoint.crt and endpoint.key, as written by `dmux ca endpoint`, for access links that require
@@ -188,7 +188,7 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     let config = EndpointConfig { mac, wanted: wanted.clone(), timers: RetryPolicy::default() };
     let core = EndpointCore::new(config, credentials.clone(), rand::random());
     let told = signals::terminated().context("signals cannot be waited for")?;
-    let mut sockets = Sockets::start_on(&args, &port, mac)?;
+    let sockets = Sockets::start_on(&args, &port, mac)?.map(RefCell::new);
     let seen = tokio::sync::Notify::new();
     let has_gateway = Cell::new(false);
     let stop = async {
@@ -202,25 +202,33 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     if let Some((files, credentials)) = files.zip(credentials) {
         daemon = daemon.renewed_by(files.follow(credentials));
     }
-    let carried = daemon
-        .run(stop, |now, event| {
-            if let Some(sockets) = &mut sockets {
-                sockets.on(event);
-            }
-            say(&line(now, event, args.output));
-            match event {
-                Event::Found(_) => has_gateway.set(true),
-                Event::Lost => has_gateway.set(false),
-                _ => {}
-            }
-            if looks_only && matches!(event, Event::Found(_)) {
-                seen.notify_one();
-            }
-        })
-        .await
-        .context("the access LAN failed; start the endpoint again");
+    if sockets.is_some() && args.tunnel.is_some() {
+        daemon = daemon.with_periodic_checks();
+    }
+    let on_event = |now, event: &Event| {
+        if let Some(sockets) = &sockets {
+            sockets.borrow_mut().on(event);
+        }
+        say(&line(now, event, args.output));
+        match event {
+            Event::Found(_) => has_gateway.set(true),
+            Event::Lost => has_gateway.set(false),
+            _ => {}
+        }
+        if looks_only && matches!(event, Event::Found(_)) {
+            seen.notify_one();
+        }
+    };
+    let on_silence = |metanet, is_silent| {
+        if let Some(sockets) = &sockets {
+            sockets.borrow_mut().set_silent(metanet, is_silent);
+        }
+        say(&silence_line(metanet, is_silent, args.output));
+    };
+    let carried = daemon.run_reporting_silence(stop, on_event, on_silence).await;
+    let carried = carried.context("the access LAN failed; start the endpoint again");
     if let Some(sockets) = sockets {
-        sockets.stop().await;
+        sockets.into_inner().stop().await;
         return carried.map(drop);
     }
     for (wanted, carried) in wanted.iter().zip(carried?) {
@@ -269,6 +277,17 @@ fn line(now: Duration, event: &Event, format: Format) -> String {
     match format {
         Format::Table => text(now, event),
         Format::Json => json(now, event).to_string(),
+    }
+}
+
+/// The line for a metalink that falls silent, or answers again.
+fn silence_line(metanet: MetanetId, is_silent: bool, format: Format) -> String {
+    let metanet = shown(metanet);
+    match (format, is_silent) {
+        (Format::Table, true) => format!("metanet {metanet}: the metalink does not answer; packets use the tunnel"),
+        (Format::Table, false) => format!("metanet {metanet}: the metalink answers again"),
+        (Format::Json, true) => json!({ "event": "silent", "metanet": metanet }).to_string(),
+        (Format::Json, false) => json!({ "event": "answering", "metanet": metanet }).to_string(),
     }
 }
 

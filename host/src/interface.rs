@@ -6,10 +6,13 @@ use std::mem::{self, MaybeUninit};
 use std::os::fd::AsRawFd;
 use std::ptr;
 
+use dmux_kernel::netlink::Netlink;
 use dmux_wire::offload::{OFFLOAD_LEN, Offload};
 use dmux_wire::{MLI_DISCOVERY, MLI_MAX, MacAddr, PROVISIONED_MLI_MAX, ethernet};
 use socket2::{Domain, MaybeUninitSlice, MsgHdrMut, SockAddr, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
+
+use crate::rtnetlink::{Link, Notifications};
 
 /// Length of the destination and source addresses: the VLAN tag follows them.
 const ADDRESSES: usize = 12;
@@ -25,6 +28,9 @@ const PACKET_IGNORE_OUTGOING: c_int = 23;
 pub struct Interface {
     socket: AsyncFd<Socket>,
     mac: MacAddr,
+    index: c_int,
+    /// Notifications about links, and a socket for queries. `None` if the process may not use netlink.
+    links: Option<(Notifications, Netlink)>,
 }
 
 impl Interface {
@@ -34,8 +40,10 @@ impl Interface {
             io::Error::new(source.kind(), format!("interface {name}: {what}: {source}"))
         };
         let index = index_of(name).ok_or_else(|| fail("there is no such interface", io::ErrorKind::NotFound.into()))?;
-        let socket = Socket::new_raw(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None)
-            .map_err(|e| fail("a raw socket requires root or CAP_NET_RAW", e))?;
+        let socket = Socket::new_raw(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None).map_err(|e| {
+            let is_denied = e.kind() == io::ErrorKind::PermissionDenied;
+            fail(if is_denied { "a raw socket requires root or CAP_NET_RAW" } else { "cannot open a packet socket" }, e)
+        })?;
         let set = |option, what| set_packet_option(&socket, option, &1).map_err(|e| fail(what, e));
         // The kernel strips VLAN tags from frames and reports them in a control message.
         set(libc::PACKET_AUXDATA, "cannot enable VLAN tags (PACKET_AUXDATA)")?;
@@ -59,7 +67,19 @@ impl Interface {
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
             .map_err(|e| fail("cannot poll the socket", io::Error::other(e.to_string())))?;
-        Ok(Self { socket, mac })
+        let links = Notifications::subscribe(libc::RTMGRP_LINK).ok().zip(Netlink::open(libc::NETLINK_ROUTE).ok());
+        Ok(Self { socket, mac, index, links })
+    }
+
+    /// Waits until the interface loses its carrier or, unless it `had_carrier`, gets it. Cancel safe.
+    pub(crate) async fn carrier_changed(&self, had_carrier: bool) {
+        let Some((notifications, queries)) = &self.links else { return std::future::pending().await };
+        loop {
+            notifications.next().await;
+            if Link::get(queries, self.index.cast_unsigned()).is_some_and(|link| link.has_carrier) != had_carrier {
+                return;
+            }
+        }
     }
 
     /// Its Ethernet address.

@@ -39,6 +39,7 @@ pub mod ping;
 pub mod privileges;
 mod retry_policy;
 pub mod router;
+mod rtnetlink;
 pub mod secure;
 pub mod silence_reports;
 pub mod sockets;

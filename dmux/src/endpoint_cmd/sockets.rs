@@ -1,14 +1,16 @@
 //! `dmux endpoint --sockets`: sockets of metanets' protocols for the programs of this host.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_host::endpoint::{AccessPort, Event, shown};
 use dmux_host::sockets::{
-    AccessLan, CONTROL_PRIORITY, DEFAULT_DAEMON_GROUP, MetalinkTracker, PacketCounters, SocketService, SocketsConfig,
-    SocketsEvent,
+    AccessLan, CONTROL_PRIORITY, DEFAULT_DAEMON_GROUP, Metalink, MetalinkTracker, PacketCounters, SocketService,
+    SocketsConfig, SocketsEvent,
 };
+use dmux_wire::metalink::MetanetId;
 use dmux_wire::{MacAddr, Rate};
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -48,7 +50,10 @@ impl SocketsArgs {
 /// The running service.
 pub(super) struct Sockets {
     service: SocketService,
-    metalinks: MetalinkTracker,
+    tracker: MetalinkTracker,
+    metalinks: BTreeMap<MetanetId, Metalink>,
+    /// Metanets whose packets use the tunnel, because their metalinks do not answer.
+    silent: BTreeSet<MetanetId>,
     printer: JoinHandle<()>,
 }
 
@@ -88,11 +93,36 @@ impl Sockets {
                 line(&event, format).inspect(|line| say(line));
             }
         });
-        Ok(Self { service, metalinks: MetalinkTracker::default(), printer })
+        Ok(Self {
+            service,
+            tracker: MetalinkTracker::default(),
+            metalinks: BTreeMap::new(),
+            silent: BTreeSet::new(),
+            printer,
+        })
     }
 
     pub(super) fn on(&mut self, event: &Event) {
-        self.service.set_metalinks(self.metalinks.on(event));
+        if let Event::Gone { held, .. } = event {
+            self.silent.remove(&held.metanet);
+        }
+        self.metalinks = self.tracker.on(event);
+        self.update();
+    }
+
+    pub(super) fn set_silent(&mut self, metanet: MetanetId, is_silent: bool) {
+        if is_silent {
+            self.silent.insert(metanet);
+        } else {
+            self.silent.remove(&metanet);
+        }
+        self.update();
+    }
+
+    fn update(&self) {
+        let mut usable = self.metalinks.clone();
+        usable.retain(|metanet, _| !self.silent.contains(metanet));
+        self.service.set_metalinks(usable);
     }
 
     /// Ends all sockets, and waits until devices and queues are removed.

@@ -4,8 +4,8 @@ use crate::support;
 use std::net::{Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
-use crate::support::namespace::{inside, ip};
-use crate::support::{GATEWAY_MAC, Gateway, Process, host_mac, refused, reserve_processors, succeed, wait};
+use crate::support::namespace::{Host, inside, ip};
+use crate::support::{DMUX, GATEWAY_MAC, Gateway, Process, host_mac, refused, reserve_processors, succeed, wait};
 use dmux_wire::ipv6::{Echo, ICMPV6};
 use dmux_wire::{CONTROL_MLI, Ethernet, Ipv6, MacAddr, Substrate, Vlan, ethernet};
 use serde_json::Value;
@@ -297,6 +297,46 @@ fn on_an_interface() {
     endpoint.terminate().unwrap();
     assert_eq!(event(&endpoint, "gone", 0)["why"], "it was released");
     drop(router);
+}
+
+#[test]
+fn metaframes_use_the_tunnel_while_the_metalink_is_silent() {
+    inside(|| {
+        let here = Host::on(1, "port1");
+        here.plug(2, "port2");
+        here.ip("link set lo up");
+        let mut gateway = Gateway::start_access_on(&["port1", "port2"]);
+        let router = gateway.named_router(ROUTER_PORT, "r", 7);
+        create_access_link(&gateway, "3600");
+        router_is_there(&gateway);
+        let (user, carry) = here.run(user);
+        let mut command = here.command(DMUX);
+        command.args("endpoint -o json --interface cable2 --connect 41@15M:long --tunnel 198.51.100.1".split(' '));
+        let endpoint = Process::spawn(gateway.dir.path(), "endpoint", command.args(["--carry", &carry])).unwrap();
+        event(&endpoint, "connected", 0);
+        ping(&user, 1);
+
+        let count = |kind: &str| events(&endpoint).iter().filter(|event| event["event"] == kind).count();
+        let is_silent = || count("silent") > count("answering");
+        ip("link set port2 down");
+        ping(&user, 2);
+        assert!(is_silent());
+        ip("link set port2 up");
+        wait("the metalink answers", || (!is_silent()).then_some(()));
+
+        // A failure that the host cannot see: all frames are lost.
+        tc(&here, "qdisc add dev cable2 root pfifo limit 0");
+        ping(&user, 3);
+        assert!(is_silent());
+        tc(&here, "qdisc del dev cable2 root");
+        wait("the metalink answers", || (!is_silent()).then_some(()));
+        assert_eq!(count("connected"), 1, "the lease has lasted");
+        drop(router);
+    });
+}
+
+fn tc(host: &Host, arguments: &str) {
+    assert!(host.command("tc").args(arguments.split(' ')).status().expect("tc (iproute2)").success());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::endpoints::{create_access_link, event};
-use crate::support::namespace::{Host, inside_as_root};
+use crate::support::namespace::{Host, inside_as_root, ip};
 use crate::support::{DMUX, Gateway, Process, host_address, refused, wait};
 
 /// A command line on a host whose endpoint has this Unix socket.
@@ -97,6 +97,47 @@ fn programs_use_a_metalink_and_the_tunnel_as_root() {
         let own_queues = alice.command("tc").args("qdisc add dev cable1 root handle 1: htb".split(' ')).status();
         assert!(own_queues.expect("tc (iproute2)").success());
         assert!(failure(command(&alice, &at_alice, endpoint)).contains("tc qdisc del dev cable1 root"));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn sockets_use_the_tunnel_while_the_cable_of_their_metalink_is_pulled_as_root() {
+    inside_as_root(|| {
+        let [alice, there] = [(1, "port1"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+        alice.plug(2, "port2");
+        let gateway = Gateway::start_access_on(&["port1", "port2", "port3"]);
+        create_access_link(&gateway, "3600");
+        gateway.run("metanet create 253 --name mdp --admit-up-to 30M");
+        let dir = gateway.dir.path();
+        let socket = dir.join("alice/sockets");
+        let run = |name: &str, host: &Host, line: &str, started: &str| {
+            let process = Process::spawn(dir, name, &command(host, &socket, line)).unwrap();
+            wait(line, || process.log().contains(started).then_some(()));
+            process
+        };
+        let own = host_address(3);
+        let credentials = gateway.certify("r", 7, own);
+        let adaptor = format!(
+            "dmux router --protocol 253 --provider 7 --address {own} --credentials {credentials} --socket 127.0.0.1:6000"
+        );
+        let _router = (run("router", &there, "mdp router 127.0.0.1:6000", ""), run("adaptor", &there, &adaptor, ""));
+        let line = "dmux endpoint -o json --sockets SOCKET --tunnel 198.51.100.1 --interface cable2 --connect 253@15M";
+        let endpoint = run("alice", &alice, line, "connected");
+        let _daemon = run("daemon", &alice, "mdp daemon 1", "host 1");
+        let _echo = run("echo", &alice, "mdp echo 7", "listening at 1:7");
+        // Packets between two sockets of one host go through the router.
+        let is_answered =
+            || command(&alice, &socket, "mdp send 1:7 hello").output().expect("it starts").status.success();
+        wait("an answer by the metalink", || is_answered().then_some(()));
+
+        ip("link set port2 down");
+        event(&endpoint, "silent", 0);
+        wait("an answer by the tunnel", || is_answered().then_some(()));
+        ip("link set port2 up");
+        event(&endpoint, "answering", 0);
+        ip("link set port1 down");
+        wait("an answer by the metalink again", || is_answered().then_some(()));
     });
 }
 

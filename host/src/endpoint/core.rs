@@ -358,6 +358,13 @@ impl EndpointCore {
         self.connections.iter_mut().for_each(|connection| connection.check(now.mono));
     }
 
+    /// As [`check`](Self::check), for the metalink of connection `n` only.
+    pub(super) fn check_one(&mut self, now: Duration, n: usize) {
+        if let Some(connection) = self.connections.get_mut(n) {
+            connection.check(now);
+        }
+    }
+
     /// The frame that carries a metaframe over connection `n`.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use dmux_wire::{ProviderId, Shim, ShimKind};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-use super::lan::{AccessPort, Lan, WakeReason};
+use super::lan::{AccessPort, Checks, Lan, WakeReason};
 use super::{EndpointCore, Event, NotSent};
 use crate::credentials::Credentials;
 use crate::link::{FrameLink, MAX_FRAME};
@@ -20,7 +20,7 @@ use crate::link::{FrameLink, MAX_FRAME};
 /// Queue length for metaframes from users. When it is full, the users' socket buffers fill.
 const INBOX: usize = 256;
 
-/// The tunnel to the service address, which carries metaframes while there is no metalink.
+/// The tunnel to the service address, which carries metaframes while there is no metalink, or a silent one.
 #[derive(Debug)]
 pub struct Tunnel {
     socket: UdpSocket,
@@ -64,7 +64,7 @@ pub struct MetaframeCounters {
     pub sent: u64,
     /// Received over the metalink.
     pub received: u64,
-    /// Sent through the tunnel, because there was no metalink.
+    /// Sent through the tunnel, because there was no metalink, or a silent one.
     pub tunnelled: u64,
     /// Dropped: no metalink or tunnel, too long, or the shaper's queue was full.
     pub dropped: u64,
@@ -86,7 +86,17 @@ impl EndpointDaemon {
         let connections = core.metanets().len();
         let mut users: Vec<_> = users.into_iter().map(|user| user.map(Arc::new)).collect();
         users.resize_with(connections, || None);
-        Self { lan: Lan::new(core, port), tunnel, users, carried: vec![MetaframeCounters::default(); connections] }
+        let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::Never };
+        let carried = vec![MetaframeCounters::default(); connections];
+        Self { lan: Lan::new(core, port, checks), tunnel, users, carried }
+    }
+
+    /// Checks the metalinks at intervals, for sockets: the kernel moves their packets, and they have their own tunnel.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_periodic_checks(mut self) -> Self {
+        self.lan.set_checks(Checks::Periodic);
+        self
     }
 
     /// Uses renewed credentials from this channel.
@@ -100,10 +110,24 @@ impl EndpointDaemon {
     /// event, with the time on the clock of the leases. Returns the counters of each connection. Fails only if the
     /// access port does.
     pub async fn run(
+        self,
+        stop: impl Future<Output = ()>,
+        tell: impl FnMut(Duration, &Event),
+    ) -> io::Result<Vec<MetaframeCounters>> {
+        self.run_reporting_silence(stop, tell, |_, _| {}).await
+    }
+
+    /// As [`run`](Self::run). `silence` receives `true` for a metanet whose metalink falls silent, and `false` when it
+    /// answers again. The end of the metalink ends its silence without a call.
+    #[doc(hidden)]
+    pub async fn run_reporting_silence(
         mut self,
         stop: impl Future<Output = ()>,
         mut tell: impl FnMut(Duration, &Event),
+        mut silence: impl FnMut(MetanetId, bool),
     ) -> io::Result<Vec<MetaframeCounters>> {
+        // MLI of each connection's metalink, while it is silent.
+        let mut silent = vec![None; self.users.len()];
         let mut stop = pin!(stop);
         let mut stopping = false;
         let (outbox, mut inbox) = mpsc::channel(INBOX);
@@ -140,6 +164,14 @@ impl EndpointDaemon {
                 }
             }
             self.lan.proceed(woken, &mut tell).await?;
+            for (n, metanet) in self.lan.metanets().enumerate() {
+                let mli = self.lan.held(n).map(|held| held.mli);
+                let is_silent = self.lan.is_silent(n);
+                if mli.is_some() && is_silent != (silent[n] == mli) {
+                    silence(metanet, is_silent);
+                }
+                silent[n] = mli.filter(|_| is_silent);
+            }
             for (n, metaframe) in self.lan.take_undelivered() {
                 self.outgoing(n, &metaframe).await;
             }
@@ -152,7 +184,8 @@ impl EndpointDaemon {
 
     /// Sends a metaframe from a user.
     async fn outgoing(&mut self, n: usize, metaframe: &[u8]) {
-        let taken = match self.lan.send(n, metaframe) {
+        let queued = if self.lan.is_silent(n) { Err(NotSent::NoMetalink) } else { self.lan.send(n, metaframe) };
+        let taken = match queued {
             Ok(taken) => taken,
             Err(NotSent::NoMetalink) => match (&self.tunnel, self.lan.metanets().nth(n)) {
                 (Some(tunnel), Some(metanet)) => {

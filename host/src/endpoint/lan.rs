@@ -7,6 +7,7 @@ use dmux_wire::metalink::MetanetId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::answer_timeout::AnswerTimeout;
 use super::{Action, ActiveMetalink, EndpointCore, Event, NotSent, Now, Shaper, frames};
 use crate::credentials::{Credentials, CredentialsWatch};
 use crate::interface::Interface;
@@ -35,6 +36,24 @@ impl AccessPort {
             Self::Link(link) => link.receive(buffer).await,
         }
     }
+
+    async fn carrier_changed(&self, had_carrier: bool) {
+        match self {
+            Self::Interface(interface) => interface.carrier_changed(had_carrier).await,
+            Self::Link(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// When metalinks are checked at the gateway, besides the renewals of their leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checks {
+    /// Packets have no other path.
+    Never,
+    /// When sent packets stay without an answer.
+    WhenUnanswered,
+    /// The kernel moves the packets, so the endpoint sees no answers.
+    Periodic,
 }
 
 /// The event that ended [`Lan::wait`].
@@ -44,6 +63,8 @@ pub(crate) enum WakeReason {
     Frame(usize),
     /// A deadline has passed, or a queued frame may be sent.
     Due,
+    /// The port has lost its carrier, or has it again.
+    Carrier,
     /// Renewed credentials.
     Renewed(Box<Credentials>),
 }
@@ -55,6 +76,10 @@ pub(crate) struct Lan {
     port: AccessPort,
     renewed: CredentialsWatch,
     shapers: Vec<Shaper>,
+    checks: Checks,
+    /// One for each connection.
+    answers: Vec<AnswerTimeout>,
+    has_carrier: bool,
     started: Instant,
     buffer: Vec<u8>,
     /// Metaframes sent, by connection.
@@ -65,13 +90,16 @@ pub(crate) struct Lan {
 
 impl Lan {
     /// Sends nothing before [`start`](Self::start).
-    pub(crate) fn new(core: EndpointCore, port: AccessPort) -> Self {
+    pub(crate) fn new(core: EndpointCore, port: AccessPort, checks: Checks) -> Self {
         let connections = core.metanets().len();
         Self {
             core,
             port,
             renewed: CredentialsWatch::default(),
             shapers: (0..connections).map(|_| Shaper::default()).collect(),
+            checks,
+            answers: vec![AnswerTimeout::default(); connections],
+            has_carrier: true,
             started: Instant::now(),
             buffer: vec![0; MAX_FRAME],
             sent: vec![0; connections],
@@ -82,6 +110,10 @@ impl Lan {
     /// Uses renewed credentials from this channel.
     pub(crate) fn renewed_by(&mut self, credentials: watch::Receiver<Credentials>) {
         self.renewed = CredentialsWatch::by(credentials);
+    }
+
+    pub(crate) fn set_checks(&mut self, checks: Checks) {
+        self.checks = checks;
     }
 
     /// Starts the discovery. Here and below, `tell` receives events with the time on the clock of the leases.
@@ -103,10 +135,12 @@ impl Lan {
 
     /// Waits for a frame or a deadline. Cancel safe.
     pub(crate) async fn wait(&mut self) -> io::Result<WakeReason> {
-        let due = self.shapers.iter().filter_map(Shaper::due).chain(self.core.deadline()).min();
+        let checks = self.answers.iter().filter_map(AnswerTimeout::due);
+        let due = self.shapers.iter().filter_map(Shaper::due).chain(checks).chain(self.core.deadline()).min();
         let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
         tokio::select! {
             received = self.port.receive(&mut self.buffer) => received.map(WakeReason::Frame),
+            () = self.port.carrier_changed(self.has_carrier) => Ok(WakeReason::Carrier),
             () = sleep(wait) => Ok(WakeReason::Due),
             credentials = self.renewed.next() => Ok(WakeReason::Renewed(Box::new(credentials))),
         }
@@ -126,13 +160,24 @@ impl Lan {
         tell: &mut impl FnMut(Duration, &Event),
     ) -> io::Result<()> {
         let actions = match woken {
-            WakeReason::Frame(length) if self.core.delivered(&self.buffer[..length]).is_none() => {
-                self.core.frame(self.now(), &self.buffer[..length])
-            }
+            WakeReason::Frame(length) => match self.core.delivered(&self.buffer[..length]) {
+                Some((n, _)) => {
+                    self.answers[n].received(self.started.elapsed());
+                    Vec::new()
+                }
+                None => self.core.frame(self.now(), &self.buffer[..length]),
+            },
             WakeReason::Renewed(credentials) => self.core.renew(self.now(), *credentials),
-            WakeReason::Frame(_) | WakeReason::Due => Vec::new(),
+            WakeReason::Carrier => {
+                self.has_carrier = !self.has_carrier;
+                self.check(|_| true);
+                Vec::new()
+            }
+            WakeReason::Due => Vec::new(),
         };
         self.perform(actions, tell).await?;
+        let now = self.started.elapsed();
+        self.check(|answers| answers.due().is_some_and(|due| due <= now));
         // Deadlines are checked after each frame, because under load there may be no idle moment.
         let actions = self.core.tick(self.now());
         self.perform(actions, tell).await?;
@@ -145,14 +190,35 @@ impl Lan {
         Ok(())
     }
 
-    /// Renews the metalinks at once, to learn whether they still exist.
-    pub(crate) fn check(&mut self) {
-        self.core.check(self.now());
+    /// Renews the metalinks for which `is_due` holds at the next tick, to learn whether the gateway answers.
+    fn check(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
+        if self.checks == Checks::Never {
+            return;
+        }
+        let now = self.started.elapsed();
+        for (n, answers) in self.answers.iter_mut().enumerate() {
+            if is_due(answers) {
+                answers.checked(now);
+                self.core.check_one(now, n);
+            }
+            if self.checks == Checks::Periodic {
+                answers.may_have_sent(now);
+            }
+        }
+    }
+
+    /// Whether a connection has a metalink that carries nothing: the port has no carrier, or the gateway does not answer.
+    pub(crate) fn is_silent(&self, n: usize) -> bool {
+        let is_unanswered = || self.core.unanswered(n).is_some_and(|requested| self.answers[n].is_silent(requested));
+        self.checks != Checks::Never && self.held(n).is_some() && (!self.has_carrier || is_unanswered())
     }
 
     /// Queues a metaframe for a connection, to be sent within its rate. `false`: the queue is full.
     pub(crate) fn send(&mut self, n: usize, metaframe: &[u8]) -> Result<bool, NotSent> {
         let frame = self.core.metaframe(n, metaframe)?;
+        if self.checks != Checks::Never {
+            self.answers[n].sent(self.started.elapsed());
+        }
         Ok(self.shapers[n].push(frame))
     }
 
@@ -171,9 +237,9 @@ impl Lan {
         self.core.metanets()
     }
 
-    /// The active metalink of a connection, and since when its pending request is unanswered.
-    pub(crate) fn held(&self, n: usize) -> Option<(&ActiveMetalink, Option<Duration>)> {
-        Some((self.core.held(n)?, self.core.unanswered(n)))
+    /// The active metalink of a connection.
+    pub(crate) fn held(&self, n: usize) -> Option<&ActiveMetalink> {
+        self.core.held(n)
     }
 
     /// Time on the clock of the leases.

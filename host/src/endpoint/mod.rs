@@ -13,6 +13,7 @@
 //! endpoint attaches again and repeats them. Metalinks are independent of the attachment: they carry metaframes until
 //! the lease ends.
 
+mod answer_timeout;
 mod connection;
 mod core;
 mod daemon;
@@ -31,7 +32,7 @@ use dmux_wire::{GatewayId, MacAddr, ProviderId};
 pub use self::core::EndpointCore;
 pub use self::daemon::{EndpointDaemon, MetaframeCounters, Tunnel};
 pub use self::lan::AccessPort;
-pub(crate) use self::lan::{Lan, WakeReason};
+pub(crate) use self::lan::{Checks, Lan, WakeReason};
 pub use self::shaper::Shaper;
 pub use crate::retry_policy::RetryPolicy;
 pub use dmux_wire::Now;
