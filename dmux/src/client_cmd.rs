@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use dmux_controller::certificates::Holder;
 use dmux_host::credentials::{Credentials, ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
@@ -12,7 +12,10 @@ use dmux_host::endpoint::{AccessPort, EndpointConfig, EndpointCore, Event, Metal
 use dmux_host::interface::Interface;
 use dmux_host::privileges;
 use dmux_host::status::{self, Daemon};
-use dmux_host::tunnel::{DEFAULT_MTU, DeviceConfig, IPV6, IpPrefix, PacketCounters, Programs, Tunnel, TunnelConfig};
+use dmux_host::tunnel::{
+    DEFAULT_MTU, DeviceConfig, IPV6, IpPrefix, MAX_OPEN_PORTS, OpenPorts, PacketCounters, Programs, Tunnel,
+    TunnelConfig,
+};
 use dmux_wire::metalink::{Lease, MetanetId};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId, Rate};
 use tokio::sync::watch;
@@ -55,7 +58,7 @@ pub struct ClientArgs {
     credentials: Option<PathBuf>,
     /// Exchange packets with a program on this machine, at this address and UDP port, instead of with the kernel. Each
     /// datagram carries one packet.
-    #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["address", "route", "only", "lan", "inbound", "encrypt", "tun", "mtu", "no_offload"])]
+    #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["address", "route", "only", "lan", "inbound", "open", "encrypt", "tun", "mtu", "no_offload"])]
     socket: Option<SocketAddr>,
     /// Address of the TUN device, such as 10.7.0.2/16. For IPv6 it is configured automatically.
     #[arg(long, value_name = "ADDRESS/BITS")]
@@ -75,6 +78,10 @@ pub struct ClientArgs {
     /// router.
     #[arg(long, value_enum, default_value_t = Inbound::Yes)]
     inbound: Inbound,
+    /// With "--inbound no", accept connections to these ports of this machine: 22/tcp, 60000-61000/udp. For a host on the
+    /// LAN of --lan, add the second half of its address: 443/tcp@::5. Repeat for more.
+    #[arg(long, value_name = "PORTS/PROTOCOL[@HOST]")]
+    open: Vec<OpenPorts>,
     /// Encrypt packets between this machine and the router. With "require", there is no IPv6 without encryption.
     #[arg(long, value_enum, default_value_t = Encrypt::No)]
     encrypt: Encrypt,
@@ -116,8 +123,23 @@ impl ClientArgs {
             self.protocol
         );
         ensure!(self.protocol == IPV6 || self.lan.is_none(), "--lan: only IPv6 has addresses for a LAN");
+        for (option, prefixes) in [("--route", &self.route), ("--only", &self.only)] {
+            if let Some(prefix) = prefixes.iter().find(|prefix| prefix.address.is_ipv4()) {
+                bail!("{option} {prefix}: this is an IPv4 prefix; give an IPv6 prefix, such as 2001:db8::/32");
+            }
+        }
+        self.check_open_ports()?;
         let device = DeviceConfig { name: self.tun.clone(), mtu: self.mtu, offload: !self.no_offload };
         Ok(Programs::Kernel { device, address: self.address, routes: [&self.route[..], &self.only].concat() })
+    }
+
+    fn check_open_ports(&self) -> anyhow::Result<()> {
+        ensure!(self.open.is_empty() || self.inbound == Inbound::No, "--open: all ports are open without --inbound no");
+        ensure!(self.open.len() <= MAX_OPEN_PORTS, "--open: give at most {MAX_OPEN_PORTS}; a range counts as one");
+        match self.open.iter().find(|ports| ports.are_on_lan()) {
+            Some(ports) if self.lan.is_none() => bail!("--open {ports}: other hosts are only reachable with --lan"),
+            _ => Ok(()),
+        }
     }
 
     /// An endpoint that requests a metalink to the protocol's metanet.
@@ -170,7 +192,7 @@ pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
         tunnel = tunnel.with_lan(lan);
     }
     if args.inbound == Inbound::No {
-        tunnel = tunnel.without_inbound_connections(&args.tun).context(
+        tunnel = tunnel.with_open_ports(&args.tun, &args.open).context(
             "--inbound no: the kernel cannot filter connections; this requires Linux 5.12 with nftables and connection \
              tracking. --inbound yes works without, and accepts connections from outside",
         )?;
@@ -200,16 +222,20 @@ pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
 
 /// Adds to an error what a person can do about it.
 fn explain(programs: &Programs, error: io::Error) -> anyhow::Error {
+    use io::ErrorKind as K;
     let context = match programs {
         // Not an error of the system, but this program's explanation.
-        Programs::Kernel { .. } if error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none() => {
+        Programs::Kernel { .. } if error.kind() == K::Unsupported && error.raw_os_error().is_none() => {
             "IPv6 is switched off on this machine".to_owned()
         }
         Programs::Kernel { device, .. } => {
-            format!(
-                "--tun {}: the device cannot be created; this requires root or CAP_NET_ADMIN, and access to /dev/net/tun",
-                device.name
-            )
+            let remedy = match error.kind() {
+                K::PermissionDenied => "; this requires root or CAP_NET_ADMIN, and access to /dev/net/tun",
+                K::NotFound => "; /dev/net/tun is missing: run `modprobe tun`, or pass the device into the container",
+                K::AlreadyExists => "; stop the client that has it, or choose another name",
+                _ => "",
+            };
+            format!("--tun {}: the device cannot be created{remedy}", device.name)
         }
         Programs::Socket(at) => format!("--socket {at}: this address and port cannot be bound"),
     };

@@ -2,7 +2,9 @@
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
-use dmux_host::status::{self, ClientStatus, Daemon, EncryptionStatus, PathReport, RegistrationStatus, RouterStatus};
+use dmux_host::status::{
+    self, ClientStatus, Daemon, EncryptionStatus, InboundStatus, PathReport, RegistrationStatus, RouterStatus,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -122,6 +124,7 @@ fn client_rows(status: &ClientStatus) -> Rows {
     rows.extend(status.router.map(|router| ("router", router.to_string())));
     rows.push(("gateway", format!("{gateway}; service address {}", status.service)));
     rows.push(("encryption", status.encryption.as_ref().map_or_else(|| "no".into(), encryption)));
+    rows.extend(status.inbound.as_ref().map(|state| ("inbound", inbound(state))));
     rows.extend(quality(&status.path, "probes"));
     rows.extend(status.mtu.map(|mtu| ("MTU", format!("{mtu} bytes"))));
     rows.extend(status.problem.clone().map(|problem| ("problem", problem)));
@@ -139,6 +142,14 @@ fn encryption(state: &EncryptionStatus) -> String {
     match state.failed_decryptions {
         0 => text,
         count => format!("{text}; {count} failed decryptions"),
+    }
+}
+
+fn inbound(state: &InboundStatus) -> String {
+    match (state.filtered, &state.open[..]) {
+        (false, _) => "yes, connections from outside are accepted".into(),
+        (true, []) => "no, only answers get in".into(),
+        (true, open) => format!("no, only answers and connections to {}", open.join(", ")),
     }
 }
 
@@ -256,6 +267,7 @@ mod tests {
             "address": "2001:db8:7:1::5", "router": "2001:db8:7::1", "mtu": 1456, "rtt_ms": 23.12, "smoothed_rtt_ms": 25.0,
             "rtt_variation_ms": 3.06, "loss_percent": 1.6, "probes": 64, "answering_ms": 7_530_000, "last_answer_ms": 3100,
             "encryption": { "active": true, "required": true, "router": "r1", "problem": null },
+            "inbound": { "filtered": true, "open": ["22/tcp"] },
         }))
         .unwrap();
         let expected = "\
@@ -265,6 +277,7 @@ address     2001:db8:7:1::5
 router      2001:db8:7::1
 gateway     the nearest; service address 198.51.100.1:51700
 encryption  yes, with router r1
+inbound     no, only answers and connections to 22/tcp
 round trip  23.1 ms (smoothed 25.0 ± 3.1 ms)
 loss        1.6 % of 64 probes
 MTU         1456 bytes";

@@ -6,7 +6,7 @@ use std::io;
 
 use dmux_kernel::netlink::{self, Netlink};
 use netlink_packet_core::{
-    DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NetlinkSerializable,
+    DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NetlinkSerializable,
 };
 
 use self::nf_tables::*;
@@ -53,6 +53,11 @@ mod nf_tables {
     pub(super) const NFTA_EXTHDR_LEN: u16 = 4;
     pub(super) const NFTA_EXTHDR_OP: u16 = 6;
     pub(super) const NFTA_EXTHDR_SREG: u16 = 7;
+    pub(super) const NFTA_FIB_DREG: u16 = 1;
+    pub(super) const NFTA_FIB_RESULT: u16 = 2;
+    pub(super) const NFTA_FIB_FLAGS: u16 = 3;
+    pub(super) const NFT_FIB_RESULT_ADDRTYPE: i32 = 3;
+    pub(super) const NFTA_FIB_F_DADDR: i32 = 2;
     pub(super) const NFT_EXTHDR_OP_TCPOPT: i32 = 1;
     /// The kernel removes the table when the socket that created it is closed (Linux 5.12).
     pub(super) const NFT_TABLE_F_OWNER: i32 = 2;
@@ -92,6 +97,13 @@ pub(crate) enum Expression<'a> {
         offset: c_int,
         length: c_int,
     },
+    /// Loads bytes of the TCP or UDP header.
+    TransportHeader {
+        offset: c_int,
+        length: c_int,
+    },
+    /// Loads the type of the destination address, such as `RTN_LOCAL`, in the machine's byte order.
+    DestinationType,
     /// Loads a constant.
     Immediate(&'a [u8]),
     /// Keeps only these bits.
@@ -104,6 +116,7 @@ pub(crate) enum Expression<'a> {
         offset: c_int,
         length: c_int,
     },
+    Accept,
     Drop,
 }
 
@@ -111,16 +124,31 @@ impl Expression<'_> {
     fn attribute(self) -> DefaultNla {
         let register = |kind| number(kind, REGISTER);
         let value = |kind, bytes: &[u8]| nested(kind, &[DefaultNla::new(NFTA_DATA_VALUE, bytes.to_vec())]);
+        let payload = |base, offset, length| {
+            let attributes = [
+                register(NFTA_PAYLOAD_DREG),
+                number(NFTA_PAYLOAD_BASE, base),
+                number(NFTA_PAYLOAD_OFFSET, offset),
+                number(NFTA_PAYLOAD_LEN, length),
+            ];
+            expression("payload", &attributes)
+        };
+        let verdict = |code| {
+            let verdict = nested(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, code)]);
+            let data = nested(NFTA_IMMEDIATE_DATA, &[verdict]);
+            expression("immediate", &[number(NFTA_IMMEDIATE_DREG, libc::NFT_REG_VERDICT), data])
+        };
         match self {
             Self::Meta(key) => expression("meta", &[register(NFTA_META_DREG), number(NFTA_META_KEY, key)]),
             Self::Conntrack(key) => expression("ct", &[register(NFTA_CT_DREG), number(NFTA_CT_KEY, key)]),
-            Self::NetworkHeader { offset, length } => expression(
-                "payload",
+            Self::NetworkHeader { offset, length } => payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, length),
+            Self::TransportHeader { offset, length } => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length),
+            Self::DestinationType => expression(
+                "fib",
                 &[
-                    register(NFTA_PAYLOAD_DREG),
-                    number(NFTA_PAYLOAD_BASE, libc::NFT_PAYLOAD_NETWORK_HEADER),
-                    number(NFTA_PAYLOAD_OFFSET, offset),
-                    number(NFTA_PAYLOAD_LEN, length),
+                    register(NFTA_FIB_DREG),
+                    number(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE),
+                    number(NFTA_FIB_FLAGS, NFTA_FIB_F_DADDR),
                 ],
             ),
             Self::Immediate(bytes) => {
@@ -150,16 +178,24 @@ impl Expression<'_> {
                     register(NFTA_EXTHDR_SREG),
                 ],
             ),
-            Self::Drop => {
-                let verdict = nested(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, libc::NF_DROP)]);
-                let data = nested(NFTA_IMMEDIATE_DATA, &[verdict]);
-                expression("immediate", &[number(NFTA_IMMEDIATE_DREG, libc::NFT_REG_VERDICT), data])
-            }
+            Self::Accept => verdict(libc::NF_ACCEPT),
+            Self::Drop => verdict(libc::NF_DROP),
         }
     }
 }
 
-/// A rule in a table of its own, as long as this exists. It ends with the process in any case.
+/// The encoded expressions of a rule.
+#[derive(Debug)]
+pub(crate) struct Rule(DefaultNla);
+
+impl Rule {
+    pub(crate) fn new(expressions: &[Expression<'_>]) -> Self {
+        let expressions: Vec<_> = expressions.iter().map(|expression| expression.attribute()).collect();
+        Self(nested(NFTA_RULE_EXPRESSIONS, &expressions))
+    }
+}
+
+/// A rule, or a chain of them, in a table of its own, as long as this exists. It ends with the process in any case.
 #[derive(Debug)]
 pub(crate) struct OwnedRule {
     _socket: Netlink,
@@ -168,17 +204,21 @@ pub(crate) struct OwnedRule {
 impl OwnedRule {
     /// Adds the table `name`, which must not exist, with a rule. Requires CAP_NET_ADMIN, and Linux 5.12 with nftables.
     pub(crate) fn new(name: &str, hook: Hook, expressions: &[Expression<'_>]) -> io::Result<Self> {
+        Self::chain(name, hook, &[Rule::new(expressions)])
+    }
+
+    /// As [`new`](Self::new), with at least one rule. They apply in this order.
+    pub(crate) fn chain(name: &str, hook: Hook, rules: &[Rule]) -> io::Result<Self> {
         let socket = Netlink::open(libc::NETLINK_NETFILTER)?;
-        socket.request(&batch(name, hook, expressions))?;
+        socket.request(&batch(name, hook, rules))?;
         Ok(Self { _socket: socket })
     }
 }
 
-fn batch(name: &str, hook: Hook, expressions: &[Expression<'_>]) -> Vec<u8> {
+fn batch(name: &str, hook: Hook, rules: &[Rule]) -> Vec<u8> {
     let (family, hook, chain_name) = hook.parts();
     // The priority is after that of connection tracking.
     let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
-    let expressions: Vec<_> = expressions.iter().map(|expression| expression.attribute()).collect();
     let table = [text(NFTA_TABLE_NAME, name), number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)];
     let chain = [
         text(NFTA_CHAIN_TABLE, name),
@@ -186,25 +226,26 @@ fn batch(name: &str, hook: Hook, expressions: &[Expression<'_>]) -> Vec<u8> {
         nested(NFTA_CHAIN_HOOK, &hook),
         text(NFTA_CHAIN_TYPE, "filter"),
     ];
-    let rule =
-        [text(NFTA_RULE_TABLE, name), text(NFTA_RULE_CHAIN, chain_name), nested(NFTA_RULE_EXPRESSIONS, &expressions)];
 
     let delimiter = |kind| {
         let message = Message { kind, family: libc::AF_UNSPEC, resource: libc::NFNL_SUBSYS_NFTABLES, attributes: &[] };
         netlink::encode(&message, 0)
     };
-    let create = |command, flags, attributes| {
+    let create = |command, flags, attributes: &[DefaultNla]| {
         let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | command;
         netlink::encode(&Message { kind, family, resource: 0, attributes }, NLM_F_CREATE | flags)
     };
-    [
-        delimiter(libc::NFNL_MSG_BATCH_BEGIN),
-        create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table[..]),
-        create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain),
-        create(libc::NFT_MSG_NEWRULE, NLM_F_ACK, &rule),
-        delimiter(libc::NFNL_MSG_BATCH_END),
-    ]
-    .concat()
+    let mut batch = delimiter(libc::NFNL_MSG_BATCH_BEGIN);
+    batch.extend(create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table));
+    batch.extend(create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain));
+    for (n, Rule(expressions)) in rules.iter().enumerate() {
+        let rule = [text(NFTA_RULE_TABLE, name), text(NFTA_RULE_CHAIN, chain_name), expressions.clone()];
+        // Only the first answer is read: an error, or else the acknowledgement of the last rule.
+        let acknowledge = if n + 1 == rules.len() { NLM_F_ACK } else { 0 };
+        batch.extend(create(libc::NFT_MSG_NEWRULE, NLM_F_APPEND | acknowledge, &rule));
+    }
+    batch.extend(delimiter(libc::NFNL_MSG_BATCH_END));
+    batch
 }
 
 /// A message with `struct nfgenmsg`.
@@ -261,10 +302,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_batch_creates_a_table_a_chain_and_a_rule() {
-        let batch = batch("dmux", Hook::Prerouting, &[Expression::Drop]);
+    fn the_batch_creates_a_table_a_chain_and_its_rules() {
+        let rules = [Expression::Accept, Expression::Drop].map(|verdict| Rule::new(&[verdict]));
+        let batch = batch("dmux", Hook::Prerouting, &rules);
         let kinds: Vec<_> = netlink::messages(&batch).map(|message| message.message_type()).collect();
-        assert_eq!(kinds, [0x10, 0xa00, 0xa03, 0xa06, 0x11]);
+        assert_eq!(kinds, [0x10, 0xa00, 0xa03, 0xa06, 0xa06, 0x11]);
     }
 
     #[test]

@@ -74,6 +74,16 @@ impl UdpTransport {
         })
     }
 
+    /// Replaces the socket by one with another port, and returns its address. Queued datagrams are lost.
+    pub(crate) async fn rebind(&mut self) -> io::Result<SocketAddr> {
+        let SocketAddr::V4(local) = self.local_addr()? else { return Err(io::ErrorKind::Unsupported.into()) };
+        // The old socket is still open, so the kernel selects another port.
+        let next = Self::bind(SocketAddrV4::new(*local.ip(), 0)).await?;
+        let fragments = self.fragments.as_ref().map(|_| Mutex::default());
+        *self = Self { max_segments: self.max_segments, fragments, ..next };
+        self.local_addr()
+    }
+
     /// Sends datagrams one by one, for interfaces that corrupt segmented ones.
     #[must_use]
     pub fn one_by_one(self) -> Self {

@@ -43,9 +43,9 @@ fn clients_and_routers_show_their_paths_and_why_they_are_silent() {
 
         far.kill();
         assert_eq!(status(&there, "router"), None, "the name of the socket ends with the process");
-        let silent = wait("probes stay unanswered", || status(&here, "client").filter(|shown| shown["silent"] == true));
-        let problem = silent["problem"].as_str().unwrap_or_default();
-        assert!(problem.contains("no router of protocol 41 is registered"), "{silent}");
+        let lacks_router = |shown: &Value| shown["problem"].as_str().is_some_and(|text| text.contains("no router of"));
+        let silent = wait("probes stay unanswered", || status(&here, "client").filter(lacks_router));
+        assert_eq!(silent["silent"], true, "{silent}");
         assert_eq!(silent["address"], connected["address"]);
         drop(client);
     });

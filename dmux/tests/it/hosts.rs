@@ -7,6 +7,7 @@ mod native_ipv6;
 mod network;
 mod options;
 mod outages;
+mod repairs;
 mod routers;
 mod settings;
 

@@ -10,9 +10,9 @@ use tracing::field::display;
 
 use super::advertisement::{self, RouterNotice};
 use super::device;
+use super::gateway_check::{Finding, GatewayCheck};
 use super::path_statistics::{PathReport, PathStatistics};
 use super::socket::{Status, StatusRequests};
-use crate::silence_reports::likely_cause;
 
 /// Number of times that the address is looked up after an advertisement, because it may be configured late.
 const ADDRESS_LOOKUPS: u8 = 20;
@@ -39,10 +39,12 @@ pub struct ClientStatus {
     pub mtu: Option<u32>,
     /// Encryption between the client and its router; `None` if it is off.
     pub encryption: Option<EncryptionStatus>,
+    /// Which connections from outside are accepted; `None` with `--socket`.
+    pub inbound: Option<InboundStatus>,
     /// Quality of the path to the router and back. Only IPv6 routers return probes.
     #[serde(flatten)]
     pub path: PathReport,
-    /// Likely reason why the client does not work.
+    /// Reason why the client does not work.
     pub problem: Option<String>,
     /// A measurement has begun.
     #[serde(skip)]
@@ -72,6 +74,16 @@ pub struct EncryptionStatus {
     pub failed_decryptions: u64,
 }
 
+/// The filter of packets from outside.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct InboundStatus {
+    /// Whether only answers, and connections to the open ports, are accepted.
+    pub filtered: bool,
+    /// The open ports, as `--open` takes them.
+    pub open: Vec<String>,
+}
+
 /// Collects the status of a client.
 #[derive(Debug)]
 pub(crate) struct ClientMonitor {
@@ -83,6 +95,12 @@ pub(crate) struct ClientMonitor {
     /// Whether routers of the protocol return probes and configure addresses, as those of IPv6.
     is_probed: bool,
     path: PathStatistics,
+    gateway: GatewayCheck,
+    /// Length of a silence that is logged as soon as its cause is found.
+    unreported: Option<Duration>,
+    inbound: InboundStatus,
+    /// Interface of the LAN behind this host.
+    lan: Option<String>,
     /// The last router advertisement.
     notice: RouterNotice,
     encryption: Option<EncryptionStatus>,
@@ -113,6 +131,10 @@ impl ClientMonitor {
             device,
             is_probed,
             path: PathStatistics::default(),
+            gateway: GatewayCheck::new(service),
+            unreported: None,
+            inbound: InboundStatus::default(),
+            lan: None,
             notice: RouterNotice::default(),
             encryption: None,
             encryption_problem: None,
@@ -125,6 +147,16 @@ impl ClientMonitor {
     /// Answers these requests.
     pub(crate) fn answer_requests(&mut self, requests: StatusRequests<ClientStatus>) {
         self.requests = requests;
+    }
+
+    /// Records that only answers and connections to these ports are accepted.
+    pub(crate) fn filters_inbound(&mut self, open: Vec<String>) {
+        self.inbound = InboundStatus { filtered: true, open };
+    }
+
+    /// Records that this interface gets addresses, too.
+    pub(crate) fn serves_lan(&mut self, interface: &str) {
+        self.lan = Some(interface.to_owned());
     }
 
     /// The next request for the status. Cancel safe.
@@ -144,8 +176,9 @@ impl ClientMonitor {
 
     /// Answers a request. Returns whether the client should send probes now, so that the next status is up to date.
     #[must_use]
-    pub(crate) fn answer(&self, now: Duration, metalink: bool, request: oneshot::Sender<ClientStatus>) -> bool {
-        let status = self.status(now, metalink);
+    pub(crate) fn answer(&mut self, now: Duration, metalink: bool, request: oneshot::Sender<ClientStatus>) -> bool {
+        let finding = self.path.is_unanswered().then(|| self.gateway.poll(now)).flatten();
+        let status = self.status(now, metalink, finding);
         let should_probe = status.is_measuring && !self.path.is_probing(now);
         // The command that requested it may have ended.
         let _ = request.send(status);
@@ -155,6 +188,21 @@ impl ClientMonitor {
     /// Records probes that are sent together, by their lengths.
     pub(crate) fn probed(&mut self, now: Duration, lengths: &[u16]) {
         self.path.probed(now, lengths);
+    }
+
+    /// Records repetitions of the last probes.
+    pub(crate) fn repeated(&mut self, now: Duration, lengths: &[u16]) {
+        self.path.repeated(now, lengths);
+    }
+
+    /// Records a router solicitation.
+    pub(crate) fn solicited(&mut self, now: Duration) {
+        self.path.expect_answer(now);
+    }
+
+    /// The smoothed round-trip time of probes; zero before the first measurement.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.path.round_trip()
     }
 
     /// Records that a received packet is a probe.
@@ -175,6 +223,7 @@ impl ClientMonitor {
     /// Records a packet from the other end. Router advertisements may change the address.
     pub(crate) fn received(&mut self, now: Duration, packet: &[u8]) {
         self.path.answered(now);
+        self.unreported = None;
         if self.is_probed
             && let Some(notice) = advertisement::parse(packet)
         {
@@ -197,35 +246,77 @@ impl ClientMonitor {
         }
     }
 
-    fn status(&self, now: Duration, metalink: bool) -> ClientStatus {
-        let path = self.path.report(now);
-        let name = self.device.as_deref();
-        let address = name.and_then(device::address);
-        let lacks_encryption = self.encryption.as_ref().is_some_and(|state| state.required && !state.active);
-        let problem = match name {
-            // With other protocols, silence may be normal.
-            _ if !self.is_probed => None,
-            _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
-            _ if path.silent => Some(format!(
-                "{}; or no router of protocol {} is registered{}",
-                likely_cause(self.service),
-                self.protocol,
-                if lacks_encryption { ", or none with the encryption that this client requires" } else { "" }
-            )),
-            _ if self.notice.has_duplicate => Some(
+    /// Logs a silence that has lasted so long, with its cause. Called at each solicitation of an unreachable router,
+    /// because it takes a second to find the cause.
+    pub(crate) fn log_silence(&mut self, now: Duration, lasting: Option<Duration>) {
+        self.unreported = lasting.or(self.unreported);
+        if let Some(lasting) = self.unreported
+            && let Some(finding) = self.gateway.poll(now)
+        {
+            self.unreported = None;
+            let cause = self.encryption_problem.clone().unwrap_or_else(|| self.silence_cause(&finding));
+            tracing::warn!(?lasting, "no answers, so IPv6 has no route here until a router answers: {cause}");
+        }
+    }
+
+    /// Cause and remedy of a silence.
+    fn silence_cause(&self, finding: &Finding) -> String {
+        let Self { service, protocol, .. } = self;
+        let address = service.ip();
+        match finding {
+            Finding::NoRoute => format!("this host has no route to {address}; check its IPv4 network and VPNs"),
+            Finding::NoCarrier(interface) => format!("{interface} has no carrier; check its cable or Wi-Fi"),
+            Finding::Firewall => format!("this host's firewall drops the packets; let UDP to {service} pass"),
+            Finding::Rejected => format!("packets to {service} are rejected with an ICMP error; check --service"),
+            Finding::NoGateway => format!("no gateway answers at {address}; check that UDP gets there and back"),
+            Finding::NoRouter => {
+                let provider = match self.provider {
+                    ProviderId::ANY => String::new(),
+                    provider => format!(" and provider {provider}"),
+                };
+                let lacks_encryption = self.encryption.as_ref().is_some_and(|state| state.required && !state.active);
+                let encryption = if lacks_encryption { " with the encryption that this client requires" } else { "" };
+                format!(
+                    "a gateway answers, but no router of protocol {protocol}{provider}{encryption}; the network's operator \
+                     sees the routers in `dmux get routers`"
+                )
+            }
+        }
+    }
+
+    /// The fault in this host's configuration, if there is one.
+    fn device_problem(&self, name: &str, has_address: bool, is_answered: bool) -> Option<String> {
+        if self.notice.has_duplicate {
+            Some(
                 "another machine has the same /etc/machine-id, as copied images do, and takes packets of this one; on one of \
                  them, run `rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux \
                  client`"
                     .into(),
-            ),
-            Some(name) if address.is_none() && device::is_ipv6_disabled(name) => Some(format!(
-                "IPv6 is disabled on the device; `sysctl -w net.ipv6.conf.{name}.disable_ipv6=0` enables it, unless the \
-                 kernel was started with ipv6.disable=1"
-            )),
-            Some(_) if address.is_none() && path.last_answer_ms.is_some() => {
-                Some("a router answers, and the device has no address yet".into())
-            }
-            _ => None,
+            )
+        } else if device::is_up(name) == Some(false) {
+            Some(format!("the device is down; `ip link set {name} up` restores its address and routes"))
+        } else if !has_address && device::is_ipv6_disabled(name) {
+            Some(format!("IPv6 is disabled on the device; `sysctl -w net.ipv6.conf.{name}.disable_ipv6=0` enables it"))
+        } else if !has_address && is_answered {
+            Some("a router answers, and the device has no address yet".into())
+        } else {
+            self.lan.as_deref().and_then(lan_problem)
+        }
+    }
+
+    /// `finding`: where unanswered packets end, as far as that is known.
+    fn status(&self, now: Duration, metalink: bool, finding: Option<Finding>) -> ClientStatus {
+        let path = self.path.report(now);
+        let name = self.device.as_deref();
+        let address = name.and_then(device::address);
+        let is_measuring = self.is_probed && (self.path.is_outdated(now) || path.silent && finding.is_none());
+        let problem = match name {
+            // With other protocols, silence may be normal.
+            _ if !self.is_probed => None,
+            _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
+            _ if path.silent => Some(self.silence_cause(&finding.unwrap_or(Finding::NoGateway))),
+            Some(name) => self.device_problem(name, address.is_some(), path.last_answer_ms.is_some()),
+            None => None,
         };
         ClientStatus {
             device: self.device.clone(),
@@ -237,10 +328,22 @@ impl ClientMonitor {
             router: self.notice.router,
             mtu: name.and_then(device::mtu),
             encryption: self.encryption.clone(),
+            inbound: name.map(|_| self.inbound.clone()),
             path,
             problem,
-            is_measuring: self.is_probed && self.path.is_outdated(now),
+            is_measuring,
         }
+    }
+}
+
+/// The reason why the interface of a LAN has no addresses, if there is one.
+fn lan_problem(interface: &str) -> Option<String> {
+    match device::is_up(interface) {
+        None => Some(format!("--lan {interface}: there is no such interface; `ip link` lists all")),
+        Some(false) => Some(format!("the LAN's interface is down; run `ip link set {interface} up`")),
+        Some(true) => device::is_ipv6_disabled(interface).then(|| {
+            format!("IPv6 is disabled on the LAN; `sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0` enables it")
+        }),
     }
 }
 
@@ -248,14 +351,15 @@ impl ClientMonitor {
 mod tests {
     use super::*;
 
-    const SERVICE: SocketAddrV4 = SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 51700);
+    /// The limited broadcast address, to which sockets refuse to send: so checks of the gateway send nothing.
+    const SERVICE: SocketAddrV4 = SocketAddrV4::new(std::net::Ipv4Addr::BROADCAST, 51700);
 
     fn monitor(device: Option<&str>, is_probed: bool) -> ClientMonitor {
         ClientMonitor::new(SERVICE, ProtocolId(41), ProviderId::ANY, device.map(str::to_owned), is_probed)
     }
 
     /// The answer to a request at this time in ms, and whether probes are due.
-    fn ask(monitor: &ClientMonitor, now: u64) -> (ClientStatus, bool) {
+    fn ask(monitor: &mut ClientMonitor, now: u64) -> (ClientStatus, bool) {
         let (request, mut answer) = oneshot::channel();
         let should_probe = monitor.answer(Duration::from_millis(now), false, request);
         (answer.try_recv().unwrap(), should_probe)
@@ -266,30 +370,29 @@ mod tests {
         let ms = Duration::from_millis;
         // No device has a name with a slash.
         let mut monitor = monitor(Some("a/b"), true);
-        let (status, should_probe) = ask(&monitor, 0);
+        let (status, should_probe) = ask(&mut monitor, 0);
         assert!(status.is_measuring() && should_probe && status.path == PathReport::default());
         monitor.probed(ms(1), &[1456, 1280]);
-        let (status, should_probe) = ask(&monitor, 20);
+        let (status, should_probe) = ask(&mut monitor, 20);
         assert!(status.is_measuring() && !should_probe, "an answer is on its way");
         monitor.returned(ms(31), 1456);
-        let (status, should_probe) = ask(&monitor, 40);
+        let (status, should_probe) = ask(&mut monitor, 40);
         assert!(!status.is_measuring() && !should_probe);
         assert_eq!((status.path.rtt_ms, status.path.silent), (Some(30.0), false));
-        assert!(status.problem.unwrap().contains("ipv6.disable=1"), "the kernel has no settings of such a device");
+        assert!(status.problem.unwrap().contains("IPv6 is disabled"), "the kernel has no settings of such a device");
 
         for at in [60_000, 60_200, 60_700] {
             monitor.probed(ms(at), &[1456]);
         }
-        let (status, should_probe) = ask(&monitor, 61_500);
+        let (status, should_probe) = ask(&mut monitor, 61_500);
         assert!(!should_probe && status.path.silent, "an answer to the last probe is still possible");
-        assert!(status.problem.unwrap().ends_with("or no router of protocol 41 is registered"));
-        assert!(ask(&monitor, 61_700).1, "the path may work again");
+        assert!(ask(&mut monitor, 61_700).1, "the path may work again");
     }
 
     #[test]
     fn the_silence_of_other_protocols_is_no_problem() {
-        let monitor = monitor(None, false);
-        let (status, should_probe) = ask(&monitor, 60_000);
+        let mut monitor = monitor(None, false);
+        let (status, should_probe) = ask(&mut monitor, 60_000);
         assert!(!status.is_measuring() && !should_probe);
         assert_eq!((status.problem, status.address, status.mtu), (None, None, None));
     }
@@ -298,19 +401,21 @@ mod tests {
     fn a_silent_router_may_lack_the_encryption_that_the_client_requires() {
         let mut monitor = monitor(Some("a/b"), true);
         [1, 200, 700].into_iter().for_each(|at| monitor.probed(Duration::from_millis(at), &[1456]));
-        for (required, end) in [(true, "the encryption that this client requires"), (false, "is registered")] {
+        for required in [true, false] {
             let state =
                 EncryptionStatus { active: false, required, router: None, problem: None, failed_decryptions: 0 };
             monitor.encrypts(Some(state.clone()));
-            let (status, _) = ask(&monitor, 60_000);
-            assert!(status.problem.is_some_and(|problem| problem.ends_with(end)));
-            assert_eq!(status.encryption, Some(state));
+            for (finding, blames_router) in [(Finding::NoRouter, true), (Finding::NoGateway, false)] {
+                let status = monitor.status(Duration::from_secs(60), false, Some(finding));
+                assert_eq!(status.problem.unwrap().contains("encryption"), required && blames_router);
+                assert_eq!(status.encryption.as_ref(), Some(&state));
+            }
         }
     }
 
     #[test]
     fn a_status_survives_its_json_and_may_grow() {
-        let (status, _) = ask(&monitor(None, false), 0);
+        let (status, _) = ask(&mut monitor(None, false), 0);
         let json = serde_json::to_string(&status).unwrap();
         assert_eq!(serde_json::from_str::<ClientStatus>(&json).unwrap(), status);
         let later = json.replacen('{', r#"{"added":1,"#, 1);

@@ -3,6 +3,11 @@
 use std::fs;
 use std::net::Ipv6Addr;
 
+use dmux_kernel::netlink::Netlink;
+
+use crate::interface::index_of;
+use crate::rtnetlink::Link;
+
 /// Scope of addresses beyond the link, as in /proc/net/if_inet6.
 const GLOBAL: &str = "00";
 /// Flags of addresses that programs should not use for new connections, or only for a while: `IFA_F_TEMPORARY` and
@@ -17,6 +22,12 @@ pub(super) fn address(device: &str) -> Option<Ipv6Addr> {
 /// The device's IPv6 MTU: that of the device, or a lower one from a router advertisement.
 pub(super) fn mtu(device: &str) -> Option<u32> {
     setting(device, "mtu")?.parse().ok()
+}
+
+/// Whether an interface is up; `None` if there is none of this name.
+pub(super) fn is_up(interface: &str) -> Option<bool> {
+    let socket = Netlink::open(libc::NETLINK_ROUTE).ok()?;
+    Link::get(&socket, index_of(interface)?.cast_unsigned()).map(|link| link.is_up)
 }
 
 /// Whether IPv6 is disabled on a device, or in the whole kernel.

@@ -6,13 +6,14 @@
 mod advertisement;
 mod client;
 mod device;
+mod gateway_check;
 mod path_statistics;
 mod router;
 mod socket;
 
 pub(crate) use advertisement::router_address_option;
 pub(crate) use client::ClientMonitor;
-pub use client::{ClientStatus, EncryptionStatus};
+pub use client::{ClientStatus, EncryptionStatus, InboundStatus};
 pub use path_statistics::PathReport;
 pub(crate) use path_statistics::PathStatistics;
 pub use router::{RegistrationStatus, RouterEncryptionStatus, RouterMonitor, RouterStatus};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Time after which a probe counts as lost.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which a probe counts as lost, unless the path is slow.
+const MIN_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of successive unanswered requests of a silent path. Fewer may be ordinary loss.
 const MIN_UNANSWERED: u32 = 3;
 /// Age at which a measurement is repeated for a report.
@@ -22,7 +22,9 @@ pub(crate) struct PathStatistics {
     smoothed: Option<(Duration, Duration)>,
     /// Time of the last returned probe.
     measured: Option<Duration>,
-    /// The probes that were sent last, all at the same time.
+    /// Age of the last returned probe: its round-trip time, or more if an earlier transmission was lost.
+    delay: Duration,
+    /// The probes that were sent last and their repetitions, the oldest first.
     probes: Vec<Probe>,
     /// Length of the longest returned probe of a transmission.
     longest: Option<u16>,
@@ -41,8 +43,8 @@ pub(crate) struct PathStatistics {
 struct Probe {
     length: u16,
     sent: Duration,
-    /// An earlier probe of this length is unanswered.
-    is_repeated: bool,
+    /// A probe of this length was unanswered when it was replaced, so its answer may be taken for this one's.
+    is_ambiguous: bool,
     is_returned: bool,
 }
 
@@ -82,24 +84,38 @@ impl PathStatistics {
             return;
         }
         let is_pending = |length: u16| self.probes.iter().any(|probe| probe.length == length && !probe.is_returned);
-        let probe = |&length: &u16| Probe { length, sent: now, is_repeated: is_pending(length), is_returned: false };
+        let probe = |&length: &u16| Probe { length, sent: now, is_ambiguous: is_pending(length), is_returned: false };
         let probes = lengths.iter().map(probe).collect();
         self.settle();
         self.probes = probes;
         self.expect_answer(now);
     }
 
-    /// Records a returned probe.
+    /// Records repetitions of the last probes, whose answers may still be on their way.
+    pub(crate) fn repeated(&mut self, now: Duration, lengths: &[u16]) {
+        if lengths.is_empty() {
+            return;
+        }
+        for &length in lengths {
+            let is_ambiguous = self.probes.iter().any(|probe| probe.length == length && probe.is_ambiguous);
+            self.probes.push(Probe { length, sent: now, is_ambiguous, is_returned: false });
+        }
+        self.expect_answer(now);
+    }
+
+    /// Records a returned probe. Probes of one length are all alike, so it counts as the oldest unanswered one.
     pub(crate) fn returned(&mut self, now: Duration, length: u16) {
-        let is_first = self.probes.iter().all(|probe| !probe.is_returned);
-        let pending = self.probes.iter_mut().find(|probe| probe.length == length && !probe.is_returned);
-        if let Some(probe) = pending {
-            probe.is_returned = true;
-            // Only the first one, because the others wait behind it in queues. The answer to a repeated probe may be
-            // that to the earlier one (Karn's algorithm, RFC 6298 §3).
-            if is_first && !probe.is_repeated {
-                let sample = now.saturating_sub(probe.sent);
-                self.measure(sample);
+        let is_pending = |probe: &Probe| probe.length == length && !probe.is_returned;
+        if let Some(oldest) = self.probes.iter().position(is_pending) {
+            let Probe { sent, is_ambiguous, .. } = self.probes[oldest];
+            // Only the first answer to a transmission is measured, because the others wait behind it in queues.
+            let is_first = !self.probes.iter().any(|probe| probe.sent == sent && probe.is_returned);
+            self.probes[oldest].is_returned = true;
+            self.delay = now.saturating_sub(sent);
+            // While another transmission is unanswered, the answer may be to that (Karn's algorithm, RFC 6298 §3).
+            let is_certain = !is_ambiguous && !self.probes.iter().any(is_pending);
+            if is_first && is_certain {
+                self.measure(self.delay);
             }
             self.measured = Some(now);
         }
@@ -123,7 +139,22 @@ impl PathStatistics {
     /// Whether requests stay unanswered.
     pub(crate) fn is_silent(&self, now: Duration) -> bool {
         self.unanswered
-            .is_some_and(|(since, requests)| requests >= MIN_UNANSWERED && now.saturating_sub(since) >= PROBE_TIMEOUT)
+            .is_some_and(|(since, requests)| requests >= MIN_UNANSWERED && now.saturating_sub(since) >= self.timeout())
+    }
+
+    /// Whether a request had to be repeated, and there is no answer yet.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        self.unanswered.is_some_and(|(_, requests)| requests > 1)
+    }
+
+    /// The smoothed round-trip time; zero before the first measurement.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.smoothed.map_or(Duration::ZERO, |(smoothed, _)| smoothed)
+    }
+
+    /// Time after which a probe counts as lost.
+    fn timeout(&self) -> Duration {
+        MIN_PROBE_TIMEOUT.max(self.delay * 3 / 2)
     }
 
     /// Whether the last measurement is too old for a report.
@@ -133,7 +164,7 @@ impl PathStatistics {
 
     /// Whether an answer to the last probes is still possible.
     pub(crate) fn is_probing(&self, now: Duration) -> bool {
-        self.probes.iter().any(|probe| !probe.is_returned && now.saturating_sub(probe.sent) < PROBE_TIMEOUT)
+        self.probes.iter().any(|probe| !probe.is_returned && now.saturating_sub(probe.sent) < self.timeout())
     }
 
     pub(crate) fn report(&self, now: Duration) -> PathReport {
@@ -155,7 +186,8 @@ impl PathStatistics {
         }
     }
 
-    fn expect_answer(&mut self, now: Duration) {
+    /// Records a request beside the probes.
+    pub(crate) fn expect_answer(&mut self, now: Duration) {
         let (_, requests) = self.unanswered.get_or_insert((now, 0));
         *requests = requests.saturating_add(1);
     }
@@ -232,6 +264,37 @@ mod tests {
         path.returned(ms(1300), 1280);
         path.returned(ms(1300), 9);
         assert_eq!(path.report(ms(1300)).rtt_ms, Some(30.0), "no probe is pending");
+    }
+
+    #[test]
+    fn probes_that_are_repeated_before_their_answers_are_not_lost() {
+        let mut path = PathStatistics::default();
+        path.probed(ms(0), &[1456, 1280]);
+        path.repeated(ms(200), &[1456, 1280]);
+        path.repeated(ms(700), &[1456, 1280]);
+        for at in [1200, 1400, 1900] {
+            assert_eq!(path.report(ms(at)).rtt_ms, None, "the answers so far may be to any transmission");
+            path.returned(ms(at), 1456);
+            path.returned(ms(at + 5), 1280);
+            assert!(path.report(ms(at + 400)).loss_percent.is_none_or(|loss| loss == 0.0));
+        }
+        let report = path.report(ms(2000));
+        assert_eq!((report.rtt_ms, report.loss_percent, report.probes), (Some(1200.0), Some(0.0), 6));
+
+        path.probed(ms(9000), &[1456]);
+        path.repeated(ms(9200), &[1456]);
+        path.repeated(ms(9700), &[1456]);
+        assert!(!path.is_silent(ms(10_199)) && path.is_silent(ms(10_900)));
+    }
+
+    #[test]
+    fn a_repetition_does_not_hide_a_loss() {
+        let mut path = PathStatistics::default();
+        path.probed(ms(0), &[1456]);
+        path.repeated(ms(200), &[1456]);
+        path.returned(ms(230), 1456);
+        let report = path.report(ms(1200));
+        assert_eq!((report.rtt_ms, report.loss_percent, report.probes), (None, Some(50.0), 2));
     }
 
     #[test]

@@ -58,6 +58,7 @@ pub(super) enum Change {
 struct Assigned {
     address: Ipv6Addr,
     valid_until: Duration,
+    preferred_until: Duration,
 }
 
 /// The device's configuration. Pure.
@@ -71,6 +72,8 @@ pub(super) struct Autoconfiguration {
     assigned: Vec<Assigned>,
     /// End of the router's lifetime as a default router.
     router_until: Duration,
+    /// The last advertised MTU.
+    mtu: Option<u32>,
     /// Routes that the kernel has.
     routes: BTreeSet<Route>,
 }
@@ -83,6 +86,7 @@ impl Autoconfiguration {
             has_default_route: true,
             assigned: Vec::new(),
             router_until: Duration::ZERO,
+            mtu: None,
             routes: BTreeSet::new(),
         }
     }
@@ -96,6 +100,7 @@ impl Autoconfiguration {
     /// them.
     pub(super) fn advertised(&mut self, now: Duration, advertisement: &RouterAdvertisement) -> Vec<Change> {
         let mut changes: Vec<_> = advertisement.mtu.map(Change::SetMtu).into_iter().collect();
+        self.mtu = advertisement.mtu.or(self.mtu);
         self.assigned.retain(|assigned| assigned.valid_until > now);
         for prefix in &advertisement.prefixes {
             let network = prefix.address;
@@ -113,18 +118,33 @@ impl Autoconfiguration {
                 }
                 continue;
             }
-            let valid_until = now + Duration::from_secs(prefix.valid_s.into());
+            let valid_s = prefix.valid_s;
+            let preferred_s = prefix.preferred_s.min(valid_s);
+            let after = |seconds: u32| now + Duration::from_secs(seconds.into());
+            let assigned = Assigned { address, valid_until: after(valid_s), preferred_until: after(preferred_s) };
             match at {
-                Some(at) => self.assigned[at].valid_until = valid_until,
-                None if self.assigned.len() < MAX_ADDRESSES => self.assigned.push(Assigned { address, valid_until }),
+                Some(at) => self.assigned[at] = assigned,
+                None if self.assigned.len() < MAX_ADDRESSES => self.assigned.push(assigned),
                 None => continue,
             }
-            let (valid_s, preferred_s) = (prefix.valid_s, prefix.preferred_s.min(prefix.valid_s));
             changes.push(Change::SetAddress { address, valid_s, preferred_s, is_new: at.is_none() });
         }
         self.router_until = now + Duration::from_secs(advertisement.lifetime_s.into());
         changes.extend(self.routes.iter().copied().map(Change::AddRoute));
         changes
+    }
+
+    /// All that the kernel should have: the addresses with their remaining lifetimes, the routes, and at last the MTU.
+    pub(super) fn current(&self, now: Duration) -> Vec<Change> {
+        let left = |until: Duration| u32::try_from(until.saturating_sub(now).as_secs()).unwrap_or(u32::MAX);
+        let valid = self.assigned.iter().filter(|assigned| left(assigned.valid_until) > 0);
+        let addresses = valid.map(|assigned| Change::SetAddress {
+            address: assigned.address,
+            valid_s: left(assigned.valid_until),
+            preferred_s: left(assigned.preferred_until),
+            is_new: false,
+        });
+        addresses.chain(self.routes.iter().copied().map(Change::AddRoute)).chain(self.mtu.map(Change::SetMtu)).collect()
     }
 
     /// Whether there is an address. Until then, only an advertisement shows that the router serves this client, because
@@ -206,6 +226,18 @@ mod tests {
         // The next advertisement sets all of it again.
         let again = [&[set(false)][..], &routes].concat();
         assert_eq!(device.advertised(2 * SECOND, &advertisement(&[(9, 3600)])), again);
+    }
+
+    #[test]
+    fn a_repair_extends_no_lifetime_and_restores_no_withdrawn_route() {
+        let mut device = Autoconfiguration::new(SECRET, Vec::new());
+        device.advertised(Duration::ZERO, &RouterAdvertisement { mtu: Some(1400), ..advertisement(&[(9, 3600)]) });
+        let routes = device.update_routes(Duration::ZERO, true);
+        let set = |valid_s, preferred_s| Change::SetAddress { address: own(9), valid_s, preferred_s, is_new: false };
+        assert_eq!(device.current(600 * SECOND), [set(3000, 1200), routes[0], routes[1], Change::SetMtu(1400)]);
+        device.update_routes(700 * SECOND, false);
+        assert_eq!(device.current(3000 * SECOND), [set(600, 0), Change::SetMtu(1400)]);
+        assert_eq!(device.current(3600 * SECOND), [Change::SetMtu(1400)]);
     }
 
     #[test]

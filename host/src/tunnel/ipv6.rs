@@ -87,6 +87,11 @@ impl Ipv6Client {
         if self.answers.is_empty() { self.reachability.due() } else { Duration::ZERO }
     }
 
+    /// Whether [`control_packets`](Self::control_packets) has a solicitation now.
+    pub(super) fn is_solicitation_due(&self, now: Duration) -> bool {
+        now >= self.reachability.due()
+    }
+
     /// Handles a packet of the host's programs.
     pub(super) fn sent(&mut self, now: Duration, packet: &[u8]) {
         self.reachability.sent(now);
@@ -122,6 +127,11 @@ impl Ipv6Client {
             self.kernel.apply(&self.configuration.update_routes(now, true));
         }
         is_for_kernel
+    }
+
+    /// Restores addresses and routes that are missing in the kernel. `removes_routes`: whether it has reported that.
+    pub(super) fn restore(&self, now: Duration, removes_routes: bool) {
+        self.kernel.restore(&self.configuration.current(now), removes_routes);
     }
 
     /// Looks for the router at once, because the path to it has changed.

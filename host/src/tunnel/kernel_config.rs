@@ -9,9 +9,10 @@ use netlink_packet_route::address::AddressFlags;
 use netlink_packet_route::route::RouteProtocol;
 use socket2::{Domain, Socket, Type};
 
-use super::autoconf::{Change, Route};
+use super::autoconf::{CLIENT_PREFIX, Change, Route};
 use super::lan::Lan;
 use super::requests;
+use crate::rtnetlink::Link;
 
 /// Flags of the device's addresses:
 /// - No duplicate address detection, because the client is alone on its link.
@@ -93,17 +94,51 @@ impl KernelConfig {
         self.lan = Some(Lan::new(interface));
     }
 
+    /// Adds what is missing of the `current` configuration. The rest is left alone, because each change causes a
+    /// notification, and so the next call. A device that is down stays so: that is the administrator's decision.
+    pub(super) fn restore(&self, current: &[Change], removes_routes: bool) {
+        if !Link::get(&self.socket, self.index).is_some_and(|link| link.is_up) {
+            return;
+        }
+        let mut is_restored = false;
+        for change in current {
+            if let Some(lan) = &self.lan {
+                lan.restore(&self.socket, change, removes_routes);
+            }
+            let may_be_missing = match *change {
+                Change::SetAddress { address, .. } => {
+                    !requests::has_address(&self.socket, (address, CLIENT_PREFIX), self.index)
+                }
+                // The kernel refuses a route that exists.
+                Change::AddRoute(_) => true,
+                // The kernel resets it together with the addresses.
+                Change::SetMtu(_) => is_restored,
+                Change::RemoveAddress(_) | Change::RemoveRoute(_) => false,
+            };
+            if may_be_missing && self.change(change).is_ok() {
+                is_restored = true;
+            }
+        }
+        if is_restored {
+            tracing::info!(device = self.device, "addresses or routes were removed from the device, and are restored");
+        }
+    }
+
+    fn change(&self, change: &Change) -> io::Result<()> {
+        match change {
+            // The kernel refuses an MTU above the device's, which may be reduced. The device's then applies.
+            Change::SetMtu(mtu) => fs::write(setting(&self.device, "mtu"), self.mtu.min(*mtu).to_string()),
+            _ => self.socket.request(&encode(change, self.index)),
+        }
+    }
+
     /// Applies changes. A refusal is logged, because the next advertisement sets the configuration again.
     pub(super) fn apply(&self, changes: &[Change]) {
         for change in changes {
             if let Some(lan) = &self.lan {
                 lan.apply(&self.socket, change);
             }
-            let result = match change {
-                // The kernel refuses an MTU above the device's, which may be reduced. The device's then applies.
-                Change::SetMtu(mtu) => fs::write(setting(&self.device, "mtu"), self.mtu.min(*mtu).to_string()),
-                _ => self.socket.request(&encode(change, self.index)),
-            };
+            let result = self.change(change);
             let device = &self.device;
             match (change, result) {
                 (Change::SetAddress { address, is_new: true, .. }, Ok(())) => {
@@ -114,6 +149,8 @@ impl KernelConfig {
                 }
                 (_, Ok(())) => {}
                 (change, Err(error)) if is_done(change, &error) => {}
+                // The device is down. It is restored when it is up again.
+                (_, Err(error)) if error.raw_os_error() == Some(libc::ENETDOWN) => {}
                 (Change::SetMtu(mtu), Err(error)) => {
                     tracing::debug!(%error, mtu, device, "cannot set the IPv6 MTU of the device");
                 }
@@ -148,12 +185,12 @@ fn is_done(change: &Change, error: &io::Error) -> bool {
 fn encode(change: &Change, index: u32) -> Vec<u8> {
     match *change {
         Change::SetAddress { address, valid_s, preferred_s, .. } => {
-            requests::set_address(address, valid_s, preferred_s, ADDRESS_FLAGS, index)
+            requests::set_address((address, CLIENT_PREFIX), valid_s, preferred_s, ADDRESS_FLAGS, index)
         }
-        Change::RemoveAddress(address) => requests::remove_address(address, index),
+        Change::RemoveAddress(address) => requests::remove_address((address, CLIENT_PREFIX), index),
         Change::AddRoute(ref route) => requests::add_route(route, RouteProtocol::Ra, index),
         Change::RemoveRoute(ref route) => requests::remove_route(route, RouteProtocol::Ra, index),
-        // Not a request: `apply` writes it to /proc/sys.
+        // Not a request: `change` writes it to /proc/sys.
         Change::SetMtu(_) => Vec::new(),
     }
 }

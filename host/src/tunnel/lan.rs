@@ -2,15 +2,19 @@
 //!
 //! It has the lifetimes of the device's address, which programs such as dnsmasq copy into their router advertisements.
 //! So the LAN's hosts get addresses, and lose them when the router withdraws the prefix.
+//!
+//! The device's own address is in the LAN's prefix, too, so the LAN's hosts look for it there. The kernel answers their
+//! neighbour solicitations only for addresses of that interface, which therefore gets a copy.
 
 use std::net::Ipv6Addr;
 
 use dmux_kernel::netlink::Netlink;
 use netlink_packet_route::address::AddressFlags;
 
-use super::autoconf::Change;
-use super::requests;
+use super::autoconf::{CLIENT_PREFIX, Change};
+use super::requests::{self, Address};
 use crate::interface::index_of;
+use crate::rtnetlink::Link;
 
 /// The interface of the LAN.
 #[derive(Debug)]
@@ -23,14 +27,29 @@ impl Lan {
         Self { interface: interface.to_owned() }
     }
 
-    /// Repeats a change of the device's addresses on the LAN. A missing interface gets its address from the next
-    /// advertisement after it has appeared.
+    fn index(&self) -> Option<u32> {
+        index_of(&self.interface).map(i32::cast_unsigned)
+    }
+
+    /// Applies a change of the device's addresses again if the LAN lacks them, or may lack the route that the kernel adds
+    /// with them.
+    pub(super) fn restore(&self, socket: &Netlink, change: &Change, removes_routes: bool) {
+        let Change::SetAddress { address, .. } = *change else { return };
+        let Some(index) = self.index() else { return };
+        if removes_routes || !addresses(address).into_iter().all(|own| requests::has_address(socket, own, index)) {
+            self.apply(socket, change);
+        }
+    }
+
+    /// Repeats a change of the device's addresses on the LAN.
     pub(super) fn apply(&self, socket: &Netlink, change: &Change) {
         let interface = &self.interface;
-        let index = index_of(interface).and_then(|index| u32::try_from(index).ok());
-        let Some(request) = encode(change, index.unwrap_or_default()) else { return };
+        let index = self.index();
+        let Some([first, copy]) = encode(change, index.unwrap_or_default()) else { return };
         let result = match index {
-            Some(_) => socket.request(&request),
+            // The kernel adds no route with an address while the interface is down, so both wait for `restore`.
+            Some(index) if !Link::get(socket, index).is_some_and(|link| link.is_up) => Ok(()),
+            Some(_) => socket.request(&copy).and(socket.request(&first)),
             None => Err(std::io::ErrorKind::NotFound.into()),
         };
         match (change, result) {
@@ -47,21 +66,28 @@ impl Lan {
     }
 }
 
-/// The request for the LAN's address, if the change concerns addresses.
-fn encode(change: &Change, index: u32) -> Option<Vec<u8>> {
+/// The requests for the LAN's [`addresses`], if the change concerns addresses.
+fn encode(change: &Change, index: u32) -> Option<[Vec<u8>; 2]> {
     match *change {
         // No duplicate address detection, because the LAN's hosts have longer interface identifiers.
         Change::SetAddress { address, valid_s, preferred_s, .. } => {
-            Some(requests::set_address(first_address(address), valid_s, preferred_s, AddressFlags::Nodad, index))
+            let [first, copy] = addresses(address);
+            Some([
+                requests::set_address(first, valid_s, preferred_s, AddressFlags::Nodad, index),
+                // Deprecated, so that it is not advertised, and no source of new connections.
+                requests::set_address(copy, valid_s, 0, AddressFlags::Nodad | AddressFlags::Noprefixroute, index),
+            ])
         }
-        Change::RemoveAddress(address) => Some(requests::remove_address(first_address(address), index)),
+        Change::RemoveAddress(address) => Some(addresses(address).map(|own| requests::remove_address(own, index))),
         Change::AddRoute(_) | Change::RemoveRoute(_) | Change::SetMtu(_) => None,
     }
 }
 
-/// The first address in the /64 of the device's address. The one before it belongs to all routers (RFC 4291 §2.6.1).
-fn first_address(device: Ipv6Addr) -> Ipv6Addr {
-    Ipv6Addr::from_bits(device.to_bits() >> 64 << 64 | 1)
+/// The first address in the /64 of the device's address, and the device's address. The one before the first belongs to
+/// all routers (RFC 4291 §2.6.1).
+fn addresses(device: Ipv6Addr) -> [Address; 2] {
+    let first = Ipv6Addr::from_bits(device.to_bits() >> 64 << 64 | 1);
+    [(first, CLIENT_PREFIX), (device, Ipv6Addr::BITS as u8)]
 }
 
 #[cfg(test)]
@@ -72,15 +98,17 @@ mod tests {
     const LAN: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 7, 9, 0, 0, 0, 1);
 
     #[test]
-    fn the_lan_gets_the_first_address_with_the_lifetimes_of_the_device() {
+    fn the_lan_gets_the_first_address_and_a_deprecated_copy_of_the_devices() {
         let set = Change::SetAddress { address: DEVICE, valid_s: 900, preferred_s: 600, is_new: false };
-        let request = encode(&set, 5).unwrap();
+        let [request, copy] = encode(&set, 5).unwrap();
+        assert_eq!((copy[17], &copy[28..44]), (128, &DEVICE.octets()[..]));
+        assert_eq!(copy[48..56], [0_u32, 900].map(u32::to_ne_bytes).concat());
         assert_eq!(request.len(), 16 + 8 + 20 + 20 + 8);
         assert_eq!(request[16..24], [&[10, 64, 0, 0][..], &5_u32.to_ne_bytes()].concat());
         assert_eq!(request[28..44], LAN.octets());
         assert_eq!(request[48..56], [600_u32, 900].map(u32::to_ne_bytes).concat());
-        let removal = encode(&Change::RemoveAddress(DEVICE), 5).unwrap();
-        assert_eq!(removal[28..], LAN.octets());
+        let removals = encode(&Change::RemoveAddress(DEVICE), 5).unwrap();
+        assert_eq!(removals.map(|removal| removal[28..].to_vec()), [LAN.octets(), DEVICE.octets()]);
         assert_eq!(encode(&Change::SetMtu(1400), 5), None);
     }
 }

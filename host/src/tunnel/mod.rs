@@ -22,13 +22,14 @@ mod kernel_config;
 mod lan;
 mod local_end;
 mod metalink;
+mod network_monitor;
 mod path_mtu;
 mod paths;
+mod port_changes;
 mod reachability;
 mod requests;
 mod router_advertisements;
 mod routes;
-mod source_monitor;
 mod stable_address;
 
 use std::future::Future;
@@ -48,18 +49,21 @@ use crate::endpoint::{AccessPort, EndpointCore, Event, WakeReason};
 use crate::interface::index_of;
 use crate::link::MAX_FRAME;
 use crate::secure::{ClientEncryption, RequirementQuery};
-use crate::silence_reports::{Silence, likely_cause};
+use crate::silence_reports::Silence;
 use crate::status::{ClientMonitor, ClientStatus, StatusRequests};
 use crate::transport::Transport;
 use crate::udp::UdpTransport;
 use inbound::InboundFilter;
+#[doc(hidden)]
+pub use inbound::{MAX_OPEN_PORTS, OpenPorts};
 use ipv6::Ipv6Client;
 use local_end::Local;
 pub use local_end::Programs;
 use metalink::Metalink;
+use network_monitor::{NetworkChange, NetworkMonitor};
 use path_mtu::PathMtuDiscovery;
+use port_changes::PortChanges;
 pub use routes::IpPrefix;
-use source_monitor::SourceMonitor;
 
 #[doc(hidden)]
 pub use crate::compat::tunnel::*;
@@ -116,8 +120,9 @@ pub struct Tunnel {
     ipv6: Option<Ipv6Client>,
     /// Drops connections from outside, as long as it exists.
     _inbound: Option<InboundFilter>,
-    /// Reports that this host has moved to another network. `None` if the kernel does not report it.
-    source: Option<SourceMonitor>,
+    /// `None` if the kernel reports no changes.
+    network: Option<NetworkMonitor>,
+    port_changes: PortChanges,
     /// `None`: packets are in the clear.
     encryption: Option<Box<ClientEncryption>>,
     /// Finds out whether the router requires the encryption that this client lacks.
@@ -142,8 +147,8 @@ impl Tunnel {
             Programs::Kernel { device, .. } if config.protocol == IPV6 => Some(PathMtuDiscovery::new(device.mtu)),
             _ => None,
         };
-        let source = SourceMonitor::open(*config.service.ip())
-            .inspect_err(|error| tracing::debug!(%error, "cannot watch this host's addresses"))
+        let network = NetworkMonitor::open(*config.service.ip())
+            .inspect_err(|error| tracing::debug!(%error, "cannot watch this host's links and routes"))
             .ok();
         let device = match &config.programs {
             Programs::Kernel { device, .. } => Some(device.name.clone()),
@@ -161,7 +166,8 @@ impl Tunnel {
             path,
             ipv6,
             _inbound: None,
-            source,
+            network,
+            port_changes: PortChanges::default(),
             encryption: None,
             requirement: RequirementQuery::default(),
             monitor,
@@ -186,15 +192,23 @@ impl Tunnel {
     pub fn with_lan(mut self, interface: &str) -> Self {
         if let Some(ipv6) = &mut self.ipv6 {
             ipv6.with_lan(interface);
+            self.monitor.serves_lan(interface);
         }
         self
     }
 
-    /// Drops new connections that arrive by `device`, so that only answers to this host's packets get in. The kernel
+    /// Drops the packets that arrive by `device`, except for answers to this host's packets. The kernel
     /// needs nftables with connection tracking (Linux 5.12).
-    pub fn without_inbound_connections(mut self, device: &str) -> io::Result<Self> {
+    pub fn without_inbound_connections(self, device: &str) -> io::Result<Self> {
+        self.with_open_ports(device, &[])
+    }
+
+    /// As [`without_inbound_connections`](Self::without_inbound_connections), but accepts connections to these ports.
+    #[doc(hidden)]
+    pub fn with_open_ports(mut self, device: &str, open: &[OpenPorts]) -> io::Result<Self> {
         let index = index_of(device).and_then(|index| u32::try_from(index).ok()).ok_or(io::ErrorKind::NotFound)?;
-        self._inbound = Some(InboundFilter::new(device, index)?);
+        self._inbound = Some(InboundFilter::new(device, index, open)?);
+        self.monitor.filters_inbound(open.iter().map(OpenPorts::to_string).collect());
         Ok(self)
     }
 
@@ -279,12 +293,12 @@ impl Tunnel {
                         self.programs.flush();
                         continue;
                     }
-                    () = has_new_source(self.source.as_mut()) => {
-                        has_moved = true;
-                        self.renew_encryption();
+                    change = network_change(self.network.as_mut()) => {
+                        has_moved = self.on_network_change(change);
                         continue;
                     }
                     () = until(self.started, control_due) => {
+                        self.change_port().await;
                         if self.send_control_packets(&shim, &mut tell).await? {
                             // Due at once, because the router has not answered for longer than a first report waits.
                             silence = Silence::new(self.ipv6.as_ref().map(Ipv6Client::received_at).unwrap_or_default());
@@ -325,8 +339,12 @@ impl Tunnel {
             if out.is_empty() {
                 out.extend_from_slice(&shim);
             } else if let Some(ipv6) = &mut self.ipv6 {
+                let now = self.started.elapsed();
                 // Packets of one read are of one stream.
-                ipv6.sent(self.started.elapsed(), &out[SHIM_LEN..length]);
+                ipv6.sent(now, &out[SHIM_LEN..length]);
+                if let Some(path) = &mut self.path {
+                    path.carried(now, length - SHIM_LEN);
+                }
             }
             self.send(&out, length, &mut tell).await?;
         }
@@ -339,16 +357,22 @@ impl Tunnel {
     }
 
     /// Reports that no router answers, if a report is due. With other protocols than IPv6, silence may be normal.
-    fn report(&self, silence: &mut Silence) {
-        if let Some(lasting) = silence.report(self.started.elapsed()) {
-            let (service, protocol) = (self.service, self.shim.protocol);
-            let cause = likely_cause(service);
-            tracing::warn!(
-                %service, %protocol, ?lasting,
-                "no answers, so IPv6 has no route here until a router answers: {cause}; or no router of this protocol is \
-                 registered"
-            );
+    fn report(&mut self, silence: &mut Silence) {
+        let now = self.started.elapsed();
+        self.report_encryption(now);
+        self.monitor.log_silence(now, silence.report(now));
+    }
+
+    /// Restores the device's configuration. Returns whether packets take another path.
+    fn on_network_change(&mut self, change: NetworkChange) -> bool {
+        if let Some(ipv6) = &self.ipv6 {
+            ipv6.restore(self.started.elapsed(), change.removes_routes);
         }
+        if change.has_new_uplink {
+            self.port_changes = PortChanges::default();
+            self.renew_encryption();
+        }
+        change.has_new_uplink
     }
 
     /// Sends router solicitations and answers to the router that are due. Returns whether the router has become
@@ -356,7 +380,11 @@ impl Tunnel {
     async fn send_control_packets(&mut self, shim: &[u8], tell: &mut impl FnMut(Duration, &Event)) -> io::Result<bool> {
         let Some(ipv6) = &mut self.ipv6 else { return Ok(false) };
         let was_reachable = ipv6.is_reachable();
-        let packets = ipv6.control_packets(self.started.elapsed(), |error| self.programs.send(error));
+        let now = self.started.elapsed();
+        if ipv6.is_solicitation_due(now) {
+            self.monitor.solicited(now);
+        }
+        let packets = ipv6.control_packets(now, |error| self.programs.send(error));
         let is_lost = was_reachable && !ipv6.is_reachable();
         self.programs.flush();
         for packet in packets {
@@ -375,8 +403,15 @@ impl Tunnel {
             let packet = [shim, &report].concat();
             self.send(&packet, packet.len(), tell).await?;
         }
-        let lengths = self.path.as_mut().map(|path| path.lengths(now)).unwrap_or_default();
-        self.monitor.probed(now, &lengths);
+        let Some(path) = &mut self.path else { return Ok(()) };
+        path.set_round_trip(self.monitor.round_trip());
+        let is_repetition = path.is_probing();
+        let lengths = path.lengths(now);
+        if is_repetition {
+            self.monitor.repeated(now, &lengths);
+        } else {
+            self.monitor.probed(now, &lengths);
+        }
         for length in lengths {
             let mut packet = shim.to_vec();
             packet.resize(SHIM_LEN + usize::from(length), 0);
@@ -395,7 +430,13 @@ impl Tunnel {
     /// Handles a packet for this machine.
     fn take(&mut self, now: Duration, packet: &[u8]) {
         self.monitor.received(now, packet);
+        let was_reachable = self.ipv6.as_ref().is_none_or(Ipv6Client::is_reachable);
         let is_for_programs = self.ipv6.as_mut().is_none_or(|ipv6| ipv6.received(now, packet));
+        // The path may be another one after an outage, during which the probes have backed off.
+        let has_returned = !was_reachable && self.ipv6.as_ref().is_some_and(Ipv6Client::is_reachable);
+        if has_returned && let Some(path) = &mut self.path {
+            path.probe_now(now);
+        }
         if packet.len() >= MIN_PROBE.into() && packet.iter().all(|byte| *byte == 0) {
             if let Some(path) = &mut self.path {
                 path.returned(packet.len());
@@ -405,6 +446,9 @@ impl Tunnel {
             return;
         }
         if is_for_programs {
+            if let Some(path) = &mut self.path {
+                path.carried(now, packet.len());
+            }
             self.carried.delivered += 1;
             self.programs.send(packet);
         }
@@ -415,6 +459,7 @@ impl Tunnel {
             Ok((shim, packet))
                 if from == self.service && (shim.kind, shim.protocol) == (ShimKind::Deliver, self.shim.protocol) =>
             {
+                self.port_changes = PortChanges::default();
                 self.arrived(now, packet);
             }
             _ => self.carried.strange += 1,
@@ -429,9 +474,9 @@ async fn on_lan(metalink: Option<&mut Metalink>) -> io::Result<WakeReason> {
     }
 }
 
-async fn has_new_source(source: Option<&mut SourceMonitor>) {
-    match source {
-        Some(source) => source.changed().await,
+async fn network_change(network: Option<&mut NetworkMonitor>) -> NetworkChange {
+    match network {
+        Some(network) => network.changed().await,
         None => std::future::pending().await,
     }
 }

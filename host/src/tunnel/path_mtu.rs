@@ -5,7 +5,7 @@
 //! 8899). Then the client reports the path MTU to the router, which answers the senders of longer packets.
 //!
 //! ```text
-//!  start, or another path ─▶ probes of all lengths ─▶ each minute one probe of the known length ─┐
+//!  start, or another path ─▶ probes of all lengths ─▶ now and then a probe of the known length ─┐
 //!                                     ▲                                                         │
 //!                                     └───────────────── it is lost ────────────────────────────┘
 //! ```
@@ -19,10 +19,14 @@ use crate::device::{MIN_MTU, MIN_PROBE};
 /// Probed lengths besides the device's MTU: PPPoE, two lengths that tunnels leave, the minimum of IPv6, and two for
 /// paths below it. The first of these fits links of 1280 bytes.
 const LENGTHS: [u16; 6] = [1448, 1420, 1380, MIN_MTU, 1244, MIN_PROBE];
-/// Timeouts of the successive probes in a round.
+/// Timeouts of the successive probes in a round, besides their round-trip time.
 const PROBE_TIMEOUTS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(500), Duration::from_secs(1)];
 /// Interval of rounds, because the path may change where the client cannot see it, for example behind a NAT.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+/// The same after a packet of the programs. Its answer may be long, and lost without a trace.
+const ACTIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The same after a packet that a narrower path would drop: its stream stalls until the next round.
+const STREAM_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval before the next round if no probe has returned, because the network may have just started. Doubled after
 /// each, up to the maximum.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +40,12 @@ pub(super) struct PathMtuDiscovery {
     /// The kernel's path MTU to the gateway, if it reported a lower one.
     kernel_mtu: Option<u16>,
     due: Duration,
+    /// Whether a round has begun.
+    is_probing: bool,
     tries: usize,
+    /// Interval after this round, by the packets during it.
+    interval: Option<Duration>,
+    round_trip: Duration,
     /// The longest probe that has returned in this round.
     passed: u16,
     /// The same in the last round on this path. If it returns again, the round ends.
@@ -53,7 +62,10 @@ impl PathMtuDiscovery {
             mtu,
             kernel_mtu: None,
             due: Duration::ZERO,
+            is_probing: false,
             tries: 0,
+            interval: None,
+            round_trip: Duration::ZERO,
             passed: 0,
             known: None,
             retry_interval: MIN_RETRY_INTERVAL,
@@ -73,19 +85,39 @@ impl PathMtuDiscovery {
 
     /// Starts the next round now.
     pub(super) fn probe_now(&mut self, now: Duration) {
-        if self.tries == 0 {
+        if !self.is_probing {
             self.due = self.due.min(now);
+        }
+    }
+
+    /// Whether the next probes repeat those of a round.
+    pub(super) fn is_probing(&self) -> bool {
+        self.is_probing
+    }
+
+    /// Sets the round-trip time, for which probes wait in addition.
+    pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Handles a packet of the programs, in either direction: the next round is due sooner.
+    pub(super) fn carried(&mut self, now: Duration, length: usize) {
+        let interval = if length > MIN_PROBE.into() { STREAM_INTERVAL } else { ACTIVE_INTERVAL };
+        if self.is_probing {
+            self.interval = Some(self.interval.map_or(interval, |before| before.min(interval)));
+        } else {
+            self.due = self.due.min(now + interval);
         }
     }
 
     /// Waits for the next round, which only confirms the result of this one.
     fn end_round(&mut self, now: Duration) {
-        let Self { passed, known, retry_interval, .. } = *self;
+        let Self { passed, known, interval, retry_interval, .. } = *self;
         if passed > 0 {
-            self.restart(now + ROUND_INTERVAL);
+            self.restart(now + interval.unwrap_or(ROUND_INTERVAL));
             self.known = Some(passed);
         } else {
-            self.restart(now + retry_interval);
+            self.restart(now + retry_interval.min(interval.unwrap_or(MAX_RETRY_INTERVAL)));
             (self.known, self.retry_interval) = (known, MAX_RETRY_INTERVAL.min(2 * retry_interval));
         }
     }
@@ -108,8 +140,9 @@ impl PathMtuDiscovery {
         };
         // Shorter probes than the known length only follow if it does not return.
         let shortest = known.filter(|_| self.tries == 0).unwrap_or_default();
+        self.is_probing = true;
         self.tries += 1;
-        self.due = now + *wait;
+        self.due = now + *wait + self.round_trip;
         let mut lengths: Vec<_> = [longest].into_iter().chain(known).chain(LENGTHS).collect();
         lengths.retain(|length| *length <= longest && *length >= shortest && *length > self.passed);
         lengths.sort_unstable_by(|a, b| b.cmp(a));
@@ -117,14 +150,15 @@ impl PathMtuDiscovery {
         lengths
     }
 
-    /// Handles an error of the kernel: packets longer than `longest` do not fit.
-    pub(super) fn refused(&mut self, now: Duration, longest: usize) {
+    /// Handles an error of the kernel: packets longer than `longest` do not fit. Returns the length that is known to.
+    pub(super) fn refused(&mut self, now: Duration, longest: usize) -> usize {
         let longest = u16::try_from(longest).unwrap_or(u16::MAX).min(self.mtu);
         if self.kernel_mtu != Some(longest) {
             (self.kernel_mtu, self.tries, self.due) = (Some(longest), 0, now);
             // A longer probe has returned on the previous path.
             self.passed = Some(self.passed).filter(|passed| *passed <= longest).unwrap_or_default();
         }
+        self.known.map_or(longest, |known| known.min(longest)).into()
     }
 
     /// Handles an echoed probe.
@@ -135,7 +169,10 @@ impl PathMtuDiscovery {
 
     /// The path MTU, once it is known: the longest probe has returned, or the timeout has passed.
     pub(super) fn passes(&self, now: Duration) -> Option<u16> {
-        let had_time = self.tries > 0 && now >= self.due;
+        // A stream's congestion also loses probes, so a known path is narrower only after all repetitions.
+        let is_narrower = self.known.is_some_and(|known| self.passed < known.min(self.longest()));
+        let tries = if is_narrower { PROBE_TIMEOUTS.len() } else { 1 };
+        let had_time = self.tries >= tries && now >= self.due;
         (self.passed > 0 && (self.passed == self.longest() || had_time)).then_some(self.passed)
     }
 
@@ -200,6 +237,45 @@ mod tests {
         assert_eq!(path.due(), now + 2 * MIN_RETRY_INTERVAL);
         path.returned(1457);
         assert_eq!(path.passes(now), None, "it was never sent");
+    }
+
+    #[test]
+    fn a_path_that_narrows_during_a_stream_is_measured_within_five_seconds() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        round(&mut path, &mut now, 1456, false);
+        path.carried(now, 100);
+        assert_eq!(path.due(), now + ACTIVE_INTERVAL);
+        // The last packet of the stream arrives during a round.
+        now = path.due();
+        path.lengths(now);
+        path.returned(1456);
+        path.carried(now, 1456);
+        path.carried(now, 100);
+        let narrowed = now;
+        round(&mut path, &mut now, 1456, false);
+        assert_eq!(round(&mut path, &mut now, 1400, false).0, [1380]);
+        assert_eq!(now - narrowed, Duration::from_millis(4900));
+        assert_eq!(path.due(), now + ROUND_INTERVAL, "the host is idle again");
+    }
+
+    #[test]
+    fn two_lost_probes_do_not_narrow_a_known_path() {
+        let mut now = Duration::from_secs(1);
+        let mut path = PathMtuDiscovery::new(1456);
+        round(&mut path, &mut now, 1456, false);
+        assert_eq!(path.lengths(path.due()), [1456]);
+        assert!(path.lengths(path.due()).contains(&1200));
+        path.returned(1200);
+        assert_eq!(round(&mut path, &mut now, 1456, false).0, [1456]);
+    }
+
+    #[test]
+    fn probes_on_a_slow_line_wait_for_their_round_trip() {
+        let mut path = PathMtuDiscovery::new(1456);
+        path.set_round_trip(Duration::from_millis(1200));
+        path.lengths(Duration::ZERO);
+        assert_eq!(path.due(), Duration::from_millis(1400));
     }
 
     #[test]

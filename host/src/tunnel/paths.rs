@@ -28,10 +28,8 @@ impl Tunnel {
             send_by_tunnel(&self.transport, self.service, packets, length).await?
         };
         if let Some(longest) = longest.map(|longest| longest.saturating_sub(added)) {
-            self.programs.reduce_mtu(longest);
-            if let Some(path) = &mut self.path {
-                path.refused(self.started.elapsed(), longest);
-            }
+            let now = self.started.elapsed();
+            self.programs.reduce_mtu(self.path.as_mut().map_or(longest, |path| path.refused(now, longest)));
         }
         Ok(())
     }
@@ -86,6 +84,21 @@ impl Tunnel {
             tracing::info!(way = if carries { "metalink" } else { "tunnel" }, "packets use another path");
         }
         Ok(changes)
+    }
+
+    /// Binds another port for the next solicitation of an unreachable router, if that is due.
+    pub(super) async fn change_port(&mut self) {
+        let is_silent = !self.uses_metalink && self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable());
+        if !is_silent || !self.port_changes.is_due(self.started.elapsed()) {
+            return;
+        }
+        match self.transport.rebind().await {
+            Ok(local) => {
+                tracing::debug!(port = local.port(), "nothing comes back, so packets leave from another port");
+                self.renew_encryption();
+            }
+            Err(error) => tracing::debug!(%error, "cannot bind another port"),
+        }
     }
 
     /// Sends packets over the metalink, without the shims before them. Returns the MTU if a packet exceeds it.

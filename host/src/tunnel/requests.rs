@@ -1,8 +1,8 @@
-//! Netlink requests for the IPv6 addresses and routes of an interface (rtnetlink(7)). Pure.
+//! Netlink requests for the IPv6 addresses and routes of an interface (rtnetlink(7)).
 
 use std::net::Ipv6Addr;
 
-use dmux_kernel::netlink;
+use dmux_kernel::netlink::{self, Netlink};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
 use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType};
@@ -10,9 +10,17 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::autoconf::{CLIENT_PREFIX, Route};
 
-/// Adds an address of the client's prefix, or renews its lifetimes.
+/// An address with the length of its prefix.
+pub(super) type Address = (Ipv6Addr, u8);
+
+/// Whether an interface has an address.
+pub(super) fn has_address(socket: &Netlink, address: Address, index: u32) -> bool {
+    socket.get(&RouteNetlinkMessage::GetAddress(address_message(address, index))).is_ok()
+}
+
+/// Adds an address, or renews its lifetimes.
 pub(super) fn set_address(
-    address: Ipv6Addr,
+    address: Address,
     valid_s: u32,
     preferred_s: u32,
     flags: AddressFlags,
@@ -26,7 +34,7 @@ pub(super) fn set_address(
     netlink::encode(&RouteNetlinkMessage::NewAddress(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
 }
 
-pub(super) fn remove_address(address: Ipv6Addr, index: u32) -> Vec<u8> {
+pub(super) fn remove_address(address: Address, index: u32) -> Vec<u8> {
     netlink::encode(&RouteNetlinkMessage::DelAddress(address_message(address, index)), NLM_F_ACK)
 }
 
@@ -40,10 +48,10 @@ pub(super) fn remove_route(route: &Route, origin: RouteProtocol, index: u32) -> 
     netlink::encode(&RouteNetlinkMessage::DelRoute(route_message(route, origin, index)), NLM_F_ACK)
 }
 
-fn address_message(address: Ipv6Addr, index: u32) -> AddressMessage {
+fn address_message((address, length): Address, index: u32) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = AddressFamily::Inet6;
-    message.header.prefix_len = CLIENT_PREFIX;
+    message.header.prefix_len = length;
     message.header.index = index;
     message.attributes = vec![AddressAttribute::Address(address.into())];
     message

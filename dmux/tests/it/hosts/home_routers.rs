@@ -4,23 +4,37 @@ use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
-use super::network::{Network, address, set};
+use super::network::{Network, address, connect_once, listen, set};
 use super::{SERVER, connect, talk};
 use crate::support::namespace::{Host, inside};
-use crate::support::{Process, wait};
+use crate::support::{PATIENCE, Process, wait};
 
 /// Length of datagrams whose packets fit the LAN, 1500 bytes, but not the tunnel.
 const LONG: usize = 1500 - 40 - 8;
 const ATTEMPT: Duration = Duration::from_millis(200);
 
-/// A network whose client is a home router, the client, and a host on its LAN.
-fn home() -> (Network, Process, Host) {
+/// A network whose client's host is a home router, and a host on its LAN.
+fn home() -> (Network, Host) {
     let network = Network::start();
     let lan = Host::on(3, "port3");
     network.here.join("br0", &lan, "eth0");
     set(&network.here, "conf/all/forwarding", "1");
-    let client = network.client(&["--lan", "br0", "--inbound", "no"]);
-    (network, client, lan)
+    (network, lan)
+}
+
+fn start_client(network: &Network, more: &[&str]) -> Process {
+    network.client(&[&["--lan", "br0", "--inbound", "no"], more].concat())
+}
+
+/// Waits for the first address of the client's prefix on the LAN, and gives the host the fifth. Returns that.
+fn configure(network: &Network, lan: &Host) -> Ipv6Addr {
+    let router = Ipv6Addr::from_bits(network.address().to_bits() >> 64 << 64 | 1);
+    let has_router = || network.here.ip("-6 address show dev br0").contains(&format!("{router}/64"));
+    wait("the LAN has an address", || has_router().then_some(()));
+    let host = Ipv6Addr::from_bits(router.to_bits() + 4);
+    lan.ip(&format!("address add {host}/64 dev eth0 nodad"));
+    lan.ip(&format!("-6 route add default via {router}"));
+    host
 }
 
 /// Starts a UDP echo server behind the router.
@@ -41,12 +55,21 @@ fn serve_datagrams(network: &Network) -> SocketAddr {
 #[test]
 fn the_lan_of_a_home_router_uses_the_prefix_of_its_client() {
     inside(|| {
-        let (network, client, lan) = home();
-        let router = wait("the LAN has an address", || address(&network.here, "br0"));
-        assert_eq!(router.to_bits(), network.address().to_bits() >> 64 << 64 | 1);
-        lan.ip(&format!("address add {}/64 dev eth0 nodad", Ipv6Addr::from_bits(router.to_bits() + 4)));
-        lan.ip(&format!("-6 route add default via {router}"));
+        let (network, lan) = home();
+        let client = start_client(&network, &[]);
+        configure(&network, &lan);
         talk(&mut connect(&lan, network.server));
+        let own = SocketAddr::from((network.address(), network.listen()));
+        connect_once(&lan, own, PATIENCE).expect("the LAN reaches the home router's own address");
+
+        // The router advertises again only after two minutes.
+        for damage in [&["link set br0 down", "link set br0 up"][..], &["-6 route flush dev br0 root 2001:db8::/32"]] {
+            damage.iter().for_each(|command| drop(network.here.ip(command)));
+            wait("the LAN has its route again", || {
+                network.here.ip("-6 route show dev br0").contains("2001:db8:7:").then_some(())
+            });
+            talk(&mut connect(&lan, network.server));
+        }
 
         let server = serve_datagrams(&network);
         let socket = lan.run(|| UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).expect("bound"));
@@ -61,10 +84,33 @@ fn the_lan_of_a_home_router_uses_the_prefix_of_its_client() {
 }
 
 #[test]
+fn a_port_is_open_for_one_host_only() {
+    inside(|| {
+        let (network, lan) = home();
+        let [of_host, of_router] = [&lan, &network.here].map(listen);
+        let open = [format!("{of_host}/tcp@::5"), format!("{of_router}/tcp")];
+        let client = start_client(&network, &["--open", &open[0], "--open", &open[1]]);
+        let host = configure(&network, &lan);
+        talk(&mut connect(&lan, network.server));
+        let router = network.address();
+        for server in [(host, of_host), (router, of_router)] {
+            connect_once(&network.there, server.into(), PATIENCE).expect("the port is open");
+        }
+        // Both would answer with a reset.
+        for server in [(host, of_router), (router, of_host)].into_iter().filter(|_| of_host != of_router) {
+            let error = connect_once(&network.there, server.into(), super::ATTEMPT).expect_err("it is dropped");
+            assert_eq!(error.kind(), std::io::ErrorKind::TimedOut, "{error}");
+        }
+        drop(client);
+    });
+}
+
+#[test]
 #[ignore = "needs dnsmasq"]
 fn dnsmasq_configures_the_hosts_of_a_lan() {
     inside(|| {
-        let (network, client, lan) = home();
+        let (network, lan) = home();
+        let client = start_client(&network, &[]);
         let dir = network.gateway.dir.path();
         let page = include_str!("../../../../docs/home-routers.md");
         let config = page.split("```conf dnsmasq\n").nth(1).and_then(|rest| rest.split("```").next());

@@ -4,8 +4,10 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use serde_json::Value;
+
 use crate::support::namespace::Host;
-use crate::support::{Gateway, Process, client_address, wait};
+use crate::support::{DMUX, Gateway, Process, client_address, wait};
 
 pub struct Network {
     pub router: Process,
@@ -32,6 +34,19 @@ impl Network {
         super::client(&self.gateway, &self.here, "client", more)
     }
 
+    /// The status of the client.
+    pub fn status(&self) -> Value {
+        wait("the client shows its status", || {
+            let output = self.here.command(DMUX).args(["client", "status", "-o", "json"]).output().expect("dmux runs");
+            serde_json::from_slice::<Vec<Value>>(&output.stdout).ok()?.pop()
+        })
+    }
+
+    /// Waits until the status of the client names a problem with these words.
+    pub fn wait_for_problem(&self, words: &str) {
+        wait(words, || self.status()["problem"].as_str()?.contains(words).then_some(()));
+    }
+
     /// Kills the router, if it runs, and starts it again.
     pub fn restart_router(&mut self) {
         self.router.kill();
@@ -53,19 +68,27 @@ impl Network {
 
     /// Starts a TCP server on the client's host. Returns its port.
     pub fn listen(&self) -> u16 {
-        self.here.run(|| {
-            let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).expect("bound");
-            let port = listener.local_addr().expect("an address").port();
-            std::thread::spawn(move || listener.incoming().for_each(drop));
-            port
-        })
+        listen(&self.here)
     }
 
     /// Connects to the client's dmux address from the router's host.
     pub fn connect_from_outside(&self, port: u16, timeout: Duration) -> io::Result<TcpStream> {
-        let address = SocketAddr::from((self.address(), port));
-        self.there.run(move || TcpStream::connect_timeout(&address, timeout))
+        connect_once(&self.there, (self.address(), port).into(), timeout)
     }
+}
+
+/// Starts a TCP server on a host. Returns its port.
+pub fn listen(host: &Host) -> u16 {
+    host.run(|| {
+        let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).expect("bound");
+        let port = listener.local_addr().expect("an address").port();
+        std::thread::spawn(move || listener.incoming().for_each(drop));
+        port
+    })
+}
+
+pub fn connect_once(host: &Host, server: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    host.run(move || TcpStream::connect_timeout(&server, timeout))
 }
 
 /// The global IPv6 address of an interface, if it has one.
@@ -87,5 +110,5 @@ pub fn set(host: &Host, name: &str, value: &str) -> String {
 
 /// The error of a connection attempt that ends before `timeout`.
 pub fn connection_error(host: &Host, server: SocketAddr, timeout: Duration) -> io::Error {
-    host.run(move || TcpStream::connect_timeout(&server, timeout)).expect_err("nothing answers")
+    connect_once(host, server, timeout).expect_err("nothing answers")
 }

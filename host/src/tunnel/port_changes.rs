@@ -1,0 +1,42 @@
+//! When the client sends from another UDP port.
+//!
+//! A NAT or firewall decides about a flow at its first packet. If it decides wrongly, for example while its rules are
+//! reloaded, the client's solicitations keep that entry alive for ever. Another port is another flow.
+
+use std::time::Duration;
+
+/// Time for which the router is unreachable before the first change. Doubled after each, ...
+const MIN_INTERVAL: Duration = Duration::from_secs(3);
+/// ... up to this. Each port leaves an entry in the NAT, for 30 s to some minutes.
+const MAX_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The schedule of changes since the last datagram from the service address. Pure.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct PortChanges {
+    /// Start and length of the current interval.
+    interval: Option<(Duration, Duration)>,
+}
+
+impl PortChanges {
+    /// Whether to change the port now. Called at each solicitation of an unreachable router.
+    pub(super) fn is_due(&mut self, now: Duration) -> bool {
+        let (since, interval) = *self.interval.get_or_insert((now, MIN_INTERVAL));
+        let is_due = now >= since + interval;
+        if is_due {
+            self.interval = Some((now, MAX_INTERVAL.min(2 * interval)));
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_changes_soon_and_then_every_fifteen_seconds() {
+        let mut changes = PortChanges::default();
+        let times: Vec<_> = (100..160).filter(|second| changes.is_due(Duration::from_secs(*second))).collect();
+        assert_eq!(times, [103, 109, 121, 136, 151]);
+    }
+}
