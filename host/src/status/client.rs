@@ -16,6 +16,8 @@ use super::socket::{Status, StatusRequests};
 
 /// Number of times that the address is looked up after an advertisement, because it may be configured late.
 const ADDRESS_LOOKUPS: u8 = 20;
+/// Time for the answer to the first packets from a new port.
+const NEW_PORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The status of a client.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -98,6 +100,8 @@ pub(crate) struct ClientMonitor {
     gateway: GatewayCheck,
     /// Length of a silence that is logged as soon as its cause is found.
     unreported: Option<Duration>,
+    /// Time of the first new port after the last answer. Until then, a NAT may drop the packets of one port only.
+    new_port: Option<Duration>,
     inbound: InboundStatus,
     /// Interface of the LAN behind this host.
     lan: Option<String>,
@@ -133,6 +137,7 @@ impl ClientMonitor {
             path: PathStatistics::default(),
             gateway: GatewayCheck::new(service),
             unreported: None,
+            new_port: Some(Duration::ZERO),
             inbound: InboundStatus::default(),
             lan: None,
             notice: RouterNotice::default(),
@@ -177,7 +182,7 @@ impl ClientMonitor {
     /// Answers a request. Returns whether the client should send probes now, so that the next status is up to date.
     #[must_use]
     pub(crate) fn answer(&mut self, now: Duration, metalink: bool, request: oneshot::Sender<ClientStatus>) -> bool {
-        let finding = self.path.is_unanswered().then(|| self.gateway.poll(now)).flatten();
+        let finding = self.path.is_unanswered().then(|| self.find(now, metalink)).flatten();
         let status = self.status(now, metalink, finding);
         let should_probe = status.is_measuring && !self.path.is_probing(now);
         // The command that requested it may have ended.
@@ -193,6 +198,11 @@ impl ClientMonitor {
     /// Records repetitions of the last probes.
     pub(crate) fn repeated(&mut self, now: Duration, lengths: &[u16]) {
         self.path.repeated(now, lengths);
+    }
+
+    /// Records that packets leave from another port.
+    pub(crate) fn port_changed(&mut self, now: Duration) {
+        self.new_port.get_or_insert(now);
     }
 
     /// Records a router solicitation.
@@ -223,6 +233,7 @@ impl ClientMonitor {
     /// Records a packet from the other end. Router advertisements may change the address.
     pub(crate) fn received(&mut self, now: Duration, packet: &[u8]) {
         self.path.answered(now);
+        self.new_port = None;
         self.unreported = None;
         if self.is_probed
             && let Some(notice) = advertisement::parse(packet)
@@ -247,15 +258,29 @@ impl ClientMonitor {
     }
 
     /// Logs a silence that has lasted so long, with its cause. Called at each solicitation of an unreachable router,
-    /// because it takes a second to find the cause.
-    pub(crate) fn log_silence(&mut self, now: Duration, lasting: Option<Duration>) {
+    /// because it takes some seconds to find the cause.
+    pub(crate) fn log_silence(&mut self, now: Duration, metalink: bool, lasting: Option<Duration>) {
         self.unreported = lasting.or(self.unreported);
         if let Some(lasting) = self.unreported
-            && let Some(finding) = self.gateway.poll(now)
+            && let Some(finding) = self.find(now, metalink)
+            && (finding != Finding::OldPort || self.encryption_problem.is_some())
         {
             self.unreported = None;
             let cause = self.encryption_problem.clone().unwrap_or_else(|| self.silence_cause(&finding));
             tracing::warn!(?lasting, "no answers, so IPv6 has no route here until a router answers: {cause}");
+        }
+    }
+
+    /// Where unanswered packets end; `None` until that is known.
+    fn find(&mut self, now: Duration, metalink: bool) -> Option<Finding> {
+        // A metalink is used only while its gateway answers.
+        if metalink {
+            return Some(Finding::NoRouter);
+        }
+        let has_tried_new_port = self.new_port.is_some_and(|since| now >= since + NEW_PORT_TIMEOUT);
+        match self.gateway.poll(now)? {
+            Finding::NoRouter if !has_tried_new_port => Some(Finding::OldPort),
+            finding => Some(finding),
         }
     }
 
@@ -269,6 +294,9 @@ impl ClientMonitor {
             Finding::Firewall => format!("this host's firewall drops the packets; let UDP to {service} pass"),
             Finding::Rejected => format!("packets to {service} are rejected with an ICMP error; check --service"),
             Finding::NoGateway => format!("no gateway answers at {address}; check that UDP gets there and back"),
+            Finding::OldPort => {
+                "a gateway answers, but no router so far; the client tries another UDP port next".into()
+            }
             Finding::NoRouter => {
                 let provider = match self.provider {
                     ProviderId::ANY => String::new(),
@@ -411,6 +439,13 @@ mod tests {
                 assert_eq!(status.encryption.as_ref(), Some(&state));
             }
         }
+    }
+
+    #[test]
+    fn a_client_on_a_metalink_needs_no_ipv4_route() {
+        let mut monitor = monitor(Some("a/b"), true);
+        assert_eq!(monitor.find(Duration::ZERO, false), Some(Finding::NoRoute));
+        assert_eq!(monitor.find(Duration::ZERO, true), Some(Finding::NoRouter));
     }
 
     #[test]

@@ -38,6 +38,8 @@ pub(super) enum Finding {
     Rejected,
     NoGateway,
     NoRouter,
+    /// As `NoRouter`, but the client has not tried another port yet. The check's own sockets have new ones.
+    OldPort,
 }
 
 /// The latest check of the path to a service address. Its errors wait in its sockets, so it needs no task.

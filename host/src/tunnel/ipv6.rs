@@ -98,6 +98,11 @@ impl Ipv6Client {
         self.handshakes.sent(packet);
     }
 
+    /// Handles the start of a round of MTU probes, which the router should answer, too.
+    pub(super) fn probed(&mut self, now: Duration) {
+        self.reachability.sent(now);
+    }
+
     /// Handles a packet from the network. Returns whether it is for the kernel.
     pub(super) fn received(&mut self, now: Duration, packet: &[u8]) -> bool {
         let message = router_advertisements::parse(packet, self.link_local);

@@ -360,7 +360,7 @@ impl Tunnel {
     fn report(&mut self, silence: &mut Silence) {
         let now = self.started.elapsed();
         self.report_encryption(now);
-        self.monitor.log_silence(now, silence.report(now));
+        self.monitor.log_silence(now, self.uses_metalink, silence.report(now));
     }
 
     /// Restores the device's configuration. Returns whether packets take another path.
@@ -411,6 +411,9 @@ impl Tunnel {
             self.monitor.repeated(now, &lengths);
         } else {
             self.monitor.probed(now, &lengths);
+            if let Some(ipv6) = &mut self.ipv6 {
+                ipv6.probed(now);
+            }
         }
         for length in lengths {
             let mut packet = shim.to_vec();

@@ -95,6 +95,7 @@ impl Tunnel {
         match self.transport.rebind().await {
             Ok(local) => {
                 tracing::debug!(port = local.port(), "nothing comes back, so packets leave from another port");
+                self.monitor.port_changed(self.started.elapsed());
                 self.renew_encryption();
             }
             Err(error) => tracing::debug!(%error, "cannot bind another port"),

@@ -44,20 +44,28 @@ fn removed_addresses_and_routes_are_restored() {
 
 #[test]
 fn a_client_leaves_a_port_whose_packets_are_lost() {
-    inside(|| {
-        let network = Network::start();
-        let client = network.client(&[]);
-        let mut stream = connect(&network.here, network.server);
-        talk(&mut stream);
+    inside(|| leaves_a_lost_port(&[]));
+}
 
-        // As a NAT with a wrong entry: the packets of one flow are lost, and those of all others pass.
-        let sockets = network.here.run(|| fs::read_to_string("/proc/thread-self/net/udp").expect("a list"));
-        let local = sockets.lines().nth(1).and_then(|socket| socket.split_whitespace().nth(1)?.split_once(':'));
-        let port = u16::from_str_radix(local.expect("the client's socket").1, 16).expect("a port");
-        network.here.ip(&format!("rule add ipproto udp sport {port} blackhole"));
-        talk(&mut stream);
-        drop(client);
-    });
+#[test]
+fn an_encrypted_session_follows_to_the_new_port() {
+    inside(|| leaves_a_lost_port(&["--encrypt", "require"]));
+}
+
+fn leaves_a_lost_port(options: &[&str]) {
+    let network = Network::start();
+    let client = network.client(options);
+    let mut stream = connect(&network.here, network.server);
+    talk(&mut stream);
+
+    // As a NAT with a wrong entry: the packets of one flow are lost, and those of all others pass.
+    let sockets = network.here.run(|| fs::read_to_string("/proc/thread-self/net/udp").expect("a list"));
+    // The sockets of a check of the gateway have a local address, and the tunnel's has none.
+    let port = sockets.lines().find_map(|socket| socket.split_whitespace().nth(1)?.strip_prefix("00000000:"));
+    let port = u16::from_str_radix(port.expect("the client's socket"), 16).expect("a port");
+    network.here.ip(&format!("rule add ipproto udp sport {port} blackhole"));
+    talk(&mut stream);
+    drop(client);
 }
 
 #[test]
