@@ -40,6 +40,7 @@ mod nodes;
 mod operators;
 mod outages;
 mod output_formats;
+mod path_checks;
 mod peers;
 mod ping;
 mod programs;

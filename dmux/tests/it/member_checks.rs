@@ -20,7 +20,7 @@ use crate::hosts::talk;
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, Gateway, PATIENCE, Process, host_address, refused, succeed, wait};
 
-const WEB: &str = "198.51.100.20:80/tcp";
+pub const WEB: &str = "198.51.100.20:80/tcp";
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
 const NAMES: &str = "198.51.100.20:53/udp";
 /// Port of the servers.
@@ -32,7 +32,7 @@ fn server_address(port: u16) -> String {
 }
 
 /// Starts `dmux member` on a server's host, with a certificate.
-fn member(gateway: &Gateway, host: &Host, port: u16, group: &str, more: &[&str]) -> Process {
+pub fn member(gateway: &Gateway, host: &Host, port: u16, group: &str, more: &[&str]) -> Process {
     let path = |name: &str| gateway.dir.path().join(name).display().to_string();
     let (authority, credentials, address) =
         (path("authority"), path(&format!("server{port}")), host_address(port).to_string());
@@ -46,7 +46,7 @@ fn member(gateway: &Gateway, host: &Host, port: u16, group: &str, more: &[&str])
 }
 
 /// Waits until a member has logged this number of lines, of which the last contains the text.
-fn wait_for_line(member: &Process, number: usize, text: &str) {
+pub fn wait_for_line(member: &Process, number: usize, text: &str) {
     wait(&format!("line {number}: {text}"), || {
         let log = member.log();
         // Without a line that is not complete yet.
@@ -57,10 +57,10 @@ fn wait_for_line(member: &Process, number: usize, text: &str) {
 }
 
 /// A TCP server that sends its host's port number and then echoes.
-struct Echo(TcpListener);
+pub struct Echo(TcpListener);
 
 impl Echo {
-    fn start(host: &Host, port: u16) -> Self {
+    pub fn start(host: &Host, port: u16) -> Self {
         host.run(move || {
             let listener = TcpListener::bind((host_address(port), PORT)).expect("bound");
             let accepting = listener.try_clone().expect("a second handle");
@@ -87,7 +87,7 @@ impl Echo {
 }
 
 /// Connects to the group. Returns the connection and the port number of the server's host.
-fn connect(host: &Host) -> Option<(TcpStream, u16)> {
+pub fn connect(host: &Host) -> Option<(TcpStream, u16)> {
     host.run(|| {
         let mut stream = TcpStream::connect_timeout(&GROUP.into(), ATTEMPT).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).ok()?;

@@ -19,6 +19,7 @@
 //!             sockets       a metanet's sockets: CPU, queues, 10,000 of them: beside UDP
 //!             hosts         programs of two hosts, over dmux: beside wireguard-go
 //!             failover      connectivity after the failure of a site, a gateway, a router
+//!             health        clients leave a dead router or member: beside HAProxy
 //!             routing       routes of FRR and BIRD to a gateway that fails, restarts, is drained
 //!             services      nginx and a DNS server in anycast groups: beside nftables
 //!             dashboard     1,000 gateways and 100,000 routers in a browser
@@ -55,6 +56,7 @@ mod flow_lifetime_tests;
 mod gateway;
 mod generator;
 mod groups;
+mod health;
 mod hosts;
 mod joining;
 mod keepalives;
@@ -229,6 +231,16 @@ enum Internal {
         #[arg(long)]
         quick: bool,
     },
+    Health {
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        quick: bool,
+        #[arg(long)]
+        bmv2: bool,
+    },
     /// A Raft node.
     RaftNode {
         #[arg(long)]
@@ -279,6 +291,8 @@ enum Name {
     Hosts,
     /// Client connectivity after the failure of a site, a gateway or a router
     Failover,
+    /// Clients leave a dead router or member, beside HAProxy
+    Health,
     /// Routes of FRR and BIRD to a gateway that fails, restarts or is drained, and on a busy machine
     Routing,
     /// nginx and a DNS server in anycast groups, behind nftables, and directly
@@ -305,6 +319,9 @@ fn main() -> Result<()> {
         }
         Some(Command::Internal(Internal::Services { pipeline, dir, minutes, quick })) => {
             services::run(&pipeline, &dir, minutes, quick)
+        }
+        Some(Command::Internal(Internal::Health { pipeline, dir, quick, bmv2 })) => {
+            health::run(&pipeline, &dir, quick, bmv2)
         }
         Some(Command::Internal(Internal::RaftNode { id, dir })) => raft_node::run(id, dir),
         Some(Command::Rocketfuel { maps }) => rocketfuel::run(&maps),
@@ -373,6 +390,7 @@ fn bench(options: &Options) -> Result<()> {
             }
             Name::Hosts => ("two hosts over dmux", hosts::measure(options, dir.path())),
             Name::Failover => ("failover, three sites", failover::measure(options, dir.path())),
+            Name::Health => (health::TITLE, health::measure(options, dir.path())),
             Name::Routing => (routing::TITLE, routing::measure(options)),
             Name::Services => (services::TITLE, services::measure(options, dir.path())),
             Name::Dashboard => (dashboard::TITLE, dashboard::measure(options, &root, dir.path())),

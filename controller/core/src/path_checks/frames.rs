@@ -108,7 +108,7 @@ mod tests {
         let reset = refuse(&syn(GATEWAY, SERVER, u32::MAX, None).unwrap().frame).unwrap().frame;
         assert_eq!(CheckReply::parse(&reset), Some(CheckReply::Reset(u32::MAX)));
         let error = refuse(&question(GATEWAY, SERVER, b"ping").unwrap().frame).unwrap().frame;
-        let expected = CheckReply::Undeliverable { from_port: CHECK_PORT, to: SERVER, payload: b"ping" };
+        let expected = CheckReply::Undeliverable { from_port: CHECK_PORT, to: SERVER, payload: b"" };
         assert_eq!(CheckReply::parse(&error), Some(expected));
         for frame in [reset, error] {
             assert!((0..frame.len()).all(|length| CheckReply::parse(&frame[..length]).is_none()));

@@ -187,7 +187,7 @@ impl Stage {
     }
 }
 
-/// Keeps the machine busy with `load` spinning threads while a client sends. Fails if a controller marks a gateway as
+/// Keeps the machine busy with `load` spinning threads while a client sends. Fails if a controller marks a gateway or router as
 /// unreachable, or if the client changes its router.
 pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()> {
     let beside = std::env::current_exe()?.parent().context("cannot find this program's folder")?.to_owned();
@@ -201,7 +201,10 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
         let stream = Stream::start(stage.link.clone(), ProviderId::ANY);
         stage.settled(&stream, 2).await?;
         let accusations = |world: &mut World| -> Result<usize> {
-            let count = |site| Ok(world.processes.get(&format!("controller{site}"))?.log().matches("answers=false").count());
+            let count = |site| {
+                let log = world.processes.get(&format!("controller{site}"))?.log();
+                Ok(log.matches("answers=false").count() + log.matches("a router answers neither").count())
+            };
             SITES.into_iter().map(count).sum()
         };
         let before = accusations(&mut stage.world)?;
@@ -222,10 +225,10 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
         let accused = accusations(&mut stage.world)? - before;
         println!(
             "{minutes} min with {load} busy threads: {} packets, {lost} without an answer, {moved} answered by another router, \
-             {accused} times a gateway was marked as unreachable",
+             {accused} times a gateway or router was marked as unreachable",
             sent.len()
         );
-        ensure!(accused == 0 && moved == 0, "a running gateway was marked as unreachable");
+        ensure!(accused == 0 && moved == 0, "a running gateway or router was marked as unreachable");
         Ok(())
     });
     stop.store(true, Ordering::Relaxed);
