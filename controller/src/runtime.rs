@@ -183,11 +183,12 @@ impl Controller {
         let (inputs, input_rx) = mpsc::channel(INPUT_QUEUE);
         let (actions, action_rx) = mpsc::channel(ACTION_QUEUE);
         let (switch_renewed, target) = watch::channel(switch_target(&config)?);
-        let tables = pipeline.p4info().tables().iter().map(|table| table.id).collect();
+        let tables = pipeline.readable_ids();
         let sizes = pipeline.p4info().tables().iter().map(|table| (table.id, table.size)).collect();
         let client_seen = pipeline.client_seen(config.site.ports.iter().map(|port| port.number));
         let (clock_unit, choices) = (pipeline.clock_unit(), pipeline.supports_group_policies());
         let group_numbers = pipeline.has_group_numbers();
+        let suspicions = pipeline.has_suspicions();
         let switch = SwitchTask {
             target,
             node: config.node,
@@ -239,6 +240,7 @@ impl Controller {
             sizes,
             choices,
             group_numbers,
+            suspicions,
             clock_unit,
             offered: offered.clone(),
             routing: routing.clone(),

@@ -111,7 +111,7 @@
 #define METER_METALINK_TX       0x15000002
 #define METER_DISCOVERY         0x15000003
 
-/* Registers (0x16). Next free: 0x16000008 */
+/* Registers (0x16). Next free: 0x16000009 */
 #define REGISTER_CLIENT_SEEN    0x16000001
 #define REGISTER_LAST_REPORT    0x16000002
 #define REGISTER_FLOW_CLIENT    0x16000003
@@ -119,7 +119,8 @@
 #define REGISTER_FLOW_MEMBER    0x16000005
 #define REGISTER_FLOW_UNTIL     0x16000006
 #define REGISTER_FRAGMENT_PORTS 0x16000007
+#define REGISTER_MEMBER_ASKED   0x16000008
 
-/* Digests (0x17): p4c derives their identifiers from a hash of their names (lan_source_t, violation_t). */
+/* Digests (0x17): p4c derives their identifiers from a hash of their names (lan_source_t, suspicion_t, violation_t). */
 
 #endif

@@ -40,6 +40,7 @@ const NAMED: &[(&str, u32, &str)] = &[
     ("copies", 16, "crate::MulticastGroup"),
     // Digest members have no annotations.
     ("mac", 48, "::dmux_wire::MacAddr"),
+    ("member", 32, "::std::net::Ipv4Addr"),
 ];
 
 /// A padding field of a packet header. It is always 0 and has no field in the generated struct.

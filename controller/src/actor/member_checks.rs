@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
+use dmux_p4rt::p4::v1::DigestList;
+use dmux_tables::SuspicionDigest;
+
 use super::context::Context;
 use crate::groups::{MemberChange, Members};
 use crate::internal::path_checks::frames::{self, CheckReply};
@@ -104,8 +107,21 @@ impl MemberChecking {
         }
     }
 
+    /// Handles the switch's suspicions.
+    pub fn on_digest(&mut self, now: Duration, list: &DigestList) {
+        for message in &list.data {
+            match SuspicionDigest::decode(message) {
+                Ok(SuspicionDigest { member, member_port, is_error }) => {
+                    let suspicion = if is_error == 0 { Suspicion::Silence } else { Suspicion::Error };
+                    self.suspect(now, SocketAddrV4::new(member, member_port), suspicion);
+                }
+                Err(error) => tracing::debug!(%error, "a digest cannot be decoded"),
+            }
+        }
+    }
+
     /// Starts checks of the servers at an address and port, or behind a tunnel to that address.
-    pub fn suspect(&mut self, now: Duration, at: SocketAddrV4, suspicion: Suspicion) {
+    fn suspect(&mut self, now: Duration, at: SocketAddrV4, suspicion: Suspicion) {
         let is_affected = |path: &ServerPath| path.server == at || path.direct.is_some();
         for path in paths_of_host(&self.servers, *at.ip()).filter(is_affected) {
             self.checks.suspect(now, path, suspicion);

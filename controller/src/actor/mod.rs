@@ -44,7 +44,7 @@ use std::time::Duration;
 
 use dmux_p4rt::client::Session;
 use dmux_raft_store::Store;
-use dmux_tables::{LanSourceDigest, ViolationDigest};
+use dmux_tables::{LanSourceDigest, SuspicionDigest, ViolationDigest};
 use dmux_wire::DMUX_PORT;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -118,6 +118,8 @@ pub(crate) struct ActorChannels {
     pub choices: bool,
     /// Whether the program distinguishes the groups of a server.
     pub group_numbers: bool,
+    /// Whether the program reports signs that routers and members have failed.
+    pub suspicions: bool,
     pub clock_unit: ClockUnit,
     /// gRPC services offered to peer controllers.
     pub offered: PeerServices,
@@ -167,6 +169,9 @@ impl Actor {
         let (proxies, scopes) = (peer_exchange::supports_tunnels(&sizes), peer_exchange::supports_scopes(&sizes));
         let local = LocalState { proxies, scopes, choices, flow_addresses, ..LocalState::new(gateway) };
         let mut planner = store.read(|r| Planner::new(config.site.clone(), r, local, &Selection::default()));
+        if channels.suspicions {
+            store.read(|r| planner.enable_suspicions(r));
+        }
         if !group_numbers {
             planner.share_member_entries();
         }
@@ -410,6 +415,7 @@ impl Actor {
             }
             SwitchEvent::Digest(list) => match list.digest_id {
                 LanSourceDigest::ID => self.mac_learning.on_digest(now.mono, &list),
+                SuspicionDigest::ID => self.groups.checks.on_digest(now.mono, &list),
                 ViolationDigest::ID => self.attachment.provisioning.on_violations(cx, &list),
                 _ => {}
             },

@@ -74,6 +74,7 @@ impl SimulatedController {
             sizes: BTreeMap::new(),
             choices: true,
             group_numbers: true,
+            suspicions: false,
             clock_unit: ClockUnit::Micros,
             offered: PeerServices::default(),
             routing: RoutingConfig::default(),

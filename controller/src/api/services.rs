@@ -42,7 +42,7 @@ pub(crate) struct DmuxService {
     pub door: event_bus::SubscribeHandle,
     pub probes: Probes,
     pub wall: WallClock,
-    /// The tables of the switch's program, by id.
+    /// The tables and digests of the switch's program, by id.
     pub tables: BTreeSet<u32>,
     pub endings: Endings,
     pub clocks: watch::Receiver<Comparison>,

@@ -10,7 +10,7 @@ use dmux_p4rt::p4::v1::{self, CounterData, Index, MeterConfig, MeterEntry, Table
 use dmux_tables::codec::KeyReader;
 use dmux_tables::{
     Array, DiscoveryPortTable, MemberKey, MemberTable, MetalinkRxTable, MetalinkTxTable, RouterKey, RouterTable,
-    TABLES, Table, counters, meters, registers,
+    SuspicionDigest, TABLES, Table, counters, meters, registers,
 };
 use dmux_wire::{DropReason, PuntReason};
 
@@ -41,7 +41,7 @@ pub async fn read_back(session: &Session) -> Result<ReadBack, SessionError> {
     read_back_where(session, |_| true).await
 }
 
-/// The same, for the tables with these ids only: some switches fail to read tables that their program lacks.
+/// The same, for the tables and optional digests with these ids only: some switches fail to read those that their program lacks.
 pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool) -> Result<ReadBack, SessionError> {
     let mut read = ReadBack::default();
     for table in TABLES.iter().filter(|table| has(table.id)) {
@@ -67,7 +67,7 @@ pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool
             read.punt_rates.insert(reason, rate);
         }
     }
-    read.fixtures = static_entities::read(session).await?;
+    read.fixtures = static_entities::read(session, has(SuspicionDigest::ID)).await?;
     Ok(read)
 }
 

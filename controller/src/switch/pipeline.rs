@@ -6,6 +6,7 @@ mod flow_cells;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use dmux_p4rt::P4Info;
@@ -19,7 +20,7 @@ use thiserror::Error;
 use crate::config::MAX_FLOW_ADDRESSES;
 use crate::explain::ClientSeen;
 use crate::internal::ClockUnit;
-use compatibility::{first_difference, has_group_numbers, has_group_policies};
+use compatibility::{first_difference, has_group_numbers, has_group_policies, has_suspicions};
 use files::{Files, Target};
 use flow_cells::{resize_p4info, resize_program};
 
@@ -181,6 +182,17 @@ impl Pipeline {
     /// its flows ([`Planner::share_member_entries`](crate::plan::Planner::share_member_entries)).
     pub(crate) fn has_group_numbers(&self) -> bool {
         has_group_numbers(&self.p4info)
+    }
+
+    /// Whether the program reports signs that routers and members have failed.
+    pub(crate) fn has_suspicions(&self) -> bool {
+        has_suspicions(&self.p4info)
+    }
+
+    /// The ids of the program's tables and digests.
+    pub(crate) fn readable_ids(&self) -> BTreeSet<u32> {
+        let digests = self.p4info.raw().digests.iter().filter_map(|digest| Some(digest.preamble.as_ref()?.id));
+        self.p4info.tables().iter().map(|table| table.id).chain(digests).collect()
     }
 
     /// The number of flow addresses of the gateway that the program has cells for.

@@ -274,8 +274,8 @@ async fn perform(session: &Session, pipeline: &Pipeline, cpu_port: u16, action: 
             {
                 tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");
             }
-            let has = |id| pipeline.p4info().tables().iter().any(|table| table.id == id);
-            plan::Event::ReadBack(io::read_back_where(session, has).await.map_err(text))
+            let ids = pipeline.readable_ids();
+            plan::Event::ReadBack(io::read_back_where(session, |id| ids.contains(&id)).await.map_err(text))
         }
         Action::Write(updates) => plan::Event::Written(io::write(session, updates).await),
     })

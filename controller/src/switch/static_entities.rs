@@ -11,7 +11,7 @@ use dmux_p4rt::p4::v1::replica::PortKind;
 use dmux_p4rt::p4::v1::{
     DigestEntry, Entity, MulticastGroupEntry, PacketReplicationEngineEntry, Replica, digest_entry,
 };
-use dmux_tables::{MulticastGroup, PortId, Value};
+use dmux_tables::{MulticastGroup, PortId, SuspicionDigest, Value};
 
 use crate::plan::{DIGESTS, DigestRate, FixtureKey, StaticEntity};
 
@@ -19,7 +19,10 @@ use crate::plan::{DIGESTS, DigestRate, FixtureKey, StaticEntity};
 const INSTANCE: u32 = 1;
 
 /// Reads all multicast groups of a switch, and the digests that controllers enable.
-pub(crate) async fn read(session: &Session) -> Result<BTreeMap<FixtureKey, StaticEntity>, SessionError> {
+pub(crate) async fn read(
+    session: &Session,
+    has_suspicions: bool,
+) -> Result<BTreeMap<FixtureKey, StaticEntity>, SessionError> {
     let mut fixtures = Vec::new();
     for entity in session.read(vec![group(MulticastGroupEntry::default())]).await? {
         if let Some(Kind::PacketReplicationEngineEntry(entry)) = entity.entity
@@ -28,7 +31,7 @@ pub(crate) async fn read(session: &Session) -> Result<BTreeMap<FixtureKey, Stati
             fixtures.extend(read_group(&group));
         }
     }
-    for digest_id in DIGESTS {
+    for digest_id in DIGESTS.into_iter().chain(has_suspicions.then_some(SuspicionDigest::ID)) {
         // One at a time, because PI has no wildcard for digests.
         let configured = session.read_digest(digest_id).await?;
         fixtures.extend(configured.map(|config| StaticEntity::Digest(digest_id, rate(config))));

@@ -103,6 +103,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     FlowSet() first_set;
     FlowSet() second_set;
     Newcomer() newcomer;
+    WatchMember() watch_member;
 
     @name(".flow_client")
     @id(REGISTER_FLOW_CLIENT)
@@ -387,6 +388,14 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                     keep = hdr.udp.isValid() && until & TALKS == 0;
                 }
             }
+        }
+        if (from_client) {
+            if (keep && meta.arch.way != Way.PROXY) {
+                watch_member.apply(meta, meta.dst ++ meta.new_dst_port, true, false);
+            }
+        } else if (known) {
+            watch_member.apply(meta, address ++ meta.src_port, false,
+                               IS_UNDELIVERABLE(hdr) || (hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST != 0 && until & HALF_OPEN != 0));
         }
         if (keep) {
             closing = 0;

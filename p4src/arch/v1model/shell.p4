@@ -288,6 +288,7 @@ header mss_h {
 #include "packet_io.p4"
 #include "../../newcomer.p4"
 #include "fragments.p4"
+#include "suspicions.p4"
 #include "flows.p4"
 #include "../../group.p4"
 
@@ -310,6 +311,7 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
     CheckIpv4() check_ipv4;
     SourceGuard() source_guard;
     Admit() admit;
+    MarkUndeliverable() mark_undeliverable;
     Punt() punt;
     Service() service;
     CheckService() check_service;
@@ -384,6 +386,7 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
                     meta.drop_reason = DropReason.UNSUPPORTED_ETHERTYPE;
                 }
             } else if (meta.path == Path.TRANSIT || meta.path == Path.ARP) {
+                mark_undeliverable.apply(hdr, meta);
                 punt.apply(hdr, meta);
                 meta.punt_reason = meta.punt_rule;
                 if (meta.path == Path.TRANSIT && meta.punt_reason == PuntReason.NONE) {

@@ -27,6 +27,8 @@ const ETHER_TYPE_ARP: u16 = 0x0806;
 /// `PUNT_ARP_REPLY` of p4src/include/constants.p4.
 const ARP_REPLY: u8 = 2;
 const IP_PROTOCOL_UDP: u8 = 17;
+/// `UNDELIVERABLE` of p4src/arch/v1model/suspicions.p4.
+const UNDELIVERABLE: u8 = 0xff;
 /// No packet matches two punt entries, so one priority is enough.
 const PUNT_PRIORITY: Priority = Priority::of::<10>();
 
@@ -139,6 +141,14 @@ pub(super) fn punt_control(dst: Ipv4Addr) -> Entry {
 /// The answers to checks of members, by TCP and UDP.
 pub(super) fn punt_check_reply(dst: Ipv4Addr) -> Entry {
     let key = PuntKey { protocol: Ternary::<u8>::ANY, dst_port: Ternary::exact(CHECK_PORT), ..punt_dmux(dst) };
+    (key, PuntAction::Punt { reason: PuntReason::Control }).into()
+}
+
+/// ICMP errors about packets to routers, and about checks.
+pub(super) fn punt_undeliverable(dst: Ipv4Addr) -> Entry {
+    let protocol = Ternary::exact(dmux_wire::ipv4::ICMP);
+    let probe_type = Ternary::exact(UNDELIVERABLE);
+    let key = PuntKey { protocol, probe_type, dst_port: Ternary::<u16>::ANY, ..punt_dmux(dst) };
     (key, PuntAction::Punt { reason: PuntReason::Control }).into()
 }
 

@@ -56,6 +56,10 @@ pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &Loca
         if local.proxies || local.choices {
             section.put(entries::punt_check_reply(local.check_source(gateway.unicast)));
         }
+        if planned.has_suspicions {
+            section.put(entries::punt_undeliverable(gateway.unicast));
+            section.put(entries::punt_undeliverable(local.check_source(gateway.unicast)));
+        }
         section.access_ports(planned, gateway);
     }
     section.entries

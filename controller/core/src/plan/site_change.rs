@@ -30,6 +30,8 @@ pub(super) struct PlannedSite {
     pub(super) config: SiteConfig,
     /// The gateway's addresses in the networks of its uplinks.
     pub(super) port_addresses: BTreeSet<Ipv4Addr>,
+    /// The program reports suspicions about routers and members.
+    pub(super) has_suspicions: bool,
     /// Added to the numbers of all `nexthop` cells.
     pub(super) cell_offset: u16,
     /// Added to the indices of all access links.
@@ -50,7 +52,7 @@ impl PlannedSite {
 
 impl From<SiteConfig> for PlannedSite {
     fn from(config: SiteConfig) -> Self {
-        Self { config, port_addresses: BTreeSet::new(), cell_offset: 0, link_offset: 0 }
+        Self { config, port_addresses: BTreeSet::new(), has_suspicions: false, cell_offset: 0, link_offset: 0 }
     }
 }
 
@@ -61,6 +63,12 @@ impl Planner {
         self.site.port_addresses = addresses;
         self.plan_gateway_entries(model);
         std::mem::take(&mut self.delta)
+    }
+
+    /// Adapts the planner to a program that reports suspicions. To be called before the plan is in use.
+    pub fn enable_suspicions(&mut self, model: &Model) {
+        self.site.has_suspicions = true;
+        self.start_over(model, self.local.clone());
     }
 
     pub fn is_port_address(&self, address: Ipv4Addr) -> bool {

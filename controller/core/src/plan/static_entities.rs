@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use dmux_tables::{LanSourceDigest, MulticastGroup, PortId, ViolationDigest};
+use dmux_tables::{LanSourceDigest, MulticastGroup, PortId, SuspicionDigest, ViolationDigest};
 
 use super::entries;
 use super::site_change::PlannedSite;
@@ -36,7 +36,11 @@ pub const MAC_LEARNING_DIGESTS: DigestRate =
 pub const VIOLATION_DIGESTS: DigestRate =
     DigestRate { list: 256, wait: Duration::from_millis(100), ack: Duration::from_secs(1) };
 
-/// The digests that controllers enable.
+/// For members whose clients get no answers. Urgent, because a failover waits for it.
+const SUSPICION_DIGESTS: DigestRate =
+    DigestRate { list: 64, wait: Duration::from_millis(1), ack: Duration::from_millis(100) };
+
+/// The digests that controllers enable in every program.
 pub const DIGESTS: [u32; 2] = [LanSourceDigest::ID, ViolationDigest::ID];
 
 /// Identifies a multicast group or a digest subscription.
@@ -102,6 +106,7 @@ pub(super) fn site_entities(site: &PlannedSite, makes_copies: bool) -> BTreeMap<
     let digests = digests.map(|(id, rate)| StaticEntity::Digest(id, Some(rate)));
     groups
         .chain(digests.into_iter().filter(|_| !site.config.access_links.is_empty()))
+        .chain(site.has_suspicions.then_some(StaticEntity::Digest(SuspicionDigest::ID, Some(SUSPICION_DIGESTS))))
         .map(|fixture| (fixture.key(), fixture))
         .collect()
 }

@@ -1,5 +1,7 @@
 //! Checks that a program matches the generated bindings.
 
+use std::collections::BTreeMap;
+
 use dmux_p4rt::P4Info;
 use dmux_p4rt::p4::config::v1;
 use dmux_p4rt::p4info::{Action, Counter, DirectCounter, DirectMeter, Meter, Table};
@@ -37,6 +39,9 @@ pub(super) const POLICY_OBJECTS: [&str; 4] = ["numbered_flow_address", "to_membe
 /// clients, and each packet goes to one member.
 pub(super) const SCOPE_OBJECTS: [&str; 3] = ["group_scope", "to_scope", "to_copies"];
 
+/// Objects for suspicions about members. Without them, only routine checks find a dead one.
+pub(super) const SUSPICION_OBJECTS: [&str; 2] = ["suspicion_t", "member_asked"];
+
 /// Objects that the controller does not use. Without `fragment_ports`, as in older releases, groups get no fragments.
 const UNUSED_OBJECTS: [&str; 1] = ["fragment_ports"];
 
@@ -62,6 +67,9 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
     }
     if !has_group_policies(p4info) {
         without.extend(POLICY_OBJECTS);
+    }
+    if !has_suspicions(p4info) {
+        without.extend(SUSPICION_OBJECTS);
     }
     let numbers_groups = has_group_numbers(p4info);
     if !numbers_groups {
@@ -102,7 +110,10 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
         pair.map(|info| info.raw().registers.iter().filter_map(|r| named(&r.preamble, &r.type_spec)).collect());
     let digests = pair.map(|info| info.raw().digests.iter().filter_map(|d| named(&d.preamble, &d.type_spec)).collect());
     // Fields of digest messages are read by position.
-    let structs = pair.map(|info| info.raw().type_info.as_ref().map(|types| &types.structs));
+    let structs = pair.map(|info| {
+        let structs = info.raw().type_info.iter().flat_map(|types| &types.structs);
+        structs.filter(|(name, _)| !without.contains(&name.as_str())).collect::<BTreeMap<_, _>>()
+    });
     first_different("table", &tables, without)
         .or_else(|| first_different("action", &actions, without))
         .or_else(|| first_different("packet header", &headers, without))
@@ -118,6 +129,12 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
 /// Whether a program has the objects of [`POLICY_OBJECTS`].
 pub(super) fn has_group_policies(p4info: &P4Info) -> bool {
     p4info.actions().iter().any(|action| action.name == POLICY_OBJECTS[1])
+}
+
+/// Whether a program has the objects of [`SUSPICION_OBJECTS`].
+pub(super) fn has_suspicions(p4info: &P4Info) -> bool {
+    let mut preambles = p4info.raw().digests.iter().filter_map(|digest| digest.preamble.as_ref());
+    preambles.any(|preamble| preamble.name == SUSPICION_OBJECTS[0])
 }
 
 /// Whether the keys of members have a group. In older releases, a server has one entry for all groups that it serves.

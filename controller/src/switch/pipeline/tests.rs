@@ -9,7 +9,7 @@ use dmux_tables::P4INFO_TEXT;
 use prost::Message;
 use serde_json::Value;
 
-use super::compatibility::{GROUP_OBJECTS, POLICY_OBJECTS, PROXY_OBJECTS, SCOPE_OBJECTS};
+use super::compatibility::{GROUP_OBJECTS, POLICY_OBJECTS, PROXY_OBJECTS, SCOPE_OBJECTS, SUSPICION_OBJECTS};
 use super::files::{BFRT, BMV2, CONTEXT, File, P4INFO, TOFINO};
 use super::*;
 
@@ -246,6 +246,8 @@ fn a_program_may_lack_anycast_groups_but_not_a_part_of_them() {
             info.tables.retain(|table| stays(&table.preamble));
             info.actions.retain(|action| stays(&action.preamble));
             info.registers.retain(|register| stays(&register.preamble));
+            info.digests.retain(|digest| stays(&digest.preamble));
+            info.type_info.as_mut().unwrap().structs.retain(|name, _| !names.contains(&name.as_str()));
             info.direct_counters.retain(|counter| stays(&counter.preamble));
             let actions: Vec<_> = info.actions.iter().map(|action| action.preamble.as_ref().unwrap().id).collect();
             info.tables.iter_mut().for_each(|table| table.action_refs.retain(|action| actions.contains(&action.id)));
@@ -259,6 +261,7 @@ fn a_program_may_lack_anycast_groups_but_not_a_part_of_them() {
     );
     assert_eq!(without(&[&POLICY_OBJECTS[..], &SCOPE_OBJECTS].concat()), None, "and after that");
     assert_eq!(without(&SCOPE_OBJECTS), None, "and then");
+    assert_eq!(without(&SUSPICION_OBJECTS), None);
     assert!(without(&["to_proxy"]).is_some());
     let but_a_table = without(&["member", "member_counter"]);
     assert!(but_a_table.as_ref().is_some_and(|what| what.contains("table member")), "{but_a_table:?}");
