@@ -21,7 +21,7 @@ use crate::ca_cmd::{
 };
 use crate::input::read_text;
 use crate::kernel_conflicts::{Conflicts, conflicts, switch_mac};
-use crate::output::print_line;
+use crate::output::{print_line, print_warning};
 
 /// Name of the configuration file.
 const FILE: &str = "controller.toml";
@@ -220,12 +220,23 @@ enum Authority {
     /// The text of `--authority`.
     Given(String),
     New,
+    /// The operator copies it from another site.
+    Missing,
 }
 
 impl Authority {
     fn install(self, dir: &Path) -> anyhow::Result<()> {
         match self {
             Self::Present => Ok(()),
+            Self::Missing => {
+                print_warning(format_args!(
+                    "{} is missing, and the controller does not start without it: all sites need the same CA for router \
+                     providers. Copy authority/ca.crt of another site there, without ca.key. If no site has one yet, \
+                     create it once with `dmux ca init`",
+                    dir.join(CA_CERTIFICATE_FILE).display()
+                ));
+                Ok(fs::create_dir_all(dir).with_context(|| format!("{}: cannot be created", dir.display()))?)
+            }
             Self::Given(pem) => {
                 fs::create_dir_all(dir).with_context(|| format!("{}: cannot be created", dir.display()))?;
                 write_new(&dir.join(CA_CERTIFICATE_FILE), &pem, 0o644)
@@ -267,14 +278,11 @@ impl NewArgs {
         let target = self.authority_dir().join(CA_CERTIFICATE_FILE);
         let present = target.exists().then(|| read_authority(&target)).transpose()?;
         let Some(file) = &self.authority else {
-            ensure!(
-                present.is_some() || is_alone,
-                "{} is missing: all sites need the certificate of the same CA for router providers. Copy authority/ca.crt \
-                 of another site there, without ca.key, or give it with --authority FILE. If no site has one yet, create \
-                 it once with `dmux ca init`",
-                target.display()
-            );
-            return Ok(if present.is_some() { Authority::Present } else { Authority::New });
+            return Ok(match (present, is_alone) {
+                (Some(_), _) => Authority::Present,
+                (None, true) => Authority::New,
+                (None, false) => Authority::Missing,
+            });
         };
         let given = read_authority(file).context("--authority")?;
         let controllers = self.credentials.as_ref().and_then(|dir| read_text(&dir.join(CA_CERTIFICATE_FILE)).ok());

@@ -96,11 +96,7 @@ fn controllers_with_ipv6_addresses_form_a_cluster_and_another_joins() {
 fn a_site_that_would_not_work_is_not_written() {
     inside(|| {
         let lan = Lan::new(1);
-        let missing = "site1/authority/ca.crt is missing";
         for (more, remedy) in [
-            ("--join 10.0.0.2:51720", missing),
-            ("--controller 1=10.0.0.1:51720,2=10.0.0.2:51720", missing),
-            ("--controller 2=10.0.0.2:51720", missing),
             ("--authority cert1/ca.crt", "this is the controllers' CA"),
             ("--authority providers/ca.key", "--authority: providers/ca.key"),
             ("--authority absent", "cannot be read"),
@@ -121,6 +117,21 @@ fn a_site_that_would_not_work_is_not_written() {
         lan.run(1, "ca init --out site1/authority --name other").unwrap();
         let error = lan.site_new(1, "--authority providers/ca.crt").unwrap_err();
         assert!(error.contains("has another certificate"), "{error}");
+    });
+}
+
+#[test]
+fn the_authority_of_other_sites_may_be_copied_afterwards() {
+    inside(|| {
+        let lan = Lan::new(1);
+        for others in ["--join 10.0.0.2:51720", "--controller 1=10.0.0.1:51720,2=10.0.0.2:51720"] {
+            lan.site_new(1, &format!("--credentials cert1 {others}")).unwrap();
+            let check = || lan.run(1, "controller --check site1/controller.toml");
+            assert!(check().is_err_and(|error| error.contains("authority/ca.crt")), "{others}: no CA of its own");
+            std::fs::copy(lan.dir().join("providers/ca.crt"), lan.dir().join("site1/authority/ca.crt")).unwrap();
+            assert!(!check().is_err_and(|error| error.contains("authority/ca.crt")));
+            std::fs::remove_dir_all(lan.dir().join("site1")).unwrap();
+        }
     });
 }
 
