@@ -34,6 +34,8 @@ const PATIENCE: Duration = Duration::from_millis(280);
 const PATIENCE_AFTER_ERROR: Duration = Duration::from_millis(60);
 /// Assumed until a target has answered, and the most that counts.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// A change of the round trip that needs no further measurement.
+const JITTER: Duration = Duration::from_millis(5);
 /// Time for which errors get the general patience after an answer has refuted one, because they may be forged.
 const DOUBT_ERRORS_FOR: Duration = Duration::from_mins(10);
 /// A later self-test proves nothing, and the series is repeated.
@@ -42,7 +44,7 @@ const SELF_TEST_TIMEOUT: Duration = Duration::from_millis(100);
 const SERIES_INTERVAL: Duration = Duration::from_millis(50);
 /// The same for a target that need not answer checks, and never has.
 const MUTE_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval between checks of a failed target.
+/// Interval between checks of a failed target, and of one whose round trip has changed.
 const RETURN_INTERVAL: Duration = Duration::from_millis(250);
 /// Indices of the queues. Routine checks of many targets must not delay a series.
 const SERIES: usize = 0;
@@ -113,6 +115,14 @@ struct Target {
 }
 
 impl Target {
+    /// Updates the round trip, which rises at once and falls in steps. Returns whether it has hardly changed.
+    fn measure(&mut self, measured: Duration) -> bool {
+        let measured = measured.min(MAX_ROUND_TRIP);
+        let before = self.round_trip.unwrap_or_default();
+        self.round_trip = Some(measured.max(before / 4));
+        measured.abs_diff(before) <= measured.min(before) + JITTER
+    }
+
     /// Time between two checks of a series.
     fn pause(&self, cause: Suspicion) -> Duration {
         let patience = if cause == Suspicion::Error { PATIENCE_AFTER_ERROR } else { PATIENCE };
@@ -222,22 +232,20 @@ impl<K: Ord + Copy> PathChecks<K> {
     /// Handles an answer to a check.
     pub fn on_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
-        match target.state {
+        let is_settled = match target.state {
             State::Up | State::Checking { sent: 0, .. } => return,
-            State::Checking { .. } | State::SelfTest { .. } => {
-                // The estimate rises at once and falls slowly, because it has to cover the next delay.
-                let measured = now.saturating_sub(target.began).min(MAX_ROUND_TRIP);
-                let before = target.round_trip.unwrap_or_default();
-                target.round_trip = Some(measured.max(before * 7 / 8));
+            State::Checking { .. } | State::SelfTest { .. } => target.measure(now.saturating_sub(target.began)),
+            State::Down { .. } => {
+                target.round_trip = target.round_trip.or(Some(MAX_ROUND_TRIP));
+                false
             }
-            State::Down { .. } => target.round_trip = target.round_trip.or(Some(MAX_ROUND_TRIP)),
-        }
+        };
         if let State::Checking { cause: Suspicion::Error, .. } | State::SelfTest { cause: Suspicion::Error, .. } =
             target.state
         {
             target.doubts_errors_until = now + DOUBT_ERRORS_FOR;
         }
-        self.set(key, State::Up, now + self.policy.routine);
+        self.set(key, State::Up, now + if is_settled { self.policy.routine } else { RETURN_INTERVAL });
     }
 
     /// Handles a reset or an ICMP error that contains the nonce of a check.

@@ -80,6 +80,15 @@ fn a_silent_target_fails_after_its_patience_and_returns_with_one_answer() {
 }
 
 #[test]
+fn one_late_answer_delays_no_later_failover() {
+    let mut rig = Rig::new(1, false, Some(ms(2)));
+    rig.stalled_until = rig.now + ms(60);
+    rig.checks.suspect(rig.now, 0, Suspicion::Silence);
+    rig.run(ms(1_000));
+    assert!(rig.time_to_fail(Suspicion::Silence) < PATIENCE + 4 * JITTER);
+}
+
+#[test]
 fn a_refuted_error_makes_further_ones_count_as_silence() {
     let mut rig = Rig::new(1, false, Some(ms(2)));
     rig.checks.suspect(rig.now, 0, Suspicion::Error);
