@@ -3,7 +3,7 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 7] = [
+const LATER_METHODS: [&str; 8] = [
     "clear_penalty",
     "drain_gateway",
     "get_announcements",
@@ -11,6 +11,7 @@ const LATER_METHODS: [&str; 7] = [
     "get_disk",
     "get_next_hops",
     "hand_over_leadership",
+    "list_flows",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

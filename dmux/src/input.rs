@@ -43,6 +43,14 @@ pub fn unix_now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
+/// Parses a time with its unit, such as `30s`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
+    let ms =
+        units.into_iter().find_map(|(unit, ms)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * ms));
+    ms.map(Duration::from_millis).ok_or_else(|| "give a time with its unit, such as 500ms, 30s, 5m or 2h".into())
+}
+
 /// A time stamp as the time left until then.
 pub fn in_time(at_ms: u64) -> String {
     let now = unix_now().as_millis() as u64;

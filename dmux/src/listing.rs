@@ -16,12 +16,13 @@ use std::future::ready;
 
 use clap::ValueEnum;
 use dmux_api::collect_stream;
-use dmux_api::v1::{Coordinate, GetRequest, ListMembersRequest};
+use dmux_api::v1::{Coordinate, GetRequest, ListFlowsRequest, ListMembersRequest};
 use serde::Serialize;
 use serde_json::Value;
 
 pub use access::MetalinkState;
 pub use columns::{Columns, Row};
+pub use groups::list_members;
 
 use crate::api_client::{ApiArgs, status_error, to_json};
 use crate::input::unix_now;
@@ -68,6 +69,8 @@ pub enum Resource {
     Groups,
     /// Members of anycast groups, with their state and flows
     Members,
+    /// Running flows of anycast groups: client, the gateway's port that the server sees, member
+    Flows,
     /// Anycast prefixes that only some of the gateways announce
     Prefixes,
 }
@@ -145,6 +148,15 @@ impl Listing {
             return text;
         }
         format!("{text}\n\n{}", latencies::coordinates(&self.coordinates).text(wide))
+    }
+
+    /// Queries a controller for some flows of anycast groups.
+    pub async fn flows(api: &ApiArgs, request: ListFlowsRequest) -> anyhow::Result<Self> {
+        let answer = api.groups().await?.list_flows(request).await.map_err(status_error)?.into_inner();
+        let (listed, total) = (answer.flows.len() as u64, answer.total);
+        let cut = (listed < total)
+            .then(|| format!("{listed} of {total} flows are listed; select some with --group or --member"));
+        Ok(Self::new(answer.flows, groups::flows).warn(answer.silent).warn(cut))
     }
 
     /// Queries a controller. `max_pairs` limits latencies, whose number grows with the square of the gateways.
@@ -252,6 +264,9 @@ impl Listing {
                 let request = ListMembersRequest { group: String::new(), local: request.local };
                 let answer = groups::list_members(&mut api.groups().await?, request).await?;
                 Self::new(answer.members, groups::members).warn(answer.silent)
+            }
+            Resource::Flows => {
+                Self::flows(api, ListFlowsRequest { local: request.local, ..Default::default() }).await?
             }
             Resource::Prefixes => {
                 let answer = api.groups().await?.get_prefixes(request).await.map_err(status_error)?.into_inner();

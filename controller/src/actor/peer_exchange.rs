@@ -131,7 +131,7 @@ impl PeerExchange {
 
     /// Updates the member count of a group that other gateways receive.
     pub fn report_member_count(&mut self, now: Duration, group: GroupAddress, shares: &Shares) {
-        self.proxies.count(now, group, Count::of(shares));
+        self.proxies.count(now, group, Count::weighted(shares));
         self.is_dirty = true;
     }
 

@@ -38,7 +38,7 @@ impl FlowCensusTask {
             let Ok(clock) = clock else { return };
             let session = self.session.borrow().clone();
             let counts = match clock.zip(session) {
-                Some((clock, session)) => match flow_cells::read(&session, clock.now_us()).await {
+                Some((clock, session)) => match flow_cells::read(&session, || clock.now_us()).await {
                     Ok(cells) => Some(Arc::new(census.count(began.elapsed(), clock.now_us(), &cells))),
                     Err(why) => {
                         tracing::debug!(%why, "the switch does not show the flows of group members");

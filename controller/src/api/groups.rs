@@ -248,7 +248,7 @@ impl Groups for GroupsService {
 
     async fn stream_members(&self, _: Request<GetRequest>) -> Result<Response<Parts<v1::MemberList>>, Status> {
         let (members, silent) = self.own_members(None, READ_WITHIN).await?;
-        Ok(parts::stream(to_parts(members, silent)))
+        Ok(parts::stream(to_parts(members, silent, Vec::new())))
     }
 
     type ListMembersStream = Parts<v1::MemberList>;
@@ -257,8 +257,12 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::ListMembersRequest>,
     ) -> Result<Response<Parts<v1::MemberList>>, Status> {
-        let v1::MemberList { members, silent } = self.all_members(request.into_inner()).await?;
-        Ok(parts::stream(to_parts(members.into_iter(), silent)))
+        let v1::MemberList { members, silent, missing } = self.all_members(request.into_inner()).await?;
+        Ok(parts::stream(to_parts(members.into_iter(), silent, missing)))
+    }
+
+    async fn list_flows(&self, request: Request<v1::ListFlowsRequest>) -> Result<Response<v1::FlowList>, Status> {
+        Ok(Response::new(self.all_flows(request.into_inner()).await?))
     }
 
     async fn drain_member(

@@ -74,44 +74,26 @@ impl GroupsService {
         let within = if request.local { READ_FOR_PEER_WITHIN } else { READ_WITHIN };
         let own = async {
             let (members, silent) = self.own_members(only, within).await?;
-            Ok::<_, Status>(v1::MemberList { members: members.collect(), silent })
+            Ok::<_, Status>(v1::MemberList { members: members.collect(), silent, missing: Vec::new() })
         };
         if request.local {
             return own.await;
         }
-        let others: Vec<_> = self.store.read(|r| {
-            let others = r.gateways().filter(|gateway| gateway.id != self.gateway);
-            others.map(|gateway| (gateway.id, gateway.node)).collect()
-        });
         let request = v1::ListMembersRequest { local: true, ..request };
-        let others = async {
-            let answering = self.store.reachable_members(ANSWER_WITHIN).await;
-            // Bounded by MAX_GATEWAYS, each with a deadline.
-            let asked: JoinSet<_> = others
-                .into_iter()
-                .map(|(gateway, node)| {
-                    let peer = answering.contains(&node).then(|| PeerChannel::at(&self.store, node, PEER_DEADLINE));
-                    let request = request.clone();
-                    async move {
-                        let answer = match peer {
-                            Some(peer) => members_of(gateway, peer, request).await,
-                            None => Err("its controller does not answer".to_owned()),
-                        };
-                        answer.map_err(|why| format!("the members at gateway {gateway} are missing: {why}"))
-                    }
-                })
-                .collect();
-            asked.join_all().await
-        };
+        let others =
+            self.call_other_gateways(PEER_DEADLINE, |gateway, peer| members_of(gateway, peer, request.clone()));
         let (own, others) = tokio::join!(own, others);
         let mut all = own?;
-        for answer in others {
+        for (gateway, answer) in others {
             match answer {
                 Ok(theirs) => {
                     all.members.extend(theirs.members);
                     all.silent.extend(theirs.silent);
                 }
-                Err(why) => all.silent.push(why),
+                Err(why) => {
+                    all.silent.push(format!("the members at gateway {gateway} are missing: {why}"));
+                    all.missing.push(gateway.0.into());
+                }
             }
         }
         all.silent.sort_unstable();
@@ -120,6 +102,37 @@ impl GroupsService {
             (listed.group.parse::<GroupAddress>().ok(), address(&listed.member), listed.gateway)
         });
         Ok(all)
+    }
+
+    /// Calls the controllers of all other gateways at once. Returns their answers, ordered by gateway.
+    pub(super) async fn call_other_gateways<T, F>(
+        &self,
+        deadline: Duration,
+        call: impl Fn(GatewayId, PeerChannel) -> F,
+    ) -> Vec<(GatewayId, Result<T, String>)>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, String>> + Send + 'static,
+    {
+        let others: Vec<_> = self.store.read(|r| {
+            let others = r.gateways().filter(|gateway| gateway.id != self.gateway);
+            others.map(|gateway| (gateway.id, gateway.node)).collect()
+        });
+        let answering = self.store.reachable_members(ANSWER_WITHIN).await;
+        // Bounded by MAX_GATEWAYS, each with a deadline.
+        let mut calls = JoinSet::new();
+        for (gateway, node) in others {
+            let call = answering.contains(&node).then(|| call(gateway, PeerChannel::at(&self.store, node, deadline)));
+            calls.spawn(async move {
+                match call {
+                    Some(call) => (gateway, call.await),
+                    None => (gateway, Err("its controller does not answer".to_owned())),
+                }
+            });
+        }
+        let mut answers = calls.join_all().await;
+        answers.sort_unstable_by_key(|(gateway, _)| *gateway);
+        answers
     }
 
     /// Starts or ends the draining of a member. Returns whether that is a change.
@@ -191,7 +204,8 @@ async fn members_of(
 pub(super) fn to_parts(
     members: impl Iterator<Item = v1::Member>,
     silent: Vec<String>,
+    missing: Vec<u32>,
 ) -> impl Iterator<Item = v1::MemberList> {
     let members = parts::split_list(members, |members| v1::MemberList { members, ..Default::default() });
-    members.chain([v1::MemberList { silent, ..Default::default() }])
+    members.chain([v1::MemberList { members: Vec::new(), silent, missing }])
 }

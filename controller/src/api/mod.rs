@@ -13,6 +13,7 @@ mod config;
 mod differences;
 mod explain;
 mod flow_census;
+mod flow_list;
 mod flows;
 mod gateways;
 mod group_messages;

@@ -48,12 +48,15 @@ fn flow_fields() -> [Field; 3] {
     ]
 }
 
-/// All cells, in order of their index. Only those with a flow at the switch's time `clock_us` are complete. They are read
+/// All cells, in order of their index. Only those with a flow at the switch's time are complete. They are read
 /// one register after the other, so a cell that changes meanwhile may mix two flows.
-pub(crate) async fn read(session: &Session, clock_us: u64) -> Result<Vec<Cell>, ReadError> {
+pub(crate) async fn read(session: &Session, clock_us: impl Fn() -> u64) -> Result<Vec<Cell>, ReadError> {
     let mut cells = Vec::new();
     let until: Field = (&registers::FLOW_UNTIL, |cell, value| cell.until = value as u32);
     read_into(session, vec![request(until.0, None)], &[until], &mut cells).await?;
+    // The time is taken after the reading: a flow with a later packet would have more than the longest lifetime left,
+    // which means that it has expired.
+    let clock_us = clock_us();
     let has_flow = |cell: &Cell| cell.until != 0 && cell.left(clock_us).is_some();
     let used: Vec<usize> = (0..).zip(&cells).filter(|(_, cell)| has_flow(cell)).map(|(index, _)| index).collect();
     let fields = flow_fields();

@@ -1,7 +1,7 @@
 //! Anycast groups and their members, as tables.
 
 use dmux_api::v1::groups_client::GroupsClient;
-use dmux_api::v1::{AnycastPrefix, GetRequest, Group, ListMembersRequest, Member, MemberList};
+use dmux_api::v1::{AnycastPrefix, GetRequest, Group, ListMembersRequest, Member, MemberFlow, MemberList};
 use tonic::Code;
 
 use super::Columns;
@@ -63,7 +63,7 @@ fn policy(group: &Group) -> String {
 }
 
 /// The members at all gateways, or those at the controller's own if it runs an earlier release.
-pub(super) async fn list_members(
+pub async fn list_members(
     client: &mut GroupsClient<Connection>,
     request: ListMembersRequest,
 ) -> anyhow::Result<MemberList> {
@@ -77,6 +77,7 @@ pub(super) async fn list_members(
     while let Some(part) = parts.message().await.map_err(status_error)? {
         all.members.extend(part.members.into_iter().filter(|member| only.is_empty() || member.group == only));
         all.silent.extend(part.silent);
+        all.missing.extend(part.missing);
     }
     Ok(all)
 }
@@ -98,6 +99,22 @@ pub(super) fn members(list: &[Member]) -> Columns {
             count(m.packets),
             count(m.bytes),
             if m.direct { "direct" } else { "translated" }.into(),
+        ]);
+    }
+    t
+}
+
+pub(super) fn flows(list: &[MemberFlow]) -> Columns {
+    let mut t = Columns::new(&["GROUP", "CLIENT", "GATEWAY", "SEEN AS", "MEMBER"], &["STATE", "EXPIRES IN"]);
+    for flow in list {
+        t.row([
+            flow.group.clone(),
+            flow.client.clone(),
+            flow.gateway.to_string(),
+            if flow.source.is_empty() { flow.client.clone() } else { flow.source.clone() },
+            flow.member.clone(),
+            if flow.closing { "closing" } else { "open" }.into(),
+            format!("{} s", flow.ends_in_ms / 1000),
         ]);
     }
     t

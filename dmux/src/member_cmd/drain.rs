@@ -3,19 +3,25 @@
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use dmux_api::v1::groups_client::GroupsClient;
-use dmux_api::v1::{DrainMemberRequest, ListMembersRequest, SetMemberWeightRequest};
+use dmux_api::v1::{DrainMemberRequest, ListFlowsRequest, ListMembersRequest, MemberList, SetMemberWeightRequest};
 use dmux_controller::model::GroupAddress;
+use tonic::Code;
 
 use crate::api_client::{ChangeArgs, Connection, status_error};
-use crate::output::print_line;
+use crate::input::duration;
+use crate::listing::list_members;
+use crate::output::{print_line, print_warning};
 
 /// Interval between two queries of the remaining flows.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Time after which the counts include all flows that began before the draining. Gateways count every 10 seconds.
+/// Time after which the periodic counts include all flows that began before the draining. Gateways count every 10
+/// seconds.
 const COUNT_DELAY: Duration = Duration::from_secs(12);
+/// Time without a count after which waiting is given up. It exceeds the restart of a controller.
+const MAX_UNCOUNTED: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
@@ -25,9 +31,8 @@ pub(super) enum MemberCommand {
     Drain {
         #[command(flatten)]
         member: MemberId,
-        /// Wait until no flows are left, so that the server can be stopped.
-        #[arg(long)]
-        wait: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
         #[command(flatten)]
         api: ChangeArgs,
     },
@@ -51,6 +56,16 @@ pub(super) enum MemberCommand {
 }
 
 #[derive(Debug, Args)]
+pub(super) struct WaitArgs {
+    /// Wait until no flows are left, so that the server can be stopped. Fails if the server is not a member.
+    #[arg(long)]
+    wait: bool,
+    /// Fail if flows are left after this time, such as 10m. The member stays drained.
+    #[arg(long = "timeout", value_name = "TIME", value_parser = duration, requires = "wait")]
+    give_up_after: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
 pub(super) struct MemberId {
     /// Address of the group.
     #[arg(value_name = "GROUP")]
@@ -65,10 +80,19 @@ pub(super) async fn run(command: MemberCommand) -> anyhow::Result<()> {
     match command {
         MemberCommand::Drain { member, wait, api } => {
             let mut client = api.groups().await?;
+            if wait.wait && !api.is_dry_run() {
+                ensure_member(&mut client, &member).await?;
+            }
             set_draining(&mut client, &member, true).await?;
             let MemberId { of, member: server } = member;
             print_line(format_args!("{server} gets no new flows of {of} while there are other members"))?;
-            report_flows(&mut client, &member, wait).await
+            if wait.wait {
+                return wait_for_flows(&mut client, &member, &wait).await;
+            }
+            match remaining(&mut client, &member, Duration::ZERO).await? {
+                Remaining::Unknown(_) => Ok(()),
+                known => known.print(&member),
+            }
         }
         MemberCommand::Undrain { member, api } => {
             set_draining(&mut api.groups().await?, &member, false).await?;
@@ -93,36 +117,107 @@ async fn set_draining(client: &mut GroupsClient<Connection>, id: &MemberId, drai
     client.drain_member(wanted).await.map(drop).map_err(status_error)
 }
 
-/// Prints the number of a member's flows, with `wait` at each change until none are left.
-async fn report_flows(client: &mut GroupsClient<Connection>, id: &MemberId, wait: bool) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let mut last = None;
-    loop {
-        let Some(flows) = flows(client, id).await? else {
-            return print_line(format_args!("{} is not a member now", id.member));
-        };
-        match flows {
-            Some(flows) if last.replace(flows) != Some(flows) => print_line(format_args!("flows left: {flows}"))?,
-            None if wait && began.elapsed() >= COUNT_DELAY => bail!("the gateway's switch does not show its flows"),
-            _ => {}
+async fn members(client: &mut GroupsClient<Connection>, id: &MemberId) -> anyhow::Result<MemberList> {
+    let mut list = list_members(client, ListMembersRequest { group: id.of.to_string(), local: false }).await?;
+    let server = id.member.to_string();
+    list.members.retain(|listed| listed.member == server);
+    Ok(list)
+}
+
+/// Refuses a server that is no member. A mistyped one has no flows, so the real one would be stopped too early.
+async fn ensure_member(client: &mut GroupsClient<Connection>, id: &MemberId) -> anyhow::Result<()> {
+    let MemberList { members, silent, missing } = members(client, id).await?;
+    let doubt = if missing.is_empty() { String::new() } else { format!(" ({})", silent.join("; ")) };
+    ensure!(
+        !members.is_empty(),
+        "{} is not a member of {}{doubt}, so nothing was drained; `dmux get members` shows all",
+        id.member,
+        id.of
+    );
+    Ok(())
+}
+
+/// The flows of a member at all gateways.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Remaining {
+    NoMember,
+    Flows(u64),
+    /// The reason why they cannot be counted.
+    Unknown(String),
+}
+
+impl Remaining {
+    fn print(&self, id: &MemberId) -> anyhow::Result<()> {
+        match self {
+            Self::NoMember => print_line(format_args!("{} is not a member now", id.member)),
+            Self::Flows(flows) => print_line(format_args!("flows left: {flows}")),
+            Self::Unknown(why) => {
+                print_warning(why);
+                Ok(())
+            }
         }
-        if !wait || flows == Some(0) && began.elapsed() >= COUNT_DELAY {
-            return Ok(());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    fn is_none(&self) -> bool {
+        matches!(self, Self::NoMember | Self::Flows(0))
     }
 }
 
-/// The number of a member's flows at all gateways, `None` if a switch does not show them. Outer `None`: no member.
-async fn flows(client: &mut GroupsClient<Connection>, id: &MemberId) -> anyhow::Result<Option<Option<u64>>> {
-    let member = id.member.to_string();
-    let wanted = ListMembersRequest { group: id.of.to_string(), local: false };
-    let mut parts = client.list_members(wanted).await.map_err(status_error)?.into_inner();
-    let mut total = None;
-    while let Some(part) = parts.message().await.map_err(status_error)? {
-        for found in part.members.iter().filter(|found| found.member == member) {
-            total = Some(total.unwrap_or(Some(0)).zip(found.flows).map(|(total, flows): (u64, u64)| total + flows));
-        }
+/// Counts the flows of a member that has been drained for this time.
+async fn remaining(
+    client: &mut GroupsClient<Connection>,
+    id: &MemberId,
+    drained: Duration,
+) -> anyhow::Result<Remaining> {
+    let list = members(client, id).await?;
+    if !list.missing.is_empty() {
+        return Ok(Remaining::Unknown(list.silent.join("; ")));
     }
-    Ok(total)
+    if list.members.is_empty() {
+        return Ok(Remaining::NoMember);
+    }
+    let wanted = ListFlowsRequest { group: id.of.to_string(), member: id.member.to_string(), local: false, limit: 1 };
+    let why = match client.list_flows(wanted).await.map(tonic::Response::into_inner) {
+        Ok(flows) if flows.silent.is_empty() => return Ok(Remaining::Flows(flows.total)),
+        Ok(flows) => flows.silent.join("; "),
+        Err(status) if status.code() == Code::Unimplemented => {
+            "waiting for the gateways' next count of flows".to_owned()
+        }
+        Err(status) => status_error(status).to_string(),
+    };
+    let periodic: Option<u64> = list.members.iter().map(|listed| listed.flows).sum();
+    Ok(periodic.filter(|_| drained >= COUNT_DELAY).map_or(Remaining::Unknown(why), Remaining::Flows))
+}
+
+/// Prints the number of a member's flows at each change, until none are left.
+async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, args: &WaitArgs) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let mut counted = began;
+    let mut last: Option<Remaining> = None;
+    loop {
+        // The controller may be restarting.
+        let now = remaining(client, id, began.elapsed()).await;
+        let now = now.unwrap_or_else(|error| Remaining::Unknown(error.to_string()));
+        // The first count may be earlier than the draining in a switch, so a zero has to be repeated.
+        let is_confirmed = !now.is_none() || last.as_ref().is_some_and(Remaining::is_none);
+        if is_confirmed && (now.is_none() || last.as_ref() != Some(&now)) {
+            now.print(id)?;
+        }
+        let is_late = args.give_up_after.is_some_and(|limit| began.elapsed() >= limit);
+        match &now {
+            Remaining::Unknown(why) if is_late || counted.elapsed() >= MAX_UNCOUNTED => {
+                bail!("{} stays drained, but its flows cannot be counted: {why}", id.member)
+            }
+            Remaining::Unknown(_) => {}
+            Remaining::Flows(flows @ 1..) if is_late => bail!(
+                "{} stays drained, and has flows left: {flows}; `dmux get flows --member {}` shows them",
+                id.member,
+                id.member
+            ),
+            _ if now.is_none() && is_confirmed => return Ok(()),
+            _ => counted = Instant::now(),
+        }
+        last = Some(now);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -120,8 +120,32 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
         wait("its connection is counted", || (members()[0]["flows"] == 1).then_some(()));
         let metrics = prometheus::scrape(gateway.metrics).expect("the controller's metrics");
         prometheus::has(&metrics, &[&format!("dmux_group_members{{group=\"{WEB}\",state=\"drained\"}} 1")]);
+        let flows: Value = serde_json::from_str(&succeed(&[
+            "get",
+            "flows",
+            "--group",
+            WEB,
+            "--member",
+            &server(2),
+            "-o",
+            "json",
+            "--api",
+            &api,
+        ]))
+        .expect("JSON");
+        let client = old.local_addr().expect("its end").to_string();
+        assert_eq!((&flows[0]["client"], &flows[1]), (&client.clone().into(), &Value::Null), "{flows}");
+        let source = flows[0]["source"].as_str().expect("the gateway's address and port");
+        let connections = first.command("ss").args(["-Htn", "state", "established"]).output().expect("ss runs");
+        assert!(String::from_utf8_lossy(&connections.stdout).contains(source), "{source}: {connections:?}");
+        assert!(succeed(&["get", "flows", "--api", &api]).contains(&client));
+        refused(&["get", "flows", "--group", "198.51.100.20:81/tcp", "--api", &api], &["no such group"]);
+
+        let waiting = ["member", "drain", WEB, &server(2), "--wait", "--api", &api];
+        refused(&[&waiting[..], &["--timeout", "1s"]].concat(), &["has flows left: 1"]);
+        refused(&["member", "drain", WEB, "203.0.113.9:8080", "--wait", "--api", &api], &["is not a member of"]);
         drop(old);
-        wait("the server can be stopped", || (members()[0]["flows"] == 0).then_some(()));
+        assert!(succeed(&waiting).ends_with("flows left: 0\n"));
 
         // Without another member, the drained ones serve.
         operate(&["drain", WEB, &server(3)]);

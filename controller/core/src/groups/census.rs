@@ -5,7 +5,7 @@
 //! 6,000 new flows a second.
 
 use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use super::flow::{Cell, FLOWS, FLOWS_PER_ADDRESS};
@@ -77,23 +77,21 @@ impl FlowCensus {
         let mut counts = FlowCounts { elapsed, ..FlowCounts::default() };
         self.flows.resize(cells.len(), 0);
         for ((index, cell), before) in cells.iter().enumerate().zip(&mut self.flows) {
-            let transport = if index as u32 & FLOWS == 0 { Transport::Udp } else { Transport::Tcp };
             if cell.until == 0 || cell.left(clock_us).is_none() {
                 *before = 0;
                 continue;
             }
-            let group = SocketAddrV4::new(Ipv4Addr::from_bits(cell.group), cell.client as u16);
-            let key = (GroupAddress { address: group, transport }, cell.member());
-            let flows = counts.members.entry(key).or_default();
+            let group = cell.flow(index).group;
+            let flows = counts.members.entry((group, cell.member())).or_default();
             // Never 0.
             let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32 | 1;
             if *before != flow && !elapsed.is_zero() {
                 flows.new += 1;
             }
             *before = flow;
+            flows.running += u64::from(cell.is_running(clock_us));
             if !cell.has_ended() {
-                flows.running += 1;
-                match transport {
+                match group.transport {
                     Transport::Tcp => counts.tcp.used += 1,
                     Transport::Udp => counts.udp.used += 1,
                 }
@@ -107,6 +105,8 @@ impl FlowCensus {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     const WEB: &str = "198.51.100.20:80/tcp";

@@ -21,6 +21,13 @@ const CLOSING: u32 = 1 << 31;
 /// Flag in `flow_until`: both sides have ended the flow, or UDP has an answer to each question. A new flow may replace
 /// it.
 pub(super) const ENDED: u32 = 1 << 27;
+/// Flags in `flow_until` of a TCP connection: it was reset; the member has sent its FIN through this gateway.
+const RESET: u32 = 1 << 26;
+const MEMBER_FIN: u32 = 1 << 25;
+/// Lifetime of a closing TCP connection without packets, in ticks.
+const CLOSING_LIFETIME: u32 = 229;
+/// Ticks without a packet of the client after which a half-closed connection to a DSR member counts as ended.
+const HALF_CLOSED_IDLE: u32 = 4;
 /// Width of a member's address and port in `flow_member`.
 const MEMBER_BITS: u32 = 48;
 /// Width of the time in `flow_until`, in ticks of 2^20 µs.
@@ -116,18 +123,79 @@ impl Cell {
     /// Remaining time by the switch's clock in µs; `None` if the flow has ended.
     pub fn left(&self, now_us: u64) -> Option<Duration> {
         let left = self.until.wrapping_sub((now_us >> TICK_BITS) as u32) & ((1 << TIME_BITS) - 1);
-        (left <= MAX_LIFETIME).then(|| Duration::from_micros(u64::from(left) << TICK_BITS))
+        // The caller's clock is extrapolated, and may be a tick behind the switch's.
+        (left <= MAX_LIFETIME + 1).then(|| Duration::from_micros(u64::from(left) << TICK_BITS))
     }
 
     /// The flow is over, and keeps its cell for late packets until another flow needs it.
     pub fn has_ended(&self) -> bool {
         self.until & ENDED != 0
     }
+
+    /// Whether stopping the member would disturb the client. The switch does not see the FIN of a DSR member, so such a
+    /// connection runs after the client's FIN for as long as the client acknowledges data.
+    #[doc(hidden)]
+    pub fn is_running(&self, now_us: u64) -> bool {
+        let Some(left) = self.left(now_us).filter(|_| self.until != 0) else { return false };
+        let is_half_closed = self.is_closing() && self.until & (RESET | MEMBER_FIN) == 0;
+        let is_recent = left >= Duration::from_micros(u64::from(CLOSING_LIFETIME - HALF_CLOSED_IDLE) << TICK_BITS);
+        !self.has_ended() || is_half_closed && is_recent
+    }
+
+    /// The client, and the group whose address it uses. `index` is that of the cell.
+    #[doc(hidden)]
+    pub fn flow(&self, index: usize) -> Flow {
+        let transport = if index & FLOWS as usize == 0 { Transport::Udp } else { Transport::Tcp };
+        let client = SocketAddrV4::new(Ipv4Addr::from_bits((self.client >> 32) as u32), (self.client >> 16) as u16);
+        let address = SocketAddrV4::new(Ipv4Addr::from_bits(self.group), self.client as u16);
+        Flow { client, group: GroupAddress { address, transport } }
+    }
+
+    /// Whether the flow's member serves it as a member of this group, which differs from the flow's own in a scope.
+    /// Programs of earlier releases do not store that group.
+    #[doc(hidden)]
+    pub fn is_served_by(&self, index: usize, group: GroupAddress) -> bool {
+        match self.member >> MEMBER_BITS {
+            0 => self.flow(index).group == group,
+            _ => self.member as u16 == Self::group_number(group) && self.flow(index).group.transport == group.transport,
+        }
+    }
+
+    /// The gateway's address and port for the flow in the cell with this index. `first` is its first flow address.
+    #[doc(hidden)]
+    pub fn source(index: usize, first: Ipv4Addr) -> SocketAddrV4 {
+        let number = index as u32 / (2 * FLOWS);
+        SocketAddrV4::new(Ipv4Addr::from_bits(first.to_bits() | number), index as u16)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_half_closed_connection_to_a_dsr_member_runs_while_its_client_sends() {
+        let runs = |flags: u32, idle: u32| {
+            let cell = Cell { until: flags | (1000 + CLOSING_LIFETIME), ..Cell::default() };
+            cell.is_running(u64::from(1000 + idle) << TICK_BITS)
+        };
+        assert!(runs(CLOSING | ENDED, HALF_CLOSED_IDLE) && !runs(CLOSING | ENDED, HALF_CLOSED_IDLE + 1));
+        assert!(!runs(CLOSING | ENDED | RESET, 0) && !runs(CLOSING | ENDED | MEMBER_FIN, 0) && !runs(ENDED, 0));
+        assert!(runs(0, CLOSING_LIFETIME) && !runs(0, CLOSING_LIFETIME + 1));
+        assert!(!Cell::default().is_running(0));
+    }
+
+    #[test]
+    fn a_cell_names_its_flow_and_the_gateways_port() {
+        let [web, other]: [GroupAddress; 2] =
+            ["198.51.100.20:80/tcp", "198.51.100.21:80/tcp"].map(|a| a.parse().unwrap());
+        let member = 0xcb00_7107_1f90_0000 | u64::from(Cell::group_number(other));
+        let cell = Cell { client: 0x0a00_0001_1389_0050, group: 0xc633_6414, member, until: 1 };
+        let index = (3 * 2 * FLOWS + FLOWS + 2000) as usize;
+        assert_eq!(cell.flow(index), Flow { client: "10.0.0.1:5001".parse().unwrap(), group: web });
+        assert!(cell.is_served_by(index, other) && !cell.is_served_by(index, web), "the client is in a scope");
+        assert_eq!(Cell::source(index, [203, 0, 113, 16].into()), "203.0.113.19:2000".parse().unwrap());
+    }
 
     #[test]
     fn flow_cells_match_the_switch() {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dmux_tables::{AnyEntry, ForwardingMethod, GroupBucketAction, GroupBucketKey};
 use dmux_wire::GatewayId;
 
-use super::rendezvous::{Count, MembersByGateway, MembershipDelta, rendezvous_proxies};
+use super::count::Count;
+use super::rendezvous::{MembersByGateway, MembershipDelta, rendezvous_proxies};
 use crate::model::{GroupAddress, Transport};
 
 /// The reports of one rendezvous proxy.
@@ -129,7 +130,7 @@ impl IngressProxy {
         let mut all = MembersByGateway::new();
         for (&at, &count) in heard.chain([own]).chain(adopted).flatten() {
             let most = all.entry(at).or_default();
-            *most = Count { members: most.members.max(count.members), backups: most.backups.max(count.backups) };
+            *most = most.merge(count);
         }
         all.remove(&gateway);
         all

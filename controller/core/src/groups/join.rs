@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dmux_wire::GatewayId;
 
-use super::rendezvous::{Candidates, Count};
+use super::count::Count;
+use super::rendezvous::Candidates;
 use crate::model::GroupAddress;
 
 /// A report to one rendezvous proxy.

@@ -9,8 +9,9 @@ use prost::bytes::Bytes;
 
 use self::peers::question::What;
 use super::MAX_SAMPLED_MEMBERS;
+use super::count::Count;
 use super::join::MemberReport;
-use super::rendezvous::{Count, MembersByGateway, MembershipDelta};
+use super::rendezvous::{MembersByGateway, MembershipDelta};
 use crate::model::{GroupAddress, RegistrationKey, Transport};
 
 #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
@@ -46,6 +47,8 @@ impl PeerRequest {
                     members: count.members,
                     backups: count.live_backups() + count.silent(),
                     are_silent: count.silent() > 0,
+                    mean_weight: count.mean_weight().unwrap_or_default(),
+                    is_shedding: count.is_shedding(),
                 };
                 What::Joined(peers::Joined { all: *all, counts: counts.iter().map(count).collect() })
             }
@@ -64,8 +67,9 @@ impl PeerRequest {
         let question = peers::Question::decode(bytes).map_err(|e| format!("the request does not decode: {e}"))?;
         match question.what.ok_or("this release of dmux does not support the request")? {
             What::Joined(peers::Joined { all, counts }) => {
-                let count = |peers::Count { group: name, members, backups, are_silent }| {
-                    Some((group(name?)?, received_count(members, backups, are_silent)))
+                let count = |peers::Count { group: name, members, backups, are_silent, mean_weight, is_shedding }| {
+                    let count = received_count(members, backups, are_silent);
+                    Some((group(name?)?, count.with_mean_weight(mean_weight).with_shedding(is_shedding)))
                 };
                 let counts = counts.into_iter().map(count).collect::<Option<_>>().ok_or("a group has no address")?;
                 Ok(Self::Joined(MemberReport { all, counts }))
@@ -122,6 +126,8 @@ pub fn encode_news(news: Option<MembershipDelta>) -> Bytes {
         members: count.members,
         backups: count.live_backups() + count.silent(),
         are_silent: count.silent() > 0,
+        mean_weight: count.mean_weight().unwrap_or_default(),
+        is_shedding: count.is_shedding(),
     };
     let members = |(group, elsewhere): (GroupAddress, MembersByGateway)| peers::Members {
         group: Some(group_message(group)),
@@ -135,8 +141,9 @@ pub fn decode_news(bytes: Bytes) -> Result<Option<MembershipDelta>, String> {
         return Ok(None);
     }
     let peers::News { era, seen, all, groups } = peers::News::decode(bytes).map_err(|e| e.to_string())?;
-    let at = |peers::At { gateway, members, backups, are_silent }| {
-        Some((GatewayId(u16::try_from(gateway).ok()?), received_count(members, backups, are_silent)))
+    let at = |peers::At { gateway, members, backups, are_silent, mean_weight, is_shedding }| {
+        let count = received_count(members, backups, are_silent);
+        Some((GatewayId(u16::try_from(gateway).ok()?), count.with_mean_weight(mean_weight).with_shedding(is_shedding)))
     };
     let members = |peers::Members { group: name, at: all }| {
         Some((group(name?)?, all.into_iter().map(at).collect::<Option<MembersByGateway>>()?))
@@ -146,7 +153,7 @@ pub fn decode_news(bytes: Bytes) -> Result<Option<MembershipDelta>, String> {
 }
 
 fn received_count(members: u32, backups: u32, are_silent: bool) -> Count {
-    if are_silent { Count::only_silent(backups) } else { Count { members, backups } }
+    if are_silent { Count::only_silent(backups) } else { Count::live(members, backups) }
 }
 
 /// The reply to [`PeerRequest::Draw`].
@@ -183,10 +190,13 @@ mod tests {
     #[test]
     fn messages_decode_as_encoded() {
         let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
-        let count = Count { members: 3, backups: 1 };
+        let count = Count::live(3, 1).with_mean_weight(2.5);
         for question in [
             PeerRequest::Joined(MemberReport { all: true, counts: vec![(web, count), (web, Count::NONE)] }),
-            PeerRequest::Joined(MemberReport { all: false, counts: vec![(web, Count::only_silent(2))] }),
+            PeerRequest::Joined(MemberReport {
+                all: false,
+                counts: vec![(web, Count::only_silent(2).with_shedding(true))],
+            }),
             PeerRequest::Joined(MemberReport::default()),
             PeerRequest::Follow((0, 0)),
             PeerRequest::Follow((u64::MAX, 7)),
@@ -196,7 +206,7 @@ mod tests {
         }
         assert_eq!(decode_inaccuracy(encode_inaccuracy(25)), Ok(25));
         assert_eq!(decode_drawn(encode_drawn(&[web.address])), Ok(vec![web.address]));
-        let at = [(GatewayId(8), Count::only_silent(2)), (GatewayId(9), count)].into();
+        let at = [(GatewayId(8), Count::only_silent(2).with_shedding(true)), (GatewayId(9), count)].into();
         let news = MembershipDelta { era: 1, seen: 2, all: true, groups: vec![(web, at)] };
         for news in [None, Some(news)] {
             assert_eq!(decode_news(encode_news(news.clone())), Ok(news));

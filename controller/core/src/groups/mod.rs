@@ -21,10 +21,11 @@
 //! | `members`, `member_state` | the members here, with leases and settings |
 //! | `flow`, `census` | the switch's flow cells; number of flows of each member |
 //! | `change_log`, `statistics` | limits log lines about members; figures for the metrics |
-//! | `join`, `rendezvous`, `ingress`, `proxies` | exchange of member counts between gateways |
+//! | `count`, `join`, `rendezvous`, `ingress`, `proxies` | exchange of member counts between gateways |
 
 pub(crate) mod census;
 pub(crate) mod change_log;
+mod count;
 mod flow;
 mod ingress;
 mod join;
@@ -41,6 +42,7 @@ use std::time::Duration;
 
 use crate::model::GroupAddress;
 
+pub use count::Count;
 pub use flow::{Cell, Flow};
 pub use ingress::IngressProxy;
 pub use join::{JoinProxy, MemberReport};
@@ -48,7 +50,7 @@ pub use member_state::{MemberChange, MemberState, MemberStatus};
 pub use members::{Members, TooManyMembers};
 pub use proxies::{Proxies, STARTUP_DELAY};
 pub use rendezvous::{
-    Count, FORGET_AFTER, MAX_INACCURACY, MembersByGateway, MembershipDelta, RENDEZVOUS_PROXIES, RendezvousProxy,
+    FORGET_AFTER, MAX_INACCURACY, MembersByGateway, MembershipDelta, RENDEZVOUS_PROXIES, RendezvousProxy,
     rendezvous_proxies,
 };
 

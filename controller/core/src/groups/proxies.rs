@@ -17,9 +17,10 @@ use std::time::Duration;
 use dmux_tables::AnyEntry;
 use dmux_wire::GatewayId;
 
+use super::count::Count;
 use super::ingress::IngressProxy;
 use super::join::{JoinProxy, MemberReport};
-use super::rendezvous::{Candidates, Count, MembersByGateway, MembershipDelta, RendezvousProxy};
+use super::rendezvous::{Candidates, MembersByGateway, MembershipDelta, RendezvousProxy};
 use crate::model::{AnycastPrefix, GroupAddress};
 
 /// Time after the start in which other gateways report their members. Until then this controller reports no group as

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dmux_wire::GatewayId;
 use dmux_wire::splitmix::mix;
 
-use super::{Share, Shares};
+use super::count::Count;
 use crate::model::{AnycastPrefix, GroupAddress};
 
 /// Number of rendezvous proxies for each group.
@@ -24,64 +24,6 @@ const BUSY: u32 = 100;
 const BUSIEST: u32 = 1000;
 /// In percent.
 pub const MAX_INACCURACY: u32 = 50;
-
-/// Approximate number of a group's members at a gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Count {
-    /// Members that are not backups.
-    pub members: u32,
-    pub backups: u32,
-}
-
-impl Count {
-    pub const NONE: Self = Self { members: 0, backups: 0 };
-    /// Flag in `backups`: all members there are silent. Not a field, because programs build this type.
-    const SILENT: u32 = 1 << 31;
-
-    /// The count for a group's members at this gateway. Silent ones count only if there are no others: then the gateway
-    /// keeps its existing flows from other gateways.
-    pub fn of(shares: &Shares) -> Self {
-        let (mut count, mut silent) = (Self::NONE, 0);
-        for share in shares.values() {
-            match share {
-                Share { silent: true, .. } => silent += 1,
-                Share { backup: true, .. } => count.backups += 1,
-                _ => count.members += 1,
-            }
-        }
-        if count == Self::NONE { Self::only_silent(silent) } else { count }
-    }
-
-    pub(super) fn only_silent(members: u32) -> Self {
-        if members == 0 { Self::NONE } else { Self { members: 0, backups: members | Self::SILENT } }
-    }
-
-    /// Number of silent members, if there are no others. They get new flows only while the group has no other members
-    /// at any gateway, not even backups.
-    pub fn silent(self) -> u32 {
-        if self.members == 0 && self.backups & Self::SILENT != 0 { self.backups & !Self::SILENT } else { 0 }
-    }
-
-    /// Number of backups that are not silent.
-    pub fn live_backups(self) -> u32 {
-        if self.backups & Self::SILENT == 0 { self.backups } else { 0 }
-    }
-
-    /// Number of all members.
-    pub fn total(self) -> u32 {
-        self.members.saturating_add(self.live_backups()).saturating_add(self.silent())
-    }
-
-    /// Whether the reported count `told` is still a valid approximation: off by at most `inaccuracy` percent, and zero
-    /// only for zero.
-    pub fn is_close(self, told: Self, inaccuracy: u32) -> bool {
-        let close = |now: u32, told: u32| {
-            let off = u64::from(now.abs_diff(told)) * 100;
-            (now == 0) == (told == 0) && off <= u64::from(told) * u64::from(inaccuracy)
-        };
-        close(self.members, told.members) && close(self.backups, told.backups)
-    }
-}
 
 /// The gateways at which a group's members have joined, with their number.
 pub type MembersByGateway = BTreeMap<GatewayId, Count>;
@@ -327,18 +269,6 @@ mod tests {
         }
         assert!(firsts.len() == 10 && firsts.values().all(|count| (150..250).contains(count)), "{firsts:?}");
         assert_eq!(rendezvous_proxies(group(1), [GatewayId(7)]), [GatewayId(7)]);
-    }
-
-    #[test]
-    fn an_approximate_count_is_zero_only_for_zero() {
-        let close = |now, told, inaccuracy| members(now).is_close(members(told), inaccuracy);
-        assert!(close(100, 100, 0) && !close(101, 100, 0));
-        assert!(close(125, 100, 25) && close(75, 100, 25) && !close(126, 100, 25) && !close(74, 100, 25));
-        assert!(!close(0, 1, 50) && !close(1, 0, 50) && close(0, 0, 0));
-        let backup = Count { members: 3, backups: 1 };
-        assert!(!backup.is_close(members(3), 50));
-        let [one, two] = [1, 2].map(Count::only_silent);
-        assert!(two.is_close(two, 0) && !two.is_close(one, 0) && !one.is_close(Count { members: 0, backups: 1 }, 50));
     }
 
     #[test]

@@ -110,7 +110,10 @@ impl BucketAssignment {
         self.serving = serving;
         let buckets = match self.members.len() {
             several @ 2.. => {
-                let even = (several * BUCKETS_PER_MEMBER).next_power_of_two().min(EVEN_GROUP_BUCKETS);
+                let even = (several * BUCKETS_PER_MEMBER)
+                    .max(self.buckets_for_lightest())
+                    .next_power_of_two()
+                    .min(EVEN_GROUP_BUCKETS);
                 several.next_power_of_two().max(even).min(most)
             }
             few => few,
@@ -121,6 +124,12 @@ impl BucketAssignment {
         } else {
             self.members.assign_buckets(&mem::take(&mut self.owners), buckets)
         };
+    }
+
+    /// The number of buckets of which the member with the lowest weight has one.
+    fn buckets_for_lightest(&self) -> usize {
+        let weights = self.serving.iter().map(|(_, how)| usize::from(how.weight));
+        weights.clone().sum::<usize>() / weights.min().unwrap_or(1).max(1)
     }
 
     /// The target of each bucket. `spare` gets the packets of a client that is the only member.
@@ -186,6 +195,8 @@ mod tests {
         }
         let shares = buckets(weighing([(1, 1), (2, 3)]));
         assert_eq!(shares.into_values().collect::<Vec<_>>(), [16, 48]);
+        let shares = buckets(weighing([(1, 1), (2, 999)]));
+        assert_eq!(shares.into_values().collect::<Vec<_>>(), [1, 1023], "a canary has its share");
     }
 
     #[test]

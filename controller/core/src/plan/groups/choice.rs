@@ -76,6 +76,7 @@ impl GroupTargets {
             others.retain(|other| !is_suspect(other));
         }
         let proxies = others.iter().take(MAX_PROXIES).map(|other| other.address).collect();
+        let has_others = !others.is_empty();
         others.retain(|other| is_near(other.distance, policy.within_ms));
 
         let is_silent = |other: &OtherGateway| other.count.silent() > 0;
@@ -109,28 +110,53 @@ impl GroupTargets {
             (_, false) => false,
         };
         let wanted: Vec<_> = others.iter().filter(|other| is_wanted(other)).take(MAX_PROXIES).collect();
-        // A member at another gateway has the average weight of the members here.
-        let weight: u64 = clients.iter().map(|(_, end)| u64::from(end.weight)).sum();
-        let members = clients.len().max(1) as u64;
+        // Controllers of earlier releases report no weights: their members have the mean weight of those here.
+        let weight_here: f64 = clients.iter().map(|(_, end)| f64::from(end.weight)).sum();
+        let mean_here = weight_here.max(1.0) / clients.len().max(1) as f64;
+        let weight =
+            |other: &OtherGateway| f64::from(count(other)) * other.count.mean_weight().map_or(mean_here, f64::from);
+        // A gateway's weight is the sum of its members' weights, which may exceed 16 bits.
+        let heaviest = wanted.iter().map(|other| weight(other)).fold(0.0, f64::max);
+        let scale = (f64::from(u16::MAX) / heaviest).min(1.0);
+        let scaled = |weight: f64| ((weight * scale).round() as u16).max(1);
         let next = others.iter().find(|other| !wanted.contains(other));
         let watched = wanted.iter().copied().chain(next).map(|other| other.gateway).collect();
-        let ends = wanted.into_iter().map(|other| {
-            let weight = u64::from(count(other)) * weight.max(1) / members;
-            let weight = u16::try_from(weight.max(1)).unwrap_or(u16::MAX);
-            (
-                SocketAddrV4::new(other.address, tunnel_number(group)),
-                FlowTarget { way: ForwardingMethod::Proxy, weight },
-            )
-        });
-        let alone = clients.len();
-        clients.extend(ends);
-        let proxied = (clients.len() > alone && !shares.is_empty()).then(|| {
+        let is_tunnelling = !wanted.is_empty();
+        // Another gateway that divides its clients among several gateways sends those of some buckets only. They need
+        // separate buckets, which the other half of the hash selects.
+        let gets_some_buckets = policy.by == Policy::Weighted && policy.copies == 1 && has_others && clients.len() > 1;
+        let proxied = ((is_tunnelling || gets_some_buckets) && !shares.is_empty()).then(|| {
             let all_silent = shares.values().all(|share| share.silent);
             class(all_silent, only_backups(all_silent))
         });
+        for (_, target) in &mut clients {
+            target.weight = scaled(target.weight.into());
+        }
+        clients.extend(wanted.into_iter().map(|other| {
+            let end = SocketAddrV4::new(other.address, tunnel_number(group));
+            (end, FlowTarget { way: ForwardingMethod::Proxy, weight: scaled(weight(other)) })
+        }));
         clients.sort_unstable_by_key(|(end, _)| *end);
         Self { proxies, watched, clients, proxied }
     }
+}
+
+/// The target for a client whose own host has all of `targets`: the one that the group would have without that host,
+/// such as a backup.
+pub(super) fn spare_target(
+    group: GroupAddress,
+    policy: &GroupPolicy,
+    shares: &Shares,
+    others: Vec<OtherGateway>,
+    targets: &FlowTargets,
+) -> Option<(SocketAddrV4, ForwardingMethod)> {
+    let (first, how) = targets.first()?;
+    if how.way == ForwardingMethod::Proxy || targets.iter().any(|(end, _)| end.ip() != first.ip()) {
+        return None;
+    }
+    let mut rest = shares.clone();
+    rest.retain(|member, _| member.ip() != first.ip());
+    GroupTargets::new(group, policy, &rest, others).clients.first().map(|(end, how)| (*end, how.way))
 }
 
 #[cfg(test)]
@@ -203,6 +229,49 @@ mod tests {
         let choice = GroupTargets::new(web(), &weighted(10), &shares(&[(1, Share::EQUAL)]), others.to_vec());
         assert_eq!(choice.watched, [2, 3].map(GatewayId), "and the next closest");
         assert_eq!((weights(&choice.proxied.unwrap()), choice.proxies), (vec![(1, 1)], vec![NEAR, FAR]));
+    }
+
+    #[test]
+    fn a_gateway_has_the_weight_of_its_members() {
+        let weighted = GroupPolicy { by: Policy::Weighted, margin_ms: 50, ..GroupPolicy::default() };
+        let with = |address, members, weight| {
+            let other = proxy(address, Distance::Measured(5_000), members, 0);
+            OtherGateway { count: other.count.with_mean_weight(weight), ..other }
+        };
+        let here = [(1, Share { weight: 95, ..Share::EQUAL })];
+        assert_eq!(chosen(weighted, &here, &[with(NEAR, 1, 5.0)]), [(1, 95), (2, 5)]);
+        assert_eq!(chosen(weighted, &[], &[with(NEAR, 2, 2.5), with(FAR, 1, 95.0)]), [(2, 5), (3, 95)]);
+        let large = [with(NEAR, 3000, 100.0), with(FAR, 1000, 100.0)];
+        assert_eq!(chosen(weighted, &here, &large), [(1, 21), (2, 65_535), (3, 21_845)]);
+    }
+
+    #[test]
+    fn tunnelled_flows_have_the_buckets_of_local_clients_unless_gateways_share_the_clients() {
+        let here = shares(&[(1, Share::EQUAL), (4, Share::EQUAL)]);
+        let far = proxy(FAR, Distance::Measured(90_000), 1, 0);
+        let weighted = GroupPolicy { by: Policy::Weighted, margin_ms: 1, ..GroupPolicy::default() };
+        let is_split =
+            |policy, others: &[_]| GroupTargets::new(web(), &policy, &here, others.to_vec()).proxied.is_some();
+        assert!(!is_split(GroupPolicy::default(), &[far]) && !is_split(weighted, &[]));
+        assert!(is_split(weighted, &[far]), "a gateway between the two may use both");
+    }
+
+    #[test]
+    fn the_only_serving_member_is_a_client_of_the_next_best_one() {
+        let spare = |here: &[_], others: &[_]| {
+            let (policy, shares) = (GroupPolicy::default(), shares(here));
+            let targets = GroupTargets::new(web(), &policy, &shares, others.to_vec()).clients;
+            spare_target(web(), &policy, &shares, others.to_vec(), &targets).map(|(end, _)| end.ip().octets()[3])
+        };
+        let own = (1, Share::EQUAL);
+        let backup = (7, Share { backup: true, ..Share::EQUAL });
+        let drained = (8, Share { silent: true, ..Share::EQUAL });
+        let far = |members, backups| [proxy(FAR, Distance::Unknown, members, backups)];
+        assert_eq!(spare(&[own, backup, drained], &[]), Some(7));
+        assert_eq!(spare(&[own, backup], &far(1, 0)), Some(3));
+        assert_eq!(spare(&[own, backup], &far(0, 1)), Some(7));
+        assert_eq!(spare(&[own, drained], &far(0, 1)), Some(3));
+        assert_eq!([spare(&[own, drained], &[]), spare(&[own], &[])], [Some(8), None]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod bucket_assignment;
 mod choice;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -63,6 +64,14 @@ struct PlannedGroup {
     watched: Vec<GatewayId>,
     /// `None` without buckets.
     flow_distribution: Option<FlowDistribution>,
+}
+
+/// The members and gateways among which a group's targets are chosen.
+#[derive(Debug, Default)]
+struct Candidates<'a> {
+    policy: GroupPolicy,
+    shares: Cow<'a, Shares>,
+    others: Vec<OtherGateway>,
 }
 
 /// Parameters that map a group's new flows to buckets.
@@ -140,17 +149,22 @@ impl Planner {
 
     /// The members and gateways that get a group's new flows.
     fn choose(&self, model: &Model, group: &Group) -> GroupTargets {
+        let Candidates { policy, shares, others } = self.candidates(model, group);
+        GroupTargets::new(group.address, &policy, &shares, others)
+    }
+
+    fn candidates(&self, model: &Model, group: &Group) -> Candidates<'_> {
         let elsewhere = self.local.elsewhere.get(&group.address).into_iter().flatten();
         let others = elsewhere.filter_map(|(&id, &count)| {
             let address = model.gateway(id)?.unicast;
             Some(OtherGateway { gateway: id, distance: self.distances.to(id), address, count })
         });
+        let others: Vec<_> = others.collect();
         // Programs of older releases support only one target gateway.
         let policy =
             if self.local.choices { group.policy } else { GroupPolicy { by: Policy::Closest, ..group.policy } };
-        let none = Shares::new();
-        let shares = self.local.members.get(&group.address).unwrap_or(&none);
-        GroupTargets::new(group.address, &policy, shares, others.collect())
+        let shares = self.local.members.get(&group.address).map(Cow::Borrowed).unwrap_or_default();
+        Candidates { policy, shares, others }
     }
 
     /// The gateways whose members get new flows of this gateway's clients.
@@ -211,15 +225,17 @@ impl Planner {
         // After a change of the dmux-prefix, groups may remain whose addresses now belong to a third party.
         let group = model.group(address).filter(|_| model.serves(self.local.gateway, address));
         let gateway = model.gateway(self.local.gateway).map(|gateway| gateway.unicast);
-        let here = self.local.members.get(&address).into_iter().flatten();
-        let (choice, members, gateway, affinity) = match group.zip(gateway) {
-            Some((group, gateway)) => {
-                let mut members: FlowTargets = here.map(|member| choice::local_target(address, member)).collect();
-                members.sort_unstable_by_key(|(end, _)| *end);
-                (self.choose(model, group), members, gateway, group.policy.affinity)
-            }
-            None => (GroupTargets::default(), FlowTargets::new(), Ipv4Addr::UNSPECIFIED, true),
-        };
+        let group = group.filter(|_| gateway.is_some());
+        let gateway = gateway.unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let Candidates { policy, shares, others } =
+            group.map(|group| self.candidates(model, group)).unwrap_or_default();
+        let affinity = policy.affinity;
+        let mut members: FlowTargets = shares.iter().map(|member| choice::local_target(address, member)).collect();
+        members.sort_unstable_by_key(|(end, _)| *end);
+        let choice = GroupTargets::new(address, &policy, &shares, others.clone());
+        let spare = choice::spare_target(address, &policy, &shares, others, &choice.clients);
+        let proxied_spare =
+            choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
 
         let group_number = if self.groups.has_shared_members { 0 } else { Cell::group_number(address) };
         let (gone, come) = differences(&planned.members, &members);
@@ -232,10 +248,6 @@ impl Planner {
         }
         planned.members = members;
 
-        let spare = choice
-            .proxies
-            .first()
-            .map(|&proxy| (SocketAddrV4::new(proxy, tunnel_number(address)), ForwardingMethod::Proxy));
         let is_split = choice.proxied.is_some();
         let most = if is_split { MAX_GROUP_BUCKETS / 2 } else { MAX_GROUP_BUCKETS };
         let wanted = group.map_or(1, |group| group.policy.copies);
@@ -244,7 +256,7 @@ impl Planner {
         planned.clients.deal(if several { FlowTargets::new() } else { choice.clients }, most);
         planned.proxied.deal(choice.proxied.unwrap_or_default(), most);
         let (copies, in_turn) = copies.unwrap_or_else(|| (1, planned.clients.targets(spare)));
-        let leads = [in_turn, planned.proxied.targets(None)];
+        let leads = [in_turn, planned.proxied.targets(proxied_spare)];
         let [for_clients, for_proxied] = [&leads[0], &leads[usize::from(is_split)]].map(Vec::len);
         let mut buckets: Vec<_> = leads.into_iter().flatten().map(|lead| self.bucket(lead)).collect();
         if for_clients == 0 {

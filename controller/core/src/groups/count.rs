@@ -1,0 +1,199 @@
+//! The summary of a group's members at one gateway that other gateways receive.
+
+use super::{Share, Shares};
+
+/// Approximate number of a group's members at a gateway.
+///
+/// Programs build this type, so it gets no further fields. In counts that controllers exchange, the upper bits of
+/// `backups` hold the later additions; read it with [`live_backups`](Self::live_backups).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Count {
+    /// Members that are not backups.
+    pub members: u32,
+    pub backups: u32,
+}
+
+/// In `backups`: their number. More than [`MAX_MEMBERS`](super::MAX_MEMBERS).
+const NUMBER: u32 = (1 << WEIGHT_SHIFT) - 1;
+/// In `backups`: the mean weight, as a floating-point number with 4 bits of exponent, plus one. 0: unknown.
+const WEIGHT: u32 = ((1 << (4 + MANTISSA_BITS)) - 1) << WEIGHT_SHIFT;
+const WEIGHT_SHIFT: u32 = 17;
+/// The mean weight is exact to a thousandth.
+const MANTISSA_BITS: u32 = 9;
+/// Bits of an `f32` that the mean weight lacks.
+const DROPPED_BITS: u32 = f32::MANTISSA_DIGITS - 1 - MANTISSA_BITS;
+/// In `backups`: the flows of all silent members are to move to other members.
+const SHEDDING: u32 = 1 << 30;
+/// In `backups`: all members there are silent.
+const SILENT: u32 = 1 << 31;
+
+impl Count {
+    pub const NONE: Self = Self { members: 0, backups: 0 };
+
+    /// The count for a group's members at this gateway. Silent ones count only if there are no others: then the gateway
+    /// keeps its existing flows from other gateways.
+    pub fn of(shares: &Shares) -> Self {
+        let (mut count, mut silent) = (Self::NONE, 0);
+        for share in shares.values() {
+            match share {
+                Share { silent: true, .. } => silent += 1,
+                Share { backup: true, .. } => count.backups += 1,
+                _ => count.members += 1,
+            }
+        }
+        if count == Self::NONE { Self::only_silent(silent) } else { count }
+    }
+
+    /// The same with the mean weight of the members that would get new flows.
+    #[doc(hidden)]
+    pub fn weighted(shares: &Shares) -> Self {
+        let rank = |share: &Share| if share.silent { 2 } else { u8::from(share.backup) };
+        let Some(best) = shares.values().map(rank).min() else { return Self::NONE };
+        let weights = shares.values().filter(|share| rank(share) == best).map(|share| f64::from(share.weight));
+        let mean = weights.clone().sum::<f64>() / weights.count() as f64;
+        Self::of(shares).with_mean_weight(mean as f32)
+    }
+
+    pub(crate) fn live(members: u32, backups: u32) -> Self {
+        Self { members, backups: backups.min(NUMBER) }
+    }
+
+    pub(crate) fn only_silent(members: u32) -> Self {
+        if members == 0 { Self::NONE } else { Self { members: 0, backups: members.min(NUMBER) | SILENT } }
+    }
+
+    /// Sets the mean weight. It is unknown if it is below 1, as from earlier releases.
+    pub(crate) fn with_mean_weight(self, weight: f32) -> Self {
+        let code = if weight >= 1.0 && self.total() > 0 {
+            let above_one = weight.to_bits() - 1_f32.to_bits();
+            let rounded = (above_one + (1 << (DROPPED_BITS - 1))) >> DROPPED_BITS;
+            (rounded + 1).min(WEIGHT >> WEIGHT_SHIFT)
+        } else {
+            0
+        };
+        Self { backups: self.backups & !WEIGHT | code << WEIGHT_SHIFT, ..self }
+    }
+
+    /// Mean weight of the members; without any, of the backups or the silent ones.
+    pub(crate) fn mean_weight(self) -> Option<f32> {
+        let rounded = ((self.backups & WEIGHT) >> WEIGHT_SHIFT).checked_sub(1)?;
+        Some(f32::from_bits(1_f32.to_bits() + (rounded << DROPPED_BITS)))
+    }
+
+    /// Sets whether other gateways move their flows to other members, if there are any. Only for silent members.
+    #[doc(hidden)]
+    pub fn with_shedding(self, is_shedding: bool) -> Self {
+        let flag = if is_shedding && self.silent() > 0 { SHEDDING } else { 0 };
+        Self { backups: self.backups & !SHEDDING | flag, ..self }
+    }
+
+    pub(crate) fn is_shedding(self) -> bool {
+        self.backups & SHEDDING != 0
+    }
+
+    /// Number of silent members, if there are no others. They get new flows only while the group has no other members
+    /// at any gateway, not even backups.
+    pub fn silent(self) -> u32 {
+        if self.members == 0 && self.backups & SILENT != 0 { self.backups & NUMBER } else { 0 }
+    }
+
+    /// Number of backups that are not silent.
+    pub fn live_backups(self) -> u32 {
+        if self.backups & SILENT == 0 { self.backups & NUMBER } else { 0 }
+    }
+
+    /// Number of all members.
+    pub fn total(self) -> u32 {
+        self.members.saturating_add(self.live_backups()).saturating_add(self.silent())
+    }
+
+    /// Combines the reports of two rendezvous proxies about one gateway. The more favourable one holds, and either may
+    /// know the weight.
+    pub(super) fn merge(self, other: Self) -> Self {
+        let rank = |count: Self| (count.members, count.live_backups(), count.silent(), count.backups & WEIGHT);
+        let (better, worse) = if rank(self) >= rank(other) { (self, other) } else { (other, self) };
+        let merged = better.with_mean_weight(better.mean_weight().or(worse.mean_weight()).unwrap_or_default());
+        // Rendezvous proxies of earlier releases drop the flag.
+        merged.with_shedding(self.is_shedding() || other.is_shedding())
+    }
+
+    /// Whether the reported count `told` is still a valid approximation: off by at most `inaccuracy` percent, and zero
+    /// only for zero.
+    pub fn is_close(self, told: Self, inaccuracy: u32) -> bool {
+        let figures = |count: Self| {
+            let weight = count.mean_weight().unwrap_or_default();
+            [count.members.into(), count.live_backups().into(), count.silent().into(), f64::from(weight)]
+        };
+        let close = |(now, told): (f64, f64)| {
+            (now == 0.0) == (told == 0.0) && (now - told).abs() * 100.0 <= told * f64::from(inaccuracy)
+        };
+        self.is_shedding() == told.is_shedding() && figures(self).into_iter().zip(figures(told)).all(close)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddrV4;
+
+    use super::*;
+
+    fn members(members: u32) -> Count {
+        Count { members, backups: 0 }
+    }
+
+    #[test]
+    fn an_approximate_count_is_zero_only_for_zero() {
+        let close = |now, told, inaccuracy| members(now).is_close(members(told), inaccuracy);
+        assert!(close(100, 100, 0) && !close(101, 100, 0));
+        assert!(close(125, 100, 25) && close(75, 100, 25) && !close(126, 100, 25) && !close(74, 100, 25));
+        assert!(!close(0, 1, 50) && !close(1, 0, 50) && close(0, 0, 0));
+        let backup = Count { members: 3, backups: 1 };
+        assert!(!backup.is_close(members(3), 50));
+        let [one, two] = [1, 2].map(Count::only_silent);
+        assert!(two.is_close(two, 0) && !two.is_close(one, 0) && !one.is_close(Count { members: 0, backups: 1 }, 50));
+        assert!(!one.with_shedding(true).is_close(one, 50));
+        let [light, heavy] = [5.0, 6.0].map(|weight| members(1).with_mean_weight(weight));
+        assert!(heavy.is_close(light, 20) && !heavy.is_close(light, 19));
+    }
+
+    #[test]
+    fn each_weight_is_kept_to_a_thousandth_and_leaves_the_numbers_alone() {
+        let most = u32::try_from(super::super::MAX_MEMBERS).unwrap();
+        for weight in (1..=u16::MAX).map(f32::from) {
+            let count = Count::live(3, most).with_mean_weight(weight);
+            let kept = count.mean_weight().unwrap();
+            // The largest weights are rounded down.
+            let tolerance = if weight < 65_400.0 { 0.001 } else { 0.002 };
+            assert!((kept / weight - 1.0).abs() < tolerance, "{kept} for {weight}");
+            assert_eq!((count.members, count.live_backups(), count.silent()), (3, most, 0));
+            assert_eq!(count.with_mean_weight(kept), count, "a rendezvous proxy passes it on unchanged");
+        }
+        for invalid in [0.0, -3.0, f32::NAN] {
+            assert_eq!(members(1).with_mean_weight(invalid), members(1));
+        }
+        assert_eq!(members(1).with_mean_weight(f32::INFINITY).total(), 1);
+        assert_eq!(Count::NONE.with_mean_weight(7.0), Count::NONE);
+    }
+
+    #[test]
+    fn the_weight_is_that_of_the_members_that_get_new_flows() {
+        let of = |all: &[Share]| {
+            let shares = (1..).zip(all).map(|(port, share)| (SocketAddrV4::new([10, 0, 0, 1].into(), port), *share));
+            Count::weighted(&shares.collect()).mean_weight()
+        };
+        let weighing = |weight| Share { weight, ..Share::EQUAL };
+        let backup = Share { backup: true, ..weighing(20) };
+        let drained = Share { silent: true, ..weighing(300) };
+        assert_eq!(of(&[weighing(1), weighing(4), backup, drained]), Some(2.5));
+        assert_eq!([of(&[backup, drained]), of(&[drained]), of(&[])], [Some(20.0), Some(300.0), None]);
+    }
+
+    #[test]
+    fn a_rendezvous_proxy_of_an_earlier_release_does_not_hide_the_weight() {
+        let weighted = members(2).with_mean_weight(5.0);
+        assert_eq!([members(2).merge(weighted), weighted.merge(members(2))], [weighted; 2]);
+        assert_eq!(members(3).merge(weighted), members(3).with_mean_weight(5.0));
+        assert_eq!(Count::only_silent(4).merge(Count::live(0, 1)), Count::live(0, 1));
+        assert_eq!(Count::NONE.merge(Count::only_silent(4)), Count::only_silent(4));
+    }
+}
