@@ -3,8 +3,9 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 8] = [
+const LATER_METHODS: [&str; 9] = [
     "clear_penalty",
+    "close_flows",
     "drain_gateway",
     "get_announcements",
     "get_clock",

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::{JoinRequest, MemberName};
-use dmux_controller::model::GroupAddress;
+use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::member::health::Condition;
 use dmux_host::member::monitor::HealthReport;
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ use self::status::{Status, StatusLog};
 use crate::api_client::{ApiArgs, Connection, status_error};
 use crate::input::network_address;
 use crate::output::{print_line, print_warning};
-use crate::signals;
+use crate::signals::{self, Termination};
 
 /// Lease renewals per lease duration.
 const RENEWALS: u32 = 4;
@@ -38,6 +38,9 @@ const RETRY: Duration = Duration::from_secs(1);
 ///
 /// The server's program is unmodified: it receives the clients' packets from the gateway and answers the gateway. It
 /// gets new flows only while its health checks succeed.
+///
+/// After SIGTERM its flows continue for 10 seconds, so that a restart of this command ends none. After SIGINT (Ctrl-C) it
+/// leaves the group at once.
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
 pub struct MemberArgs {
@@ -69,6 +72,9 @@ struct JoinArgs {
     /// Treat the server as a --backup while this file exists. Create the file when the server is full.
     #[arg(long, value_name = "FILE")]
     full_while: Option<PathBuf>,
+    /// What happens to the server's flows while its checks fail [default: close for UDP, keep for TCP].
+    #[arg(long, value_enum, value_name = "ACTION")]
+    on_failure: Option<OnFailure>,
     /// Forward clients' packets unmodified (direct server return), so that the server sees the clients' addresses. This
     /// host gets the group's address, and the server must listen on it, too. If the network drops packets from that
     /// address, the gateway translates addresses as without --direct.
@@ -95,6 +101,20 @@ struct JoinArgs {
     registration: Vec<SocketAddrV4>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OnFailure {
+    /// They stay with the server.
+    Keep,
+    /// They go to another member, if there is a healthy one. This resets TCP connections.
+    Close,
+}
+
+impl JoinArgs {
+    fn close_on_failure(&self) -> Option<bool> {
+        self.on_failure.map(|action| action == OnFailure::Close)
+    }
+}
+
 /// Runs `dmux member` until SIGTERM or SIGINT, or one of its subcommands.
 pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
     match args {
@@ -111,7 +131,7 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
         bail!("--direct: the server must listen on the group's port {port}, not at {serve}");
     }
     let args = Arc::new(args);
-    let mut terminated = std::pin::pin!(signals::terminated().context("signals cannot be waited for")?);
+    let mut terminated = std::pin::pin!(signals::termination().context("signals cannot be waited for")?);
     let probe = health.probe(args.group, args.serve, args.direct)?;
     let check = health.gateway_check(args.group);
     let gateways: Vec<_> = match &args.credentials {
@@ -119,7 +139,7 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
         None => vec![Gateway::Api(api.groups().await?)],
     };
     let health = HealthMonitor::start(probe);
-    let (stop, stopped) = watch::channel(false);
+    let (stop, stopped) = watch::channel(Termination::Interrupt);
     let is_one = gateways.len() == 1;
     // A gateway that does not answer must not delay the renewals at the others.
     let mut memberships = JoinSet::new();
@@ -128,23 +148,27 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
             Gateway::Nearest(at) if !is_one => format!("{} at {}", args.group, at.registration()),
             _ => args.group.to_string(),
         };
-        let log = StatusLog::new(args.serve, group);
+        let closes = args.close_on_failure().unwrap_or(args.group.transport == Transport::Udp);
+        let log = StatusLog::new(args.serve, group, closes);
         let membership = Membership { args: args.clone(), gateway, check: check.clone(), lease_end: None };
         memberships.spawn(membership.run(health.clone(), log, stopped.clone()));
     }
     let mut result = Ok(());
     let mut is_stopping = false;
     loop {
+        // After an error at one gateway, the server leaves the others, too.
+        let mut signal = Termination::Interrupt;
         tokio::select! {
             ended = memberships.join_next() => match ended {
                 Some(ended) => result = result.and(ended.unwrap_or_else(|error| Err(error.into()))),
                 None => return result,
             },
-            () = &mut terminated, if !is_stopping => {}
+            received = &mut terminated, if !is_stopping => signal = received,
         }
-        // After an error at one gateway, the server leaves the others, too.
+        if !is_stopping {
+            stop.send_replace(signal);
+        }
         is_stopping = true;
-        stop.send_replace(true);
     }
 }
 
@@ -161,6 +185,8 @@ struct Share {
     backup: bool,
     /// Only those without another member, not even a backup.
     draining: bool,
+    /// The same, and this is the last renewal.
+    stopping: bool,
 }
 
 /// A server's membership of the group at one gateway.
@@ -174,12 +200,12 @@ struct Membership {
 }
 
 impl Membership {
-    /// Keeps the server a member while it is healthy, and leaves once `stop` changes.
+    /// Keeps the server a member while it is healthy, until `stop` changes.
     async fn run(
         mut self,
         mut health: HealthMonitor,
         mut log: StatusLog,
-        mut stop: watch::Receiver<bool>,
+        mut stop: watch::Receiver<Termination>,
     ) -> anyhow::Result<()> {
         loop {
             let (status, pause) = match self.update(health.report()).await {
@@ -202,12 +228,23 @@ impl Membership {
                 _ = stop.changed() => break,
             }
         }
-        if self.lease_end.is_some()
-            && let Err(JoinError::Refused(why) | JoinError::Transient(why)) = self.gateway.leave(&self.args).await
-        {
-            bail!(why);
+        if self.lease_end.is_none() {
+            return Ok(());
         }
-        Ok(())
+        let signal = *stop.borrow();
+        let ended = match signal {
+            Termination::Interrupt => self.gateway.leave(&self.args).await,
+            Termination::Terminate => {
+                let share = Share { stopping: true, ..self.share(true) };
+                self.gateway.join(&self.args, share, self.check.clone()).await.map(drop)
+            }
+        };
+        ended.map_err(|(JoinError::Refused(why) | JoinError::Transient(why))| anyhow::anyhow!(why))
+    }
+
+    fn share(&self, draining: bool) -> Share {
+        let backup = self.args.backup || self.args.full_while.as_ref().is_some_and(|file| file.exists());
+        Share { backup, draining, stopping: false }
     }
 
     /// Joins, renews the lease or leaves, as the server's health requires. Returns the new status, unless it is still
@@ -226,7 +263,7 @@ impl Membership {
             Condition::Healthy => false,
             Condition::Draining => true,
         };
-        let error = match self.gateway.join(&self.args, draining, self.check.clone()).await {
+        let error = match self.gateway.join(&self.args, self.share(draining), self.check.clone()).await {
             Ok((lease, unreachable)) => {
                 self.lease_end = Some(Instant::now() + lease);
                 let status = match (draining, unreachable.is_empty()) {
@@ -264,21 +301,32 @@ impl Gateway {
     async fn join(
         &mut self,
         args: &JoinArgs,
-        draining: bool,
+        share: Share,
         check: Option<Vec<u8>>,
     ) -> Result<(Duration, String), JoinError> {
-        let backup = args.backup || args.full_while.as_ref().is_some_and(|file| file.exists());
         let client = match self {
             Self::Api(client) => client,
             Self::Nearest(nearest) => {
-                let lease = nearest.join(Share { backup, draining }, check).await?;
+                let lease = nearest.join(share, check).await?;
                 return Ok((lease, nearest.unreachable().to_owned()));
             }
         };
         let MemberName { group, member } = name(args);
+        let Share { backup, draining, stopping } = share;
+        let close_on_failure = args.close_on_failure();
         // For controllers of earlier releases, a draining server is a backup.
         let (backup, weight) = (backup || draining, args.weight.into());
-        let wanted = JoinRequest { group, member, weight, backup, draining, check, ..JoinRequest::default() };
+        let wanted = JoinRequest {
+            group,
+            member,
+            weight,
+            backup,
+            draining,
+            check,
+            stopping,
+            close_on_failure,
+            ..JoinRequest::default()
+        };
         let joined = client.join(wanted).await.map_err(join_error)?.into_inner();
         Ok((Duration::from_millis(joined.lease_ms.into()), joined.unreachable))
     }

@@ -7,12 +7,29 @@ use tokio::sync::watch;
 
 /// A future that completes at the first SIGTERM or SIGINT after this call.
 pub fn terminated() -> io::Result<impl Future<Output = ()>> {
+    let signalled = termination()?;
+    Ok(async move {
+        signalled.await;
+    })
+}
+
+/// A signal that ends a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Termination {
+    /// SIGTERM, as from a service manager.
+    Terminate,
+    /// SIGINT, as from Ctrl-C.
+    Interrupt,
+}
+
+/// As [`terminated`], with the signal.
+pub fn termination() -> io::Result<impl Future<Output = Termination>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
+            _ = terminate.recv() => Termination::Terminate,
+            _ = interrupt.recv() => Termination::Interrupt,
         }
     })
 }

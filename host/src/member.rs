@@ -7,9 +7,12 @@
 //! | [`health`] | the server's condition, from the results of its checks (pure) |
 //! | [`probe`] | runs one check |
 //! | [`monitor`] | runs checks periodically, and reports changes |
+//! | `direct_return` | finds out whether the network passes answers with direct server return (pure) |
 //! | [`mss_clamp`] | limits clients' TCP segments with direct server return |
 
 pub mod check;
+#[doc(hidden)]
+pub mod direct_return;
 mod dns;
 pub mod health;
 mod http;
@@ -58,6 +61,15 @@ pub enum Answer {
     },
 }
 
+/// A kind of request to the gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Request {
+    Join,
+    Direct,
+    Standby,
+    Leave,
+}
+
 /// The server's state machine. Pure.
 #[derive(Debug)]
 pub struct MemberCore {
@@ -69,6 +81,8 @@ pub struct MemberCore {
     sequence: u64,
     cookie: Vec<u8>,
     draining: bool,
+    stopping: bool,
+    close_on_failure: Option<bool>,
     check: Option<Vec<u8>>,
     unreachable: String,
 }
@@ -83,6 +97,8 @@ impl MemberCore {
             sequence: 0,
             cookie: Vec::new(),
             draining: false,
+            stopping: false,
+            close_on_failure: None,
             check: None,
             unreachable: String::new(),
         }
@@ -91,12 +107,28 @@ impl MemberCore {
     /// A request, as the payload of a datagram to the registration address. `unix` is the time since the epoch, `nonce`
     /// a random number.
     pub fn ask(&mut self, unix: Duration, nonce: u64, leaves: bool) -> Vec<u8> {
-        self.request(unix, nonce, leaves, false)
+        self.request(unix, nonce, if leaves { Request::Leave } else { Request::Join })
     }
 
     /// The same for direct server return (DSR): the server has the group's address and sends the request from it.
     pub fn ask_direct(&mut self, unix: Duration, nonce: u64) -> Vec<u8> {
-        self.request(unix, nonce, false, true)
+        self.request(unix, nonce, Request::Direct)
+    }
+
+    /// The request of a server whose direct requests get no answer.
+    fn ask_standby(&mut self, unix: Duration, nonce: u64) -> Vec<u8> {
+        self.request(unix, nonce, Request::Standby)
+    }
+
+    /// Announces the end of the renewals, from the next request on. The server gets no new flows, and keeps its flows for
+    /// long enough to join again.
+    pub fn set_stopping(&mut self) {
+        self.stopping = true;
+    }
+
+    /// Sets whether the server's flows move to other members while its checks fail. `None`: those of UDP do.
+    pub fn set_close_on_failure(&mut self, close: Option<bool>) {
+        self.close_on_failure = close;
     }
 
     /// Uses renewed credentials from the next request on.
@@ -125,14 +157,20 @@ impl MemberCore {
         &self.unreachable
     }
 
-    fn request(&mut self, unix: Duration, nonce: u64, leaves: bool, direct: bool) -> Vec<u8> {
+    fn request(&mut self, unix: Duration, nonce: u64, request: Request) -> Vec<u8> {
         let MemberConfig { group, transport, member, weight, backup } = self.config;
+        let [leaves, direct, standby] = [Request::Leave, Request::Direct, Request::Standby].map(|kind| kind == request);
+        // Other members get the clients until direct return works.
+        let backup = backup || standby;
         self.nonce = nonce;
         self.sequence = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX).max(self.sequence + 1);
         let (sequence, cookie) = (self.sequence, self.cookie.clone());
         let join = JoinBody { group, transport, member, weight, backup, leaves, sequence, cookie, direct };
         let mut body = MemberBody::new(join);
         body.draining = self.draining;
+        body.stopping = self.stopping;
+        body.standby = standby;
+        body.close_on_failure = self.close_on_failure;
         body.check.clone_from(&self.check);
         let body = body.encode();
         // The first request is unsigned, because the source address is not confirmed yet.

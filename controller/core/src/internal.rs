@@ -24,6 +24,11 @@ pub mod path_checks {
     pub use crate::path_checks::*;
 }
 
+pub mod members {
+    pub use crate::groups::member_state::ServerReport;
+    pub use crate::groups::records::reported_count;
+}
+
 pub mod statistics {
     pub use crate::groups::statistics::*;
 }

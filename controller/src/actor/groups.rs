@@ -15,14 +15,19 @@ use super::peer_exchange::PeerExchange;
 use crate::events::ClusterEvent;
 use crate::groups::{MemberState, MemberStatus, Members, Share};
 use crate::internal::Refused;
-use crate::internal::census::FlowCounts;
+use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
+use crate::internal::members::{ServerReport, reported_count};
 use crate::internal::messages::MemberQuery;
 use crate::internal::statistics::{GroupStatistics, ListedMember, Statistics};
 use crate::model::{Change, GroupAddress, Model, Refusal};
 use crate::plan::Entry;
 use crate::random::random_u64;
 use crate::registration::{MemberRequest, Registrar};
+
+/// Time after a restart in which members stay unreachable as they were, because the new checks have no result yet.
+const FIRST_CHECKS: Duration = Duration::from_secs(6);
+const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Anycast groups' members at this gateway. `listening` is the registrar's clock that stands still while no messages can
 /// arrive.
@@ -32,6 +37,10 @@ pub(super) struct AnycastGroups {
     pub checks: MemberChecking,
     /// The log index up to which `members` has the operators' settings.
     followed: Option<u64>,
+    /// The end of [`FIRST_CHECKS`].
+    restored_until: Duration,
+    /// Earliest time for the next frame that fetches the switch's clock.
+    next_clock_request: Duration,
     flows: Option<Arc<FlowCounts>>,
     log: ChangeLog,
     statistics: Statistics,
@@ -41,17 +50,22 @@ impl AnycastGroups {
     /// Adopts the entries that the switch had when this controller started.
     pub fn adopt<'a>(&mut self, listening: Duration, entries: impl Iterator<Item = &'a Entry>) {
         self.members.adopt(listening, entries);
+        self.restored_until = listening + FIRST_CHECKS;
     }
 
     /// Handles a request of the operator API.
     pub fn on(&mut self, cx: &Context, listening: Duration, request: Membership) {
         // The receivers may have been dropped.
         match request {
-            Membership::Join { group, member, share, is_failing, check, reply } => {
-                let _ = reply.send(self.join(cx, listening, (group, member), share, is_failing, check.as_deref()));
+            Membership::Join { group, member, report, check, reply } => {
+                let _ = reply.send(self.join(cx, listening, (group, member), report, check.as_deref()));
             }
             Membership::Leave { group, member, reply } => {
                 let _ = reply.send(self.members.leave(group, member));
+            }
+            Membership::CloseFlows { group, member, reply } => {
+                cx.state.read(|r| self.follow_settings(r));
+                let _ = reply.send(self.members.close_flows(group, member));
             }
             Membership::ListMembers(reply) => {
                 let _ = reply.send(cx.state.read(|r| self.list(r)));
@@ -86,13 +100,13 @@ impl AnycastGroups {
         listening: Duration,
         request: &MemberRequest,
     ) -> Result<(Duration, String), Refused> {
-        let &MemberRequest { group, member, share, is_failing, leaves, .. } = request;
+        let &MemberRequest { group, member, leaves, .. } = request;
         if leaves {
             self.members.leave(group, member);
             return Ok((Duration::ZERO, String::new()));
         }
         let check = request.check.as_deref();
-        self.join(cx, listening, (group, member), share, is_failing, check).map_err(|why| match why {
+        self.join(cx, listening, (group, member), request.report(), check).map_err(|why| match why {
             JoinError::TooMany(why) => Refused::new(RefusalCode::Limit, why.to_string()),
             JoinError::Elsewhere(registration) => {
                 Refused::new(RefusalCode::NoSuchGroup, wrong_gateway_text(registration))
@@ -114,8 +128,7 @@ impl AnycastGroups {
         cx: &Context,
         listening: Duration,
         (group, member): (GroupAddress, SocketAddrV4),
-        share: Share,
-        is_failing: bool,
+        report: ServerReport,
         check: Option<&[u8]>,
     ) -> Result<(Duration, String), JoinError> {
         // Without table sizes, the program is unknown.
@@ -134,12 +147,18 @@ impl AnycastGroups {
         }
         // No DSR with a program of an older release, because it rewrites the destination for all members, nor for
         // packets that are redirected from another group, because they carry that group's address.
-        let share = Share { direct: share.direct && cx.planner.local().choices && !is_scope, ..share };
-        self.members.renew(listening, group, member, share, is_failing).map_err(JoinError::TooMany)?;
+        let share = Share { direct: report.share.direct && cx.planner.local().choices && !is_scope, ..report.share };
+        cx.state.read(|r| self.follow_settings(r));
+        self.members
+            .renew_with(listening, group, member, ServerReport { share, ..report })
+            .map_err(JoinError::TooMany)?;
+        // A standby request leaves the member as it was.
+        let (share, flags) = self.members.get(group, member).unwrap_or((share, Default::default()));
         // Programs of the first releases do not get the punt entry for the answers.
         let check = check.filter(|_| cx.planner.local().proxies || cx.planner.local().choices);
         let is_unreachable = self.checks.on_renewal(cx.clock.mono(), (group, member), share.direct, check);
-        self.members.set_unreachable(group, member, is_unreachable);
+        let was_unreachable = flags.is_unreachable && check.is_some() && listening < self.restored_until;
+        self.members.set_unreachable(group, member, is_unreachable || was_unreachable);
         Ok((self.members.lease(), self.checks.failure_text(cx, group, member)))
     }
 
@@ -157,6 +176,7 @@ impl AnycastGroups {
         let due = due.and_then(|end| registrar.when_listening(end));
         let checks_due = self.checks.tick(cx, &mut self.members, now);
         self.report_events(cx, now);
+        self.request_clock(cx, now);
         if self.statistics.due().is_some_and(|due| due <= now) {
             let members = cx.state.read(|r| self.list(r));
             self.statistics.update(now, &members, self.flows.as_deref());
@@ -164,13 +184,25 @@ impl AnycastGroups {
         let changes = self.members.changes_due(now);
         if !changes.is_empty() {
             for (group, shares) in &changes {
-                peers.report_member_count(now, *group, shares);
+                let flags = self.members.flags(*group);
+                peers.report_member_count(now, *group, reported_count(shares, &flags));
+                cx.planner.set_member_flags(*group, flags);
             }
             cx.replan(|planner, model| planner.update_members(model, changes));
             cx.watch_selection_dirty = true;
         }
         let reports = self.log.due().into_iter().chain(self.statistics.due());
         due.into_iter().chain(self.members.next_change()).chain(reports).chain(checks_due).min()
+    }
+
+    /// Sends a frame that the switch returns with its time, by which flows expire. Nothing else is punted at a single
+    /// gateway whose members join by the API.
+    fn request_clock(&mut self, cx: &mut Context, now: Duration) {
+        let is_needed = cx.switch_clock.is_none() && !self.members.groups().is_empty();
+        if is_needed && now >= self.next_clock_request && cx.reconciler.is_fully_programmed() {
+            self.next_clock_request = now + CLOCK_REQUEST_INTERVAL;
+            cx.send_self_test(0);
+        }
     }
 
     /// Figures for the metrics.
@@ -234,9 +266,15 @@ impl AnycastGroups {
         }
         let listed = |(group, member, status): (GroupAddress, SocketAddrV4, MemberStatus)| {
             let flows = self.flows.as_ref().map(|counts| {
-                let end = status.share.end(group, member);
-                let mut flows = counts.of(group, end);
-                scoped.get(&group).into_iter().flatten().for_each(|clients_use| flows += counts.of(*clients_use, end));
+                let mut flows = MemberFlows::default();
+                for end in status.share.ends(group, member).filter(|_| !status.is_closed) {
+                    flows += counts.of(group, end);
+                    scoped
+                        .get(&group)
+                        .into_iter()
+                        .flatten()
+                        .for_each(|clients_use| flows += counts.of(*clients_use, end));
+                }
                 (flows, counts.rate(flows))
             });
             ListedMember { group, member, status, flows }

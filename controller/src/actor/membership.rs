@@ -9,8 +9,9 @@ use dmux_wire::GatewayId;
 use tokio::sync::oneshot;
 
 use super::clock::SwitchClock;
-use crate::groups::{Share, TooManyMembers};
+use crate::groups::TooManyMembers;
 use crate::internal::census::FlowCounts;
+use crate::internal::members::ServerReport;
 use crate::internal::messages::MemberQuery;
 use crate::internal::statistics::ListedMember;
 use crate::model::{GroupAddress, NodeId, Refusal};
@@ -23,15 +24,15 @@ pub(crate) enum Membership {
     Join {
         group: GroupAddress,
         member: SocketAddrV4,
-        share: Share,
-        /// The server's health checks fail.
-        is_failing: bool,
+        report: ServerReport,
         /// The server asks for checks; for UDP, with this question.
         check: Option<Vec<u8>>,
         reply: oneshot::Sender<Result<(Duration, String), JoinError>>,
     },
     /// Removes a member. The answer is whether it was one.
     Leave { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },
+    /// Ends the flows of a drained member. The answer is whether there is one.
+    CloseFlows { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },
     /// Returns all members, by group, to the operator API.
     ListMembers(oneshot::Sender<Vec<ListedMember>>),
     /// Returns the switch's clock for a count of flows, if there are members here and the clock is known.

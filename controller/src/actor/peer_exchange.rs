@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::context::Context;
 use super::inbox::{Input, PeerMessage, PeerReply};
 use crate::calls::PeerServices;
-use crate::groups::{Count, Proxies, Shares};
+use crate::groups::{Count, Proxies};
 use crate::internal::messages::{self, MemberQuery, PeerRequest};
 use crate::model::{GroupAddress, NodeId};
 use crate::switch::io::Sizes;
@@ -130,8 +130,8 @@ impl PeerExchange {
     }
 
     /// Updates the member count of a group that other gateways receive.
-    pub fn report_member_count(&mut self, now: Duration, group: GroupAddress, shares: &Shares) {
-        self.proxies.count(now, group, Count::weighted(shares));
+    pub fn report_member_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
+        self.proxies.count(now, group, count);
         self.is_dirty = true;
     }
 

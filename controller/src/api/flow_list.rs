@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use dmux_api::v1;
 use dmux_api::v1::groups_client::GroupsClient;
-use tonic::{Code, Status};
+use tonic::{Response, Status};
 
 use super::backend;
 use super::group_messages::{group, member};
+use super::members::peer_error;
 use super::refusals::status_of;
 use super::services::GroupsService;
 use crate::actor::inbox::Input;
@@ -78,8 +79,13 @@ impl GroupsService {
         let reason = |status: Status| status.message().to_owned();
         let members = self.request_members(Membership::ListMembers).await.map_err(reason)?;
         let mut by_end: HashMap<SocketAddrV4, Vec<&ListedMember>> = HashMap::new();
-        for listed in members.iter().filter(|listed| filter.member.is_none_or(|only| only == listed.member)) {
-            by_end.entry(listed.status.share.end(listed.group, listed.member)).or_default().push(listed);
+        let selected = members.iter().filter(|listed| filter.member.is_none_or(|only| only == listed.member));
+        for listed in selected.filter(|listed| !listed.status.is_closed) {
+            listed
+                .status
+                .share
+                .ends(listed.group, listed.member)
+                .for_each(|end| by_end.entry(end).or_default().push(listed));
         }
         let mut list = v1::FlowList::default();
         if by_end.is_empty() {
@@ -135,9 +141,5 @@ impl GroupsService {
 
 /// The flows at another gateway.
 async fn flows_of(peer: PeerChannel, request: v1::ListFlowsRequest) -> Result<v1::FlowList, String> {
-    match GroupsClient::new(peer).list_flows(request).await {
-        Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == Code::Unimplemented => Err("its controller runs an earlier release".to_owned()),
-        Err(status) => Err(status.message().to_owned()),
-    }
+    GroupsClient::new(peer).list_flows(request).await.map(Response::into_inner).map_err(|status| peer_error(&status))
 }

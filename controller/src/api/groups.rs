@@ -20,6 +20,7 @@ use super::services::GroupsService;
 use super::{audit, backend};
 use crate::actor::membership::{JoinError, Membership, wrong_gateway_text};
 use crate::groups::{MAX_SAMPLED_MEMBERS, Share};
+use crate::internal::members::ServerReport;
 use crate::internal::messages::{MemberQuery, PeerRequest, decode_drawn};
 use crate::model::{AnycastPrefix, Command, Group, GroupAddress, GroupPolicy, Ipv4Prefix, Refusal};
 
@@ -145,8 +146,17 @@ impl Groups for GroupsService {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinReply>, Status> {
-        let v1::JoinRequest { group: address, member: host, weight, backup, direct, draining: is_failing, check } =
-            request.into_inner();
+        let v1::JoinRequest {
+            group: address,
+            member: host,
+            weight,
+            backup,
+            direct,
+            draining: is_failing,
+            check,
+            close_on_failure,
+            stopping: is_stopping,
+        } = request.into_inner();
         let (group, member) = (group(&address)?, member(&host)?);
         let weight = u16::try_from(weight)
             .map_err(|_| Status::invalid_argument(format!("a weight of {weight} is more than {}", u16::MAX)))?;
@@ -154,7 +164,8 @@ impl Groups for GroupsService {
             return Err(Status::invalid_argument(format!("a question has at most {} bytes", MemberBody::MAX_QUESTION)));
         }
         let share = Share { weight, backup, direct, silent: false };
-        match self.request_members(|reply| Membership::Join { group, member, share, is_failing, check, reply }).await? {
+        let report = ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby: false };
+        match self.request_members(|reply| Membership::Join { group, member, report, check, reply }).await? {
             Ok((lease, unreachable)) => {
                 Ok(Response::new(v1::JoinReply { lease_ms: lease.as_millis() as u32, unreachable }))
             }
@@ -271,6 +282,13 @@ impl Groups for GroupsService {
     ) -> Result<Response<v1::DrainMemberReply>, Status> {
         let changed = self.set_member_draining(request.into_inner()).await?;
         Ok(Response::new(v1::DrainMemberReply { changed }))
+    }
+
+    async fn close_flows(
+        &self,
+        request: Request<v1::CloseFlowsRequest>,
+    ) -> Result<Response<v1::CloseFlowsReply>, Status> {
+        Ok(Response::new(self.close_member_flows(request.into_inner()).await?))
     }
 
     async fn set_member_weight(

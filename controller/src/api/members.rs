@@ -1,4 +1,5 @@
-//! Members of anycast groups in the operator API: `StreamMembers`, `ListMembers`, `DrainMember`, `SetMemberWeight`.
+//! Members of anycast groups in the operator API: `StreamMembers`, `ListMembers`, `DrainMember`, `CloseFlows`,
+//! `SetMemberWeight`.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -11,10 +12,10 @@ use tonic::{Code, Status};
 
 use super::gateways::ANSWER_WITHIN;
 use super::group_messages::{group, member};
-use super::parts;
 use super::proposal::propose;
 use super::services::GroupsService;
 use super::switches::no_packet_counts;
+use super::{audit, backend, parts};
 use crate::actor::membership::Membership;
 use crate::calls::PeerChannel;
 use crate::internal::statistics::ListedMember;
@@ -61,6 +62,7 @@ impl GroupsService {
                 gateway,
                 state: status.state.to_string(),
                 drained: status.is_drained,
+                closed: status.is_closed,
                 flows: flows.map(|(flows, _)| flows.running),
                 new_flows: flows.map(|(_, rate)| rate),
             }
@@ -144,6 +146,33 @@ impl GroupsService {
         Ok(before.draining != draining)
     }
 
+    /// Ends the flows of a drained member.
+    pub(super) async fn close_member_flows(
+        &self,
+        request: v1::CloseFlowsRequest,
+    ) -> Result<v1::CloseFlowsReply, Status> {
+        let (group, member) = (group(&request.group)?, member(&request.member)?);
+        audit::describe_change(&format!("member {member} of {group}: flows closed"));
+        backend::up_to_date(&self.store, self.within).await?;
+        if !self.store.read(|r| r.member_settings(group).get(&member).is_some_and(|settings| settings.draining)) {
+            return Err(Status::failed_precondition(format!("{member} is not drained in {group}; drain it first")));
+        }
+        self.request_members(|reply| Membership::CloseFlows { group, member, reply }).await?;
+        if request.local {
+            return Ok(v1::CloseFlowsReply::default());
+        }
+        let request = v1::CloseFlowsRequest { local: true, ..request };
+        let close = |_, peer| {
+            let request = request.clone();
+            async move { GroupsClient::new(peer).close_flows(request).await.map_err(|status| peer_error(&status)) }
+        };
+        let answers = self.call_other_gateways(PEER_DEADLINE, close).await.into_iter();
+        let failure = |(gateway, answer): (_, Result<_, String>)| {
+            answer.err().map(|why| format!("flows at gateway {gateway} may continue: {why}"))
+        };
+        Ok(v1::CloseFlowsReply { silent: answers.filter_map(failure).collect() })
+    }
+
     /// Sets a member's weight. Returns whether that is a change.
     pub(super) async fn change_weight(&self, request: v1::SetMemberWeightRequest) -> Result<bool, Status> {
         let v1::SetMemberWeightRequest { group: of, member: host, weight } = request;
@@ -172,6 +201,14 @@ impl GroupsService {
         }
         propose(&self.store, command, self.within).await?;
         Ok(before)
+    }
+}
+
+/// The reason why another gateway's controller has failed a call.
+pub(super) fn peer_error(status: &Status) -> String {
+    match status.code() {
+        Code::Unimplemented => "its controller runs an earlier release".to_owned(),
+        _ => status.message().to_owned(),
     }
 }
 

@@ -31,11 +31,12 @@ impl Role {
 
     /// The role that a call requires, by its gRPC path. Unknown calls require the highest.
     pub fn needed_for(path: &str) -> Self {
-        const OPERATE: [&str; 24] = [
+        const OPERATE: [&str; 25] = [
             "AdjustMetalink",
             "AwaitMetalink",
             "ClaimMetalink",
             "ClearPenalty",
+            "CloseFlows",
             "DeleteGroup",
             "DeleteScope",
             "Deregister",

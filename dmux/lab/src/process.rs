@@ -125,6 +125,11 @@ impl Process {
         self.signal(libc::SIGTERM)
     }
 
+    /// Sends SIGINT, and does not wait for its effect.
+    pub fn interrupt(&self) -> Result<()> {
+        self.signal(libc::SIGINT)
+    }
+
     /// Sends SIGKILL if the process is running, and waits for its end.
     pub fn kill(&mut self) {
         // Both calls fail only for a process that is no child.

@@ -56,7 +56,8 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
 
     let mut old = GroupConnection::begin(&laptop)?;
     let leaving = lab.process(&member(SERVERS[0], HTTP))?;
-    leaving.terminate()?;
+    // After SIGTERM it would keep its connections for a restart.
+    leaving.interrupt()?;
     leaving.succeeds()?;
     let took = wait_for_server(&laptop, SERVERS[1], Instant::now()).await?;
     anyhow::ensure!(old.ends(), "a connection continues with a server that has left");

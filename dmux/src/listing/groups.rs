@@ -126,6 +126,7 @@ fn state(member: &Member) -> String {
         "" if member.silent => "silent".into(),
         "" if member.backup => "backup".into(),
         "" => "serving".into(),
+        "drained" if member.closed => "drained, closed".into(),
         "drained" => "drained".into(),
         state if member.drained => format!("{state}, drained"),
         state => state.into(),

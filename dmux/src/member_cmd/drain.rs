@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use dmux_api::v1::groups_client::GroupsClient;
-use dmux_api::v1::{DrainMemberRequest, ListFlowsRequest, ListMembersRequest, MemberList, SetMemberWeightRequest};
+use dmux_api::v1::{
+    CloseFlowsRequest, DrainMemberRequest, ListFlowsRequest, ListMembersRequest, MemberList, SetMemberWeightRequest,
+};
 use dmux_controller::model::GroupAddress;
 use tonic::Code;
 
@@ -63,6 +65,10 @@ pub(super) struct WaitArgs {
     /// Fail if flows are left after this time, such as 10m. The member stays drained.
     #[arg(long = "timeout", value_name = "TIME", value_parser = duration, requires = "wait")]
     give_up_after: Option<Duration>,
+    /// Wait as with --wait, and end the flows that are left after this time, such as 30s. Each goes to another member
+    /// with its next packet, which resets a TCP connection.
+    #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "give_up_after")]
+    close_after: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -80,13 +86,14 @@ pub(super) async fn run(command: MemberCommand) -> anyhow::Result<()> {
     match command {
         MemberCommand::Drain { member, wait, api } => {
             let mut client = api.groups().await?;
-            if wait.wait && !api.is_dry_run() {
+            let waits = wait.wait || wait.close_after.is_some();
+            if waits && !api.is_dry_run() {
                 ensure_member(&mut client, &member).await?;
             }
             set_draining(&mut client, &member, true).await?;
             let MemberId { of, member: server } = member;
             print_line(format_args!("{server} gets no new flows of {of} while there are other members"))?;
-            if wait.wait {
+            if waits {
                 return wait_for_flows(&mut client, &member, &wait).await;
             }
             match remaining(&mut client, &member, Duration::ZERO).await? {
@@ -195,6 +202,9 @@ async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, ar
     let mut counted = began;
     let mut last: Option<Remaining> = None;
     loop {
+        if args.close_after.is_some_and(|limit| began.elapsed() >= limit) {
+            return close_flows(client, id).await;
+        }
         // The controller may be restarting.
         let now = remaining(client, id, began.elapsed()).await;
         let now = now.unwrap_or_else(|error| Remaining::Unknown(error.to_string()));
@@ -204,8 +214,9 @@ async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, ar
             now.print(id)?;
         }
         let is_late = args.give_up_after.is_some_and(|limit| began.elapsed() >= limit);
+        let is_endless = args.close_after.is_none() && counted.elapsed() >= MAX_UNCOUNTED;
         match &now {
-            Remaining::Unknown(why) if is_late || counted.elapsed() >= MAX_UNCOUNTED => {
+            Remaining::Unknown(why) if is_late || is_endless => {
                 bail!("{} stays drained, but its flows cannot be counted: {why}", id.member)
             }
             Remaining::Unknown(_) => {}
@@ -218,6 +229,14 @@ async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, ar
             _ => counted = Instant::now(),
         }
         last = Some(now);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let left = args.close_after.map_or(POLL_INTERVAL, |limit| limit.saturating_sub(began.elapsed()));
+        tokio::time::sleep(left.min(POLL_INTERVAL)).await;
     }
+}
+
+async fn close_flows(client: &mut GroupsClient<Connection>, id: &MemberId) -> anyhow::Result<()> {
+    let wanted = CloseFlowsRequest { group: id.of.to_string(), member: id.member.to_string(), local: false };
+    let closed = client.close_flows(wanted).await.map_err(status_error)?.into_inner();
+    ensure!(closed.silent.is_empty(), "{}; repeat this command", closed.silent.join("; "));
+    print_line(format_args!("the flows of {} are closed; it gets none until `dmux member undrain`", id.member))
 }

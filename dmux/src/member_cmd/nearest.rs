@@ -13,6 +13,7 @@ use dmux_controller::certificates::Holder;
 use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::credentials::{Credentials, MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
 use dmux_host::dsr::DsrInterface;
+use dmux_host::member::direct_return::DirectReturn;
 use dmux_host::member::mss_clamp::MssClamp;
 use dmux_host::member::{Answer, MemberConfig, MemberCore};
 use dmux_host::silence_reports::likely_cause;
@@ -27,7 +28,7 @@ use crate::output::print_warning;
 
 /// Time after which an unanswered request is sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Requests until the gateway counts as unreachable. The answer to the first may be a challenge.
+/// Consecutive unanswered requests after which the gateway counts as unreachable.
 const ATTEMPTS: u32 = 4;
 
 /// A server's membership at the gateway that a registration address leads to.
@@ -45,7 +46,7 @@ struct GroupSocket {
     /// Bound to the group's address and the port of `Nearest::socket`, which receives the answers.
     socket: UdpSocket,
     _host: Arc<GroupHost>,
-    state: DirectReturn,
+    path: DirectReturn,
 }
 
 /// The group's address on this host. Memberships at several gateways share it.
@@ -96,24 +97,14 @@ impl GroupSocket {
         let socket = UdpSocket::bind((*args.group.address.ip(), port))
             .await
             .context("--direct: the group's address cannot be used")?;
-        Ok(Self { socket, _host: host, state: DirectReturn::Untried })
+        Ok(Self { socket, _host: host, path: DirectReturn::default() })
     }
-}
-
-/// Whether the network forwards packets with the group's address as their source.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum DirectReturn {
-    Untried,
-    Passes,
-    Drops,
 }
 
 /// Request to a gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MemberRequest {
     Joins,
-    /// Sent from the group's address.
-    JoinsDirect,
     Leaves,
 }
 
@@ -157,7 +148,8 @@ impl Nearest {
                 Some(host) => Some(GroupSocket::new(args, &socket, host.clone()).await?),
                 None => None,
             };
-            let core = MemberCore::new(config, credentials.clone());
+            let mut core = MemberCore::new(config, credentials.clone());
+            core.set_close_on_failure(args.close_on_failure());
             all.push(Self { core, renewed: renewed.clone(), socket, registration, direct });
         }
         Ok(all)
@@ -175,7 +167,7 @@ impl Nearest {
     /// Joins or renews the membership. Returns the duration of the lease.
     pub async fn join(
         &mut self,
-        Share { backup, draining }: Share,
+        Share { backup, draining, stopping }: Share,
         check: Option<Vec<u8>>,
     ) -> Result<Duration, JoinError> {
         if self.renewed.has_changed().unwrap_or(false) {
@@ -184,32 +176,22 @@ impl Nearest {
         self.core.set_backup(backup);
         self.core.set_draining(draining);
         self.core.set_check(check);
-        let state = self.direct.as_ref().map_or(DirectReturn::Drops, |direct| direct.state);
-        if state == DirectReturn::Passes
-            && let Ok(lease) = self.request(MemberRequest::JoinsDirect).await
-        {
-            return Ok(lease);
+        if stopping {
+            self.core.set_stopping();
         }
-        if state != DirectReturn::Drops {
-            // Gateways accept packets from the group's address only while the group has members, so join from the
-            // host's own address first. Join as a backup, so that other members get the clients until direct return
-            // works.
-            self.core.set_backup(true);
-            self.request(MemberRequest::Joins).await?;
-            self.core.set_backup(backup);
-            let joined = self.request(MemberRequest::JoinsDirect).await;
-            let passes = joined.is_ok();
-            if let Some(direct) = &mut self.direct {
-                direct.state = if passes { DirectReturn::Passes } else { DirectReturn::Drops };
-            }
-            if passes {
-                return joined;
-            }
-            print_warning(
+        let is_translated = |nearest: &Self| nearest.direct.as_ref().is_some_and(|direct| direct.path.is_dropped());
+        let was_translated = is_translated(self);
+        let joined = self.request(MemberRequest::Joins).await;
+        match (was_translated, is_translated(self)) {
+            (false, true) => print_warning(
                 "the network drops this host's packets from the group's address, so the gateway translates addresses, and the server sees the gateway as its client",
-            );
+            ),
+            (true, false) => {
+                print_warning("the network passes packets from the group's address now, so new flows use direct return")
+            }
+            _ => {}
         }
-        self.request(MemberRequest::Joins).await
+        joined
     }
 
     pub async fn leave(&mut self) -> Result<(), JoinError> {
@@ -219,12 +201,18 @@ impl Nearest {
     /// Sends a request until it is answered. Returns the duration of the lease.
     async fn request(&mut self, request: MemberRequest) -> Result<Duration, JoinError> {
         let mut buffer = [0; 2048];
-        for _ in 0..ATTEMPTS {
+        let mut direct = self.direct.as_mut().filter(|_| request == MemberRequest::Joins);
+        let mut unanswered = 0;
+        for _ in 0..DirectReturn::MAX_REQUESTS {
             let (now, nonce) = (unix_now(), rand::random());
+            let message = match &direct {
+                Some(direct) => direct.path.ask(&mut self.core, now, nonce),
+                None => self.core.ask(now, nonce, request == MemberRequest::Leaves),
+            };
             // A send error is ignored: no answer comes, and the request times out.
-            let _ = match self.direct.as_ref().filter(|_| request == MemberRequest::JoinsDirect) {
-                Some(direct) => direct.socket.send_to(&self.core.ask_direct(now, nonce), self.registration).await,
-                None => self.socket.send(&self.core.ask(now, nonce, request == MemberRequest::Leaves)).await,
+            let _ = match direct.as_ref().filter(|direct| direct.path.is_from_group()) {
+                Some(direct) => direct.socket.send_to(&message, self.registration).await,
+                None => self.socket.send(&message).await,
             };
             let heard = async {
                 loop {
@@ -235,11 +223,19 @@ impl Nearest {
                     }
                 }
             };
-            match tokio::time::timeout(ANSWER_TIMEOUT, heard).await.ok().flatten() {
+            let mut answer = tokio::time::timeout(ANSWER_TIMEOUT, heard).await.ok().flatten();
+            if let Some(direct) = &mut direct {
+                answer = direct.path.on_answer(answer);
+            }
+            match answer {
                 Some(Answer::Joined(lease)) => return Ok(lease),
                 Some(Answer::Refused { why, passes: true }) => return Err(JoinError::Transient(why)),
                 Some(Answer::Refused { why, passes: false }) => return Err(JoinError::Refused(why)),
-                Some(Answer::Again) | None => {}
+                Some(Answer::Again) => unanswered = 0,
+                None => unanswered += 1,
+            }
+            if unanswered == ATTEMPTS {
+                break;
             }
         }
         let cause = likely_cause(self.registration);

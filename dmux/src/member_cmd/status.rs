@@ -25,12 +25,14 @@ pub(super) struct StatusLog {
     server: SocketAddrV4,
     /// The group, with the gateway if the server joins at several.
     group: String,
+    /// Its flows move to other members while checks fail.
+    closes: bool,
     last: Option<Status>,
 }
 
 impl StatusLog {
-    pub(super) fn new(server: SocketAddrV4, group: String) -> Self {
-        Self { server, group, last: None }
+    pub(super) fn new(server: SocketAddrV4, group: String, closes: bool) -> Self {
+        Self { server, group, closes, last: None }
     }
 
     /// Whether there was no line yet.
@@ -51,7 +53,8 @@ impl StatusLog {
         let line = match &status {
             Status::Member => format!("{server} is a member of {group}"),
             Status::Draining(why) => {
-                format!("{server} gets no new flows of {group} and keeps its connections, because {why}")
+                let flows = if self.closes { "loses its flows to healthy members" } else { "keeps its connections" };
+                format!("{server} gets no new flows of {group} and {flows}, because {why}")
             }
             Status::Waiting(why) => format!(
                 "{server} is not a member of {group} yet, because {why}; it joins when a health check succeeds (--check)"
@@ -72,7 +75,7 @@ mod tests {
 
     #[test]
     fn each_change_of_state_gets_one_line() {
-        let mut log = StatusLog::new("203.0.113.7:22".parse().unwrap(), "198.51.100.20:22/tcp".into());
+        let mut log = StatusLog::new("203.0.113.7:22".parse().unwrap(), "198.51.100.20:22/tcp".into(), false);
         let mut lines = |statuses: &[Status]| -> Vec<String> {
             statuses.iter().filter_map(|status| log.line(status.clone())).collect()
         };

@@ -132,7 +132,7 @@ fn programs_share_an_address() {
         assert_eq!(get("groups")[0]["members"], 2);
 
         // Other members are not affected when a member leaves.
-        second_member.terminate().unwrap();
+        second_member.interrupt().unwrap();
         assert!(second_member.succeeds().unwrap());
         talk(&mut old);
         for last in 1..=CLIENTS {
@@ -236,7 +236,7 @@ fn a_server_with_the_groups_address_sees_its_clients() {
         let members: Value =
             serde_json::from_str(&succeed(&["get", "members", "-o", "json", "--api", &api])).expect("JSON");
         assert!(members[0]["direct"] == true && members[0]["packets"].as_u64().is_some_and(|n| n > 0), "{members}");
-        direct.terminate().unwrap();
+        direct.interrupt().unwrap();
         assert!(direct.succeeds().unwrap());
 
         // A network that drops packets whose source is not the host's own address.

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::hosts::talk;
 use crate::support::namespace::{Host, inside};
-use crate::support::{GATEWAY, Gateway, Process, get, host_address, prometheus, refused, succeed, wait};
+use crate::support::{DMUX, GATEWAY, Gateway, Process, get, host_address, prometheus, refused, succeed, wait};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
@@ -21,8 +21,12 @@ const CONNECTIONS: usize = 24;
 
 /// Starts a TCP server that sends its port number and then echoes.
 fn serve(host: &Host, port: u16) {
+    serve_at(host, port, PORT);
+}
+
+fn serve_at(host: &Host, port: u16, at: u16) {
     host.run(move || {
-        let listener = TcpListener::bind((host_address(port), PORT)).expect("bound");
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, at)).expect("bound");
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut stream = stream.expect("a connection");
@@ -111,12 +115,6 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
         assert_eq!((served_by(&here), &members()[0]["state"]), (vec![3], &"drained".into()));
         talk(&mut old);
 
-        // Flows are counted by the switch's clock, which the controller reads from any packet that it gets.
-        here.run(|| {
-            let socket = UdpSocket::bind((host_address(1), 0)).expect("bound");
-            socket.set_ttl(1).expect("a TTL that expires at the gateway");
-            socket.send_to(&[0], (host_address(2), 9)).expect("sent");
-        });
         wait("its connection is counted", || (members()[0]["flows"] == 1).then_some(()));
         let metrics = prometheus::scrape(gateway.metrics).expect("the controller's metrics");
         prometheus::has(&metrics, &[&format!("dmux_group_members{{group=\"{WEB}\",state=\"drained\"}} 1")]);
@@ -160,5 +158,109 @@ fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
         let changes = succeed(&["get", "changes", "--api", &api]);
         assert!(changes.contains(&format!("member {} of {WEB}: drained", server(2))), "{changes}");
         refused(&["member", "drain", "198.51.100.20:81/tcp", &server(2), "--api", &api], &["no such group"]);
+    });
+}
+
+#[test]
+fn connections_outlast_restarts_until_an_operator_closes_them() {
+    inside(|| {
+        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+        here.ip(&format!("route replace {} via {GATEWAY}", GROUP.ip()));
+        let mut gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let api = gateway.api.address().to_string();
+        serve_at(&first, 2, GROUP.port());
+        serve(&second, 3);
+        succeed(&["group", "create", WEB, "--name", "web", "--api", &api]);
+        let dir = gateway.dir.path().to_owned();
+        let [authority, credentials, full] =
+            ["authority", "member", "full"].map(|name| dir.join(name).display().to_string());
+        let address = host_address(2).to_string();
+        let certify = ["ca", "member", "--ca", &authority, "--group", WEB, "--address", &address, "--name", "s"];
+        succeed(&[&certify[..], &["--out", &credentials]].concat());
+        let direct = format!("{address}:{}", GROUP.port());
+        let start = |name: &str| {
+            let mut command = first.command(DMUX);
+            command.args(["member", "--group", WEB, "--server", &direct, "--credentials", &credentials]);
+            let process =
+                Process::spawn(&dir, name, command.args(["--direct", "--no-health-check", "--full-while", &full]))
+                    .unwrap();
+            wait("it is a member", || process.log().contains("is a member of").then_some(()));
+            process
+        };
+        let state = || get(&api, "members")[0]["state"].clone();
+        let mut member = start("direct");
+        let mut old = wait("a connection with direct return", || {
+            let (stream, _) = connect(&here)?;
+            let client = stream.local_addr().ok()?.to_string();
+            let is_direct = |flow: &Value| flow["client"] == client && flow["source"] == "";
+            get(&api, "flows").as_array()?.iter().any(is_direct).then_some(stream)
+        });
+        let _other = join(&gateway, 3, "other");
+
+        member.terminate().unwrap();
+        assert!(member.succeeds().unwrap());
+        wait("new connections go to the other member", || (connect(&here)?.1 == 3).then_some(()));
+        assert_eq!(state(), "stopping");
+        std::fs::write(&full, "").expect("written");
+        let _member = start("again");
+        talk(&mut old);
+
+        wait("it is full", || (state() == "backup").then_some(()));
+        gateway.controller.kill();
+        gateway.restart_controller();
+        gateway.api.synced();
+        talk(&mut old);
+        assert_eq!((state(), served_by(&here)), ("backup".into(), vec![3]));
+
+        let closed = succeed(&["member", "drain", WEB, &direct, "--close-after", "1s", "--api", &api]);
+        assert!(closed.contains("are closed"), "{closed}");
+        wait("the connection is reset", || {
+            let error = old.write_all(b"x").and_then(|()| old.read_exact(&mut [0])).err()?;
+            (error.kind() == std::io::ErrorKind::ConnectionReset).then_some(())
+        });
+        assert!(succeed(&["get", "members", "--api", &api]).contains("drained, closed"));
+        std::fs::remove_file(&full).expect("removed");
+        succeed(&["member", "undrain", WEB, &direct, "--api", &api]);
+        succeed(&["member", "drain", WEB, &server(3), "--api", &api]);
+        wait("it serves again", || (connect(&here)?.1 == 2).then_some(()));
+    });
+}
+
+#[test]
+fn a_udp_socket_leaves_a_server_whose_checks_fail() {
+    inside(|| {
+        const NAMES: &str = "198.51.100.20:53/udp";
+        let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
+        let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
+        let api = gateway.api.address().to_string();
+        succeed(&["group", "create", NAMES, "--name", "names", "--api", &api]);
+        for (port, host) in [(2, &first), (3, &second)] {
+            let socket = host.run(move || UdpSocket::bind((host_address(port), PORT)).expect("bound"));
+            std::thread::spawn(move || {
+                while let Ok((_, from)) = socket.recv_from(&mut [0; 9]) {
+                    socket.send_to(&[port as u8], from).expect("sent");
+                }
+            });
+        }
+        let [script, sick] = ["check.sh", "sick"].map(|name| gateway.dir.path().join(name));
+        std::fs::write(&script, format!("#!/bin/sh\ntest ! -e {}", sick.display())).expect("written");
+        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("executable");
+        let member = |port: u16, more: &[&str]| {
+            let server = server(port);
+            let arguments = ["member", "--group", NAMES, "--server", &server, "--api", &api];
+            gateway.spawn(&format!("member{port}"), &[&arguments, more].concat())
+        };
+        let _first = member(2, &["--check", &format!("script:{}", script.display())]);
+        let client = here.run(|| UdpSocket::bind((host_address(1), 0)).expect("bound"));
+        client.set_read_timeout(Some(ATTEMPT)).expect("a timeout");
+        let reaches = |port: u8| {
+            let mut answer = [0];
+            client.send_to(b"?", (*GROUP.ip(), 53)).and_then(|_| client.recv(&mut answer)).ok()?;
+            (answer == [port]).then_some(())
+        };
+        wait("the first server answers", || reaches(2));
+        let _backup = member(3, &["--backup", "--no-health-check"]);
+        std::fs::write(&sick, "").expect("written");
+        wait("the backup answers the same socket", || reaches(3));
     });
 }

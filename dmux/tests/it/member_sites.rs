@@ -54,7 +54,7 @@ fn a_server_joins_at_each_gateway_that_answers() {
         for arguments in [&create, &try_out] {
             refused(arguments, &["203.0.113.0/29 contains server 203.0.113.2:80 of 198.51.100.20:80/tcp"]);
         }
-        member.terminate().unwrap();
+        member.interrupt().unwrap();
         assert!(member.succeeds().unwrap());
         assert_eq!(succeed(&["get", "members", "-o", "json", "--api", &api]).trim(), "[]");
         succeed(&try_out);

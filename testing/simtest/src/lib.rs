@@ -23,6 +23,7 @@ mod duplicate_gateway_id;
 mod endpoint;
 pub mod entropy;
 mod faults;
+mod group_restarts;
 mod groups;
 mod histories;
 mod net;
@@ -48,6 +49,7 @@ pub use cluster::{
 pub use crash_points::FaultPoint;
 pub use crashes::{Crash, Request, a_metalink_outlasts_the_quorum, an_endpoint_dies, nothing_leaks};
 pub use duplicate_gateway_id::{a_gateway_id_is_copied, a_gateway_is_taken_back};
+pub use group_restarts::restarts_change_no_decision;
 pub use groups::{FailoverTimes, a_group_outlives_its_parts};
 pub use outages::outages_are_not_counted_as_flaps;
 pub use run::{Failure, Report, run};

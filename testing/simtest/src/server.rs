@@ -1,10 +1,12 @@
 //! A server of an anycast group: the state machine of `dmux member` on a simulated socket.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dmux_controller::model::GroupAddress;
+use dmux_host::member::direct_return::DirectReturn;
 use dmux_host::member::{Answer, MemberConfig, MemberCore};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -17,29 +19,74 @@ use crate::world::{Clock, Port, World};
 const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
 const RENEWALS: u32 = 4;
 
+/// The options of `dmux member`, and the server's health.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerOptions {
+    pub weight: u16,
+    pub backup: bool,
+    pub direct: bool,
+    pub close_on_failure: Option<bool>,
+    /// Its own health checks fail.
+    pub is_failing: bool,
+    /// It asks for the gateway's checks, and answers none.
+    pub is_unreachable: bool,
+}
+
+impl ServerOptions {
+    const DEFAULT: Self = Self {
+        weight: 1,
+        backup: false,
+        direct: false,
+        close_on_failure: None,
+        is_failing: false,
+        is_unreachable: false,
+    };
+}
+
 /// The machine of a server, at the address of the router with the same number.
 pub struct Server {
     world: Arc<World>,
     n: usize,
     running: Option<AbortHandle>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl Server {
     /// Starts a server.
     pub fn start(world: &Arc<World>, n: usize, home: Site, group: GroupAddress) -> Result<Self, String> {
-        let mut server = Self { world: world.clone(), n, running: None };
+        Self::start_with(world, n, home, group, ServerOptions::DEFAULT)
+    }
+
+    pub fn start_with(
+        world: &Arc<World>,
+        n: usize,
+        home: Site,
+        group: GroupAddress,
+        options: ServerOptions,
+    ) -> Result<Self, String> {
+        let mut server = Self { world: world.clone(), n, running: None, is_stopping: Arc::default() };
         let (inbox, datagrams) = mpsc::unbounded_channel();
         world.set_port(address(n), Port { home, path: home, inbox: Some(inbox) });
         let config = MemberConfig {
             group: group.address,
             transport: group.transport.number(),
             member: address(n),
-            weight: 1,
-            backup: false,
+            weight: options.weight,
+            backup: options.backup,
         };
-        let core = MemberCore::new(config, certs::server(n, group)?);
-        server.running = Some(tokio::spawn(serve(world.clone(), n, core, datagrams)).abort_handle());
+        let mut core = MemberCore::new(config, certs::server(n, group)?);
+        core.set_draining(options.is_failing);
+        core.set_close_on_failure(options.close_on_failure);
+        core.set_check(options.is_unreachable.then(|| b"?".to_vec()));
+        let direct = options.direct.then(|| (*group.address.ip(), DirectReturn::default()));
+        let serving = serve(world.clone(), n, core, direct, server.is_stopping.clone(), datagrams);
+        server.running = Some(tokio::spawn(serving).abort_handle());
         Ok(server)
+    }
+
+    /// Ends `dmux member` by SIGTERM, at its next renewal.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 
     /// Cuts the power.
@@ -61,11 +108,28 @@ async fn serve(
     world: Arc<World>,
     n: usize,
     mut core: MemberCore,
+    mut direct: Option<(Ipv4Addr, DirectReturn)>,
+    is_stopping: Arc<AtomicBool>,
     mut datagrams: mpsc::UnboundedReceiver<(SocketAddrV4, Vec<u8>)>,
 ) {
     loop {
-        let question = core.ask(world.wall(Clock::Router(n)), world.net.pick(0..u64::MAX), false);
-        world.from_router(address(n), REGISTRATION, &question);
+        let is_last = is_stopping.load(Ordering::Relaxed);
+        if is_last {
+            core.set_stopping();
+        }
+        let now = world.wall(Clock::Router(n));
+        let nonce = world.net.pick(0..u64::MAX);
+        let mut source = address(n);
+        let question = match &direct {
+            Some((group, path)) => {
+                if path.is_from_group() {
+                    source.set_ip(*group);
+                }
+                path.ask(&mut core, now, nonce)
+            }
+            None => core.ask(now, nonce, false),
+        };
+        world.from_host(address(n), source, REGISTRATION, &question);
         let answer = async {
             loop {
                 let (_, payload) = datagrams.recv().await?;
@@ -74,7 +138,12 @@ async fn serve(
                 }
             }
         };
-        let pause = match tokio::time::timeout(ANSWERS_WITHIN, answer).await.ok().flatten() {
+        let mut answer = tokio::time::timeout(ANSWERS_WITHIN, answer).await.ok().flatten();
+        if let Some((_, path)) = &mut direct {
+            answer = path.on_answer(answer);
+        }
+        let pause = match answer {
+            Some(Answer::Joined(_)) if is_last => return,
             Some(Answer::Joined(lease)) => lease / RENEWALS,
             Some(Answer::Refused { .. }) => Duration::from_secs(1),
             Some(Answer::Again) | None => Duration::ZERO,

@@ -31,6 +31,8 @@ pub struct Switch {
     cpu: Option<UnboundedSender<PacketIn>>,
     /// Controllers that have written, by epoch.
     writers: BTreeMap<u64, BTreeSet<u64>>,
+    /// Updates of the tables that decide on the flows of anycast groups.
+    pub group_updates: Vec<Update>,
     /// Number of future updates to refuse.
     pub refused_updates: u32,
     /// Number of future updates to accept without storing them.
@@ -152,6 +154,10 @@ impl Switch {
             (Update::Insert(..), true) => return refuse(6, "exists"),
             (Update::Modify(..) | Update::Delete(_), false) => return refuse(5, "no such entry"),
             _ => {}
+        }
+        if let Key::AnycastAddress(_) | Key::Group(_) | Key::GroupScope(_) | Key::GroupBucket(_) | Key::Member(_) = key
+        {
+            self.group_updates.push(update.clone());
         }
         if !forgets {
             match update {

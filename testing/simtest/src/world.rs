@@ -194,7 +194,12 @@ impl World {
 
     /// Sends a datagram from a router.
     pub fn from_router(self: &Arc<Self>, from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) {
-        let Some(port) = self.port(from) else { return };
+        self.from_host(from, from, to, payload);
+    }
+
+    /// The same with a source that may differ from the host's address.
+    pub fn from_host(self: &Arc<Self>, host: SocketAddrV4, from: SocketAddrV4, to: SocketAddrV4, payload: &[u8]) {
+        let Some(port) = self.port(host) else { return };
         let site = if to == REGISTRATION { Some(port.path) } else { self.site_of(*to.ip()) };
         let frame = udp_frame(MacAddr::ZERO, MacAddr::ZERO, from, to, payload);
         if let (Some(site), Ok(frame)) = (site, frame) {

@@ -181,6 +181,12 @@ pub struct MemberBody {
     pub draining: bool,
     /// The server asks the gateway to check it; for UDP, with this question.
     pub check: Option<Vec<u8>>,
+    /// Whether its flows move to other members while checks fail. `None`: those of UDP do.
+    pub close_on_failure: Option<bool>,
+    /// The server renews no more, but may join again soon.
+    pub stopping: bool,
+    /// The server's requests for DSR get no answer. An existing member only renews its lease by this one.
+    pub standby: bool,
 }
 
 impl MemberBody {
@@ -189,26 +195,29 @@ impl MemberBody {
 
     /// A body with the default of each added field.
     pub fn new(join: JoinBody) -> Self {
-        Self { join, draining: false, check: None }
+        Self { join, draining: false, check: None, close_on_failure: None, stopping: false, standby: false }
     }
 
     /// Encodes the body, for signing and sending. Gateways of earlier releases ignore `draining`, so a draining server
-    /// is a backup, too.
+    /// is a backup, too. They ignore `stopping`, so a stopping server is draining.
     pub fn encode(&self) -> Vec<u8> {
         let join = self.join.to_message();
-        let backup = join.backup || self.draining;
-        generated::JoinBody { backup, draining: self.draining, check: self.check.clone(), ..join }.encode_to_vec()
+        let Self { close_on_failure, stopping, standby, .. } = *self;
+        let draining = self.draining || stopping;
+        let backup = join.backup || draining;
+        generated::JoinBody { backup, draining, close_on_failure, stopping, standby, check: self.check.clone(), ..join }
+            .encode_to_vec()
     }
 
     /// Decodes and validates a body.
     pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
         let mut raw = generated::JoinBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
-        let draining = raw.draining;
+        let generated::JoinBody { draining, close_on_failure, stopping, standby, .. } = raw;
         let check = raw.check.take();
         if check.as_ref().is_some_and(|question| question.len() > Self::MAX_QUESTION) {
             return Err(BodyError::Malformed(format!("a question has at most {} bytes", Self::MAX_QUESTION)));
         }
-        Ok(Self { join: JoinBody::from_message(raw)?, draining, check })
+        Ok(Self { join: JoinBody::from_message(raw)?, draining, check, close_on_failure, stopping, standby })
     }
 }
 
@@ -236,8 +245,7 @@ impl JoinBody {
             sequence: self.sequence,
             cookie: self.cookie.clone(),
             direct: self.direct,
-            draining: false,
-            check: None,
+            ..generated::JoinBody::default()
         }
     }
 

@@ -45,8 +45,7 @@ impl Count {
     }
 
     /// The same with the mean weight of the members that would get new flows.
-    #[doc(hidden)]
-    pub fn weighted(shares: &Shares) -> Self {
+    pub(crate) fn weighted(shares: &Shares) -> Self {
         let rank = |share: &Share| if share.silent { 2 } else { u8::from(share.backup) };
         let Some(best) = shares.values().map(rank).min() else { return Self::NONE };
         let weights = shares.values().filter(|share| rank(share) == best).map(|share| f64::from(share.weight));
@@ -71,18 +70,26 @@ impl Count {
         } else {
             0
         };
-        Self { backups: self.backups & !WEIGHT | code << WEIGHT_SHIFT, ..self }
+        self.with_weight_code(code as u16)
+    }
+
+    /// The mean weight as it is stored.
+    pub(super) fn weight_code(self) -> u16 {
+        ((self.backups & WEIGHT) >> WEIGHT_SHIFT) as u16
+    }
+
+    pub(super) fn with_weight_code(self, code: u16) -> Self {
+        Self { backups: self.backups & !WEIGHT | u32::from(code) << WEIGHT_SHIFT & WEIGHT, ..self }
     }
 
     /// Mean weight of the members; without any, of the backups or the silent ones.
     pub(crate) fn mean_weight(self) -> Option<f32> {
-        let rounded = ((self.backups & WEIGHT) >> WEIGHT_SHIFT).checked_sub(1)?;
+        let rounded = u32::from(self.weight_code()).checked_sub(1)?;
         Some(f32::from_bits(1_f32.to_bits() + (rounded << DROPPED_BITS)))
     }
 
     /// Sets whether other gateways move their flows to other members, if there are any. Only for silent members.
-    #[doc(hidden)]
-    pub fn with_shedding(self, is_shedding: bool) -> Self {
+    pub(crate) fn with_shedding(self, is_shedding: bool) -> Self {
         let flag = if is_shedding && self.silent() > 0 { SHEDDING } else { 0 };
         Self { backups: self.backups & !SHEDDING | flag, ..self }
     }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_tables::{AnyEntry, ForwardingMethod, GroupBucketAction, GroupBucketKey};
+use dmux_tables::AnyEntry;
 use dmux_wire::GatewayId;
 
-use super::count::Count;
+use super::records;
 use super::rendezvous::{MembersByGateway, MembershipDelta, rendezvous_proxies};
-use crate::model::{GroupAddress, Transport};
+use crate::model::GroupAddress;
 
 /// The reports of one rendezvous proxy.
 #[derive(Debug, Clone, Default)]
@@ -23,8 +23,10 @@ struct ProxyReport {
 #[derive(Debug, Clone, Default)]
 pub struct IngressProxy {
     heard: BTreeMap<GatewayId, ProxyReport>,
-    /// Gateways to which the switch sent clients when this controller started.
+    /// The groups that the switch had when this controller started, with the gateways of their flows.
     adopted: BTreeMap<GroupAddress, MembersByGateway>,
+    /// Gateways that answer no probes. They get no reports, so their controllers may answer with outdated ones.
+    unreachable: BTreeSet<GatewayId>,
     changed: BTreeSet<GroupAddress>,
 }
 
@@ -78,6 +80,10 @@ impl IngressProxy {
         self.changed.extend(heard.chain(self.adopted.keys()));
     }
 
+    pub(super) fn set_unreachable(&mut self, gateways: BTreeSet<GatewayId>) {
+        self.unreachable = gateways;
+    }
+
     /// Drops the reports of removed gateways.
     pub fn retain(&mut self, is_gateway: impl Fn(GatewayId) -> bool) {
         let changed = &mut self.changed;
@@ -96,17 +102,10 @@ impl IngressProxy {
         held: impl Iterator<Item = &'a AnyEntry>,
         gateway: impl Fn(std::net::Ipv4Addr) -> Option<GatewayId>,
     ) {
-        for entry in held {
-            if let AnyEntry::GroupBucket(key, action) = *entry
-                && let GroupBucketAction::ToProxy { dst, .. }
-                | GroupBucketAction::ToMemberBy { dst, way: ForwardingMethod::Proxy, .. } = action
-                && let GroupBucketKey { dst: address, protocol, dst_port, .. } = key
-                && let (Some(transport), Some(gateway)) = (Transport::numbered(protocol), gateway(dst))
-            {
-                let group = GroupAddress { address: std::net::SocketAddrV4::new(address, dst_port), transport };
-                self.adopted.entry(group).or_default().insert(gateway, Count { members: 1, backups: 0 });
-                self.changed.insert(group);
-            }
+        for (group, held) in records::read(held) {
+            let at = held.gateways.into_iter().filter_map(|(address, count)| Some((gateway(address)?, count)));
+            self.adopted.insert(group, at.collect());
+            self.changed.insert(group);
         }
     }
 
@@ -124,13 +123,23 @@ impl IngressProxy {
             None => *proxy == gateway && is_told,
         };
         let known = proxies.iter().any(answers);
-        let heard = self.heard.values().filter(|heard| heard.answers || !known);
-        let heard = heard.filter_map(|heard| heard.groups.get(&group));
-        let adopted = self.adopted.get(&group).filter(|_| !known);
+        let heard = self.heard.iter().filter(|(by, heard)| heard.answers && !self.unreachable.contains(by) || !known);
+        let heard = heard.filter_map(|(_, heard)| heard.groups.get(&group));
         let mut all = MembersByGateway::new();
-        for (&at, &count) in heard.chain([own]).chain(adopted).flatten() {
+        for (&at, &count) in heard.chain([own]).flatten() {
             let most = all.entry(at).or_default();
             *most = most.merge(count);
+        }
+        if let Some(adopted) = self.adopted.get(&group) {
+            // The rendezvous proxies also list gateways that have failed, which the first probes have yet to detect.
+            all.retain(|at, _| is_told || adopted.contains_key(at));
+            // A gateway whose controller is away still serves, but cannot report that.
+            let is_replaced = |at: &GatewayId| {
+                proxies.iter().any(|proxy| self.heard.contains_key(proxy)) || known && self.heard.contains_key(at)
+            };
+            for (&at, &count) in adopted.iter().filter(|(at, _)| !is_replaced(at)) {
+                all.entry(at).or_insert(count);
+            }
         }
         all.remove(&gateway);
         all
@@ -144,6 +153,7 @@ impl IngressProxy {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Count;
     use super::*;
 
     const HERE: GatewayId = GatewayId(1);
@@ -164,6 +174,7 @@ mod tests {
 
         proxy.adopted.insert(web, [(second, members(1))].into());
         assert_eq!(at(&proxy, false), [(second, members(1))].into(), "no reports yet");
+        assert_eq!(at(&proxy, true), [(second, members(1))].into(), "the other controllers are away");
         assert!(proxy.handle_changes(first, says([(HERE, members(2)), (second, members(3))].into())));
         assert_eq!(proxy.take_changes(), [web].into());
         assert_eq!(at(&proxy, false), [(second, members(3))].into());

@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use super::Share;
 use crate::model::GroupAddress;
 
-/// Whether a member gets new flows, or the reason why it does not. Existing flows continue in each state.
+/// Whether a member gets new flows, or the reason why it does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum MemberState {
@@ -21,6 +21,8 @@ pub enum MemberState {
     Silent,
     /// The gateway's checks of the server fail.
     Unreachable,
+    /// `dmux member` has ended. The member is removed unless it starts again.
+    Stopping,
 }
 
 impl MemberState {
@@ -29,7 +31,7 @@ impl MemberState {
 
     /// Every state.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().chain([Self::Unreachable])
+        Self::ALL.into_iter().chain([Self::Unreachable, Self::Stopping])
     }
 }
 
@@ -42,6 +44,7 @@ impl fmt::Display for MemberState {
             Self::Failing => "failing",
             Self::Silent => "silent",
             Self::Unreachable => "unreachable",
+            Self::Stopping => "stopping",
         })
     }
 }
@@ -55,6 +58,29 @@ pub struct MemberStatus {
     pub state: MemberState,
     /// An operator drains the member. Its state may have a further reason.
     pub is_drained: bool,
+    /// An operator has ended its flows.
+    pub is_closed: bool,
+}
+
+/// A server's request to join, or to renew its lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ServerReport {
+    pub share: Share,
+    /// The server's health checks fail.
+    pub is_failing: bool,
+    /// Whether its flows move to other members while checks fail. By default, only those of UDP: a TCP client notices a
+    /// dead connection and opens another, but one of UDP keeps its socket.
+    pub close_on_failure: Option<bool>,
+    /// `dmux member` ends, and may start again.
+    pub is_stopping: bool,
+    /// The server's requests for DSR get no answer. An existing member only renews its lease by this one.
+    pub is_standby: bool,
+}
+
+impl ServerReport {
+    pub const fn healthy(share: Share) -> Self {
+        Self { share, is_failing: false, close_on_failure: None, is_stopping: false, is_standby: false }
+    }
 }
 
 /// A member has joined (no state before), left (no state now), or changed its state.

@@ -4,13 +4,15 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use dmux_tables::{AnyEntry, ForwardingMethod, GroupBucketAction, GroupBucketKey};
+use dmux_tables::AnyEntry;
 use dmux_wire::splitmix::mix;
 use thiserror::Error;
 
+use super::member_state::ServerReport;
+use super::records::{self, FlagsByMember, MemberFlags};
 use super::{
     GRACE, LEASE, MAX_MEMBERS, MAX_SAMPLED_MEMBERS, MemberChange, MemberState, MemberStatus, SHORTEST_LEASE, Share,
     Shares,
@@ -37,26 +39,65 @@ type Settings = BTreeMap<SocketAddrV4, MemberSettings>;
 struct Renewal {
     /// The share that the server requested.
     share: Share,
-    /// The server reports that its health checks fail.
-    is_failing: bool,
-    /// The gateway's checks fail.
-    is_unreachable: bool,
-    /// The lease has ended since.
-    is_silent: bool,
+    flags: MemberFlags,
+    /// Its flows move to other members while checks fail.
+    closes_on_failure: bool,
+    /// It has joined only to try DSR.
+    is_standby: bool,
     /// The member's state after the last change. `None` until it has joined.
     state: Option<MemberState>,
+    /// The flags for the plan after the last change.
+    planned_flags: MemberFlags,
 }
 
 impl Renewal {
+    fn new(share: Share, flags: MemberFlags) -> Self {
+        Self {
+            share,
+            flags,
+            closes_on_failure: flags.is_shedding,
+            is_standby: false,
+            state: None,
+            planned_flags: flags,
+        }
+    }
+
     fn state(&self, settings: MemberSettings) -> MemberState {
-        match self {
-            Self { is_silent: true, .. } => MemberState::Silent,
-            Self { is_failing: true, .. } => MemberState::Failing,
+        match self.flags {
+            MemberFlags { is_stopping: true, .. } => MemberState::Stopping,
+            MemberFlags { is_silent: true, .. } => MemberState::Silent,
+            MemberFlags { is_failing: true, .. } => MemberState::Failing,
             _ if settings.draining => MemberState::Drained,
-            Self { is_unreachable: true, .. } => MemberState::Unreachable,
-            Self { share: Share { backup: true, .. }, .. } => MemberState::Backup,
+            MemberFlags { is_unreachable: true, .. } => MemberState::Unreachable,
+            _ if self.share.backup => MemberState::Backup,
             _ => MemberState::Serving,
         }
+    }
+
+    /// The flags for the plan.
+    fn flags(&self, settings: MemberSettings) -> MemberFlags {
+        let is_shedding = self.closes_on_failure && (self.flags.is_failing || self.flags.is_unreachable);
+        MemberFlags { is_shedding, is_closed: self.flags.is_closed && settings.draining, ..self.flags }
+    }
+
+    /// Follows a further report of the server.
+    fn update(&mut self, report: ServerReport, transport: Transport) {
+        let is_known = self.state.is_some();
+        self.flags.is_silent = false;
+        if is_known && report.is_standby {
+            return;
+        }
+        self.flags.is_stopping = report.is_stopping;
+        // A server that stops reports failing checks, for gateways of earlier releases.
+        if is_known && report.is_stopping {
+            return;
+        }
+        self.flags.was_translated =
+            report.share.direct && (self.flags.was_translated || is_known && !self.share.direct);
+        self.flags.is_failing = report.is_failing && !report.is_stopping;
+        self.share = Share { weight: report.share.weight.max(1), silent: false, ..report.share };
+        self.closes_on_failure = report.close_on_failure.unwrap_or(transport == Transport::Udp);
+        self.is_standby = report.is_standby;
     }
 
     /// The share for the plan.
@@ -64,6 +105,11 @@ impl Renewal {
         let silent = !matches!(self.state(settings), MemberState::Serving | MemberState::Backup);
         Share { weight: settings.weight.unwrap_or(self.share.weight), silent, ..self.share }
     }
+}
+
+/// The lease at a gateway with this number of members.
+fn lease_of(members: usize) -> Duration {
+    SHORTEST_LEASE.max(LEASE_PER_MEMBER.saturating_mul(u32::try_from(members).unwrap_or(u32::MAX)))
 }
 
 /// The members of all groups at this gateway.
@@ -104,15 +150,28 @@ impl Members {
         share: Share,
         is_failing: bool,
     ) -> Result<(), TooManyMembers> {
+        self.renew_with(now, group, member, ServerReport { is_failing, ..ServerReport::healthy(share) })
+    }
+
+    /// The same with all that a server reports.
+    #[doc(hidden)]
+    pub fn renew_with(
+        &mut self,
+        now: Duration,
+        group: GroupAddress,
+        member: SocketAddrV4,
+        report: ServerReport,
+    ) -> Result<(), TooManyMembers> {
         let key = (group, member);
         if self.until.len() >= MAX_MEMBERS && !self.until.contains_key(&key) {
             return Err(TooManyMembers);
         }
         self.keep(group, member, now + self.lease());
-        let share = Share { weight: share.weight.max(1), silent: false, ..share };
-        let state = self.renewals.get(&key).and_then(|known| known.state);
-        let is_unreachable = self.renewals.get(&key).is_some_and(|known| known.is_unreachable);
-        self.renewals.insert(key, Renewal { share, is_failing, is_unreachable, is_silent: false, state });
+        let is_drained = self.settings_of(group, member).draining;
+        let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
+        renewal.update(report, group.transport);
+        // The draining may have ended while the controller was away.
+        renewal.flags.is_closed &= is_drained;
         self.update_share(group, member);
         Ok(())
     }
@@ -121,15 +180,39 @@ impl Members {
     #[doc(hidden)]
     pub fn set_unreachable(&mut self, group: GroupAddress, member: SocketAddrV4, is_unreachable: bool) {
         if let Some(renewal) = self.renewals.get_mut(&(group, member)) {
-            renewal.is_unreachable = is_unreachable;
+            renewal.flags.is_unreachable = is_unreachable;
             self.update_share(group, member);
         }
     }
 
+    /// Ends the flows of a drained member, until its draining ends. Returns whether there is such a member.
+    #[doc(hidden)]
+    pub fn close_flows(&mut self, group: GroupAddress, member: SocketAddrV4) -> bool {
+        let is_drained = self.settings_of(group, member).draining;
+        let Some(renewal) = self.renewals.get_mut(&(group, member)).filter(|_| is_drained) else { return false };
+        renewal.flags.is_closed = true;
+        self.update_share(group, member);
+        true
+    }
+
+    /// The share that a member has requested, and its flags.
+    #[doc(hidden)]
+    pub fn get(&self, group: GroupAddress, member: SocketAddrV4) -> Option<(Share, MemberFlags)> {
+        self.renewals.get(&(group, member)).map(|renewal| (renewal.share, renewal.planned_flags))
+    }
+
+    /// The flags of a group's members, for the plan.
+    #[doc(hidden)]
+    pub fn flags(&self, group: GroupAddress) -> FlagsByMember {
+        let least = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
+        let renewals = self.renewals.range((group, least)..).take_while(|((of, _), _)| *of == group);
+        let flags = renewals.map(|((_, member), renewal)| (*member, renewal.planned_flags));
+        flags.filter(|(_, flags)| *flags != MemberFlags::default()).collect()
+    }
+
     /// The lease of a new or renewed member. With four renewals in a lease, a single lost datagram removes no member.
     pub fn lease(&self) -> Duration {
-        let members = u32::try_from(self.until.len()).unwrap_or(u32::MAX);
-        SHORTEST_LEASE.max(LEASE_PER_MEMBER.saturating_mul(members))
+        lease_of(self.until.len())
     }
 
     fn keep(&mut self, group: GroupAddress, member: SocketAddrV4, end: Duration) {
@@ -153,7 +236,10 @@ impl Members {
         if before != now {
             self.events.push(MemberChange { group, member, before, now });
         }
-        if self.groups.entry(group).or_default().insert(member, share) != Some(share) {
+        let flags = renewal.flags(settings);
+        let flags_before = std::mem::replace(&mut renewal.planned_flags, flags);
+        let share_before = self.groups.entry(group).or_default().insert(member, share);
+        if share_before != Some(share) || flags_before != flags {
             self.changed.insert(group);
         }
     }
@@ -181,6 +267,10 @@ impl Members {
         let before =
             if settings.is_empty() { self.settings.remove(&group) } else { self.settings.insert(group, settings) };
         for member in affected.into_iter().chain(before.into_iter().flat_map(BTreeMap::into_keys)) {
+            let is_drained = self.settings_of(group, member).draining;
+            if let Some(renewal) = self.renewals.get_mut(&(group, member)) {
+                renewal.flags.is_closed &= is_drained;
+            }
             self.update_share(group, member);
         }
     }
@@ -197,8 +287,8 @@ impl Members {
                 return Some(end);
             }
             match self.renewals.get_mut(&(group, member)) {
-                Some(renewal) if !renewal.is_silent => {
-                    renewal.is_silent = true;
+                Some(renewal) if !renewal.flags.is_silent => {
+                    renewal.flags.is_silent = true;
                     self.keep(group, member, end + GRACE);
                     self.update_share(group, member);
                 }
@@ -208,32 +298,41 @@ impl Members {
         None
     }
 
-    /// Restores the members from a switch's entries, so that existing flows survive a restart of the controller.
+    /// Restores the members from a switch's entries, so that a restart of the controller changes none of them.
     pub fn adopt<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry>) {
         let events = self.events.len();
-        for entry in held {
-            if let AnyEntry::GroupBucket(key, action) = *entry
-                && let GroupBucketKey { dst: address, protocol, dst_port: port, .. } = key
-                && let Some((dst, dst_port, direct)) = match action {
-                    GroupBucketAction::ToMember { dst, dst_port }
-                    | GroupBucketAction::ToMemberBy { dst, dst_port, way: ForwardingMethod::Translated, .. } => {
-                        Some((dst, dst_port, false))
+        let held = records::read(held);
+        // Many members have long leases, and renew them rarely.
+        let longest = lease_of(held.values().map(|held| held.members.len()).sum()).max(LEASE);
+        for (group, held) in held {
+            for (member, (share, flags)) in held.members {
+                match self.renewals.get_mut(&(group, member)) {
+                    // Its renewal was faster than the reading of the switch, but lacks what only the gateway knows.
+                    Some(renewal) if !renewal.is_standby && !renewal.flags.is_stopping => {
+                        renewal.flags.is_unreachable |= flags.is_unreachable;
+                        renewal.flags.is_closed = flags.is_closed;
+                        renewal.flags.was_translated = renewal.share.direct && (flags.was_translated || !share.direct);
                     }
-                    // It serves the group's own port.
-                    GroupBucketAction::ToMemberBy { dst, way: ForwardingMethod::Direct, .. } => Some((dst, port, true)),
-                    _ => None,
+                    Some(renewal) => {
+                        let flags = MemberFlags { is_stopping: renewal.flags.is_stopping, is_silent: false, ..flags };
+                        *renewal = Renewal::new(share, flags);
+                    }
+                    None if self.until.len() >= MAX_MEMBERS => continue,
+                    None => {
+                        self.renewals.insert((group, member), Renewal::new(share, flags));
+                        let lease = match flags {
+                            MemberFlags { is_silent: true, .. } => GRACE,
+                            MemberFlags { is_stopping: true, .. } => SHORTEST_LEASE,
+                            _ => longest,
+                        };
+                        self.keep(group, member, now + lease);
+                    }
                 }
-                && let Some(transport) = Transport::numbered(protocol)
-            {
-                let group = GroupAddress { address: SocketAddrV4::new(address, port), transport };
-                let member = SocketAddrV4::new(dst, dst_port);
-                if !self.until.contains_key(&(group, member)) {
-                    // The next renewal sets the real share. Cannot fail: a switch holds at most `MAX_MEMBERS`.
-                    let _ = self.join(now, group, member, Share { direct, ..Share::EQUAL });
-                    self.keep(group, member, now + LEASE);
-                }
+                self.update_share(group, member);
             }
         }
+        // The first plan for the switch has to be complete, and so do the first reports to other gateways.
+        self.rests.clear();
         // They have joined before this controller started.
         self.events.truncate(events);
     }
@@ -247,8 +346,10 @@ impl Members {
     pub fn statuses(&self) -> impl Iterator<Item = (GroupAddress, SocketAddrV4, MemberStatus)> {
         self.renewals.iter().map(|(&(group, member), renewal)| {
             let settings = self.settings_of(group, member);
-            let share = Share { silent: renewal.is_silent, ..renewal.share(settings) };
-            let status = MemberStatus { share, state: renewal.state(settings), is_drained: settings.draining };
+            let share = Share { silent: renewal.flags.is_silent, ..renewal.share(settings) };
+            let is_closed = renewal.planned_flags.is_closed;
+            let status =
+                MemberStatus { share, state: renewal.state(settings), is_drained: settings.draining, is_closed };
             (group, member, status)
         })
     }

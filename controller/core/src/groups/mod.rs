@@ -19,6 +19,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `members`, `member_state` | the members here, with leases and settings |
+//! | `records` | their state in the switch, for a restart of the controller |
 //! | `flow`, `census` | the switch's flow cells; number of flows of each member |
 //! | `change_log`, `statistics` | limits log lines about members; figures for the metrics |
 //! | `count`, `join`, `rendezvous`, `ingress`, `proxies` | exchange of member counts between gateways |
@@ -29,10 +30,11 @@ mod count;
 mod flow;
 mod ingress;
 mod join;
-mod member_state;
+pub(crate) mod member_state;
 mod members;
 pub(crate) mod messages;
 mod proxies;
+pub(crate) mod records;
 mod rendezvous;
 pub(crate) mod statistics;
 
@@ -57,7 +59,7 @@ pub use rendezvous::{
 #[doc(hidden)]
 pub use crate::compat::groups::*;
 
-/// Lease of a member that was found in the switch.
+/// Minimum lease of a member that was found in the switch.
 pub const LEASE: Duration = Duration::from_secs(10);
 /// Minimum lease, for few members.
 pub const SHORTEST_LEASE: Duration = Duration::from_secs(3);
@@ -89,6 +91,13 @@ impl Share {
     /// The address and port by which the switch identifies the member.
     pub fn end(&self, group: GroupAddress, member: SocketAddrV4) -> SocketAddrV4 {
         if self.direct { SocketAddrV4::new(*member.ip(), tunnel_number(group)) } else { member }
+    }
+
+    /// The addresses and ports in the member's flows: a DSR member may still have translated ones.
+    #[doc(hidden)]
+    pub fn ends(&self, group: GroupAddress, member: SocketAddrV4) -> impl Iterator<Item = SocketAddrV4> + use<> {
+        let end = self.end(group, member);
+        (end != member).then_some(end).into_iter().chain([member])
     }
 }
 

@@ -95,6 +95,7 @@ impl Proxies {
             self.join.set_candidates(candidates.clone());
             self.candidates = candidates;
             self.ingress.retain(|gateway| all.contains(&gateway));
+            self.ingress.set_unreachable(unreachable.clone());
             self.ingress.mark_all_changed();
             self.update_own_rendezvous(now);
         }
@@ -246,6 +247,20 @@ mod tests {
             let changes = network.0[0].take_changes(seconds(4));
             assert!(changes.values().all(|at| *at == at_second), "{dead}: {changes:?}");
             network.talk(seconds(4), None);
+        }
+        network.0[1].count(seconds(5), web, Count::NONE);
+        network.talk(seconds(5), None);
+        assert_eq!(network.0[0].take_changes(seconds(5)), [(web, MembersByGateway::new())].into());
+    }
+
+    #[test]
+    fn the_controller_of_a_failed_switch_does_not_keep_a_member_listed() {
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let mut network = Network::of(3);
+        network.0[1].count(seconds(1), web, Count { members: 1, backups: 0 });
+        network.talk(seconds(3), None);
+        for proxies in &mut network.0[..2] {
+            proxies.set_gateways(seconds(4), &(1..=3).map(GatewayId).collect(), &[GatewayId(3)].into());
         }
         network.0[1].count(seconds(5), web, Count::NONE);
         network.talk(seconds(5), None);

@@ -13,6 +13,7 @@ use super::requests::{bad_body, check_sequence, revoked_key};
 use super::sessions::is_signed;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::{COOKIE_WINDOW, Refused};
+use crate::groups::member_state::ServerReport;
 use crate::groups::{MAX_MEMBERS, Share};
 use crate::model::{Fingerprint, GroupAddress, Transport};
 
@@ -28,7 +29,18 @@ pub struct MemberRequest {
     pub leaves: bool,
     /// The server asks the gateway to check it; for UDP, with this question.
     pub check: Option<Vec<u8>>,
+    close_on_failure: Option<bool>,
+    is_stopping: bool,
+    is_standby: bool,
     pub(super) asker: Requester,
+}
+
+impl MemberRequest {
+    #[doc(hidden)]
+    pub fn report(&self) -> ServerReport {
+        let &Self { share, is_failing, close_on_failure, is_stopping, is_standby, .. } = self;
+        ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby }
+    }
 }
 
 /// A server with a verified certificate chain. Kept for a cookie's lifetime, so that a replayed message is recognised
@@ -109,7 +121,7 @@ impl Registrar {
         view: &dyn RegistrationView,
         asker: Requester,
         request: &Join,
-        MemberBody { join: body, draining: is_failing, check, .. }: &MemberBody,
+        MemberBody { join: body, draining: is_failing, check, close_on_failure, stopping, standby, .. }: &MemberBody,
     ) -> Result<Vec<Effect>, Refused> {
         // `MemberBody` decodes only known transports.
         let transport = Transport::numbered(body.transport).unwrap_or(Transport::Tcp);
@@ -156,7 +168,18 @@ impl Registrar {
         self.verified_servers.by_member.insert(key, known);
         let share = Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false };
         let (member, is_failing, leaves) = (body.member, *is_failing, body.leaves);
-        Ok(vec![Effect::Join(MemberRequest { group, member, share, is_failing, leaves, check: check.clone(), asker })])
+        Ok(vec![Effect::Join(MemberRequest {
+            group,
+            member,
+            share,
+            is_failing,
+            leaves,
+            check: check.clone(),
+            close_on_failure: *close_on_failure,
+            is_stopping: *stopping,
+            is_standby: *standby,
+            asker,
+        })])
     }
 
     /// Answers a join with the outcome of its [`Effect::Join`]: the lease, and why the gateway's checks fail, if they do.

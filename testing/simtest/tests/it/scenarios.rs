@@ -9,7 +9,7 @@ use dmux_simtest::{
     a_gateway_id_is_copied, a_gateway_is_taken_back, a_group_outlives_its_parts, a_leader_cannot_be_called,
     a_leader_hangs, a_leader_loses_its_majority, a_metalink_outlasts_the_quorum, a_replaced_controller_returns,
     a_snapshot_is_interrupted, claims_are_exact, continents_agree, keys_are_revoked, leadership_is_handed_over,
-    outages_are_not_counted_as_flaps, the_quorum_is_lost,
+    outages_are_not_counted_as_flaps, restarts_change_no_decision, the_quorum_is_lost,
 };
 
 const SEEDS: u64 = 10;
@@ -149,4 +149,9 @@ fn clients_of_a_group_recover_quickly_from_failures() {
         println!("{what}: {:?} to {:?}, half within {:?}", times[0], times[times.len() - 1], times[times.len() / 2]);
         assert!(times[times.len() - 1] <= most, "{what}: {times:?}");
     }
+}
+
+#[test]
+fn restarts_of_controllers_and_members_change_no_decision_about_flows() {
+    each(restarts_change_no_decision);
 }

@@ -1,3 +1,5 @@
+use dmux_tables::{ForwardingMethod, GroupBucketAction, GroupBucketKey};
+
 use super::*;
 
 const WEB: &str = "198.51.100.20:80/tcp";

@@ -61,6 +61,14 @@ fn is_near(distance: Distance, within_ms: Option<u32>) -> bool {
     matches!(distance, Distance::Measured(us) if us <= u64::from(within) * 1000)
 }
 
+/// Whether new flows go to a serving member or a backup, here or at another gateway.
+pub(super) fn has_live_members(policy: &GroupPolicy, shares: &Shares, others: &[OtherGateway]) -> bool {
+    let is_usable = |other: &&OtherGateway| {
+        !matches!(other.distance, Distance::Suspect(_)) && is_near(other.distance, policy.within_ms)
+    };
+    shares.values().any(|share| !share.silent) || others.iter().filter(is_usable).any(|other| other.count.silent() == 0)
+}
+
 impl GroupTargets {
     /// `shares` are the members at this gateway.
     pub(super) fn new(
@@ -74,6 +82,9 @@ impl GroupTargets {
         // Flows to a gateway that does not answer would hang, so they get other members as soon as there are any.
         if !others.iter().all(is_suspect) || shares.values().any(|share| !share.silent) {
             others.retain(|other| !is_suspect(other));
+        }
+        if has_live_members(policy, shares, &others) {
+            others.retain(|other| !other.count.is_shedding());
         }
         let proxies = others.iter().take(MAX_PROXIES).map(|other| other.address).collect();
         let has_others = !others.is_empty();
@@ -124,7 +135,7 @@ impl GroupTargets {
         let is_tunnelling = !wanted.is_empty();
         // Another gateway that divides its clients among several gateways sends those of some buckets only. They need
         // separate buckets, which the other half of the hash selects.
-        let gets_some_buckets = policy.by == Policy::Weighted && policy.copies == 1 && has_others && clients.len() > 1;
+        let gets_some_buckets = policy.by == Policy::Weighted && has_others && clients.len() > 1;
         let proxied = ((is_tunnelling || gets_some_buckets) && !shares.is_empty()).then(|| {
             let all_silent = shares.values().all(|share| share.silent);
             class(all_silent, only_backups(all_silent))

@@ -2,9 +2,10 @@
 
 mod bucket_assignment;
 mod choice;
+mod record_slots;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use self::bucket_assignment::{BucketAssignment, BucketTarget, differences};
 use self::choice::{FlowTarget, FlowTargets, GroupTargets, OtherGateway};
 use super::entries::lpm;
 use super::{Delta, Entry, Key, Planner, static_entities};
+use crate::groups::records::{self, FlagsByMember, MemberFlags};
 use crate::groups::{self, Cell, Shares, tunnel_number};
 use crate::model::{Group, GroupAddress, GroupPolicy, Ipv4Prefix, Model, NodeId, Policy};
 use crate::selection::BucketOwners;
@@ -31,6 +33,8 @@ pub(super) struct Groups {
     planned: BTreeMap<GroupAddress, PlannedGroup>,
     /// The bucket owners of an earlier plan: for clients, and for flows that other gateways send.
     previous_owners: BTreeMap<GroupAddress, [BucketOwners; 2]>,
+    /// The flags of the members here.
+    flags: BTreeMap<GroupAddress, FlagsByMember>,
     /// Number of groups that need each entry.
     uses: BTreeMap<Key, usize>,
     /// The planned addresses of flows: the first, and the index of the last.
@@ -44,7 +48,16 @@ impl Groups {
     pub(super) fn with_history_only(&self) -> Self {
         let owners = |planned: &PlannedGroup| [&planned.clients, &planned.proxied].map(|dealt| dealt.owners.clone());
         let dealt = self.planned.iter().map(|(&group, planned)| (group, owners(planned))).collect();
-        Self { previous_owners: dealt, has_shared_members: self.has_shared_members, ..Self::default() }
+        Self {
+            previous_owners: dealt,
+            flags: self.flags.clone(),
+            has_shared_members: self.has_shared_members,
+            ..Self::default()
+        }
+    }
+
+    fn flags_of(&self, group: GroupAddress, member: &SocketAddrV4) -> MemberFlags {
+        self.flags.get(&group).and_then(|flags| flags.get(member)).copied().unwrap_or_default()
     }
 }
 
@@ -58,6 +71,8 @@ struct PlannedGroup {
     proxied: BucketAssignment,
     /// The buckets as written to the switch.
     buckets: Vec<GroupBucketAction>,
+    /// The buckets with records.
+    records: BTreeMap<u16, GroupBucketAction>,
     /// Entries other than members and buckets.
     others: Vec<Key>,
     /// Gateways that need fast failure detection.
@@ -89,6 +104,16 @@ impl Planner {
     /// serves. To be called before there are members.
     pub fn share_member_entries(&mut self) {
         self.groups.has_shared_members = true;
+    }
+
+    /// Sets the flags of a group's members, which the next [`update_members`](Self::update_members) of the group plans.
+    #[doc(hidden)]
+    pub fn set_member_flags(&mut self, group: GroupAddress, flags: FlagsByMember) {
+        if flags.is_empty() {
+            self.groups.flags.remove(&group);
+        } else {
+            self.groups.flags.insert(group, flags);
+        }
     }
 
     /// Updates the members of groups at this gateway. Returns the changed keys.
@@ -163,7 +188,14 @@ impl Planner {
         // Programs of older releases support only one target gateway.
         let policy =
             if self.local.choices { group.policy } else { GroupPolicy { by: Policy::Closest, ..group.policy } };
-        let shares = self.local.members.get(&group.address).map(Cow::Borrowed).unwrap_or_default();
+        let mut shares = self.local.members.get(&group.address).map(Cow::Borrowed).unwrap_or_default();
+        let has_live_members = choice::has_live_members(&policy, &shares, &others);
+        for (member, flags) in self.groups.flags.get(&group.address).into_iter().flatten() {
+            // Without an entry in `member`, each of its flows gets another member with its next packet.
+            if flags.is_closed || flags.is_shedding && has_live_members {
+                shares.to_mut().remove(member);
+            }
+        }
         Candidates { policy, shares, others }
     }
 
@@ -231,9 +263,15 @@ impl Planner {
             group.map(|group| self.candidates(model, group)).unwrap_or_default();
         let affinity = policy.affinity;
         let mut members: FlowTargets = shares.iter().map(|member| choice::local_target(address, member)).collect();
+        let was_translated = shares
+            .iter()
+            .filter(|(member, share)| share.direct && self.groups.flags_of(address, member).was_translated);
+        members.extend(
+            was_translated.map(|(member, _)| (*member, FlowTarget { way: ForwardingMethod::Translated, weight: 1 })),
+        );
         members.sort_unstable_by_key(|(end, _)| *end);
         let choice = GroupTargets::new(address, &policy, &shares, others.clone());
-        let spare = choice::spare_target(address, &policy, &shares, others, &choice.clients);
+        let spare = choice::spare_target(address, &policy, &shares, others.clone(), &choice.clients);
         let proxied_spare =
             choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
 
@@ -258,30 +296,33 @@ impl Planner {
         let (copies, in_turn) = copies.unwrap_or_else(|| (1, planned.clients.targets(spare)));
         let leads = [in_turn, planned.proxied.targets(proxied_spare)];
         let [for_clients, for_proxied] = [&leads[0], &leads[usize::from(is_split)]].map(Vec::len);
+        let records =
+            group.map(|_| self.records(address, &policy, &others, &choice.proxies, &leads[0])).unwrap_or_default();
         let mut buckets: Vec<_> = leads.into_iter().flatten().map(|lead| self.bucket(lead)).collect();
         if for_clients == 0 {
             // No member is near enough to serve clients here, so there is none for flows that other gateways send
             // either.
             buckets.clear();
-        } else {
-            // Members without new flows have a bucket that no hash selects. There a restarted controller finds them, and keeps
-            // their existing flows.
-            let idle = self.local.members.get(&address).into_iter().flatten().filter(|(_, share)| share.silent);
-            let idle = idle.map(|member| choice::local_target(address, member)).map(|(end, how)| (end, how.way));
-            let room = MAX_GROUP_BUCKETS.saturating_sub(buckets.len());
-            buckets.extend(idle.take(room).map(|to| self.bucket(BucketTarget { to, fallback: None })));
         }
+        let records = record_slots::place(buckets.len(), records);
 
         let (dst, dst_port, protocol) = (*address.address.ip(), address.address.port(), address.transport.number());
         // At most `MAX_GROUP_BUCKETS`.
         let at = |bucket: usize| u16::try_from(bucket).unwrap_or(u16::MAX);
         let key = |bucket| GroupBucketKey { dst, protocol, dst_port, bucket: at(bucket) };
+        for bucket in planned.records.keys().filter(|bucket| !records.contains_key(bucket)) {
+            self.remove(&key((*bucket).into()).into());
+        }
         for bucket in 0..buckets.len().max(planned.buckets.len()) {
             match [&planned.buckets, &buckets].map(|all| all.get(bucket).copied()) {
                 [before, Some(now)] if before != Some(now) => self.put((key(bucket), now).into()),
                 [Some(_), None] => self.remove(&key(bucket).into()),
                 _ => {}
             }
+        }
+
+        for (&bucket, &record) in records.iter().filter(|(bucket, now)| planned.records.get(bucket) != Some(now)) {
+            self.put((key(bucket.into()), record).into());
         }
 
         let mut others: Vec<Entry> = Vec::new();
@@ -319,7 +360,8 @@ impl Planner {
                 others.extend(flow_entries((flow_addr, last_flow_addr)));
             }
         }
-        if !choice.proxies.is_empty() || !scopes.is_empty() || (self.local.choices && !buckets.is_empty()) {
+        let has_members = !buckets.is_empty() || !records.is_empty();
+        if !choice.proxies.is_empty() || !scopes.is_empty() || (self.local.choices && has_members) {
             // Two kinds of packets have the group's address as their source: answers of members at other gateways to
             // clients that this gateway routes to, and joins of members that have that address.
             others.push((SourceGuardKey { src: Prefix::host(dst) }, SourceGuardAction::Allow).into());
@@ -339,9 +381,43 @@ impl Planner {
 
         planned.watched = choice.watched;
         planned.buckets = buckets;
-        if !planned.others.is_empty() || !planned.members.is_empty() {
+        planned.records = records;
+        if !planned.others.is_empty() || !planned.members.is_empty() || !planned.records.is_empty() {
             self.groups.planned.insert(address, planned);
         }
+    }
+
+    /// The records of a group's members, and of the gateways that have flows of it.
+    fn records(
+        &self,
+        group: GroupAddress,
+        policy: &GroupPolicy,
+        others: &[OtherGateway],
+        proxies: &[Ipv4Addr],
+        for_clients: &[BucketTarget],
+    ) -> Vec<(SocketAddrV4, GroupBucketAction)> {
+        let with_bucket: HashSet<_> = for_clients.iter().map(|target| target.to.0).collect();
+        let has_bucket = |end: SocketAddrV4| with_bucket.contains(&end);
+        let gateways = others.iter().filter(|other| proxies.contains(&other.address)).filter_map(|other| {
+            let end = SocketAddrV4::new(other.address, tunnel_number(group));
+            let is_weighted = policy.by == Policy::Weighted;
+            Some((end, records::of_gateway(group, other.address, other.count, is_weighted, has_bucket(end))?))
+        });
+        let members = self.local.members.get(&group).into_iter().flatten().filter_map(|(member, share)| {
+            let end = share.end(group, *member);
+            Some((
+                end,
+                records::of_member(group, *member, *share, self.groups.flags_of(group, member), has_bucket(end))?,
+            ))
+        });
+        let for_program = |(end, record)| match record {
+            // Buckets of earlier programs have no room for the state, and only name those without new flows.
+            GroupBucketAction::ToMemberBy { way, .. } if !self.local.choices => {
+                (!has_bucket(end)).then(|| (end, self.bucket(BucketTarget { to: (end, way), fallback: None })))
+            }
+            _ => Some((end, record)),
+        };
+        gateways.chain(members).filter_map(for_program).collect()
     }
 
     /// Scopes: client prefixes that are served by the members of a different group, if it has any.

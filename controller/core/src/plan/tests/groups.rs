@@ -185,11 +185,12 @@ fn a_member_that_joins_a_large_group_moves_few_buckets() {
     }
 }
 
-/// The action of the group's entry, and the number of buckets.
+/// The action of the group's entry, and the number of buckets without records.
 fn group_entry(planner: &Planner) -> (Option<GroupAction>, usize) {
     let mut entries = planner.plan().entries().values();
     let group = entries.find_map(|entry| if let Entry::Group(_, action) = entry { Some(*action) } else { None });
-    (group, planner.plan().entries().values().filter(|entry| entry.table_id() == GroupBucketTable::TABLE_ID).count())
+    let is_bucket = |entry: &&Entry| matches!(entry, Entry::GroupBucket(key, _) if key.bucket < 1 << 15);
+    (group, planner.plan().entries().values().filter(is_bucket).count())
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod access;
 mod explained;
+mod group_restart;
 mod groups;
 mod incremental;
 mod metalinks;

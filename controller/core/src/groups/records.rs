@@ -1,0 +1,246 @@
+//! Records: the state of a group's members and gateways, stored in the switch for the next start of the controller.
+//!
+//! Members are not replicated, and buckets show neither weights nor why a member has none. So each member that differs
+//! from the default has an entry in `group_bucket` that no hash selects. A restarted controller plans from these the
+//! entries that the switch has already.
+//!
+//! | parameter of `to_member_by` | member | other gateway |
+//! | --- | --- | --- |
+//! | `dst`, `dst_port`, `way` | as in its buckets | as in its buckets |
+//! | `other` | [`MARK`], flags | [`MARK`], flags, number of members |
+//! | `other_port` | weight | mean weight, as in [`Count`] |
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_tables::{AnyEntry, ForwardingMethod, GroupAction, GroupBucketAction, MemberAction};
+
+use super::count::Count;
+use super::flow::Cell;
+use super::{Share, Shares, tunnel_number};
+use crate::model::{GroupAddress, Transport};
+
+/// Distinguishes a record from a bucket: with it `other` is in 0.0.0.0/8, as no server is.
+const MARK: u32 = 1 << 23;
+const BACKUP: u32 = 1 << 22;
+const SILENT: u32 = 1 << 21;
+const SHEDDING: u32 = 1 << 20;
+/// The number of a gateway's members.
+const NUMBER: u32 = (1 << 20) - 1;
+/// Further flags of a member.
+const FAILING: u32 = 1;
+const UNREACHABLE: u32 = 1 << 1;
+const STOPPING: u32 = 1 << 2;
+const CLOSED: u32 = 1 << 3;
+const WAS_TRANSLATED: u32 = 1 << 4;
+
+/// The state of a member beyond its [`Share`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MemberFlags {
+    /// The server reports that its health checks fail.
+    pub is_failing: bool,
+    /// The gateway's checks fail.
+    pub is_unreachable: bool,
+    /// The lease has ended.
+    pub is_silent: bool,
+    /// `dmux member` has ended, and may start again.
+    pub is_stopping: bool,
+    /// Its flows move to other members, while the group has serving members or backups.
+    pub is_shedding: bool,
+    /// An operator has ended its flows. It gets none, even if there is no other member.
+    pub is_closed: bool,
+    /// It has changed from SNAT to DSR, and its translated flows continue.
+    pub was_translated: bool,
+}
+
+/// The flags of those members of a group that have any.
+pub type FlagsByMember = BTreeMap<SocketAddrV4, MemberFlags>;
+
+/// The count of a group's members that other gateways receive.
+pub fn reported_count(shares: &Shares, flags: &FlagsByMember) -> Count {
+    if flags.is_empty() {
+        return Count::weighted(shares);
+    }
+    let flags_of = |member: &SocketAddrV4| flags.get(member).copied().unwrap_or_default();
+    let mut open = shares.clone();
+    open.retain(|member, _| !flags_of(member).is_closed);
+    Count::weighted(&open).with_shedding(open.keys().all(|member| flags_of(member).is_shedding))
+}
+
+fn record(end: SocketAddrV4, way: ForwardingMethod, bits: u32, weight: u16) -> GroupBucketAction {
+    GroupBucketAction::ToMemberBy {
+        dst: *end.ip(),
+        dst_port: end.port(),
+        way,
+        other: Ipv4Addr::from_bits(MARK | bits),
+        other_port: weight,
+        other_way: ForwardingMethod::Translated,
+    }
+}
+
+fn bits(flags: &[(u32, bool)]) -> u32 {
+    flags.iter().filter(|(_, is_set)| *is_set).map(|(bit, _)| bit).sum()
+}
+
+/// The record of a member, unless a bucket says all about it.
+pub(crate) fn of_member(
+    group: GroupAddress,
+    member: SocketAddrV4,
+    share: Share,
+    flags: MemberFlags,
+    has_bucket: bool,
+) -> Option<GroupBucketAction> {
+    let is_default = share == (Share { direct: share.direct, ..Share::EQUAL }) && flags == MemberFlags::default();
+    if is_default && has_bucket {
+        return None;
+    }
+    let bits = bits(&[
+        (BACKUP, share.backup),
+        (SILENT, flags.is_silent),
+        (SHEDDING, flags.is_shedding),
+        (FAILING, flags.is_failing),
+        (UNREACHABLE, flags.is_unreachable),
+        (STOPPING, flags.is_stopping),
+        (CLOSED, flags.is_closed),
+        (WAS_TRANSLATED, flags.was_translated),
+    ]);
+    let way = if share.direct { ForwardingMethod::Direct } else { ForwardingMethod::Translated };
+    Some(record(share.end(group, member), way, bits, share.weight))
+}
+
+/// The record of another gateway, unless a bucket says all about it. Number and weight of its members are stored only
+/// if they affect the buckets, because they change often.
+pub(crate) fn of_gateway(
+    group: GroupAddress,
+    gateway: Ipv4Addr,
+    count: Count,
+    is_weighted: bool,
+    has_bucket: bool,
+) -> Option<GroupBucketAction> {
+    let (class, number) = match (count.members, count.live_backups()) {
+        (0, 0) => (SILENT | bits(&[(SHEDDING, count.is_shedding())]), count.silent()),
+        (0, backups) => (BACKUP, backups),
+        (members, _) => (0, members),
+    };
+    let (number, weight) = if is_weighted { (number.min(NUMBER), count.weight_code()) } else { (1, 0) };
+    let end = SocketAddrV4::new(gateway, tunnel_number(group));
+    (is_weighted || class != 0 || !has_bucket).then(|| record(end, ForwardingMethod::Proxy, class | number, weight))
+}
+
+/// A group as a switch has it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct HeldGroup {
+    pub members: BTreeMap<SocketAddrV4, (Share, MemberFlags)>,
+    /// Other gateways with members, by their address.
+    pub gateways: BTreeMap<Ipv4Addr, Count>,
+}
+
+/// Sources of knowledge about a member or gateway, the most exact first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Evidence {
+    Record {
+        bits: u32,
+        weight: u16,
+    },
+    /// It gets new flows of this gateway's clients.
+    Bucket,
+    /// It only keeps its flows. Earlier releases write no records.
+    Entry,
+}
+
+impl HeldGroup {
+    /// Adds a member or gateway, unless it is known.
+    fn add(&mut self, group: GroupAddress, end: SocketAddrV4, way: ForwardingMethod, evidence: Evidence) {
+        let (bits, weight) = match evidence {
+            Evidence::Record { bits, weight } => (bits, weight),
+            Evidence::Bucket => (0, 0),
+            Evidence::Entry => (BACKUP, 0),
+        };
+        let has = |flag: u32| bits & flag != 0;
+        if way == ForwardingMethod::Proxy {
+            let number = (bits & NUMBER).max(1);
+            let count = match (has(SILENT), has(BACKUP)) {
+                (true, _) => Count::only_silent(number).with_shedding(has(SHEDDING)),
+                (false, true) => Count::live(0, number),
+                (false, false) => Count::live(number, 0),
+            };
+            self.gateways.entry(*end.ip()).or_insert(count.with_weight_code(weight));
+            return;
+        }
+        let direct = way == ForwardingMethod::Direct;
+        // A DSR member serves the group's own port.
+        let member = if direct { SocketAddrV4::new(*end.ip(), group.address.port()) } else { end };
+        let flags = MemberFlags {
+            is_failing: has(FAILING),
+            is_unreachable: has(UNREACHABLE),
+            is_silent: has(SILENT),
+            is_stopping: has(STOPPING),
+            is_shedding: has(SHEDDING),
+            is_closed: has(CLOSED),
+            was_translated: has(WAS_TRANSLATED),
+        };
+        let share = Share { weight: weight.max(1), backup: has(BACKUP), direct, silent: false };
+        self.members.entry(member).or_insert((share, flags));
+    }
+}
+
+fn group_at(dst: Ipv4Addr, dst_port: u16, protocol: u8) -> Option<GroupAddress> {
+    Some(GroupAddress { address: SocketAddrV4::new(dst, dst_port), transport: Transport::numbered(protocol)? })
+}
+
+/// The groups in a switch's entries.
+pub(super) fn read<'a>(held: impl Iterator<Item = &'a AnyEntry>) -> BTreeMap<GroupAddress, HeldGroup> {
+    let held: Vec<_> = held.collect();
+    let mut last_buckets = BTreeMap::new();
+    let mut by_number: HashMap<u16, BTreeSet<GroupAddress>> = HashMap::new();
+    for entry in &held {
+        if let AnyEntry::Group(key, action) = **entry
+            && let Some(group) = group_at(key.dst, key.dst_port, key.protocol)
+        {
+            let (GroupAction::ToMembers { mask, .. }
+            | GroupAction::ToMembersBy { mask, .. }
+            | GroupAction::ToCopies { mask, .. }) = action;
+            last_buckets.insert(group, mask);
+            by_number.entry(Cell::group_number(group)).or_default().insert(group);
+        }
+    }
+    let mut found = Vec::new();
+    for entry in held {
+        match *entry {
+            AnyEntry::GroupBucket(key, action) => {
+                let Some(group) = group_at(key.dst, key.dst_port, key.protocol) else { continue };
+                let is_selected = last_buckets.get(&group).is_none_or(|last| key.bucket <= *last);
+                let plain = if is_selected { Evidence::Bucket } else { Evidence::Entry };
+                let (dst, dst_port, way, evidence) = match action {
+                    GroupBucketAction::ToMember { dst, dst_port } => {
+                        (dst, dst_port, ForwardingMethod::Translated, plain)
+                    }
+                    GroupBucketAction::ToProxy { dst, number } => (dst, number, ForwardingMethod::Proxy, plain),
+                    GroupBucketAction::ToMemberBy { dst, dst_port, way, other, other_port: weight, .. } => {
+                        let bits = other.to_bits() ^ MARK;
+                        (dst, dst_port, way, if bits < MARK { Evidence::Record { bits, weight } } else { plain })
+                    }
+                };
+                found.push((evidence, group, SocketAddrV4::new(dst, dst_port), way));
+            }
+            AnyEntry::Member(key, action) => {
+                let way = match action {
+                    MemberAction::KnownMember => ForwardingMethod::Translated,
+                    MemberAction::KnownProxy => ForwardingMethod::Proxy,
+                    MemberAction::KnownDirect => ForwardingMethod::Direct,
+                };
+                // A number of two groups does not show which of them has the member.
+                let only = by_number.get(&key.group).filter(|groups| groups.len() == 1).and_then(BTreeSet::first);
+                found
+                    .extend(only.map(|group| (Evidence::Entry, *group, SocketAddrV4::new(key.dst, key.dst_port), way)));
+            }
+            _ => {}
+        }
+    }
+    found.sort_by_key(|(evidence, ..)| *evidence);
+    let mut groups: BTreeMap<GroupAddress, HeldGroup> = BTreeMap::new();
+    for (evidence, group, end, way) in found {
+        groups.entry(group).or_default().add(group, end, way, evidence);
+    }
+    groups
+}

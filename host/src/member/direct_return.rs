@@ -1,0 +1,149 @@
+//! Finds out whether the network forwards a server's packets with the group's address as their source, as direct server
+//! return (DSR) needs. Pure.
+//!
+//! ```text
+//!            unanswered                 answered several times,
+//!   Direct ─────────────▶ Standby ───── and Direct never in between ─────▶ Translated
+//!     ▲ ▲                    │                                                 │
+//!     │ └────────────────────┘                                                 │
+//!     └──────────────────────────────── now and then ──────────────────────────┘
+//! ```
+//!
+//! Silence alone proves nothing, because the controller may be restarting, and a change to SNAT ends the server's
+//! connections.
+
+use std::time::Duration;
+
+use super::{Answer, MemberCore};
+
+/// Unanswered direct requests before the first standby request, which gateways of earlier releases take for a change to
+/// SNAT: at the start, and once direct requests have been answered.
+const MISSES_AT_START: u32 = 2;
+const MISSES: u32 = 4;
+/// Answered standby requests without an answered direct one, after which the network counts as dropping.
+const ROUNDS_AT_START: u32 = 4;
+const ROUNDS: u32 = 10;
+/// Renewals with SNAT between two direct requests: half a minute.
+const RENEWALS_BETWEEN_TRIES: u32 = 40;
+
+/// A kind of request to join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Request {
+    /// From the group's address.
+    #[default]
+    Direct,
+    /// From the server's own address. It changes no existing member, and adds a new one as a backup, because gateways
+    /// accept packets from the group's address only while the group has members.
+    Standby,
+    /// From the server's own address, for SNAT.
+    Translated,
+}
+
+/// The requests of a server that wants DSR.
+#[derive(Debug, Default)]
+pub struct DirectReturn {
+    next: Request,
+    has_passed: bool,
+    is_dropped: bool,
+    /// Consecutive unanswered direct requests.
+    misses: u32,
+    /// Answered standby requests among them.
+    rounds: u32,
+    renewals: u32,
+}
+
+impl DirectReturn {
+    /// The most requests until one has a result, if the gateway answers all that reach it and challenges each.
+    pub const MAX_REQUESTS: u32 = MISSES + 3 * ROUNDS + 2;
+
+    /// Whether the next request has to be sent from the group's address.
+    pub fn is_from_group(&self) -> bool {
+        self.next == Request::Direct
+    }
+
+    /// Whether the server has fallen back to SNAT.
+    pub fn is_dropped(&self) -> bool {
+        self.is_dropped
+    }
+
+    /// The next request, as in [`MemberCore::ask`].
+    pub fn ask(&self, core: &mut MemberCore, unix: Duration, nonce: u64) -> Vec<u8> {
+        match self.next {
+            Request::Direct => core.ask_direct(unix, nonce),
+            Request::Standby => core.ask_standby(unix, nonce),
+            Request::Translated => core.ask(unix, nonce, false),
+        }
+    }
+
+    /// Handles the answer to that request, `None` after a timeout. Returns what it means for the membership.
+    pub fn on_answer(&mut self, answer: Option<Answer>) -> Option<Answer> {
+        match (self.next, &answer) {
+            (Request::Direct, Some(_)) => *self = Self { has_passed: true, ..Self::default() },
+            (Request::Direct, None) => {
+                let (misses, rounds) =
+                    if self.has_passed { (MISSES, ROUNDS) } else { (MISSES_AT_START, ROUNDS_AT_START) };
+                self.misses = self.misses.saturating_add(1);
+                self.is_dropped |= self.rounds >= rounds;
+                if self.is_dropped {
+                    self.next = Request::Translated;
+                } else if self.misses >= misses {
+                    self.next = Request::Standby;
+                }
+            }
+            (Request::Standby, Some(Answer::Joined(_))) => {
+                self.rounds += 1;
+                self.next = Request::Direct;
+                return Some(Answer::Again);
+            }
+            (Request::Standby, None) => *self = Self { has_passed: self.has_passed, ..Self::default() },
+            (Request::Translated, Some(Answer::Joined(_))) => {
+                self.renewals = (self.renewals + 1) % RENEWALS_BETWEEN_TRIES;
+                if self.renewals == 0 {
+                    self.next = Request::Direct;
+                }
+            }
+            (Request::Standby | Request::Translated, _) => {}
+        }
+        answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOINED: Answer = Answer::Joined(Duration::from_secs(3));
+
+    /// Sends requests to a gateway that answers some kinds, until the server has joined. Returns the last one.
+    fn join(path: &mut DirectReturn, answered: &[Request]) -> Option<Request> {
+        (0..DirectReturn::MAX_REQUESTS).find_map(|_| {
+            let request = path.next;
+            (path.on_answer(answered.contains(&request).then_some(JOINED)) == Some(JOINED)).then_some(request)
+        })
+    }
+
+    const ALL: [Request; 3] = [Request::Direct, Request::Standby, Request::Translated];
+
+    #[test]
+    fn no_outage_of_the_gateway_causes_snat() {
+        for lost in 0..50 {
+            let mut path = DirectReturn::default();
+            for _ in 0..2 * ROUNDS {
+                (0..lost).for_each(|_| assert_eq!(path.on_answer(None), None));
+                assert_eq!(join(&mut path, &ALL), Some(Request::Direct), "after {lost} lost requests");
+            }
+        }
+    }
+
+    #[test]
+    fn snat_lasts_as_long_as_the_network_drops_direct_requests() {
+        let mut path = DirectReturn::default();
+        for _ in 0..2 {
+            for _ in 0..3 * RENEWALS_BETWEEN_TRIES {
+                assert_eq!((join(&mut path, &ALL[1..]), path.is_dropped()), (Some(Request::Translated), true));
+            }
+            let last = (0..=RENEWALS_BETWEEN_TRIES).map(|_| join(&mut path, &ALL)).last();
+            assert_eq!((last, path.is_dropped()), (Some(Some(Request::Direct)), false));
+        }
+    }
+}

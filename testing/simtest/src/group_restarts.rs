@@ -1,0 +1,157 @@
+//! Restarts are invisible to the clients of anycast groups: from the kill of a controller until it is in sync again, no
+//! switch changes its decisions for old or new flows. Nor does a restart of `dmux member` end a flow.
+
+use std::time::Duration;
+
+use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupAddress, Policy};
+use dmux_controller::plan::{Entry, Update};
+
+use crate::faults::Fault;
+use crate::run::{Failure, Run};
+use crate::scenarios::{SITES, command, settled_cluster, wait, with_log};
+use crate::server::{Server, ServerOptions};
+use crate::topology::{MAX_ROUTERS, Site, address};
+
+/// Time in which servers join, checks fail, and distances are measured.
+const CONVERGENCE: Duration = Duration::from_secs(8);
+/// Time in which a server that sends nothing becomes silent, and is not removed yet.
+const SILENCE: Duration = Duration::from_secs(4);
+/// Longest absence of a controller or member, ms.
+const MAX_ABSENCE_MS: u64 = 6_000;
+/// Time after a restart in which all restored state has been confirmed or has expired.
+const CONFIRMATION: Duration = Duration::from_secs(12);
+/// The same while a member is silent, which is rightly removed later.
+const BEFORE_REMOVAL: Duration = Duration::from_secs(6);
+const MAX_SERVERS: u64 = 7;
+
+/// A server with its place and options.
+struct Member {
+    server: Server,
+    n: usize,
+    home: Site,
+    options: ServerOptions,
+}
+
+/// A group with random options and members; a controller restarts, then all members, and then a controller again.
+///
+/// # Errors
+/// The first update of a switch.
+pub async fn restarts_change_no_decision(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let outcome = restart_all(&mut run).await;
+    with_log(seed, &run, outcome).await
+}
+
+fn pick<T: Copy>(run: &Run, choices: &[T]) -> T {
+    choices[run.world.net.pick(0..choices.len() as u64) as usize]
+}
+
+fn one_in(run: &Run, cases: u64) -> bool {
+    run.world.net.pick(0..cases) == 0
+}
+
+async fn create_group(run: &Run) -> Result<GroupAddress, String> {
+    let is_udp = one_in(run, 2);
+    // A DSR member serves the group's port.
+    let text = format!("198.51.100.20:{}/{}", address(0).port(), if is_udp { "udp" } else { "tcp" });
+    let group: GroupAddress = text.parse().map_err(|e: NoGroupAddress| e.to_string())?;
+    let by = pick(run, &[Policy::Closest, Policy::Weighted]);
+    let policy = GroupPolicy {
+        by,
+        margin_ms: pick(run, &[0, 1000]),
+        within_ms: pick(run, &[None, None, Some(0), Some(1000)]),
+        affinity: one_in(run, 2),
+        copies: if is_udp && by == Policy::Closest { pick(run, &[1, 1, 2]) } else { 1 },
+    };
+    run.world.log(|| format!("{group}: {policy:?}"));
+    command(run, 0, |at| Command::PutGroup { at, group: Group { address: group, name: "g".into(), policy } }).await?;
+    Ok(group)
+}
+
+async fn add_member(run: &Run, group: GroupAddress, n: usize) -> Result<Member, String> {
+    let home = run.world.net.pick(0..SITES as u64) as Site;
+    let options = ServerOptions {
+        weight: pick(run, &[1, 1, 5, 95]),
+        backup: one_in(run, 3),
+        direct: one_in(run, 3),
+        close_on_failure: pick(run, &[None, Some(true), Some(false)]),
+        is_failing: one_in(run, 5),
+        is_unreachable: one_in(run, 5),
+    };
+    let member = address(n);
+    run.world.log(|| format!("{member} at site {home}: {options:?}"));
+    if one_in(run, 5) {
+        command(run, home, |at| Command::DrainMember { at, group, member, draining: true }).await?;
+    }
+    if one_in(run, 5) {
+        command(run, home, |at| Command::SetMemberWeight { at, group, member, weight: Some(7) }).await?;
+    }
+    Ok(Member { server: Server::start_with(&run.world, n, home, group, options)?, n, home, options })
+}
+
+/// The updates of groups' entries at all switches since the last call.
+fn take_updates(run: &Run) -> Vec<(Site, Update)> {
+    let of =
+        |site| std::mem::take(&mut run.world.switch(site).group_updates).into_iter().map(move |update| (site, update));
+    (0..SITES).flat_map(of).collect()
+}
+
+async fn restart_controller(run: &mut Run, site: Site, watched: Duration) -> Result<(), String> {
+    take_updates(run);
+    let absence = Duration::from_millis(run.world.net.pick(0..MAX_ABSENCE_MS));
+    run.perform(Fault::Crash(site)).await?;
+    wait(run, absence).await?;
+    run.perform(Fault::Boot(site)).await?;
+    wait(run, watched).await?;
+    match take_updates(run).first() {
+        Some((at, update)) => {
+            Err(format!("controller {site} was away for {absence:?}, and switch {at} got {update:?}"))
+        }
+        None => Ok(()),
+    }
+}
+
+async fn restart_members(run: &mut Run, group: GroupAddress, members: &mut [Member]) -> Result<(), String> {
+    members.iter().for_each(|member| member.server.stop());
+    wait(run, Duration::from_millis(run.world.net.pick(1000..MAX_ABSENCE_MS))).await?;
+    for member in members.iter_mut() {
+        member.server = Server::start_with(&run.world, member.n, member.home, group, member.options)?;
+    }
+    wait(run, Duration::from_secs(2)).await?;
+    // The flows of a failing member may have stayed only for lack of a better one.
+    let healthy = members.iter().filter(|member| !member.options.is_failing && !member.options.is_unreachable);
+    let healthy: Vec<_> = healthy.map(|member| *address(member.n).ip()).collect();
+    let ends_flows = |(_, update): &(Site, Update)| matches!(update, Update::Delete(Entry::Member(key, _)) if healthy.contains(&key.dst));
+    match take_updates(run).into_iter().find(ends_flows) {
+        Some((at, update)) => Err(format!("the members have restarted, and switch {at} got {update:?}")),
+        None => Ok(()),
+    }
+}
+
+async fn restart_all(run: &mut Run) -> Result<(), String> {
+    let group = create_group(run).await?;
+    let mut members = Vec::new();
+    for n in (MAX_ROUTERS..).take(run.world.net.pick(1..MAX_SERVERS + 1) as usize) {
+        members.push(add_member(run, group, n).await?);
+    }
+    wait(run, CONVERGENCE).await?;
+    if !take_updates(run).iter().any(|(_, update)| matches!(update, Update::Insert(Entry::Member(..), _))) {
+        return Err("no server has joined".into());
+    }
+    restart_controller(run, run.world.net.pick(0..SITES as u64) as Site, CONFIRMATION).await?;
+    restart_members(run, group, &mut members).await?;
+
+    // The last restart meets a member that is silent or stopping, and in some runs a gateway that has failed.
+    let last = &mut members[0];
+    if one_in(run, 3) {
+        run.perform(Fault::SwitchOff((last.home + 1) % SITES)).await?;
+        wait(run, CONVERGENCE).await?;
+    }
+    if one_in(run, 2) {
+        last.server.pull();
+    } else {
+        last.server.stop();
+    }
+    wait(run, SILENCE).await?;
+    restart_controller(run, last.home, BEFORE_REMOVAL).await
+}
