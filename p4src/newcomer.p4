@@ -9,9 +9,9 @@
 #ifndef DMUX_NEWCOMER_P4
 #define DMUX_NEWCOMER_P4
 
-/* The hash bucket of a new flow: by client address, or by client address and port. The first gateway selects by the
- * lower half of the hash. A gateway that gets the packet by a tunnel uses the upper half, which is still evenly
- * distributed. */
+/* The hash bucket of a new flow: by client address, or by client address and port. The lower half of the hash selects it,
+ * so a client reaches the same member through each gateway. Where gateways share a group's clients, those in a tunnel have
+ * been selected by that half already. They have separate buckets, which the upper half selects. */
 control MemberBucket(in headers_t hdr, inout metadata_t meta) {
     bit<32> hashed;
 
@@ -22,7 +22,7 @@ control MemberBucket(in headers_t hdr, inout metadata_t meta) {
             hash(hashed, HashAlgorithm.crc32, 64w0, { hdr.ipv4.src, meta.src_port }, 64w4294967296);
         }
         meta.bucket = hashed[15:0] & meta.arch.bucket_mask;
-        if (meta.arch.from_proxy) {
+        if (meta.arch.from_proxy && meta.arch.first_proxied != 0) {
             meta.bucket = meta.arch.first_proxied + (hashed[31:16] & meta.arch.proxied_mask);
         }
         meta.bucket = meta.bucket + (bit<16>)meta.arch.copy;

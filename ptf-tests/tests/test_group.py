@@ -491,6 +491,25 @@ class FlowsOfAClientAreSpread(GroupTest):
         self.assertEqual(met, {0, 1})
 
 
+class AClientHasOneMemberThroughAllGateways(GroupTest):
+    """Without separate buckets, a packet from another gateway selects its member as if the client were here."""
+
+    def runTest(self):
+        self.insert("proxy_source", {"src": PEER, "dst": GATEWAY}, "accept_proxied")
+        group = {"dst": GROUP, "protocol": p.UDP, "dst_port": PORT}
+        self.modify("group", group, "to_members_by", mask=1, gateway_addr=GATEWAY, flow_addr=GATEWAY, last_flow_addr=0, affinity=1,
+                    first_proxied=0, proxied_mask=1)
+        self.insert("group_bucket", {**group, "bucket": 1}, "to_member", dst=OTHER[0], dst_port=OTHER[1])
+        halves = set()
+        for client in ((f"10.0.9.{n}", 5250) for n in range(1, 17)):
+            hashed = zlib.crc32(p.ipv4_address(client[0]))
+            halves.add((hashed & 1, hashed >> 16 & 1))
+            expected = udp((GATEWAY, next(flow_ports(client, (GROUP, PORT)))), (MEMBER, OTHER)[hashed & 1], ttl=63)
+            self.assert_sends(ROUTER_SIDE, into(ROUTER_SIDE, tunnelled(PEER, GATEWAY, udp(client, (GROUP, PORT)))), ROUTER_SIDE,
+                              out_of(ROUTER_SIDE, expected))
+        self.assertEqual(len(halves), 4)
+
+
 class MemberNeverGetsItsOwnPackets(GroupTest):
     """A member that sends to its own group reaches another member, here or at another gateway, or none."""
 
