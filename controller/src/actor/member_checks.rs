@@ -8,6 +8,7 @@ use dmux_p4rt::p4::v1::DigestList;
 use dmux_tables::SuspicionDigest;
 
 use super::context::Context;
+use crate::arp_icmp;
 use crate::groups::{MemberChange, Members};
 use crate::internal::path_checks::frames::{self, CheckReply};
 use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, Suspicion};
@@ -17,6 +18,8 @@ use crate::random::random_u64;
 const POLICY: CheckPolicy = CheckPolicy { routine: Duration::from_secs(2), must_answer: true };
 /// Time after which a server is informed of a failure. Its own check names the cause better, and has failed by then.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// Maximum number of servers that get the reset for one segment of an unknown connection.
+const MAX_BLIND_RESETS: usize = 16;
 
 /// The way to a server. Its groups share the checks, which would disturb each other at one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,18 +131,36 @@ impl MemberChecking {
         }
     }
 
-    pub fn on_reply(&mut self, now: Duration, reply: CheckReply<'_>) {
+    pub fn on_reply(&mut self, cx: &mut Context, now: Duration, frame: &[u8], reply: CheckReply<'_>) {
         match reply {
-            CheckReply::Accepted(nonce) | CheckReply::Reset(nonce) => match self.checks.with_nonce(nonce) {
-                Some(path) if matches!(reply, CheckReply::Accepted(_)) => self.checks.on_answer(now, path),
-                Some(path) => self.checks.on_refusal(now, path),
-                None => {}
-            },
+            CheckReply::Accepted(nonce) => {
+                let path = self.checks.with_nonce(nonce);
+                path.into_iter().for_each(|path| self.checks.on_answer(now, path));
+                self.reset(cx, frame, path);
+            }
+            CheckReply::Reset(nonce) => {
+                self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_refusal(now, path));
+            }
             CheckReply::Datagram(server) => {
                 self.checks.on_answer(now, ServerPath { server, transport: Transport::Udp, direct: None });
             }
             CheckReply::Undeliverable { to, .. } => self.suspect(now, to, Suspicion::Error),
-            CheckReply::Segment => {}
+            CheckReply::Segment => self.reset(cx, frame, None),
+        }
+    }
+
+    /// Ends the half-open connection of a check, which would keep the server from answering one with another nonce.
+    fn reset(&self, cx: &mut Context, frame: &[u8], path: Option<ServerPath>) {
+        let Ok(reset) = arp_icmp::refuse(frame) else { return };
+        if path.is_none_or(|path| path.direct.is_none()) {
+            cx.send(&reset);
+        }
+        // A segment from the group's address does not name its server. One that blocks its checks makes that fail.
+        let failed = self.checks.failed().iter().take(MAX_BLIND_RESETS).filter(|_| path.is_none());
+        for path in path.iter().chain(failed).filter(|path| path.direct.is_some()) {
+            if let Ok(tunnelled) = arp_icmp::encapsulate(&reset.frame, source(cx), *path.server.ip()) {
+                cx.send(&tunnelled);
+            }
         }
     }
 

@@ -451,13 +451,7 @@ impl Actor {
             Packet::CheckReply { reply: CheckReply::Undeliverable { from_port: DMUX_PORT, to, payload }, .. } => {
                 self.router_paths.on_undeliverable(now.mono, to, payload);
             }
-            Packet::CheckReply { frame, reply } => {
-                self.groups.checks.on_reply(now.mono, reply);
-                // The reset ends the server's half-open connection.
-                if let CheckReply::Accepted(_) | CheckReply::Segment = reply {
-                    self.punts.on_unreachable(cx, ingress_port, frame);
-                }
-            }
+            Packet::CheckReply { frame, reply } => self.groups.checks.on_reply(cx, now.mono, frame, reply),
             Packet::ProbeReply { from, probe, .. } if from == cx.config.gateway.address => {
                 self.announcement.on_test_frame(&probe);
             }

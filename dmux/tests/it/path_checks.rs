@@ -59,6 +59,14 @@ fn a_direct_member_is_checked_at_the_address_of_its_group() {
         let _listener = server.run(|| std::net::TcpListener::bind("198.51.100.20:8080").expect("bound"));
         wait_for_line(&direct, 2, "is a member of");
 
+        wait("four checks and their resets have come through the tunnel", || {
+            let sockets = server.run(|| std::fs::read_to_string("/proc/thread-self/net/tcp").expect("sockets"));
+            let tunnelled = server.run(|| std::fs::read_to_string("/proc/thread-self/net/dev").expect("devices"));
+            let packets: u64 = tunnelled.split_once("dmux-member:")?.1.split_whitespace().nth(1)?.parse().ok()?;
+            assert!(!direct.log().contains("no new flows"), "{}", direct.log());
+            (packets >= 8 && !sockets.contains(&format!(":{:04X} ", DMUX_PORT + 1))).then_some(())
+        });
+
         let state = |wanted| wait(wanted, || gateway.run("get members").contains(wanted).then_some(()));
         set_route_back(&server, false);
         state("unreachable");

@@ -105,7 +105,7 @@ impl State {
 struct Target {
     state: State,
     due: Duration,
-    /// The same for a series and the failure after it, so that a late answer counts.
+    /// The same for all checks, so that a late answer counts, and a SYN fits a connection that is still half-open.
     nonce: u32,
     /// Start of the last series.
     began: Duration,
@@ -310,11 +310,11 @@ impl<K: Ord + Copy> PathChecks<K> {
             return None;
         }
         let pause = target.pause(cause);
-        let check = match sent {
-            0 => self.begin_series(now, key),
-            CHECKS => None,
-            _ => Some(target.nonce),
-        };
+        if sent == 0 {
+            target.began = now;
+            target.next_series = now + SERIES_INTERVAL;
+        }
+        let check = (sent < CHECKS).then_some(target.nonce);
         let needs_self_test = sent == 1 || sent == CHECKS;
         let sent = sent + u32::from(check.is_some());
         if needs_self_test {
@@ -324,17 +324,6 @@ impl<K: Ord + Copy> PathChecks<K> {
             self.set(key, State::Checking { cause, sent }, now + pause);
         }
         check
-    }
-
-    fn begin_series(&mut self, now: Duration, key: K) -> Option<u32> {
-        let nonce = self.new_nonce();
-        let target = self.targets.get_mut(&key)?;
-        self.by_nonce.remove(&target.nonce);
-        self.by_nonce.insert(nonce, key);
-        target.nonce = nonce;
-        target.began = now;
-        target.next_series = now + SERIES_INTERVAL;
-        Some(nonce)
     }
 
     fn fail(&mut self, now: Duration, key: K, failure: Failure) {
