@@ -181,9 +181,7 @@ fn connections_outlast_restarts_until_an_operator_closes_them() {
         let start = |name: &str| {
             let mut command = first.command(DMUX);
             command.args(["member", "--group", WEB, "--server", &direct, "--credentials", &credentials]);
-            let process =
-                Process::spawn(&dir, name, command.args(["--direct", "--no-health-check", "--full-while", &full]))
-                    .unwrap();
+            let process = Process::spawn(&dir, name, command.args(["--direct", "--full-while", &full])).unwrap();
             wait("it is a member", || process.log().contains("is a member of").then_some(()));
             process
         };

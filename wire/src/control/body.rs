@@ -348,7 +348,7 @@ mod tests {
             // A gateway of an earlier release reads the same bytes as those of a backup.
             prop_assert!(received.draining && received.join.backup);
             let join = JoinBody { backup: drains.join.backup, ..received.join };
-            prop_assert_eq!(MemberBody { join, draining: true, check: None }, drains);
+            prop_assert_eq!(MemberBody { draining: true, ..MemberBody::new(join) }, drains);
             prop_assert_eq!(RegisterBody::decode(&body.encode()), Ok(body));
         }
     }
