@@ -134,9 +134,8 @@ impl MemberChecking {
     pub fn on_reply(&mut self, cx: &mut Context, now: Duration, frame: &[u8], reply: CheckReply<'_>) {
         match reply {
             CheckReply::Accepted(nonce) => {
-                let path = self.checks.with_nonce(nonce);
-                path.into_iter().for_each(|path| self.checks.on_answer(now, path));
-                self.reset(cx, frame, path);
+                self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_answer(now, path));
+                self.reset(cx, frame, self.checks.owner_of(nonce));
             }
             CheckReply::Reset(nonce) => {
                 self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_refusal(now, path));

@@ -51,6 +51,8 @@ const SERIES: usize = 0;
 const ROUTINE: usize = 1;
 /// Mean time between two checks of each queue: 500 a second for series, 100 for routine and failed targets.
 const SPACING: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
+/// The bits of a nonce that identify its target. The others number the series.
+const TARGET_BITS: u32 = (1 << 24) - 1;
 /// Checks of a queue that may be sent together.
 const BURST: u32 = 50;
 
@@ -105,7 +107,7 @@ impl State {
 struct Target {
     state: State,
     due: Duration,
-    /// The same for all checks, so that a late answer counts, and a SYN fits a connection that is still half-open.
+    /// The same for a series and the failure after it, so that a late answer counts, but for no other series.
     nonce: u32,
     /// Start of the last series.
     began: Duration,
@@ -178,14 +180,14 @@ impl<K: Ord + Copy> PathChecks<K> {
             doubts_errors_until: Duration::ZERO,
         };
         self.queues[ROUTINE].insert((now, key));
-        self.by_nonce.insert(nonce, key);
+        self.by_nonce.insert(nonce & TARGET_BITS, key);
         self.targets.insert(key, target);
     }
 
     pub fn remove(&mut self, key: &K) {
         if let Some(target) = self.targets.remove(key) {
             self.queues[target.state.queue()].remove(&(target.due, *key));
-            self.by_nonce.remove(&target.nonce);
+            self.by_nonce.remove(&(target.nonce & TARGET_BITS));
             self.failed.remove(key);
         }
     }
@@ -208,9 +210,14 @@ impl<K: Ord + Copy> PathChecks<K> {
         std::mem::take(&mut self.changed)
     }
 
-    /// The target whose checks have this nonce.
+    /// The target whose last series has this nonce.
     pub fn with_nonce(&self, nonce: u32) -> Option<K> {
-        self.by_nonce.get(&nonce).copied()
+        self.owner_of(nonce).filter(|key| self.targets.get(key).is_some_and(|target| target.nonce == nonce))
+    }
+
+    /// The target of any series with this nonce.
+    pub fn owner_of(&self, nonce: u32) -> Option<K> {
+        self.by_nonce.get(&(nonce & TARGET_BITS)).copied()
     }
 
     pub fn suspect(&mut self, now: Duration, key: K, suspicion: Suspicion) {
@@ -311,6 +318,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
         let pause = target.pause(cause);
         if sent == 0 {
+            target.nonce = target.nonce.wrapping_add(TARGET_BITS + 1);
             target.began = now;
             target.next_series = now + SERIES_INTERVAL;
         }
@@ -348,7 +356,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             self.nonces += 1;
             // The lower half of a mixed number.
             let nonce = mix(self.seed ^ mix(self.nonces)) as u32;
-            if !self.by_nonce.contains_key(&nonce) {
+            if !self.by_nonce.contains_key(&(nonce & TARGET_BITS)) {
                 return nonce;
             }
         }

@@ -271,7 +271,9 @@ impl Planner {
         );
         members.sort_unstable_by_key(|(end, _)| *end);
         let choice = GroupTargets::new(address, &policy, &shares, others.clone());
-        let spare = choice::spare_target(address, &policy, &shares, others.clone(), &choice.clients);
+        // Only gateways with an entry keep flows.
+        let with_entry = others.iter().filter(|other| choice.proxies.contains(&other.address)).copied().collect();
+        let spare = choice::spare_target(address, &policy, &shares, with_entry, &choice.clients);
         let proxied_spare =
             choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
 
