@@ -98,7 +98,8 @@ fn section(
     ));
     section.notes.push(format!(
         "Times count from the signal to the sending of the first packet that the other router answers, with a packet \
-         every {} ms. Anycast routing follows a killed gateway at once: the time that BGP takes is not included.",
+         every {} ms. Anycast routing follows a killed gateway at once: the time that BGP takes is not included. \
+         The simulated hosts send no ICMP errors.",
         EVERY.as_millis()
     ));
     section
