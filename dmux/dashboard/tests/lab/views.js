@@ -27,10 +27,11 @@ const COLUMNS = {
   "access-links": ["LINK", (o) => o.id.name],
   groups: ["GROUP", (o) => o.address],
   members: ["MEMBER", (o) => o.member],
+  flows: ["CLIENT", (o) => o.client],
   prefixes: ["PREFIX", (o) => o.prefix],
 };
-/** A gateway publishes its coordinates only after minutes. */
-const MAY_BE_EMPTY = ["coordinates"];
+/** A gateway publishes its coordinates only after minutes, and no client of a group has a running flow. */
+const MAY_BE_EMPTY = ["coordinates", "flows"];
 
 /** Each stage of a trace: its name, its key, and its values in the switch and in the plan. */
 function stagesOf(page) {
