@@ -33,6 +33,8 @@ pub const CPU_PORT: u16 = 510;
 const DEVICE_ID: u64 = 1;
 const ELECTION: ElectionId = ElectionId(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a load, which includes the compilation: slow in a build without optimisation, on a busy machine.
+const LOAD_TIMEOUT: Duration = Duration::from_mins(3);
 /// A switch without such a report has finished when it was silent for this long.
 const QUIET: Duration = Duration::from_millis(40);
 /// Timeout for expected frames.
@@ -183,6 +185,6 @@ async fn packet_outs(session: &Session, io: &PacketIo, frames: &[Frame]) -> Resu
 async fn connect(address: &str) -> Result<(Session, Events)> {
     let mut endpoint = Endpoint::new(format!("http://{address}"), DEVICE_ID);
     endpoint.call_timeout = CALL_TIMEOUT;
-    endpoint.pipeline_timeout = CALL_TIMEOUT;
+    endpoint.pipeline_timeout = LOAD_TIMEOUT;
     Session::connect(endpoint, Some(ELECTION)).await.context("the switch does not answer")
 }
