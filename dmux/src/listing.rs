@@ -153,7 +153,8 @@ impl Listing {
     /// Queries a controller for some flows of anycast groups.
     pub async fn flows(api: &ApiArgs, request: ListFlowsRequest) -> anyhow::Result<Self> {
         let answer = api.groups().await?.list_flows(request).await.map_err(status_error)?.into_inner();
-        let (listed, total) = (answer.flows.len() as u64, answer.total);
+        let listed = answer.flows.len() as u64;
+        let total = answer.total;
         let cut = (listed < total)
             .then(|| format!("{listed} of {total} flows are listed; select some with --group or --member"));
         Ok(Self::new(answer.flows, groups::flows).warn(answer.silent).warn(cut))

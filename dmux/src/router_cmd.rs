@@ -20,7 +20,7 @@ use dmux_host::router::{
     Sink, SocketSink, Stats, Transport, UdpTransport,
 };
 use dmux_host::secure::RouterEncryption;
-use dmux_host::silence_reports::likely_cause;
+use dmux_host::silence_reports::find_cause;
 use dmux_host::status::{self, Daemon, RouterMonitor};
 use dmux_host::tunnel::{DEFAULT_MTU, DeviceConfig, IPV6};
 use dmux_wire::{DMUX_PORT, MacAddr, ProtocolId, ProviderId};
@@ -263,10 +263,13 @@ fn log(protocol: ProtocolId, event: &Event, routed_to: Option<SocketAddrV4>) {
         Event::Refused { code, text, retry_after } => {
             tracing::warn!(%protocol, ?code, ?retry_after, "refused: {text}");
         }
-        Event::Silence => {
-            let cause = routed_to.map(|registration| format!(" at {registration}: {}", likely_cause(registration)));
-            tracing::warn!(%protocol, "no gateway answers{}; registering again", cause.unwrap_or_default());
-        }
+        Event::Silence => match routed_to {
+            Some(registration) => drop(tokio::spawn(async move {
+                let cause = find_cause(registration).await;
+                tracing::warn!(%protocol, "no gateway answers at {registration}: {cause}; registering again");
+            })),
+            None => tracing::warn!(%protocol, "no gateway answers; registering again"),
+        },
         Event::Forgotten => {
             tracing::warn!(%protocol, "the registration has expired or was removed; registering again")
         }

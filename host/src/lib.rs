@@ -28,6 +28,7 @@ pub mod credentials;
 mod device;
 pub mod dsr;
 pub mod endpoint;
+mod gateway_check;
 pub mod interface;
 pub mod kernel;
 pub mod link;

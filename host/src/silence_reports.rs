@@ -1,12 +1,18 @@
-//! Reports that no gateway answers a daemon: when they are due, and the likely cause.
+//! Reports that no gateway answers a daemon: when they are due, and the cause.
 
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::gateway_check::{Finding, GatewayCheck};
 
 /// Silence before the first report: longer than a controller needs to fail over.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
 /// Interval of later reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval at which [`find_cause`] looks for ICMP errors.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time without an answer, and when to report it. Pure.
 #[derive(Debug, Clone, Copy)]
@@ -36,8 +42,27 @@ impl Silence {
     }
 }
 
+/// Finds where the packets to a registration address end, by two empty datagrams. Takes a second at most.
+pub async fn find_cause(registration: SocketAddrV4) -> String {
+    let began = Instant::now();
+    let mut check = GatewayCheck::new(registration);
+    let finding = loop {
+        match check.poll(began.elapsed()) {
+            Some(finding) => break finding,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    };
+    if finding == Finding::NoGateway {
+        return "neither an answer nor an ICMP error comes back; check that UDP gets there and back".into();
+    }
+    finding.path_problem(registration, "--registration").unwrap_or_else(|| {
+        format!("the address is reached, but its port {} is silent; check --registration", registration.port())
+    })
+}
+
 /// Likely reason why an anycast address of the dmux network does not answer this host. Sends nothing: `connect` only
 /// looks up the route.
+#[deprecated = "use `find_cause`, which names one cause"]
 pub fn likely_cause(to: SocketAddrV4) -> String {
     let route = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect(to));
     match route {

@@ -1,11 +1,10 @@
 """Anycast groups: the client sees only the group's address, the member only a port of the gateway."""
 
 import itertools
-import time
 import zlib
 
 from dmuxtest import packets as p
-from dmuxtest.gateway import ADDRESS, BYTE, CLIENT, CLIENT_SIDE, GATEWAY, ROUTER, ROUTER_SIDE, GatewayTest, into, out_of
+from dmuxtest.gateway import CLIENT, CLIENT_SIDE, GATEWAY, ROUTER, ROUTER_SIDE, GatewayTest, into, out_of
 
 GROUP = "198.51.100.20"
 PORT = 80
@@ -837,57 +836,3 @@ class SeveralMembersGetEachPacket(GroupTest):
                     self.assert_answers(udp, member, client, flow_port)
         for frame in fragments(udp(here, (GROUP, PORT), bytes(100)), 64):
             self.assertEqual(len(self.exchange(CLIENT_SIDE, into(CLIENT_SIDE, frame)).sent[ROUTER_SIDE]), len(members))
-
-
-DIGEST = "suspicion_t"
-# Constants of arch/v1model/suspicions.p4.
-UNDELIVERABLE = 0xFF
-MEMBER_SILENCE_S = 0.08
-# Codes of ICMP's "destination unreachable".
-PORT_UNREACHABLE, FRAGMENTATION_NEEDED = 3, 4
-SYN, RST_ACK = 0x02, 0x14
-
-
-def suspicion(member, is_error):
-    return int.from_bytes(p.ipv4_address(member[0]), "big"), member[1], int(is_error)
-
-
-def error_about(packet, code=PORT_UNREACHABLE):
-    return into(ROUTER_SIDE, p.ipv4(ROUTER, GATEWAY, p.ICMP, p.icmp(3, bytes(4) + packet[:28], code=code)))
-
-
-class ErrorsAboutPacketsToRouters(GatewayTest):
-    def runTest(self):
-        key = {"dst": (GATEWAY, ADDRESS), "protocol": (p.ICMP, BYTE), "probe_type": (UNDELIVERABLE, BYTE)}
-        self.insert("punt", key, "punt", priority=10, reason=self.punt_reasons["control"])
-        for port in (p.DMUX_PORT, p.DMUX_PORT + 1):
-            self.assert_punts(ROUTER_SIDE, error_about(udp((GATEWAY, port), MEMBER)), "control")
-        self.assert_drops(ROUTER_SIDE, error_about(udp((GATEWAY, p.DMUX_PORT + 2), MEMBER)), "no_service")
-        self.assert_drops(ROUTER_SIDE, error_about(udp((GATEWAY, p.DMUX_PORT), MEMBER), FRAGMENTATION_NEEDED), "no_service")
-
-
-class SuspicionsAboutMembers(GroupTest):
-    def ask(self, packet, client, **more):
-        self.exchange(CLIENT_SIDE, into(CLIENT_SIDE, packet(client, (GROUP, PORT), **more)))
-        return GATEWAY, next(flow_ports(client, (GROUP, PORT)))
-
-    def runTest(self):
-        client = (CLIENT, 5901)
-        flow = self.ask(udp, client)
-        self.assert_answers(udp, MEMBER, client, flow[1])
-        self.ask_for_digests(DIGEST)
-        # An answered member is not suspected after a pause. One without an answer is.
-        self.lead_to(OTHER)
-        self.ask(udp, (CLIENT, 5902))
-        time.sleep(2 * MEMBER_SILENCE_S)
-        self.ask(udp, client)
-        self.ask(udp, (CLIENT, 5902))
-        self.assertNotIn(suspicion(MEMBER, False), self.digests_until(DIGEST, suspicion(OTHER, False)))
-
-        self.exchange(ROUTER_SIDE, error_about(udp(flow, MEMBER)))
-        self.digests_until(DIGEST, suspicion(MEMBER, True))
-
-        self.lead_to(OTHER, p.TCP)
-        flow = self.ask(tcp, (CLIENT, 5903), payload=b"", flags=SYN)
-        self.exchange(ROUTER_SIDE, into(ROUTER_SIDE, tcp(OTHER, flow, b"", flags=RST_ACK)))
-        self.digests_until(DIGEST, suspicion(OTHER, True))

@@ -151,7 +151,8 @@ impl GroupsService {
         &self,
         request: v1::CloseFlowsRequest,
     ) -> Result<v1::CloseFlowsReply, Status> {
-        let (group, member) = (group(&request.group)?, member(&request.member)?);
+        let group = group(&request.group)?;
+        let member = member(&request.member)?;
         audit::describe_change(&format!("member {member} of {group}: flows closed"));
         backend::up_to_date(&self.store, self.within).await?;
         if !self.store.read(|r| r.member_settings(group).get(&member).is_some_and(|settings| settings.draining)) {

@@ -89,7 +89,9 @@ impl AccessService {
                 r.access_links().map(|link| link.key.gateway).filter(|id| only == 0 || u32::from(id.0) == only);
             (wanted.collect::<BTreeSet<_>>(), self.lent(r, &loans))
         });
-        let (store, config, own) = (self.store.clone(), self.current.borrow().clone(), self.gateway);
+        let store = self.store.clone();
+        let config = self.current.borrow().clone();
+        let own = self.gateway;
         let of_gateway = move |gateway: GatewayId| {
             let (config, lent) = (&config, &lent);
             let link_to_api = |model: &Model, link: &AccessLink| {

@@ -16,7 +16,7 @@ use dmux_host::dsr::DsrInterface;
 use dmux_host::member::direct_return::DirectReturn;
 use dmux_host::member::mss_clamp::MssClamp;
 use dmux_host::member::{Answer, MemberConfig, MemberCore};
-use dmux_host::silence_reports::likely_cause;
+use dmux_host::silence_reports::find_cause;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -238,7 +238,7 @@ impl Nearest {
                 break;
             }
         }
-        let cause = likely_cause(self.registration);
+        let cause = find_cause(self.registration).await;
         Err(JoinError::Transient(format!("no gateway answers at {}: {cause}", self.registration)))
     }
 }

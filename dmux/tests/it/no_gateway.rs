@@ -18,12 +18,17 @@ fn a_router_reports_that_no_gateway_answers_and_that_it_drops_packets() {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let registration = silent.local_addr().unwrap().to_string();
         let router = ["router", "--address", "203.0.113.1", "--port", "4000", "--protocol", "41", "--provider", "7"];
+        let unrouted = router.map(|word| if word == "4000" { "4001" } else { word });
         let more = ["--credentials", &credentials, "--registration", &registration];
         let router = testbed.start("router", &[&router[..], &more].concat()).unwrap();
         wait("the silence is reported", || router.log().contains("no gateway answers").then_some(()));
         let log = router.log();
-        for words in [&registration[..], "firewalls", "all packets of clients are dropped", "--tun", "--socket"] {
+        for words in [&registration[..], "is silent", "all packets of clients are dropped", "--tun", "--socket"] {
             assert!(log.contains(words), "{words}: {log}");
         }
+
+        let elsewhere = ["--credentials", &credentials, "--registration", "198.51.100.2:51700"];
+        let router = testbed.start("unrouted", &[&unrouted[..], &elsewhere].concat()).unwrap();
+        wait("the cause is named", || router.log().contains("this host has no route to 198.51.100.2").then_some(()));
     });
 }

@@ -47,6 +47,37 @@ fn a_member_without_a_route_back_gets_no_clients() {
 }
 
 #[test]
+fn members_are_checked_without_a_quorum_and_across_a_restart() {
+    inside(|| {
+        let [here, first, second] = hosts();
+        let mut gateway = Gateway::start_cluster_on(&PORTS, 3);
+        wait("the format has risen", || {
+            let api = gateway.api.address().to_string();
+            gateway.testbed.run(&["group", "create", WEB, "--name", "web", "--api", &api]).ok()
+        });
+        let _servers = [EchoServer::start(&first, 2), EchoServer::start(&second, 3)];
+        let _members = [member(&gateway, &first, 2, WEB, &[]), member(&gateway, &second, 3, WEB, &["--backup"])];
+        let served_by = |wanted| wait("a connection", || connect(&here).filter(|(_, port)| *port == wanted));
+        served_by(2);
+        wait("the backup has joined", || gateway.run("get members").contains("backup").then_some(()));
+        gateway.others.iter_mut().for_each(|(other, _)| other.kill());
+
+        // The restart interrupts the checks that this connection starts.
+        set_route_back(&first, false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| connect(&here));
+            gateway.restart_controller();
+        });
+        served_by(3);
+        gateway.restart_controller();
+        gateway.api.synced();
+        assert_eq!(connect(&here).map(|(_, port)| port), Some(3), "the verdict holds");
+        set_route_back(&first, true);
+        served_by(2);
+    });
+}
+
+#[test]
 fn a_direct_member_is_checked_at_the_address_of_its_group() {
     inside(|| {
         let server = Host::on(1, "port1");

@@ -10,9 +10,9 @@ use tracing::field::display;
 
 use super::advertisement::{self, RouterNotice};
 use super::device;
-use super::gateway_check::{Finding, GatewayCheck};
 use super::path_statistics::{PathReport, PathStatistics};
 use super::socket::{Status, StatusRequests};
+use crate::gateway_check::{Finding, GatewayCheck};
 
 /// Number of times that the address is looked up after an advertisement, because it may be configured late.
 const ADDRESS_LOOKUPS: u8 = 20;
@@ -287,17 +287,14 @@ impl ClientMonitor {
     /// Cause and remedy of a silence.
     fn silence_cause(&self, finding: &Finding) -> String {
         let Self { service, protocol, .. } = self;
-        let address = service.ip();
+        if let Some(problem) = finding.path_problem(*service, "--service") {
+            return problem;
+        }
         match finding {
-            Finding::NoRoute => format!("this host has no route to {address}; check its IPv4 network and VPNs"),
-            Finding::NoCarrier(interface) => format!("{interface} has no carrier; check its cable or Wi-Fi"),
-            Finding::Firewall => format!("this host's firewall drops the packets; let UDP to {service} pass"),
-            Finding::Rejected => format!("packets to {service} are rejected with an ICMP error; check --service"),
-            Finding::NoGateway => format!("no gateway answers at {address}; check that UDP gets there and back"),
             Finding::OldPort => {
                 "a gateway answers, but no router so far; the client tries another UDP port next".into()
             }
-            Finding::NoRouter => {
+            _ => {
                 let provider = match self.provider {
                     ProviderId::ANY => String::new(),
                     provider => format!(" and provider {provider}"),

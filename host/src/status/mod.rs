@@ -6,7 +6,6 @@
 mod advertisement;
 mod client;
 mod device;
-mod gateway_check;
 mod path_statistics;
 mod router;
 mod socket;

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::device;
 use super::path_statistics::PathReport;
 use super::socket::{Status, StatusRequests};
-use crate::silence_reports::likely_cause;
+use crate::silence_reports::find_cause;
 
 /// The status of a router.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -98,38 +98,48 @@ impl RouterMonitor {
         &self,
         packets: (u64, u64),
         encryption: Option<RouterEncryptionStatus>,
-        mut registrations: Vec<RegistrationStatus>,
+        registrations: Vec<RegistrationStatus>,
         request: oneshot::Sender<RouterStatus>,
     ) {
-        for registration in registrations.iter_mut().filter(|registration| registration.path.silent) {
-            let cause = || self.is_routed.then(|| likely_cause(registration.registration));
-            registration.problem = registration.problem.take().or_else(cause);
-        }
         let name = self.device.as_deref();
-        let (address, mtu) = (name.and_then(device::address), name.and_then(device::mtu));
         let (delivered, returned) = packets;
-        // The command that requested it may have ended.
-        let _ = request.send(RouterStatus {
+        let mut status = RouterStatus {
             device: self.device.clone(),
-            address,
-            mtu,
+            address: name.and_then(device::address),
+            mtu: name.and_then(device::mtu),
             delivered,
             returned,
             encryption,
             registrations,
+        };
+        let is_routed = self.is_routed;
+        // The search for a cause waits for ICMP errors, which must not delay packets.
+        tokio::spawn(async move {
+            let mut cause = None;
+            let is_unexplained = |status: &&mut RegistrationStatus| status.path.silent && status.problem.is_none();
+            for silent in status.registrations.iter_mut().filter(|_| is_routed).filter(is_unexplained) {
+                // All registrations of a router go to one address.
+                if cause.is_none() {
+                    cause = Some(find_cause(silent.registration).await);
+                }
+                silent.problem.clone_from(&cause);
+            }
+            // The command that requested it may have ended.
+            let _ = request.send(status);
         });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{Ipv4Addr, UdpSocket};
 
     use super::*;
 
-    #[test]
-    fn a_refusal_explains_more_than_the_likely_cause_of_silence() {
-        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 51700);
+    #[tokio::test]
+    async fn a_refusal_explains_more_than_the_cause_of_silence() {
+        let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, closed.port());
         let registration = |silent, problem: Option<&str>| RegistrationStatus {
             router: address,
             registration: address,
@@ -141,18 +151,19 @@ mod tests {
             path: PathReport { silent, ..PathReport::default() },
             problem: problem.map(str::to_owned),
         };
-        let problems = |is_routed| {
-            let (request, mut answer) = oneshot::channel();
+        let problems = async |is_routed| {
+            let (request, answer) = oneshot::channel();
             let registrations =
                 vec![registration(false, None), registration(true, None), registration(true, Some("no"))];
             RouterMonitor::new(StatusRequests::default(), None, is_routed).answer((3, 4), None, registrations, request);
-            let status = answer.try_recv().unwrap();
+            let status = answer.await.unwrap();
             assert_eq!((status.delivered, status.returned), (3, 4));
             let json = serde_json::to_string(&status).unwrap();
             assert_eq!(serde_json::from_str::<RouterStatus>(&json).unwrap(), status);
             status.registrations.into_iter().map(|registration| registration.problem).collect::<Vec<_>>()
         };
-        assert_eq!(problems(false), [None, None, Some("no".to_owned())]);
-        assert_eq!(problems(true), [None, Some(likely_cause(address)), Some("no".to_owned())]);
+        assert_eq!(problems(false).await, [None, None, Some("no".to_owned())]);
+        let rejected = format!("packets to {address} are rejected with an ICMP error; check --registration");
+        assert_eq!(problems(true).await, [None, Some(rejected), Some("no".to_owned())]);
     }
 }

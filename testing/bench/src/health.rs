@@ -348,8 +348,8 @@ async fn connect_repeatedly(server: SocketAddr, answers: Answers) {
 
 async fn ping_routers(answers: Answers) -> Result<()> {
     let socket = UdpSocket::bind((address(CLIENT), 0)).await?;
-    let [client, routers] = ["2001:db8:c::1", "ff02::2"].map(str::parse::<Ipv6Addr>);
-    let (client, routers) = (client?, routers?);
+    let client: Ipv6Addr = "2001:db8:c::1".parse()?;
+    let routers: Ipv6Addr = "ff02::2".parse()?;
     let began = Instant::now();
     let mut ticks = ticks();
     let mut buffer = [0; 200];

@@ -33,7 +33,8 @@ impl Count {
     /// The count for a group's members at this gateway. Silent ones count only if there are no others: then the gateway
     /// keeps its existing flows from other gateways.
     pub fn of(shares: &Shares) -> Self {
-        let (mut count, mut silent) = (Self::NONE, 0);
+        let mut count = Self::NONE;
+        let mut silent = 0;
         for share in shares.values() {
             match share {
                 Share { silent: true, .. } => silent += 1,

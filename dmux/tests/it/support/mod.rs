@@ -188,6 +188,11 @@ impl Gateway {
         Self::start_site(&Site { wan: hosts, interfaces, ..SITE })
     }
 
+    /// As `start_on`, in a cluster with two other gateways' controllers.
+    pub fn start_cluster_on(interfaces: &[&str], hosts: u16) -> Self {
+        Self::start_site(&Site { wan: hosts, interfaces, others: 2, ..SITE })
+    }
+
     /// Starts a gateway with other keepalive timers, ms.
     pub fn start_with(hosts: u16, keepalive: u32, expire_after: u32) -> Self {
         Self::start_site(&Site { wan: hosts, keepalive, expire_after, ..SITE })

@@ -74,7 +74,6 @@ impl RouterCore {
         let heard = now.mono;
         let challenged = false;
         let held = Some(Duration::from_millis(accepted.held_ms.into())).filter(|held| !held.is_zero());
-        let (sent, rtt, held_until) = (None, None, held.map(|held| now.mono + held));
         let session = Session {
             gateway,
             keepalive,
@@ -82,9 +81,9 @@ impl RouterCore {
             next,
             heard,
             challenged,
-            sent,
-            rtt,
-            held: held_until,
+            sent: None,
+            rtt: None,
+            held: held.map(|held| now.mono + held),
             is_provisional: accepted.provisional,
         };
         self.state = State::Registered(session);

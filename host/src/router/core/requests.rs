@@ -80,7 +80,8 @@ impl RouterCore {
         let sequence = self.next_sequence(now);
         let rtt = if let State::Registered(session) = &self.state { session.rtt } else { None };
         let rtt_us = rtt.map_or(0, |rtt| u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX).max(1));
-        let (protocol, router) = (self.config.protocol, self.config.router);
+        let protocol = self.config.protocol;
+        let router = self.config.router;
         SessionBody { protocol, router, sequence, cookie, rtt_us }.encode()
     }
 

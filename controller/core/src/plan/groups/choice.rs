@@ -270,7 +270,8 @@ mod tests {
     #[test]
     fn the_only_serving_member_is_a_client_of_the_next_best_one() {
         let spare = |here: &[_], others: &[_]| {
-            let (policy, shares) = (GroupPolicy::default(), shares(here));
+            let policy = GroupPolicy::default();
+            let shares = shares(here);
             let targets = GroupTargets::new(web(), &policy, &shares, others.to_vec()).clients;
             spare_target(web(), &policy, &shares, others.to_vec(), &targets).map(|(end, _)| end.ip().octets()[3])
         };

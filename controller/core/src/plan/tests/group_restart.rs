@@ -142,7 +142,8 @@ fn a_restarted_controller_plans_the_entries_that_its_switch_has() {
     for seed in 0..500 {
         let mut gateway = random_gateway(seed);
         let states = |members: &Members| members.statuses().collect::<Vec<_>>();
-        let (held, before) = (gateway.entries(), states(&gateway.members));
+        let held = gateway.entries();
+        let before = states(&gateway.members);
         gateway.restart(&held);
         assert_eq!(states(&gateway.members), before, "seed {seed}");
         assert_eq!(gateway.entries(), held, "seed {seed}");
@@ -156,7 +157,8 @@ fn flows_survive_the_upgrade_from_a_release_without_records() {
     gateway.renew(2, ServerReport::healthy(Share { backup: true, direct: true, ..Share::EQUAL }));
     gateway.elsewhere.insert(OTHERS[0], Count::live(3, 0));
     let is_record = |entry: &Entry| matches!(entry, Entry::GroupBucket(key, _) if key.bucket >= 1 << 15);
-    let (mut held, before) = (gateway.entries(), gateway.known());
+    let mut held = gateway.entries();
+    let before = gateway.known();
     held.retain(|entry| !is_record(entry));
     gateway.restart(&held);
     assert_eq!((gateway.known(), before.len()), (before, 3));

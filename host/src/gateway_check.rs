@@ -1,4 +1,4 @@
-//! Where the packets of a client end while no router answers.
+//! Where the packets of a client, router or member end while they get no answer.
 //!
 //! Gateways do not report that no router serves a protocol, but they refuse datagrams to their other ports. So two empty
 //! datagrams and their errors distinguish this host, the network and the routers:
@@ -27,7 +27,7 @@ const MAX_AGE: Duration = Duration::from_secs(3);
 
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Finding {
+pub(crate) enum Finding {
     /// This host has no route, or one that discards packets.
     NoRoute,
     /// The interface of the route, which has this name, is not connected.
@@ -42,9 +42,24 @@ pub(super) enum Finding {
     OldPort,
 }
 
+impl Finding {
+    /// Cause and remedy, for a daemon that sends to this address. `None` if a gateway is reached.
+    pub(crate) fn path_problem(&self, to: SocketAddrV4, flag: &str) -> Option<String> {
+        let address = to.ip();
+        Some(match self {
+            Self::NoRoute => format!("this host has no route to {address}; check its IPv4 network and VPNs"),
+            Self::NoCarrier(interface) => format!("{interface} has no carrier; check its cable or Wi-Fi"),
+            Self::Firewall => format!("this host's firewall drops the packets; let UDP to {to} pass"),
+            Self::Rejected => format!("packets to {to} are rejected with an ICMP error; check {flag}"),
+            Self::NoGateway => format!("no gateway answers at {address}; check that UDP gets there and back"),
+            Self::NoRouter | Self::OldPort => return None,
+        })
+    }
+}
+
 /// The latest check of the path to a service address. Its errors wait in its sockets, so it needs no task.
 #[derive(Debug)]
-pub(super) struct GatewayCheck {
+pub(crate) struct GatewayCheck {
     service: SocketAddrV4,
     started: Option<Duration>,
     /// Sockets whose datagrams have caused no error yet, to the service's port and to the closed one.
@@ -56,12 +71,12 @@ pub(super) struct GatewayCheck {
 
 impl GatewayCheck {
     /// Sends nothing yet.
-    pub(super) fn new(service: SocketAddrV4) -> Self {
+    pub(crate) fn new(service: SocketAddrV4) -> Self {
         Self { service, started: None, sockets: [None, None], finding: Finding::NoGateway, previous: None }
     }
 
     /// Starts a check unless there is a recent one. Returns the finding; `None` while errors may still arrive.
-    pub(super) fn poll(&mut self, now: Duration) -> Option<Finding> {
+    pub(crate) fn poll(&mut self, now: Duration) -> Option<Finding> {
         self.read_errors();
         let age = self.started.map_or(Duration::MAX, |started| now.saturating_sub(started));
         if age >= MAX_AGE {
