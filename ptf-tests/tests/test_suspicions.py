@@ -2,9 +2,10 @@
 
 import time
 
+from test_group import GROUP, MEMBER, OTHER, PORT, GroupTest, flow_ports, tcp, udp
+
 from dmuxtest import packets as p
 from dmuxtest.gateway import ADDRESS, BYTE, CLIENT, CLIENT_SIDE, GATEWAY, ROUTER, ROUTER_SIDE, GatewayTest, into
-from test_group import GROUP, MEMBER, OTHER, PORT, GroupTest, flow_ports, tcp, udp
 
 DIGEST = "suspicion_t"
 # Constants of arch/v1model/suspicions.p4.
@@ -30,7 +31,9 @@ class ErrorsAboutPacketsToRouters(GatewayTest):
         for port in (p.DMUX_PORT, p.DMUX_PORT + 1):
             self.assert_punts(ROUTER_SIDE, error_about(udp((GATEWAY, port), MEMBER)), "control")
         self.assert_drops(ROUTER_SIDE, error_about(udp((GATEWAY, p.DMUX_PORT + 2), MEMBER)), "no_service")
-        self.assert_drops(ROUTER_SIDE, error_about(udp((GATEWAY, p.DMUX_PORT), MEMBER), FRAGMENTATION_NEEDED), "no_service")
+        self.assert_drops(
+            ROUTER_SIDE, error_about(udp((GATEWAY, p.DMUX_PORT), MEMBER), FRAGMENTATION_NEEDED), "no_service"
+        )
 
 
 class SuspicionsAboutMembers(GroupTest):
@@ -50,6 +53,10 @@ class SuspicionsAboutMembers(GroupTest):
         self.ask(udp, client)
         self.ask(udp, (CLIENT, 5902))
         self.assertNotIn(suspicion(MEMBER, False), self.digests_until(DIGEST, suspicion(OTHER, False)))
+        # The suspicion is repeated, also for new flows.
+        time.sleep(2 * MEMBER_SILENCE_S)
+        self.ask(udp, (CLIENT, 5904))
+        self.digests_until(DIGEST, suspicion(OTHER, False))
 
         self.exchange(ROUTER_SIDE, error_about(udp(flow, MEMBER)))
         self.digests_until(DIGEST, suspicion(MEMBER, True))

@@ -389,12 +389,9 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 }
             }
         }
-        if (from_client) {
-            if (keep && meta.arch.way != Way.PROXY) {
-                watch_member.apply(meta, meta.dst ++ meta.new_dst_port, true, false);
-            }
-        } else if (known) {
-            watch_member.apply(meta, address ++ meta.src_port, false,
+        /* One call: p4c makes a list for each `digest`, and BMv2 acknowledges only one list of a name. */
+        if ((from_client && keep && meta.arch.way != Way.PROXY) || (!from_client && known)) {
+            watch_member.apply(meta, from_client ? meta.dst ++ meta.new_dst_port : address ++ meta.src_port, from_client,
                                IS_UNDELIVERABLE(hdr) || (hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST != 0 && until & HALF_OPEN != 0));
         }
         if (keep) {

@@ -36,9 +36,10 @@ pub const MAC_LEARNING_DIGESTS: DigestRate =
 pub const VIOLATION_DIGESTS: DigestRate =
     DigestRate { list: 256, wait: Duration::from_millis(100), ack: Duration::from_secs(1) };
 
-/// For members whose clients get no answers. Urgent, because a failover waits for it.
+/// For members whose clients get no answers. A failover waits for it, and BMv2 keeps a list that is not full for 100 to
+/// 200 ms.
 const SUSPICION_DIGESTS: DigestRate =
-    DigestRate { list: 64, wait: Duration::from_millis(1), ack: Duration::from_millis(100) };
+    DigestRate { list: 1, wait: Duration::from_millis(1), ack: Duration::from_millis(100) };
 
 /// The digests that controllers enable in every program.
 pub const DIGESTS: [u32; 2] = [LanSourceDigest::ID, ViolationDigest::ID];

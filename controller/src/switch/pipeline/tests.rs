@@ -92,6 +92,14 @@ fn the_cookie_changes_with_any_file() {
 }
 
 #[test]
+fn each_digest_has_one_list_because_bmv2_acknowledges_only_one_of_a_name() {
+    let json: Value = serde_json::from_str(include_str!("../../../../bmv2-configs/gateway.json")).unwrap();
+    let mut names: Vec<_> = json["learn_lists"].as_array().unwrap().iter().map(|list| list["name"].as_str()).collect();
+    names.sort();
+    assert_eq!(names, ["lan_source_t", "suspicion_t", "violation_t"].map(Some));
+}
+
+#[test]
 fn bmv2_gets_its_json_and_the_cookie_that_it_always_had() {
     let json = b"{\"program\": \"gateway.p4\"}";
     let pipeline = Program::new(&[(&BMV2, json), (&P4INFO, P4INFO_TEXT.as_bytes())]).read().unwrap();
