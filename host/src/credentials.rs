@@ -144,7 +144,10 @@ impl Credentials {
             return Err(CredentialsError::ChainTooLong { path, length });
         }
         let bad = |why: String| CredentialsError::Key { path: key.to_owned(), why };
-        let der = PrivatePkcs8KeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|e| bad(e.to_string()))?;
+        let pem = read(key)?;
+        let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes());
+        let der =
+            der.map_err(|error| bad(text::passphrase_fault(&pem).map_or_else(|| error.to_string(), str::to_owned)))?;
         let key = SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).map_err(|e| bad(e.to_string()))?;
         Ok(Self { key, chain })
     }
@@ -162,7 +165,7 @@ fn read(path: &Path) -> Result<String, CredentialsError> {
     if size > MAX_FILE {
         return Err(CredentialsError::TooLarge { path: path.to_owned(), size });
     }
-    fs::read(path).and_then(|bytes| Ok(text::decode(bytes)?)).map_err(fail)
+    fs::File::open(path).and_then(|file| text::read(file, MAX_FILE)).map_err(fail)
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ impl FromStr for MacAddr {
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         let bad = || ParseMacError(s.chars().take(32).collect());
         let mut bytes = [0; 6];
-        let mut parts = s.split(':');
+        let mut parts = s.split(if s.contains('-') { '-' } else { ':' });
         for byte in &mut bytes {
             let part = parts.next().ok_or_else(bad)?;
             let hex = (1..=2).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_hexdigit());

@@ -32,6 +32,8 @@ pub mod splitmix;
 mod substrate;
 pub mod text;
 pub mod udp;
+#[doc(hidden)]
+pub mod units;
 
 pub use arp::Arp;
 pub use error::WireError;

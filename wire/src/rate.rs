@@ -5,6 +5,9 @@ use std::str::FromStr;
 
 /// Decimal prefixes in descending order.
 const PREFIXES: [(char, u64); 4] = [('T', 1_000_000_000_000), ('G', 1_000_000_000), ('M', 1_000_000), ('k', 1_000)];
+/// Units after the prefix: bits in any case, and bytes, which are refused.
+const BITS: [&str; 8] = ["", "b", "bit", "bits", "bps", "b/s", "bit/s", "bits/s"];
+const BYTES: [&str; 3] = ["B", "Bps", "B/s"];
 
 /// A rate in bit/s. Parsing and formatting never round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,16 +27,27 @@ impl FromStr for Rate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad =
-            || format!("{text:?} is not a rate: give bit/s as a whole number, with k, M, G or T if you like: 15M");
-        let bare = text.strip_suffix("bit/s").unwrap_or(text).trim_end();
-        let unit = PREFIXES.iter().find_map(|(prefix, unit)| Some((bare.strip_suffix(*prefix)?, *unit)));
-        let (digits, unit) = unit.unwrap_or((bare, 1));
-        let digits = digits.trim_end();
-        if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(bad());
+        let bad = || format!("{text:?} is not a rate: give a whole number of bit/s, such as 15M, 100Mbit or 1.5G");
+        let text = text.trim();
+        let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+        let unit = unit.trim_start();
+        let prefix =
+            PREFIXES.iter().find(|(prefix, _)| unit.starts_with(|first: char| first.eq_ignore_ascii_case(prefix)));
+        let (factor, unit) = prefix.map_or((1, unit), |(_, factor)| (*factor, &unit[1..]));
+        if BYTES.contains(&unit) {
+            return Err(format!("{text:?} is in bytes; give bit/s, such as 100Mbit"));
         }
-        digits.parse::<u64>().ok().and_then(|n| n.checked_mul(unit)).map(Self).ok_or_else(bad)
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits = format!("{whole}{fraction}").parse::<u128>().ok();
+        let scaled = digits.filter(|_| BITS.iter().any(|bits| bits.eq_ignore_ascii_case(unit)));
+        let scaled = scaled.and_then(|digits| digits.checked_mul(factor.into()));
+        let divisor = u32::try_from(fraction.len()).ok().and_then(|places| 10_u128.checked_pow(places));
+        // Without a prefix, the point of 10.000 may separate thousands.
+        let is_exact =
+            |&(scaled, divisor): &(u128, u128)| scaled.is_multiple_of(divisor) && (factor > 1 || divisor == 1);
+        let bits =
+            scaled.zip(divisor).filter(is_exact).and_then(|(scaled, divisor)| u64::try_from(scaled / divisor).ok());
+        bits.map(Self).ok_or_else(bad)
     }
 }
 
@@ -53,8 +67,24 @@ mod tests {
             assert_eq!(Rate(rate).to_string(), text);
             assert_eq!(text.parse(), Ok(Rate(rate)));
         }
-        assert_eq!("15M".parse(), Ok(Rate(15_000_000)));
-        for bad in ["", "M", "1.5M", "-1", "+1", "15m", "15 MB/s", "99999999999999999999", "99999999999T"] {
+        for text in ["1500M", "1500Mbit", "1500mbit", "1500Mbps", "1500 Mb/s", "1.5G", "1.50 gbit/s", "1500000K"] {
+            assert_eq!(text.parse(), Ok(Rate(1_500_000_000)), "{text}");
+        }
+        for bad in [
+            "",
+            "M",
+            ".",
+            "1,5M",
+            "1.2.3M",
+            "1.0001k",
+            "10.000",
+            "-1",
+            "+1",
+            "15 MB/s",
+            "15MBps",
+            "15Mibit",
+            "99999999999T",
+        ] {
             assert!(bad.parse::<Rate>().is_err(), "{bad}");
         }
     }

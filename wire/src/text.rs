@@ -1,7 +1,8 @@
 //! Decodes text files as editors of any system save them: UTF-8 with or without a byte-order mark, or UTF-16, with any
 //! line endings. Use it for every file that users write.
 
-use std::io;
+use std::borrow::Cow;
+use std::io::{self, Read};
 
 use thiserror::Error;
 
@@ -49,6 +50,60 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
     Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text })
 }
 
+/// Reads at most `limit` bytes, and fails if there are more. Devices and pipes have no size that could be checked before.
+#[doc(hidden)]
+pub fn read_bytes(file: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    file.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("it has more than {limit} bytes; is it the right file?"),
+        ));
+    }
+    Ok(bytes)
+}
+
+/// Reads and decodes a text file of at most `limit` bytes.
+#[doc(hidden)]
+pub fn read(file: impl Read, limit: u64) -> io::Result<String> {
+    /// The first byte of certificates and keys in DER.
+    const SEQUENCE: u8 = 0x30;
+    let bytes = read_bytes(file, limit)?;
+    let is_der = bytes.first() == Some(&SEQUENCE);
+    decode(bytes).map_err(|error| match is_der {
+        true => io::Error::new(
+            io::ErrorKind::InvalidData,
+            "it is in DER; convert it to PEM with `openssl x509 -inform der` or `openssl pkey -inform der`",
+        ),
+        false => error.into(),
+    })
+}
+
+/// The message about a key in PEM that has a passphrase; `None` for other texts.
+#[doc(hidden)]
+pub fn passphrase_fault(pem: &str) -> Option<&'static str> {
+    let has_passphrase = pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED");
+    has_passphrase.then_some("the key has a passphrase, for which dmux does not ask; remove it with `openssl pkey`")
+}
+
+/// Whether a terminal shows the character, in place of obeying it.
+#[doc(hidden)]
+pub fn is_printable(c: char) -> bool {
+    let changes_direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    !c.is_control() && !changes_direction
+}
+
+/// The text with escapes such as `\n` in place of the characters that are neither printable nor `kept`.
+#[doc(hidden)]
+pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+    let stays = |c: char| is_printable(c) || kept.contains(&c);
+    if text.chars().all(stays) {
+        return text.into();
+    }
+    text.chars().map(|c| if stays(c) { c.to_string() } else { c.escape_default().to_string() }).collect()
+}
+
 fn utf8(bytes: Vec<u8>) -> Result<String, TextError> {
     String::from_utf8(bytes).map_err(|error| {
         let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
@@ -69,6 +124,17 @@ mod tests {
     use super::*;
 
     const TEXT: &str = "name = \"Zürich\"\nport = 1\n";
+
+    #[test]
+    fn an_endless_file_is_refused() {
+        assert_eq!(read(io::repeat(b'a'), 1000).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(read(TEXT.as_bytes(), TEXT.len() as u64).unwrap(), TEXT);
+    }
+
+    #[test]
+    fn escaped_text_cannot_move_the_cursor() {
+        assert_eq!(escaped("ü\x1b[2K\n\u{9b}\u{202e}\t", &['\t']), "ü\\u{1b}[2K\\n\\u{9b}\\u{202e}\t");
+    }
 
     fn in_utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()

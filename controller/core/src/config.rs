@@ -8,6 +8,7 @@ mod first_start;
 mod port_address;
 mod reload;
 mod section;
+mod spellings;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -333,17 +334,15 @@ fn heartbeat_ms() -> u64 {
 }
 
 /// Reads the text of a configuration file.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "`ControllerConfig::read` is public, and must be in the crate of its type"
-)]
+#[expect(clippy::disallowed_types, reason = "`ControllerConfig::read` is public, and must be in the crate of its type")]
 fn read_text(path: &Path) -> Result<String, ConfigError> {
     let read_error = |source| ConfigError::Read { path: path.to_owned(), source };
     let size = fs::metadata(path).map_err(read_error)?.len();
     if size > MAX_CONFIG_BYTES {
         return Err(ConfigError::TooLarge { path: path.to_owned(), size });
     }
-    fs::read(path).and_then(|bytes| Ok(text::decode(bytes)?)).map_err(read_error)
+    let text = fs::File::open(path).and_then(|file| text::read(file, MAX_CONFIG_BYTES)).map_err(read_error)?;
+    Ok(spellings::normalise(&text, std::env::var("HOME").ok().as_deref()))
 }
 
 impl ControllerConfig {

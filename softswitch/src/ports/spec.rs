@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use dmux_wire::Rate;
+use dmux_wire::units::parse_time;
+
 use crate::pipeline::queue::{DEFAULT_QUEUE_DEPTH, MAX_QUEUE_DEPTH, MAX_QUEUE_RATE, QueueConfig};
 
 use super::link::{DEFAULT_QUEUE_FRAMES, LinkConfig, MAX_DELAY, MAX_QUEUE_FRAMES};
@@ -219,16 +222,12 @@ fn number_and_unit(text: &str) -> Option<(f64, &str)> {
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {
-    let nanoseconds = match number_and_unit(text) {
-        Some((n, "us")) => n * 1e3,
-        Some((n, "ms")) => n * 1e6,
-        Some((n, "s")) => n * 1e9,
-        _ => return Err(format!("the delay \"{text}\" is not a time such as 250us, 1.5ms or 1s")),
-    };
-    if nanoseconds > MAX_DELAY.as_nanos() as f64 {
+    let delay =
+        parse_time(text).map_err(|_| format!("the delay \"{text}\" is not a time such as 250us, 1.5ms or 1s"))?;
+    if delay > MAX_DELAY {
         return Err(format!("the delay \"{text}\" is longer than {} seconds", MAX_DELAY.as_secs()));
     }
-    Ok(Duration::from_nanos(nanoseconds.round() as u64))
+    Ok(delay)
 }
 
 fn parse_loss(text: &str) -> Result<f64, String> {
@@ -239,18 +238,16 @@ fn parse_loss(text: &str) -> Result<f64, String> {
 }
 
 fn parse_rate(text: &str) -> Result<u64, String> {
-    let bits = match number_and_unit(text) {
-        Some((n, "bit")) => n,
-        Some((n, "kbit")) => n * 1e3,
-        Some((n, "mbit")) => n * 1e6,
-        Some((n, "gbit")) => n * 1e9,
-        _ => return Err(format!("the rate \"{text}\" is not a rate such as 800bit, 64kbit, 10mbit or 1gbit")),
+    const MAX_RATE: u64 = 1_000_000_000_000;
+    // A unit is required, because the rate of `egress-rate` is in packets.
+    let rate = text.parse().ok().filter(|_| text.ends_with(char::is_alphabetic));
+    let Some(Rate(bits)) = rate else {
+        return Err(format!("the rate \"{text}\" is not a rate such as 800bit, 64kbit, 10mbit or 1gbit"));
     };
-    // At most a terabit per second.
-    if !(1.0..=1e12).contains(&bits) {
+    if !(1..=MAX_RATE).contains(&bits) {
         return Err(format!("the rate \"{text}\" is not between 1bit and 1000gbit a second"));
     }
-    Ok(bits.round() as u64)
+    Ok(bits)
 }
 
 /// Parses a number from 1 to `most`.

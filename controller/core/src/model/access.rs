@@ -74,7 +74,7 @@ impl FromStr for OutOfProfile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::NAMES.iter().find(|(_, name)| *name == text).map(|(policy, _)| *policy);
+        let found = Self::NAMES.iter().find(|(_, name)| name.eq_ignore_ascii_case(text)).map(|(policy, _)| *policy);
         found.ok_or_else(|| format!("{text:?} is not an action for frames out of profile; use drop or report-only"))
     }
 }

@@ -47,7 +47,7 @@ impl FromStr for LeaseKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text {
+        match text.to_lowercase().as_str() {
             "short" => Ok(Self::Short),
             "long" => Ok(Self::Long),
             _ => Err(format!("{text:?} is not a kind of lease; use short or long")),
