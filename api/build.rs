@@ -3,7 +3,7 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 9] = [
+const LATER_METHODS: [&str; 10] = [
     "clear_penalty",
     "close_flows",
     "drain_gateway",
@@ -11,13 +11,14 @@ const LATER_METHODS: [&str; 9] = [
     "get_clock",
     "get_disk",
     "get_next_hops",
+    "get_status",
     "hand_over_leadership",
     "list_flows",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["api", "registry", "access", "metanet", "groups", "nodes"].map(|name| format!("dmux/api/v1/{name}.proto"));
+    let files = ["api", "registry", "access", "metanet", "groups", "nodes", "settings"]
+        .map(|name| format!("dmux/api/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("api.binpb"), descriptors.encode_to_vec())?;

@@ -1,12 +1,14 @@
 //! The operator API's messages and gRPC stubs (proto/dmux/api/v1: `Dmux`, `Registry` and `Access`).
 
 mod compat;
+mod names;
 mod parts;
+pub mod states;
 
 pub use parts::{Part, collect_stream};
 
 #[doc(hidden)]
-pub use compat::*;
+pub use {compat::*, names::GatewayNames};
 
 /// Version 1.
 #[allow(missing_docs, clippy::all, rust_2018_idioms)]

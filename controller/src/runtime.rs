@@ -212,14 +212,6 @@ impl Controller {
             inputs: inputs.clone(),
             within,
         };
-        let groups = api::GroupsService {
-            gateway: config.gateway_id(),
-            store: store.clone(),
-            session: session.clone(),
-            inputs: inputs.clone(),
-            wall: wall.clone(),
-            within,
-        };
         let registry = api::registry::RegistryService::new(config.clone(), store.clone(), inputs.clone(), wall.clone());
         let hub = event_bus::EventBus::new(config.gateway.id.into(), wall.clone());
         let (follow, door) = event_bus::ChangeFeed::new(store.clone(), hub.clone());
@@ -262,6 +254,15 @@ impl Controller {
         let session_states = actor.sessions();
         let via = routing.announce.as_ref().map(|announce| announce.via);
         let announcement = OwnAnnouncement { via, status, sessions: session_states.subscribe() };
+        let groups = api::GroupsService {
+            snapshot: actor.snapshot(),
+            gateway: config.gateway_id(),
+            store: store.clone(),
+            session: session.clone(),
+            inputs: inputs.clone(),
+            wall: wall.clone(),
+            within,
+        };
         let service = DmuxService {
             config: config.clone(),
             current: current.subscribe(),
@@ -280,16 +281,22 @@ impl Controller {
             endings: endings.clone(),
             clocks: clocks.clone(),
             announcement: announcement.clone(),
+            status: Arc::default(),
         };
 
         let mut tasks = JoinSet::new();
         if let Some(listener) = scrapes {
-            let (config, store, snapshot) = (current.subscribe(), store.clone(), actor.snapshot());
-            let (endings, clocks) = (endings.clone(), clocks.clone());
+            let config = current.subscribe();
+            let store = store.clone();
+            let snapshot = actor.snapshot();
+            let endings = endings.clone();
+            let clocks = clocks.clone();
+            let status = service.status.clone();
             let render = move || {
                 let config = config.borrow().clone();
                 let endings = endings.read();
                 metrics::scrape(&config, &store, &snapshot, &announcement, &endings, clocks.borrow().own)
+                    + &metrics::findings(&status)
             };
             tasks.spawn(named("metrics", dmux_metrics::serve(listener, render)));
         }

@@ -143,3 +143,43 @@ groups:
         annotations:
           summary: A certificate in {{ $labels.file }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           action: Issue a new one (`dmux ca renew`), and copy it over the old files. The running controller loads it.
+
+      - alert: DmuxNoGateway
+        expr: max(dmux_announced) == 0 and count(dmux_announced) == count(dmux_raft_term)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No gateway announces the anycast prefixes.
+          action: "`dmux status` shows the reason for each."
+
+      - alert: DmuxNotServed
+        expr: max by (kind) (dmux_findings{kind=~"no-router|no-member"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} protocols, metanets or groups have the problem {{ $labels.kind }}."
+          action: "`dmux status` names them."
+
+      - alert: DmuxMisconfigured
+        expr: dmux_findings{kind=~"next-hop|access-link-missing"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The gateway of {{ $labels.instance }} has the problem {{ $labels.kind }}.
+          action: "`dmux status` shows the cause."
+
+      - alert: DmuxOutOfService
+        expr: max by (kind) (dmux_findings{kind=~"member-failing|router-suppressed|unchecked"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has had the problem {{ $labels.kind }} for 15 minutes.
+          action: "`dmux status` shows the cause."
+
+      - alert: DmuxStillDrained
+        expr: max(dmux_findings{kind="drained"}) > 0
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: Gateways, routers or members have been drained for a day.
+          action: "`dmux status` lists them, with the commands that end it."

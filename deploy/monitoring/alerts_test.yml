@@ -81,3 +81,29 @@ tests:
           - {labels: '{alertname="DmuxEndpointsSendTooMuch", instance="berlin"}', value: 1}
           - {labels: '{alertname="DmuxClockWrong", instance="berlin"}', value: 1}
           - {labels: '{alertname="DmuxCertificateEnds", instance="berlin"}', value: 1}
+
+  # The findings of `dmux status` without a metric of their own, from the second hour on.
+  - interval: 1m
+    input_series:
+      - {series: 'dmux_raft_term{instance="berlin"}', values: "1x1600"}
+      - {series: 'dmux_announced{instance="berlin"}', values: "1x59 0x1540"}
+      - {series: 'dmux_gateway_drained{instance="berlin"}', values: "0x59 1x1540"}
+      - {series: 'dmux_findings{instance="berlin", kind="drained"}', values: "0x59 1x1540"}
+      - {series: 'dmux_findings{instance="berlin", kind="no-member"}', values: "0x59 2x1540"}
+      - {series: 'dmux_findings{instance="berlin", kind="next-hop"}', values: "0x59 1x1540"}
+      - {series: 'dmux_findings{instance="berlin", kind="member-failing"}', values: "0x59 1x1540"}
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"}) or vector(0)
+        eval_time: 59m
+        exp_samples: [{value: 0}]
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{value: 4}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 26h
+        exp_samples:
+          - {labels: '{alertname="DmuxNoGateway"}', value: 1}
+          - {labels: '{alertname="DmuxNotServed"}', value: 1}
+          - {labels: '{alertname="DmuxMisconfigured"}', value: 1}
+          - {labels: '{alertname="DmuxOutOfService"}', value: 1}
+          - {labels: '{alertname="DmuxStillDrained"}', value: 1}

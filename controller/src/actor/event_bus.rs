@@ -9,18 +9,23 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use dmux_api::states::{GatewayChange, MetalinkChange, RegistrationChange};
 use dmux_api::v1::event::What;
 use dmux_api::v1::{self, Event};
 use dmux_raft_store::Store;
+use dmux_wire::units::counted;
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::BroadcastStream;
 use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use super::clock::WallClock;
+use super::cluster_events::{ClusterView, DrainedGateways, NodeChanges, node_event};
 use crate::events::{ClusterEvent, Follower};
 use crate::groups::{MemberChange, MemberState};
 use crate::messages::to_considered;
@@ -34,6 +39,9 @@ pub(crate) const WATCH_QUEUE: usize = 1024;
 pub(crate) const MAX_WATCHERS: usize = 64;
 /// Maximum number of pending subscriptions.
 const MAX_PENDING_SUBSCRIPTIONS: usize = 16;
+/// Interval at which the other controllers are called while there are subscribers, and its increase for each of them.
+const NODE_INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
 
 /// An event stream of the operator API.
 pub(crate) type Events = Pin<Box<dyn Stream<Item = Result<Event, Status>> + Send>>;
@@ -60,11 +68,15 @@ impl EventBus {
 
     /// Publishes events to all subscribers. Never blocks, and costs next to nothing without subscribers.
     pub(crate) fn publish(&self, happened: impl IntoIterator<Item = ClusterEvent>) {
+        self.publish_messages(happened.into_iter().filter_map(to_message));
+    }
+
+    fn publish_messages(&self, messages: impl IntoIterator<Item = What>) {
         if !self.has_subscribers() {
             return;
         }
         let mut sequence = self.sequence.lock();
-        for what in happened.into_iter().filter_map(to_message) {
+        for what in messages {
             *sequence += 1;
             // Fails if the last subscriber has just disconnected.
             let _ = self.events.send(Arc::new(self.event(*sequence, what)));
@@ -101,6 +113,7 @@ impl EventBus {
 pub(crate) struct ChangeFeed {
     store: Store<Replicated>,
     hub: EventBus,
+    drained: DrainedGateways,
     arrivals: mpsc::Receiver<oneshot::Sender<Result<Events, Status>>>,
 }
 
@@ -121,7 +134,7 @@ impl SubscribeHandle {
 impl ChangeFeed {
     pub(crate) fn new(store: Store<Replicated>, hub: EventBus) -> (Self, SubscribeHandle) {
         let (door, arrivals) = mpsc::channel(MAX_PENDING_SUBSCRIPTIONS);
-        (Self { store, hub, arrivals }, SubscribeHandle(door))
+        (Self { store, hub, drained: DrainedGateways::default(), arrivals }, SubscribeHandle(door))
     }
 
     /// Runs until all handles are dropped.
@@ -129,7 +142,13 @@ impl ChangeFeed {
         let mut changed = self.store.changed();
         // Only while there are subscribers, because it is a copy of the state that it follows.
         let mut follower: Option<Follower> = None;
+        let mut nodes = JoinSet::new();
         loop {
+            if follower.is_none() {
+                nodes = JoinSet::new();
+            } else if nodes.is_empty() {
+                nodes.spawn(follow_nodes(self.store.clone(), self.hub.clone()));
+            }
             tokio::select! {
                 arrival = self.arrivals.recv() => {
                     let Some(answer) = arrival else { return };
@@ -155,32 +174,56 @@ impl ChangeFeed {
         }
     }
 
-    fn publish_changes(&self, follower: &mut Option<Follower>) {
+    fn publish_changes(&mut self, follower: &mut Option<Follower>) {
         if !self.hub.has_subscribers() {
             *follower = None;
         }
         if let Some(follower) = follower {
             self.hub.publish(self.store.read(|r| follower.follow(r)));
         }
+        self.hub.publish_messages(self.store.read(|r| self.drained.follow(r)));
+    }
+}
+
+/// Publishes the changes of leader, quorum and answering controllers while there are subscribers. Never returns.
+async fn follow_nodes(store: Store<Replicated>, hub: EventBus) {
+    let mut changes = NodeChanges::new(store.status().leader);
+    loop {
+        let nodes = store.status().voters.len() + store.status().learners.len();
+        tokio::time::sleep(NODE_INTERVAL + INTERVAL_PER_NODE * nodes as u32).await;
+        if !hub.has_subscribers() {
+            changes = NodeChanges::new(store.status().leader);
+            continue;
+        }
+        let answering = store.reachable_members(NODE_INTERVAL).await;
+        let status = store.status();
+        let others = status.voters.keys().chain(status.learners.keys()).filter(|node| **node != status.id);
+        let answers = others.map(|node| (*node, answering.contains(node))).collect();
+        let changed = changes.follow(status.id, ClusterView { leader: status.leader, answers });
+        hub.publish_messages(
+            store.read(|r| changed.into_iter().map(|change| node_event(r, change)).collect::<Vec<_>>()),
+        );
     }
 }
 
 #[deny(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive, and each variant needs an arm")]
 fn to_message(event: ClusterEvent) -> Option<What> {
-    let gateway = |kind: &str, id: dmux_wire::GatewayId, name: String| {
+    let gateway = |kind: GatewayChange, id: dmux_wire::GatewayId, name: String| {
         What::GatewayEvent(v1::GatewayEvent { kind: kind.into(), id: id.0.into(), name })
     };
     Some(match event {
-        ClusterEvent::Registered(now) => registration("registered", &now, String::new()),
-        ClusterEvent::Changed(now, detail) => registration("changed", &now, detail),
-        ClusterEvent::Adopted { from, now } => registration("adopted", &now, format!("previously at gateway {from}")),
-        ClusterEvent::Renewed(now) => registration("renewed", &now, String::new()),
-        ClusterEvent::Gone(last) => registration("gone", &last, String::new()),
-        ClusterEvent::GatewayAdded(g) => gateway("added", g.id, g.name),
-        ClusterEvent::GatewayChanged(g) => gateway("changed", g.id, g.name),
-        ClusterEvent::GatewayRemoved(g) => gateway("removed", g.id, g.name),
+        ClusterEvent::Registered(now) => registration(RegistrationChange::Registered, &now, String::new()),
+        ClusterEvent::Changed(now, detail) => registration(RegistrationChange::Changed, &now, detail),
+        ClusterEvent::Adopted { from, now } => {
+            registration(RegistrationChange::Adopted, &now, format!("previously at gateway {from}"))
+        }
+        ClusterEvent::Renewed(now) => registration(RegistrationChange::Renewed, &now, String::new()),
+        ClusterEvent::Gone(last) => registration(RegistrationChange::Gone, &last, String::new()),
+        ClusterEvent::GatewayAdded(g) => gateway(GatewayChange::Added, g.id, g.name),
+        ClusterEvent::GatewayChanged(g) => gateway(GatewayChange::Changed, g.id, g.name),
+        ClusterEvent::GatewayRemoved(g) => gateway(GatewayChange::Removed, g.id, g.name),
         ClusterEvent::Reachable(id, is_reachable) => {
-            gateway(if is_reachable { "reachable" } else { "unreachable" }, id, String::new())
+            gateway(if is_reachable { GatewayChange::Reachable } else { GatewayChange::Unreachable }, id, String::new())
         }
         ClusterEvent::Choice { destination, before, now } => {
             let at = |choice: &Option<Choice>| choice.as_ref().map(|choice| choice.gateway.0.into());
@@ -215,16 +258,19 @@ fn to_message(event: ClusterEvent) -> Option<What> {
         }),
         ClusterEvent::Config(version) => What::Config(v1::ConfigEvent { version }),
         ClusterEvent::GivenBack { metalink, endpoint, why } => {
-            metalink_event("given back", Some(metalink), endpoint, why)
+            metalink_event(MetalinkChange::RolledBack, Some(metalink), endpoint, why)
         }
-        ClusterEvent::Violation { metalink, endpoint, times } => {
-            metalink_event("violation", metalink, endpoint, format!("{times} times since this controller started"))
-        }
+        ClusterEvent::Violation { metalink, endpoint, times } => metalink_event(
+            MetalinkChange::Violation,
+            metalink,
+            endpoint,
+            format!("{} since this controller started", counted(times, "time")),
+        ),
         _ => return None,
     })
 }
 
-fn metalink_event(kind: &str, metalink: Option<MetalinkId>, endpoint: Endpoint, detail: String) -> What {
+fn metalink_event(kind: MetalinkChange, metalink: Option<MetalinkId>, endpoint: Endpoint, detail: String) -> What {
     What::Metalink(v1::MetalinkEvent {
         kind: kind.into(),
         mli: metalink.map_or(0, |metalink| metalink.mli.0),
@@ -234,7 +280,7 @@ fn metalink_event(kind: &str, metalink: Option<MetalinkId>, endpoint: Endpoint, 
     })
 }
 
-fn registration(kind: &str, registered: &Registered, detail: String) -> What {
+fn registration(kind: RegistrationChange, registered: &Registered, detail: String) -> What {
     What::Registration(v1::RegistrationEvent {
         kind: kind.into(),
         protocol: registered.registration.key.protocol.0.into(),

@@ -10,6 +10,7 @@ use dmux_wire::control::RefusalCode;
 
 use super::context::Context;
 use super::member_checks::MemberChecking;
+use super::membership::MemberNames;
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
 use super::peer_exchange::PeerExchange;
 use crate::events::ClusterEvent;
@@ -35,6 +36,8 @@ const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct AnycastGroups {
     members: Members,
     pub checks: MemberChecking,
+    /// The subjects of the members' certificates.
+    names: Arc<MemberNames>,
     /// The log index up to which `members` has the operators' settings.
     followed: Option<u64>,
     /// The end of [`FIRST_CHECKS`].
@@ -69,6 +72,9 @@ impl AnycastGroups {
             }
             Membership::ListMembers(reply) => {
                 let _ = reply.send(cx.state.read(|r| self.list(r)));
+            }
+            Membership::Names(reply) => {
+                let _ = reply.send(self.names.clone());
             }
             Membership::FlowClock(reply) => {
                 let _ = reply.send(cx.switch_clock.filter(|_| !self.members.groups().is_empty()));
@@ -106,7 +112,11 @@ impl AnycastGroups {
             return Ok((Duration::ZERO, String::new()));
         }
         let check = request.check.as_deref();
-        self.join(cx, listening, (group, member), request.report(), check).map_err(|why| match why {
+        let joined = self.join(cx, listening, (group, member), request.report(), check);
+        if joined.is_ok() && self.is_member(group, member) && self.names.get(&(group, member)) != Some(&request.name) {
+            Arc::make_mut(&mut self.names).insert((group, member), request.name.clone());
+        }
+        joined.map_err(|why| match why {
             JoinError::TooMany(why) => Refused::new(RefusalCode::Limit, why.to_string()),
             JoinError::Elsewhere(registration) => {
                 Refused::new(RefusalCode::NoSuchGroup, wrong_gateway_text(registration))
@@ -116,6 +126,10 @@ impl AnycastGroups {
                 Refused::new(RefusalCode::NoSuchGroup, "this gateway's switch runs a program without anycast groups")
             }
         })
+    }
+
+    fn is_member(&self, group: GroupAddress, server: SocketAddrV4) -> bool {
+        self.members.groups().get(&group).is_some_and(|shares| shares.contains_key(&server))
     }
 
     /// A random sample of the members here.
@@ -235,7 +249,12 @@ impl AnycastGroups {
         let changes = self.members.take_events();
         if !changes.is_empty() {
             self.statistics.mark_changed();
-            self.checks.on_changes(&changes, &self.members);
+            for change in changes.iter().filter(|change| change.now.is_none()) {
+                if !self.is_member(change.group, change.member) {
+                    self.checks.remove(change.group, change.member);
+                    Arc::make_mut(&mut self.names).remove(&(change.group, change.member));
+                }
+            }
         }
         if let Some(omitted) = self.log.summary(now) {
             tracing::info!("{omitted} more changes of group members; `dmux watch` prints all");

@@ -9,7 +9,7 @@ use dmux_tables::SuspicionDigest;
 
 use super::context::Context;
 use crate::arp_icmp;
-use crate::groups::{MemberChange, Members};
+use crate::groups::Members;
 use crate::internal::path_checks::frames::{self, CheckReply};
 use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, Suspicion};
 use crate::model::{GroupAddress, Transport};
@@ -76,16 +76,8 @@ impl MemberChecking {
         self.checks.failed().contains(&path)
     }
 
-    /// Ends the checks of the members that have left.
-    pub fn on_changes(&mut self, changes: &[MemberChange], members: &Members) {
-        for change in changes.iter().filter(|change| change.now.is_none()) {
-            if !members.groups().get(&change.group).is_some_and(|shares| shares.contains_key(&change.member)) {
-                self.remove(change.group, change.member);
-            }
-        }
-    }
-
-    fn remove(&mut self, group: GroupAddress, server: SocketAddrV4) {
+    /// Ends the checks of a member.
+    pub fn remove(&mut self, group: GroupAddress, server: SocketAddrV4) {
         let Some(path) = self.paths.remove(&(group, server)) else { return };
         let Some(checked) = self.servers.get_mut(&path) else { return };
         checked.groups.remove(&group);

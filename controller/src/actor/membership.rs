@@ -35,6 +35,8 @@ pub(crate) enum Membership {
     CloseFlows { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },
     /// Returns all members, by group, to the operator API.
     ListMembers(oneshot::Sender<Vec<ListedMember>>),
+    /// Returns the subjects of the members' certificates.
+    Names(oneshot::Sender<Arc<MemberNames>>),
     /// Returns the switch's clock for a count of flows, if there are members here and the clock is known.
     FlowClock(oneshot::Sender<Option<SwitchClock>>),
     /// The number of flows of each member, or `None` if the switch does not show them.
@@ -74,3 +76,6 @@ pub(crate) enum JoinError {
 pub(crate) fn wrong_gateway_text(registration: Ipv4Addr) -> String {
     format!("other gateways serve the group's prefix; join at {registration}")
 }
+
+/// Names by group and server.
+pub(crate) type MemberNames = BTreeMap<(GroupAddress, SocketAddrV4), String>;

@@ -8,6 +8,7 @@ pub(crate) mod announcement;
 mod attachment;
 pub(crate) mod clock;
 pub(crate) mod clocks;
+mod cluster_events;
 mod context;
 pub(crate) mod event_bus;
 pub(crate) mod explain;

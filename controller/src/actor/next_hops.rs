@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dmux_api::states::NextHopState;
 use dmux_api::v1;
 use dmux_tables::{NexthopAction, PortId};
 use dmux_wire::MacAddr;
@@ -127,11 +128,11 @@ impl NextHops {
                 address: status.map(|status| status.address.to_string()).unwrap_or_default(),
                 mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
                 state: match status.map(|status| status.state) {
-                    _ if !has_link => "no link",
-                    None => "static",
-                    Some(State::Resolving) => "resolving",
-                    Some(State::Reachable) => "reachable",
-                    Some(State::Unreachable) => "unreachable",
+                    _ if !has_link => NextHopState::NoLink,
+                    None => NextHopState::Static,
+                    Some(State::Resolving) => NextHopState::Resolving,
+                    Some(State::Reachable) => NextHopState::Reachable,
+                    Some(State::Unreachable) => NextHopState::Unreachable,
                 }
                 .into(),
                 since_ms: since.map_or(0, |age| unix_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX))),

@@ -15,6 +15,7 @@ use super::access_messages::{
 };
 use super::audit;
 use super::backend;
+use super::names::check_name;
 use super::parts::{self, Parts};
 use super::proposal::propose;
 use super::refusals::status_of;
@@ -107,6 +108,9 @@ impl AccessService {
 impl Access for AccessService {
     async fn put_metanet(&self, request: Request<v1::Metanet>) -> Result<Response<v1::PutMetanetReply>, Status> {
         let metanet = metanet_of(request.into_inner()).map_err(Status::invalid_argument)?;
+        let checked =
+            self.store.read(|r| check_name(&metanet.name, r.metanet(metanet.id).map(|before| before.name.as_str())));
+        checked.map_err(Status::invalid_argument)?;
         self.propose(Command::PutMetanet { at: self.wall.unix_ms(), metanet }).await?;
         Ok(Response::new(v1::PutMetanetReply {}))
     }

@@ -28,7 +28,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response, Uri};
 use tonic::metadata::MetadataValue;
 
-use descriptions::describe;
+pub(super) use descriptions::describe;
 
 use super::backend;
 use super::refusals::status_of;
@@ -44,9 +44,10 @@ use crate::site::SiteConfig;
 
 /// The audit log, in the data directory.
 pub(super) const FILE: &str = "changes.jsonl";
-/// Calls that support a dry run: they propose one command and have no other effect.
-const DRY_RUN_CALLS: [&str; 22] = [
+/// Calls that support a dry run: they propose one command and have no other effect. `Apply` has its own.
+const DRY_RUN_CALLS: [&str; 23] = [
     "AdjustMetalink",
+    "Apply",
     "ClaimMetalink",
     "ClearPenalty",
     "DeleteGroup",
@@ -115,7 +116,7 @@ pub(crate) fn dry_run() -> Option<DryRun> {
 /// Describes the command for the audit log. Services call it only where they may reject a command before they propose
 /// it.
 pub(crate) fn describe_command(store: &Store<Replicated>, command: &Command) {
-    if ACTIVE_CALL.try_with(|_| ()).is_ok() {
+    if ACTIVE_CALL.try_with(|asked| asked.what.lock().is_empty()) == Ok(true) {
         describe_change(&store.read(|r| describe(r, command)));
     }
 }
@@ -174,8 +175,9 @@ impl DryRun {
         let (new, gone, other) =
             (count(Difference::Missing), count(Difference::Unexpected), count(Difference::Different));
         let mut text = format!(
-            "the cluster would accept it; the switch of {} would get {new} entries, lose {gone}, and change {other}",
-            self.config.borrow().gateway.name
+            "the cluster would accept it; the switch of {} would get {new} {}, lose {gone}, and change {other}",
+            self.config.borrow().gateway.name,
+            if new == 1 { "entry" } else { "entries" }
         );
         for (how, what) in changes.iter().take(MAX_NAMED) {
             let sign = match how {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dmux_api::states::SwitchReachability::{Reachable, Unknown, Unreachable};
+use dmux_api::states::{NodeRole, SwitchReachability};
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, GetRequest};
 use dmux_raft_store::{Role, Status};
@@ -28,7 +30,7 @@ impl DmuxService {
         let switch =
             own_switch(&self.snapshot.borrow(), self.session().map(|session| session.arbitration().is_primary()));
         let reports = match &answering {
-            Some(answering) => self.gateway_reports(answering, switch != REACHABLE).await,
+            Some(answering) => self.gateway_reports(answering, switch != Reachable).await,
             None => Vec::new(),
         };
         let raft = self.store.status();
@@ -88,7 +90,7 @@ pub(crate) struct ControllerView<'a> {
     /// The node of the answering controller.
     pub node: NodeId,
     /// The state of this gateway's switch. Only a reachable switch can probe others.
-    pub switch: &'static str,
+    pub switch: SwitchReachability,
     pub raft: &'a Status,
     /// Nodes with a controller that answers; `None` if that was not checked.
     pub answering: Option<&'a BTreeSet<NodeId>>,
@@ -97,47 +99,41 @@ pub(crate) struct ControllerView<'a> {
     pub reports: &'a [GatewayReport],
 }
 
-const REACHABLE: &str = "reachable";
-const UNREACHABLE: &str = "unreachable";
-const UNKNOWN: &str = "unknown";
-/// State of a switch that hangs.
-pub(crate) const NO_ANSWER: &str = "no answer";
-
 /// `accepts`: whether the switch has this controller as its primary; `None` without a session.
-fn own_switch(snapshot: &Snapshot, accepts: Option<bool>) -> &'static str {
+fn own_switch(snapshot: &Snapshot, accepts: Option<bool>) -> SwitchReachability {
     match (snapshot.silent_since, accepts) {
-        (_, None) => "disconnected",
-        (Some(_), _) => NO_ANSWER,
-        (None, Some(false)) => "refuses its controller",
-        (None, Some(true)) => REACHABLE,
+        (_, None) => SwitchReachability::Disconnected,
+        (Some(_), _) => SwitchReachability::NoAnswer,
+        (None, Some(false)) => SwitchReachability::RefusesController,
+        (None, Some(true)) => Reachable,
     }
 }
 
 impl ControllerView<'_> {
     /// The state of a gateway's switch, and the gateway of the controller that reports it, if another controller does.
-    fn switch_of(&self, gateway: &Gateway) -> (String, Option<GatewayId>) {
+    fn switch_of(&self, gateway: &Gateway) -> (SwitchReachability, Option<GatewayId>) {
         if gateway.node == self.node {
-            return (self.switch.into(), None);
+            return (self.switch, None);
         }
-        if let Some(peer) = self.peers.get(&gateway.id).filter(|_| self.switch == REACHABLE) {
-            return (if peer.reachable { REACHABLE } else { UNREACHABLE }.into(), None);
+        if let Some(peer) = self.peers.get(&gateway.id).filter(|_| self.switch == Reachable) {
+            return (if peer.reachable { Reachable } else { Unreachable }, None);
         }
         let reported = self.reports.iter().filter_map(|report| {
             let seen = report.gateways.get(&gateway.id.0.into()).filter(|seen| !seen.unasked)?;
-            let by_probes = if seen.reachable { REACHABLE } else { UNREACHABLE };
+            let by_probes = if seen.reachable { Reachable } else { Unreachable };
             // Older releases have no `switch`.
-            let switch = if seen.switch.is_empty() { by_probes } else { &seen.switch };
-            Some((switch.to_owned(), report.by))
+            let switch = if seen.switch.is_empty() { by_probes } else { seen.switch() };
+            Some((switch, report.by))
         });
         // A fault that its own controller reports comes first, because it names the reason. One successful probe
         // outweighs failed ones, because only the path from one prober may be down.
-        let best = reported.max_by_key(|(switch, by)| match (*by == gateway.id, switch == REACHABLE) {
+        let best = reported.max_by_key(|(switch, by)| match (*by == gateway.id, *switch == Reachable) {
             (true, false) => 3,
             (false, true) => 2,
             (false, false) => 1,
             (true, true) => 0,
         });
-        best.map_or((UNKNOWN.into(), None), |(switch, by)| (switch, Some(by)))
+        best.map_or((Unknown, None), |(switch, by)| (switch, Some(by)))
     }
 }
 
@@ -155,7 +151,7 @@ fn gateways(model: &Model, seen: &ControllerView<'_>) -> Vec<v1::Gateway> {
         let role = if g.node == seen.node { own_role(seen.raft) } else { role(seen.raft, seen.answering, g.node) };
         let (switch, by) = seen.switch_of(g);
         let silent = |ms: &u64| match seen.answering {
-            Some(_) => role == SILENT,
+            Some(_) => role == NodeRole::Silent,
             // The caller is another controller, which learns from its leader which nodes are silent.
             None => g.node != seen.node && Duration::from_millis(*ms) > 2 * ANSWER_WITHIN,
         };
@@ -168,9 +164,10 @@ fn gateways(model: &Model, seen: &ControllerView<'_>) -> Vec<v1::Gateway> {
             role: role.into(),
             epoch: model.owner(g.id).map_or(0, |o| o.epoch),
             rtt_us: peer.and_then(|p| p.rtt).map(|d| d.as_micros() as u32),
-            reachable: [REACHABLE, UNKNOWN].contains(&switch.as_str()),
-            unasked: switch == UNKNOWN,
-            switch,
+            reachable: matches!(switch, Reachable | Unknown),
+            unasked: switch == Unknown,
+            switch: switch.into(),
+            drained: model.is_gateway_drained(g.id),
             switch_by: by.map_or(0, |by| by.0.into()),
             silent_ms: silent_ms(seen.raft, seen.reports, g).filter(silent),
         }
@@ -179,35 +176,32 @@ fn gateways(model: &Model, seen: &ControllerView<'_>) -> Vec<v1::Gateway> {
 }
 
 /// The role of this controller. A leader without a majority is "cut off", because there may be another leader.
-fn own_role(raft: &Status) -> &'static str {
+fn own_role(raft: &Status) -> NodeRole {
     // Only a leader has this time.
-    if raft.role == Role::Candidate && raft.quorum_ack_ms.is_some() { "cut off" } else { role_name(raft.role) }
+    if raft.role == Role::Candidate && raft.quorum_ack_ms.is_some() { NodeRole::CutOff } else { node_role(raft.role) }
 }
 
-/// The role of a controller that does not answer.
-const SILENT: &str = "silent";
-
 /// The role of another controller.
-fn role(raft: &Status, answering: Option<&BTreeSet<NodeId>>, node: NodeId) -> &'static str {
+fn role(raft: &Status, answering: Option<&BTreeSet<NodeId>>, node: NodeId) -> NodeRole {
     let voter = raft.voters.contains_key(&node);
     let answers = answering.map(|answering| answering.contains(&node));
     match answers {
-        _ if !voter && !raft.learners.contains_key(&node) => "",
-        Some(false) => SILENT,
-        _ if raft.leader == Some(node) => "leader",
-        Some(true) => role_name(if voter { Role::Follower } else { Role::Learner }),
+        _ if !voter && !raft.learners.contains_key(&node) => NodeRole::Other,
+        Some(false) => NodeRole::Silent,
+        _ if raft.leader == Some(node) => NodeRole::Leader,
+        Some(true) => node_role(if voter { Role::Follower } else { Role::Learner }),
         // Only the leader is known without a check.
-        None => "",
+        None => NodeRole::Other,
     }
 }
 
-pub(crate) fn role_name(role: Role) -> &'static str {
+pub(crate) fn node_role(role: Role) -> NodeRole {
     match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
-        Role::Stopped => "stopped",
+        Role::Leader => NodeRole::Leader,
+        Role::Follower => NodeRole::Follower,
+        Role::Candidate => NodeRole::Candidate,
+        Role::Learner => NodeRole::Learner,
+        Role::Stopped => NodeRole::Stopped,
     }
 }
 
@@ -243,7 +237,7 @@ mod tests {
     #[test]
     fn a_member_has_a_role_only_while_it_answers() {
         let raft = raft();
-        let roles = |answering: Option<&BTreeSet<u64>>| [2, 3, 4, 5].map(|node| role(&raft, answering, node));
+        let roles = |answering: Option<&BTreeSet<u64>>| [2, 3, 4, 5].map(|node| role(&raft, answering, node).as_str());
         assert_eq!(roles(Some(&[2, 3, 4].into())), ["leader", "follower", "learner", ""]);
         assert_eq!(roles(Some(&[].into())), ["silent", "silent", "silent", ""]);
         assert_eq!(roles(None), ["leader", "", "", ""]);
@@ -262,18 +256,21 @@ mod tests {
             }
             model
         };
-        let report = |by, seen: &[(u32, &str)]| GatewayReport {
+        let report = |by, seen: &[(u32, SwitchReachability)]| GatewayReport {
             by: GatewayId(by),
             by_leader: by == 2,
             gateways: BTreeMap::from_iter(seen.iter().map(|&(id, switch)| {
-                let (switch, silent_ms) = (switch.to_owned(), Some(u64::from(id) * 1000));
-                let (reachable, unasked) = (switch == REACHABLE, switch == UNKNOWN);
-                (id, v1::Gateway { id, switch, reachable, unasked, silent_ms, ..v1::Gateway::default() })
+                let silent_ms = Some(u64::from(id) * 1000);
+                let (reachable, unasked) = (switch == Reachable, switch == Unknown);
+                (id, v1::Gateway { id, switch: switch.into(), reachable, unasked, silent_ms, ..v1::Gateway::default() })
             })),
         };
         let reports = [
-            report(2, &[(1, UNREACHABLE), (2, REACHABLE), (3, UNREACHABLE), (4, UNREACHABLE), (5, UNKNOWN)]),
-            report(3, &[(1, UNREACHABLE), (2, REACHABLE), (3, "no answer"), (4, REACHABLE), (5, UNKNOWN)]),
+            report(2, &[(1, Unreachable), (2, Reachable), (3, Unreachable), (4, Unreachable), (5, Unknown)]),
+            report(
+                3,
+                &[(1, Unreachable), (2, Reachable), (3, SwitchReachability::NoAnswer), (4, Reachable), (5, Unknown)],
+            ),
         ];
         let (raft, answering) = (raft(), [2, 3].into());
         let probed = PeerView { rtt: None, loss_permille: 0, distance: None, reachable: false, watched: false };
@@ -286,18 +283,18 @@ mod tests {
             peers: &peers,
             reports: &reports,
         };
-        let blind = gateways(&model, &seen("disconnected"));
-        let told: Vec<_> = blind.iter().map(|g| (g.switch.as_str(), g.switch_by, g.reachable, g.unasked)).collect();
+        let blind = gateways(&model, &seen(SwitchReachability::Disconnected));
+        let told: Vec<_> = blind.iter().map(|g| (g.switch(), g.switch_by, g.reachable, g.unasked)).collect();
         let expected = [
-            ("disconnected", 0, false, false),
-            (REACHABLE, 3, true, false),
-            ("no answer", 3, false, false),
-            (REACHABLE, 3, true, false),
-            (UNKNOWN, 0, true, true),
+            (SwitchReachability::Disconnected, 0, false, false),
+            (Reachable, 3, true, false),
+            (SwitchReachability::NoAnswer, 3, false, false),
+            (Reachable, 3, true, false),
+            (Unknown, 0, true, true),
         ];
         assert_eq!(told, expected);
         assert_eq!(blind.iter().map(|g| g.silent_ms).collect::<Vec<_>>(), [None, None, None, Some(4000), None]);
-        let own = gateways(&model, &seen(REACHABLE));
+        let own = gateways(&model, &seen(Reachable));
         assert!(own[1..].iter().all(|g| !g.reachable && g.switch_by == 0), "its own probes count");
     }
 }

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::group_messages::{group, member, prefix, scope};
 use super::members::{READ_WITHIN, to_parts};
+use super::names::check_name;
 use super::parts::{self, Parts};
 use super::proposal::propose;
 use super::refusals::status_of;
@@ -32,7 +33,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 impl GroupsService {
     /// Refuses a new anycast prefix that contains a registered router or a member of a group, because gateways drop
     /// packets from anycast prefixes. An existing prefix can still be changed.
-    async fn check_unused(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
+    pub(super) async fn check_unused(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
         let (is_known, router) = self.store.read(|r| {
             let mut routers = r.registrations().map(|registered| registered.registration.key.router);
             let is_known = r.anycast_prefixes().any(|known| known.prefix == prefix);
@@ -68,6 +69,8 @@ impl Groups for GroupsService {
     async fn put_group(&self, request: Request<v1::Group>) -> Result<Response<v1::PutGroupReply>, Status> {
         let v1::Group { address, name, policy, .. } = request.into_inner();
         let address = group(&address)?;
+        let checked = self.store.read(|r| check_name(&name, r.group(address).map(|before| before.name.as_str())));
+        checked.map_err(Status::invalid_argument)?;
         let policy = match policy {
             Some(policy) => GroupPolicy {
                 by: policy.by.parse().map_err(Status::invalid_argument)?,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dmux_api::states::LatencySource;
 use dmux_api::v1;
 use dmux_wire::GatewayId;
 
@@ -40,7 +41,7 @@ impl Distances {
             rtt_us: latency.rtt_us,
             loss_permille: latency.loss_permille.into(),
             measured_at_ms: latency.measured_at,
-            source: MEASURED.into(),
+            source: LatencySource::Measured.into(),
             ..Default::default()
         });
         let probed = peers.iter().filter(|(to, _)| wanted(own, **to) && model.latency(own, **to).is_none());
@@ -51,7 +52,7 @@ impl Distances {
                 rtt_us: u32::try_from(peer.rtt?.as_micros()).unwrap_or(u32::MAX),
                 loss_permille: peer.loss_permille.into(),
                 measured_at_ms: now_ms,
-                source: PROBED.into(),
+                source: LatencySource::Probed.into(),
                 ..Default::default()
             })
         });
@@ -89,8 +90,12 @@ impl Distances {
             wanted(*from, *to) && !known.contains(&(u32::from(from.0), u32::from(to.0)))
         });
         let reckoned = reckoned.map(|((from, a), (to, b))| {
-            let row =
-                v1::Latency { from: from.0.into(), to: to.0.into(), source: COMPUTED.into(), ..Default::default() };
+            let row = v1::Latency {
+                from: from.0.into(),
+                to: to.0.into(),
+                source: LatencySource::Estimated.into(),
+                ..Default::default()
+            };
             let row = add_computed_distance(row, &a, &b);
             v1::Latency { rtt_us: row.reckoned_us.unwrap_or_default(), ..row }
         });
@@ -120,13 +125,6 @@ impl Distances {
         std::iter::once(coordinates).chain(pairs)
     }
 }
-
-/// Recorded in the replicated state.
-const MEASURED: &str = "measured";
-/// Measured by the answering gateway and not recorded.
-const PROBED: &str = "probed";
-/// Computed from network coordinates.
-const COMPUTED: &str = "reckoned";
 
 /// Adds the distance that follows from the coordinates of both gateways.
 fn add_computed_distance(row: v1::Latency, a: &Coordinate, b: &Coordinate) -> v1::Latency {

@@ -37,6 +37,7 @@ impl GroupsService {
         within: Duration,
     ) -> Result<(impl Iterator<Item = v1::Member> + Send + 'static, Vec<String>), Status> {
         let session = self.session.borrow().clone();
+        let switch_down = session.is_none() || self.snapshot.borrow().silent_since.is_some();
         let counted = match session {
             Some(session) => match tokio::time::timeout(within, io::member_counters(&session)).await {
                 Ok(counted) => counted.map_err(|e| e.to_string()),
@@ -47,6 +48,8 @@ impl GroupsService {
         let silent = counted.as_ref().err().map(|why| no_packet_counts(self.gateway, why));
         let (counted, gateway) = (counted.unwrap_or_default(), self.gateway.0.into());
         let members = self.request_members(Membership::ListMembers).await?;
+        let names = self.request_members(Membership::Names).await?;
+        let store = self.store.clone();
         let members = members.into_iter().filter(move |listed| only.is_none_or(|only| only == listed.group));
         let members = members.map(move |ListedMember { group, member, status, flows }| {
             let counted = counted.of(group, status.share.end(group, member));
@@ -63,6 +66,9 @@ impl GroupsService {
                 state: status.state.to_string(),
                 drained: status.is_drained,
                 closed: status.is_closed,
+                name: names.get(&(group, member)).cloned().unwrap_or_default(),
+                group_name: store.read(|r| r.group(group).map(|group| group.name.clone())).unwrap_or_default(),
+                switch_down,
                 flows: flows.map(|(flows, _)| flows.running),
                 new_flows: flows.map(|(_, rate)| rate),
             }

@@ -5,13 +5,15 @@ mod groups;
 
 use std::collections::BTreeMap;
 
+use dmux_api::states::{FindingKind, NodeRole, SwitchState};
 use dmux_metrics::Text;
 use dmux_raft_store::{Status, Store};
 use dmux_wire::{GatewayId, ProviderId};
 use tokio::sync::watch;
 
-use super::gateways::{NO_ANSWER, role_name};
+use super::gateways::node_role;
 use super::own_announcement::OwnAnnouncement;
+use super::status_memory::StatusMemory;
 use super::switches;
 use crate::actor::announcement::AnnouncementStatus;
 use crate::actor::clocks::Offset;
@@ -43,6 +45,17 @@ pub(crate) fn scrape(
     text += &free_space(disk::free_bytes(&config.data));
     text += &clock.map(clock_offset).unwrap_or_default();
     text
+}
+
+/// The findings of `dmux status` that need no other controller.
+pub(crate) fn findings(status: &StatusMemory) -> String {
+    let counts = status.counts.lock().clone();
+    let mut text = Text::default();
+    let mut family = text.family("dmux_findings", "Findings of `dmux status` that need no other controller.");
+    for kind in FindingKind::ALL {
+        family.sample(&[("kind", kind)], counts.get(kind).copied().unwrap_or(0));
+    }
+    text.finish()
 }
 
 /// Metrics of the announcement. `status` is `None` without `[announce]`: then there are no samples.
@@ -130,9 +143,9 @@ fn render(own: GatewayId, site: &SiteConfig, model: &Model, status: &Status, sna
 }
 
 fn raft(text: &mut Text, status: &Status) {
-    let roles = ["leader", "follower", "candidate", "learner", "stopped"];
+    let roles = [NodeRole::Leader, NodeRole::Follower, NodeRole::Candidate, NodeRole::Learner, NodeRole::Stopped];
     let help = "Raft role of this controller: 1 for the present role, 0 for the others.";
-    text.family("dmux_raft_role", help).state("role", &roles, &role_name(status.role));
+    text.family("dmux_raft_role", help).state("role", &roles, &node_role(status.role));
     for (name, help, value) in [
         ("leader", "Node id of the leader; 0 if this controller has no quorum.", status.leader),
         ("term", "Current term.", Some(status.term)),
@@ -153,7 +166,7 @@ fn switch(text: &mut Text, snapshot: &Snapshot) {
         State::Refused,
         State::Synced,
     ];
-    let states = states.iter().map(ToString::to_string).chain([NO_ANSWER.to_owned()]).collect::<Vec<_>>();
+    let states = states.iter().map(ToString::to_string).chain([SwitchState::NoAnswer.into()]).collect::<Vec<_>>();
     let help = "State of the switch: 1 for the present state, 0 for the others.";
     text.family("dmux_switch_state", help).state("state", &states, &switches::state(snapshot));
     for (name, help, value) in [

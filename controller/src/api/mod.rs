@@ -23,6 +23,7 @@ mod latencies;
 mod members;
 mod metanets;
 pub(crate) mod metrics;
+mod names;
 pub(crate) mod next_hops;
 mod nodes;
 mod operator;
@@ -37,6 +38,9 @@ pub(crate) mod remote;
 mod routers;
 mod server;
 mod services;
+mod settings;
+mod status;
+pub(crate) mod status_memory;
 mod switches;
 mod usage;
 

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_api::states::NodeRole;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::nodes_server::Nodes;
 use dmux_api::v1::{self, GetRequest};
 use dmux_raft_store::{MemberError, Role, Store};
 use dmux_wire::GatewayId;
+use dmux_wire::units::counted;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::{Request, Response, Status};
@@ -163,11 +165,11 @@ fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<N
         let gateway = model.gateways().find(|gateway| gateway.node == id);
         let contact = status.contacts.get(&id).copied().unwrap_or_default();
         let role = match () {
-            () if !is_there(&id) => "silent",
-            () if status.leader == Some(id) => "leader",
-            () if !votes(&id) => "learner",
-            () if status.leader.is_none() => "candidate",
-            () => "follower",
+            () if !is_there(&id) => NodeRole::Silent,
+            () if status.leader == Some(id) => NodeRole::Leader,
+            () if !votes(&id) => NodeRole::Learner,
+            () if status.leader.is_none() => NodeRole::Candidate,
+            () => NodeRole::Follower,
         };
         v1::Node {
             id,
@@ -325,8 +327,10 @@ impl Nodes for NodesService {
         if !with_all && gone != v1::RemoveGatewayReply::default() {
             let v1::RemoveGatewayReply { registrations, access_links, metalinks } = gone;
             return Err(Status::failed_precondition(format!(
-                "gateway {gateway} has {registrations} registered routers, {access_links} access links and {metalinks} metalinks, which go \
-                 with it"
+                "gateway {gateway} has {}, {} and {}, which go with it",
+                counted(registrations, "registered router"),
+                counted(access_links, "access link"),
+                counted(metalinks, "metalink")
             )));
         }
         self.propose_all(registrations.into_iter().chain(metalinks).collect()).await?;

@@ -68,6 +68,10 @@ impl Dmux for DmuxService {
         self.door.subscribe().await.map(Response::new)
     }
 
+    async fn get_status(&self, request: Request<GetRequest>) -> Result<Response<v1::StatusReport>, Status> {
+        Ok(Response::new(self.status_report(request.into_inner().local).await))
+    }
+
     async fn get_gateways(&self, request: Request<GetRequest>) -> Result<Response<v1::Gateways>, Status> {
         Ok(Response::new(self.gateways(request.into_inner().local).await))
     }

@@ -1,5 +1,6 @@
 //! The announcement of this gateway's prefixes, as the operator API and the metrics show it.
 
+use dmux_api::states::{self, AnnouncementState};
 use dmux_api::v1;
 use dmux_wire::GatewayId;
 use tokio::sync::watch;
@@ -24,12 +25,12 @@ impl OwnAnnouncement {
         let AnnouncementStatus { state, reason, since_ms, prefixes, is_drained, .. } = self.status.borrow().clone();
         let (state, detail) = match self.via {
             Some(_) => (state.to_string(), reason),
-            None => ("not configured".into(), not_configured(&reason)),
+            None => (AnnouncementState::NotConfigured.into(), not_configured(&reason)),
         };
         let via = match self.via {
-            Some(AnnounceVia::Bgp) => "bgp",
-            Some(AnnounceVia::Kernel) => "kernel",
-            _ => "",
+            Some(AnnounceVia::Bgp) => states::AnnounceVia::Bgp,
+            Some(AnnounceVia::Kernel) => states::AnnounceVia::Kernel,
+            _ => states::AnnounceVia::Other,
         };
         let sessions = self.sessions.borrow();
         let sessions = sessions.iter().map(|(address, status)| session(address.to_string(), status, wall.unix_ms()));

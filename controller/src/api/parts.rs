@@ -78,6 +78,7 @@ mod tests {
             switch: text(12),
             switch_by: u32::MAX,
             silent_ms: Some(u64::MAX),
+            drained: true,
         };
         assert!(Gateways { gateways: vec![gateway; MAX_GATEWAYS], ..Gateways::default() }.encoded_len() < MAX_MESSAGE);
         let revocation = Revocation { fingerprint: text(64), revoked_at_ms: u64::MAX, note: text(MAX_REVOCATION_NOTE) };

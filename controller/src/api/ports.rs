@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dmux_api::states::{self, LinkState};
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, GetRequest};
 
@@ -44,17 +45,17 @@ impl DmuxService {
                 gateway: self.config.gateway.id.into(),
                 number,
                 role: match port.role {
-                    PortRole::Wan => "wan",
-                    PortRole::Access => "access",
+                    PortRole::Wan => states::PortRole::Wan,
+                    PortRole::Access => states::PortRole::Access,
                 }
                 .into(),
                 mac: port.mac.to_string(),
                 leads_to: leads_to(site, port.number),
                 link: match links.as_ref().map(|links| links.get(&number)) {
-                    None => "unknown",
-                    Some(None) => "missing",
-                    Some(Some(true)) => "up",
-                    Some(Some(false)) => "down",
+                    None => LinkState::Unknown,
+                    Some(None) => LinkState::Missing,
+                    Some(Some(true)) => LinkState::Up,
+                    Some(Some(false)) => LinkState::Down,
                 }
                 .into(),
                 counts: counts.map(|counts| v1::PortCounts {

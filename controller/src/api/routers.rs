@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use dmux_api::states::RouterState;
 use dmux_api::v1;
 
 use crate::known_state::KnownState;
@@ -63,7 +64,7 @@ fn router(model: &Model, registered: &Registered, known: &RouterContext) -> v1::
         gateway: registration.gateway.0.into(),
         name: registration.name.clone(),
         index: registered.router.0,
-        state: if reuse_at_ms.is_some() { DAMPENED } else { state(&known.local, registered) }.into(),
+        state: if reuse_at_ms.is_some() { RouterState::Dampened } else { state(&known.local, registered) }.into(),
         registered_at_ms: registration.registered_at,
         packets: counted.map(|c| c.packets),
         bytes: counted.map(|c| c.bytes),
@@ -80,27 +81,24 @@ fn suppressed_router(model: &Model, key: RegistrationKey, now_ms: u64) -> v1::Ro
     v1::Router {
         protocol: key.protocol.0.into(),
         address: key.router.to_string(),
-        state: DAMPENED.into(),
+        state: RouterState::Dampened.into(),
         penalty: penalty.map_or(0, |p| p.penalty),
         reuse_at_ms: penalty.and_then(|p| p.reuse_at),
         ..Default::default()
     }
 }
 
-/// State of a router that is suppressed because it flapped (RFC 2439).
-const DAMPENED: &str = "dampened";
-
 /// The state of a router that is not suppressed: the first that applies, in the order in which an explanation rejects
 /// routers.
-fn state(local: &LocalState, registered: &Registered) -> &'static str {
+fn state(local: &LocalState, registered: &Registered) -> RouterState {
     if !local.is_live(&registered.registration) {
-        "silent"
+        RouterState::Silent
     } else if local.is_suspect(registered) {
-        "suspect"
+        RouterState::Suspect
     } else if registered.registration.draining.is_some() {
-        "draining"
+        RouterState::Draining
     } else {
-        "live"
+        RouterState::Live
     }
 }
 
@@ -132,13 +130,13 @@ mod tests {
             registration: Registration { draining, ..registration.clone() },
         };
         let mut local = LocalState::new(GatewayId(1));
-        assert_eq!(state(&local, &registered(None)), "live");
-        assert_eq!(state(&local, &registered(Some(3))), "draining");
+        assert_eq!(state(&local, &registered(None)), RouterState::Live);
+        assert_eq!(state(&local, &registered(Some(3))), RouterState::Draining);
         local.unreachable.insert(GatewayId(2));
-        assert_eq!(state(&local, &registered(Some(3))), "suspect");
+        assert_eq!(state(&local, &registered(Some(3))), RouterState::Suspect);
         local.dead.insert(key, 5);
-        assert_eq!(state(&local, &registered(None)), "silent");
+        assert_eq!(state(&local, &registered(None)), RouterState::Silent);
         local.dead.insert(key, 4);
-        assert_eq!(state(&local, &registered(None)), "suspect", "it was heard since");
+        assert_eq!(state(&local, &registered(None)), RouterState::Suspect, "it was heard since");
     }
 }

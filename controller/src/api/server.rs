@@ -1,5 +1,6 @@
 //! The gRPC server of the operator API: all services, behind the audit layer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_api::DESCRIPTORS;
@@ -9,6 +10,7 @@ use dmux_api::v1::groups_server::GroupsServer;
 use dmux_api::v1::metanet_service_server::MetanetServiceServer;
 use dmux_api::v1::nodes_server::NodesServer;
 use dmux_api::v1::registry_server::RegistryServer;
+use dmux_api::v1::settings_server::SettingsServer;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tonic::service::Routes;
@@ -21,6 +23,8 @@ use super::nodes::NodesService;
 use super::registry::RegistryService;
 use super::remote::Remote;
 use super::services::{AccessService, DmuxService, GroupsService};
+use super::settings::{MAX_FILES, SettingsService};
+use super::status;
 use crate::calls::PeerServices;
 
 impl DmuxService {
@@ -48,13 +52,18 @@ impl DmuxService {
         // Ends with this function.
         let mut background = JoinSet::new();
         background.spawn(FlowCensusTask::new(&groups).run());
+        let service = Arc::new(self);
+        background.spawn(status::refresh(service.clone()));
+        let groups = Arc::new(groups);
+        let settings = SettingsServer::new(SettingsService::new(groups.clone())).max_decoding_message_size(MAX_FILES);
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
         let reflect =
             || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-        let services = Routes::new(DmuxServer::new(self))
+        let services = Routes::new(DmuxServer::from_arc(service))
             .add_service(RegistryServer::new(registry))
             .add_service(AccessServer::new(access))
-            .add_service(GroupsServer::new(groups))
+            .add_service(GroupsServer::from_arc(groups))
+            .add_service(settings)
             .add_service(MetanetServiceServer::new(metanets))
             .add_service(NodesServer::new(nodes));
         store.mount(services.clone());

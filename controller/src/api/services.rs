@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::backend;
 use super::own_announcement::OwnAnnouncement;
+use super::status_memory::StatusMemory;
 use crate::actor::clock::WallClock;
 use crate::actor::clocks::Comparison;
 use crate::actor::event_bus;
@@ -47,6 +48,7 @@ pub(crate) struct DmuxService {
     pub endings: Endings,
     pub clocks: watch::Receiver<Comparison>,
     pub announcement: OwnAnnouncement,
+    pub status: Arc<StatusMemory>,
 }
 
 impl DmuxService {
@@ -72,6 +74,7 @@ pub(crate) struct AccessService {
 
 pub(crate) struct GroupsService {
     pub gateway: GatewayId,
+    pub snapshot: watch::Receiver<Snapshot>,
     pub store: Store<Replicated>,
     pub session: watch::Receiver<Option<Session>>,
     pub inputs: mpsc::Sender<Input>,

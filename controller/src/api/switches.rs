@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dmux_api::states::SwitchState;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
@@ -10,7 +11,7 @@ use tokio::task::JoinSet;
 use tonic::{Response, Status};
 
 use super::backend;
-use super::gateways::{ANSWER_WITHIN, NO_ANSWER, silent_ms};
+use super::gateways::{ANSWER_WITHIN, silent_ms};
 use super::services::DmuxService;
 use crate::actor::inbox::{Input, Snapshot};
 use crate::calls::PeerChannel;
@@ -42,7 +43,7 @@ impl DmuxService {
         let others = others.into_iter().map(|(gateway, answer)| {
             answer.unwrap_or_else(|why| v1::Switch {
                 gateway: gateway.id.0.into(),
-                state: "controller unreachable".into(),
+                state: SwitchState::ControllerUnreachable.into(),
                 detail: why,
                 silent_ms: silent_ms(&raft, &reports, &gateway),
                 ..Default::default()
@@ -119,7 +120,7 @@ impl DmuxService {
                 let (drops, ports, arp) = match tokio::time::timeout(READ_WITHIN, read).await {
                     Ok((drops, ports, local)) => {
                         let arp = local.map(|local| local.next_hops).unwrap_or_default();
-                        (drops.unwrap_or_default(), ports.ok().flatten(), arp)
+                        (drops.ok(), ports.ok().flatten(), arp)
                     }
                     Err(_) => Default::default(),
                 };
@@ -132,7 +133,7 @@ impl DmuxService {
                 let dead = Some(dead.join("; "));
                 (drops, dead.filter(|dead| !dead.is_empty()).or_else(|| isolation_message(&snapshot.peers)))
             }
-            None => (Vec::new(), None),
+            None => (None, None),
         };
         let detail = [Some(status.detail).filter(|detail| !detail.is_empty()), links, nearly_full(&snapshot.tables)];
         v1::Switch {
@@ -147,7 +148,8 @@ impl DmuxService {
             resyncs: status.resyncs,
             resync_us: status.last_resync.map_or(0, |d| d.as_micros() as u64),
             tables: snapshot.tables,
-            drops,
+            drops_read: drops.is_some(),
+            drops: drops.unwrap_or_default(),
             packet_ins: snapshot.packet_ins,
             packet_outs: snapshot.packet_outs,
             applied: snapshot.applied,
@@ -160,7 +162,7 @@ impl DmuxService {
 
 /// The state as text.
 pub(crate) fn state(snapshot: &Snapshot) -> String {
-    snapshot.silent_since.map_or_else(|| snapshot.switch.state.to_string(), |_| NO_ANSWER.to_owned())
+    snapshot.silent_since.map_or_else(|| snapshot.switch.state.to_string(), |_| SwitchState::NoAnswer.into())
 }
 
 /// Message for answers that lack the switch's counters.

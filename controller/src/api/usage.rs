@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_api::collect_stream;
+use dmux_api::states::InSite;
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
@@ -192,8 +193,8 @@ impl AccessService {
 }
 
 /// Whether this site has an access link of this name.
-fn in_site(config: &ControllerConfig, name: &str) -> &'static str {
-    if config.site.access_links.iter().any(|link| link.name == name) { "yes" } else { "no" }
+fn in_site(config: &ControllerConfig, name: &str) -> InSite {
+    if config.site.access_links.iter().any(|link| link.name == name) { InSite::Yes } else { InSite::No }
 }
 
 /// One list after the other, each split into messages.

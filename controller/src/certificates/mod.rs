@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_wire::MacAddr;
+use dmux_wire::text::passphrase_fault;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::ring;
@@ -151,8 +152,12 @@ pub fn check_pair(certificate: &Pem, key: &Pem, unix: Duration) -> Result<(), Ce
     let chain = certificates(certificate)?;
     let dates = chain.iter().try_for_each(|der| check_dates(&certificate.name, der, unix));
     let private = PrivateKeyDer::from_pem_slice(key.text.as_bytes());
-    let private = private.map_err(|_| CertificateError::NoKey(key.name.clone()))?;
-    let signer = ring::sign::any_supported_type(&private).map_err(|e| unusable(key, e))?;
+    let signer = private.as_ref().ok().and_then(|private| ring::sign::any_supported_type(private).ok());
+    let signer = signer.ok_or_else(|| match (passphrase_fault(&key.text), &private) {
+        (Some(why), _) => unusable(key, why),
+        (None, Ok(private)) => unusable(key, unsupported_key(private.secret_der())),
+        (None, Err(_)) => CertificateError::NoKey(key.name.clone()),
+    })?;
     match CertifiedKey::new(chain, signer).keys_match() {
         Ok(()) | Err(TlsError::InconsistentKeys(InconsistentKeys::Unknown)) => dates,
         Err(TlsError::InconsistentKeys(_)) => {
@@ -160,6 +165,14 @@ pub fn check_pair(certificate: &Pem, key: &Pem, unix: Duration) -> Result<(), Ce
         }
         Err(error) => Err(unusable(certificate, error)),
     }
+}
+
+/// The message about a key in DER that TLS cannot use.
+fn unsupported_key(der: &[u8]) -> String {
+    /// The object identifier of secp521r1 (RFC 5480), with its tag and length.
+    const P521: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
+    let kind = if der.windows(P521.len()).any(|bytes| bytes == P521) { "the curve P-521" } else { "this kind of key" };
+    format!("dmux does not support {kind}; use Ed25519, P-256, P-384, or RSA with 2048 to 4096 bits")
 }
 
 /// Checks a controller's certificate for connections with its peers, in both directions. Peers trust `authority` and

@@ -55,9 +55,8 @@ impl CertificateUse {
             }
             _ => "until it is replaced".into(),
         };
-        format!(
-            "{fault}. In use all the same: {refusal} {until}. `dmux ca {command}` issues another; copy it over this one"
-        )
+        let effect = if matches!(fault, CertificateError::Unusable { .. }) { "So" } else { "In use all the same:" };
+        format!("{fault}. {effect} {refusal} {until}. `dmux ca {command}` issues another; copy it over this one")
     }
 }
 

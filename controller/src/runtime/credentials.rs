@@ -106,8 +106,11 @@ pub(super) fn operator_api_identity(
     Ok((shown, expired))
 }
 
+/// Maximum size of a file with certificates or a key, in bytes: far more than all public CAs together have.
+const MAX_PEM_FILE: u64 = 16 << 20;
+
 pub(super) fn read_pem(key: &'static str, path: &Path) -> Result<Pem, ControllerError> {
-    let text = std::fs::read(path).and_then(|bytes| Ok(text::decode(bytes)?));
+    let text = std::fs::File::open(path).and_then(|file| text::read(file, MAX_PEM_FILE));
     let text = text.map_err(|source| ControllerError::File { key, path: path.to_owned(), source })?;
     Ok(Pem { name: format!("{key}: {}", path.display()), text })
 }

@@ -12,6 +12,7 @@ use dmux_controller::coordinates::{Coordinate, NEAR, RANDOM};
 use dmux_controller::model::{Command, Gateway, LatencySample, Model, Registration};
 use dmux_controller::runtime::Replicated;
 use dmux_host::loopback::free_address;
+use dmux_lab::Testbed;
 use dmux_raft_store::{Listen, Start, Store, StoreConfig};
 use dmux_wire::{GatewayId, MacAddr};
 
@@ -26,31 +27,12 @@ const WITHIN: Duration = Duration::from_secs(60);
 
 /// Measures the section.
 pub fn measure(options: &Options, root: &Path, dir: &Path) -> Result<Section> {
-    let dir = dir.join("dashboard");
-    let testbed = testbed(&dir)?;
-    let mut gateway = dmux_lab::Gateway::new(1, "site-1")?;
-    let raft = gateway.raft;
-    tokio::runtime::Runtime::new()?.block_on(async {
-        let start = Start::Bootstrap { members: [(1, raft.to_string())].into() };
-        let config = StoreConfig::new(1, dir.join("made"), Listen::Addr(free_address()?), start);
-        let store = Store::open(config, Replicated(model()?)).await?;
-        store.wait_ready(WITHIN).await?;
-        let backup = store.backup(WITHIN).await?;
-        store.shutdown().await;
-        anyhow::Ok(Store::<Replicated>::restore(&dir.join("data"), 1, &raft.to_string(), &backup)?)
-    })?;
-    let mac = |n| MacAddr([2, 0, 0, 0, n, 1]);
-    gateway.configure(|config| config.neighbour(1, mac(1), "upstream", mac(0xff), &["0.0.0.0/0"]));
-    gateway.set("gateway.address", unicast(1).to_string());
-    gateway.set("data", "data");
-    testbed.create_authority()?;
-    let mut controller = testbed.start_controller(&gateway, &[])?;
-
+    let (_testbed, api, mut controller) = start_large_cluster(&dir.join("dashboard"))?;
     let repetitions = if options.quick { 1 } else { 7 };
     let mut browser = Process::new("node");
     browser
         .arg(root.join("dmux/dashboard/tests/measure.js"))
-        .args([gateway.api.to_string(), repetitions.to_string()])
+        .args([api, repetitions.to_string()])
         .env("DMUX", dmux_binary()?);
     let output = browser.output().context("Node.js cannot be run")?;
     controller.check()?;
@@ -70,6 +52,29 @@ pub fn measure(options: &Options, root: &Path, dir: &Path) -> Result<Section> {
         NEAR + RANDOM
     ));
     Ok(section)
+}
+
+/// Starts the one controller. Returns it with its API address.
+pub fn start_large_cluster(dir: &Path) -> Result<(Testbed, String, dmux_lab::Process)> {
+    let testbed = testbed(dir)?;
+    let mut gateway = dmux_lab::Gateway::new(1, "site-1")?;
+    let raft = gateway.raft;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let start = Start::Bootstrap { members: [(1, raft.to_string())].into() };
+        let config = StoreConfig::new(1, dir.join("made"), Listen::Addr(free_address()?), start);
+        let store = Store::open(config, Replicated(model()?)).await?;
+        store.wait_ready(WITHIN).await?;
+        let backup = store.backup(WITHIN).await?;
+        store.shutdown().await;
+        anyhow::Ok(Store::<Replicated>::restore(&dir.join("data"), 1, &raft.to_string(), &backup)?)
+    })?;
+    let mac = |n| MacAddr([2, 0, 0, 0, n, 1]);
+    gateway.configure(|config| config.neighbour(1, mac(1), "upstream", mac(0xff), &["0.0.0.0/0"]));
+    gateway.set("gateway.address", unicast(1).to_string());
+    gateway.set("data", "data");
+    testbed.create_authority()?;
+    let controller = testbed.start_controller(&gateway, &[])?;
+    Ok((testbed, gateway.api.to_string(), controller))
 }
 
 fn unicast(id: u16) -> Ipv4Addr {

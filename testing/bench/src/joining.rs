@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use dmux_api::states::SwitchState;
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_controller::model::Command;
@@ -163,8 +164,9 @@ async fn registrations<T>(leader: &Store<Replicated>, end: impl Future<Output = 
 /// Waits until the controller reports that its switch is fully programmed.
 async fn programmed(api: SocketAddr, controller: &mut Process) -> Result<()> {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{api}"))?.timeout(Duration::from_secs(2));
-    let is_there =
-        |switch: &dmux_api::v1::Switch| switch.state == "synced" && switch.planned > u64::from(MANY_REGISTRATIONS);
+    let is_there = |switch: &dmux_api::v1::Switch| {
+        switch.state() == SwitchState::Synced && switch.planned > u64::from(MANY_REGISTRATIONS)
+    };
     let programmed = async || {
         tokio::time::sleep(PAUSE).await;
         controller.check()?;

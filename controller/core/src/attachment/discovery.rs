@@ -163,7 +163,7 @@ fn authentication_required() -> Refused {
 /// Checks that the certificate has not expired and its key is not revoked.
 fn check(now: Now, model: &Model, proof: &EndpointIdentity) -> Result<(), Refused> {
     if let Some(key) = model.revoked(&proof.keys) {
-        let text = format!("key {key} of the endpoint's certificate is revoked; get one with another key");
+        let text = format!("a key is revoked; get a certificate with another one than {key}");
         return Err(Refused::new(RefusalCode::Revoked, text));
     }
     if proof.not_after <= now.unix.as_secs() {

@@ -74,7 +74,7 @@ impl FromStr for GroupAddress {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parts = text.split_once('/').and_then(|(address, transport)| {
-            let transport = match transport {
+            let transport = match transport.to_ascii_lowercase().as_str() {
                 "tcp" => Transport::Tcp,
                 "udp" => Transport::Udp,
                 _ => return None,

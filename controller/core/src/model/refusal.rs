@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use dmux_wire::units::counted;
 use dmux_wire::{GatewayId, Rate};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -76,7 +77,7 @@ pub enum Refusal {
     )]
     TooManyBuckets(usize),
     /// The key of a certificate that authorises the registration or metalink is revoked.
-    #[error("key {0} of the certificates is revoked; get a certificate with another key")]
+    #[error("a key is revoked; get a certificate with another one than {0}")]
     Revoked(Fingerprint),
     /// A field of the revocation is invalid.
     #[error("the revocation cannot be accepted: {0}")]
@@ -85,7 +86,7 @@ pub enum Refusal {
     #[error("{0} keys are revoked already; undo the revocations of keys with expired certificates")]
     TooManyRevocations(usize),
     /// The gateway still has access links.
-    #[error("gateway {} has {links} access links; remove them first", .gateway.0)]
+    #[error("gateway {} has {}, which must be removed first", .gateway.0, counted(.links, "access link"))]
     GatewayHasAccessLinks { gateway: GatewayId, links: usize },
     /// A field of the metanet is invalid.
     #[error("the metanet cannot be accepted: {0}")]
@@ -97,7 +98,7 @@ pub enum Refusal {
     #[error("there is no such metanet; `dmux get metanets` lists all")]
     NoSuchMetanet,
     /// The metanet still has metalinks.
-    #[error("{metalinks} metalinks lead to the metanet; revoke them first")]
+    #[error("the metanet has {}, which must be removed first", counted(.metalinks, "metalink"))]
     MetanetInUse { metalinks: usize },
     /// A field of the access link is invalid.
     #[error("the access link cannot be accepted: {0}")]
@@ -109,7 +110,7 @@ pub enum Refusal {
     #[error("the gateway has no such access link; `dmux get access-links` lists all")]
     NoSuchAccessLink,
     /// The access link still has metalinks.
-    #[error("the access link has {metalinks} metalinks; revoke them first")]
+    #[error("the access link has {}, which must be removed first", counted(.metalinks, "metalink"))]
     AccessLinkInUse { metalinks: usize },
     /// The new capacity is below what the access link has promised.
     #[error(

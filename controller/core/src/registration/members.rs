@@ -29,6 +29,8 @@ pub struct MemberRequest {
     pub leaves: bool,
     /// The server asks the gateway to check it; for UDP, with this question.
     pub check: Option<Vec<u8>>,
+    /// The subject of its certificate.
+    pub name: String,
     close_on_failure: Option<bool>,
     is_stopping: bool,
     is_standby: bool,
@@ -48,6 +50,7 @@ impl MemberRequest {
 #[derive(Debug, Clone)]
 struct VerifiedServer {
     public_key: [u8; 32],
+    name: String,
     chain: Vec<Fingerprint>,
     /// Seconds since the Unix epoch.
     not_after: u64,
@@ -146,15 +149,15 @@ impl Registrar {
         if !admitted {
             return Err(Refused::busy());
         }
-        let (public_key, chain, not_after) = match known.filter(|known| signed(&known.public_key)) {
-            Some(VerifiedServer { public_key, chain, not_after, .. }) => (public_key, chain, not_after),
+        let (public_key, name, chain, not_after) = match known.filter(|known| signed(&known.public_key)) {
+            Some(VerifiedServer { public_key, name, chain, not_after, .. }) => (public_key, name, chain, not_after),
             None => {
                 let identity = self.authorities.verify_member(now.unix, &request.chain, *body.member.ip(), group)?;
                 if !signed(&identity.public_key) {
                     let text = "the signature does not verify: the server's key is not that of its certificate";
                     return Err(Refused::new(RefusalCode::BadSignature, text));
                 }
-                (identity.public_key, identity.chain, identity.not_after)
+                (identity.public_key, identity.name, identity.chain, identity.not_after)
             }
         };
         if let Some(key) = view.revoked(&chain) {
@@ -164,13 +167,14 @@ impl Registrar {
             return Err(Refused::busy());
         }
         let until = now.mono + 2 * COOKIE_WINDOW;
-        let known = VerifiedServer { public_key, chain, not_after, sequence: body.sequence, until };
+        let known = VerifiedServer { public_key, name: name.clone(), chain, not_after, sequence: body.sequence, until };
         self.verified_servers.by_member.insert(key, known);
         let share = Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false };
         let (member, is_failing, leaves) = (body.member, *is_failing, body.leaves);
         Ok(vec![Effect::Join(MemberRequest {
             group,
             member,
+            name,
             share,
             is_failing,
             leaves,

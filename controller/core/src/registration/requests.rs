@@ -387,7 +387,8 @@ fn address_mismatch(asker: Requester, claimed: std::net::SocketAddrV4) -> Refuse
 }
 
 pub(super) fn revoked_key(key: Fingerprint) -> Refused {
-    let text = format!("key {key} of the router's certificates is revoked; get one with another key");
+    // The fingerprint is last, because the answer is cut to the length of the request.
+    let text = format!("a key is revoked; get a certificate with another one than {key}");
     Refused::new(RefusalCode::Revoked, text)
 }
 

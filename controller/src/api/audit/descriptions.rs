@@ -1,26 +1,32 @@
 //! Descriptions of commands: the object, what is done to it, and its values before and after. Pure.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use dmux_wire::Rate;
+use dmux_wire::units::exact_time;
+use dmux_wire::{GatewayId, Rate};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use crate::model::{Command, Destination, Endpoint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation};
+use crate::api::names::GatewayNames;
+use crate::model::{
+    AnycastPrefix, Command, Destination, Endpoint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
+};
 
 /// Fields that hold a rate, in bit/s.
-const RATES: [&str; 4] = ["capacity", "endpoint_maximum", "rate", "up_to"];
+const RATES: [&str; 3] = ["capacity", "endpoint_maximum", "admit_up_to"];
 /// Fields that change each time, or that identify the object.
 const SKIPPED: [&str; 6] = ["address", "id", "key", "prefix", "request", "version"];
 
 /// Describes the effect of a command on a model.
-pub(super) fn describe(model: &Model, command: &Command) -> String {
+pub(in crate::api) fn describe(model: &Model, command: &Command) -> String {
+    let gateway_name = |gateway: &GatewayId| GatewayNames::of(model).name(*gateway);
     match command {
         Command::PutConfig { config, .. } => {
             format!("configuration {}: {}", config.version, changes(Some(model.config()), config))
         }
         Command::Drain { key, draining, .. } => {
-            format!("{}: {}", router(key), if *draining { "drained" } else { "draining undone" })
+            format!("{}: {}", router(key), drained(*draining))
         }
         Command::ClearPenalty { at, key } => {
             let penalty = model.penalty(key, *at).map_or(0, |penalty| penalty.penalty);
@@ -32,19 +38,19 @@ pub(super) fn describe(model: &Model, command: &Command) -> String {
             let note = known.map_or("which was not revoked", |(_, Revocation { note, .. })| note);
             format!("key {fingerprint} ({note}): revocation undone")
         }
-        Command::HandOver { gateway, from, to, .. } => format!("gateway {gateway}: node {from} → {to}"),
-        Command::RemoveGateway { gateway, .. } => format!("gateway {gateway}: removed"),
+        Command::HandOver { gateway, from, to, .. } => format!("gateway {}: node {from} → {to}", gateway_name(gateway)),
+        Command::RemoveGateway { gateway, .. } => format!("gateway {}: removed", gateway_name(gateway)),
         Command::PutMetanet { metanet, .. } => {
             format!("{}: {}", metanet_of(metanet.id), changes(model.metanet(metanet.id), metanet))
         }
         Command::RemoveMetanet { metanet, .. } => format!("{}: deleted", metanet_of(*metanet)),
         Command::PutAccessLink { link, .. } => {
-            format!("{}: {}", access_link(&link.key), changes(model.access_link(&link.key), link))
+            format!("{}: {}", access_link(model, &link.key), changes(model.access_link(&link.key), link))
         }
-        Command::RemoveAccessLink { link, .. } => format!("{}: removed", access_link(link)),
+        Command::RemoveAccessLink { link, .. } => format!("{}: removed", access_link(model, link)),
         Command::ClaimMetalink { claim, .. } => {
             let was = model.metalink_of(&claim.owner()).map(|metalink| format!("{} → ", Rate(metalink.rate)));
-            let what = metalink(&claim.link, &claim.endpoint, claim.metanet);
+            let what = metalink(model, &claim.link, &claim.endpoint, claim.metanet);
             format!("{what}: claimed, {}{}, {}-term", was.unwrap_or_default(), Rate(claim.rate), claim.lease)
         }
         Command::AdjustMetalink { metalink, rate, .. } => {
@@ -66,14 +72,18 @@ pub(super) fn describe(model: &Model, command: &Command) -> String {
         }
         Command::PutPrefix { prefix, .. } => {
             let was = model.anycast_prefixes().find(|known| known.prefix == prefix.prefix);
-            format!("prefix {}: {}", prefix.prefix, changes(was, prefix))
+            let named = |prefix: &AnycastPrefix| {
+                let mut fields = serde_json::to_value(prefix).unwrap_or_default();
+                fields["gateways"] = prefix.gateways.iter().map(gateway_name).collect();
+                fields
+            };
+            format!("prefix {}: {}", prefix.prefix, changes(was.map(named).as_ref(), &named(prefix)))
         }
-        Command::DrainGateway { gateway, draining, .. } => match draining {
-            true => format!("gateway {gateway}: drains"),
-            false => format!("gateway {gateway}: takes clients again"),
-        },
+        Command::DrainGateway { gateway, draining, .. } => {
+            format!("gateway {}: {}", gateway_name(gateway), drained(*draining))
+        }
         Command::DrainMember { group, member, draining, .. } => {
-            format!("member {member} of {group}: {}", if *draining { "drained" } else { "draining undone" })
+            format!("member {member} of {group}: {}", drained(*draining))
         }
         Command::SetMemberWeight { group, member, weight, .. } => {
             let text = |weight: Option<u16>| weight.map_or_else(|| "its own".to_owned(), |weight| weight.to_string());
@@ -84,6 +94,10 @@ pub(super) fn describe(model: &Model, command: &Command) -> String {
         // Commands of controllers, which are not changes by an operator.
         other => format!("{other:?}"),
     }
+}
+
+fn drained(is_drained: bool) -> &'static str {
+    if is_drained { "drained" } else { "draining undone" }
 }
 
 fn router(RegistrationKey { protocol, router }: &RegistrationKey) -> String {
@@ -98,16 +112,16 @@ fn metanet_of(Destination { protocol, provider }: Destination) -> String {
     }
 }
 
-fn access_link(LinkKey { gateway, name }: &LinkKey) -> String {
-    format!("access link {name} of gateway {gateway}")
+fn access_link(model: &Model, LinkKey { gateway, name }: &LinkKey) -> String {
+    format!("access link {name} of gateway {}", GatewayNames::of(model).name(*gateway))
 }
 
-fn metalink(link: &LinkKey, endpoint: &Endpoint, metanet: Destination) -> String {
-    format!("metalink of {endpoint} on {} to {}", access_link(link), metanet_of(metanet))
+fn metalink(model: &Model, link: &LinkKey, endpoint: &Endpoint, metanet: Destination) -> String {
+    format!("metalink of {endpoint} on {} to {}", access_link(model, link), metanet_of(metanet))
 }
 
 fn known_metalink(model: &Model, id: MetalinkId) -> String {
-    let name = format!("metalink {} of gateway {}", id.mli.0, id.gateway);
+    let name = format!("metalink {} of gateway {}", id.mli.0, GatewayNames::of(model).name(id.gateway));
     match model.metalink(id) {
         Some(known) => format!("{name} ({}, {})", known.endpoint, metanet_of(known.metanet)),
         None => name,
@@ -116,7 +130,7 @@ fn known_metalink(model: &Model, id: MetalinkId) -> String {
 
 /// The changed fields of an object.
 fn changes<T: Serialize>(before: Option<&T>, after: &T) -> String {
-    let value = |object: &T| serde_json::to_value(object).unwrap_or_default();
+    let value = |object: &T| as_in_settings(serde_json::to_value(object).unwrap_or_default());
     let mut said = Vec::new();
     compare("", before.map(value).as_ref(), &value(after), &mut said);
     match (before, said.is_empty()) {
@@ -124,6 +138,30 @@ fn changes<T: Serialize>(before: Option<&T>, after: &T) -> String {
         (Some(_), true) => "as it was".into(),
         (Some(_), false) => said.join(", "),
     }
+}
+
+/// Gives the fields of a stored object the keys and values of a settings file.
+fn as_in_settings(object: Value) -> Value {
+    let Value::Object(fields) = object else { return object };
+    let mut renamed = Map::new();
+    for (key, value) in fields {
+        match (key.as_str(), as_in_settings(value)) {
+            ("policy", Value::Object(policy)) => renamed.extend(policy),
+            ("by", policy) => renamed.extend([("policy".into(), policy)]),
+            ("admission", by) => renamed.extend([("admit_up_to".into(), by["Automatic"]["up_to"].clone())]),
+            ("out_of_profile", policy) => {
+                renamed.insert(key, if policy == "Drop" { "drop" } else { "report-only" }.into());
+            }
+            (_, value) => match key.strip_suffix("_ms") {
+                Some(time) => {
+                    let text = value.as_u64().map(|ms| exact_time(Duration::from_millis(ms)));
+                    renamed.insert(time.into(), text.into());
+                }
+                None => renamed.extend([(key, value)]),
+            },
+        }
+    }
+    renamed.into()
 }
 
 fn compare(name: &str, before: Option<&Value>, after: &Value, said: &mut Vec<String>) {
@@ -174,7 +212,7 @@ fn text(name: &str, value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dmux_wire::{GatewayId, ProtocolId, ProviderId};
+    use dmux_wire::{ProtocolId, ProviderId};
 
     use super::*;
     use crate::model::{
@@ -204,15 +242,14 @@ mod tests {
         let put = |group: &Group| Command::PutGroup { at: 0, group: group.clone() };
         let new = describe(&Model::new(), &put(&group));
         assert!(
-            new.starts_with("group 198.51.100.20:80/tcp: new: name web, ") && new.contains("policy.by closest"),
+            new.starts_with("group 198.51.100.20:80/tcp: new: ") && new.contains("name web, policy closest"),
             "{new}"
         );
         let model = after(&[put(&group)]);
         assert_eq!(describe(&model, &put(&group)), "group 198.51.100.20:80/tcp: as it was");
         let policy = GroupPolicy { by: Policy::Weighted, within_ms: Some(50), affinity: false, ..group.policy };
         let changed = Group { name: "www".into(), policy, ..group };
-        let expected = "group 198.51.100.20:80/tcp: name web → www, policy.affinity yes → no, policy.by closest → weighted, \
-                        policy.within_ms none → 50";
+        let expected = "group 198.51.100.20:80/tcp: affinity yes → no, name web → www, policy closest → weighted, within none → 50ms";
         assert_eq!(describe(&model, &put(&changed)), expected);
     }
 
@@ -227,14 +264,15 @@ mod tests {
         let said = describe(&model, &Command::PutMetanet { at: 0, metanet: metanet.clone() });
         assert_eq!(
             said,
-            "metanet 41:7: admission.Automatic.up_to 20 Mbit/s → 30 Mbit/s, allow +02:00:00:00:00:02 -02:00:00:00:00:01"
+            "metanet 41:7: admit_up_to 20 Mbit/s → 30 Mbit/s, allow +02:00:00:00:00:02 -02:00:00:00:00:01"
         );
         metanet.admission = Admission::ByOperator;
         let said = describe(&model, &Command::PutMetanet { at: 0, metanet });
-        assert!(said.contains("Automatic up_to 20 Mbit/s → ByOperator"), "{said}");
+        assert!(said.contains("admit_up_to 20 Mbit/s → none"), "{said}");
         let link = AccessLink::new(LinkKey { gateway: GatewayId(1), name: "lan".into() }, 10_000_000);
         let said = describe(&model, &Command::PutAccessLink { at: 0, link });
         assert!(said.starts_with("access link lan of gateway 1: new: authenticate no, capacity 10 Mbit/s"), "{said}");
+        assert!(said.ends_with("long_lease 1h, out_of_profile drop, short_lease 1m"), "{said}");
     }
 
     #[test]

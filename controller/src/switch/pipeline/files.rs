@@ -98,7 +98,7 @@ impl File {
         if size > self.max_size {
             return Err(PipelineError::TooLarge { path, size });
         }
-        match fs::read(&path) {
+        match fs::File::open(&path).and_then(|file| text::read_bytes(file, self.max_size)) {
             Ok(bytes) if bytes.is_empty() => Err(PipelineError::Empty { path }),
             Ok(bytes) => Ok(bytes),
             Err(error) => Err(unreadable(path, error)),

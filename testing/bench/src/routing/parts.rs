@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dmux_api::states::AnnouncementState;
 use dmux_lab::wait::until;
 
 use super::pings::Pings;
@@ -157,7 +158,7 @@ pub fn draining(pipeline: &Path, quick: bool) -> Result<PartResults> {
         thread::sleep(PINGS_BEFORE);
         site.drain(gateway, true)?;
         until(PATIENCE, "a drained gateway withdraws its prefix", || {
-            site.announcement(gateway).ok().filter(|one| one.state == "withdrawn")
+            site.announcement(gateway).ok().filter(|one| one.state() == AnnouncementState::Withdrawn)
         })?;
         thread::sleep(PINGS_BEFORE);
         site.drain(gateway, false)?;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use dmux_api::states::{AnnouncementState, BfdState, BgpState};
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Announcement, DrainGatewayRequest, GetRequest};
 use dmux_lab::wait::until;
@@ -100,8 +101,10 @@ impl Site {
 
 fn is_complete(announcement: &Announcement) -> bool {
     let mut sessions = announcement.sessions.iter();
-    announcement.state == "announced"
-        && sessions.all(|session| session.state == "established" && ["", "up"].contains(&session.bfd.as_str()))
+    announcement.state() == AnnouncementState::Announced
+        && sessions.all(|session| {
+            session.state() == BgpState::Established && matches!(session.bfd(), BfdState::Other | BfdState::Up)
+        })
 }
 
 impl Gateway {

@@ -1,0 +1,119 @@
+//! The settings of a cluster as a file, without the values that are defaults. Pure.
+
+use std::ops::Bound;
+
+use toml::Spanned;
+
+use super::file::{
+    AccessLinkEntry, Flag, GatewayEntry, GroupEntry, Key, MemberEntry, MetanetEntry, MetanetId, Millis, Optional,
+    PrefixEntry, ProtocolEntry, RouterEntry, ScopeEntry, SettingsFile, Value,
+};
+use crate::api::names::GatewayNames;
+use crate::model::{AccessLink, Admission, Group, GroupPolicy, Metanet, Model, ProtocolConfig};
+
+fn key<T>(value: T) -> Key<T> {
+    Spanned::new(0..0, Value(value))
+}
+
+/// The value, converted, unless it is the default.
+fn unless<T: PartialEq, U>(default: T, value: T, convert: impl FnOnce(T) -> U) -> Optional<U> {
+    (value != default).then(|| Value(convert(value)))
+}
+
+fn same<T>(value: T) -> T {
+    value
+}
+
+pub(super) fn export(model: &Model) -> SettingsFile {
+    let names = GatewayNames::of(model);
+    let protocols = model.config().protocols.iter().map(|(protocol, config)| {
+        let default = ProtocolConfig::default();
+        ProtocolEntry {
+            protocol: key(protocol.0),
+            policy: unless(default.policy, config.policy, same),
+            buckets: unless(default.buckets, config.buckets, same),
+            margin: unless(default.margin_ms, config.margin_ms, Millis),
+        }
+    });
+    let prefixes = model.anycast_prefixes().map(|prefix| PrefixEntry {
+        prefix: key(prefix.prefix),
+        gateways: prefix.gateways.iter().map(|gateway| Value(names.name(*gateway))).collect(),
+        registration: Value(prefix.registration),
+        shared: unless(false, prefix.shared, Flag),
+    });
+    let scopes = model.scoped_groups().flat_map(|(group, scopes)| {
+        scopes.iter().map(move |(clients, to)| ScopeEntry {
+            group: key(group.to_string()),
+            clients: Value(*clients),
+            to: Value(to.to_string()),
+        })
+    });
+    let members = model.groups_with_member_settings().flat_map(|(group, members)| {
+        members.iter().map(move |(server, settings)| MemberEntry {
+            group: key(group.to_string()),
+            server: Value(*server),
+            drained: unless(false, settings.draining, Flag),
+            weight: settings.weight.map(Value),
+        })
+    });
+    let gateways = model.gateways().filter(|gateway| model.is_gateway_drained(gateway.id));
+    let routers = model.draining().map(|router| router.registration.key).filter(|router| model.is_drained(router));
+    let drained = Value(Flag(true));
+    SettingsFile {
+        protocols: protocols.collect(),
+        prefixes: prefixes.collect(),
+        groups: model.groups_from(Bound::Unbounded).map(group).collect(),
+        scopes: scopes.collect(),
+        members: members.collect(),
+        metanets: model.metanets().map(metanet).collect(),
+        access_links: model.access_links().map(|link| access_link(&names, link)).collect(),
+        gateways: gateways.map(|gateway| GatewayEntry { gateway: key(names.name(gateway.id)), drained }).collect(),
+        routers: routers
+            .map(|at| RouterEntry { router: key(at.router), protocol: Value(at.protocol.0), drained })
+            .collect(),
+    }
+}
+
+fn group(Group { address, name, policy }: &Group) -> GroupEntry {
+    let default = GroupPolicy::default();
+    GroupEntry {
+        address: key(*address),
+        name: name.clone(),
+        policy: unless(default.by, policy.by, same),
+        margin: unless(default.margin_ms, policy.margin_ms, Millis),
+        within: policy.within_ms.map(Millis).map(Value),
+        affinity: unless(default.affinity, policy.affinity, Flag),
+        copies: unless(default.copies, policy.copies, same),
+    }
+}
+
+fn metanet(metanet: &Metanet) -> MetanetEntry {
+    MetanetEntry {
+        metanet: key(MetanetId(metanet.id)),
+        name: metanet.name.clone(),
+        admit_up_to: match metanet.admission {
+            Admission::Automatic { up_to } => Some(Value(dmux_wire::Rate(up_to))),
+            Admission::ByOperator => None,
+        },
+        allow: metanet.allow.iter().copied().map(Value).collect(),
+        deny: metanet.deny.iter().copied().map(Value).collect(),
+        multipoint: unless(false, metanet.multipoint, Flag),
+    }
+}
+
+fn access_link(names: &GatewayNames, link: &AccessLink) -> AccessLinkEntry {
+    let default = AccessLink::new(link.key.clone(), link.capacity);
+    // Leases last 30 days at most.
+    let lease = |ms| Millis(u32::try_from(ms).unwrap_or(u32::MAX));
+    AccessLinkEntry {
+        gateway: key(names.name(link.key.gateway)),
+        name: link.key.name.clone(),
+        capacity: Value(dmux_wire::Rate(link.capacity)),
+        endpoint_maximum: unless(default.endpoint_maximum, link.endpoint_maximum, dmux_wire::Rate),
+        short_lease: unless(default.short_lease_ms, link.short_lease_ms, lease),
+        long_lease: unless(default.long_lease_ms, link.long_lease_ms, lease),
+        authenticate: unless(default.authenticate, link.authenticate, Flag),
+        out_of_profile: unless(default.out_of_profile, link.out_of_profile, same),
+        lend_unused: unless(default.lend_unused, link.lend_unused, Flag),
+    }
+}

@@ -1,0 +1,236 @@
+//! The format of settings in TOML (docs/settings.md).
+
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::str::FromStr;
+use std::time::Duration;
+
+use dmux_wire::units::{self, parse_millis, parse_yes_or_no};
+use dmux_wire::{MacAddr, ProtocolId, ProviderId, Rate};
+use serde::de::{self, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use toml::Spanned;
+
+use crate::model::{Destination, GroupAddress, Ipv4Prefix, OutOfProfile, Policy};
+
+/// A value with the spellings of the command line. TOML may have it as a string, a number or a boolean.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Value<T>(pub T);
+
+impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for Value<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = deserializer.deserialize_any(AsText)?;
+        text.parse().map(Self).map_err(de::Error::custom)
+    }
+}
+
+impl<T: fmt::Display> Serialize for Value<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = self.0.to_string();
+        match (text.parse::<i64>(), text.parse::<bool>()) {
+            (Ok(number), _) if number.to_string() == text => serializer.serialize_i64(number),
+            (_, Ok(is_set)) => serializer.serialize_bool(is_set),
+            _ => serializer.serialize_str(&text),
+        }
+    }
+}
+
+struct AsText;
+
+impl Visitor<'_> for AsText {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string, a whole number, true or false")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<String, E> {
+        Ok(text.to_owned())
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_bool<E>(self, is_set: bool) -> Result<String, E> {
+        Ok(is_set.to_string())
+    }
+}
+
+/// Yes or no.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Flag(pub bool);
+
+impl FromStr for Flag {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse_yes_or_no(text).map(Self)
+    }
+}
+
+impl fmt::Display for Flag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A time in ms. Its unit is required, because the keys have none.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Millis(pub u32);
+
+impl FromStr for Millis {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        units::parse_time(text)?;
+        parse_millis(text).map(Self)
+    }
+}
+
+impl fmt::Display for Millis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&units::exact_time(Duration::from_millis(self.0.into())))
+    }
+}
+
+/// A metanet: 41, or 41:7.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MetanetId(pub Destination);
+
+impl FromStr for MetanetId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        let (protocol, provider) = text.split_once(':').unwrap_or((text, "1"));
+        let numbers = protocol.parse().ok().zip(provider.parse().ok());
+        let (protocol, provider) = numbers.ok_or("write PROTOCOL or PROTOCOL:PROVIDER, as in 41 or 41:7")?;
+        Ok(Self(Destination { protocol: ProtocolId(protocol), provider: ProviderId(provider) }))
+    }
+}
+
+impl fmt::Display for MetanetId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Destination { protocol, provider: ProviderId::ANY } => write!(f, "{protocol}"),
+            Destination { protocol, provider } => write!(f, "{protocol}:{provider}"),
+        }
+    }
+}
+
+/// The key that identifies an object. Messages about the object name its line.
+pub(super) type Key<T> = Spanned<Value<T>>;
+/// A key with a default.
+pub(super) type Optional<T> = Option<Value<T>>;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct SettingsFile {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub protocols: Vec<ProtocolEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub prefixes: Vec<PrefixEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<ScopeEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub metanets: Vec<MetanetEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub access_links: Vec<AccessLinkEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gateways: Vec<GatewayEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routers: Vec<RouterEntry>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ProtocolEntry {
+    pub protocol: Key<u16>,
+    pub policy: Optional<Policy>,
+    pub buckets: Optional<u16>,
+    pub margin: Optional<Millis>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PrefixEntry {
+    pub prefix: Key<Ipv4Prefix>,
+    pub gateways: Vec<Value<String>>,
+    pub registration: Value<Ipv4Addr>,
+    pub shared: Optional<Flag>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GroupEntry {
+    pub address: Key<GroupAddress>,
+    pub name: String,
+    pub policy: Optional<Policy>,
+    pub margin: Optional<Millis>,
+    pub within: Optional<Millis>,
+    pub affinity: Optional<Flag>,
+    pub copies: Optional<u8>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ScopeEntry {
+    pub group: Key<String>,
+    pub clients: Value<Ipv4Prefix>,
+    pub to: Value<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MemberEntry {
+    pub group: Key<String>,
+    pub server: Value<SocketAddrV4>,
+    pub drained: Optional<Flag>,
+    pub weight: Optional<u16>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MetanetEntry {
+    pub metanet: Key<MetanetId>,
+    pub name: String,
+    pub admit_up_to: Optional<Rate>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow: Vec<Value<MacAddr>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deny: Vec<Value<MacAddr>>,
+    pub multipoint: Optional<Flag>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AccessLinkEntry {
+    pub gateway: Key<String>,
+    pub name: String,
+    pub capacity: Value<Rate>,
+    pub endpoint_maximum: Optional<Rate>,
+    pub short_lease: Optional<Millis>,
+    pub long_lease: Optional<Millis>,
+    pub authenticate: Optional<Flag>,
+    pub out_of_profile: Optional<OutOfProfile>,
+    pub lend_unused: Optional<Flag>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GatewayEntry {
+    pub gateway: Key<String>,
+    pub drained: Value<Flag>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RouterEntry {
+    pub router: Key<SocketAddrV4>,
+    pub protocol: Value<u16>,
+    pub drained: Value<Flag>,
+}

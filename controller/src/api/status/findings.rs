@@ -1,0 +1,82 @@
+//! A bounded list of findings.
+
+use std::collections::BTreeMap;
+
+use dmux_api::states::{FindingKind, Severity};
+use dmux_api::v1::Finding;
+use dmux_wire::GatewayId;
+
+/// Maximum number of listed findings of one kind and severity. Further ones are counted.
+const MAX_LISTED: usize = 10;
+
+/// The cause of a finding, and its remedy.
+pub(super) type Texts = (String, String);
+
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    by_kind: BTreeMap<(Severity, FindingKind), Vec<Finding>>,
+}
+
+impl Findings {
+    /// Adds a finding. `texts` is called only if it is listed.
+    pub fn add(&mut self, severity: Severity, kind: FindingKind, at: Option<GatewayId>, texts: impl FnOnce() -> Texts) {
+        self.insert((severity, kind), 0, || {
+            let (cause, remedy) = texts();
+            let gateway = at.map_or(0, |gateway| gateway.0.into());
+            Finding { kind: kind.into(), severity: severity.into(), gateway, cause, remedy, more: 0 }
+        });
+    }
+
+    /// Adds another controller's findings.
+    pub fn extend(&mut self, findings: Vec<Finding>) {
+        for finding in findings {
+            self.insert((finding.severity(), finding.kind()), finding.more, || finding);
+        }
+    }
+
+    fn insert(&mut self, key: (Severity, FindingKind), more: u64, finding: impl FnOnce() -> Finding) {
+        let listed = self.by_kind.entry(key).or_default();
+        match listed.get_mut(MAX_LISTED - 1) {
+            Some(last) => last.more = last.more.saturating_add(more).saturating_add(1),
+            None => listed.push(finding()),
+        }
+    }
+
+    /// The number of findings of each kind.
+    pub fn counts(&self) -> BTreeMap<FindingKind, u64> {
+        let mut counts = BTreeMap::new();
+        for ((_, kind), listed) in &self.by_kind {
+            *counts.entry(*kind).or_default() += listed.iter().map(|finding| finding.more + 1).sum::<u64>();
+        }
+        counts
+    }
+
+    /// The worst first, and causes before their effects.
+    pub fn into_list(self) -> Vec<Finding> {
+        let mut all: Vec<_> = self.by_kind.into_values().flatten().collect();
+        all.sort_by_key(|finding| std::cmp::Reverse(finding.severity()));
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_findings_are_counted_across_controllers() {
+        let many = |count| {
+            let mut findings = Findings::default();
+            for _ in 0..count {
+                findings.add(Severity::Warning, FindingKind::Disk, None, Texts::default);
+            }
+            findings
+        };
+        let mut all = many(7);
+        all.extend(many(1000).into_list());
+        all.add(Severity::Critical, FindingKind::NoMember, None, Texts::default);
+        assert_eq!(all.counts(), [(FindingKind::Disk, 1007), (FindingKind::NoMember, 1)].into());
+        let list = all.into_list();
+        assert_eq!((list.len(), list[0].kind()), (MAX_LISTED + 1, FindingKind::NoMember));
+    }
+}

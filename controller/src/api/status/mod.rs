@@ -1,0 +1,214 @@
+//! `GetStatus`: the problems of the cluster. Each controller checks its own gateway, and the answering one the rest.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `own` | a controller, its switch, announcement, next hops and members |
+//! | `services` | routers and groups of the whole cluster |
+//! | `findings` | the list |
+
+mod findings;
+mod own;
+mod services;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_api::states::{FindingKind as Kind, Severity};
+use dmux_api::v1::dmux_client::DmuxClient;
+use dmux_api::v1::{GetRequest, StatusReport};
+use dmux_wire::GatewayId;
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use self::findings::Findings;
+use self::own::OwnChecks;
+use super::backend;
+use super::names::GatewayNames;
+use super::services::DmuxService;
+use crate::actor::inbox::Input;
+use crate::actor::membership::Membership;
+use crate::calls::PeerChannel;
+use crate::model::NodeId;
+
+/// Deadline for the other controllers, and for this one's actor. `dmux status` ends within 2 s.
+const PEER_DEADLINE: Duration = Duration::from_millis(1100);
+const ACTOR_DEADLINE: Duration = Duration::from_millis(700);
+/// Interval at which protocols are remembered, and findings are counted for the metrics.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until the controller stops.
+pub(super) async fn refresh(service: Arc<DmuxService>) {
+    loop {
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        service.state.read(|model| service.status.protocols.lock().update(model, service.wall.unix_ms()));
+        if service.config.metrics.is_some() {
+            let names = service.store.read(|r| GatewayNames::of(r));
+            let (findings, _) = service.own_findings(&names, true).await;
+            *service.status.counts.lock() = findings.counts();
+        }
+    }
+}
+
+impl DmuxService {
+    pub(super) async fn status_report(&self, local: bool) -> StatusReport {
+        let names = self.store.read(|r| GatewayNames::of(r));
+        let ((mut findings, is_announcing), peers) =
+            tokio::join!(self.own_findings(&names, !local), self.ask_peers(local));
+        let raft = self.store.status();
+        let gateways: BTreeMap<_, _> = self.store.read(|r| r.gateways().map(|g| (g.node, g.id)).collect());
+        let mut report = self.state.read(|model| StatusReport {
+            reported_by: self.config.gateway.name.clone(),
+            leader: raft.leader.map_or_else(String::new, |node| node_name(&names, node, gateways.get(&node).copied())),
+            nodes: (raft.voters.len() + raft.learners.len()) as u32,
+            answering: 1,
+            gateways: model.gateways().count() as u32,
+            announcing: is_announcing.into(),
+            routers: model.registrations().len() as u64,
+            groups: if local { 0 } else { model.groups_from(Bound::Unbounded).count() as u64 },
+            findings: Vec::new(),
+        });
+        for (node, answer) in peers {
+            let gateway = gateways.get(&node).copied();
+            let peer = Peer { node, gateway, name: node_name(&names, node, gateway) };
+            self.add_peer(&peer, answer, &mut findings, &mut report);
+        }
+        if !local && report.announcing == 0 {
+            findings.add(Severity::Critical, Kind::NoGateway, None, || {
+                ("no gateway announces the anycast prefixes".into(), "mend or undrain one gateway".into())
+            });
+        }
+        StatusReport { findings: findings.into_list(), ..report }
+    }
+
+    /// The findings without other controllers, and whether this gateway may get clients. `answers`: the operator has
+    /// asked this controller, so it also checks the services.
+    async fn own_findings(&self, names: &GatewayNames, answers: bool) -> (Findings, bool) {
+        let mut findings = Findings::default();
+        let name = names.name(self.config.gateway_id());
+        let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
+        own.controller();
+        own.access_links();
+        let is_announcing = own.announcement();
+        let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
+        own.switch(outage);
+        let observed = async {
+            tokio::try_join!(
+                backend::actor(&self.inputs, Input::NextHops),
+                backend::actor(&self.inputs, |reply| Input::Membership(Membership::ListMembers(reply))),
+                backend::actor(&self.inputs, Input::Local),
+            )
+        };
+        let Ok(Ok((hops, members, local))) = tokio::time::timeout(ACTOR_DEADLINE, observed).await else {
+            own.unanswered(ACTOR_DEADLINE);
+            return (findings, is_announcing);
+        };
+        own.next_hops(&hops, outage);
+        own.members(&members);
+        self.state.read(|model| {
+            services::groups(&mut findings, model, &local, answers);
+            if answers {
+                let now_ms = self.wall.unix_ms();
+                let mut recent = self.status.protocols.lock();
+                recent.update(model, now_ms);
+                services::routers(&mut findings, model, &local, &recent, now_ms);
+                services::drained_members(&mut findings, model);
+            }
+        });
+        (findings, is_announcing)
+    }
+
+    /// The reports of all other nodes, and of the gateways' nodes that have left the cluster.
+    async fn ask_peers(&self, local: bool) -> BTreeMap<NodeId, Result<StatusReport, Status>> {
+        if local {
+            return BTreeMap::new();
+        }
+        let raft = self.store.status();
+        let others = raft.voters.keys().chain(raft.learners.keys()).filter(|node| **node != raft.id);
+        let deadline = tokio::time::Instant::now() + PEER_DEADLINE;
+        // Bounded by the number of nodes.
+        let calls: JoinSet<_> = others
+            .map(|&node| {
+                let mut peer = DmuxClient::new(PeerChannel::at(&self.store, node, PEER_DEADLINE));
+                async move {
+                    let call = peer.get_status(GetRequest { local: true, ..GetRequest::default() });
+                    let answer = tokio::time::timeout_at(deadline, call).await;
+                    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("")));
+                    (node, answer.map(tonic::Response::into_inner))
+                }
+            })
+            .collect();
+        let removed = self.store.read(|r| r.gateways().map(|gateway| gateway.node).collect::<Vec<_>>());
+        let removed =
+            removed.into_iter().filter(|node| *node != raft.id).map(|node| (node, Err(Status::not_found(""))));
+        // The answers of members replace these entries.
+        removed.chain(calls.join_all().await).collect()
+    }
+
+    fn add_peer(
+        &self,
+        peer: &Peer,
+        answer: Result<StatusReport, Status>,
+        all: &mut Findings,
+        report: &mut StatusReport,
+    ) {
+        let Peer { node, gateway, name } = peer;
+        let snapshot = self.snapshot.borrow();
+        let can_probe = self.session.borrow().is_some() && snapshot.silent_since.is_none();
+        let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway)).filter(|_| can_probe);
+        let mut is_unreachable = probed.is_some_and(|probed| !probed.reachable);
+        match answer {
+            Ok(theirs) => {
+                report.answering += 1;
+                report.announcing += theirs.announcing;
+                is_unreachable &= theirs.findings.iter().all(|finding| finding.kind() != Kind::SwitchDown);
+                all.extend(theirs.findings);
+            }
+            Err(status) => {
+                report.answering += u32::from(status.code() == Code::Unimplemented);
+                report.announcing += u32::from(gateway.is_some() && !is_unreachable);
+                let (severity, kind, cause, remedy) = match status.code() {
+                    Code::Unimplemented => (
+                        Severity::Unknown,
+                        Kind::Unchecked,
+                        "its controller runs an earlier release, which reports no status".to_owned(),
+                        "upgrade it; until then `dmux get switches` and the other lists show its state".to_owned(),
+                    ),
+                    Code::NotFound => (
+                        Severity::Warning,
+                        Kind::ControllerSilent,
+                        format!("its node {node} has left the cluster"),
+                        format!("`dmux gateway hand-over {name} --to NODE`, or `dmux gateway remove {name}`"),
+                    ),
+                    _ => (
+                        Severity::Warning,
+                        Kind::ControllerSilent,
+                        "its controller does not answer".to_owned(),
+                        format!(
+                            "start it (`systemctl restart dmux-controller`); if it is lost for good, `dmux node remove {node}`"
+                        ),
+                    ),
+                };
+                all.add(severity, kind, *gateway, || (format!("{name}: {cause}"), remedy));
+            }
+        }
+        if is_unreachable {
+            all.add(Severity::Warning, Kind::GatewayUnreachable, *gateway, || {
+                let cause = format!("{name}: its switch does not answer the probes of {}", report.reported_by);
+                (cause, "check that its switch runs, and the routes between the gateways' addresses".to_owned())
+            });
+        }
+    }
+}
+
+/// Another controller.
+struct Peer {
+    node: NodeId,
+    gateway: Option<GatewayId>,
+    name: String,
+}
+
+fn node_name(names: &GatewayNames, node: NodeId, gateway: Option<GatewayId>) -> String {
+    gateway.map_or_else(|| format!("node {node}"), |gateway| names.name(gateway))
+}

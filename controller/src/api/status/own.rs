@@ -1,0 +1,198 @@
+//! The findings that only a gateway's own controller can make. They need no answer from the switch.
+
+use std::time::Duration;
+
+use dmux_api::states::{AnnouncementState, BgpState, FindingKind as Kind, NextHopState, Severity};
+use dmux_api::v1;
+use dmux_wire::units::counted;
+
+use super::findings::Findings;
+use crate::actor::inbox::Snapshot;
+use crate::api::services::DmuxService;
+use crate::disk;
+use crate::groups::MemberState;
+use crate::internal::statistics::ListedMember;
+use crate::plan::State;
+
+/// Number of missing log entries above which a controller counts as behind.
+const MAX_LAG: u64 = 1000;
+/// Use above which a table, and the flow cells, count as nearly full. deploy/monitoring/alerts.yml has the same.
+const TABLE_PERCENT: u64 = 80;
+const FLOW_CELLS_PERCENT: u64 = 60;
+
+/// The gateway's own findings, whose causes begin with its name.
+pub(super) struct OwnChecks<'a> {
+    pub service: &'a DmuxService,
+    /// The gateway as commands name it.
+    pub name: &'a str,
+    pub findings: &'a mut Findings,
+}
+
+impl OwnChecks<'_> {
+    fn add(&mut self, severity: Severity, kind: Kind, cause: &str, remedy: &str) {
+        let gateway = Some(self.service.config.gateway_id());
+        self.findings.add(severity, kind, gateway, || (format!("{}: {cause}", self.name), remedy.to_owned()));
+    }
+
+    fn warn(&mut self, kind: Kind, cause: &str, remedy: &str) {
+        self.add(Severity::Warning, kind, cause, remedy);
+    }
+
+    /// Adds a warning of another module, whose advice follows the separator.
+    fn warn_with_advice(&mut self, kind: Kind, warning: &str, separator: &str) {
+        let (cause, remedy) = warning.rsplit_once(separator).unwrap_or((warning, ""));
+        self.warn(kind, cause, remedy);
+    }
+
+    pub fn unanswered(&mut self, within: Duration) {
+        let cause = format!("its controller is overloaded, and has not listed its state within {within:?}");
+        self.add(Severity::Unknown, Kind::Unchecked, &cause, "repeat the command; check the load of its machine");
+    }
+
+    /// Quorum, disk, clock and certificates.
+    pub fn controller(&mut self) {
+        let DmuxService { store, config, clocks, endings, wall, .. } = self.service;
+        if !store.has_quorum() {
+            self.warn(
+                Kind::NoQuorum,
+                "its controller reaches no majority of the voters; gateways go on serving, and changes wait",
+                "start the missing controllers; if most are lost for good, `dmux node force-new-cluster`",
+            );
+        }
+        for (node, contact) in store.status().contacts {
+            if let Some(behind) = contact.behind.filter(|behind| *behind > MAX_LAG) {
+                let cause = format!("node {node} lacks {behind} entries of this leader's log");
+                self.warn(Kind::ControllerBehind, &cause, "wait; if it lasts, check its disk and its connection");
+            }
+        }
+        if let Some(failure) = store.failure() {
+            self.warn(Kind::Disk, &failure.to_string(), "free space or repair the disk; the controller then returns");
+        } else if let Some(warning) = disk::low_space_warning(&config.data) {
+            self.warn_with_advice(Kind::Disk, &warning, ": ");
+        }
+        let offset = clocks.borrow().own;
+        if let Some(offset) = offset.filter(|offset| offset.is_wrong) {
+            self.warn(Kind::Clock, &format!("its clock is {offset}"), "set it, and keep it synchronised by NTP");
+        }
+        let warnings: Vec<_> = endings.read().iter().filter_map(|ending| ending.warning(wall.now())).collect();
+        for warning in warnings {
+            let cause = warning.rsplit_once("; ").map_or(warning.as_str(), |(cause, _)| cause);
+            self.warn(Kind::Certificate, cause, "`dmux ca renew --ca DIR --cert FILE`; the controller then loads it");
+        }
+    }
+
+    /// The announcement and its sessions. Returns whether the gateway may get clients.
+    pub fn announcement(&mut self) -> bool {
+        let DmuxService { announcement, config, wall, .. } = self.service;
+        let own = announcement.to_message(config.gateway_id(), wall);
+        let is_withdrawn = own.state() == AnnouncementState::Withdrawn;
+        if own.drained {
+            self.warn(Kind::Drained, "the gateway is drained", &format!("`dmux gateway undrain {}`", self.name));
+        } else if is_withdrawn {
+            let cause = format!("its anycast prefixes are withdrawn: {}", own.detail);
+            self.warn(Kind::NotAnnounced, &cause, "remove this cause; they are then announced again");
+        }
+        for session in own.sessions.iter().filter(|session| session.state() != BgpState::Established) {
+            let error = if session.last_error.is_empty() { &session.state } else { &session.last_error };
+            self.warn(
+                Kind::BgpSession,
+                &format!("the BGP session with {} is down: {error}", session.address),
+                "compare addresses, AS numbers and passwords with the router's; `dmux get announcements -o wide`",
+            );
+        }
+        !is_withdrawn
+    }
+
+    /// The switch and its tables. `outage` is the severity of a gateway that forwards nothing.
+    pub fn switch(&mut self, outage: Severity) {
+        let Snapshot { switch, silent_since, tables, groups, .. } = self.service.snapshot.borrow().clone();
+        let at = &self.service.config.switch.p4runtime;
+        let restart = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
+        match switch.state {
+            _ if silent_since.is_some() => {
+                self.add(outage, Kind::SwitchDown, &format!("its switch at {at} hangs"), restart)
+            }
+            State::Disconnected => {
+                let cause = format!("its switch at {at} is disconnected: {}", switch.detail);
+                self.add(outage, Kind::SwitchDown, cause.trim_end_matches(": "), restart);
+            }
+            State::Pipeline | State::Reading => {
+                let cause = format!("its switch at {at} is being programmed: {}", switch.detail);
+                self.warn(
+                    Kind::SwitchDown,
+                    cause.trim_end_matches(": "),
+                    "wait; if it lasts, read the controller's log",
+                );
+            }
+            State::Writing | State::Verifying | State::Refused | State::Synced => {}
+        }
+        if switch.refused > 0 {
+            let cause = format!("its switch refuses {}: {}", counted(switch.refused, "update"), switch.detail);
+            self.warn(
+                Kind::SwitchRefuses,
+                &cause,
+                &format!("`dmux switch validate --gateway {}` lists them", self.name),
+            );
+        }
+        for v1::TableUse { table, entries, size } in tables {
+            if size > 0 && entries * 100 > size * TABLE_PERCENT {
+                let cause = format!("table {table} of its switch has {entries} of {size} entries");
+                self.warn(Kind::TableFull, &cause, "remove objects, or load a program with a larger table");
+            }
+        }
+        for (protocol, cells) in ["TCP", "UDP"].into_iter().zip(groups.cells.into_iter().flatten()) {
+            if cells.used * 100 > cells.all * FLOW_CELLS_PERCENT {
+                let cause = format!("{protocol} flows of groups use {} of {} ports", cells.used, cells.all);
+                self.warn(Kind::TableFull, &cause, "give the gateway more `flow_addresses`");
+            }
+        }
+    }
+
+    pub fn next_hops(&mut self, hops: &[v1::NextHop], outage: Severity) {
+        let is_dead = |hop: &&v1::NextHop| matches!(hop.state(), NextHopState::Unreachable | NextHopState::NoLink);
+        let severity = if hops.iter().all(|hop| is_dead(&hop)) { outage } else { Severity::Warning };
+        for hop in hops.iter().filter(is_dead) {
+            let v1::NextHop { name, address, port, .. } = hop;
+            let (cause, remedy) = match hop.state() {
+                NextHopState::NoLink => (format!("port {port} of next hop {name} has no link"), "check its cable"),
+                _ => (
+                    format!("next hop {name} ({address}) does not answer ARP"),
+                    "check that router, and its address in [site.next_hops]",
+                ),
+            };
+            self.add(severity, Kind::NextHop, &cause, remedy);
+        }
+    }
+
+    pub fn members(&mut self, members: &[ListedMember]) {
+        let gateway = Some(self.service.config.gateway_id());
+        for ListedMember { group, member, status, .. } in members {
+            let (fault, remedy) = match status.state {
+                MemberState::Failing => ("fails its health checks", "the log of its `dmux member` has the reason"),
+                MemberState::Unreachable => ("fails the gateway's checks", "check its firewall, and its route back"),
+                MemberState::Silent => ("has stopped its renewals", "start its `dmux member` again"),
+                _ => continue,
+            };
+            self.findings.add(Severity::Warning, Kind::MemberFailing, gateway, || {
+                (format!("{}: member {member} of {group} {fault}", self.name), remedy.to_owned())
+            });
+        }
+    }
+
+    pub fn access_links(&mut self) {
+        let DmuxService { store, config, current, .. } = self.service;
+        let site = &current.borrow().clone().site;
+        let links: Vec<_> =
+            store.read(|r| r.access_links_of(config.gateway_id()).map(|link| link.key.name.clone()).collect());
+        for link in links.iter().filter(|link| site.access_links.iter().all(|known| known.name != **link)) {
+            self.warn(
+                Kind::AccessLinkMissing,
+                &format!("its configuration has no access link {link}, so metalinks on it are rolled back"),
+                &format!(
+                    "add it to [[site.access_links]], or `dmux access-link remove {link} --gateway {}`",
+                    self.name
+                ),
+            );
+        }
+    }
+}
