@@ -114,8 +114,8 @@ function option(name, value = null) {
 function offers(resource, object) {
   switch (resource) {
     case "gateways": {
-      const { id } = /** @type {{id: number}} */ (object);
-      return { actions: gatewayActions(id), trace: { gateway: id } };
+      const { id, drained } = /** @type {{id: number, drained: boolean}} */ (object);
+      return { actions: gatewayActions(id, drained), trace: { gateway: id } };
     }
     case "announcements": {
       const { gateway, drained } = /** @type {{gateway: number, drained: boolean}} */ (object);
@@ -178,15 +178,37 @@ addEventListener("hashchange", closeDialog);
  * @param {string} resource
  * @param {Row} row
  */
-export function openObject(about, resource, { object }) {
+export function openObject(about, resource, { object, cells }) {
   const { actions = [], trace } = offers(resource, object);
   const traceLink = trace && html("a", { href: link("trace", trace) }, "Trace a packet");
-  const json = html("pre", { tabindex: 0, role: "group", "aria-label": "Fields" }, JSON.stringify(object, null, 2));
+  const fields = fieldsOf(object, "").flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, value)]);
+  const json = html("pre", { tabindex: 0, role: "group", "aria-label": "JSON" }, JSON.stringify(object, null, 2));
   openDialog(
-    `dmux get ${resource} -o json`,
+    `${resource}: ${object.name || cells[0]}`,
     html("div", { class: "tools" }, ...actionButtons(about, actions), traceLink),
-    json,
+    html("dl", {}, ...fields),
+    html("details", {}, html("summary", {}, `dmux get ${resource} -o json`), json),
   );
+}
+
+/**
+ * The names and texts of an object's fields, without empty ones. Times in ms since the Unix epoch become dates.
+ * @param {unknown} value
+ * @param {string} name
+ * @returns {[string, string][]}
+ */
+function fieldsOf(value, name) {
+  if (value === null || value === "") return [];
+  if (Array.isArray(value) && value.every((item) => typeof item !== "object")) return fieldsOf(value.join(", "), name);
+  if (typeof value === "object") {
+    const inner = (/** @type {string} */ key) => `${name} ${Array.isArray(value) ? Number(key) + 1 : key}`.trim();
+    return Object.entries(value).flatMap(([key, item]) => fieldsOf(item, inner(key)));
+  }
+  const label = name.replaceAll("_", " ");
+  if (/\b(at|since|until) ms$/.test(label)) {
+    return value ? [[label.slice(0, -" ms".length), new Date(Number(value)).toLocaleString()]] : [];
+  }
+  return [[label, typeof value === "boolean" ? (value ? "yes" : "no") : String(value)]];
 }
 
 /**

@@ -103,7 +103,9 @@ export function drawing(select) {
     const shown = links.filter(({ from, to }) => isVisible(at.get(from)) || isVisible(at.get(to)));
     const line = (/** @type {Link} */ { from, to }) =>
       `M${place(from).x} ${place(from).y} ${place(to).x} ${place(to).y}`;
-    const lines = (/** @type {boolean} */ kind) => shown.filter((link) => link.estimated === kind).map(line);
+    const down = new Set(data.sites.filter((site) => site.condition === "down").map((site) => site.id));
+    const isDashed = (/** @type {Link} */ link) => link.estimated || down.has(link.from) || down.has(link.to);
+    const lines = (/** @type {boolean} */ kind) => shown.filter((link) => isDashed(link) === kind).map(line);
     set(measured, { d: lines(false).join("") });
     set(estimated, { d: lines(true).join("") });
     sync(

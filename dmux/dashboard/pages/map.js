@@ -1,9 +1,10 @@
-// The view "Map": the picture of the gateways, the details of one, and the controller's events.
+// The view "Map": the findings, the picture of the gateways, the details of one, and the controller's events.
 
 import { call, Disconnected, latestOnly, messageOf } from "./api.js";
 import { gatewayDetails } from "./details.js";
 import { grouped, html, labelled, notices, set, svg, sync, write } from "./dom.js";
 import { drawing, SHAPES } from "./drawing.js";
+import { findings } from "./findings.js";
 import { amend } from "./route.js";
 import { reportAge } from "./status.js";
 
@@ -41,13 +42,14 @@ export function mapView(about, feed) {
     button("All", "All gateways", picture.fit),
     html("ul", { class: "legend" }, ...counts.map(({ item }) => item)),
   );
+  const status = findings();
   const warnings = html("div");
   const events = html("ol", { class: "events", tabindex: 0, "aria-labelledby": "events" });
   const element = html(
     "div",
     { class: "map" },
     html("h1", { class: "unseen" }, "Map"),
-    html("div", {}, tools, warnings, picture.element),
+    html("div", {}, status.element, tools, warnings, picture.element),
     details.element,
     html("div", {}, html("h2", { id: "events" }, "Events"), events),
   );
@@ -122,6 +124,7 @@ export function mapView(about, feed) {
     async show(parameters) {
       selected = Number(parameters.get("gateway"));
       showEvents();
+      status.refresh();
       if (!data) await load(true, "recent");
       highlight();
       await load(false, "recent");
@@ -129,6 +132,7 @@ export function mapView(about, feed) {
     },
     async refresh() {
       showEvents();
+      status.refresh();
       await load(false, "current");
       await showDetails("current");
     },

@@ -74,10 +74,13 @@ function overview(hops) {
 /** @param {string | false} text */
 const fault = (text) => !!text && html("p", { class: "notice bad" }, text);
 
-/** @param {Explanation} answer */
-function rejectedRouters({ rejected, left_out }) {
+/**
+ * @param {Explanation} answer
+ * @param {GatewayNames} gateways
+ */
+function rejectedRouters({ rejected, left_out }, gateways) {
   const card = (/** @type {Explanation["rejected"][number]} */ { router, reason, detail }) => {
-    const where = `${router?.address} · provider ${router?.provider} · gateway ${router?.gateway}`;
+    const where = `${router?.address} · provider ${router?.provider} · gateway ${gateways[router?.gateway ?? 0]}`;
     const title = html("h3", {}, router?.name || router?.address, " ", html("code", {}, reason));
     return html("li", { class: "panel" }, title, html("p", { class: "quiet" }, where), html("p", {}, detail));
   };
@@ -100,9 +103,10 @@ function rejectedRouters({ rejected, left_out }) {
 /**
  * @param {Explanation} answer
  * @param {string[]} notes
+ * @param {GatewayNames} gateways
  */
-function toRouter(answer, notes) {
-  const { chosen, metalink, distance_us, bucket } = answer;
+function toRouter(answer, notes, gateways) {
+  const { chosen, metalink, distance_us, bucket, next_gateway } = answer;
   const provider = answer.provider === 1 ? "any provider" : `provider ${answer.provider}`;
   const source = metalink ? `endpoint ${metalink.metalink?.mac}` : `client ${answer.client}`;
   /** @type {[string, string][]} */
@@ -115,10 +119,13 @@ function toRouter(answer, notes) {
   ];
   if (chosen) {
     const distance = distance_us === null ? "" : `, ${milliseconds(distance_us)} away`;
-    hops.push([`router ${chosen.name}`, `${chosen.address}, registered at gateway ${chosen.gateway}${distance}`]);
+    hops.push([
+      `router ${chosen.name}`,
+      `${chosen.address}, registered at gateway ${gateways[chosen.gateway]}${distance}`,
+    ]);
   } else hops.push(["no router", answer.planned_outcome]);
   const backup =
-    answer.next_gateway === null ? [] : [`Backup: routers at gateway ${answer.next_gateway}, already programmed`];
+    next_gateway === null ? [] : [`Backup: routers at gateway ${gateways[next_gateway]}, already programmed`];
   const paths = html(
     "div",
     {},
@@ -131,7 +138,7 @@ function toRouter(answer, notes) {
     fault(answer.no_proof && `No entries from the switch: ${answer.no_proof}`),
     fault(answer.suspect && "The router's gateway does not answer, and no other gateway has a router."),
     ...[...notes, ...backup].map((note) => html("p", { class: "note" }, note)),
-    html("div", { class: "explanation" }, paths, rejectedRouters(answer)),
+    html("div", { class: "explanation" }, paths, rejectedRouters(answer, gateways)),
   ];
 }
 
@@ -139,11 +146,12 @@ function toRouter(answer, notes) {
  * @param {About} about
  * @param {FlowName} name
  * @param {ExplainedFlow} answer
+ * @param {GatewayNames} gateways
  */
-function toMember(about, name, { gateway, next, flow, proof, no_proof, differs }) {
+function toMember(about, name, { gateway, next, flow, proof, no_proof, differs }, gateways) {
   /** @param {FlowEnd | null} end */
   const target = (end) =>
-    end ? (end.proxy ? `a member at gateway ${end.proxy}` : `member ${end.member}`) : "no member";
+    end ? (end.proxy ? `a member at gateway ${gateways[end.proxy]}` : `member ${end.member}`) : "no member";
   const existing = flow
     ? `${target(flow.end)}, through port ${flow.port} of the gateway${flow.closing ? "; it is being closed" : ""}`
     : "the switch has no such flow";
@@ -153,7 +161,7 @@ function toMember(about, name, { gateway, next, flow, proof, no_proof, differs }
   return [
     overview([
       [`client ${name.client}`, `to ${name.group}`],
-      [`gateway ${gateway}`, "the controller's"],
+      [`gateway ${gateways[gateway]}`, "the controller's"],
       [no_proof ? "unknown" : target(next), "for new flows"],
     ]),
     fault(differs && "The switch differs from the plan."),
@@ -227,7 +235,9 @@ export function traceView(about) {
       if (!answer) return;
       const time = html("p", { class: "quiet" }, `Traced at ${new Date().toLocaleString()}.`);
       const parts =
-        "flow" in answer ? toMember(about, answer.name, answer.flow) : toRouter(answer.explanation, answer.notes);
+        "flow" in answer
+          ? toMember(about, answer.name, answer.flow, answer.gateways)
+          : toRouter(answer.explanation, answer.notes, answer.gateways);
       fill(result, ...parts, time);
     } catch (error) {
       fill(result, html("p", { class: "notice bad", role: "alert" }, messageOf(error)));

@@ -5,6 +5,7 @@ interface Requests {
   about: [object, About];
   events: [{ after: number | null }, Feed];
   map: [{ outline: boolean; freshness: Freshness }, MapData];
+  status: [object, { findings: Finding[] }];
   list: [ListRequest, Page];
   chart: [{ name: string; filter: string; span_s: number }, Chart];
   trace: [Record<string, string>, Trace];
@@ -45,6 +46,14 @@ interface Feed {
   version: number;
   events: { at_ms: number; text: string }[];
   error: string | null;
+}
+
+interface Finding {
+  kind: string;
+  severity: string;
+  cause: string;
+  remedy: string;
+  more: number;
 }
 
 type Condition = "healthy" | "unknown" | "drained" | "degraded" | "down";
@@ -227,4 +236,8 @@ interface FlowName {
   group: string;
 }
 
-type Trace = { explanation: Explanation; notes: string[] } | { name: FlowName; flow: ExplainedFlow };
+/** Names by id. */
+type GatewayNames = Record<number, string>;
+type Trace = ({ explanation: Explanation; notes: string[] } | { name: FlowName; flow: ExplainedFlow }) & {
+  gateways: GatewayNames;
+};

@@ -82,7 +82,7 @@ export function changes(lab) {
       await page.getByLabel("Margin").fill("90");
       assert.equal(await page.getByRole("button", { name: "Apply" }).count(), 0, "it was for other values");
       await page.getByLabel("Name").fill(MARKUP);
-      await apply(page, "PutGroup", /100 → 90/);
+      await apply(page, "PutGroup", /100ms → 90ms/);
       const [group] = await lab.json("get", "groups");
       assert.deepEqual([group.name, group.policy.by, group.policy.margin_ms], [MARKUP, "weighted", 90]);
       await eventually(async () => assert.equal((await rowsOf(page.locator("#view")))[0].NAME, MARKUP));
@@ -108,10 +108,10 @@ export function changes(lab) {
       await go("#/map?gateway=3");
       const healthy = await shape("healthy");
       await page.getByRole("button", { name: "Drain the gateway" }).click();
-      await apply(page, "DrainGateway", /gateway 3: drains/);
+      await apply(page, "DrainGateway", /gateway oslo: drained/);
       assert.notEqual(await shape("drained"), healthy);
       await page.getByRole("button", { name: "End the draining" }).click();
-      await apply(page, "DrainGateway", /takes clients again/);
+      await apply(page, "DrainGateway", /draining undone/);
       assert.equal(await shape("healthy"), healthy);
     }));
 }

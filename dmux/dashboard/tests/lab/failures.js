@@ -14,9 +14,12 @@ export function failures(lab) {
         await page.locator('.gateway.down[data-id="3"]').waitFor();
         await says(page.locator(".legend"), /1 down/);
         await says(page.locator("aside"), /switch: (unreachable|no answer)/);
-        await says(page.locator(".events"), /gateway 3 .*unreachable/);
+        await says(page.locator(".events"), /gateway oslo is unreachable/);
+        await says(page.locator(".findings"), /critical \[switch-down\] oslo/);
+        assert.equal((await page.locator(".link.estimated").getAttribute("d")).match(/M/g).length, 2);
       });
       await page.locator('.gateway.healthy[data-id="3"]').waitFor();
+      await eventually(async () => assert.doesNotMatch(await page.locator(".findings").innerText(), /switch-down/));
     }));
 
   test("the page says that its data is old while its controller hangs", () =>

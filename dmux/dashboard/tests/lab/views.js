@@ -5,14 +5,15 @@ import { test } from "node:test";
 import { eventually, rowsOf, says, visit } from "../support.js";
 
 export const GROUP = "198.51.100.20:7/udp";
+const NAMES = ["berlin", "paris", "oslo"];
 
 /** For each list: a column, and its cell from an object of `dmux get -o json`. */
 const COLUMNS = {
   gateways: ["NAME", (o) => o.name],
   nodes: ["ADDRESS", (o) => o.address],
   routers: ["ROUTER", (o) => o.address],
-  latencies: ["TO", (o) => o.to],
-  coordinates: ["GATEWAY", (o) => o.gateway],
+  latencies: ["TO", (o) => NAMES[o.to - 1]],
+  coordinates: ["GATEWAY", (o) => NAMES[o.gateway - 1]],
   switches: ["SWITCH", (o) => `${o.endpoint} #${o.device_id}`],
   ports: ["NEIGHBOURS", (o) => o.leads_to.join(", ")],
   announcements: ["STATE", (o) => o.state],
@@ -125,6 +126,7 @@ export function views(lab) {
         await page.locator(".scroller tbody button").first().click();
         const object = JSON.parse(await page.locator("dialog pre").textContent());
         assert.deepEqual(Object.keys(object).sort(), Object.keys(objects[0]).sort(), resource);
+        assert((await page.locator("dialog dd").count()) > 1, resource);
         await page.keyboard.press("Escape");
       }
     });
