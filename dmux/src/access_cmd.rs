@@ -3,21 +3,24 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use dmux_api::collect_stream;
+use dmux_api::states::PortRole;
 use dmux_api::v1::{
     AccessLink, AccessLinkName, AdjustMetalinkRequest, ClaimMetalinkRequest, GetRequest, Metalink, MetalinkName,
-    Metanet,
+    Metanet, Port,
 };
 use dmux_controller::model::{DEFAULT_LONG_LEASE_MS, DEFAULT_SHORT_LEASE_MS, LeaseKind, OutOfProfile};
+use dmux_wire::units::{exact_time, parse_seconds, parse_yes_or_no};
 use dmux_wire::{MacAddr, ParseMacError, Rate};
 
 use crate::admit_cmd::{self, AdmitArgs};
 use crate::api_client::{ApiArgs, ChangeArgs, LINEARIZABLE_READ, status_error};
 use crate::input::in_time;
+use crate::listing::{Listing, Resource};
 use crate::metanet::{MetanetId, shown};
-use crate::output::print_line;
+use crate::names::GatewayRef;
+use crate::output::{print_line, print_warning};
 
 /// Manage metanets: the networks to which endpoints on access LANs lease metalinks.
 ///
@@ -66,7 +69,7 @@ struct CreateArgs {
     deny: Vec<ListItem>,
     /// Let the endpoints of a LAN exchange packets directly, best effort, through a shared MLI on the multipoint VLAN
     /// [default: no].
-    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", value_parser = parse_yes_or_no)]
     multipoint: Option<bool>,
     #[command(flatten)]
     api: ChangeArgs,
@@ -128,17 +131,21 @@ struct LinkId {
     link: Option<String>,
     #[arg(long = "name", hide = true, conflicts_with = "link")]
     flag: Option<String>,
-    /// Id of the gateway.
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u16).range(1..))]
-    gateway: u16,
+    /// Name or id of the gateway.
+    #[arg(long, value_name = "GATEWAY")]
+    gateway: GatewayRef,
 }
 
 impl LinkId {
-    fn name(&self) -> AccessLinkName {
+    async fn name(&self, api: &ApiArgs) -> anyhow::Result<AccessLinkName> {
         // clap requires one of the two.
         let name = self.link.as_ref().or(self.flag.as_ref()).cloned().unwrap_or_default();
-        AccessLinkName { gateway: self.gateway.into(), name }
+        Ok(AccessLinkName { gateway: self.gateway.id(api).await?, name })
     }
+}
+
+fn lease_seconds(text: &str) -> Result<u32, String> {
+    parse_seconds(text).and_then(|seconds| if seconds > 0 { Ok(seconds) } else { Err("give at least 1s".into()) })
 }
 
 #[derive(Debug, Args)]
@@ -152,14 +159,14 @@ struct PutArgs {
     /// Maximum sum of the rates of one endpoint's metalinks [default: the capacity].
     #[arg(long, value_name = "RATE")]
     endpoint_maximum: Option<Rate>,
-    /// Duration of short-term leases, in seconds [default: 60].
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Duration of short-term leases; a bare number is seconds [default: 1min].
+    #[arg(long, value_name = "TIME", value_parser = lease_seconds)]
     short_lease: Option<u32>,
-    /// Duration of long-term leases, in seconds [default: 3600].
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Duration of long-term leases; a bare number is seconds [default: 1h].
+    #[arg(long, value_name = "TIME", value_parser = lease_seconds)]
     long_lease: Option<u32>,
     /// Require a certificate of every endpoint, as issued by `dmux ca endpoint` [default: no].
-    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", value_parser = parse_yes_or_no)]
     authenticate: Option<bool>,
     /// Treatment of packets beyond a metalink's rate: drop, or report-only, which forwards them. Both count and report
     /// them [default: drop].
@@ -167,7 +174,7 @@ struct PutArgs {
     out_of_profile: Option<OutOfProfile>,
     /// Lend unused capacity to short-term metalinks that need more than their rate. A metalink can use its own rate at
     /// any time, so the link may carry more than its capacity for up to two seconds [default: no].
-    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", value_parser = parse_yes_or_no)]
     lend_unused: Option<bool>,
     #[command(flatten)]
     api: ChangeArgs,
@@ -223,24 +230,24 @@ struct MetalinkRef {
     mli: Option<u32>,
     #[arg(long = "mli", hide = true, conflicts_with = "mli")]
     flag: Option<u32>,
-    /// Id of the gateway.
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u16).range(1..))]
-    gateway: u16,
+    /// Name or id of the gateway.
+    #[arg(long, value_name = "GATEWAY")]
+    gateway: GatewayRef,
 }
 
 impl MetalinkRef {
-    fn name(&self) -> MetalinkName {
+    async fn name(&self, api: &ApiArgs) -> anyhow::Result<MetalinkName> {
         // clap requires one of the two.
-        MetalinkName { gateway: self.gateway.into(), mli: self.mli.or(self.flag).unwrap_or_default() }
+        Ok(MetalinkName { gateway: self.gateway.id(api).await?, mli: self.mli.or(self.flag).unwrap_or_default() })
     }
 }
 
 #[derive(Debug, Args)]
 #[command(mut_arg("metanet", |metanet| metanet.long("metanet")))]
 struct ClaimArgs {
-    /// Id of the gateway.
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u16).range(1..))]
-    gateway: u16,
+    /// Name or id of the gateway.
+    #[arg(long, value_name = "GATEWAY")]
+    gateway: GatewayRef,
     /// Name of the access link.
     #[arg(long = "access-link", alias = "link", value_name = "NAME")]
     link: String,
@@ -265,7 +272,8 @@ struct ClaimArgs {
 impl CreateArgs {
     /// Creates the metanet, or changes the given options. Returns the result.
     async fn put(&self) -> anyhow::Result<Metanet> {
-        let (id, mut access) = (self.metanet.name(), self.api.access().await?);
+        let id = self.metanet.name(&self.api).await?;
+        let mut access = self.api.access().await?;
         let mut older = access.clone();
         let known = collect_stream(access.stream_metanets(LINEARIZABLE_READ), older.get_metanets(LINEARIZABLE_READ))
             .await
@@ -305,18 +313,19 @@ fn described_metanet(metanet: &Metanet) -> String {
 impl PutArgs {
     /// Creates the access link, or changes the given options. Returns the result.
     async fn put(&self) -> anyhow::Result<AccessLink> {
-        let (id, mut access) = (self.link.name(), self.api.access().await?);
+        let id = self.link.name(&self.api).await?;
+        let mut access = self.api.access().await?;
         let mut older = access.clone();
         let request = GetRequest { gateway: id.gateway, ..LINEARIZABLE_READ };
         let known =
             collect_stream(access.stream_capacity(request), older.get_capacity(request)).await.map_err(status_error)?;
         let before = known.links.into_iter().find(|known| known.id.as_ref() == Some(&id));
-        let wanted = self.changed(before);
+        let wanted = self.changed(id, before);
         access.put_access_link(wanted.clone()).await.map_err(status_error)?;
         Ok(wanted)
     }
 
-    fn changed(&self, before: Option<AccessLink>) -> AccessLink {
+    fn changed(&self, id: AccessLinkName, before: Option<AccessLink>) -> AccessLink {
         let capacity = self.capacity.0;
         let before = before.unwrap_or_else(|| AccessLink {
             short_lease_ms: DEFAULT_SHORT_LEASE_MS,
@@ -329,7 +338,7 @@ impl PutArgs {
         let maximum = limited.map_or(capacity, |maximum| maximum.min(capacity));
         let ms = |seconds: Option<u32>, before: u64| seconds.map_or(before, |seconds| u64::from(seconds) * 1000);
         AccessLink {
-            id: Some(self.link.name()),
+            id: Some(id),
             capacity,
             endpoint_maximum: self.endpoint_maximum.map_or(maximum, |rate| rate.0),
             short_lease_ms: ms(self.short_lease, before.short_lease_ms),
@@ -343,17 +352,17 @@ impl PutArgs {
 }
 
 /// An access link with all values that differ from the defaults, including those that were set before.
-fn described_link(link: &AccessLink) -> String {
-    let AccessLinkName { gateway, name } = link.id.clone().unwrap_or_default();
-    let [short, long] = [link.short_lease_ms, link.long_lease_ms].map(Duration::from_millis);
+fn described_link(link: &AccessLink, gateway: &GatewayRef) -> String {
+    let name = link.id.clone().unwrap_or_default().name;
+    let [short, long] = [link.short_lease_ms, link.long_lease_ms].map(Duration::from_millis).map(exact_time);
     let mut text = format!("access link {name} of gateway {gateway}: {}", Rate(link.capacity));
     if link.endpoint_maximum != link.capacity {
         text += &format!(", up to {} an endpoint", Rate(link.endpoint_maximum));
     }
     if (link.short_lease_ms, link.long_lease_ms) != (DEFAULT_SHORT_LEASE_MS, DEFAULT_LONG_LEASE_MS) {
-        text += &format!(", leases of {short:?} and {long:?}");
+        text += &format!(", leases of {short} and {long}");
     }
-    let report_only = link.out_of_profile == OutOfProfile::ReportOnly.to_string();
+    let report_only = link.out_of_profile() == dmux_api::states::OutOfProfile::ReportOnly;
     let unusual = [
         (link.authenticate, ", for endpoints with certificates only"),
         (report_only, ", excess traffic is forwarded"),
@@ -368,8 +377,9 @@ pub async fn metanet(args: MetanetArgs) -> anyhow::Result<()> {
         MetanetCommand::Create(args) => print_line(described_metanet(&args.put().await?))?,
         MetanetCommand::Admit(args) => admit_cmd::run(args).await?,
         MetanetCommand::Remove { metanet, api } => {
-            api.access().await?.delete_metanet(metanet.name()).await.map_err(status_error)?;
-            print_line(format_args!("metanet {} is removed", shown(&metanet.name())))?;
+            let metanet = metanet.name(&api).await?;
+            api.access().await?.delete_metanet(metanet).await.map_err(status_error)?;
+            print_line(format_args!("metanet {} is removed", shown(&metanet)))?;
         }
     }
     Ok(())
@@ -378,54 +388,78 @@ pub async fn metanet(args: MetanetArgs) -> anyhow::Result<()> {
 /// Runs `dmux access-link`.
 pub async fn access_link(args: AccessLinkArgs) -> anyhow::Result<()> {
     match args.command {
-        AccessLinkCommand::Create(args) => print_line(described_link(&args.put().await?))?,
+        AccessLinkCommand::Create(args) => {
+            print_line(described_link(&args.put().await?, &args.link.gateway))?;
+            warn_of_unconfigured_links(&args.api).await;
+        }
         AccessLinkCommand::Remove { link, api } => {
-            api.access().await?.remove_access_link(link.name()).await.map_err(status_error)?;
-            let AccessLinkName { gateway, name } = link.name();
-            print_line(format_args!("access link {name} of gateway {gateway} is removed"))?;
+            let id = link.name(&api).await?;
+            api.access().await?.remove_access_link(id.clone()).await.map_err(status_error)?;
+            print_line(format_args!("access link {} of gateway {} is removed", id.name, link.gateway))?;
         }
     }
     Ok(())
 }
 
+/// Warns of each access link that its gateway's configuration lacks, as far as the controllers answer.
+pub async fn warn_of_unconfigured_links(api: &ApiArgs) {
+    let read = |resource, request| Listing::read(api, resource, request, None);
+    let (Ok(links), Ok(ports)) =
+        tokio::join!(read(Resource::AccessLinks, LINEARIZABLE_READ), read(Resource::Ports, GetRequest::default()))
+    else {
+        return;
+    };
+    for AccessLinkName { gateway, name } in links.objects::<AccessLink>().iter().filter_map(|link| link.id.as_ref()) {
+        let own: Vec<_> = ports.objects::<Port>().iter().filter(|port| port.gateway == *gateway).collect();
+        if !own.is_empty() && !own.iter().any(|port| port.role() == PortRole::Access && port.leads_to.contains(name)) {
+            print_warning(format_args!(
+                "the configuration of gateway {} has no access link {name}, so metalinks on it are rolled back; add it to \
+                 [[site.access_links]]",
+                links.gateways.name(*gateway)
+            ));
+        }
+    }
+}
+
 /// Runs `dmux metalink`.
 pub async fn metalink(args: MetalinkArgs) -> anyhow::Result<()> {
-    let metalink = match args.command {
+    let (metalink, gateway) = match args.command {
         MetalinkCommand::Claim(args) => {
             let wanted = ClaimMetalinkRequest {
-                link: Some(AccessLinkName { gateway: args.gateway.into(), name: args.link }),
+                link: Some(AccessLinkName { gateway: args.gateway.id(&args.api).await?, name: args.link }),
                 port: args.port.into(),
                 mac: args.mac.to_string(),
-                metanet: Some(args.metanet.name()),
+                metanet: Some(args.metanet.name(&args.api).await?),
                 rate: args.rate.0,
                 lease: args.lease.to_string(),
                 request: 0,
             };
-            args.api.access().await?.claim_metalink(wanted).await.map_err(status_error)?.into_inner()
+            (args.api.access().await?.claim_metalink(wanted).await, args.gateway)
         }
         MetalinkCommand::Renew { metalink, api } => {
-            api.access().await?.renew_metalink(metalink.name()).await.map_err(status_error)?.into_inner()
+            (api.access().await?.renew_metalink(metalink.name(&api).await?).await, metalink.gateway)
         }
         MetalinkCommand::Adjust { metalink, rate, api } => {
-            let wanted = AdjustMetalinkRequest { id: Some(metalink.name()), rate: rate.0 };
-            api.access().await?.adjust_metalink(wanted).await.map_err(status_error)?.into_inner()
+            let wanted = AdjustMetalinkRequest { id: Some(metalink.name(&api).await?), rate: rate.0 };
+            (api.access().await?.adjust_metalink(wanted).await, metalink.gateway)
         }
         MetalinkCommand::Remove { metalink, api } => {
-            let name = metalink.name();
+            let name = metalink.name(&api).await?;
             api.access().await?.revoke_metalink(name).await.map_err(status_error)?;
-            print_line(format_args!("metalink {} of gateway {} is removed", name.mli, name.gateway))?;
+            print_line(format_args!("metalink {} of gateway {} is removed", name.mli, metalink.gateway))?;
             return Ok(());
         }
     };
-    print_line(described(&metalink))?;
+    let metalink = metalink.map_err(status_error)?.into_inner();
+    print_line(described(&metalink, &gateway))?;
     if !metalink.not_programmed.is_empty() {
         print_line(format_args!("not in the switch yet: {}", metalink.not_programmed))?;
     }
     Ok(())
 }
 
-fn described(metalink: &Metalink) -> String {
-    let MetalinkName { gateway, mli } = metalink.id.unwrap_or_default();
+fn described(metalink: &Metalink, gateway: &GatewayRef) -> String {
+    let mli = metalink.id.unwrap_or_default().mli;
     format!(
         "metalink {mli} of gateway {gateway}: {} to metanet {}, {}, {}-term, ends {}",
         metalink.mac,

@@ -1,16 +1,16 @@
 //! Connections to a controller's operator API.
 
-use std::error::Error;
+mod connection;
+
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Once;
-use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use comfy_table::{Table, presets};
+use dmux_api::TRIED_KEY;
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::dmux_client::DmuxClient;
@@ -18,35 +18,27 @@ use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::metanet_service_client::MetanetServiceClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::registry_client::RegistryClient;
-use dmux_api::{DRY_RUN_PACKAGE, PACKAGE, TRIED_KEY};
-use dmux_controller::api::{NO_QUORUM_KEY, OUTCOME_UNKNOWN, is_change};
+use dmux_api::v1::settings_client::SettingsClient;
 use dmux_controller::certificates::{Expiry, Operator, Pem, check_pair};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use thiserror::Error;
-use tonic::body::Body;
-use tonic::codegen::Service;
-use tonic::codegen::http::{Request, Response, Uri};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
+use self::connection::with_port;
+pub use self::connection::{Connection, DEADLINE};
 use crate::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPERATOR_KEY_FILE};
 use crate::contexts::{Context, Contexts};
 use crate::input::{read_text, unix_now};
 use crate::output::print_warning;
 
 /// Default API address: the controller of this machine.
-const DEFAULT_API: &str = "127.0.0.1:51710";
-
-/// Timeout of a call. The controller queries its peers within that time.
-pub const DEADLINE: Duration = Duration::from_secs(5);
-
-/// Interval of pings during a call, so that a stream of events ends when its controller is gone.
-const KEEPALIVE: Duration = Duration::from_secs(20);
+const DEFAULT_API: &str = "127.0.0.1";
+/// Timeout of `apply` and `export`, which take longer for more settings.
+const SETTINGS_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
 const MAX_MESSAGE: usize = 256 << 20;
-
-const NO_QUORUM: &str = "no quorum: the controller answers from its own copy of the state, and changes wait; `dmux get nodes` shows which nodes are missing";
 
 /// Output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -60,10 +52,11 @@ pub enum Format {
 /// Options of commands that query a controller.
 #[derive(Debug, Clone, Args)]
 pub struct ApiArgs {
-    /// API address of any controller of the cluster [default: the current context's, or else 127.0.0.1:51710].
-    #[arg(long, env = "DMUX_API", value_name = "HOST:PORT", global = true)]
+    /// API address of any controller of the cluster. Of several, separated by commas, the first that answers is used
+    /// [default: the current context's, or else 127.0.0.1:51710].
+    #[arg(long, env = "DMUX_API", value_name = "HOST[:PORT]", global = true)]
     api: Option<String>,
-    /// Remote controller to use instead of --api, by its name in `dmux context list`.
+    /// Remote controllers and the certificate for them, by their name in `dmux context list`.
     #[arg(long, env = "DMUX_CONTEXT", value_name = "NAME", global = true)]
     context: Option<String>,
     /// Show what the cluster would change, and change nothing.
@@ -91,61 +84,6 @@ impl Deref for ChangeArgs {
 /// Request for a linearizable read, before the object is changed and written back.
 pub const LINEARIZABLE_READ: GetRequest = GetRequest { local: false, gateway: 0, up_to_date: true };
 
-/// A connection to a controller.
-#[derive(Clone)]
-pub struct Connection {
-    channel: Channel,
-    /// Whether calls are dry runs.
-    is_dry_run: bool,
-}
-
-impl Service<Request<Body>> for Connection {
-    type Response = Response<Body>;
-    type Error = tonic::transport::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut TaskContext<'_>) -> Poll<Result<(), Self::Error>> {
-        self.channel.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if self.is_dry_run {
-            // A call without a dry run gets the default path, which no service has, so that it changes nothing.
-            *request.uri_mut() = dry_run_uri(request.uri()).unwrap_or_default();
-        }
-        let path = request.uri().path();
-        let is_change = !self.is_dry_run && is_change(path);
-        // The list of nodes has its own warning, and a backup its own.
-        let reports_quorum = path.ends_with("/GetNodes") || path.ends_with("/Backup");
-        let response = self.channel.call(request);
-        Box::pin(async move {
-            match response.await {
-                Err(error) if is_change => Ok(unknown_outcome(error).into_http()),
-                Ok(response) if !reports_quorum && response.headers().contains_key(NO_QUORUM_KEY) => {
-                    static WARNED: Once = Once::new();
-                    WARNED.call_once(|| print_warning(NO_QUORUM));
-                    Ok(response)
-                }
-                other => other,
-            }
-        })
-    }
-}
-
-/// The error of a change without an answer. The controller may have received it.
-fn unknown_outcome(error: tonic::transport::Error) -> tonic::Status {
-    let why = status_error(tonic::Status::from_error(Box::new(error)));
-    tonic::Status::unavailable(format!("{why}. {OUTCOME_UNKNOWN}"))
-}
-
-/// The path of a call's dry run.
-fn dry_run_uri(call: &Uri) -> Option<Uri> {
-    let name = call.path().strip_prefix(PACKAGE)?;
-    let mut uri = call.clone().into_parts();
-    uri.path_and_query = Some(format!("{DRY_RUN_PACKAGE}{name}").parse().ok()?);
-    Uri::from_parts(uri).ok()
-}
-
 /// Result of a dry run. Not a failure: `main` prints it and exits with success.
 #[derive(Debug, Error)]
 #[error("{0}")]
@@ -154,7 +92,12 @@ pub struct DryRunResult(String);
 impl ApiArgs {
     /// A controller by its API address.
     pub fn at(api: String) -> Self {
-        Self { api: Some(api), context: None, dry_run: false }
+        Self::with(Some(api), None)
+    }
+
+    /// The controller of these values of `--api` and `--context`.
+    pub fn with(api: Option<String>, context: Option<String>) -> Self {
+        Self { api, context, dry_run: false }
     }
 
     /// Whether `--dry-run` is given.
@@ -167,29 +110,40 @@ impl ApiArgs {
         self.context().ok().flatten().is_some()
     }
 
+    /// The name of the context whose certificate is used.
+    fn context_name(&self) -> anyhow::Result<Option<String>> {
+        if self.context.is_some() {
+            return Ok(self.context.clone());
+        }
+        let Some(api) = &self.api else { return Ok(Contexts::in_use()?.map(|(name, _)| name)) };
+        // Only the API of this machine is served without TLS.
+        let needs_it = |context: &Context| {
+            addresses(api, true).iter().all(|one| !is_loopback(one) || addresses(&context.api, true).contains(one))
+        };
+        Ok(Contexts::in_use().ok().flatten().filter(|(_, context)| needs_it(context)).map(|(name, _)| name))
+    }
+
+    /// The context, with the addresses of `--api` in place of its own.
     fn context(&self) -> anyhow::Result<Option<Context>> {
-        match (&self.context, &self.api) {
-            (Some(name), _) => Contexts::read()?.get(Some(name)),
-            (None, Some(_)) => Ok(None),
-            (None, None) => Contexts::in_use(),
-        }
+        let Some(name) = self.context_name()? else { return Ok(None) };
+        // DMUX_API is a default, which a named context overrides.
+        let is_default =
+            |api: &&String| self.context.is_some() && std::env::var("DMUX_API").is_ok_and(|default| default == **api);
+        let given = self.api.as_ref().filter(|api| !is_default(api));
+        Ok(Contexts::read()?
+            .get(Some(&name))?
+            .map(|context| Context { api: given.cloned().unwrap_or(context.api), ..context }))
     }
 
-    /// The same controller, regardless of a later `dmux context use`.
+    /// The same controllers, regardless of a later `dmux context use`.
     pub fn pinned(&self) -> anyhow::Result<Self> {
-        Ok(match self.context()? {
-            None => Self::at(self.address()),
-            Some(_) if self.context.is_some() => Self { api: None, context: self.context.clone(), dry_run: false },
-            Some(_) => Self { api: None, context: Contexts::read()?.current, dry_run: false },
-        })
+        Ok(Self::with(Some(self.address()), self.context_name()?))
     }
 
-    /// The option that selects this controller on a command line.
-    pub fn option(&self) -> String {
-        match &self.context {
-            Some(name) => format!("--context={name}"),
-            None => format!("--api={}", self.address()),
-        }
+    /// The options that select these controllers on a command line.
+    pub fn options(&self) -> Vec<String> {
+        let context = self.context.iter().map(|name| format!("--context={name}"));
+        context.chain([format!("--api={}", self.address())]).collect()
     }
 
     /// The holder of the context's certificate. `None` for a controller of this machine, which permits everything.
@@ -201,10 +155,13 @@ impl ApiArgs {
         operator.map(Some).with_context(|| format!("{}: this is not a certificate", path.display()))
     }
 
-    /// API address of the controller, for messages.
+    /// API addresses of the controllers, separated by commas.
     pub fn address(&self) -> String {
-        let context = self.context().ok().flatten().map(|context| context.api);
-        context.or_else(|| self.api.clone()).unwrap_or_else(|| DEFAULT_API.to_owned())
+        match self.context().ok().flatten() {
+            Some(context) => addresses(&context.api, true),
+            None => addresses(self.api.as_deref().unwrap_or(DEFAULT_API), false),
+        }
+        .join(",")
     }
 
     /// Connects to the main service. Calls time out after [`DEADLINE`]; streams must have begun by then.
@@ -237,31 +194,33 @@ impl ApiArgs {
         Ok(NodesClient::new(self.channel().await?))
     }
 
-    /// Connects without choosing a service.
-    pub async fn channel(&self) -> anyhow::Result<Connection> {
-        Ok(Connection { channel: self.dial().await?, is_dry_run: self.dry_run })
+    /// Connects to the service for `apply` and `export`.
+    pub async fn settings(&self) -> anyhow::Result<SettingsClient<Connection>> {
+        Ok(SettingsClient::new(self.open(SETTINGS_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    async fn dial(&self) -> anyhow::Result<Channel> {
-        let address = self.address();
-        let remote = self.context()?;
-        let scheme = if remote.is_some() { "https" } else { "http" };
-        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
-            .with_context(|| format!("--api {address}: give HOST:PORT of a controller's API"))?
-            .connect_timeout(DEADLINE)
-            .http2_keep_alive_interval(KEEPALIVE)
-            .timeout(DEADLINE);
-        let Some(remote) = remote else {
-            return endpoint.connect().await.with_context(|| {
-                format!(
-                    "no controller answers at {address}: start one (`dmux controller --config …`, or `dmux lab --hold`) or give \
-                     another address with --api"
-                )
-            });
-        };
-        let connected = endpoint.tls_config(tls(&remote.credentials)?)?.connect().await;
-        connected.map_err(|error| anyhow!("{address} refuses the connection: {}", root_cause(&error)))
+    /// Connects without choosing a service.
+    pub async fn channel(&self) -> anyhow::Result<Connection> {
+        self.open(DEADLINE).await
     }
+
+    async fn open(&self, deadline: Duration) -> anyhow::Result<Connection> {
+        let tls = self.context()?.map(|context| tls(&context.credentials)).transpose()?;
+        let addresses = self.address().split(',').map(str::to_owned).collect();
+        let mut connection = Connection::open(addresses, tls, deadline).await?;
+        connection.is_dry_run = self.dry_run;
+        Ok(connection)
+    }
+}
+
+/// The addresses in a list, each with a port.
+fn addresses(list: &str, has_tls: bool) -> Vec<String> {
+    list.split(',').map(|address| with_port(address.trim(), has_tls)).collect()
+}
+
+fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The operator's certificate, and the CA of the controllers.
@@ -283,15 +242,6 @@ fn tls(credentials: &Path) -> anyhow::Result<ClientTlsConfig> {
     Ok(ClientTlsConfig::new().ca_certificate(authority).identity(Identity::from_pem(certificate.text, key.text)))
 }
 
-/// The root cause, because the errors above it are generic.
-fn root_cause(error: &dyn Error) -> String {
-    let mut last = error;
-    while let Some(source) = last.source() {
-        last = source;
-    }
-    last.to_string()
-}
-
 /// Converts a status into an error for the user: its message, without code and metadata.
 pub fn status_error(status: tonic::Status) -> anyhow::Error {
     if status.metadata().contains_key(TRIED_KEY) {
@@ -299,6 +249,9 @@ pub fn status_error(status: tonic::Status) -> anyhow::Error {
     }
     match status.code() {
         tonic::Code::Unimplemented => anyhow::anyhow!("the controller runs an older release: {}", status.message()),
+        tonic::Code::Cancelled if !connection::is_timeout(&status) => {
+            anyhow::anyhow!("the controller has closed the connection; it may be restarting")
+        }
         tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {
             anyhow::anyhow!("the controller did not answer within {} s", DEADLINE.as_secs())
         }
@@ -310,13 +263,6 @@ pub fn status_error(status: tonic::Status) -> anyhow::Error {
 /// Serialises an answer as JSON.
 pub fn to_json<T: serde::Serialize>(value: &T) -> anyhow::Result<String> {
     serde_json::to_string_pretty(value).context("encoding the answer as JSON")
-}
-
-/// An empty table in the style of all commands.
-pub fn table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(header.iter().copied());
-    table
 }
 
 /// Formats a time in µs as milliseconds.

@@ -11,6 +11,9 @@ use dmux_controller::runtime;
 use crate::api_client::{ApiArgs, status_error};
 use crate::output::{print_line, print_warning};
 
+/// Maximum size of a backup, in bytes: several times that of the largest state.
+const MAX_BACKUP: u64 = 2 << 30;
+
 /// Save the cluster's replicated state to a file.
 ///
 /// The state consists of registrations, configuration, access links, metalinks and groups. A controller without a
@@ -86,7 +89,8 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         args.config.display(),
         config.node
     );
-    let backup = std::fs::read(&args.file).with_context(|| format!("{}: cannot be read", args.file.display()))?;
+    let backup = std::fs::File::open(&args.file).and_then(|file| dmux_wire::text::read_bytes(file, MAX_BACKUP));
+    let backup = backup.with_context(|| format!("{}: cannot be read", args.file.display()))?;
     let address = runtime::restore(&config, &backup).with_context(|| args.file.display().to_string())?;
     print_line(format_args!(
         "node {} is the first of a new cluster, in {}\nstart it: dmux controller --config {}\nthen the others, with empty data directories: dmux \

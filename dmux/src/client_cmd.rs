@@ -59,6 +59,7 @@ pub struct ClientArgs {
     /// Exchange packets with a program on this machine, at this address and UDP port, instead of with the kernel. Each
     /// datagram carries one packet.
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["address", "route", "only", "lan", "inbound", "open", "encrypt", "tun", "mtu", "no_offload"])]
+    #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,
     /// Address of the TUN device, such as 10.7.0.2/16. For IPv6 it is configured automatically.
     #[arg(long, value_name = "ADDRESS/BITS")]

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgAction, Args, Subcommand};
-use comfy_table::{Table, presets};
 use dmux_api::TRIED_KEY;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Config, GetRequest, ProtocolConfig};
@@ -11,7 +10,7 @@ use dmux_controller::model::{Policy, ProtocolConfig as Defaults};
 use tonic::{Code, Response, Status};
 
 use crate::api_client::{ApiArgs, Connection, DEADLINE, Format, LINEARIZABLE_READ, status_error, to_json};
-use crate::output::print_line;
+use crate::output::{print_line, table};
 
 /// First and longest pause between attempts, when other operators change the configuration at the same time.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
@@ -53,7 +52,7 @@ struct SetArgs {
     #[arg(long, value_name = "N")]
     buckets: Option<u16>,
     /// With `weighted`: additional distance to the closest gateway, in ms, up to which a gateway's routers are used.
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = dmux_wire::units::parse_millis)]
     margin_ms: Option<u32>,
     /// Restore the defaults.
     #[arg(long, conflicts_with_all = ["policy", "buckets", "margin_ms"])]
@@ -122,24 +121,25 @@ fn changed(mut config: Config, wanted: &SetArgs) -> Config {
 fn shown(config: &Config) -> String {
     let mut services: Vec<_> = config.services.iter().map(|(index, address)| format!("{index} = {address}")).collect();
     services.sort();
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(["PROTOCOL", "POLICY", "BUCKETS", "MARGIN"]);
+    let mut table = table(&["PROTOCOL", "POLICY", "BUCKETS", "MARGIN"]);
     let Defaults { policy, buckets, margin_ms, .. } = Defaults::default();
     table.add_row(["others".into(), policy.to_string(), buckets.to_string(), format!("{margin_ms} ms")]);
     for p in &config.protocols {
         let row = [p.protocol.to_string(), p.policy.clone(), p.buckets.to_string(), format!("{} ms", p.margin_ms)];
         table.add_row(row);
     }
-    let ms = |time: Option<u32>| time.map_or_else(|| "-".into(), |ms| format!("{ms} ms"));
+    let ms = |time: Option<u32>| {
+        time.map_or_else(|| "-".into(), |ms| dmux_wire::units::exact_time(Duration::from_millis(ms.into())))
+    };
     format!(
-        "version       {}\ndmux-prefix   {}\nregistration  {}\nservices      {}\nkeepalive     {} ms\nexpire after  {} ms\n\
+        "version       {}\ndmux-prefix   {}\nregistration  {}\nservices      {}\nkeepalive     {}\nexpire after  {}\n\
          drain learn   {}\ndrain idle    {}\n\n{}",
         config.version,
         config.dmux_prefix,
         config.registration,
         services.join(", "),
-        config.keepalive_ms,
-        config.expire_after_ms,
+        ms(Some(config.keepalive_ms)),
+        ms(Some(config.expire_after_ms)),
         ms(config.drain_learn_ms),
         ms(config.drain_idle_ms),
         table.to_string().lines().map(str::trim_end).collect::<Vec<_>>().join("\n"),

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 
-use crate::api_client::table;
 use crate::contexts::{Context, Contexts, file};
-use crate::output::print_line;
+use crate::output::{print_line, table};
 
 /// Save addresses and credentials of remote controllers as named contexts.
 ///
@@ -26,10 +25,10 @@ enum ContextCommand {
     Create {
         /// Name of the context.
         name: String,
-        /// Address of the controller's remote API (`[api.remote]`), by a name or IP address that its certificate
-        /// contains.
-        #[arg(long, value_name = "HOST:PORT")]
-        api: String,
+        /// Address of a controller's remote API (`[api.remote]`), by a name or IP address that its certificate contains.
+        /// The port is 51711 unless given. Repeat, or separate by commas: commands use the first one that answers.
+        #[arg(long, value_name = "HOST[:PORT]", required = true)]
+        api: Vec<String>,
         /// Directory written by `dmux ca operator`.
         #[arg(long, value_name = "DIR")]
         credentials: PathBuf,
@@ -57,10 +56,10 @@ pub fn run(args: ContextArgs) -> anyhow::Result<()> {
         ContextCommand::Create { name, api, credentials } => {
             let credentials = fs::canonicalize(&credentials)
                 .with_context(|| format!("--credentials {}: there is no such directory", credentials.display()))?;
-            all.contexts.insert(name.clone(), Context { api, credentials });
+            all.contexts.insert(name.clone(), Context { api: api.join(","), credentials });
             all.current = Some(name.clone());
             all.write_to(&file)?;
-            print_line(format_args!("context {name} is in use; `dmux get gateways` queries its controller"))
+            print_line(format_args!("context {name} is in use; `dmux status` queries its controllers"))
         }
         ContextCommand::Use { name } => {
             all.current = Some(name.clone()).filter(|name| name != "none");
@@ -79,7 +78,9 @@ pub fn run(args: ContextArgs) -> anyhow::Result<()> {
                 let is_current = if all.current.as_ref() == Some(name) { "yes" } else { "-" };
                 shown.add_row([name, is_current, &context.api, &context.credentials.display().to_string()]);
             }
-            print_line(shown)
+            print_line(shown)?;
+            // The file may have been edited.
+            all.get(None).map(drop)
         }
         ContextCommand::Remove { name } => {
             all.contexts.remove(&name);

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-/// A remote controller's API address, and the directory with the operator's credentials.
+use crate::input::read_text;
+
+/// The API addresses of remote controllers, separated by commas, and the directory with the operator's credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Context {
     pub api: String,
@@ -43,18 +45,19 @@ impl Contexts {
         Self::read_from(&file()?)
     }
 
-    /// The context in use. `None` without a readable home directory, as in cron jobs and services. A file named by
+    /// The context in use, with its name. `None` without a readable home directory, as in cron jobs and services. A file named by
     /// `DMUX_CONTEXTS` must be readable.
-    pub fn in_use() -> anyhow::Result<Option<Context>> {
+    pub fn in_use() -> anyhow::Result<Option<(String, Context)>> {
         let Ok(file) = file() else { return Ok(None) };
         if variable("DMUX_CONTEXTS").is_none() && fs::metadata(&file).is_err() {
             return Ok(None);
         }
-        Self::read_from(&file)?.get(None)
+        let all = Self::read_from(&file)?;
+        Ok(all.current.clone().zip(all.get(None)?))
     }
 
     pub fn read_from(file: &Path) -> anyhow::Result<Self> {
-        match fs::read_to_string(file) {
+        match read_text(file) {
             Ok(text) => {
                 toml::from_str(&text).with_context(|| format!("{}: this is not a contexts file", file.display()))
             }
@@ -79,7 +82,11 @@ impl Contexts {
         let Some(name) = name.map(str::to_owned).or(self.current) else { return Ok(None) };
         let known: Vec<_> = self.contexts.keys().cloned().collect();
         match self.contexts.remove(&name) {
-            Some(context) => Ok(Some(context)),
+            Some(Context { api, credentials }) => {
+                let in_home =
+                    credentials.strip_prefix("~").ok().zip(variable("HOME")).map(|(rest, home)| home.join(rest));
+                Ok(Some(Context { api, credentials: in_home.unwrap_or(credentials) }))
+            }
             None if known.is_empty() => bail!("there is no context {name:?}; `dmux context create` adds one"),
             None => bail!("there is no context {name:?}; there are {}", known.join(", ")),
         }

@@ -4,17 +4,19 @@ use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use clap::Args;
+use dmux_api::GatewayNames;
+use dmux_api::states::ClientPresence;
 use dmux_api::v1::{
     Considered, DirectionUse, Draining, ExplainRequest, ExplainedFlow, ExplainedMetalink, Explanation, FlowEnd,
     FlowName, Proof,
 };
-use dmux_controller::model::GroupAddress;
 use dmux_wire::{ProtocolId, ProviderId, Rate};
 
-use crate::api_client::{ApiArgs, Format, micros, status_error, table, to_json};
+use crate::api_client::{ApiArgs, Format, micros, status_error, to_json};
 use crate::input::{in_time, network_address};
 use crate::metanet::shown;
-use crate::output::print_line;
+use crate::names::{self, GatewayRef, GroupRef};
+use crate::output::{print_line, table};
 
 /// Explain which router or server a client's packets reach, and why, with the entries read back from the switch.
 #[derive(Debug, Args)]
@@ -29,16 +31,16 @@ pub struct ExplainArgs {
     #[arg(long, value_name = "ID")]
     provider: Option<ProviderId>,
     /// Explain packets to an anycast group, instead of a protocol.
-    #[arg(long, value_name = "ADDRESS:PORT/PROTOCOL", conflicts_with_all = ["protocol", "provider", "service", "gateway"])]
-    group: Option<GroupAddress>,
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["protocol", "provider", "service", "gateway"])]
+    group: Option<GroupRef>,
     /// Explain packets of a metalink instead of a client, in both directions: its MLI, as shown by `dmux get
     /// metalinks`.
     #[arg(long, value_name = "MLI", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(conflicts_with_all = ["client", "protocol", "provider", "service", "client_port", "group"])]
     metalink: Option<u32>,
-    /// Id of the gateway that the packets reach [default: the gateway of the queried controller].
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u16).range(1..))]
-    gateway: Option<u16>,
+    /// Name or id of the gateway that the packets reach [default: the gateway of the queried controller].
+    #[arg(long, value_name = "GATEWAY")]
+    gateway: Option<GatewayRef>,
     /// Service address to which the client sends [default: the first of the cluster].
     #[arg(long, value_name = "ADDRESS", value_parser = network_address)]
     service: Option<SocketAddrV4>,
@@ -54,11 +56,16 @@ pub struct ExplainArgs {
 
 /// Runs `dmux explain`.
 pub async fn run(args: ExplainArgs) -> anyhow::Result<()> {
-    if let (Some(group), Some(client)) = (args.group, args.client) {
+    if let (Some(group), Some(client)) = (&args.group, args.client) {
+        let group = group.address(&args.api).await?;
         let client_port = args.client_port.unwrap_or(0).into();
         let name = FlowName { client: client.to_string(), client_port, group: group.to_string() };
         let answer = args.api.groups().await?.explain_flow(name.clone()).await.map_err(status_error)?.into_inner();
-        print_line(if args.output == Format::Json { to_json(&answer)? } else { flow(&name, &answer) })?;
+        print_line(if args.output == Format::Json {
+            to_json(&answer)?
+        } else {
+            flow(&name, &answer, &names::gateways(&args.api).await?)
+        })?;
         return Ok(());
     }
     let request = ExplainRequest {
@@ -67,24 +74,28 @@ pub async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         protocol: args.protocol.map_or(0, |protocol| protocol.0.into()),
         provider: args.provider.map_or(0, |provider| provider.0),
         service: args.service.map_or_else(String::new, |service| service.ip().to_string()),
-        gateway: args.gateway.unwrap_or(0).into(),
+        gateway: GatewayRef::id_or_zero(args.gateway.as_ref(), &args.api).await?,
         local: false,
         mli: args.metalink.unwrap_or(0),
     };
     let answer = args.api.connect().await?.explain(request).await.map_err(status_error)?.into_inner();
-    print_line(if args.output == Format::Json { to_json(&answer)? } else { text(&answer) })?;
+    print_line(if args.output == Format::Json {
+        to_json(&answer)?
+    } else {
+        text(&answer, &names::gateways(&args.api).await?)
+    })?;
     Ok(())
 }
 
 /// Text for a flow to an anycast group.
-fn flow(name: &FlowName, answer: &ExplainedFlow) -> String {
+fn flow(name: &FlowName, answer: &ExplainedFlow, gateways: &GatewayNames) -> String {
     let FlowName { client, client_port, group } = name;
     let end = |end: &Option<FlowEnd>| match end {
         Some(FlowEnd { member, proxy: 0 }) => format!("member {member}"),
-        Some(FlowEnd { proxy, .. }) => format!("gateway {proxy}, to one of the members there"),
+        Some(FlowEnd { proxy, .. }) => format!("gateway {}, to one of the members there", gateways.name(*proxy)),
         None => "no member".into(),
     };
-    let mut out = format!("client {client} of group {group}, at gateway {}\n", answer.gateway);
+    let mut out = format!("client {client} of group {group}, at gateway {}\n", gateways.name(answer.gateway));
     if !answer.no_proof.is_empty() {
         let _ = write!(out, "no entries from the switch: {}", answer.no_proof);
         return out;
@@ -114,7 +125,7 @@ fn flow(name: &FlowName, answer: &ExplainedFlow) -> String {
 }
 
 /// Text for the path to a router.
-pub fn text(answer: &Explanation) -> String {
+pub fn text(answer: &Explanation, gateways: &GatewayNames) -> String {
     // Writing to a String does not fail.
     let mut out = String::new();
     let mut client = "client";
@@ -126,6 +137,7 @@ pub fn text(answer: &Explanation) -> String {
     let provider = if any { "any provider".into() } else { format!("provider {}", answer.provider) };
     let bucket = match answer.bucket {
         Some(bucket) => format!("bucket {bucket}"),
+        None if answer.chosen.is_some() => "no buckets, because one router has all clients".into(),
         None => "no buckets, because there are no routers".into(),
     };
     let _ = writeln!(
@@ -139,7 +151,7 @@ pub fn text(answer: &Explanation) -> String {
                 "at this gateway".into()
             } else {
                 let distance = answer.distance_us.map_or_else(|| "at an unknown distance".into(), micros);
-                format!("at gateway {}, {distance}", chosen.gateway)
+                format!("at gateway {}, {distance}", gateways.name(chosen.gateway))
             };
             let _ = writeln!(out, "chosen: {}, provider {}, {at}", router(chosen), chosen.provider);
         }
@@ -154,9 +166,9 @@ pub fn text(answer: &Explanation) -> String {
         let _ = writeln!(out, "        its gateway does not answer, and no other gateway has a router");
     }
     if let Some(next) = answer.next_gateway {
-        let _ = writeln!(out, "backup: routers at gateway {next}, already programmed");
+        let _ = writeln!(out, "backup: routers at gateway {}, already programmed", gateways.name(next));
     }
-    let _ = write!(out, "\n{}", rejected(answer));
+    let _ = write!(out, "\n{}", rejected(answer, gateways));
     let _ = write!(out, "\n{}", proof(answer));
     out.trim_end().to_owned()
 }
@@ -168,13 +180,15 @@ pub fn draining_text(draining: &Draining) -> String {
     let seconds = |ms: u64| format!("{:.0} s", ms as f64 / 1000.0);
     let silent = draining.silent_ms.map_or_else(String::new, seconds);
     let idle = seconds(draining.idle_ms);
-    let is = match draining.client.as_str() {
-        "present" => format!(
+    let is = match draining.client() {
+        ClientPresence::Present => format!(
             "this client stays with the old router, because its last packet was {silent} ago; it moves after {idle} without packets"
         ),
-        "idle" => format!("this client has moved, because it was silent for {silent}, longer than {idle}"),
-        "new" => "this client is new, so it gets the new router".into(),
-        "learning" => {
+        ClientPresence::Idle => {
+            format!("this client has moved, because it was silent for {silent}, longer than {idle}")
+        }
+        ClientPresence::New => "this client is new, so it gets the new router".into(),
+        ClientPresence::Learning => {
             "the switch is still learning the old router's clients, and every client that sends counts as one".into()
         }
         _ => "the switch could not be read, so this client counts as new".into(),
@@ -217,7 +231,7 @@ fn router(router: &Considered) -> String {
     format!("router {} {} ({})", router.index, router.name, router.address)
 }
 
-fn rejected(answer: &Explanation) -> String {
+fn rejected(answer: &Explanation, gateways: &GatewayNames) -> String {
     if answer.rejected.is_empty() {
         return "there is no other router of this protocol\n".into();
     }
@@ -228,7 +242,7 @@ fn rejected(answer: &Explanation) -> String {
             router.address,
             router.name,
             router.provider.to_string(),
-            router.gateway.to_string(),
+            gateways.name(router.gateway),
             rejected.reason.clone(),
             rejected.detail.clone(),
         ]);
@@ -282,6 +296,10 @@ mod tests {
     use dmux_api::v1::Metalink;
 
     use super::*;
+
+    fn text(answer: &Explanation) -> String {
+        super::text(answer, &GatewayNames::default())
+    }
 
     fn entry(table: &str, in_switch: &str, in_plan: &str) -> Proof {
         Proof {

@@ -3,13 +3,16 @@
 use std::io::{BufRead, IsTerminal};
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use dmux_api::states::AnnouncementState::{Announced, NotConfigured, Withdrawn};
 use dmux_api::v1::{
     Announcement, DrainGatewayReply, DrainGatewayRequest, GetRequest, HandOverRequest, RemoveGatewayRequest,
 };
+use dmux_wire::units::counted;
 
 use crate::api_client::{ApiArgs, ChangeArgs, status_error};
+use crate::names::{GatewayRef, NodeRef};
 use crate::output::{print_line, print_warning};
 
 /// Interval of queries until the gateway's controller has followed a command.
@@ -48,20 +51,21 @@ enum Command {
     Remove(RemoveArgs),
 }
 
-/// The id of a gateway as an argument, or by the flag of earlier releases.
+/// A gateway as an argument, or by the flag of earlier releases.
 #[derive(Debug, Args)]
 struct GatewayId {
-    /// Id of the gateway.
+    /// Name or id of the gateway.
     #[arg(value_name = "GATEWAY", required = true)]
-    id: Option<u16>,
+    id: Option<GatewayRef>,
     #[arg(long = "gateway", hide = true, conflicts_with = "id")]
-    flag: Option<u16>,
+    flag: Option<GatewayRef>,
 }
 
 impl GatewayId {
-    fn get(&self) -> u16 {
-        // clap requires one of the two.
-        self.id.or(self.flag).unwrap_or_default()
+    /// Its id, and the word with which the operator has named it.
+    async fn get(&self, api: &ApiArgs) -> anyhow::Result<(u32, String)> {
+        let gateway = self.id.as_ref().or(self.flag.as_ref()).context("give a gateway")?;
+        Ok((gateway.id(api).await?, gateway.to_string()))
     }
 }
 
@@ -90,7 +94,7 @@ struct HandOverArgs {
     gateway: GatewayId,
     /// Id of the node that gets the gateway: `node` in its controller's configuration file. It need not run yet.
     #[arg(long, value_name = "NODE")]
-    to: u64,
+    to: NodeRef,
     #[command(flatten)]
     api: ChangeArgs,
 }
@@ -103,8 +107,9 @@ pub async fn run(args: GatewayArgs) -> anyhow::Result<()> {
         Command::Undrain(args) => return set_draining(args, false).await,
         Command::Remove(args) => return remove(args).await,
     };
-    let gateway = gateway.get();
-    let request = HandOverRequest { gateway: gateway.into(), to };
+    let (id, gateway) = gateway.get(&api).await?;
+    let to = to.node(&api).await?;
+    let request = HandOverRequest { gateway: id, to };
     let from = api.connect().await?.hand_over(request).await.map_err(status_error)?.into_inner().from;
     match from == to {
         true => print_line(format_args!("gateway {gateway} already belongs to node {to}")),
@@ -114,10 +119,10 @@ pub async fn run(args: GatewayArgs) -> anyhow::Result<()> {
 
 /// Starts or ends the draining, and waits until the gateway's controller has followed.
 async fn set_draining(DrainArgs { gateway, api }: DrainArgs, draining: bool) -> anyhow::Result<()> {
-    let gateway = u32::from(gateway.get());
+    let (id, gateway) = gateway.get(&api).await?;
     let mut client = api.connect().await?;
     let began = Instant::now();
-    let request = DrainGatewayRequest { gateway, draining };
+    let request = DrainGatewayRequest { gateway: id, draining };
     let DrainGatewayReply { changed, warning } =
         client.drain_gateway(request).await.map_err(status_error)?.into_inner();
     if !warning.is_empty() {
@@ -126,14 +131,14 @@ async fn set_draining(DrainArgs { gateway, api }: DrainArgs, draining: bool) -> 
     let mut is_first_answer = true;
     loop {
         let answer = client.get_announcements(GetRequest::default()).await.map_err(status_error)?.into_inner();
-        if std::mem::take(&mut is_first_answer) && draining && is_last_announcing(&answer.announcements, gateway) {
+        if std::mem::take(&mut is_first_answer) && draining && is_last_announcing(&answer.announcements, id) {
             print_warning(format_args!(
                 "no other gateway is known to announce the prefixes, so clients lose their service; \
                  `dmux gateway undrain {gateway}` ends the drain"
             ));
         }
-        let own = answer.announcements.iter().find(|announcement| announcement.gateway == gateway);
-        if let Some(text) = own.and_then(|own| outcome(own, draining, changed, began.elapsed())) {
+        let own = answer.announcements.iter().find(|announcement| announcement.gateway == id);
+        if let Some(text) = own.and_then(|own| outcome(&gateway, own, draining, changed, began.elapsed())) {
             return print_line(text);
         }
         if began.elapsed() >= FOLLOW_TIMEOUT {
@@ -152,44 +157,44 @@ async fn set_draining(DrainArgs { gateway, api }: DrainArgs, draining: bool) -> 
 /// Whether no other gateway serves one of this gateway's prefixes. One without `[announce]` may have a static route.
 fn is_last_announcing(all: &[Announcement], gateway: u32) -> bool {
     let serves = |other: &&Announcement| {
-        other.gateway != gateway && !other.drained && ["announced", "not configured"].contains(&other.state.as_str())
+        other.gateway != gateway && !other.drained && matches!(other.state(), Announced | NotConfigured)
     };
     let mut own = all.iter().filter(|own| own.gateway == gateway && !own.via.is_empty()).flat_map(|own| &own.prefixes);
     own.any(|prefix| !all.iter().filter(serves).any(|other| other.prefixes.contains(prefix)))
 }
 
 /// The result of a command for a gateway with this announcement; `None` while the gateway has not followed.
-fn outcome(own: &Announcement, draining: bool, changed: bool, after: Duration) -> Option<String> {
-    let Announcement { gateway, state, detail, drained, .. } = own;
+fn outcome(gateway: &str, own: &Announcement, draining: bool, changed: bool, after: Duration) -> Option<String> {
+    let Announcement { detail, drained, .. } = own;
     let prefixes = own.prefixes.join(", ");
     if *drained != draining {
         return None;
     }
-    let text = match (draining, state.as_str()) {
-        (true, "not configured") => format!(
+    let text = match (draining, own.state()) {
+        (true, NotConfigured) => format!(
             "gateway {gateway} is drained, but its configuration has no [announce]: withdraw {prefixes} at the site's \
              router"
         ),
-        (false, "not configured") => format!(
+        (false, NotConfigured) => format!(
             "gateway {gateway} is not drained, but its configuration has no [announce]: announce {prefixes} at the \
              site's router"
         ),
-        (true, "withdrawn") if changed => {
+        (true, Withdrawn) if changed => {
             format!("gateway {gateway} has withdrawn {prefixes} after {:.1} s", after.as_secs_f64())
         }
-        (true, "withdrawn") => format!("gateway {gateway} was drained already: {prefixes} is withdrawn"),
-        (false, "announced") if changed => format!("gateway {gateway} announces {prefixes} again"),
-        (false, "announced") => format!("gateway {gateway} was not drained: it announces {prefixes}"),
-        (false, "withdrawn") => format!("gateway {gateway} is not drained, but does not announce {prefixes}: {detail}"),
+        (true, Withdrawn) => format!("gateway {gateway} was drained already: {prefixes} is withdrawn"),
+        (false, Announced) if changed => format!("gateway {gateway} announces {prefixes} again"),
+        (false, Announced) => format!("gateway {gateway} was not drained: it announces {prefixes}"),
+        (false, Withdrawn) => format!("gateway {gateway} is not drained, but does not announce {prefixes}: {detail}"),
         _ => return None,
     };
     Some(text)
 }
 
 async fn remove(RemoveArgs { gateway, yes, api }: RemoveArgs) -> anyhow::Result<()> {
-    let gateway = gateway.get();
+    let (id, gateway) = gateway.get(&api).await?;
     let mut client = api.nodes().await?;
-    let mut request = RemoveGatewayRequest { gateway: gateway.into(), with_all: yes };
+    let mut request = RemoveGatewayRequest { gateway: id, with_all: yes };
     let answer = match client.remove_gateway(request).await {
         // This refusal lists what would be removed with the gateway, so it can be confirmed. Others are final.
         Err(status) if status.message().ends_with("which go with it") && std::io::stdin().is_terminal() => {
@@ -209,8 +214,10 @@ async fn remove(RemoveArgs { gateway, yes, api }: RemoveArgs) -> anyhow::Result<
     };
     let gone = answer.map_err(status_error)?.into_inner();
     print_line(format_args!(
-        "gateway {gateway} is removed, with {} registrations, {} access links and {} metalinks",
-        gone.registrations, gone.access_links, gone.metalinks
+        "gateway {gateway} is removed, with {}, {} and {}",
+        counted(gone.registrations, "registration"),
+        counted(gone.access_links, "access link"),
+        counted(gone.metalinks, "metalink")
     ))
 }
 
@@ -241,7 +248,7 @@ mod tests {
             ("announced", false, false, false, Some("was not drained")),
             ("withdrawn", false, false, true, Some("does not announce 198.51.100.0/24: no WAN port has a link")),
         ] {
-            let text = outcome(&own(state, drained), draining, changed, after);
+            let text = outcome("berlin", &own(state, drained), draining, changed, after);
             assert_eq!(text.is_some(), expected.is_some(), "{state}: {text:?}");
             assert!(text.unwrap_or_default().contains(expected.unwrap_or_default()), "{state}: {expected:?}");
         }

@@ -1,15 +1,30 @@
 //! `dmux get`: lists of objects and their state, as a table or as JSON.
 
-use std::net::SocketAddrV4;
-
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use clap::{Args, ValueEnum};
 use dmux_api::v1::{GetRequest, ListFlowsRequest};
-use dmux_controller::model::GroupAddress;
+use serde_json::{Value, json};
 
-use crate::api_client::ApiArgs;
-use crate::listing::{Listing, Resource};
-use crate::output::{print_line, print_warning};
+use crate::api_client::{ApiArgs, to_json};
+use crate::listing::{Filter, Listing, Resource};
+use crate::names::{GatewayRef, GroupRef, HostRef};
+use crate::output::{error_text, print_line, print_warning};
+use crate::status_cmd;
+
+/// The lists with objects of a gateway.
+const OF_GATEWAY: [Resource; 11] = [
+    Resource::Gateways,
+    Resource::Nodes,
+    Resource::Switches,
+    Resource::Ports,
+    Resource::NextHops,
+    Resource::Announcements,
+    Resource::Latencies,
+    Resource::Routers,
+    Resource::Members,
+    Resource::AccessLinks,
+    Resource::Prefixes,
+];
 
 /// Output formats of `dmux get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -25,8 +40,11 @@ pub enum Output {
 /// List objects and their state: gateways, routers, switches, groups, metalinks and more.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Kind of objects.
+    /// Kind of objects, in the plural or singular.
     resource: Resource,
+    /// Show only the objects with this name or address. For a gateway, show all that is known about it.
+    #[arg(value_name = "OBJECT")]
+    object: Option<String>,
     #[command(flatten)]
     api: ApiArgs,
     /// Output format.
@@ -36,31 +54,98 @@ pub struct GetArgs {
     /// own gateway.
     #[arg(long)]
     local: bool,
-    /// Show only latencies, endpoints, metalinks, leases or access links of this gateway.
-    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u16).range(1..))]
-    gateway: Option<u16>,
-    /// Show only flows of this group.
-    #[arg(long, value_name = "ADDRESS:PORT/PROTOCOL")]
-    group: Option<GroupAddress>,
-    /// Show only flows to this server.
-    #[arg(long, value_name = "ADDRESS:PORT")]
-    member: Option<SocketAddrV4>,
+    /// Show only the objects of this gateway: its name or id.
+    #[arg(long, value_name = "GATEWAY")]
+    gateway: Option<GatewayRef>,
+    /// Show only this group, or its members or flows: its name or address.
+    #[arg(long, value_name = "GROUP")]
+    group: Option<GroupRef>,
+    /// Show only this member, or its flows: its name, or its address and port.
+    #[arg(long, value_name = "SERVER")]
+    member: Option<HostRef>,
 }
 
 /// Runs `dmux get`.
 pub async fn run(args: GetArgs) -> anyhow::Result<()> {
-    let request = GetRequest { local: args.local, gateway: args.gateway.unwrap_or(0).into(), ..GetRequest::default() };
-    let listing = if args.resource == Resource::Flows {
-        let group = args.group.map(|group| group.to_string()).unwrap_or_default();
-        let member = args.member.map(|member| member.to_string()).unwrap_or_default();
-        Listing::flows(&args.api, ListFlowsRequest { group, member, local: args.local, limit: 0 }).await?
-    } else {
-        ensure!(args.group.is_none() && args.member.is_none(), "--group and --member select flows only; omit them");
-        Listing::read(&args.api, args.resource, request, None).await?
+    let GetArgs { resource, object, api, output, local, .. } = &args;
+    if let (Resource::Gateways, Some(gateway)) = (resource, object) {
+        ensure!(
+            args.gateway.is_none() && args.group.is_none() && args.member.is_none(),
+            "give a gateway or filters, not both"
+        );
+        return describe_gateway(&gateway.parse().map_err(|error| anyhow!("{gateway}: {error}"))?, &args).await;
+    }
+    let gateway = GatewayRef::id_or_zero(args.gateway.as_ref(), api).await?;
+    let group = match &args.group {
+        Some(group) => Some(group.address(api).await?),
+        None => None,
     };
+    let member = match &args.member {
+        Some(member) => Some(member.server(api, group).await?.to_string()),
+        None => None,
+    };
+    let group = group.map(|group| group.to_string());
+    let mut listing = if *resource == Resource::Flows {
+        let [group, member] = [&group, &member].map(|text| text.clone().unwrap_or_default());
+        Listing::flows(api, ListFlowsRequest { group, member, local: *local, limit: 0 }).await?
+    } else {
+        Listing::read(api, *resource, GetRequest { local: *local, gateway, ..GetRequest::default() }, None).await?
+    };
+    // The controller has selected the flows, among them those that scopes lead to the group.
+    let group = group.filter(|_| *resource != Resource::Flows);
+    let filters = [
+        args.gateway.as_ref().map(|_| Filter::Gateway(gateway)),
+        group.map(Filter::Group),
+        member.map(Filter::Member),
+        object.clone().map(Filter::Object),
+    ];
+    for filter in filters.iter().flatten() {
+        listing.retain(filter).map_err(|why| anyhow!("{}: {why}", resource.name()))?;
+    }
     listing.warnings.iter().for_each(print_warning);
-    print_line(match args.output {
+    if let Some(object) = object {
+        ensure!(!listing.is_empty(), "there is no {object:?}; `dmux get {}` lists all", resource.name());
+    }
+    print_line(match output {
         Output::Json => listing.json()?,
-        format => listing.text(format == Output::Wide),
+        format => listing.text(*format == Output::Wide),
     })
+}
+
+/// Prints a gateway's findings, and its rows of all lists.
+async fn describe_gateway(gateway: &GatewayRef, GetArgs { api, output, local, .. }: &GetArgs) -> anyhow::Result<()> {
+    let id = gateway.id(api).await?;
+    let request = GetRequest { local: *local, gateway: id, ..GetRequest::default() };
+    let reads = OF_GATEWAY.map(|resource| {
+        let api = api.clone();
+        tokio::spawn(async move {
+            let mut listing = Listing::read(&api, resource, request, None).await?;
+            listing.retain(&Filter::Gateway(id)).map_err(anyhow::Error::msg)?;
+            anyhow::Ok(listing)
+        })
+    });
+    let mut findings = status_cmd::read(api).await.findings;
+    findings.retain(|finding| finding.gateway == id);
+    let mut document = json!({ "findings": findings });
+    let mut sections: Vec<_> =
+        findings.iter().map(|finding| format!("{}: {}", finding.severity, finding.cause)).collect();
+    for (resource, read) in OF_GATEWAY.into_iter().zip(reads) {
+        let listing = match read.await? {
+            Ok(listing) => listing,
+            Err(error) if resource == Resource::Gateways => return Err(error),
+            Err(error) => {
+                print_warning(format_args!("its {} are missing: {}", resource.name(), error_text(&error)));
+                continue;
+            }
+        };
+        ensure!(
+            resource != Resource::Gateways || !listing.is_empty(),
+            "there is no gateway {gateway}; `dmux get gateways` lists all"
+        );
+        document[resource.name()] = serde_json::from_str::<Value>(&listing.json()?)?;
+        if !listing.is_empty() {
+            sections.push(format!("{}:\n{}", resource.name(), listing.text(*output == Output::Wide)));
+        }
+    }
+    print_line(if *output == Output::Json { to_json(&document)? } else { sections.join("\n\n") })
 }

@@ -3,13 +3,14 @@
 use std::net::SocketAddrV4;
 
 use anyhow::ensure;
-use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::{DiscoverRequest, Group, GroupName, GroupPolicy, GroupScope};
 use dmux_controller::model::{GroupAddress, GroupPolicy as Defaults, Ipv4Prefix, Policy};
+use dmux_wire::units::{parse_millis, parse_yes_or_no};
 
 use crate::api_client::{ApiArgs, ChangeArgs, Connection, LINEARIZABLE_READ, status_error};
+use crate::names::GroupRef;
 use crate::output::print_line;
 
 /// Manage anycast groups: IPv4 addresses that are load-balanced over many servers.
@@ -31,15 +32,15 @@ enum GroupCommand {
     Set(SetArgs),
     /// Send the new flows of some clients to the members of another group, while it has any.
     Scope {
-        /// Address of the group that the clients use.
-        #[arg(value_name = "ADDRESS:PORT/PROTOCOL")]
-        group: GroupAddress,
+        /// Name or address of the group that the clients use.
+        #[arg(value_name = "GROUP")]
+        group: GroupRef,
         /// Prefix of the clients. The longest matching prefix applies.
         #[arg(long, value_name = "PREFIX")]
         clients: Ipv4Prefix,
-        /// Address of the group whose members get the flows.
-        #[arg(long, value_name = "ADDRESS:PORT/PROTOCOL", required_unless_present = "remove")]
-        to: Option<GroupAddress>,
+        /// Name or address of the group whose members get the flows.
+        #[arg(long, value_name = "GROUP", required_unless_present = "remove")]
+        to: Option<GroupRef>,
         /// Remove the scope of this prefix.
         #[arg(long, alias = "delete", conflicts_with = "to")]
         remove: bool,
@@ -48,9 +49,9 @@ enum GroupCommand {
     },
     /// Print randomly selected members of a group, so that peers can find each other.
     Discover {
-        /// Address of the group.
-        #[arg(value_name = "ADDRESS:PORT/PROTOCOL")]
-        group: GroupAddress,
+        /// Name or address of the group.
+        #[arg(value_name = "GROUP")]
+        group: GroupRef,
         /// Maximum number of members.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
         count: u32,
@@ -63,9 +64,9 @@ enum GroupCommand {
     /// Remove a group. Connections through it end.
     #[command(alias = "delete")]
     Remove {
-        /// Address of the group.
-        #[arg(value_name = "ADDRESS:PORT/PROTOCOL")]
-        group: GroupAddress,
+        /// Name or address of the group.
+        #[arg(value_name = "GROUP")]
+        group: GroupRef,
         #[command(flatten)]
         api: ChangeArgs,
     },
@@ -73,9 +74,10 @@ enum GroupCommand {
 
 #[derive(Debug, Args)]
 struct SetArgs {
-    /// Address of the group to which clients send: an address in the dmux-prefix, a port, and tcp or udp.
-    #[arg(value_name = "ADDRESS:PORT/PROTOCOL")]
-    group: GroupAddress,
+    /// Address of the group to which clients send: an address in the dmux-prefix, a port, and tcp or udp, such as
+    /// 198.51.100.20:80/tcp. For an existing group, also its name.
+    #[arg(value_name = "GROUP")]
+    group: GroupRef,
     /// Display name, at most 64 bytes. Required for a new group.
     #[arg(long)]
     name: Option<String>,
@@ -93,13 +95,13 @@ struct PolicyArgs {
     policy: Option<Policy>,
     /// With `weighted`: additional distance to the closest gateway, in ms, up to which a gateway's members are used
     /// [default: 10].
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = parse_millis)]
     margin_ms: Option<u32>,
     /// Maximum distance of the members' gateway, in ms; 0 for the client's own gateway only [default: any].
     #[arg(long, value_name = "MS|any", value_parser = within)]
     within_ms: Option<Within>,
     /// Client affinity: send all flows of a client to the same member while the membership is unchanged [default: yes].
-    #[arg(long, value_name = "YES|NO", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, value_name = "YES|NO", value_parser = parse_yes_or_no)]
     affinity: Option<bool>,
     /// Number of members, all at one gateway, that get a copy of each packet. Only for udp [default: 1].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4))]
@@ -113,7 +115,7 @@ struct Within(Option<u32>);
 fn within(text: &str) -> Result<Within, String> {
     match text {
         "any" => Ok(Within(None)),
-        ms => ms.parse().map(|ms| Within(Some(ms))).map_err(|_| "give a number of milliseconds, or any".into()),
+        ms => parse_millis(ms).map(|ms| Within(Some(ms))).map_err(|_| "give a number of milliseconds, or any".into()),
     }
 }
 
@@ -145,11 +147,12 @@ pub async fn group(args: GroupArgs) -> anyhow::Result<()> {
         GroupCommand::Create(args) => set(args, true).await,
         GroupCommand::Set(args) => set(args, false).await,
         GroupCommand::Scope { group, clients, to, api, .. } => {
+            let group = group.address(&api).await?;
             let scope = |to: String| GroupScope { group: group.to_string(), clients: clients.to_string(), to };
             let mut client = api.groups().await?;
             match to {
                 Some(to) => {
-                    client.put_scope(scope(to.to_string())).await.map_err(status_error)?;
+                    client.put_scope(scope(to.address(&api).await?.to_string())).await.map_err(status_error)?;
                     print_line(format_args!(
                         "new flows of clients in {clients} go to the members of {to}, while it has any"
                     ))
@@ -162,12 +165,12 @@ pub async fn group(args: GroupArgs) -> anyhow::Result<()> {
         }
         GroupCommand::Discover { group, count, exclude, api } => {
             let exclude = exclude.iter().map(SocketAddrV4::to_string).collect();
-            let wanted = DiscoverRequest { group: group.to_string(), count, exclude };
+            let wanted = DiscoverRequest { group: group.address(&api).await?.to_string(), count, exclude };
             let members = api.groups().await?.discover(wanted).await.map_err(status_error)?.into_inner().members;
             members.iter().try_for_each(print_line)
         }
         GroupCommand::Remove { group, api } => {
-            let name = GroupName { address: group.to_string() };
+            let name = GroupName { address: group.address(&api).await?.to_string() };
             api.groups().await?.delete_group(name).await.map_err(status_error)?;
             print_line(format_args!("group {group} is removed"))
         }
@@ -180,6 +183,7 @@ async fn set(SetArgs { group, name, policy, api }: SetArgs, creates: bool) -> an
         name.is_some() || !policy.is_empty(),
         "nothing to change: give --name, --policy, --margin-ms, --within-ms, --affinity or --copies"
     );
+    let group = group.address(&api).await?;
     let mut client = api.groups().await?;
     let before = known(&mut client, group).await?;
     let is_new = before.is_none();

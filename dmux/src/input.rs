@@ -5,7 +5,17 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use dmux_wire::units::{parse_millis, rough_time};
 use dmux_wire::{DMUX_PORT, text};
+
+/// Maximum size of a text file, in bytes. The largest ones are compiled P4 programs.
+const MAX_TEXT_FILE: u64 = 256 << 20;
+
+/// Parses an IP address and port. `localhost` is 127.0.0.1.
+pub fn socket_address(text: &str) -> Result<SocketAddr, String> {
+    let numeric = text.strip_prefix("localhost:").map_or_else(|| text.to_owned(), |port| format!("127.0.0.1:{port}"));
+    numeric.parse().map_err(|_| "give an IP address or localhost, and a port: 127.0.0.1:9559".into())
+}
 
 /// Parses a service or registration address: an IPv4 address or a DNS name, with a port or without. Names are resolved
 /// at once.
@@ -35,7 +45,7 @@ fn host_and_port(text: &str) -> Result<(&str, u16), String> {
 
 /// Text of a file in any encoding that `dmux_wire::text` supports.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    Ok(text::decode(fs::read(path)?)?)
+    text::read(fs::File::open(path)?, MAX_TEXT_FILE)
 }
 
 /// Time since the Unix epoch.
@@ -43,18 +53,18 @@ pub fn unix_now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Parses a time with its unit, such as `30s`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
-    let ms =
-        units.into_iter().find_map(|(unit, ms)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * ms));
-    ms.map(Duration::from_millis).ok_or_else(|| "give a time with its unit, such as 500ms, 30s, 5m or 2h".into())
+/// A parser of times from 1 ms to this maximum, in ms.
+pub fn millis_up_to(maximum: u32) -> impl Fn(&str) -> Result<u32, String> + Clone {
+    move |text| match parse_millis(text)? {
+        ms if (1..=maximum).contains(&ms) => Ok(ms),
+        _ => Err(format!("give a time from 1 ms to {}", rough_time(Duration::from_millis(maximum.into())))),
+    }
 }
 
 /// A time stamp as the time left until then.
 pub fn in_time(at_ms: u64) -> String {
     let now = unix_now().as_millis() as u64;
-    format!("in {} s", at_ms.saturating_sub(now).div_ceil(1000))
+    format!("in {}", rough_time(Duration::from_secs(at_ms.saturating_sub(now).div_ceil(1000))))
 }
 
 #[cfg(test)]

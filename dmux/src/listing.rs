@@ -12,67 +12,97 @@ mod ports;
 mod routers;
 
 use std::any::Any;
-use std::future::ready;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::ValueEnum;
-use dmux_api::collect_stream;
 use dmux_api::v1::{Coordinate, GetRequest, ListFlowsRequest, ListMembersRequest};
+use dmux_api::{GatewayNames, collect_stream};
+use dmux_wire::units::rough_time;
 use serde::Serialize;
 use serde_json::Value;
 
 pub use access::MetalinkState;
-pub use columns::{Columns, Row};
+pub use columns::{Columns, Filter, Row};
 pub use groups::list_members;
 
 use crate::api_client::{ApiArgs, status_error, to_json};
 use crate::input::unix_now;
+use crate::names;
 
 /// Kinds of objects that can be listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
 pub enum Resource {
     /// Gateways, with the state of their controllers and switches
+    #[value(alias = "gateway")]
     Gateways,
     /// Nodes of the controllers' Raft cluster: leader, voters, learners, replication lag
+    #[value(alias = "node")]
     Nodes,
     /// Registered routers of all protocols, with their packet counters
+    #[value(alias = "router")]
     Routers,
     /// Round-trip times between gateways: measured by their switches, or estimated from network coordinates
+    #[value(alias = "latency")]
     Latencies,
     /// Network coordinates of the gateways, from which unmeasured round-trip times are estimated
+    #[value(alias = "coordinate")]
     Coordinates,
     /// Switches: synchronisation state, table use, rejected entries, drops by reason
+    #[value(alias = "switch")]
     Switches,
     /// Switch ports: link state, neighbours, counters
+    #[value(alias = "port")]
     Ports,
     /// Announcements of the gateways' anycast prefixes, with the BGP sessions
+    #[value(alias = "announcement")]
     Announcements,
     /// Next hops of the switches, with their MAC addresses and whether they answer
+    #[value(alias = "next-hop")]
     NextHops,
     /// Audit log: who changed what, and the result
+    #[value(alias = "change")]
     Changes,
     /// Revoked certificate keys
+    #[value(alias = "revocation")]
     Revocations,
     /// Certificate files of the controllers, the next to expire first
+    #[value(alias = "certificate")]
     Certificates,
     /// Metanets, and which endpoints each admits automatically
+    #[value(alias = "metanet")]
     Metanets,
     /// Endpoints on access LANs, with their metalinks and traffic
+    #[value(alias = "endpoint")]
     Endpoints,
     /// Metalinks: endpoint, metanet, promised and programmed rate; `-o wide` adds traffic counters
+    #[value(alias = "metalink")]
     Metalinks,
     /// Metalinks by the end of their lease, the next to expire first
+    #[value(alias = "lease")]
     Leases,
     /// Access links: capacity, and how much of it is promised to metalinks
-    #[value(alias = "capacity")]
+    #[value(aliases = ["access-link", "capacity"])]
     AccessLinks,
     /// Anycast groups
+    #[value(alias = "group")]
     Groups,
     /// Members of anycast groups, with their state and flows
+    #[value(alias = "member")]
     Members,
     /// Running flows of anycast groups: client, the gateway's port that the server sees, member
+    #[value(alias = "flow")]
     Flows,
     /// Anycast prefixes that only some of the gateways announce
+    #[value(alias = "prefix")]
     Prefixes,
+}
+
+impl Resource {
+    /// The name on the command line.
+    pub fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
 }
 
 /// The objects of one kind.
@@ -82,6 +112,8 @@ pub struct Listing {
     pub warnings: Vec<String>,
     /// The network coordinates that accompany latencies.
     pub coordinates: Vec<Coordinate>,
+    /// Empty if the table has no gateways.
+    pub gateways: GatewayNames,
 }
 
 /// A list without the type of its objects.
@@ -89,6 +121,8 @@ trait Objects: Any + Send + Sync {
     fn columns(&self) -> Columns;
     fn json(&self) -> anyhow::Result<String>;
     fn object(&self, position: usize) -> Option<Value>;
+    fn retain(&mut self, positions: &BTreeSet<usize>);
+    fn has_gateways(&self) -> bool;
 }
 
 struct List<T> {
@@ -108,11 +142,25 @@ impl<T: Serialize + Send + Sync + 'static> Objects for List<T> {
     fn object(&self, position: usize) -> Option<Value> {
         serde_json::to_value(self.objects.get(position)?).ok()
     }
+
+    fn retain(&mut self, positions: &BTreeSet<usize>) {
+        let mut next = 0..;
+        self.objects.retain(|_| next.next().is_some_and(|position| positions.contains(&position)));
+    }
+
+    fn has_gateways(&self) -> bool {
+        (self.columns)(&[]).has_gateways()
+    }
 }
 
 impl Listing {
     fn new<T: Serialize + Send + Sync + 'static>(objects: Vec<T>, columns: fn(&[T]) -> Columns) -> Self {
-        Self { objects: Box::new(List { objects, columns }), warnings: Vec::new(), coordinates: Vec::new() }
+        Self {
+            objects: Box::new(List { objects, columns }),
+            warnings: Vec::new(),
+            coordinates: Vec::new(),
+            gateways: GatewayNames::default(),
+        }
     }
 
     fn warn(mut self, warnings: impl IntoIterator<Item = String>) -> Self {
@@ -133,7 +181,25 @@ impl Listing {
 
     /// The objects as a table.
     pub fn columns(&self) -> Columns {
-        self.objects.columns()
+        self.objects.columns().with_names(&self.gateways)
+    }
+
+    /// Removes the objects that do not match. The error is a message for the user.
+    pub fn retain(&mut self, filter: &Filter) -> Result<(), String> {
+        let positions = self.columns().matching(filter)?;
+        self.objects.retain(&positions);
+        Ok(())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.object(0).is_none()
+    }
+
+    async fn with_names(mut self, api: &ApiArgs) -> anyhow::Result<Self> {
+        if self.objects.has_gateways() {
+            self.gateways = names::gateways(api).await?;
+        }
+        Ok(self)
     }
 
     /// The objects as JSON.
@@ -147,7 +213,7 @@ impl Listing {
         if !wide || self.coordinates.is_empty() {
             return text;
         }
-        format!("{text}\n\n{}", latencies::coordinates(&self.coordinates).text(wide))
+        format!("{text}\n\n{}", latencies::coordinates(&self.coordinates).with_names(&self.gateways).text(wide))
     }
 
     /// Queries a controller for some flows of anycast groups.
@@ -157,7 +223,7 @@ impl Listing {
         let total = answer.total;
         let cut = (listed < total)
             .then(|| format!("{listed} of {total} flows are listed; select some with --group or --member"));
-        Ok(Self::new(answer.flows, groups::flows).warn(answer.silent).warn(cut))
+        Self::new(answer.flows, groups::flows).warn(answer.silent).warn(cut).with_names(api).await
     }
 
     /// Queries a controller. `max_pairs` limits latencies, whose number grows with the square of the gateways.
@@ -167,7 +233,7 @@ impl Listing {
         request: GetRequest,
         max_pairs: Option<usize>,
     ) -> anyhow::Result<Self> {
-        Ok(match resource {
+        let listing = match resource {
             Resource::Gateways => {
                 let answer = api.connect().await?.get_gateways(request).await.map_err(status_error)?.into_inner();
                 let warning = (!answer.held_back_by.is_empty()).then(|| {
@@ -256,38 +322,30 @@ impl Listing {
                 let warnings = access::unconfigured_links(&answer.links);
                 Self::new(answer.links, access::capacity).warn(warnings)
             }
-            Resource::Groups => {
-                let streamed = api.groups().await?.stream_groups(request).await;
-                let answer = collect_stream(ready(streamed), ready(Err(unsupported()))).await.map_err(status_error)?;
-                Self::new(answer.groups, groups::groups)
-            }
+            Resource::Groups => Self::new(names::groups(api).await?, groups::groups),
             Resource::Members => {
                 let request = ListMembersRequest { group: String::new(), local: request.local };
                 let answer = groups::list_members(&mut api.groups().await?, request).await?;
                 Self::new(answer.members, groups::members).warn(answer.silent)
             }
             Resource::Flows => {
-                Self::flows(api, ListFlowsRequest { local: request.local, ..Default::default() }).await?
+                return Self::flows(api, ListFlowsRequest { local: request.local, ..Default::default() }).await;
             }
             Resource::Prefixes => {
                 let answer = api.groups().await?.get_prefixes(request).await.map_err(status_error)?.into_inner();
                 Self::new(answer.prefixes, groups::prefixes)
             }
-        })
+        };
+        listing.with_names(api).await
     }
-}
-
-/// Status for a controller of a release without anycast groups.
-fn unsupported() -> tonic::Status {
-    tonic::Status::unimplemented("it has no anycast groups")
 }
 
 fn age(at_ms: u64) -> String {
     let now = unix_now().as_millis() as u64;
-    format!("{} s", now.saturating_sub(at_ms) / 1000)
+    rough_time(Duration::from_millis(now.saturating_sub(at_ms)))
 }
 
 /// A state, with the time since the last answer of the controller or switch.
 fn silent_for(state: &str, silent_ms: Option<u64>) -> String {
-    silent_ms.map_or_else(|| state.to_owned(), |ms| format!("{state} for {} s", ms / 1000))
+    silent_ms.map_or_else(|| state.to_owned(), |ms| format!("{state} for {}", rough_time(Duration::from_millis(ms))))
 }

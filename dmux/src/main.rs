@@ -9,6 +9,8 @@ mod api_client;
 mod backup_cmd;
 mod ca_cmd;
 mod client_cmd;
+mod command_line;
+mod completion_cmd;
 mod config_cmd;
 mod context_cmd;
 mod contexts;
@@ -21,6 +23,7 @@ mod explain_cmd;
 mod gateway_cmd;
 mod get_cmd;
 mod group_cmd;
+mod host_status_cmd;
 mod input;
 mod kernel_conflicts;
 mod lab;
@@ -28,12 +31,14 @@ mod listing;
 mod manual_cmd;
 mod member_cmd;
 mod metanet;
+mod names;
 mod node_cmd;
 mod output;
 mod ping_cmd;
 mod prefix_cmd;
 mod registry_cmd;
 mod router_cmd;
+mod settings_cmd;
 mod signals;
 mod site_cmd;
 mod status_cmd;
@@ -43,10 +48,12 @@ mod watch_cmd;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::debug_fn;
 
-use output::{ClosedPipe, error_text, print_warning};
+use output::{ClosedPipe, ExitStatus, error_text, print_warning};
 
 /// Terms in the commands' help.
 const TERMS: &str = "\
@@ -62,7 +69,7 @@ Terms:
   metanet        the network of a protocol (41), or of one provider's routers of it (41:7)
   metalink       a leased link with a guaranteed rate, from an endpoint to a metanet
   MLI            the id of a metalink at its gateway
-  rate           in bits per second; 10M is 10 Mbit/s
+  rate           in bits per second: 10M, 10Mbit and 10Mbps are the same
 
 Start with `dmux lab`, which runs a whole network on this machine, or with `dmux site new`, which sets up a gateway.";
 
@@ -84,18 +91,24 @@ enum Command {
     Ca(ca_cmd::CaArgs),
     Controller(controller_cmd::ControllerArgs),
     Switch(switch_cmd::SwitchArgs),
-    Router(status_cmd::RouterCommand),
-    Client(status_cmd::ClientCommand),
+    Router(host_status_cmd::RouterCommand),
+    Client(host_status_cmd::ClientCommand),
     Endpoint(endpoint_cmd::EndpointArgs),
     Member(member_cmd::MemberArgs),
     Context(context_cmd::ContextArgs),
+    Completion(completion_cmd::CompletionArgs),
+    Status(status_cmd::StatusArgs),
+    Apply(settings_cmd::ApplyArgs),
+    Export(settings_cmd::ExportArgs),
     Get(get_cmd::GetArgs),
     Explain(explain_cmd::ExplainArgs),
     Watch(watch_cmd::WatchArgs),
     Dashboard(dashboard::DashboardArgs),
     Ping(ping_cmd::PingArgs),
     Config(config_cmd::ConfigArgs),
+    #[command(hide = true)]
     Drain(registry_cmd::DrainArgs),
+    #[command(hide = true)]
     ClearPenalty(registry_cmd::ClearPenaltyArgs),
     Revoke(registry_cmd::RevokeArgs),
     Group(group_cmd::GroupArgs),
@@ -119,7 +132,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const DAEMON_LEVEL: &str = "info,openraft=off,cranelift_jit=warn,cranelift_codegen=warn";
 
 fn main() -> ExitCode {
-    let cli = Cli::parse_from(switch_cmd::spaced_pcap(std::env::args_os()));
+    completion_cmd::answer_shell(Cli::command);
+    let matches = command_line::parse(Cli::command(), switch_cmd::spaced_pcap(std::env::args_os()));
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Other commands print results, so only warnings are logged beside them.
     let daemon =
         matches!(cli.command, Command::Controller(_) | Command::Switch(_) | Command::Router(_) | Command::Client(_));
@@ -131,6 +146,7 @@ fn main() -> ExitCode {
     };
     // Log errors are not reported on standard error, because it may be the log itself.
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
+    let subscriber = subscriber.fmt_fields(debug_fn(output::log_field).delimited(" "));
     match log.map_or(Ok(None), switch_cmd::LogArgs::open) {
         Ok(Some(file)) => subscriber.with_ansi(false).with_writer(std::sync::Mutex::new(file)).init(),
         Ok(None) => subscriber.with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).init(),
@@ -154,17 +170,22 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let is_status = matches!(cli.command, Command::Status(_));
     let outcome = runtime.block_on(async {
         match cli.command {
             Command::Ca(args) => ca_cmd::run(args).await,
             Command::Site(args) => site_cmd::run(args),
             Command::Controller(args) => controller_cmd::run(args).await,
             Command::Switch(args) => switch_cmd::run(args).await,
-            Command::Router(args) => status_cmd::router(args).await,
-            Command::Client(args) => status_cmd::client(args).await,
+            Command::Router(args) => host_status_cmd::router(args).await,
+            Command::Client(args) => host_status_cmd::client(args).await,
             Command::Endpoint(args) => endpoint_cmd::run(args).await,
             Command::Config(args) => config_cmd::run(args).await,
             Command::Context(args) => context_cmd::run(args),
+            Command::Completion(args) => completion_cmd::run(&args),
+            Command::Status(args) => status_cmd::run(args).await,
+            Command::Apply(args) => settings_cmd::apply(args).await,
+            Command::Export(args) => settings_cmd::export(args).await,
             Command::Get(args) => get_cmd::run(args).await,
             Command::Explain(args) => explain_cmd::run(args).await,
             Command::Watch(args) => watch_cmd::run(args).await,
@@ -187,8 +208,13 @@ fn main() -> ExitCode {
             Command::Lab(args) => lab::run(args).await,
         }
     });
+    if is_status {
+        // A name lookup that hangs must not delay the result.
+        runtime.shutdown_background();
+    }
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if let Some(&ExitStatus(status)) = error.downcast_ref() => ExitCode::from(status),
         Err(error) if error.is::<ClosedPipe>() => ExitCode::SUCCESS,
         Err(error) if error.is::<api_client::DryRunResult>() => match output::print_line(error) {
             Ok(()) => ExitCode::SUCCESS,

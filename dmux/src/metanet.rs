@@ -6,12 +6,16 @@ use dmux_host::endpoint;
 use dmux_wire::metalink;
 use dmux_wire::{ProtocolId, ProviderId};
 
+use crate::api_client::ApiArgs;
+use crate::names::{self, Named};
+
 /// A metanet as an argument, or by the flags of earlier releases.
 #[derive(Debug, Clone, Args)]
 pub struct MetanetId {
-    /// Metanet: the number of its protocol, such as 41, or with the number of its provider, such as 41:7.
-    #[arg(required = true, value_parser = argument)]
-    metanet: Option<metalink::MetanetId>,
+    /// Metanet: the number of its protocol, such as 41, or with the number of its provider, such as 41:7. For an
+    /// existing one, also its name.
+    #[arg(required = true, value_name = "METANET", value_parser = argument)]
+    metanet: Option<Named<metalink::MetanetId>>,
     #[arg(long, hide = true, conflicts_with = "metanet")]
     protocol: Option<ProtocolId>,
     #[arg(long, hide = true, requires = "protocol")]
@@ -20,19 +24,23 @@ pub struct MetanetId {
 
 impl MetanetId {
     /// The metanet in messages of the API.
-    pub fn name(&self) -> MetanetName {
-        match (self.metanet, self.protocol) {
-            (Some(metanet), _) => MetanetName { protocol: metanet.protocol.0.into(), provider: metanet.provider.0 },
+    pub async fn name(&self, api: &ApiArgs) -> anyhow::Result<MetanetName> {
+        Ok(match (&self.metanet, self.protocol) {
+            (Some(Named::Id(metanet)), _) => {
+                MetanetName { protocol: metanet.protocol.0.into(), provider: metanet.provider.0 }
+            }
+            (Some(Named::Name(name)), _) => names::metanet(api, name).await?,
             (None, protocol) => MetanetName {
                 protocol: protocol.map_or(0, |protocol| protocol.0.into()),
                 provider: self.provider.unwrap_or(ProviderId::ANY.0),
             },
-        }
+        })
     }
 }
 
-fn argument(text: &str) -> Result<metalink::MetanetId, &'static str> {
-    parse(text).ok_or("write PROTOCOL or PROTOCOL:PROVIDER, as in 41 or 41:7")
+fn argument(text: &str) -> Result<Named<metalink::MetanetId>, &'static str> {
+    let name = text.starts_with(char::is_alphabetic).then(|| Named::Name(text.to_owned()));
+    parse(text).map(Named::Id).or(name).ok_or("write PROTOCOL or PROTOCOL:PROVIDER, as in 41 or 41:7, or a name")
 }
 
 /// Parses PROTOCOL or PROTOCOL:PROVIDER.

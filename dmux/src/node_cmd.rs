@@ -8,6 +8,7 @@ use dmux_controller::config::ConfigFile;
 use dmux_controller::runtime;
 
 use crate::api_client::{ApiArgs, status_error};
+use crate::names::NodeRef;
 use crate::output::print_line;
 
 /// Change the controllers' Raft cluster: which nodes vote, which leads, and which belong to it.
@@ -32,9 +33,9 @@ enum NodeCommand {
     Remove(Name),
     /// Make another voter the leader, for example before maintenance of the leader's machine.
     HandOver {
-        /// Id of the next leader [default: the voter with the longest log].
-        #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
-        to: Option<u64>,
+        /// The next leader: its id, or the name of its gateway [default: the voter with the longest log].
+        #[arg(long, value_name = "NODE")]
+        to: Option<NodeRef>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -51,9 +52,9 @@ enum NodeCommand {
 
 #[derive(Debug, Args)]
 struct Name {
-    /// Id of the node: `node` in its controller's configuration file.
+    /// Id of the node (`node` in its controller's configuration file), or the name of its gateway.
     #[arg(value_name = "NODE")]
-    id: u64,
+    id: NodeRef,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -62,7 +63,7 @@ struct Name {
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
         NodeCommand::HandOver { to, api } => {
-            let request = HandOverLeadershipRequest { to: to.unwrap_or(0) };
+            let request = HandOverLeadershipRequest { to: to.unwrap_or(NodeRef::Id(0)).node(&api).await? };
             let reply = api.nodes().await?.hand_over_leadership(request).await.map_err(status_error)?.into_inner();
             match reply.from == reply.to {
                 true => print_line(format_args!("node {} is the leader already", reply.to)),
@@ -82,14 +83,17 @@ pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
             })
         }
         NodeCommand::Promote(Name { id, api }) => {
+            let id = id.node(&api).await?;
             api.nodes().await?.set_vote(SetVoteRequest { id, votes: true }).await.map_err(status_error)?;
             print_line(format_args!("node {id} is a voter"))
         }
         NodeCommand::Demote(Name { id, api }) => {
+            let id = id.node(&api).await?;
             api.nodes().await?.set_vote(SetVoteRequest { id, votes: false }).await.map_err(status_error)?;
             print_line(format_args!("node {id} is a learner"))
         }
         NodeCommand::Remove(Name { id, api }) => {
+            let id = id.node(&api).await?;
             api.nodes().await?.remove_node(NodeName { id }).await.map_err(status_error)?;
             print_line(format_args!(
                 "node {id} is removed from the cluster; a new node needs an id that was never used"

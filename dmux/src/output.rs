@@ -6,7 +6,19 @@ use std::fmt;
 use std::io::{self, Write};
 
 use anyhow::Context;
+use comfy_table::{ContentArrangement, Table, presets};
+use dmux_wire::text::escaped;
 use thiserror::Error;
+use tracing::field::Field;
+use tracing_subscriber::fmt::format::Writer;
+
+/// The control characters that commands print themselves. Others come from names, and are shown as escapes.
+const LAYOUT: [char; 2] = ['\n', '\t'];
+
+/// The result of a command whose output says all. `main` exits with this status.
+#[derive(Debug, Error)]
+#[error("exit status {0}")]
+pub struct ExitStatus(pub u8);
 
 /// The reader has closed the pipe. Not a failure: `main` exits with success.
 #[derive(Debug, Error)]
@@ -16,7 +28,7 @@ pub struct ClosedPipe;
 /// Prints text and a newline to standard output.
 pub fn print_line(text: impl fmt::Display) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
-    match writeln!(out, "{text}").and_then(|()| out.flush()) {
+    match writeln!(out, "{}", escaped(&text.to_string(), &LAYOUT)).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ClosedPipe.into()),
         written => written.context("the output cannot be written"),
     }
@@ -24,7 +36,31 @@ pub fn print_line(text: impl fmt::Display) -> anyhow::Result<()> {
 
 /// Prints text to standard error. Errors are ignored.
 pub fn print_warning(text: impl fmt::Display) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = writeln!(io::stderr().lock(), "{}", escaped(&text.to_string(), &LAYOUT));
+}
+
+/// Writes a field of a log line, which no value can end or erase.
+pub fn log_field(line: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = format!("{value:?}");
+    match field.name() {
+        "message" => line.write_str(&escaped(&value, &[])),
+        name => write!(line, "{name}={}", escaped(&value, &[])),
+    }
+}
+
+/// An empty table in the style of all commands.
+pub fn table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header.iter().copied());
+    table
+}
+
+/// Wraps the long cells of a table that is printed to a terminal, or for the width in `COLUMNS`.
+pub fn fit_to_terminal(table: &mut Table) {
+    let given = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
+    if let Some(width) = given.or_else(|| terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0)) {
+        table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
+    }
 }
 
 /// An error and its causes as one sentence. A cause is left out if the text before it already contains it.

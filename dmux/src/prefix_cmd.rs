@@ -8,6 +8,7 @@ use dmux_controller::model::Ipv4Prefix;
 
 use crate::api_client::{ChangeArgs, status_error};
 use crate::input::network_address;
+use crate::names::GatewayRef;
 use crate::output::print_line;
 
 /// Manage anycast prefixes that only some gateways announce, for anycast groups.
@@ -27,9 +28,9 @@ enum PrefixCommand {
         /// Prefix, outside of the dmux-prefix or a part of it.
         #[arg(value_name = "PREFIX")]
         prefix: Ipv4Prefix,
-        /// Ids of the gateways that announce the prefix, separated by commas.
-        #[arg(long, value_name = "ID", value_delimiter = ',', required = true)]
-        gateways: Vec<u16>,
+        /// Names or ids of the gateways that announce the prefix, separated by commas.
+        #[arg(long, value_name = "GATEWAY", value_delimiter = ',', required = true)]
+        gateways: Vec<GatewayRef>,
         /// Address in the prefix at which servers join its groups: the `--registration` of `dmux member`.
         #[arg(long, value_name = "ADDRESS", value_parser = network_address)]
         registration: SocketAddrV4,
@@ -55,9 +56,13 @@ pub async fn run(args: PrefixArgs) -> anyhow::Result<()> {
     match args.command {
         PrefixCommand::Create { prefix, gateways, registration, shared, api } => {
             let registration = registration.ip();
+            let mut ids = Vec::new();
+            for gateway in &gateways {
+                ids.push(gateway.id(&api).await?);
+            }
             let wanted = AnycastPrefix {
                 prefix: prefix.to_string(),
-                gateways: gateways.iter().copied().map(u32::from).collect(),
+                gateways: ids,
                 registration: registration.to_string(),
                 shared,
             };

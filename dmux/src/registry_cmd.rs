@@ -1,21 +1,25 @@
-//! `dmux revoke`, `dmux drain` and `dmux clear-penalty`: the `Registry` service.
+//! `dmux revoke`, and `dmux router drain`, `undrain` and `clear-penalty`: the `Registry` service.
 
-use std::fmt;
-use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use dmux_api::v1::revoke_request::Key;
-use dmux_api::v1::{ClearPenaltyRequest, DrainRequest, RegistrationName, RevokeReply, RevokeRequest, UnrevokeRequest};
+use dmux_api::v1::{
+    ClearPenaltyRequest, DrainRequest, GetRequest, RegistrationName, RevokeReply, RevokeRequest, Router,
+    UnrevokeRequest,
+};
 use dmux_controller::model::Fingerprint;
 use dmux_controller::registration::chain::certificate_fingerprint;
 use dmux_wire::ProtocolId;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use tonic::Code;
 
 use crate::api_client::{ChangeArgs, status_error};
 use crate::input::read_text;
+use crate::listing::{Listing, Resource};
+use crate::names::{HostRef, Named, only};
 use crate::output::print_line;
 
 /// Revoke the key of a router, provider, endpoint, server or operator at all gateways.
@@ -31,7 +35,7 @@ pub struct RevokeArgs {
     #[arg(long, value_name = "HEX")]
     fingerprint: Option<Fingerprint>,
     /// Note for other operators, at most 128 bytes [default: the certificate's name].
-    #[arg(long, default_value = "")]
+    #[arg(long, default_value = "", hide_default_value = true)]
     note: String,
     /// Undo the revocation.
     #[arg(long)]
@@ -40,34 +44,46 @@ pub struct RevokeArgs {
     api: ChangeArgs,
 }
 
-/// A registration: a router as an argument, or by the flag of earlier releases, and its protocol.
+/// A router as an argument, or by the flag of earlier releases.
 #[derive(Debug, Args)]
-struct RegistrationArgs {
-    /// Address and port of the router.
-    #[arg(value_name = "ADDRESS:PORT", required = true)]
-    router: Option<SocketAddrV4>,
+pub struct RouterArgs {
+    /// Name of the router, or its address and port.
+    #[arg(value_name = "ROUTER", required = true)]
+    router: Option<HostRef>,
     #[arg(long = "router", hide = true, conflicts_with = "router")]
-    flag: Option<SocketAddrV4>,
-    /// Number of the protocol for which the router is registered.
+    flag: Option<HostRef>,
+    /// Number of the protocol [default: all for which the router is registered].
     #[arg(long, value_name = "ID")]
-    protocol: ProtocolId,
+    protocol: Option<ProtocolId>,
+    #[command(flatten)]
+    api: ChangeArgs,
 }
 
-impl RegistrationArgs {
-    fn router(&self) -> String {
-        // clap requires one of the two.
-        self.router.or(self.flag).map_or_else(String::new, |router| router.to_string())
-    }
-
-    fn name(&self) -> RegistrationName {
-        RegistrationName { protocol: self.protocol.0.into(), router: self.router() }
+impl RouterArgs {
+    /// The router's registrations, also those that are suppressed.
+    async fn registrations(&self) -> anyhow::Result<Vec<RegistrationName>> {
+        let given = self.router.as_ref().or(self.flag.as_ref()).context("give a router")?;
+        let protocol = self.protocol.map(|protocol| u32::from(protocol.0));
+        if let (Named::Id(address), Some(protocol)) = (given, protocol) {
+            return Ok(vec![RegistrationName { protocol, router: address.to_string() }]);
+        }
+        let given = given.to_string();
+        let listing = Listing::read(&self.api, Resource::Routers, GetRequest::default(), None).await?;
+        let is_meant = |router: &&Router| {
+            [&router.name, &router.address].contains(&&given)
+                && protocol.is_none_or(|protocol| protocol == router.protocol)
+        };
+        let found: Vec<_> = listing.objects::<Router>().iter().filter(is_meant).collect();
+        only("router", &given, "routers", found.iter().map(|router| &router.address).collect())?;
+        Ok(found
+            .iter()
+            .map(|router| RegistrationName { protocol: router.protocol, router: router.address.clone() })
+            .collect())
     }
 }
 
-impl fmt::Display for RegistrationArgs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "router {} of protocol {}", self.router(), self.protocol)
-    }
+fn shown(RegistrationName { protocol, router }: &RegistrationName) -> String {
+    format!("router {router} of protocol {protocol}")
 }
 
 /// Reset a router's flap penalty, so that it is no longer suppressed (dampened).
@@ -77,21 +93,16 @@ impl fmt::Display for RegistrationArgs {
 #[derive(Debug, Args)]
 pub struct ClearPenaltyArgs {
     #[command(flatten)]
-    registration: RegistrationArgs,
-    #[command(flatten)]
-    api: ChangeArgs,
+    router: RouterArgs,
 }
 
 /// Drain a router: it keeps its clients and gets no new ones.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
     #[command(flatten)]
-    registration: RegistrationArgs,
-    /// End the draining: the router gets new clients again.
-    #[arg(long)]
+    router: RouterArgs,
+    #[arg(long, hide = true)]
     undo: bool,
-    #[command(flatten)]
-    api: ChangeArgs,
 }
 
 /// Runs `dmux revoke`.
@@ -116,22 +127,35 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `dmux drain`.
+/// Runs `dmux router drain`.
 pub async fn drain(args: DrainArgs) -> anyhow::Result<()> {
-    let request = DrainRequest { registration: Some(args.registration.name()), draining: !args.undo };
-    args.api.registry().await?.drain(request).await.map_err(status_error)?;
-    let what = if args.undo { "gets new clients again" } else { "keeps its clients and gets no new ones" };
-    print_line(format_args!("{} {what}", args.registration))?;
+    set_draining(args.router, !args.undo).await
+}
+
+/// Starts or ends the draining of a router.
+pub async fn set_draining(args: RouterArgs, draining: bool) -> anyhow::Result<()> {
+    for registration in args.registrations().await? {
+        let router = shown(&registration);
+        let request = DrainRequest { registration: Some(registration), draining };
+        args.api.registry().await?.drain(request).await.map_err(|status| match status.code() {
+            Code::NotFound => anyhow!("there is no {router}; `dmux get routers` lists all, with their ports"),
+            _ => status_error(status),
+        })?;
+        let what = if draining { "keeps its clients and gets no new ones" } else { "gets new clients again" };
+        print_line(format_args!("{router} {what}"))?;
+    }
     Ok(())
 }
 
-/// Runs `dmux clear-penalty`.
-pub async fn clear_penalty(args: ClearPenaltyArgs) -> anyhow::Result<()> {
-    let request = ClearPenaltyRequest { registration: Some(args.registration.name()) };
-    let reply = args.api.registry().await?.clear_penalty(request).await.map_err(status_error)?;
-    match reply.into_inner().penalty {
-        0 => print_line(format_args!("{} had no penalty", args.registration))?,
-        penalty => print_line(format_args!("{}: its penalty of {penalty} is reset", args.registration))?,
+/// Runs `dmux router clear-penalty`.
+pub async fn clear_penalty(ClearPenaltyArgs { router: args }: ClearPenaltyArgs) -> anyhow::Result<()> {
+    for registration in args.registrations().await? {
+        let router = shown(&registration);
+        let request = ClearPenaltyRequest { registration: Some(registration) };
+        match args.api.registry().await?.clear_penalty(request).await.map_err(status_error)?.into_inner().penalty {
+            0 => print_line(format_args!("{router} had no penalty"))?,
+            penalty => print_line(format_args!("{router}: its penalty of {penalty} is reset"))?,
+        }
     }
     Ok(())
 }

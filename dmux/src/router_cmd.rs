@@ -68,7 +68,7 @@ pub struct RouterArgs {
     #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", value_parser = network_address)]
     registration: SocketAddrV4,
     /// Maximum interval between keepalives, in ms. The gateway may require a shorter one.
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "MS", value_parser = crate::input::millis_up_to(u32::MAX))]
     keepalive_ms: Option<u32>,
     /// Connect to a port of a `dmux switch` by frames in UDP datagrams, instead of using the kernel's network:
     /// udp:LOCAL>REMOTE.
@@ -78,7 +78,7 @@ pub struct RouterArgs {
     #[arg(long, requires = "link")]
     mac: Option<MacAddr>,
     /// MAC address of the gateway on --link.
-    #[arg(long, requires = "link")]
+    #[arg(long, value_name = "MAC", requires = "link")]
     gateway_mac: Option<MacAddr>,
     /// Create a TUN device of this name, and let the kernel route the clients' IPv6 packets. Requires root or
     /// CAP_NET_ADMIN.
@@ -101,6 +101,7 @@ pub struct RouterArgs {
     /// Exchange the clients' packets with a program on this machine, at this address and UDP port. The program can
     /// implement any protocol (docs/protocols.md). The router is registered only while the program runs.
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["tun", "echo"])]
+    #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,
     /// Encrypt packets between clients and this router. With "auto", each client decides; with "require", clients without
     /// encryption get no IPv6.

@@ -1,5 +1,7 @@
 //! `dmux site new`: writes a controller's configuration from the network configuration of this machine's kernel.
 
+mod comments;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -122,6 +124,11 @@ impl FromStr for NextHop {
 /// Runs `dmux site`.
 pub fn run(args: SiteArgs) -> anyhow::Result<()> {
     let SiteCommand::New(args) = args.command;
+    ensure!(
+        args.name.chars().all(dmux_wire::text::is_printable),
+        "--name {:?}: use printable characters only",
+        args.name
+    );
     // Opened as the switch opens it, so missing privileges are reported here.
     let interface = Interface::open(&args.interface).context("--interface")?.mac();
     let next_hop = match args.next_hop {
@@ -182,7 +189,8 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
         draft = draft.set("cluster.tls.name", CONTROLLERS);
         draft = draft.set("cluster.listen", listen_address(own_member)?.to_string());
     }
-    let (text, path) = (draft.to_string(), args.out.join(FILE));
+    let text = comments::commented(&draft.to_string());
+    let path = args.out.join(FILE);
     // Report errors before anything is written.
     let config = ConfigFile::parse(&text, &path)?;
     config.first_members().map_err(anyhow::Error::msg)?;

@@ -2,14 +2,19 @@
 
 use anyhow::Context;
 use clap::Args;
+use dmux_api::GatewayNames;
+use dmux_api::states::{GatewayChange, MemberState, MetalinkChange, NodeChange};
 use dmux_api::v1::event::What;
-use dmux_api::v1::{ChoiceEvent, Event, GatewayEvent, MemberEvent, RegistrationEvent, WatchRequest};
+use dmux_api::v1::{ChoiceEvent, Event, GatewayEvent, MemberEvent, NodeEvent, RegistrationEvent, WatchRequest};
+use dmux_wire::text::escaped;
+use dmux_wire::units::counted;
 
 use crate::api_client::{ApiArgs, Format, status_error};
+use crate::names;
 use crate::output::print_line;
 use crate::signals;
 
-/// Print events as they happen, one a line: registrations, router selection, members of groups, switch state.
+/// Print events as they happen, one a line: routers, members, gateways, switches, drains, leaders and quorum.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
     #[command(flatten)]
@@ -25,6 +30,7 @@ pub struct WatchArgs {
 /// Runs `dmux watch` until SIGTERM or SIGINT. Fails if the controller ends the stream.
 pub async fn run(args: WatchArgs) -> anyhow::Result<()> {
     let mut client = args.api.connect().await?;
+    let mut gateways = names::gateways(&args.api).await?;
     let mut events = client.watch(WatchRequest {}).await.map_err(status_error)?.into_inner();
     let stop = signals::terminated().context("signals cannot be waited for")?;
     tokio::pin!(stop);
@@ -39,22 +45,34 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<()> {
                 status_error(status).context(format!("the controller at {} broke off", args.api.address()))
             })?
             .with_context(|| format!("the controller at {} ended the stream", args.api.address()))?;
+        follow_names(&args.api, &event, &mut gateways).await;
         print_line(match args.output {
             Format::Json => serde_json::to_string(&event).context("encoding the event as JSON")?,
-            Format::Table => text(&event),
+            Format::Table => text(&event, &gateways),
         })?;
         left = left.map(|left| left - 1);
     }
     Ok(())
 }
 
-fn text(event: &Event) -> String {
-    format!("{}  gateway {}  {}", clock(event.at_ms), event.gateway, description(event))
+/// Reads the names again after an event that adds or changes one.
+pub async fn follow_names(api: &ApiArgs, event: &Event, gateways: &mut GatewayNames) {
+    if let Some(What::GatewayEvent(gateway)) = &event.what
+        && matches!(gateway.kind(), GatewayChange::Added | GatewayChange::Changed)
+        && let Ok(names) = names::gateways(api).await
+    {
+        *gateways = names;
+    }
 }
 
-/// An event as text, without its time and gateway.
-pub fn description(event: &Event) -> String {
-    event.what.as_ref().map_or_else(|| "an event that this release of dmux does not support".into(), what)
+fn text(event: &Event, gateways: &GatewayNames) -> String {
+    format!("{}  gateway {}  {}", clock(event.at_ms), gateways.name(event.gateway), description(event, gateways))
+}
+
+/// An event as one line of text, without its time and gateway.
+pub fn description(event: &Event, gateways: &GatewayNames) -> String {
+    let Some(known) = &event.what else { return "an event that this release of dmux does not support".into() };
+    escaped(&what(known, gateways), &[]).into_owned()
 }
 
 /// Time of day in UTC.
@@ -63,15 +81,21 @@ fn clock(at_ms: u64) -> String {
     format!("{:02}:{:02}:{:02}.{ms:03}", s / 3600, s / 60 % 60, s % 60)
 }
 
-fn what(what: &What) -> String {
+fn what(what: &What, gateways: &GatewayNames) -> String {
     match what {
         What::Snapshot(s) => {
-            format!("watching from log index {}: {} registrations, {} gateways", s.applied, s.registrations, s.gateways)
+            format!(
+                "watching from log index {}: {}, {}",
+                s.applied,
+                counted(s.registrations, "registration"),
+                counted(s.gateways, "gateway")
+            )
         }
         What::Missed(n) => format!("MISSED {n} events, because this client reads too slowly"),
-        What::Registration(r) => registration(r),
-        What::GatewayEvent(g) => gateway(g),
-        What::Choice(c) => choice(c),
+        What::Registration(r) => registration(r, gateways),
+        What::GatewayEvent(g) => gateway(g, gateways),
+        What::Node(n) => node(n, gateways),
+        What::Choice(c) => choice(c, gateways),
         What::Switch(s) if s.detail.is_empty() => format!("switch {} (was {})", s.now, s.before),
         What::Switch(s) => format!("switch {} (was {}): {}", s.now, s.before, s.detail),
         What::Announcement(a) if a.detail.is_empty() => format!("anycast prefixes {} (before: {})", a.now, a.before),
@@ -88,46 +112,72 @@ fn what(what: &What) -> String {
         What::Config(c) => format!("configuration replaced by version {}", c.version),
         What::Metalink(m) => {
             let which = if m.mli == 0 { "control MLI".into() } else { format!("metalink {}", m.mli) };
-            format!("{which} of {} at port {} {}: {}", m.mac, m.port, m.kind, m.detail)
+            let kind = match m.kind() {
+                MetalinkChange::Violation => "has exceeded its rate",
+                MetalinkChange::RolledBack => "is rolled back:",
+                _ => &m.kind,
+            };
+            format!("{which} of {} at port {} {kind} {}", m.mac, m.port, m.detail)
         }
     }
 }
 
-fn registration(event: &RegistrationEvent) -> String {
+fn registration(event: &RegistrationEvent, gateways: &GatewayNames) -> String {
     let router = event.router.clone().unwrap_or_default();
     let detail = if event.detail.is_empty() { String::new() } else { format!(": {}", event.detail) };
     format!(
         "router {} {} at gateway {} {}, protocol {}, provider {}, weight {}{detail}",
-        router.name, router.address, router.gateway, event.kind, event.protocol, router.provider, router.weight
+        router.name,
+        router.address,
+        gateways.name(router.gateway),
+        event.kind,
+        event.protocol,
+        router.provider,
+        router.weight
     )
 }
 
-fn gateway(event: &GatewayEvent) -> String {
-    let name = if event.name.is_empty() { String::new() } else { format!(" ({})", event.name) };
-    format!("other gateway {}{name} {}", event.id, event.kind)
+fn gateway(event: &GatewayEvent, gateways: &GatewayNames) -> String {
+    format!("gateway {} is {}", gateways.name(event.id), event.kind)
 }
 
-fn member(MemberEvent { group, member, before, now }: &MemberEvent) -> String {
-    let change = match (before.as_str(), now.as_str()) {
-        ("", "serving") => "joined".into(),
-        ("", now) => format!("joined: {now}"),
-        ("silent", "") => "removed, because it was silent".into(),
-        (_, "") => "left".into(),
-        (before, now) => format!("{now} (before: {before})"),
+fn node(event: &NodeEvent, gateways: &GatewayNames) -> String {
+    let controller = match event.gateway {
+        0 => format!("node {}", event.node),
+        gateway => format!("the controller of gateway {}", gateways.name(gateway)),
+    };
+    let change = match event.kind() {
+        NodeChange::Silent => "does not answer",
+        NodeChange::Answers => "answers again",
+        NodeChange::Leads => "is the leader",
+        NodeChange::QuorumLost => "has lost the quorum: gateways go on serving, and changes wait",
+        NodeChange::QuorumRegained => "has a quorum again",
+        _ => &event.kind,
+    };
+    format!("{controller} {change}")
+}
+
+fn member(event @ MemberEvent { group, member, before, now }: &MemberEvent) -> String {
+    let change = match (before.is_empty(), now.is_empty()) {
+        (true, _) if event.now() == MemberState::Serving => "joined".into(),
+        (true, _) => format!("joined: {now}"),
+        (_, true) if event.before() == MemberState::Silent => "removed, because it was silent".into(),
+        (_, true) => "left".into(),
+        _ => format!("{now} (before: {before})"),
     };
     format!("member {member} of group {group} {change}")
 }
 
-fn choice(event: &ChoiceEvent) -> String {
+fn choice(event: &ChoiceEvent, gateways: &GatewayNames) -> String {
     let provider = if event.provider == 1 { "any provider".into() } else { format!("provider {}", event.provider) };
-    let at = |gateway: Option<u32>| gateway.map_or_else(|| "no gateway".into(), |id| format!("gateway {id}"));
-    let suspect = if event.suspect { ", which does not answer" } else { "" };
-    format!(
-        "protocol {} of {provider}: routers at {}{suspect} selected, before at {}",
-        event.protocol,
-        at(event.now),
-        at(event.before)
-    )
+    let before = event.before.filter(|_| event.before != event.now);
+    let before = before.map(|id| format!(" (before: at gateway {})", gateways.name(id))).unwrap_or_default();
+    let now = match event.now.map(|id| gateways.name(id)) {
+        None => "no router is left".to_owned(),
+        Some(at) if event.suspect => format!("the only routers are at gateway {at}, which does not answer"),
+        Some(at) => format!("clients go to the routers at gateway {at}"),
+    };
+    format!("protocol {} of {provider}: {now}{before}", event.protocol)
 }
 
 #[cfg(test)]
@@ -136,11 +186,15 @@ mod tests {
 
     use super::*;
 
+    fn text(event: &Event) -> String {
+        super::text(event, &GatewayNames::new([(2, "paris".into())]))
+    }
+
     #[test]
     fn an_event_is_one_line_with_the_time_of_day() {
         let what = Some(What::Missed(7));
         let event = Event { sequence: 0, at_ms: 86_400_000 + 3_723_004, gateway: 2, what };
-        assert_eq!(text(&event), "01:02:03.004  gateway 2  MISSED 7 events, because this client reads too slowly");
+        assert_eq!(text(&event), "01:02:03.004  gateway paris  MISSED 7 events, because this client reads too slowly");
         let (before, now, detail) = ("announced".into(), "withdrawn".into(), "no WAN port has a link".into());
         let what = Some(What::Announcement(AnnouncementEvent { before, now, detail }));
         let withdrawn = text(&Event { what, ..event.clone() });
@@ -151,8 +205,6 @@ mod tests {
         assert!(drained.ends_with("member 203.0.113.7:8080 of group 198.51.100.20:80/tcp drained (before: serving)"));
         let choice = ChoiceEvent { protocol: 41, provider: 1, before: Some(2), now: None, suspect: false };
         let event = Event { what: Some(What::Choice(choice)), ..event };
-        assert!(
-            text(&event).ends_with("protocol 41 of any provider: routers at no gateway selected, before at gateway 2")
-        );
+        assert!(text(&event).ends_with("protocol 41 of any provider: no router is left (before: at gateway paris)"));
     }
 }

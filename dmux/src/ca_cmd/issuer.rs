@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use dmux_controller::registration::chain::MAX_CHAIN;
 use dmux_host::credentials::fits;
-use ed25519_dalek::SigningKey;
-use ed25519_dalek::pkcs8::EncodePrivateKey;
+use dmux_wire::text::passphrase_fault;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
+use ed25519_dalek::pkcs8::{EncodePrivateKey, KeypairBytes};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, PKCS_ED25519, PublicKeyData, SerialNumber,
     date_time_ymd,
@@ -65,6 +65,9 @@ impl CertificateIssuer {
             "{}: is not a CA certificate; give the directory of a CA or a provider",
             certificate_path.display()
         );
+        if let Some(why) = passphrase_fault(&key_pem) {
+            bail!("{}: {why}", key_path.display());
+        }
         let key = KeyPair::from_pkcs8_pem_and_sign_algo(&key_pem, &PKCS_ED25519)
             .with_context(|| format!("{}: is not an Ed25519 private key in PKCS #8 PEM", key_path.display()))?;
         ensure!(
@@ -161,8 +164,8 @@ pub(super) fn params(name: &str, days: u32, issuer_not_after: u64) -> anyhow::Re
 
 /// Creates an Ed25519 key, for rcgen and as PKCS #8 PEM.
 pub(super) fn new_key() -> anyhow::Result<(KeyPair, String)> {
-    let secret: [u8; 32] = rand::random();
-    let pem = SigningKey::from_bytes(&secret).to_pkcs8_pem(LineEnding::LF)?;
+    // Without the public key it is version 1, which OpenSSL 3.0 requires.
+    let pem = KeypairBytes { secret_key: rand::random(), public_key: None }.to_pkcs8_pem(LineEnding::LF)?;
     Ok((KeyPair::from_pkcs8_pem_and_sign_algo(&pem, &PKCS_ED25519)?, pem.to_string()))
 }
 

@@ -102,7 +102,7 @@ pub struct Changes(Mutex<VecDeque<Pending>>);
 impl Changes {
     /// Runs a change with `--dry-run`. The answer has the confirmation that applies it.
     pub async fn dry_run(&self, api: &ApiArgs, change: Change) -> anyhow::Result<Value> {
-        let output = run(change.arguments(&[api.option(), "--dry-run".into()])?).await?;
+        let output = run(change.arguments(&[api.options(), vec!["--dry-run".into()]].concat())?).await?;
         let words: Vec<_> = change.arguments(&[])?.iter().map(|word| quoted(word)).collect();
         let confirmation = self.remember(change, Instant::now());
         Ok(json!({ "command": format!("dmux {}", words.join(" ")), "output": output, "confirmation": confirmation }))
@@ -112,7 +112,7 @@ impl Changes {
     pub async fn apply(&self, api: &ApiArgs, confirmation: &str) -> anyhow::Result<Value> {
         let change = self.take(confirmation, Instant::now());
         let change = change.context("the dry run has expired or was applied; make a new one")?;
-        Ok(json!({ "output": run(change.arguments(&[api.option()])?).await? }))
+        Ok(json!({ "output": run(change.arguments(&api.options())?).await? }))
     }
 
     fn remember(&self, change: Change, at: Instant) -> String {

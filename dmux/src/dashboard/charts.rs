@@ -1,6 +1,6 @@
 //! The charts: their values from the controller's counters, or from Prometheus.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,15 +15,15 @@ use tokio::time::MissedTickBehavior;
 
 use super::cache::{Cache, Freshness, Query};
 use super::history::{Counters, History, INTERVAL, Plot, Reading, highest_first};
-use super::map::is_working;
 use super::prometheus::Prometheus;
 use crate::input::unix_now;
 use crate::listing::{Listing, MetalinkState, Resource};
 
 /// Number of points that are requested from Prometheus.
 const POINTS: u64 = 360;
-/// Minimum window of a rate in Prometheus, s: four of the usual scrape intervals.
-const MIN_WINDOW_S: u64 = 60;
+/// Minimum windows of a rate in Prometheus, s. A rate needs two scrapes, so the second window serves where there is
+/// only one a minute, as by default.
+const MIN_WINDOWS_S: [u64; 2] = [60, 300];
 /// Maximum time span of a chart.
 const MAX_SPAN: Duration = Duration::from_secs(366 * 86_400);
 
@@ -75,7 +75,10 @@ const CHARTS: [Chart; 5] = [
         title: "Members' shares of their group's packets",
         unit: "%",
         resource: Resource::Members,
-        values: |list, counters, now| shares(list.objects(), counters, now),
+        // The members at a gateway that does not answer are missing, so the others' shares would be too large.
+        values: |list, counters, now| {
+            shares(if list.warnings.is_empty() { list.objects() } else { &[] }, counters, now)
+        },
         prometheus_title: "Members' shares of their group's new flows",
         query: "100 * sum by (group, member) (rate(dmux_member_new_flows_total[WINDOW])) \
                 / on (group) group_left sum by (group) (rate(dmux_member_new_flows_total[WINDOW]))",
@@ -105,7 +108,7 @@ fn packets(ports: &[Port], counters: &mut Counters, now: Instant) -> Values {
 fn drops(switches: &[Switch], counters: &mut Counters, now: Instant) -> Values {
     // Switches list only the reasons that have occurred. The others count as 0, so that a first drop has a rate.
     let mut readings = Vec::new();
-    for switch in switches.iter().filter(|switch| is_working(&switch.state) || !switch.drops.is_empty()) {
+    for switch in switches.iter().filter(|switch| switch.drops_read || !switch.drops.is_empty()) {
         let mut totals: BTreeMap<_, _> = DropReason::ALL.iter().map(|reason| (reason.to_string(), 0)).collect();
         totals.extend(switch.drops.iter().map(|drop| (drop.reason.clone(), drop.packets)));
         let source = (switch.gateway, 0);
@@ -135,6 +138,10 @@ fn shares(members: &[Member], counters: &mut Counters, now: Instant) -> Values {
     let mut totals = HashMap::<String, f64>::new();
     for (series, rate) in &rates {
         *totals.entry(group(series)).or_default() += rate;
+    }
+    let known: BTreeSet<_> = rates.iter().map(|(series, _)| series.clone()).collect();
+    for member in members.iter().filter(|member| !known.contains(&format!("{} {}", member.group, member.member))) {
+        totals.remove(&member.group);
     }
     let share = |(series, rate): (String, f64)| {
         let total = totals.get(&group(&series)).filter(|total| **total > 0.0)?;
@@ -196,15 +203,18 @@ impl Charts {
         let found = CHARTS.iter().zip(&self.histories).find(|(chart, _)| chart.name == name);
         let (chart, history) = found.with_context(|| format!("there is no chart {name:?}"))?;
         let (title, plot) = if span_s == 0 {
-            (chart.title, Plot::new(history.lock().points(), &filter, INTERVAL.as_secs()))
+            let history = history.lock();
+            (chart.title, Plot::new(history.points(), history.times(), &filter, INTERVAL.as_secs()))
         } else {
             ensure!(span_s <= MAX_SPAN.as_secs(), "a chart spans a year at most");
             let prometheus =
                 self.prometheus.as_ref().context("a longer history needs `dmux dashboard --prometheus URL`")?;
             let (end_s, step_s) = (unix_now().as_secs(), span_s.div_ceil(POINTS));
-            let query = chart.query.replace("WINDOW", &format!("{}s", step_s.max(MIN_WINDOW_S)));
+            let with_window =
+                |least: u64| format!("({})", chart.query.replace("WINDOW", &format!("{}s", step_s.max(least))));
+            let query = MIN_WINDOWS_S.map(with_window).join(" or ");
             let points = prometheus.range(&query, end_s.saturating_sub(step_s * POINTS)..=end_s, step_s).await?;
-            (chart.prometheus_title, Plot::new(points, &filter, step_s))
+            (chart.prometheus_title, Plot::new(points, BTreeSet::new(), &filter, step_s))
         };
         Ok(json!({ "title": title, "unit": chart.unit, "plot": plot }))
     }
@@ -256,10 +266,13 @@ mod tests {
     #[test]
     fn the_first_drops_of_a_reason_have_a_rate() {
         let (mut counters, start) = (Counters::default(), Instant::now());
-        let switch = |drops| [Switch { state: "synced".into(), drops, ..Switch::default() }];
+        let switch = |drops| [Switch { drops_read: true, drops, ..Switch::default() }];
         assert_eq!(drops(&switch(Vec::new()), &mut counters, start), []);
         let reason = DropReason::ALL[1].to_string();
         let dropped = switch(vec![DropCount { reason: reason.clone(), packets: 10, bytes: 0 }]);
         assert_eq!(drops(&dropped, &mut counters, start + INTERVAL), [(reason, 2.0)]);
+        let unread = [Switch { state: "synced".into(), ..Switch::default() }];
+        assert_eq!(drops(&unread, &mut counters, start + 2 * INTERVAL), []);
+        assert_eq!(drops(&dropped, &mut counters, start + 3 * INTERVAL), [], "the total is no spike");
     }
 }

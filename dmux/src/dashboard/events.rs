@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::cache::Cache;
-use super::map::is_working;
 use crate::api_client::{ApiArgs, status_error};
+use crate::names;
 use crate::output::error_text;
-use crate::watch_cmd::description;
+use crate::watch_cmd::{description, follow_names};
 
 /// Maximum number of events that are kept.
 const MAX_EVENTS: usize = 50;
@@ -45,7 +45,9 @@ struct Feed {
 fn is_routine(event: &Event) -> bool {
     match &event.what {
         Some(What::Snapshot(_)) => true,
-        Some(What::Switch(switch)) => switch.detail.is_empty() && is_working(&switch.before) && is_working(&switch.now),
+        Some(What::Switch(switch)) => {
+            switch.detail.is_empty() && switch.before().is_working() && switch.now().is_working()
+        }
         _ => false,
     }
 }
@@ -79,13 +81,15 @@ impl Events {
 
     async fn receive(&self, api: &ApiArgs, cache: &Cache) -> anyhow::Result<Infallible> {
         let mut events = api.connect().await?.watch(WatchRequest {}).await.map_err(status_error)?.into_inner();
+        let mut gateways = names::gateways(api).await?;
         loop {
             let event = events.message().await.map_err(status_error)?.context("the controller ended the stream")?;
+            follow_names(api, &event, &mut gateways).await;
             self.update(cache, |feed| {
                 feed.error = None;
                 if !is_routine(&event) {
                     feed.events.truncate(MAX_EVENTS - 1);
-                    feed.events.push_front(Line { at_ms: event.at_ms, text: description(&event) });
+                    feed.events.push_front(Line { at_ms: event.at_ms, text: description(&event, &gateways) });
                 }
             });
         }

@@ -42,6 +42,11 @@ impl History {
         self.samples.push_back((at_s, values));
     }
 
+    /// The times of all samples, also of those without a value.
+    pub fn times(&self) -> BTreeSet<u64> {
+        self.samples.iter().map(|(at_s, _)| *at_s).collect()
+    }
+
     pub fn points(&self) -> Points {
         let mut points = BTreeMap::<&str, BTreeMap<u64, f64>>::new();
         for (at_s, values) in &self.samples {
@@ -63,8 +68,9 @@ pub struct Plot {
 }
 
 impl Plot {
-    /// The highest series whose names contain `filter`, ordered by name. `step_s` is the interval of the points.
-    pub fn new(points: Points, filter: &str, step_s: u64) -> Self {
+    /// The highest series whose names contain `filter`, ordered by name. `step_s` is the interval of the points. A
+    /// series has a gap at each of the `times` for which it has no value.
+    pub fn new(points: Points, mut times: BTreeSet<u64>, filter: &str, step_s: u64) -> Self {
         let filter = filter.trim().to_lowercase();
         let matching = points.into_iter().filter(|(name, _)| name.to_lowercase().contains(&filter));
         let mut all: Vec<_> = matching.map(|(name, values)| (values.values().sum::<f64>(), name, values)).collect();
@@ -72,7 +78,7 @@ impl Plot {
         let left_out = all.len().saturating_sub(MAX_SHOWN);
         all.truncate(MAX_SHOWN);
         all.sort_by(|(_, a, _), (_, b, _)| a.cmp(b));
-        let mut times: BTreeSet<_> = all.iter().flat_map(|(.., values)| values.keys().copied()).collect();
+        times.extend(all.iter().flat_map(|(.., values)| values.keys().copied()));
         // A time without values interrupts the lines.
         let pairs = times.iter().zip(times.iter().skip(1));
         let gaps: Vec<_> = pairs.filter(|(a, b)| *b - *a > GAP_S.max(2 * step_s)).map(|(a, _)| a + step_s).collect();
@@ -101,18 +107,21 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Increase per second of each series since the previous readings, the highest first.
+    /// Increase per second of each series since the previous readings, the highest first. A series is unknown, and
+    /// omitted, if one of its counters has appeared, vanished or restarted.
     pub fn rates(&mut self, now: Instant, readings: impl IntoIterator<Item = Reading>) -> Vec<(String, f64)> {
         let totals = readings.into_iter().map(|reading| ((reading.series, reading.source), reading.total)).collect();
         let before = std::mem::replace(self, Self { at: Some(now), totals });
         let seconds = before.at.map_or(0.0, |at| now.saturating_duration_since(at).as_secs_f64());
-        let mut rates = BTreeMap::<&String, f64>::new();
-        for (key, total) in self.totals.iter().filter(|_| seconds > 0.0) {
-            if let Some(previous) = before.totals.get(key).filter(|previous| *previous <= total) {
-                *rates.entry(&key.0).or_default() += (total - previous) / seconds;
-            }
+        let mut rates = BTreeMap::<&String, Option<f64>>::new();
+        for key in self.totals.keys().chain(before.totals.keys().filter(|key| !self.totals.contains_key(key))) {
+            let increase = self.totals.get(key).zip(before.totals.get(key)).map(|(total, previous)| total - previous);
+            let sum = rates.entry(&key.0).or_insert(Some(0.0));
+            *sum = sum
+                .zip(increase.filter(|increase| *increase >= 0.0 && seconds > 0.0))
+                .map(|(sum, increase)| sum + increase / seconds);
         }
-        highest_first(rates.into_iter().map(|(name, rate)| (name.clone(), rate)))
+        highest_first(rates.into_iter().filter_map(|(name, rate)| Some((name.clone(), rate?))))
     }
 }
 
@@ -128,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_and_restarted_gateways_cause_no_spike() {
+    fn silent_and_restarted_gateways_cause_a_gap() {
         let (mut counters, start) = (Counters::default(), Instant::now());
         let mut rate = |second, totals: &[(u32, f64)]| {
             let readings =
@@ -137,9 +146,10 @@ mod tests {
         };
         assert_eq!(rate(0, &[(1, 1e6), (2, 1e6)]), None);
         assert_eq!(rate(5, &[(1, 1e6 + 50.0), (2, 1e6 + 100.0)]), Some(30.0));
-        assert_eq!(rate(10, &[(1, 1e6 + 100.0)]), Some(10.0));
-        assert_eq!(rate(15, &[(1, 1e6 + 150.0), (2, 2e6)]), Some(10.0));
-        assert_eq!(rate(20, &[(1, 5.0), (2, 2e6 + 100.0)]), Some(20.0));
+        assert_eq!(rate(10, &[(1, 1e6 + 100.0)]), None);
+        assert_eq!(rate(15, &[(1, 1e6 + 150.0), (2, 2e6)]), None);
+        assert_eq!(rate(20, &[(1, 5.0), (2, 2e6 + 100.0)]), None);
+        assert_eq!(rate(25, &[(1, 55.0), (2, 2e6 + 100.0)]), Some(10.0));
     }
 
     #[test]
@@ -160,9 +170,9 @@ mod tests {
         for at_s in [0, 5, 100] {
             history.record(at_s, (0..10).map(|n| (format!("R{n}"), f64::from(n))).collect());
         }
-        let plot = Plot::new(history.points(), "", 5);
+        let plot = Plot::new(history.points(), history.times(), "", 5);
         assert_eq!((plot.times, plot.series.len(), plot.left_out), (vec![0, 5, 10, 100], MAX_SHOWN, 2));
         assert_eq!(plot.series[0], ("R2".into(), vec![Some(2.0), Some(2.0), None, Some(2.0)]));
-        assert_eq!(Plot::new(history.points(), "r1", 5).series.len(), 1);
+        assert_eq!(Plot::new(history.points(), history.times(), "r1", 5).series.len(), 1);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dmux_api::states::{AnnouncementState, BgpState, LatencySource, NodeRole, SwitchReachability};
 use dmux_api::v1::{AccessLink, Announcement, Gateway, Latency, Member, Router, Switch};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,11 +16,6 @@ use crate::output::error_text;
 const MAX_FULL_MESH: usize = 6;
 /// Number of links to its nearest neighbours that each gateway has on a larger map.
 const NEAREST: usize = 2;
-
-/// Whether a switch in this state works as planned. It passes these states at each change and each audit.
-pub fn is_working(state: &str) -> bool {
-    ["synced", "writing", "verifying"].contains(&state)
-}
 
 /// Selects the data of the map.
 #[derive(Deserialize)]
@@ -40,32 +36,6 @@ enum Condition {
     Drained,
     Degraded,
     Down,
-}
-
-/// `Gateway.role`, as far as the map distinguishes it.
-#[derive(Debug, Clone, Copy)]
-enum ControllerRole {
-    Candidate,
-    Silent,
-    /// A leader without a majority.
-    CutOff,
-    /// A leader, follower or learner; or the role is unknown.
-    Other,
-}
-
-impl ControllerRole {
-    fn parse(role: &str) -> Self {
-        match role {
-            "candidate" => Self::Candidate,
-            "silent" => Self::Silent,
-            "cut off" => Self::CutOff,
-            _ => Self::Other,
-        }
-    }
-
-    fn is_degraded(self) -> bool {
-        matches!(self, Self::Candidate | Self::Silent | Self::CutOff)
-    }
 }
 
 /// A gateway on the map.
@@ -98,15 +68,15 @@ impl Site {
             role: gateway.role.clone(),
             ..Self::default()
         };
-        match gateway.switch.as_str() {
+        if gateway.unasked {
+            site.fault(Condition::Unknown, "switch: state unknown".into());
+        } else if !gateway.reachable {
             // Controllers of earlier releases send only the flags.
-            "" if !gateway.unasked && gateway.reachable => {}
-            "" if !gateway.unasked => site.fault(Condition::Down, "switch: unreachable".into()),
-            "" | "unknown" => site.fault(Condition::Unknown, "switch: state unknown".into()),
-            "reachable" => {}
-            state => site.fault(Condition::Down, format!("switch: {state}")),
+            let state =
+                if gateway.switch.is_empty() { SwitchReachability::Unreachable.as_str() } else { &gateway.switch };
+            site.fault(Condition::Down, format!("switch: {state}"));
         }
-        if ControllerRole::parse(&gateway.role).is_degraded() {
+        if matches!(gateway.role(), NodeRole::Candidate | NodeRole::Silent | NodeRole::CutOff) {
             site.fault(Condition::Degraded, format!("controller: {}", gateway.role));
         }
         site
@@ -119,7 +89,7 @@ impl Site {
 
     fn add_switch(&mut self, switch: &Switch) {
         // Without an endpoint the controller did not answer, which the gateway's role reports.
-        if !switch.endpoint.is_empty() && (!is_working(&switch.state) || !switch.detail.is_empty()) {
+        if !switch.endpoint.is_empty() && (!switch.state().is_working() || !switch.detail.is_empty()) {
             let detail = if switch.detail.is_empty() { &switch.state } else { &switch.detail };
             self.fault(Condition::Degraded, format!("switch: {detail}"));
         }
@@ -131,13 +101,15 @@ impl Site {
         self.neighbours = announcement.sessions.len();
         if announcement.drained {
             self.fault(Condition::Drained, "drained by an operator".into());
-        } else if announcement.state == "withdrawn" {
+        } else if announcement.state() == AnnouncementState::Withdrawn {
             self.fault(Condition::Degraded, format!("anycast prefixes withdrawn: {}", announcement.detail));
         }
         for session in &announcement.sessions {
-            match session.state.as_str() {
-                "established" => self.established += 1,
-                state => self.fault(Condition::Degraded, format!("BGP session with {}: {state}", session.address)),
+            match session.state() {
+                BgpState::Established => self.established += 1,
+                _ => {
+                    self.fault(Condition::Degraded, format!("BGP session with {}: {}", session.address, session.state))
+                }
             }
         }
     }
@@ -187,7 +159,7 @@ struct Link {
 /// The links that are drawn, each pair once, with the lower round trip of both directions.
 fn links(latencies: &[Latency], gateways: usize) -> Vec<Link> {
     let is_full_mesh = gateways <= MAX_FULL_MESH;
-    let is_estimated = |latency: &Latency| latency.source == "reckoned";
+    let is_estimated = |latency: &Latency| latency.source() == LatencySource::Estimated;
     let mut by_distance: Vec<_> = latencies.iter().filter(|latency| is_full_mesh || !is_estimated(latency)).collect();
     by_distance.sort_unstable_by_key(|latency| latency.rtt_us);
     let mut degrees = BTreeMap::<u32, usize>::new();
@@ -215,10 +187,9 @@ pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRe
         true => Some(cache.get(Query::all(resource), freshness).await),
         false => None,
     };
-    let (gateways, latencies, nodes, switches, announcements, routers, members, access_links) = tokio::join!(
+    let (gateways, latencies, switches, announcements, routers, members, access_links) = tokio::join!(
         cache.get(Query { local: outline, ..Query::all(Resource::Gateways) }, freshness),
         get(Resource::Latencies, true),
-        get(Resource::Nodes, !outline),
         get(Resource::Switches, !outline),
         get(Resource::Announcements, !outline),
         get(Resource::Routers, !outline),
@@ -227,8 +198,7 @@ pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRe
     );
     let gateways = gateways?;
     let mut warnings: BTreeSet<_> = gateways.warnings().into_iter().collect();
-    warnings.extend(nodes.iter().flatten().flat_map(Cached::warnings));
-    let others = [&latencies, &nodes, &switches, &announcements, &routers, &members, &access_links];
+    let others = [&latencies, &switches, &announcements, &routers, &members, &access_links];
     let errors = others.into_iter().flatten().filter_map(|list| match list {
         Ok(cached) => cached.error.clone(),
         Err(error) => Some(error_text(error)),
@@ -269,6 +239,8 @@ mod tests {
             id,
             role: role.into(),
             switch: switch.into(),
+            reachable: switch != "unreachable",
+            unasked: switch == "unknown",
             ..Gateway::default()
         };
         let gateways = [

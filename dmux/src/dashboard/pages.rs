@@ -13,6 +13,7 @@ const FILES: &[(&str, &str)] = files![
     "details.js",
     "dom.js",
     "drawing.js",
+    "findings.js",
     "icon.svg",
     "index.html",
     "layout.js",

@@ -18,6 +18,7 @@ use super::{map, trace};
 use crate::api_client::ApiArgs;
 use crate::listing::Resource;
 use crate::output::error_text;
+use crate::status_cmd;
 
 /// Reason why a request has no answer.
 #[derive(Debug, Error)]
@@ -77,6 +78,7 @@ impl Dashboard {
             "about" => self.about()?,
             "events" => self.events.after(serde_json::from_slice::<EventsRequest>(body)?.after).await,
             "map" => map::answer(&self.cache, serde_json::from_slice(body)?).await?,
+            "status" => json!(status_cmd::read(&self.api).await),
             "list" => self.list(serde_json::from_slice(body)?).await?,
             "chart" => self.charts.answer(serde_json::from_slice(body)?).await?,
             "trace" => trace::answer(&self.api, serde_json::from_slice(body)?).await?,

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use dmux_wire::Rate;
+use dmux_wire::units::parse_time;
 use serde::Deserialize;
 use thiserror::Error;
 
@@ -125,7 +126,7 @@ impl Table {
         let term =
             |word: &str| match word.split_once('=').and_then(|(name, value)| Some((self.column(name).ok()?, value))) {
                 Some((_, "")) => None,
-                Some((column, value)) => Some(Term::Equals(column, value.to_owned())),
+                Some((column, value)) => Some(Term::Equals(column, self.columns.as_shown(column, value))),
                 None => Some(Term::Contains(word.to_lowercase())),
             };
         Ok(filter.split_whitespace().filter_map(term).collect())
@@ -155,10 +156,14 @@ impl Table {
 }
 
 /// Appends bytes whose order is the natural one of the cells: numbers by value, also within addresses and names, and
-/// rates and signed numbers by their amount.
+/// rates, times and signed numbers by their amount.
 fn push_sort_key(cell: &str, key: &mut Vec<u8>) {
     let amount = if cell.ends_with("bit/s") && !cell.starts_with(['+', '-']) {
         cell.parse::<Rate>().ok().map(|rate| rate.0 as f64)
+    } else if cell.ends_with(['s', 'n', 'h', 'm'])
+        && let Ok(time) = parse_time(cell.trim_start_matches("in "))
+    {
+        Some(time.as_secs_f64())
     } else {
         cell.split(' ').next().filter(|word| word.starts_with(['+', '-'])).and_then(|word| word.parse().ok())
     };

@@ -1,5 +1,6 @@
 //! The trace of a packet: `dmux explain` for the input of a form.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::Ipv4Addr;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::api_client::{ApiArgs, status_error};
 use crate::explain_cmd::{draining_text, metalink_text};
+use crate::names::{self, GatewayRef, GroupRef, Named};
 
 /// The fields of the form, named like the options of `dmux explain`. Empty: not given.
 #[derive(Debug, Default, Deserialize)]
@@ -66,17 +68,26 @@ impl TraceRequest {
 }
 
 /// The answer of `dmux explain -o json`, and the sentences of its text that the page does not draw.
-pub async fn answer(api: &ApiArgs, request: TraceRequest) -> anyhow::Result<Value> {
-    match request.question()? {
+pub async fn answer(api: &ApiArgs, mut request: TraceRequest) -> anyhow::Result<Value> {
+    if let Some(gateway @ Named::Name(_)) = field::<GatewayRef>("gateway", &request.gateway)? {
+        request.gateway = gateway.id(api).await?.to_string();
+    }
+    if let Some(group) = field::<GroupRef>("group", &request.group)? {
+        request.group = group.address(api).await?.to_string();
+    }
+    let question = request.question()?;
+    let names = names::gateways(api).await?;
+    let gateways: BTreeMap<_, _> = names.ids().map(|id| (id, names.name(id))).collect();
+    match question {
         Question::Member(name) => {
             let flow = api.groups().await?.explain_flow(name.clone()).await.map_err(status_error)?.into_inner();
-            Ok(json!({ "name": name, "flow": flow }))
+            Ok(json!({ "name": name, "flow": flow, "gateways": gateways }))
         }
         Question::Router(request) => {
             let explanation = api.connect().await?.explain(request).await.map_err(status_error)?.into_inner();
             let notes =
                 explanation.metalink.iter().map(metalink_text).chain(explanation.draining.iter().map(draining_text));
-            Ok(json!({ "notes": notes.collect::<Vec<_>>(), "explanation": explanation }))
+            Ok(json!({ "notes": notes.collect::<Vec<_>>(), "explanation": explanation, "gateways": gateways }))
         }
     }
 }

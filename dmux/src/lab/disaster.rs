@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use dmux_api::states::NodeRole;
 use dmux_lab::wait::until_async;
 use dmux_wire::ProviderId;
 use serde_json::json;
@@ -105,7 +106,7 @@ impl Disaster<'_> {
     async fn until_voters(&self, voters: usize, has_leader: bool) -> anyhow::Result<()> {
         let is_so = async || {
             let nodes = self.survivor.nodes().await?;
-            let is_led = nodes.iter().any(|node| node.role == "leader");
+            let is_led = nodes.iter().any(|node| node.role() == NodeRole::Leader);
             Ok((nodes.iter().filter(|node| node.votes).count() == voters && is_led == has_leader).then_some(()))
         };
         let what = format!("the cluster has {voters} voters and {} leader", if has_leader { "a" } else { "no" });

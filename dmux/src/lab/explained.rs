@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
+use dmux_api::states::{RejectionReason, SwitchState};
 use dmux_api::v1::{ExplainRequest, Explanation};
 use dmux_wire::ProviderId;
 use serde_json::json;
@@ -28,7 +29,7 @@ impl LabState<'_> {
         let began = Instant::now();
         loop {
             let answer = operator.explain(request.clone()).await?;
-            if answer.switch_state == "synced" || began.elapsed() >= PATIENCE {
+            if answer.switch_state() == SwitchState::Synced || began.elapsed() >= PATIENCE {
                 return Ok(answer);
             }
         }
@@ -46,7 +47,7 @@ impl LabState<'_> {
             .iter()
             .map(|r| (r.router.as_ref().map_or_else(String::new, |router| router.name.clone()), r.detail.clone()))
             .collect();
-        let farther = c1.rejected.iter().all(|r| r.reason == "farther");
+        let farther = c1.rejected.iter().all(|r| r.reason() == RejectionReason::Farther);
         let landed = self.landing(ProviderId::ANY).await;
         let (mut agree, mut proofs, mut entries) = (0, usize::from(proven(&c1)), c1.proof.len());
         for (&client, answer) in &landed {

@@ -21,20 +21,22 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use client::Client;
 use dmux_lab::namespace::{self, Privileges};
+use report::Report;
+use setup::Lab;
+use topology::Topology;
 
 use crate::api_client::Format;
 use crate::dashboard::{self, DashboardArgs};
 use crate::output::{error_text, print_line, print_warning};
-use client::Client;
-use report::Report;
-use setup::Lab;
-use topology::Topology;
 
 /// Timeout of the whole lab.
 const LIMIT: Duration = Duration::from_secs(300);
 /// Additional time for each repetition of --repeat.
 const REPETITION: Duration = Duration::from_secs(15);
+/// The device through which clients and routers exchange packets with the kernel.
+const TUN: &str = "/dev/net/tun";
 /// Lines of each process's log that are printed after a failure.
 const TAIL: usize = 12;
 
@@ -95,6 +97,12 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     if args.hosts || args.anycast || args.internet {
         namespace::enter(Privileges::UserNamespace)?;
     }
+    if args.hosts {
+        let tun = std::fs::OpenOptions::new().read(true).write(true).open(TUN);
+        tun.with_context(|| {
+            format!("this lab needs {TUN}: `modprobe tun`, or start the container with `--device {TUN}`")
+        })?;
+    }
     let temporary =
         tempfile::Builder::new().prefix("dmux-lab-").tempdir().context("no directory can be created for the lab")?;
     let dir = match &args.keep {
@@ -152,7 +160,10 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         }) => {
             outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("the lab did not finish within {} s", limit.as_secs())))
         }
-        () = interrupted => Err(anyhow::anyhow!("interrupted")),
+        () = interrupted => {
+            report.say("\nThe lab is stopped.");
+            return Ok(());
+        }
     };
     if let Err(error) = &outcome {
         let why = error_text(error);
@@ -187,14 +198,17 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
 async fn hold(lab: &mut Lab, report: &Report, showcase: Option<[Client; 2]>) -> anyhow::Result<()> {
     report.say("\nThe lab stays up until Ctrl-C. In another terminal:");
     for gateway in &lab.topology.gateways {
-        report.say(&format!("  dmux get switches --api {}    # the controller of {}", gateway.api, gateway.name));
+        report.say(&format!("  dmux status --api {}    # the controller of {}", gateway.api, gateway.name));
     }
+    report.say("Switches have counted drops for the packets that reached them before their entries.");
     let Some(clients) = showcase else {
         crate::signals::terminated()?.await;
         return Ok(());
     };
     let metrics = lab.topology.metrics.iter();
     report.say(&format!("Prometheus can scrape {}", metrics.map(|a| a.to_string()).collect::<Vec<_>>().join(" ")));
+    report.say("The clients also ask for a provider without routers, so that the charts have drops (no_route).");
+    report.say("When this machine stalls, the metalink's packets arrive together and count as a violation.");
     let mut traffic = showcase::start(lab, clients).await?;
     let args = DashboardArgs::at(lab.topology.gateway(topology::ACCESS_GATEWAY).api.to_string());
     tokio::select! {

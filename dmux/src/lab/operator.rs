@@ -1,5 +1,6 @@
 //! Queries to controllers.
 
+use dmux_api::states::SwitchState;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -81,6 +82,6 @@ impl Operator {
 /// Waits until a gateway's switch has all entries of its controller's plan.
 pub async fn until_synced(gateway: &dmux_lab::Gateway) -> anyhow::Result<()> {
     let operator = Operator::new(gateway.api)?;
-    let synced = async || Ok((operator.own_switch().await?.state == "synced").then_some(()));
+    let synced = async || Ok((operator.own_switch().await?.state() == SwitchState::Synced).then_some(()));
     until_async(LOAD_PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await
 }

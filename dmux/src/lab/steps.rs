@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use dmux_api::states::NodeRole;
+use dmux_api::states::SwitchState;
 use dmux_lab::wait::until_async;
 use dmux_wire::ProviderId;
 use serde_json::json;
@@ -84,12 +86,13 @@ impl LabState<'_> {
         let any = self.operator(ids[0])?.clone();
         let all_known = async || {
             let gateways = any.gateways().await?;
-            Ok((gateways.len() == ids.len() && gateways.iter().any(|g| g.role == "leader")).then_some(gateways))
+            Ok((gateways.len() == ids.len() && gateways.iter().any(|g| g.role() == NodeRole::Leader))
+                .then_some(gateways))
         };
         let gateways = until_async(PATIENCE, "three controllers form a cluster", all_known).await?;
         self.synced(&ids).await?;
         let took = began.elapsed();
-        let leader = gateways.iter().find(|g| g.role == "leader").map_or("", |g| &g.name);
+        let leader = gateways.iter().find(|g| g.role() == NodeRole::Leader).map_or("", |g| &g.name);
         let names: Vec<_> = gateways.iter().map(|g| g.name.clone()).collect();
         self.report.step(
             "start",
@@ -305,7 +308,7 @@ impl LabState<'_> {
     /// Kills the leader's controller. Returns the id of its gateway.
     async fn killed_leader(&mut self) -> anyhow::Result<u16> {
         let gateways = self.operator(1)?.gateways().await?;
-        let leader = gateways.iter().find(|g| g.role == "leader").context("no leader is known")?;
+        let leader = gateways.iter().find(|g| g.role() == NodeRole::Leader).context("no leader is known")?;
         let (leader, leader_name) = (u16::try_from(leader.id)?, leader.name.clone());
         let flow = Flow::start(&[(&self.c1, ProviderId::ANY), (&self.c2, ProviderId::ANY)]);
         // The router must register at a gateway whose controller is running.
@@ -320,7 +323,7 @@ impl LabState<'_> {
         }
         self.registered_everywhere(newcomer, &living).await?;
         let took = began.elapsed();
-        let new_leader = self.operator(living[0])?.gateways().await?.into_iter().find(|g| g.role == "leader");
+        let new_leader = self.operator(living[0])?.gateways().await?.into_iter().find(|g| g.role() == NodeRole::Leader);
         let new_leader = new_leader.map(|g| g.name).unwrap_or_default();
         let (sent, lost) = flow.stop().await?;
         let ok = lost == 0 && sent > 0 && !new_leader.is_empty() && new_leader != leader_name;
@@ -374,7 +377,7 @@ impl LabState<'_> {
         let operator = self.operator(1)?;
         let resynced = async || {
             let switch = operator.own_switch().await?;
-            Ok((switch.state == "synced" && switch.resyncs > before.resyncs).then_some(switch))
+            Ok((switch.state() == SwitchState::Synced && switch.resyncs > before.resyncs).then_some(switch))
         };
         let switch = until_async(LOAD_PATIENCE, "the switch of berlin holds its plan", resynced).await?;
         let whole = began.elapsed();

@@ -1,13 +1,16 @@
 //! Metanets, endpoints, metalinks and access links as tables.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use dmux_api::collect_stream;
+use dmux_api::states::InSite;
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::{
     AccessLink, DirectionUse, EndpointUse, GetRequest, ListMetalinksRequest, Metalink, MetalinkUse, Metanet, Uses,
 };
 use dmux_wire::Rate;
+use dmux_wire::units::exact_time;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -230,7 +233,7 @@ pub fn unconfigured_links(links: &[AccessLink]) -> Vec<String> {
             id.gateway, id.name
         )
     };
-    links.iter().filter(|link| link.in_site == "no").map(warning).collect()
+    links.iter().filter(|link| link.in_site() == InSite::No).map(warning).collect()
 }
 
 pub fn capacity(list: &[AccessLink]) -> Columns {
@@ -257,8 +260,8 @@ pub fn capacity(list: &[AccessLink]) -> Columns {
             Rate(l.endpoint_maximum).to_string(),
             Rate(l.yielding).to_string(),
             Rate(l.waiting).to_string(),
-            format!("{} s", l.short_lease_ms / 1000),
-            format!("{} s", l.long_lease_ms / 1000),
+            exact_time(Duration::from_millis(l.short_lease_ms)),
+            exact_time(Duration::from_millis(l.long_lease_ms)),
             if l.authenticate { "required".into() } else { "-".into() },
             l.out_of_profile.clone(),
         ]);

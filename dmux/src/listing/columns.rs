@@ -1,6 +1,33 @@
 //! A table of texts, independent of its presentation.
 
-use crate::api_client::table;
+use std::collections::BTreeSet;
+
+use dmux_api::GatewayNames;
+use dmux_wire::text::escaped;
+
+use crate::output::{fit_to_terminal, table};
+
+/// The columns with ids of gateways, separated by commas.
+const GATEWAY_COLUMNS: [&str; 5] = ["GATEWAY", "GATEWAYS", "FROM", "TO", "CLIENTS GO TO"];
+/// The columns that name an object, or a part of its name.
+const NAME_COLUMNS: [&str; 16] = [
+    "NAME",
+    "NODE",
+    "ROUTER",
+    "GROUP",
+    "MEMBER",
+    "CLIENT",
+    "METANET",
+    "ENDPOINT",
+    "MLI",
+    "LINK",
+    "PREFIX",
+    "FINGERPRINT",
+    "GATEWAY",
+    "FROM",
+    "TO",
+    "BY",
+];
 
 /// A table whose last columns are shown only in wide format.
 #[derive(Debug)]
@@ -9,6 +36,8 @@ pub struct Columns {
     /// Number of columns in the narrow format.
     pub narrow: usize,
     pub rows: Vec<Row>,
+    /// The names that have replaced ids.
+    gateways: GatewayNames,
 }
 
 /// A row of a table.
@@ -19,22 +48,86 @@ pub struct Row {
     pub cells: Vec<String>,
 }
 
+/// Selects objects by a cell.
+#[derive(Debug)]
+pub enum Filter {
+    Gateway(u32),
+    /// Addresses, as the lists have them.
+    Group(String),
+    Member(String),
+    /// Any name or address.
+    Object(String),
+}
+
 impl Columns {
     /// An empty table. `more` are the further columns of the wide format.
     pub fn new(header: &[&'static str], more: &[&'static str]) -> Self {
-        Self { header: [header, more].concat(), narrow: header.len(), rows: Vec::new() }
+        Self {
+            header: [header, more].concat(),
+            narrow: header.len(),
+            rows: Vec::new(),
+            gateways: GatewayNames::default(),
+        }
     }
 
     /// Adds a row for the next object.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let object = self.rows.last().map_or(0, |last| last.object + 1);
-        self.rows.push(Row { object, cells: cells.into_iter().collect() });
+        self.push(self.rows.last().map_or(0, |last| last.object + 1), cells);
     }
 
     /// Adds another row for the last object.
     pub fn further_row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let object = self.rows.last().map_or(0, |last| last.object);
-        self.rows.push(Row { object, cells: cells.into_iter().collect() });
+        self.push(self.rows.last().map_or(0, |last| last.object), cells);
+    }
+
+    fn push(&mut self, object: usize, cells: impl IntoIterator<Item = String>) {
+        let cells = cells.into_iter().map(|cell| escaped(&cell, &[]).into_owned());
+        self.rows.push(Row { object, cells: cells.collect() });
+    }
+
+    /// Whether any column has ids of gateways.
+    pub fn has_gateways(&self) -> bool {
+        self.header.iter().any(|name| GATEWAY_COLUMNS.contains(name))
+    }
+
+    /// Replaces the ids of gateways by their names.
+    pub fn with_names(mut self, gateways: &GatewayNames) -> Self {
+        self.gateways = gateways.clone();
+        for column in self.positions(&GATEWAY_COLUMNS) {
+            for row in &mut self.rows {
+                let names: Vec<_> = row.cells[column].split(", ").map(|id| name_of(gateways, id)).collect();
+                row.cells[column] = names.join(", ");
+            }
+        }
+        self
+    }
+
+    /// A value as the column shows it: a gateway's id becomes its name.
+    pub fn as_shown(&self, column: usize, value: &str) -> String {
+        if GATEWAY_COLUMNS.contains(&self.header[column]) { name_of(&self.gateways, value) } else { value.to_owned() }
+    }
+
+    fn positions(&self, names: &[&str]) -> Vec<usize> {
+        (0..self.header.len()).filter(|column| names.contains(&self.header[*column])).collect()
+    }
+
+    /// The positions of the objects that match. The error is a message for the user.
+    pub fn matching(&self, filter: &Filter) -> Result<BTreeSet<usize>, String> {
+        let (option, names, value) = match filter {
+            Filter::Gateway(id) => ("--gateway", [&GATEWAY_COLUMNS[..], &["ID"]].concat(), &id.to_string()),
+            Filter::Group(group) => ("--group", vec!["GROUP"], group),
+            Filter::Member(server) => ("--member", vec!["MEMBER"], server),
+            Filter::Object(name) => ("a name", NAME_COLUMNS.to_vec(), name),
+        };
+        let wanted: Vec<_> = self.positions(&names).into_iter().map(|at| (at, self.as_shown(at, value))).collect();
+        if wanted.is_empty() {
+            return Err(format!("{option} selects nothing in this list; omit it"));
+        }
+        let has = |cell: &str, value: &str| {
+            cell.eq_ignore_ascii_case(value) || cell.split([',', ' ']).any(|word| word == value)
+        };
+        let rows = self.rows.iter().filter(|row| wanted.iter().any(|(at, value)| has(&row.cells[*at], value)));
+        Ok(rows.map(|row| row.object).collect())
     }
 
     /// Number of columns in a format.
@@ -42,13 +135,20 @@ impl Columns {
         if wide { self.header.len() } else { self.narrow }
     }
 
-    /// The table for a terminal.
+    /// The table for a terminal. In the narrow format, long cells are wrapped so that it fits.
     pub fn text(self, wide: bool) -> String {
         let width = self.width(wide);
         let mut table = table(&self.header[..width]);
         for row in self.rows {
             table.add_row(row.cells.into_iter().take(width));
         }
-        table.to_string()
+        if !wide {
+            fit_to_terminal(&mut table);
+        }
+        table.trim_fmt()
     }
+}
+
+fn name_of(gateways: &GatewayNames, id: &str) -> String {
+    id.parse().map_or_else(|_| id.to_owned(), |id| gateways.name(id))
 }

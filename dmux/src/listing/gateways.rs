@@ -1,26 +1,30 @@
 //! Tables of gateways and of their switches.
 
+use dmux_api::GatewayNames;
+use dmux_api::states::SwitchReachability::{Reachable, Unreachable};
 use dmux_api::v1::{Gateway, Switch, TableUse};
 
 use super::{Columns, silent_for};
 use crate::api_client::micros;
 
 pub(super) fn gateways(list: &[Gateway]) -> Columns {
-    let header = ["ID", "NAME", "ADDRESS", "CONTROLLER", "SWITCH", "RTT"];
+    let header = ["ID", "NAME", "ADDRESS", "CONTROLLER", "SWITCH", "DRAINED", "RTT"];
     let mut t = Columns::new(&header, &["NODE", "EPOCH", "API"]);
+    let names = GatewayNames::new(list.iter().map(|gateway| (gateway.id, gateway.name.clone())));
     for g in list {
         t.row([
             g.id.to_string(),
             g.name.clone(),
             g.address.clone(),
             silent_for(if g.role.is_empty() { "?" } else { &g.role }, g.silent_ms),
-            match (g.switch.as_str(), g.switch_by) {
-                ("", _) if g.unasked => "?".into(),
-                ("", _) => if g.reachable { "reachable" } else { "unreachable" }.into(),
-                ("unknown", _) => "?".into(),
-                (switch, 0) => switch.into(),
-                (switch, by) => format!("{switch} (seen by {by})"),
+            match g.switch_by {
+                _ if g.unasked => "?".into(),
+                // From a controller of an earlier release.
+                _ if g.switch.is_empty() => if g.reachable { Reachable } else { Unreachable }.into(),
+                0 => g.switch.clone(),
+                by => format!("{} (seen by {})", g.switch, names.name(by)),
             },
+            if g.drained { "drained" } else { "-" }.into(),
             g.rtt_us.map_or_else(|| "-".into(), micros),
             g.node.to_string(),
             g.epoch.to_string(),
@@ -31,8 +35,19 @@ pub(super) fn gateways(list: &[Gateway]) -> Columns {
 }
 
 pub(super) fn switches(list: &[Switch]) -> Columns {
-    let header = ["GATEWAY", "SWITCH", "STATE", "ENTRIES", "REFUSED", "RESYNCS", "LAST RESYNC", "FULLEST", "DROPS"];
-    let more = ["EPOCH", "APPLIED", "PACKET-INS", "PACKET-OUTS", "ATTACHED", "ENDPOINTS", "TABLES"];
+    let header = ["GATEWAY", "STATE", "ENTRIES", "REFUSED", "FULLEST", "DROPS"];
+    let more = [
+        "SWITCH",
+        "RESYNCS",
+        "LAST RESYNC",
+        "EPOCH",
+        "APPLIED",
+        "PACKET-INS",
+        "PACKET-OUTS",
+        "ATTACHED",
+        "ENDPOINTS",
+        "TABLES",
+    ];
     let mut t = Columns::new(&header, &more);
     let usage = |u: &TableUse| format!("{} {}/{}", u.table, u.entries, u.size);
     for s in list {
@@ -44,21 +59,21 @@ pub(super) fn switches(list: &[Switch]) -> Columns {
         let told = s.endpoints.iter().map(|e| format!("{} {}", e.what, e.count)).collect::<Vec<_>>().join(", ");
         t.row([
             s.gateway.to_string(),
-            if s.endpoint.is_empty() { "-".into() } else { format!("{} #{}", s.endpoint, s.device_id) },
             match (silent_for(&s.state, s.silent_ms), s.detail.as_str()) {
                 (state, "") => state,
                 (state, detail) => format!("{state}: {detail}"),
             },
             known(s.planned.to_string()),
             known(s.refused.to_string()),
-            known(s.resyncs.to_string()),
-            known(format!("{:.1} ms", s.resync_us as f64 / 1000.0)),
             known(fullest),
-            if ["disconnected", "no answer"].contains(&s.state.as_str()) {
+            if !s.drops_read && s.drops.is_empty() {
                 "?".into()
             } else {
                 known(if drops.is_empty() { "none".into() } else { drops })
             },
+            if s.endpoint.is_empty() { "-".into() } else { format!("{} #{}", s.endpoint, s.device_id) },
+            known(s.resyncs.to_string()),
+            known(format!("{:.1} ms", s.resync_us as f64 / 1000.0)),
             known(s.epoch.to_string()),
             known(s.applied.to_string()),
             known(s.packet_ins.to_string()),
@@ -102,6 +117,6 @@ mod tests {
             Gateway { id: 2, name: "paris".into(), role: "silent".into(), reachable: true, ..Gateway::default() };
         let text = gateways(&[gateway]).text(false);
         let row: Vec<_> = text.lines().nth(1).unwrap_or_default().split_whitespace().collect();
-        assert_eq!(row, ["2", "paris", "silent", "reachable", "-"], "{text}");
+        assert_eq!(row, ["2", "paris", "silent", "reachable", "-", "-"], "{text}");
     }
 }

@@ -1,7 +1,11 @@
 //! Anycast groups and their members, as tables.
 
+use std::time::Duration;
+
+use dmux_api::states::{MemberState, SelectionPolicy};
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::{AnycastPrefix, GetRequest, Group, ListMembersRequest, Member, MemberFlow, MemberList};
+use dmux_wire::units::rough_time;
 use tonic::Code;
 
 use super::Columns;
@@ -14,14 +18,12 @@ pub(super) fn groups(list: &[Group]) -> Columns {
     );
     for g in list {
         let here = g.serving.len() < 2 && g.proxy.is_none() && g.members > 0;
-        let gateways: Vec<_> = g.serving.iter().map(u32::to_string).collect();
-        let to = match (&gateways[..], g.proxy) {
+        // Controllers of earlier releases name one gateway only.
+        let gateways = if g.serving.is_empty() { g.proxy.as_slice() } else { &g.serving };
+        let to = match gateways {
             _ if here => "members here".into(),
-            // Controllers of earlier releases name one gateway only.
-            ([], Some(gateway)) => format!("gateway {gateway}"),
-            ([], None) => "none".into(),
-            ([one], _) => format!("gateway {one}"),
-            _ => format!("gateways {}", gateways.join(", ")),
+            [] => "none".into(),
+            _ => gateways.iter().map(u32::to_string).collect::<Vec<_>>().join(", "),
         };
         let [here, elsewhere, backups] = [g.members, g.elsewhere, g.backups].map(|n| n.to_string());
         t.row([g.address.clone(), g.name.clone(), here, elsewhere, to, backups, policy(g), scopes(g)]);
@@ -47,7 +49,7 @@ pub(super) fn prefixes(list: &[AnycastPrefix]) -> Columns {
 fn policy(group: &Group) -> String {
     let Some(policy) = &group.policy else { return "-".into() };
     let mut text = policy.by.clone();
-    if policy.by == "weighted" {
+    if policy.by() == SelectionPolicy::Weighted {
         text += &format!(" within {} ms of the closest", policy.margin_ms);
     }
     if let Some(within) = policy.within_ms {
@@ -83,7 +85,7 @@ pub async fn list_members(
 }
 
 pub(super) fn members(list: &[Member]) -> Columns {
-    let header = ["GROUP", "MEMBER", "GATEWAY", "STATE", "WEIGHT", "FLOWS", "NEW/S", "PACKETS"];
+    let header = ["GROUP", "MEMBER", "GATEWAY", "STATE", "WEIGHT", "FLOWS", "NEW/S", "PACKETS", "NAME"];
     let mut t = Columns::new(&header, &["BYTES", "RETURN"]);
     let count = |n: Option<u64>| n.map_or_else(|| "-".into(), |n| n.to_string());
     for m in list {
@@ -97,6 +99,8 @@ pub(super) fn members(list: &[Member]) -> Columns {
             count(m.flows),
             count(m.new_flows),
             count(m.packets),
+            // The arguments of `dmux member drain`.
+            format!("{} {}", m.group_name, m.name).trim().to_owned(),
             count(m.bytes),
             if m.direct { "direct" } else { "translated" }.into(),
         ]);
@@ -114,22 +118,24 @@ pub(super) fn flows(list: &[MemberFlow]) -> Columns {
             if flow.source.is_empty() { flow.client.clone() } else { flow.source.clone() },
             flow.member.clone(),
             if flow.closing { "closing" } else { "open" }.into(),
-            format!("{} s", flow.ends_in_ms / 1000),
+            rough_time(Duration::from_millis(flow.ends_in_ms)),
         ]);
     }
     t
 }
 
 fn state(member: &Member) -> String {
-    match member.state.as_str() {
+    let state = &member.state;
+    match member.state() {
+        _ if member.switch_down => "unreachable: its gateway's switch is down".into(),
         // From a controller of an earlier release.
-        "" if member.silent => "silent".into(),
-        "" if member.backup => "backup".into(),
-        "" => "serving".into(),
-        "drained" if member.closed => "drained, closed".into(),
-        "drained" => "drained".into(),
-        state if member.drained => format!("{state}, drained"),
-        state => state.into(),
+        _ if state.is_empty() && member.silent => MemberState::Silent.into(),
+        _ if state.is_empty() && member.backup => MemberState::Backup.into(),
+        _ if state.is_empty() => MemberState::Serving.into(),
+        MemberState::Drained if member.closed => format!("{state}, closed"),
+        MemberState::Drained => state.clone(),
+        _ if member.drained => format!("{state}, drained"),
+        _ => state.clone(),
     }
 }
 

@@ -57,7 +57,7 @@ fn latencies(list: &[Latency]) -> Columns {
             or(measured.map(age)),
             or(l.reckoned_us.map(micros)),
             or(l.error_permille.map(percent)),
-            or(measured.map(|at| format!("{at} ms"))),
+            or(measured.map(dmux_wire::units::date)),
         ]);
     }
     t

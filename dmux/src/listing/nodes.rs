@@ -1,6 +1,7 @@
 //! Tables of the nodes and of their certificates.
 
 use dmux_api::v1::{Certificate, Node, NodeList};
+use dmux_wire::units::{counted, date};
 use serde::Serialize;
 
 use super::{Columns, silent_for};
@@ -45,7 +46,7 @@ pub fn certificates(list: &[NodeCertificate]) -> Columns {
     let now = unix_now().as_millis() as u64;
     for NodeCertificate { node, certificate } in list {
         let end = certificate.ends_at_ms;
-        t.row([node.to_string(), validity_left(end, now), certificate.file.clone(), format!("{end} ms")]);
+        t.row([node.to_string(), validity_left(end, now), certificate.file.clone(), date(end)]);
     }
     t
 }
@@ -54,7 +55,7 @@ pub fn nodes(list: &[Node]) -> Columns {
     let header = ["NODE", "ROLE", "VOTES", "GATEWAY", "BEHIND"];
     let mut t = Columns::new(&header, &["ADDRESS", "CERTIFICATES", "CLOCK"]);
     for n in list {
-        let gateway = if n.gateway == 0 { "-".into() } else { format!("{} ({})", n.gateway, n.name) };
+        let gateway = if n.gateway == 0 { "-".into() } else { n.gateway.to_string() };
         let behind = n.behind.map_or_else(|| "?".into(), |behind| behind.to_string());
         let end = n.certificates.iter().map(|certificate| certificate.ends_at_ms).min();
         t.row([
@@ -75,7 +76,7 @@ pub fn nodes(list: &[Node]) -> Columns {
 fn validity_left(end: u64, now: u64) -> String {
     const DAY: u64 = 86_400_000;
     match end.checked_sub(now) {
-        Some(left) => format!("valid for {} days", left / DAY),
+        Some(left) => format!("valid for {}", counted(left / DAY, "day")),
         None => "expired".into(),
     }
 }

@@ -1,6 +1,7 @@
 //! Tables of routers and of revoked keys.
 
 use dmux_api::v1::{Revocation, Router};
+use dmux_wire::units::date;
 
 use super::{Columns, age};
 use crate::input::in_time;
@@ -24,7 +25,7 @@ pub(super) fn routers(list: &[Router]) -> Columns {
             count(r.packets),
             count(r.bytes),
             r.index.to_string(),
-            format!("{} ms", r.registered_at_ms),
+            if r.registered_at_ms == 0 { "-".into() } else { date(r.registered_at_ms) },
             r.draining_since_ms.map_or_else(|| "-".into(), |since| format!("for {}", age(since))),
             r.penalty.to_string(),
             r.reuse_at_ms.map_or_else(|| "-".into(), in_time),
@@ -36,7 +37,7 @@ pub(super) fn routers(list: &[Router]) -> Columns {
 pub(super) fn revocations(list: &[Revocation]) -> Columns {
     let mut t = Columns::new(&["FINGERPRINT", "AGE", "NOTE"], &["REVOKED"]);
     for r in list {
-        t.row([r.fingerprint.clone(), age(r.revoked_at_ms), r.note.clone(), format!("{} ms", r.revoked_at_ms)]);
+        t.row([r.fingerprint.clone(), age(r.revoked_at_ms), r.note.clone(), date(r.revoked_at_ms)]);
     }
     t
 }

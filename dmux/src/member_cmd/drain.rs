@@ -10,11 +10,12 @@ use dmux_api::v1::{
     CloseFlowsRequest, DrainMemberRequest, ListFlowsRequest, ListMembersRequest, MemberList, SetMemberWeightRequest,
 };
 use dmux_controller::model::GroupAddress;
+use dmux_wire::units::parse_time;
 use tonic::Code;
 
-use crate::api_client::{ChangeArgs, Connection, status_error};
-use crate::input::duration;
+use crate::api_client::{ApiArgs, ChangeArgs, Connection, status_error};
 use crate::listing::list_members;
+use crate::names::{GroupRef, HostRef};
 use crate::output::{print_line, print_warning};
 
 /// Interval between two queries of the remaining flows.
@@ -32,7 +33,7 @@ pub(super) enum MemberCommand {
     /// This holds at each gateway where the server joins, until `dmux member undrain`.
     Drain {
         #[command(flatten)]
-        member: MemberId,
+        member: MemberRef,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
@@ -41,14 +42,14 @@ pub(super) enum MemberCommand {
     /// Give a member new flows again.
     Undrain {
         #[command(flatten)]
-        member: MemberId,
+        member: MemberRef,
         #[command(flatten)]
         api: ChangeArgs,
     },
     /// Set a member's share of new flows, in place of the --weight with which its server joins.
     Weight {
         #[command(flatten)]
-        member: MemberId,
+        member: MemberRef,
         /// Share relative to the other members; 0: the server's own --weight.
         #[arg(value_name = "WEIGHT")]
         weight: u16,
@@ -63,28 +64,42 @@ pub(super) struct WaitArgs {
     #[arg(long)]
     wait: bool,
     /// Fail if flows are left after this time, such as 10m. The member stays drained.
-    #[arg(long = "timeout", value_name = "TIME", value_parser = duration, requires = "wait")]
+    #[arg(long = "timeout", value_name = "TIME", value_parser = parse_time, requires = "wait")]
     give_up_after: Option<Duration>,
     /// Wait as with --wait, and end the flows that are left after this time, such as 30s. Each goes to another member
     /// with its next packet, which resets a TCP connection.
-    #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "give_up_after")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "give_up_after")]
     close_after: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct MemberId {
-    /// Address of the group.
+pub(super) struct MemberRef {
+    /// Name or address of the group.
     #[arg(value_name = "GROUP")]
-    of: GroupAddress,
-    /// Address and port of the server.
+    of: GroupRef,
+    /// The server: the name in its certificate, or its address and port.
     #[arg(value_name = "SERVER")]
+    member: HostRef,
+}
+
+#[derive(Debug)]
+struct MemberId {
+    of: GroupAddress,
     member: SocketAddrV4,
+}
+
+impl MemberRef {
+    async fn id(&self, api: &ApiArgs) -> anyhow::Result<MemberId> {
+        let of = self.of.address(api).await?;
+        Ok(MemberId { of, member: self.member.server(api, Some(of)).await? })
+    }
 }
 
 /// Runs a subcommand of `dmux member`.
 pub(super) async fn run(command: MemberCommand) -> anyhow::Result<()> {
     match command {
         MemberCommand::Drain { member, wait, api } => {
+            let member = member.id(&api).await?;
             let mut client = api.groups().await?;
             let waits = wait.wait || wait.close_after.is_some();
             if waits && !api.is_dry_run() {
@@ -102,11 +117,13 @@ pub(super) async fn run(command: MemberCommand) -> anyhow::Result<()> {
             }
         }
         MemberCommand::Undrain { member, api } => {
+            let member = member.id(&api).await?;
             set_draining(&mut api.groups().await?, &member, false).await?;
             let MemberId { of, member: server } = member;
             print_line(format_args!("{server} gets new flows of {of} while its health checks succeed"))
         }
-        MemberCommand::Weight { member: MemberId { of, member }, weight, api } => {
+        MemberCommand::Weight { member, weight, api } => {
+            let MemberId { of, member } = member.id(&api).await?;
             let wanted =
                 SetMemberWeightRequest { group: of.to_string(), member: member.to_string(), weight: weight.into() };
             api.groups().await?.set_member_weight(wanted).await.map_err(status_error)?;

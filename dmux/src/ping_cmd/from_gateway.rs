@@ -13,17 +13,17 @@ use crate::api_client::{ApiArgs, Format, status_error};
 use crate::output::print_line;
 
 /// Sends the requests one after another.
-pub(super) async fn run(args: &PingArgs, api: String) -> anyhow::Result<()> {
-    let mut controller = ApiArgs::at(api).connect().await?;
-    let path = explain(args, &mut controller, None).await?;
+pub(super) async fn run(args: &PingArgs, api: &ApiArgs) -> anyhow::Result<()> {
+    let mut controller = api.connect().await?;
+    let path = explain(args, api, None).await?;
     let address =
         path.client.parse().with_context(|| format!("the controller names {:?} as its gateway", path.client))?;
     // The controller chooses a port for each request.
     let client = SocketAddrV4::new(address, 0);
-    begin(args, client, Some(&path))?;
+    begin(args, client)?;
     let mut pings = Pings::new(ipv6_of(address), rand::random());
     let (mut replies, mut undelivered) = (Vec::new(), Vec::new());
-    let mut interval = tokio::time::interval(Duration::from_millis(args.interval_ms));
+    let mut interval = tokio::time::interval(Duration::from_millis(args.interval_ms.into()));
     // The controller measures round trips. This clock only orders the requests.
     let mut now = Duration::ZERO;
     for _ in 0..args.count {
@@ -33,7 +33,7 @@ pub(super) async fn run(args: &PingArgs, api: String) -> anyhow::Result<()> {
             provider: args.provider.0,
             service: args.service.ip().to_string(),
             packet: pings.request(now).context("a request cannot be built")?,
-            timeout_ms: u32::try_from(args.timeout_ms).unwrap_or(u32::MAX),
+            timeout_ms: args.timeout_ms,
         };
         let answer = controller.probe(request).await.map_err(status_error)?.into_inner();
         now += Duration::from_micros(answer.rtt_us.into());

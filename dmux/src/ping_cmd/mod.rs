@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{ExplainRequest, Explanation};
 use dmux_host::client::{ClientConfig, ClientEvent, ClientLink};
 use dmux_host::link::{LinkSpec, MAX_FRAME};
@@ -19,10 +18,10 @@ use dmux_wire::{MacAddr, ProtocolId, ProviderId, Shim, ShimKind};
 use serde_json::json;
 use tokio::net::UdpSocket;
 
-use crate::api_client::{ApiArgs, Connection, Format, status_error};
-use crate::explain_cmd;
-use crate::input::network_address;
+use crate::api_client::{ApiArgs, Format, status_error};
+use crate::input::{millis_up_to, network_address};
 use crate::output::print_line;
+use crate::{explain_cmd, names};
 
 /// Maximum requests per run.
 const MAX_COUNT: u32 = 10_000;
@@ -40,22 +39,25 @@ pub struct PingArgs {
     #[arg(long, value_name = "ADDRESS[:PORT]", default_value = "198.51.100.1", value_parser = network_address)]
     service: SocketAddrV4,
     /// Also show the path at the gateway that this host's packets reach, as `dmux explain` does: API address of that
-    /// gateway's controller.
-    #[arg(long, alias = "via", value_name = "HOST:PORT")]
-    explain: Option<String>,
-    /// Send the requests from a gateway instead of this host: API address of its controller. Also shows the path, and
-    /// the registered address of the router that answers.
-    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["explain", "client", "link"])]
-    from_gateway: Option<String>,
+    /// gateway's controller [default: that of the context, or of this machine].
+    #[arg(long, alias = "via", value_name = "HOST[:PORT]")]
+    explain: Option<Option<String>>,
+    /// Send the requests from a gateway instead of this host: API address of its controller [default: that of the
+    /// context, or of this machine]. Also shows the path, and the registered address of the router that answers.
+    #[arg(long, value_name = "HOST[:PORT]", conflicts_with_all = ["explain", "client", "link"])]
+    from_gateway: Option<Option<String>>,
+    /// Remote controllers for --explain and --from-gateway, by their name in `dmux context list`.
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
     /// Number of requests.
     #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_COUNT)))]
     count: u32,
     /// Interval between requests, in ms.
-    #[arg(long, value_name = "MS", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=60_000))]
-    interval_ms: u64,
+    #[arg(long, value_name = "MS", default_value_t = 200, value_parser = millis_up_to(60_000))]
+    interval_ms: u32,
     /// Time to wait for the last answer, in ms.
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=60_000))]
-    timeout_ms: u64,
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = millis_up_to(60_000))]
+    timeout_ms: u32,
     /// Source address of the requests [default: chosen by the kernel].
     #[arg(long, value_name = "A.B.C.D")]
     client: Option<Ipv4Addr>,
@@ -67,11 +69,22 @@ pub struct PingArgs {
     #[arg(long, requires = "link")]
     mac: Option<MacAddr>,
     /// MAC address of the gateway on --link.
-    #[arg(long, requires = "link")]
+    #[arg(long, value_name = "MAC", requires = "link")]
     gateway_mac: Option<MacAddr>,
     /// Output format.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
+}
+
+impl PingArgs {
+    /// The controller at this address, or else the one that other commands query.
+    fn controller(&self, address: Option<&String>) -> ApiArgs {
+        let default = |variable| std::env::var(variable).ok().filter(|_| address.is_none());
+        ApiArgs::with(
+            address.cloned().or_else(|| default("DMUX_API")),
+            self.context.clone().or_else(|| default("DMUX_CONTEXT")),
+        )
+    }
 }
 
 /// Path of this host's packets to the service address.
@@ -184,29 +197,25 @@ impl Transport {
 /// Runs `dmux ping`. Fails if no request is answered.
 pub async fn run(args: PingArgs) -> anyhow::Result<()> {
     ensure!(args.protocol.0 != 0, "--protocol 0: protocol numbers start at 1");
+    let has_controller = args.from_gateway.is_some() || args.explain.is_some();
+    ensure!(has_controller || args.context.is_none(), "--context: give --from-gateway or --explain as well");
     if let Some(api) = &args.from_gateway {
-        return from_gateway::run(&args, api.clone()).await;
+        return from_gateway::run(&args, &args.controller(api.as_ref())).await;
     }
     let transport = Transport::open(&args).await?;
     let client = transport.client()?;
     let path = match &args.explain {
-        Some(api) => {
-            let mut controller = ApiArgs::at(api.clone()).connect().await?;
-            Some(explain(&args, &mut controller, Some(client)).await?)
-        }
+        Some(api) => Some(explain(&args, &args.controller(api.as_ref()), Some(client)).await?),
         None => None,
     };
-    begin(&args, client, path.as_ref())?;
+    begin(&args, client)?;
     let (replies, summary, undelivered) = ping(&args, &transport, *client.ip()).await?;
     end(&args, client, &replies, &summary, &undelivered, path)
 }
 
-/// Prints the path and a heading before the first request.
-fn begin(args: &PingArgs, client: SocketAddrV4, path: Option<&Explanation>) -> anyhow::Result<()> {
+/// Prints a heading before the first request.
+fn begin(args: &PingArgs, client: SocketAddrV4) -> anyhow::Result<()> {
     if args.output == Format::Table {
-        if let Some(path) = path {
-            print_line(format_args!("{}\n", explain_cmd::text(path)))?;
-        }
         print_line(format_args!(
             "{} requests from {client} to {}, protocol {}",
             args.count,
@@ -236,12 +245,8 @@ fn end(
     Ok(())
 }
 
-/// Queries the path of a client's packets, or of the gateway's own without a client.
-async fn explain(
-    args: &PingArgs,
-    controller: &mut DmuxClient<Connection>,
-    client: Option<SocketAddrV4>,
-) -> anyhow::Result<Explanation> {
+/// Queries and prints the path of a client's packets, or of the gateway's own without a client.
+async fn explain(args: &PingArgs, api: &ApiArgs, client: Option<SocketAddrV4>) -> anyhow::Result<Explanation> {
     let request = ExplainRequest {
         client: client.map_or_else(String::new, |client| client.ip().to_string()),
         client_port: client.map_or(0, |client| client.port()).into(),
@@ -250,7 +255,11 @@ async fn explain(
         service: args.service.ip().to_string(),
         ..ExplainRequest::default()
     };
-    Ok(controller.explain(request).await.map_err(status_error)?.into_inner())
+    let path = api.connect().await?.explain(request).await.map_err(status_error)?.into_inner();
+    if args.output == Format::Table {
+        print_line(format_args!("{}\n", explain_cmd::text(&path, &names::gateways(api).await?)))?;
+    }
+    Ok(path)
 }
 
 /// Sends the requests. Returns the answers, their summary, and the errors of undelivered requests.
@@ -263,7 +272,7 @@ async fn ping(
     let began = Instant::now();
     let mut pings = Pings::new(ipv6_of(client), rand::random());
     let (mut replies, mut undelivered) = (Vec::new(), Vec::new());
-    let mut interval = tokio::time::interval(Duration::from_millis(args.interval_ms));
+    let mut interval = tokio::time::interval(Duration::from_millis(args.interval_ms.into()));
     let mut left = args.count;
     let timeout = tokio::time::sleep(Duration::MAX);
     tokio::pin!(timeout);
@@ -273,7 +282,7 @@ async fn ping(
                 left -= 1;
                 let packet = pings.request(began.elapsed()).context("no request can be built")?;
                 undelivered.extend(transport.send(args.protocol, args.provider, &packet).await?);
-                timeout.set(tokio::time::sleep(Duration::from_millis(args.timeout_ms)));
+                timeout.set(tokio::time::sleep(Duration::from_millis(args.timeout_ms.into())));
             }
             received = transport.receive(args.protocol) => match received? {
                 Received::Packet(packet) => if let Some(reply) = pings.reply(began.elapsed(), &packet) {

@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use dmux_api::v1::{Differences, SwitchName};
 
 use crate::api_client::{ApiArgs, status_error};
+use crate::names::GatewayRef;
 use crate::output::{print_line, print_warning};
 
 #[derive(Debug, Subcommand)]
@@ -18,9 +19,9 @@ pub enum AuditCommand {
 
 #[derive(Debug, Args)]
 pub struct AuditArgs {
-    /// Id of the gateway [default: the gateway of the queried controller].
-    #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
-    gateway: u16,
+    /// Name or id of the gateway [default: the gateway of the queried controller].
+    #[arg(long, value_name = "GATEWAY")]
+    gateway: Option<GatewayRef>,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -30,7 +31,8 @@ pub async fn run(command: AuditCommand) -> anyhow::Result<()> {
         AuditCommand::Validate(which) => (which, false),
         AuditCommand::Sync(which) => (which, true),
     };
-    let (mut client, name) = (api.connect().await?, SwitchName { gateway: gateway.into() });
+    let name = SwitchName { gateway: GatewayRef::id_or_zero(gateway.as_ref(), &api).await? };
+    let mut client = api.connect().await?;
     let answer = if syncs { client.sync_switch(name).await } else { client.get_differences(name).await };
     let Differences { differences, left_out, planned } = answer.map_err(status_error)?.into_inner();
     if differences.is_empty() {

@@ -44,6 +44,7 @@ pub struct SwitchArgs {
     /// Without --tls-cert and --tls-ca there is no authentication: any client that reaches this address controls the
     /// switch.
     #[arg(long, visible_alias = "grpc-server-addr", value_name = "IP:PORT", default_value = "127.0.0.1:9559")]
+    #[arg(value_parser = crate::input::socket_address)]
     p4runtime: SocketAddr,
     #[command(flatten)]
     tls: TlsArgs,
@@ -119,6 +120,7 @@ pub struct SwitchArgs {
     /// Counters per port, per table (hits and misses) and per drop reason. There
     /// is no authentication: use a loopback address.
     #[arg(long, value_name = "IP:PORT")]
+    #[arg(value_parser = crate::input::socket_address)]
     metrics: Option<SocketAddr>,
     #[command(flatten)]
     pub log: LogArgs,

@@ -71,7 +71,7 @@ fn metalinks_can_use_the_whole_capacity_and_no_more() {
     operator.may_not("metalink renew --gateway 1 --mli 3", &["no such metalink"]);
     operator.does("metalink renew --gateway 1 --mli 1");
 
-    operator.may_not("metanet delete --protocol 41", &["2 metalinks", "revoke"]);
+    operator.may_not("metanet delete --protocol 41", &["2 metalinks", "removed first"]);
     operator.may_not("access-link remove --gateway 1 --name lan", &["2 metalinks"]);
     for mli in [1, 2] {
         operator.does(&format!("metalink revoke --gateway 1 --mli {mli}"));

@@ -46,7 +46,10 @@ fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
     prometheus::has(&prometheus::scrape(gateway.metrics).unwrap(), &["dmux_announced 0"]);
     assert!(does("undrain").contains("does not announce 198.51.100.0/24: no BGP session is established"));
 
+    let findings = ["bgp-session", "not-announced", "no-gateway"];
+    findings.iter().for_each(|kind| gateway.api.finds(kind, ""));
     start_neighbour(neighbour);
+    findings.iter().for_each(|kind| gateway.api.finds_no(kind, ""));
     let announced = wait("it announces", || Some(get(&api)).filter(|own| own["state"] == "announced"));
     assert_eq!((&announced["prefixes"][0], &announced["via"]), (&"198.51.100.0/24".into(), &"bgp".into()));
     let session = &announced["sessions"][0];

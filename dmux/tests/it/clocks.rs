@@ -59,4 +59,10 @@ fn a_clock_two_days_ahead_is_reported_and_stretches_no_lease() {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
     let left = metalinks[0]["until_ms"].as_u64().expect("when it ends").saturating_sub(now);
     assert!((HOUR_MS / 2..HOUR_MS + 10_000).contains(&left), "{left} ms: {metalinks}");
+
+    gateway.api.finds("clock", "g2: its clock is 2 days ahead");
+    gateway.others[0].0.kill();
+    gateway.others[0].0 = Process::spawn(&dir, "corrected", command.env_remove("LD_PRELOAD")).unwrap();
+    gateway.api.finds_no("controller-silent", "");
+    gateway.api.finds_no("clock", "");
 }

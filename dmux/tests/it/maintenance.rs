@@ -98,7 +98,7 @@ fn a_switch_is_compared_with_its_plan_and_its_ports_are_shown() {
     assert!(gateway.run("switch sync --gateway 1").contains("matches the plan"));
     let ports = gateway.run("get ports -o wide");
     let second: Vec<_> = ports.lines().nth(2).unwrap().split_whitespace().collect();
-    assert_eq!(second[..4], ["1", "2", "access", "up"], "{ports}");
+    assert_eq!(second[..4], ["g1", "2", "access", "up"], "{ports}");
     gateway.switch.kill();
     let api = gateway.api.address().to_string();
     wait("the controller has noticed", || gateway.api.switch().filter(|switch| switch.state == "disconnected"));

@@ -271,7 +271,7 @@ fn nginx_finishes_its_downloads_when_it_quits() {
         let leaving = member(&gateway, &first, 2, WEB, &[]);
         wait_for_line(&leaving, 1, "is a member of");
         let mut download = here.run(|| {
-            let mut stream = TcpStream::connect_timeout(&GROUP.into(), PATIENCE).expect("connected");
+            let mut stream = wait("the switch has the member", || TcpStream::connect(GROUP).ok());
             stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
             stream.write_all(b"GET /file HTTP/1.0\r\n\r\n").expect("sent");
             stream.read_exact(&mut [0; 1000]).expect("the beginning");

@@ -56,7 +56,9 @@ fn a_server_joins_at_each_gateway_that_answers() {
         }
         member.interrupt().unwrap();
         assert!(member.succeeds().unwrap());
-        assert_eq!(succeed(&["get", "members", "-o", "json", "--api", &api]).trim(), "[]");
+        wait("it has left", || {
+            (succeed(&["get", "members", "-o", "json", "--api", &api]).trim() == "[]").then_some(())
+        });
         succeed(&try_out);
     });
 }

@@ -98,7 +98,9 @@ fn a_router_may_be_replaced_or_fall_silent() {
             eprintln!("without {name}, traffic went on after {interruption:?}");
             let silent = format!("next hop {name} (");
             wait("it is reported", || gateway.api.switch().filter(|switch| switch.detail.contains(&silent)));
+            gateway.api.finds("next-hop", &silent);
             router.ip(&format!("link set {cable} arp on"));
+            gateway.api.finds_no("next-hop", &silent);
             wait("it answers again", || gateway.api.switch().filter(|switch| !switch.detail.contains(&silent)));
         }
         let list = succeed(&["get", "next-hops", "--api", &gateway.api.address().to_string()]);

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::support::{DMUX, controllers, get, refused, succeed, testbed, wait};
 
 /// A CA certificate that was issued for a year and expires in this number of days.
-fn ends_in(days: u64) -> String {
+pub fn ends_in(days: u64) -> String {
     let day = Duration::from_secs(86_400);
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

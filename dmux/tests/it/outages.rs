@@ -169,7 +169,10 @@ fn a_controller_serves_from_a_full_disk_and_returns_when_it_has_room() {
         until_shown(&api, "get nodes", "No space left");
     }
     assert!(!attempt(&api, "config set --protocol 42 --buckets 64").0);
+    api.finds("disk", "No space left");
     std::fs::remove_file(filler).unwrap();
+    api.finds_no("disk", "No space left");
+    api.finds("disk", "MiB free");
     wait("it takes changes again", || attempt(&api, "config set --protocol 43 --buckets 128").0.then_some(()));
     let config = run_at(&only.api.to_string(), "config get");
     assert!(config.contains("512") && !config.contains("protocols.42"), "{config}");

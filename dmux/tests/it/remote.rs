@@ -62,9 +62,20 @@ fn a_certificate_determines_an_operators_permissions() {
     assert!(process.log().contains("it trusts another authority"), "{}", process.log());
     // This operator trusts the controller, but the controller does not trust the operator.
     std::fs::copy(dir.join("operators/ca.crt"), dir.join("eve/ca.crt")).unwrap();
-    assert!(!as_who("eve", &["get", "groups"]).0);
+    let (done, said) = as_who("eve", &["get", "groups"]);
+    assert!(!done && said.contains("refuses the"), "{said}");
     let plain = ["get", "groups", "--api", &api];
-    refused(&plain, &[]);
+    refused(&plain, &["needs a certificate", "--context"]);
+    assert!(as_who("alice", &plain).0);
+    let (done, said) = as_who("alice", &["get", "groups", "--api", &controller.api.to_string()]);
+    assert!(!done && said.contains("does not speak TLS"), "{said}");
+    let down = free_addresses(1)[0].to_string();
+    assert!(
+        dmux(dir, &["context", "create", "both", "--api", &down, "--api", &api, "--credentials", &path("alice")]).0
+    );
+    assert!(dmux(dir, &["status"]).1.contains("asked: g1"));
+    let (_, said) = dmux(dir, &["ping", "--protocol", "41", "--from-gateway", "--context", "both"]);
+    assert!(said.contains("protocol 41"), "{said}");
 
     // The controller uses a new certificate without a restart, but not a certificate without its key.
     let fingerprint = || std::fs::read(dir.join("shown/controller.crt")).unwrap();

@@ -1,10 +1,11 @@
 //! Events of a gateway whose router and switch come and go.
 
-use crate::support::{Gateway, host_address, refused, succeed, wait};
 use dmux_api::v1::Event;
 use dmux_api::v1::event::What;
 use serde_json::Value;
 use tonic::Streaming;
+
+use crate::support::{Gateway, host_address, refused, succeed, wait};
 
 fn registration(kind: &'static str) -> impl Fn(&Event) -> Option<String> {
     move |event| match &event.what {
@@ -94,7 +95,7 @@ fn the_command_prints_a_line_an_event_and_fails_when_the_controller_goes() {
     wait("it watches", || watch.log().contains("watching from log index").then_some(()));
     let _router = gateway.router(2, host_address(2));
     let log = wait("it tells", || Some(watch.log()).filter(|log| log.contains("registered, protocol 41, provider 7")));
-    assert!(log.contains("router r 203.0.113.2:4000 at gateway 1"), "{log}");
+    assert!(log.contains("router r 203.0.113.2:4000 at gateway g1"), "{log}");
     gateway.controller.kill();
     assert!(!watch.succeeds().unwrap(), "{}", watch.log());
     assert!(watch.log().contains("broke off") || watch.log().contains("ended the stream"), "{}", watch.log());

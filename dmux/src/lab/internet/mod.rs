@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
+use dmux_api::states::AnnouncementState;
 use dmux_lab::wait::until_async;
 use serde_json::json;
 
@@ -120,7 +121,10 @@ impl Internet<'_> {
         self.clients_reach(&[OSLO]).await?;
         let withdrawn = async || {
             let all = operator.announcements().await?;
-            Ok(all.iter().any(|one| one.gateway == u32::from(PARIS) && one.state == "withdrawn").then_some(()))
+            Ok(all
+                .iter()
+                .any(|one| one.gateway == u32::from(PARIS) && one.state() == AnnouncementState::Withdrawn)
+                .then_some(()))
         };
         until_async(PATIENCE, "paris withdraws the prefix", withdrawn).await?;
         self.clients_reach(&[OSLO]).await?;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use dmux_api::states::SwitchState;
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::{AccessLink, AccessLinkName, ListMetalinksRequest, Metanet, MetanetName};
 use dmux_host::link::LinkSpec;
@@ -189,7 +190,7 @@ impl Site {
         let look = async || {
             let registered = operator.routers().await?.len() == NETS.len();
             let switch = operator.own_switch().await?;
-            Ok((registered && switch.state == "synced").then_some(()))
+            Ok((registered && switch.state() == SwitchState::Synced).then_some(()))
         };
         until_async(LOAD_PATIENCE, "both routers are registered", look).await
     }

@@ -1,9 +1,11 @@
 //! Blocking client of a controller's API.
 
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
 use dmux_api::v1::dmux_client::DmuxClient;
+use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::registry_client::RegistryClient;
 use dmux_api::v1::{self, Event, ExplainRequest, Explanation, GetRequest, Router, Switch, WatchRequest};
 use tonic::Streaming;
@@ -13,7 +15,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use super::{PATIENCE, wait};
+use super::{DMUX, PATIENCE, wait};
 
 /// Blocking client of a controller's API.
 pub struct Api {
@@ -32,6 +34,27 @@ impl Api {
             endpoint.timeout(Duration::from_secs(5)).connect_lazy()
         };
         Self { address, runtime, channel: channel.clone(), client: DmuxClient::new(channel) }
+    }
+
+    /// Whether `dmux status` has a finding of this kind whose cause contains the text. `None` if it is incomplete.
+    fn has_finding(&self, kind: &str, text: &str) -> Option<bool> {
+        let output =
+            Command::new(DMUX).args(["status", "-o", "json", "--api", &self.address.to_string()]).output().ok()?;
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+        let findings = report["findings"].as_array()?;
+        let is_meant =
+            |finding: &serde_json::Value| finding["kind"] == kind && finding["cause"].to_string().contains(text);
+        findings.iter().all(|finding| finding["kind"] != "unchecked").then(|| findings.iter().any(is_meant))
+    }
+
+    /// Waits for such a finding.
+    pub fn finds(&self, kind: &str, text: &str) {
+        wait(&format!("the finding {kind}: {text}"), || self.has_finding(kind, text).filter(|has| *has));
+    }
+
+    /// Waits until there is no such finding.
+    pub fn finds_no(&self, kind: &str, text: &str) {
+        wait(&format!("the end of the finding {kind}: {text}"), || self.has_finding(kind, text).filter(|has| !has));
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -86,6 +109,13 @@ impl Api {
     ) -> Result<T, tonic::Status> {
         let mut client = RegistryClient::new(self.channel.clone());
         self.runtime.block_on(call(&mut client)).map(tonic::Response::into_inner)
+    }
+
+    /// Creates or renames a group, as soon as the cluster takes changes.
+    pub fn put_group(&self, address: &str, name: &str) {
+        let mut client = GroupsClient::new(self.channel.clone());
+        let group = v1::Group { address: address.into(), name: name.into(), ..v1::Group::default() };
+        wait("the group is changed", || self.runtime.block_on(client.put_group(group.clone())).ok());
     }
 
     /// Names of the services, by gRPC reflection.

@@ -1,0 +1,107 @@
+//! The rules that hold for all commands: the sections of the help, and the spellings of values.
+
+use std::ffi::OsString;
+
+use clap::{ArgMatches, Command};
+use dmux_wire::units::parse_yes_or_no;
+
+/// The commands by their use.
+const SECTIONS: [(&str, &[&str]); 5] = [
+    ("Try it", &["lab"]),
+    ("Set up", &["site", "ca", "context", "completion", "manual"]),
+    ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint"]),
+    ("Look", &["status", "get", "explain", "watch", "ping", "dashboard", "export"]),
+    (
+        "Change",
+        &[
+            "apply",
+            "gateway",
+            "node",
+            "group",
+            "prefix",
+            "metanet",
+            "access-link",
+            "metalink",
+            "config",
+            "revoke",
+            "backup",
+            "restore",
+        ],
+    ),
+];
+/// Options with an optional yes or no.
+const OPTIONAL_ANSWERS: [&str; 3] = ["--multipoint", "--authenticate", "--lend-unused"];
+
+/// Parses the arguments of this process, or ends it with the help or an error.
+pub fn parse(program: Command, arguments: impl IntoIterator<Item = OsString>) -> ArgMatches {
+    let arguments: Vec<_> = arguments.into_iter().map(with_home).collect();
+    let has_command = arguments.get(1).is_some_and(|first| program.find_subcommand(first).is_some());
+    let mut program = ignoring_case(if has_command { program } else { with_sections(program) });
+    let matches = program.try_get_matches_from_mut(&arguments);
+    matches
+        .or_else(|error| program.try_get_matches_from(with_joined_answers(arguments)).or(Err(error)))
+        .unwrap_or_else(|error| error.exit())
+}
+
+fn with_sections(program: Command) -> Command {
+    let heading = *program.get_styles().get_header();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (title, names) in SECTIONS {
+        let commands = names.iter().filter_map(|name| program.find_subcommand(name));
+        let commands = commands.zip(0..).map(|(command, order)| command.clone().display_order(order));
+        let mut section =
+            Command::new("").disable_help_subcommand(true).subcommands(commands).help_template("{subcommands}");
+        template += &format!("\n{heading}{title}:{heading:#}\n{}", section.render_help().ansi());
+    }
+    program.help_template(format!("{template}\n{heading}Options:{heading:#}\n{{options}}{{after-help}}"))
+}
+
+fn ignoring_case(command: Command) -> Command {
+    let ignore = |argument: clap::Arg| {
+        let has_choices = argument.get_action().takes_values() && !argument.get_possible_values().is_empty();
+        argument.ignore_case(has_choices)
+    };
+    command.mut_args(ignore).mut_subcommands(ignoring_case)
+}
+
+/// Replaces the `~` that shells leave: in quotes, and after `--option=`.
+fn with_home(argument: OsString) -> OsString {
+    let expanded = || {
+        let text = argument.to_str()?;
+        let start = if text.starts_with("--") { text.find('=')? + 1 } else { 0 };
+        let (option, value) = text.split_at(start);
+        Some(format!("{option}{}/{}", std::env::var("HOME").ok()?, value.strip_prefix("~/")?))
+    };
+    expanded().map_or(argument, OsString::from)
+}
+
+/// Makes `--multipoint yes` one word. It is the second attempt, because `yes` may also be the name of an object.
+fn with_joined_answers(arguments: Vec<OsString>) -> Vec<OsString> {
+    let mut joined: Vec<OsString> = Vec::new();
+    for argument in arguments {
+        let is_answer = argument.to_str().is_some_and(|text| parse_yes_or_no(text).is_ok());
+        match joined.last_mut().filter(|last| is_answer && OPTIONAL_ANSWERS.iter().any(|option| last == option)) {
+            Some(option) => option.extend(["=".into(), argument]),
+            None => joined.push(argument),
+        }
+    }
+    joined
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn the_help_has_each_command_once() {
+        let program = crate::Cli::command();
+        let mut shown: Vec<_> =
+            program.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+        let mut listed: Vec<_> = SECTIONS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        shown.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(shown, listed);
+    }
+}

@@ -1,0 +1,36 @@
+//! Comments for the configuration that `dmux site new` writes.
+
+const INTRODUCTION: &str = "\
+# The configuration of one gateway's controller. docs/configuration.md has all keys.
+# `dmux controller --check FILE` checks a change, and `systemctl reload dmux-controller` adopts it.
+";
+
+/// The start of a line, and the comment above it.
+const COMMENTS: [(&str, &str); 14] = [
+    ("authority =", "The CA that certifies router providers, the same at all sites."),
+    ("data =", "The Raft log and state of this node. Never copy it to another machine."),
+    ("node =", "The id of this controller in the cluster. A lost node returns under a new one."),
+    ("[api]", "The API of `dmux status` and `dmux get`, without authentication, so on loopback only."),
+    ("[cluster]", "The address at which the other controllers reach this one."),
+    ("[cluster.members]", "The first nodes of the cluster. Only --bootstrap reads the others."),
+    ("[cluster.tls]", "The certificate with which controllers authenticate each other."),
+    (
+        "[dmux]",
+        "The anycast prefix of a new cluster, and the address at which routers register. The same at all sites.",
+    ),
+    ("[dmux.services]", "The addresses to which clients tunnel their packets."),
+    ("[gateway]", "This gateway. Its address belongs to the switch: no kernel may have it."),
+    ("[site.next_hops.", "The next router. Add [announce] to announce the prefix to it by BGP (docs/routing.md)."),
+    ("[[site.ports]]", "A port of the switch, with the switch's own MAC address."),
+    ("[[site.routes]]", "Where the switch sends packets."),
+    ("[switch]", "The P4Runtime server of this gateway's switch."),
+];
+
+/// The text of a configuration with comments.
+pub(super) fn commented(text: &str) -> String {
+    let with_comment = |line: &str| match COMMENTS.iter().find(|(start, _)| line.starts_with(start)) {
+        Some((_, comment)) => format!("# {comment}\n{line}\n"),
+        None => format!("{line}\n"),
+    };
+    format!("{INTRODUCTION}\n{}", text.lines().map(with_comment).collect::<String>())
+}
