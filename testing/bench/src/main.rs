@@ -22,6 +22,7 @@
 //!             health        clients leave a dead router or member: beside HAProxy
 //!             routing       routes of FRR and BIRD to a gateway that fails, restarts, is drained
 //!             services      nginx and a DNS server in anycast groups: beside nftables
+//!             commands      apply, export and status at a large cluster
 //!             dashboard     1,000 gateways and 100,000 routers in a browser
 //! ```
 //!
@@ -46,6 +47,7 @@
 mod anycast;
 mod baseline;
 mod churn;
+mod commands;
 mod dashboard;
 mod etcd;
 mod failover;
@@ -297,6 +299,8 @@ enum Name {
     Routing,
     /// nginx and a DNS server in anycast groups, behind nftables, and directly
     Services,
+    /// `dmux apply` and `export` with 100,000 groups, and `dmux status` with 1,000 gateways
+    Commands,
     /// The dashboard with 1,000 gateways and 100,000 routers (needs Chromium, Node.js and `npm ci` in dmux/dashboard/)
     Dashboard,
 }
@@ -393,6 +397,7 @@ fn bench(options: &Options) -> Result<()> {
             Name::Health => (health::TITLE, health::measure(options, dir.path())),
             Name::Routing => (routing::TITLE, routing::measure(options)),
             Name::Services => (services::TITLE, services::measure(options, dir.path())),
+            Name::Commands => (commands::TITLE, commands::measure(options, dir.path())),
             Name::Dashboard => (dashboard::TITLE, dashboard::measure(options, &root, dir.path())),
             Name::Registration => ("registration, three gateways", registration::measure(options, dir.path())),
         };
