@@ -249,3 +249,15 @@ async fn a_program_loads_into_an_empty_bmv2() {
     assert_eq!(session.set_pipeline(program(), Commit::Reconcile).await.unwrap(), Committed::Replaced);
     assert_eq!(session.pipeline_cookie().await.unwrap(), Some(0xd3));
 }
+
+#[tokio::test]
+#[ignore = "needs simple_switch_grpc"]
+async fn a_read_before_the_first_program_does_not_reach_bmv2() {
+    let bmv2 = Bmv2::start();
+    let (session, _events) = bmv2.connect(1).await;
+    let reader = session.reading_after_load();
+    let error = reader.read_table(MemberTable::TABLE_ID).await.unwrap_err();
+    assert!(error.to_string().contains("no program yet"), "{error}");
+    session.set_pipeline(program(), Commit::Reconcile).await.unwrap();
+    assert_eq!(reader.read_table(MemberTable::TABLE_ID).await.unwrap(), []);
+}

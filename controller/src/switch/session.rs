@@ -124,7 +124,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
                         session.keep_meters_in(arrays.cells());
                     }
                     session.keep_alive();
-                    self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT)));
+                    self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
                     let why = self.serve(generation, session, events).await;
                     self.session.send_replace(None);
                     why

@@ -24,7 +24,7 @@ mod read;
 mod stream;
 mod write;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -133,6 +133,8 @@ pub struct Session {
     shared: Arc<Shared>,
     /// The timeout of [`Session::fail_fast`].
     fails_after: Option<Duration>,
+    /// Set by [`Session::reading_after_load`]. The flag is whether the switch is known to have a program.
+    is_loaded: Option<Arc<AtomicBool>>,
 }
 
 #[derive(Debug)]
@@ -212,6 +214,7 @@ impl Session {
                 keepalives: OnceLock::new(),
             }),
             fails_after: None,
+            is_loaded: None,
         };
         session.verdict().await?;
         Ok((session, Events::new(events)))

@@ -1,6 +1,8 @@
 //! Reads of entities.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tonic::{Code, Status, Streaming};
 
@@ -34,8 +36,20 @@ impl EntityStream {
 }
 
 impl Session {
+    /// The same session, whose reads fail until the switch has a program with a cookie. BMv2 crashes at a read before
+    /// its first program.
+    #[must_use]
+    pub fn reading_after_load(&self) -> Self {
+        Self { is_loaded: Some(Arc::default()), ..self.clone() }
+    }
+
     /// Reads entities. Ids of 0 and missing keys are wildcards (§13.2).
     pub async fn read_stream(&self, entities: Vec<Entity>) -> Result<EntityStream, SessionError> {
+        if let Some(is_loaded) = self.is_loaded.as_ref().filter(|is_loaded| !is_loaded.load(Ordering::Relaxed)) {
+            let no_program = || SessionError::refused("Read", Status::unavailable("it has no program yet"));
+            self.pipeline_cookie().await?.ok_or_else(no_program)?;
+            is_loaded.store(true, Ordering::Relaxed);
+        }
         let request = ReadRequest { device_id: self.device_id(), entities, ..Default::default() };
         let mut client = self.shared.client.clone();
         let responses = self.call("Read", client.read(request)).await?;
