@@ -19,14 +19,17 @@ pub enum Hook {
     Ingress,
     /// Traffic control of sent frames (tcx, Linux 6.6).
     Egress,
+    /// XDP in the driver, if it has that.
     Xdp,
+    /// XDP in the kernel, after the driver.
+    GenericXdp,
 }
 
 impl Hook {
     fn program_type(self) -> u32 {
         match self {
             Self::Ingress | Self::Egress => BPF_PROG_TYPE_SCHED_CLS,
-            Self::Xdp => BPF_PROG_TYPE_XDP,
+            Self::Xdp | Self::GenericXdp => BPF_PROG_TYPE_XDP,
         }
     }
 
@@ -34,7 +37,7 @@ impl Hook {
         match self {
             Self::Ingress => BPF_TCX_INGRESS,
             Self::Egress => BPF_TCX_EGRESS,
-            Self::Xdp => BPF_XDP,
+            Self::Xdp | Self::GenericXdp => BPF_XDP,
         }
     }
 }
@@ -108,8 +111,9 @@ impl Link {
     /// Loads a program, which the kernel verifies, and attaches it to a device of this thread's network namespace.
     pub fn attach(code: &[Instruction], device: i32, hook: Hook) -> io::Result<Self> {
         let program = load(code, hook.program_type())?;
+        let flags = if matches!(hook, Hook::GenericXdp) { XDP_FLAGS_SKB_MODE } else { 0 };
         let attributes =
-            LinkCreate { prog_fd: program.as_raw_fd(), target_ifindex: device, attach_type: hook.attach_type() };
+            LinkCreate { prog_fd: program.as_raw_fd(), target_ifindex: device, attach_type: hook.attach_type(), flags };
         // SAFETY: the attributes contain no pointer.
         unsafe { create(BPF_LINK_CREATE, &attributes) }.map(Self)
     }
@@ -172,6 +176,7 @@ struct LinkCreate {
     prog_fd: RawFd,
     target_ifindex: i32,
     attach_type: u32,
+    flags: u32,
 }
 
 /// # Safety

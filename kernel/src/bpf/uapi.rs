@@ -98,6 +98,7 @@ pub const TCX_NEXT: i32 = -1;
 pub const TCX_PASS: i32 = 0;
 pub const TCX_DROP: i32 = 2;
 pub const XDP_PASS: i32 = 2;
+pub const XDP_FLAGS_SKB_MODE: u32 = 1 << 1;
 
 /// `BPF_CLASS`: the class in an instruction's code.
 pub const fn bpf_class(code: u8) -> u8 {

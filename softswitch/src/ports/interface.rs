@@ -11,6 +11,8 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 enum Ethtool {
     /// `ETHTOOL_GDRVINFO`
     GetDriver = 0x03,
+    /// `ETHTOOL_GRINGPARAM`
+    GetRings = 0x10,
     /// `ETHTOOL_GGSO`
     GetGso = 0x23,
     /// `ETHTOOL_GFLAGS`
@@ -128,6 +130,11 @@ impl Interface {
     pub(super) fn queues(&self) -> (u32, u32) {
         let Ok([_, _, _, _, rx, tx, _, combined, ..]) = self.ethtool(Ethtool::GetChannels, 0) else { return (1, 1) };
         ((rx + combined).max(1), (rx.min(tx) + combined).max(1))
+    }
+
+    /// Number of descriptors in each receive ring of the card; 0 if the driver does not report it.
+    pub(super) fn receive_ring(&self) -> u32 {
+        self.ethtool(Ethtool::GetRings, 0).map_or(0, |[_, _, _, _, pending, ..]| pending)
     }
 
     /// Turns the removal of VLAN tags from received frames on or off (`ethtool -K … rxvlan`). Returns whether the

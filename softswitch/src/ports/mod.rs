@@ -5,6 +5,8 @@
 //! implement neither link emulation nor captures nor statistics: [`tx::TxPort`] does this for all sent frames, and the
 //! worker for all received ones.
 
+#[doc(hidden)]
+pub mod cable;
 pub mod carrier;
 pub mod error;
 mod fanout;
@@ -232,9 +234,10 @@ pub(crate) fn open(device: &Device, replay: &Replay, receive: usize, transmit: u
                 PortError::io(format!("interface {name}: the filter for packets to its own addresses cannot be set"), e)
             })?;
             let xdp = match kind {
-                SocketKind::Automatic => XdpPort::open_if_zero_copy(name),
                 SocketKind::Packet => None,
-                SocketKind::Xdp => Some(XdpPort::open(name)?),
+                SocketKind::Xdp | SocketKind::XdpZeroCopy => {
+                    Some(XdpPort::open(name, kind == SocketKind::XdpZeroCopy)?)
+                }
             };
             let (receive, transmit) = match xdp {
                 None => (receiving(receive), transmitting(transmit)),

@@ -26,8 +26,8 @@ const MAX_INTERFACE_NAME: usize = 15;
 /// The device of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Device {
-    /// An existing network interface: its name, which may follow `xdp:` for AF_XDP or `packet:` for AF_PACKET. Without
-    /// either, AF_XDP is used where the driver has zero copy.
+    /// An existing network interface: its name, which may follow `xdp:` or `xdp-zerocopy:` for AF_XDP, or
+    /// `packet:` for AF_PACKET, the default.
     Interface(String),
     /// A TAP interface, created if it does not exist.
     Tap(String),
@@ -57,9 +57,10 @@ impl Device {
 /// The kind of socket with which an interface is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SocketKind {
-    Automatic,
     Packet,
     Xdp,
+    /// Only on request, because it has run with no driver yet.
+    XdpZeroCopy,
 }
 
 impl SocketKind {
@@ -68,7 +69,8 @@ impl SocketKind {
         match text.split_once(':') {
             Some(("packet", name)) => (Self::Packet, name),
             Some(("xdp", name)) => (Self::Xdp, name),
-            _ => (Self::Automatic, text),
+            Some(("xdp-zerocopy", name)) => (Self::XdpZeroCopy, name),
+            _ => (Self::Packet, text),
         }
     }
 }
@@ -80,8 +82,9 @@ impl SocketKind {
 /// ```text
 /// PORT   := NUMBER "@" DEVICE { "," OPTION }
 /// NUMBER := 0 to 65535, but not the drop port (v1model's is 511)
-/// DEVICE := NAME                             an interface: by AF_XDP if its driver has zero copy, else by AF_PACKET
-///         | "xdp:" NAME | "packet:" NAME     an interface: by AF_XDP, or by AF_PACKET
+/// DEVICE := NAME | "packet:" NAME            an interface, by AF_PACKET
+///         | "xdp:" NAME                      the same by AF_XDP
+///         | "xdp-zerocopy:" NAME             the same in the driver's zero-copy mode
 ///         | "tap:" NAME                      a TAP interface, created if missing and set up
 ///         | "udp:" LOCAL ">" REMOTE          addresses with ports: 127.0.0.1:5001, [::1]:5001
 ///         | "pcap:" IN ">" OUT               capture files for received and sent frames

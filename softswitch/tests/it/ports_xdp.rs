@@ -31,7 +31,6 @@ fn af_xdp_without_privileges_names_them() {
         let error = switch.add_port(&"1@xdp:p1".parse().unwrap()).unwrap_err().to_string();
         let remedies = ["CAP_BPF", "CAP_IPC_LOCK", "CONFIG_XDP_SOCKETS"];
         assert!(error.contains("p1") && remedies.iter().any(|remedy| error.contains(remedy)), "{error}");
-        // A driver without zero copy gets AF_PACKET.
         switch.add_port(&"1@p1".parse().unwrap()).unwrap();
     });
 }

@@ -14,8 +14,8 @@ mod queue;
 use std::io;
 use std::sync::Arc;
 
+use dmux_kernel::bpf::Hook;
 use parking_lot::Mutex;
-use xdp::nic::NicIndex;
 use xdp::umem::FrameSize;
 
 use super::carrier::InterfaceState;
@@ -37,7 +37,7 @@ const BUFFERS: [(FrameSize, usize); 2] = [(FrameSize::TwoK, 2048), (FrameSize::F
 const MAX_MTU: usize = 4096 - HEADROOM - FRAMING;
 /// Buffers for received frames of all queues together: as many as the ring of an AF_PACKET port has.
 const RECEIVE_BUFFERS: u32 = super::ring::SLOTS as u32;
-/// Minimum of these for one queue. With zero copy, the driver's own ring takes a part of them.
+/// Minimum of these for one queue.
 const MIN_QUEUE_BUFFERS: u32 = 2048;
 
 /// The sockets of an interface, and its program.
@@ -71,55 +71,48 @@ impl Drop for KeptVlanTags {
     }
 }
 
-/// Whether an interface's driver has zero copy. Kernels before 6.3 do not report it.
-fn has_zero_copy(index: u32) -> bool {
-    NicIndex::new(index).query_capabilities().is_ok_and(|driver| driver.xdp_features.zero_copy())
+/// The smallest buffer for frames of this MTU. Zero copy needs the largest, because an Intel 82599 uses only whole
+/// kilobytes of the rest after the headroom.
+fn buffer_for(mtu: usize, zero_copy: bool) -> Option<(FrameSize, usize)> {
+    BUFFERS.into_iter().skip(usize::from(zero_copy)).find(|(_, bytes)| HEADROOM + FRAMING + mtu <= *bytes)
 }
 
-/// Whether a bridge, a bond or a macvlan interface gets frames from this one. They have other Ethernet addresses.
-fn has_upper_interfaces(name: &str) -> bool {
-    let mut files = std::fs::read_dir(format!("/sys/class/net/{name}")).into_iter().flatten().flatten();
-    files.any(|file| file.file_name().as_encoded_bytes().starts_with(b"upper_"))
+/// Buffers for the received frames of one queue. With zero copy, the card's ring of this size takes a part of them.
+fn receive_buffers(queues: u32, card_ring: u32) -> u32 {
+    (RECEIVE_BUFFERS / queues.next_power_of_two()).max(MIN_QUEUE_BUFFERS).max((2 * card_ring).next_power_of_two())
 }
 
 impl XdpPort {
-    /// Opens an interface with zero copy, or else in copy mode.
-    pub(super) fn open(name: &str) -> Result<Arc<Self>, PortError> {
+    pub(super) fn open(name: &str, zero_copy: bool) -> Result<Arc<Self>, PortError> {
         let index = interface_index(name)?.unsigned_abs();
-        let opened = Self::open_with(name, index, true).or_else(|error| match error.raw_os_error() {
-            // Drivers refuse zero copy in both ways.
-            Some(libc::EOPNOTSUPP | libc::EINVAL) => Self::open_with(name, index, false),
-            _ => Err(error),
-        });
-        opened.map_err(|error| explained(name, error))
-    }
-
-    /// Opens an interface if it has zero copy. A failure is logged, because AF_PACKET works too.
-    pub(super) fn open_if_zero_copy(name: &str) -> Option<Arc<Self>> {
-        let index = interface_index(name).ok()?.unsigned_abs();
-        if !has_zero_copy(index) || has_upper_interfaces(name) {
-            return None;
-        }
-        let log = |error| tracing::info!("{}; AF_PACKET is used instead, which is slower", explained(name, error));
-        Self::open_with(name, index, true).map_err(log).ok()
+        Self::open_with(name, index, zero_copy).map_err(|error| explained(name, zero_copy, error))
     }
 
     fn open_with(name: &str, index: u32, zero_copy: bool) -> io::Result<Arc<Self>> {
         let interface = Interface::new(name)?;
         let mtu = interface.mtu()?;
-        let fitting = BUFFERS.into_iter().find(|(_, bytes)| HEADROOM + FRAMING + mtu <= *bytes);
-        let (buffer, bytes) = fitting.ok_or_else(|| io::Error::from_raw_os_error(libc::ERANGE))?;
+        let (buffer, bytes) = buffer_for(mtu, zero_copy).ok_or_else(|| io::Error::from_raw_os_error(libc::ERANGE))?;
         let (count, transmit_queues) = interface.queues();
-        let receive_buffers = (RECEIVE_BUFFERS / count.next_power_of_two()).max(MIN_QUEUE_BUFFERS);
+        let receive_buffers = receive_buffers(count, if zero_copy { interface.receive_ring() } else { 0 });
         let settings = QueueSettings { index, buffer, receive_buffers, zero_copy };
         // The sockets come first: systemd refuses them with an error, but ends a process that calls `bpf`.
         let queues = (0..count).map(|queue| Queue::open(settings, queue)).collect::<io::Result<Vec<_>>>()?;
         let (address, is_veth, max_frame) = (interface.address()?, interface.is_veth(), bytes - HEADROOM);
-        let was_stripping = interface.set_vlan_stripping(false)?;
+        let was_stripping = interface.set_vlan_stripping(false).unwrap_or_else(|error| {
+            tracing::warn!(%error, "interface {name} cannot turn `rxvlan` off, so frames may lose their VLAN tags");
+            false
+        });
         let _vlan_tags = KeptVlanTags { interface, index, was_stripping };
         let sockets: Vec<_> = queues.iter().map(Queue::descriptor).collect();
-        let program = Program::attach(index, address, &sockets, max_frame)?;
-        let mode = if zero_copy { "zero copy" } else { "copy" };
+        let attach = |hook| Program::attach(index, hook, address, &sockets, max_frame);
+        let (program, mode) = match attach(Hook::Xdp) {
+            Ok(program) => (program, if zero_copy { "zero copy" } else { "copy" }),
+            // Drivers refuse for their own limits, as ENA's does with more than half of its queues in use.
+            Err(error) if !zero_copy && matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
+                (attach(Hook::GenericXdp)?, "generic, because the driver refuses XDP")
+            }
+            Err(error) => return Err(error),
+        };
         tracing::info!(interface = name, queues = count, mode, "AF_XDP");
         let (queues, transmit_queues) = (queues.into_iter().map(Mutex::new).collect(), transmit_queues as usize);
         Ok(Arc::new(Self { program, queues, transmit_queues, max_frame, is_veth, _vlan_tags }))
@@ -152,7 +145,7 @@ impl XdpPort {
 }
 
 /// An error of opening an interface, with its remedy.
-fn explained(name: &str, error: io::Error) -> PortError {
+fn explained(name: &str, zero_copy: bool, error: io::Error) -> PortError {
     let remedy = match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => {
             "run as root outside of user namespaces, or with CAP_NET_ADMIN, CAP_BPF and CAP_PERFMON".into()
@@ -169,7 +162,20 @@ fn explained(name: &str, error: io::Error) -> PortError {
         Some(libc::ERANGE) => {
             format!("lower its MTU and that of its veth peer: at most {MAX_MTU} bytes, and 3500 with some drivers")
         }
+        Some(libc::EOPNOTSUPP | libc::EINVAL) if zero_copy => format!("its driver refuses zero copy; use xdp:{name}"),
         _ => "it needs Linux 5.9 or later, and the kernel's log may have the driver's reason".into(),
     };
     PortError::io(format!("interface {name} cannot be opened with AF_XDP ({remedy})"), error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zero_copy_has_large_buffers_and_more_than_the_card_holds() {
+        assert_eq!([false, true].map(|zero_copy| buffer_for(1500, zero_copy).unwrap().1), [2048, 4096]);
+        assert!(buffer_for(MAX_MTU, true).is_some() && buffer_for(MAX_MTU + 1, true).is_none());
+        assert_eq!([0, 512, 4096, 8160].map(|ring| receive_buffers(16, ring)), [2048, 2048, 8192, 16_384]);
+    }
 }

@@ -81,7 +81,13 @@ pub(in crate::ports) struct Program {
 
 impl Program {
     /// Attaches the program to the interface with this index and Ethernet address. `sockets` are by queue.
-    pub(super) fn attach(index: u32, address: [u8; 6], sockets: &[RawFd], max_frame: usize) -> io::Result<Self> {
+    pub(super) fn attach(
+        index: u32,
+        hook: Hook,
+        address: [u8; 6],
+        sockets: &[RawFd],
+        max_frame: usize,
+    ) -> io::Result<Self> {
         let own_address = Map::single()?;
         own_address.insert(&[0; 4], &address)?;
         let by_queue = Map::xdp_sockets(sockets.len() as u32)?;
@@ -89,7 +95,7 @@ impl Program {
             by_queue.insert(&queue.to_ne_bytes(), &socket.to_ne_bytes())?;
         }
         let code = instructions(own_address.descriptor(), by_queue.descriptor(), max_frame as i32);
-        let link = Link::attach(&code, index.cast_signed(), Hook::Xdp)?;
+        let link = Link::attach(&code, index.cast_signed(), hook)?;
         Ok(Self { own_address, _sockets: by_queue, _link: link })
     }
 

@@ -8,7 +8,7 @@ use xdp::nic::NicIndex;
 use xdp::slab::{HeapSlab, Slab};
 use xdp::socket::{SocketError, XdpSocket, XdpSocketBuilder};
 use xdp::umem::{FrameSize, UmemCfgBuilder};
-use xdp::{RingConfigBuilder, Rings, Umem};
+use xdp::{RingConfigBuilder, Umem, WakableRings};
 
 /// Buffers for sent frames.
 const SEND_BUFFERS: u32 = 1024;
@@ -35,7 +35,9 @@ unsafe impl Send for Buffers {}
 pub(super) struct Queue {
     /// Before the buffers, so that the socket is closed first.
     socket: XdpSocket,
-    rings: Rings,
+    /// Bound with `need_wakeup`, so that a driver without buffers sleeps and does not spin.
+    rings: WakableRings,
+    zero_copy: bool,
     umem: Umem,
     /// Buffers that the fill ring lacks.
     unfilled: usize,
@@ -70,14 +72,15 @@ impl Queue {
             tx_count: SEND_BUFFERS,
             completion_count: SEND_BUFFERS,
         };
-        let (rings, mut flags) = socket.build_rings(&umem, sizes.build().map_err(io::Error::other)?).map_err(cause)?;
+        let (rings, mut flags) =
+            socket.build_wakable_rings(&umem, sizes.build().map_err(io::Error::other)?).map_err(cause)?;
         if zero_copy {
             flags.force_zerocopy();
         } else {
             flags.force_copy();
         }
         let socket = socket.bind(NicIndex::new(index), queue, flags).map_err(cause)?;
-        let mut queue = Self { socket, rings, umem, unfilled: receive_buffers as usize, dropped: 0 };
+        let mut queue = Self { socket, rings, zero_copy, umem, unfilled: receive_buffers as usize, dropped: 0 };
         queue.fill();
         Ok(queue)
     }
@@ -110,7 +113,13 @@ impl Queue {
 
     fn fill(&mut self) {
         // SAFETY: the queue owns both the ring and the buffers.
-        self.unfilled -= unsafe { self.rings.fill_ring.enqueue(&mut self.umem, self.unfilled) };
+        let filled = unsafe { self.rings.fill_ring.enqueue(&mut self.umem, self.unfilled, false) }.unwrap_or(0);
+        self.unfilled -= filled;
+        // Not by `enqueue`, which loses the count if this call fails.
+        if self.zero_copy && filled > 0 {
+            // SAFETY: no pointers.
+            unsafe { libc::recv(self.descriptor(), std::ptr::null_mut(), 0, libc::MSG_DONTWAIT) };
+        }
     }
 
     /// Takes empty buffers for sending until `empty` is full or there are no more.
@@ -134,7 +143,8 @@ impl Queue {
     pub(super) unsafe fn send(&mut self, frames: &mut Buffers) -> usize {
         let count = frames.0.len();
         // SAFETY: guaranteed by the caller.
-        let queued = self.rings.tx_ring.as_mut().map_or(0, |ring| unsafe { ring.send(&mut frames.0) });
+        let queued =
+            self.rings.tx_ring.as_mut().and_then(|ring| unsafe { ring.send(&mut frames.0, false) }.ok()).unwrap_or(0);
         let mut dropped = count - queued;
         // SAFETY: as above.
         unsafe { self.release(frames) };
