@@ -112,6 +112,9 @@ fn flow(name: &FlowName, answer: &ExplainedFlow, gateways: &GatewayNames) -> Str
                 flow.port
             );
         }
+        None if !answer.flow_unknown.is_empty() => {
+            let _ = writeln!(out, "from port {client_port}: unknown; {}", answer.flow_unknown);
+        }
         None if *client_port > 0 => {
             let _ = writeln!(out, "from port {client_port}: the switch has no such flow");
         }

@@ -112,6 +112,8 @@ pub(crate) struct Snapshot {
     /// Number of provisional registrations.
     pub provisional: usize,
     pub packet_ins: u64,
+    /// Those of them with a wrong checksum.
+    pub bad_checksums: u64,
     pub packet_outs: u64,
     /// Number of attached endpoints.
     pub attached: usize,
@@ -141,6 +143,7 @@ impl Snapshot {
             tables: Vec::new(),
             provisional: 0,
             packet_ins: 0,
+            bad_checksums: 0,
             packet_outs: 0,
             attached: 0,
             endpoints: Arc::default(),

@@ -46,7 +46,7 @@ use std::time::Duration;
 use dmux_p4rt::client::Session;
 use dmux_raft_store::Store;
 use dmux_tables::{LanSourceDigest, SuspicionDigest, ViolationDigest};
-use dmux_wire::DMUX_PORT;
+use dmux_wire::{DMUX_PORT, WireError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -91,7 +91,7 @@ use crate::selection::{LocalState, Selection};
 use crate::speaker::Sessions;
 use crate::switch::io;
 use crate::switch::links::PortsDown;
-use crate::switch::packets::{Packet, Punt};
+use crate::switch::packets::{Packet, Punt, PuntError};
 use crate::switch::session::{PacketOutSink, SwitchAction, SwitchEvent, SwitchInput};
 
 /// Maximum number of inputs between two runs of the state machines. It bounds the delay of a deadline.
@@ -428,6 +428,10 @@ impl Actor {
                     Ok(punt) => {
                         cx.switch_clock = Some(SwitchClock { us: punt.t_in_us, heard: Instant::now() });
                         self.on_punt(now, punt);
+                    }
+                    Err(PuntError::Frame(WireError::BadChecksum { .. })) => {
+                        self.status.bad_checksums += 1;
+                        self.punts.on_bad_checksum(now.mono, &packet.payload);
                     }
                     Err(error) => tracing::debug!(%error, "a punted frame cannot be decoded"),
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dmux_tables::PortId;
 use dmux_wire::icmpv4::Icmpv4Error;
-use dmux_wire::{DropReason, ProtocolId, ProviderId};
+use dmux_wire::{DropReason, Ethernet, Ipv4, ProtocolId, ProviderId};
 
 use super::context::Context;
 use super::probes::{ProbeResult, Probes};
@@ -16,6 +16,8 @@ use crate::switch::packets;
 
 /// Minimum interval between log lines about packets without a route.
 const NO_ROUTE_LOG: Duration = Duration::from_secs(10);
+/// The same for packets with a wrong checksum.
+const BAD_CHECKSUM_LOG: Duration = Duration::from_mins(1);
 /// Maximum number of gateways to which an ICMP error is forwarded.
 const MAX_ICMP_TARGETS: usize = 16;
 
@@ -26,11 +28,12 @@ pub(super) struct PuntReplies {
     probes: Probes,
     /// The earliest time of the next log line about packets without a route.
     next_no_route_log: Duration,
+    next_bad_checksum_log: Duration,
 }
 
 impl PuntReplies {
     pub fn new(probes: Probes) -> Self {
-        Self { probes, next_no_route_log: Duration::ZERO }
+        Self { probes, next_no_route_log: Duration::ZERO, next_bad_checksum_log: Duration::ZERO }
     }
 
     /// Handles an answer to the operator API's probe, if `client` is this gateway.
@@ -54,6 +57,20 @@ impl PuntReplies {
         } else if now >= self.next_no_route_log {
             self.next_no_route_log = now + NO_ROUTE_LOG;
             tracing::info!(%protocol, %provider, "clients send to a destination that no router serves (sampled)");
+        }
+    }
+
+    /// Reports a packet for the controller whose checksum is wrong.
+    pub fn on_bad_checksum(&mut self, now: Duration, frame: &[u8]) {
+        let packet = Ethernet::parse(frame).and_then(|(_, packet)| Ipv4::parse(packet));
+        if let Ok(Ipv4 { src, .. }) = packet.map(|packet| packet.header)
+            && now >= self.next_bad_checksum_log
+        {
+            self.next_bad_checksum_log = now + BAD_CHECKSUM_LOG;
+            tracing::warn!(
+                "packets from {src} have a wrong checksum, and are ignored. Linux leaves checksums to a veth interface, and \
+                 BMv2 does not complete them: run `ethtool -K INTERFACE tx off` for the far end of the switch's port"
+            );
         }
     }
 

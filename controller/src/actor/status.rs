@@ -31,6 +31,8 @@ pub(super) struct StatusPublisher {
     pub provisional: usize,
     /// Packet-ins since the start.
     pub packet_ins: u64,
+    /// Those of them with a wrong checksum.
+    pub bad_checksums: u64,
     /// Usage of the switch's tables.
     tables: Vec<TableUse>,
     /// The switch was written or read since `tables` was made.
@@ -55,6 +57,7 @@ impl StatusPublisher {
             snapshot: watch::channel(Snapshot::new(switch)).0,
             provisional: 0,
             packet_ins: 0,
+            bad_checksums: 0,
             tables: Vec::new(),
             table_use_dirty: true,
             peers: Arc::default(),
@@ -96,6 +99,7 @@ impl StatusPublisher {
             tables: self.tables.clone(),
             provisional: self.provisional,
             packet_ins: self.packet_ins,
+            bad_checksums: self.bad_checksums,
             packet_outs: cx.packet_outs,
             attached: attachment.endpoints.len(),
             endpoints: self.endpoints.clone(),

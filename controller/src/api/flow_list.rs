@@ -62,6 +62,7 @@ impl GroupsService {
                     all.flows.extend(list.flows);
                     all.total = all.total.saturating_add(list.total);
                     all.silent.extend(list.silent);
+                    all.without_flows.extend(list.without_flows);
                 }
                 Err(why) => all.silent.push(format!("the flows at gateway {gateway} are missing: {why}")),
             }
@@ -91,7 +92,15 @@ impl GroupsService {
         if by_end.is_empty() {
             return Ok(list);
         }
-        let (cells, clock_us) = self.read_cells().await?;
+        let Some((cells, clock_us)) = self.read_cells().await? else {
+            let gateway = self.gateway;
+            list.silent.push(format!(
+                "the flows at gateway {gateway} are missing: its switch does not show flows, because its registers cannot \
+                 be read, as with BMv2"
+            ));
+            list.without_flows.push(gateway.0.into());
+            return Ok(list);
+        };
         let local = backend::actor(&self.inputs, Input::Local).await.map_err(reason)?;
         let first_source = match local.flow_addresses.filter(|_| local.choices) {
             Some(prefix) => prefix.address(),
@@ -123,16 +132,14 @@ impl GroupsService {
         Ok(list)
     }
 
-    /// The flow cells, and the switch's time after they were read.
-    async fn read_cells(&self) -> Result<(Vec<Cell>, u64), String> {
+    /// The flow cells, and the switch's time after they were read. `None` if the switch can never show them.
+    async fn read_cells(&self) -> Result<Option<(Vec<Cell>, u64)>, String> {
         let session = self.session.borrow().clone().ok_or("its switch is not connected")?;
         let clock = self.request_members(Membership::FlowClock).await.map_err(|status| status.message().to_owned())?;
         let clock = clock.ok_or("the clock of its switch is not known yet; try again")?;
         match tokio::time::timeout(READ_WITHIN, flow_cells::read(&session, || clock.now_us())).await {
-            Ok(Ok(cells)) => Ok((cells, clock.now_us())),
-            Ok(Err(why)) if why.is_lasting() => Err(format!(
-                "its switch does not show flows, because its registers cannot be read, as with BMv2 ({why})"
-            )),
+            Ok(Ok(cells)) => Ok(Some((cells, clock.now_us()))),
+            Ok(Err(why)) if why.is_lasting() => Ok(None),
             Ok(Err(why)) => Err(format!("its switch cannot be read: {why}")),
             Err(_) => Err("its switch does not answer".to_owned()),
         }

@@ -73,18 +73,17 @@ impl GroupsService {
             return Ok(answer);
         };
         let flow = Flow { client: SocketAddrV4::new(client, port), group };
-        let read = async {
-            let walked = walk(&session, flow, scopes).await?;
-            let remembered = stored_flow(&session, flow, &walked.cells).await?;
-            Ok::<_, String>((walked, remembered))
-        };
-        let (walked, remembered) = match read.await {
-            Ok(read) => read,
+        let walked = match walk(&session, flow, scopes).await {
+            Ok(walked) => walked,
             Err(why) => {
                 answer.no_proof = format!("the switch cannot be read: {why}");
                 return Ok(answer);
             }
         };
+        let remembered = stored_flow(&session, flow, &walked.cells).await.unwrap_or_else(|why| {
+            answer.flow_unknown = format!("the switch does not show its flows, as BMv2 does not ({why})");
+            None
+        });
         let keys = walked.hops.iter().map(|(key, _)| *key).collect();
         let (planned, clock) = self.request_members(|reply| Membership::Planned(keys, reply)).await?;
         answer.proof = walked

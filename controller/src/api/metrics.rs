@@ -175,6 +175,7 @@ fn switch(text: &mut Text, snapshot: &Snapshot) {
         ("refused_updates", "Updates that the switch refuses; they are retried.", snapshot.switch.refused as u64),
         ("resyncs_total", "Full synchronisations of the switch after a connect.", snapshot.switch.resyncs),
         ("packet_ins_total", "Frames that the switch punted to this controller.", snapshot.packet_ins),
+        ("bad_checksums_total", "Punted frames that were ignored for a wrong checksum.", snapshot.bad_checksums),
         ("packet_outs_total", "Frames that this controller sent through the switch.", snapshot.packet_outs),
     ] {
         text.family(&format!("dmux_switch_{name}"), help).sample(&[], value);

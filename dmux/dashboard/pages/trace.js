@@ -148,13 +148,13 @@ function toRouter(answer, notes, gateways) {
  * @param {ExplainedFlow} answer
  * @param {GatewayNames} gateways
  */
-function toMember(about, name, { gateway, next, flow, proof, no_proof, differs }, gateways) {
+function toMember(about, name, { gateway, next, flow, flow_unknown, proof, no_proof, differs }, gateways) {
   /** @param {FlowEnd | null} end */
   const target = (end) =>
     end ? (end.proxy ? `a member at gateway ${gateways[end.proxy]}` : `member ${end.member}`) : "no member";
   const existing = flow
     ? `${target(flow.end)}, through port ${flow.port} of the gateway${flow.closing ? "; it is being closed" : ""}`
-    : "the switch has no such flow";
+    : flow_unknown || "the switch has no such flow";
   const members = table(about, { name: "Members", columns: ["MEMBER", "GATEWAY", "STATE", "WEIGHT"] });
   members.load({ resource: "members", filter: `group=${name.group}`, limit: FIRST_REJECTED }, "recent");
   const candidates = html("section", {}, html("h2", {}, "Members of the group"), members.element);

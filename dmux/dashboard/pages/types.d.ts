@@ -225,6 +225,7 @@ interface ExplainedFlow {
   gateway: number;
   next: FlowEnd | null;
   flow: { end: FlowEnd | null; port: number; closing: boolean } | null;
+  flow_unknown: string;
   proof: Proof[];
   no_proof: string;
   differs: boolean;

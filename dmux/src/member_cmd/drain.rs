@@ -25,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const COUNT_DELAY: Duration = Duration::from_secs(12);
 /// Time without a count after which waiting is given up. It exceeds the restart of a controller.
 const MAX_UNCOUNTED: Duration = Duration::from_secs(30);
+/// Time without a packet after which a member counts as free, at a switch that cannot show flows.
+const QUIET: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
@@ -112,7 +114,7 @@ pub(super) async fn run(command: MemberCommand) -> anyhow::Result<()> {
                 return wait_for_flows(&mut client, &member, &wait).await;
             }
             match remaining(&mut client, &member, Duration::ZERO).await? {
-                Remaining::Unknown(_) => Ok(()),
+                Remaining::Unknown(_) | Remaining::Packets(_) => Ok(()),
                 known => known.print(&member),
             }
         }
@@ -166,6 +168,8 @@ async fn ensure_member(client: &mut GroupsClient<Connection>, id: &MemberId) -> 
 enum Remaining {
     NoMember,
     Flows(u64),
+    /// No known flows, and this count of packets at the switches that cannot show theirs.
+    Packets(u64),
     /// The reason why they cannot be counted.
     Unknown(String),
 }
@@ -175,6 +179,10 @@ impl Remaining {
         match self {
             Self::NoMember => print_line(format_args!("{} is not a member now", id.member)),
             Self::Flows(flows) => print_line(format_args!("flows left: {flows}")),
+            Self::Packets(_) => print_line(format_args!(
+                "its switch cannot show flows; they count as ended after {} s without a packet",
+                QUIET.as_secs()
+            )),
             Self::Unknown(why) => {
                 print_warning(why);
                 Ok(())
@@ -203,6 +211,14 @@ async fn remaining(
     let wanted = ListFlowsRequest { group: id.of.to_string(), member: id.member.to_string(), local: false, limit: 1 };
     let why = match client.list_flows(wanted).await.map(tonic::Response::into_inner) {
         Ok(flows) if flows.silent.is_empty() => return Ok(Remaining::Flows(flows.total)),
+        Ok(flows) if flows.silent.len() == flows.without_flows.len() => {
+            let blind = list.members.iter().filter(|listed| flows.without_flows.contains(&listed.gateway));
+            match (flows.total, blind.map(|listed| listed.packets).sum()) {
+                (0, Some(packets)) => return Ok(Remaining::Packets(packets)),
+                (0, None) => "the counters of its switch cannot be read".to_owned(),
+                (total, _) => return Ok(Remaining::Flows(total)),
+            }
+        }
         Ok(flows) => flows.silent.join("; "),
         Err(status) if status.code() == Code::Unimplemented => {
             "waiting for the gateways' next count of flows".to_owned()
@@ -217,6 +233,7 @@ async fn remaining(
 async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, args: &WaitArgs) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut counted = began;
+    let mut changed = began;
     let mut last: Option<Remaining> = None;
     loop {
         if args.close_after.is_some_and(|limit| began.elapsed() >= limit) {
@@ -227,8 +244,13 @@ async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, ar
         let now = now.unwrap_or_else(|error| Remaining::Unknown(error.to_string()));
         // The first count may be earlier than the draining in a switch, so a zero has to be repeated.
         let is_confirmed = !now.is_none() || last.as_ref().is_some_and(Remaining::is_none);
-        if is_confirmed && (now.is_none() || last.as_ref() != Some(&now)) {
+        let has_changed = last.as_ref() != Some(&now);
+        let is_said = matches!((&last, &now), (Some(Remaining::Packets(_)), Remaining::Packets(_)));
+        if is_confirmed && !is_said && (now.is_none() || has_changed) {
             now.print(id)?;
+        }
+        if has_changed {
+            changed = Instant::now();
         }
         let is_late = args.give_up_after.is_some_and(|limit| began.elapsed() >= limit);
         let is_endless = args.close_after.is_none() && counted.elapsed() >= MAX_UNCOUNTED;
@@ -237,6 +259,8 @@ async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, ar
                 bail!("{} stays drained, but its flows cannot be counted: {why}", id.member)
             }
             Remaining::Unknown(_) => {}
+            Remaining::Packets(_) if changed.elapsed() >= QUIET => return print_line("no packets are left"),
+            Remaining::Packets(_) if is_late => bail!("{} stays drained, and may have flows left", id.member),
             Remaining::Flows(flows @ 1..) if is_late => bail!(
                 "{} stays drained, and has flows left: {flows}; `dmux get flows --member {}` shows them",
                 id.member,
