@@ -1,6 +1,6 @@
 #!/bin/sh
 # Compiles the gateway into bmv2-configs/ (arch/v1model/shell.p4) and tofino-configs/ (arch/tna/shell.p4). Requires p4c 1.2.5 or later
-# and Python 3; after a change of the Tofino program also p4c's Tofino backend (ENABLE_TOFINO). The outputs are reproducible: they
+# and Python 3. Without p4c's Tofino backend (ENABLE_TOFINO), a changed Tofino program is marked as stale. The outputs are reproducible: they
 # contain no paths of this machine.
 set -eu
 
@@ -26,11 +26,6 @@ mkdir "$out/own"
 touch "$out/own/core.p4" "$out/own/tna.p4"
 program=$(cpp -P -undef -nostdinc -I "$out/own" arch/tna/shell.p4 | tr -s ' \n' ' ' | sha256sum | cut -d ' ' -f 1)
 compiled=$(awk '$1 == "tofino-program" { print $2 }' "$root/bmv2-configs/gateway.lock")
-if [ "$program" != "$compiled" ] && ! p4c --target-help 2>&1 | grep -q tofino; then
-    echo "compile.sh: the program for Tofino has changed, and the p4c on PATH was built without its Tofino backend." >&2
-    echo "compile.sh: build p4lang/p4c with ENABLE_TOFINO=ON." >&2
-    exit 1
-fi
 
 p4c --target bmv2 --arch v1model --std p4-16 -DV1MODEL_VERSION=20200408 \
     --p4runtime-files "$root/bmv2-configs/gateway.p4info.txtpb" -o "$out" arch/v1model/shell.p4
@@ -100,8 +95,14 @@ with open(sys.argv[2], "w") as target:
     target.write(text(program) + "\n")
 PYTHON
 
+stale="$root/tofino-configs/STALE"
+rm -f "$stale"
 if [ "$program" = "$compiled" ]; then
     echo "compile.sh: the program for Tofino is the same as before; tofino-configs/ stays."
+elif ! p4c --target-help 2>&1 | grep -q tofino; then
+    echo "These files are from an earlier p4src/. Run \`make p4\` with a p4c that was built with ENABLE_TOFINO=ON." >"$stale"
+    echo "compile.sh: this p4c has no Tofino backend, so tofino-configs/ is marked as stale; bmv2-configs/ is new." >&2
+    program=$compiled
 else
     p4c --target tofino --arch tna --std p4-16 -g --p4runtime-force-std-externs --bf-rt-schema "$out/tofino/bfrt.json" \
         --p4runtime-files "$out/tofino/gateway.p4info.txtpb" -o "$out/tofino" arch/tna/shell.p4
