@@ -1,11 +1,12 @@
 # Shortcuts for developers. `make lab` and `make test` need only Rust, make and Python 3.
 
-.PHONY: help lab test check run-tests bench deb p4 fuzz conformance compat clean
+.PHONY: help lab test check test-bmv2 run-tests bench deb p4 fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
 	@echo 'make test   unit, property, simulation, PTF and system tests'
 	@echo 'make check  formatting, lints, types, the browser, the package, and tests that need root or other programs'
+	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make bench  benchmarks, compared with BMv2, Open vSwitch and etcd if they are on PATH; rewrites docs/benchmarks.md'
 	@echo '            MAPS=DIR: also evaluate network coordinates and anycast groups on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
@@ -21,6 +22,9 @@ lab:
 test check: run-tests ; @:
 run-tests:
 	@python3 testing/runner $(filter test check,$(MAKECMDGOALS)) $(ARGS)
+
+test-bmv2:
+	@python3 testing/runner bmv2
 
 bench:
 	cargo build --release --bin dmux --bin dmux-bench

@@ -133,7 +133,8 @@ const DAEMON_LEVEL: &str = "info,openraft=off,cranelift_jit=warn,cranelift_codeg
 
 fn main() -> ExitCode {
     completion_cmd::answer_shell(Cli::command);
-    let matches = command_line::parse(Cli::command(), switch_cmd::spaced_pcap(std::env::args_os()));
+    let arguments = switch_cmd::spaced_pcap(switch_cmd::from_bmv2(std::env::args_os().collect()));
+    let matches = command_line::parse(Cli::command(), arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Other commands print results, so only warnings are logged beside them.
     let daemon =

@@ -1,4 +1,4 @@
-"""`make test` and `make check`: the two tiers of tests and checks.
+"""`make test` and `make check`: the two tiers of tests and checks. `make test-bmv2` has their parts that use BMv2.
 
 A failed step does not stop the others. The last line has the counts of all tests, and the exit status is 0 only if
 none failed. The output of each step is in target/test-logs.
@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import rust
@@ -19,6 +20,7 @@ from tools import PYTHON, ROOT
 
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 DMUX = TARGET / "debug" / "dmux"
+BMV2 = "simple_switch_grpc"
 # Without examples, which clippy compiles.
 BUILD_TESTS = ["test", "--workspace", "--tests", "--no-run"]
 BUILD_DMUX = ["build", "--profile", "test", "--bin", "dmux"]
@@ -52,6 +54,7 @@ def lints() -> list[Step]:
     # One run for each folder, because scripts of different folders may have the same name.
     folders = sorted({file.parent for file in typed})
     return [
+        Step("Tofino outputs are not stale", ["test", "!", "-e", "tofino-configs/STALE"]),
         Step("format", ["cargo", "fmt", "--all", "--check"]),
         Step("Python format", [*ruff, "format", "--no-cache", "--diff", *files], prepare=tools.install_linters),
         Step("Python lints", [*ruff, "check", "--no-cache", *files], prepare=tools.install_linters),
@@ -114,6 +117,28 @@ def ignored_tests(report: Report, binaries: Iterable[rust.Binary], is_check: boo
             yield binary.step(ROOT, f"{binary.name}, with root or other programs", ["--ignored", "--exact", *runnable])
 
 
+def on_bmv2(binaries: Iterable[rust.Binary]) -> Iterable[Step]:
+    """The system tests that need only what BMv2 can do, with BMv2 as their switch."""
+    for binary in binaries:
+        if tests := rust.ON_BMV2.get(binary.name):
+            step = binary.step(ROOT, f"{binary.name}, on BMv2", ["--test-threads", "2", *tests])
+            yield replace(step, environment={**step.environment, "DMUX_TEST_SWITCH": "bmv2"}, needs=[BMV2])
+
+
+def run_bmv2(report: Report) -> None:
+    """`make test-bmv2`."""
+    binaries = rust.build(report, BUILD_TESTS)
+    if binaries is None:
+        return
+    ptf: list[str | Path] = [PYTHON, "ptf-tests/run.py", "--dmux", DMUX]
+    run_all(report, [Step("PTF", ptf, plain, prepare=tools.install_ptf), *on_bmv2(binaries)])
+    for binary in binaries:
+        if names := [test.name for test in binary.ignored_tests() if BMV2 in test.reason]:
+            run_all(report, [binary.step(ROOT, f"{binary.name}, with BMv2", ["--ignored", "--exact", *names])])
+    differential = ["cargo", "run", "--quiet", "--locked", "--profile", "test", "--bin", "dmux-conformance", "diff"]
+    run_all(report, [Step("differential test", differential)])
+
+
 def cargo_environment() -> dict[str, str]:
     """The environment with the variables of .cargo/config.toml, which cargo would give to the tests."""
     section = (ROOT / ".cargo" / "config.toml").read_text().partition("[env]\n")[2]
@@ -147,16 +172,22 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
         computing.result()
     # Alone, because they check rates and delays.
     run_all(report, ignored_tests(report, binaries, "check" in tiers))
+    run_all(report, on_bmv2(binaries if "check" in tiers else []))
     run_all(report, last)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="testing/runner", description=__doc__)
-    parser.add_argument("tiers", nargs="+", choices=["test", "check"])
+    parser.add_argument("tiers", nargs="+", choices=["test", "check", "bmv2"])
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the steps whose name contains this")
     options = parser.parse_args()
     report = Report(ROOT, TARGET / "test-logs", cargo_environment())
-    run_tiers(report, options.tiers, options.only)
+    if "bmv2" not in options.tiers:
+        run_tiers(report, options.tiers, options.only)
+    elif tools.missing([BMV2]):
+        parser.error(f"{BMV2} is not on PATH: install the package p4lang-bmv2, or build it as docs/bmv2.md says")
+    else:
+        run_bmv2(report)
     if report.total == Counts():
         parser.error(f"no step of {' or '.join(options.tiers)} has {options.only!r} in its name; see CONTRIBUTING.md")
     return report.close()

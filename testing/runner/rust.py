@@ -24,6 +24,17 @@ WAITING_TESTS_PER_PROCESSOR = 3
 # Tests that run after the others of their binary. A count of flows keeps an unoptimised switch busy for a second, and
 # beside other tests for so long that its controller takes it for hung.
 ALONE = {"Rust dmux (it)": ["member_operations::a_drained_member_keeps_its_connections_and_gets_no_new_ones"]}
+# The system tests that `make check` repeats on BMv2, without those that read registers or need exact meters.
+ON_BMV2 = {
+    "Rust dmux (it)": [
+        *("attachment::", "endpoints::", "explain::", "gateway::", "groups::", "lan::", "metalinks::", "next_hops::"),
+        *("outages::", "path_checks::", "ping::", "protocols::", "registry::", "watch::"),
+        "--skip=explain::both_directions_of_a_metalink",
+        "--skip=explain::the_router_of_a_client_during_draining",
+        "--skip=groups::programs_share_an_address",
+        "--skip=metalinks::metalink_traffic_and_excess_frames",
+    ]
+}
 # The reason in `#[ignore = "needs root and nginx"]`.
 NEEDS = re.compile(r"^needs (.+)$")
 

@@ -11,6 +11,11 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     #[error("{} cannot be started", program.display())]
     Start { program: PathBuf, source: io::Error },
+    #[error(
+        "BMv2's `simple_switch_grpc` is not on PATH: install the package p4lang-bmv2, or build p4lang/behavioral-model \
+         with PI (docs/bmv2.md)"
+    )]
+    NoBmv2,
     #[error("{0} is not installed")]
     NotInstalled(&'static str),
     #[error("{} cannot be written", path.display())]

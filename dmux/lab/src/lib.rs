@@ -19,10 +19,10 @@ mod topology;
 pub mod wait;
 
 pub use error::{Error, Result};
-pub use process::{Process, Processes, on_path, run};
+pub use process::{Process, Processes, ending_with_parent, on_path, run};
 #[cfg(feature = "topology")]
 pub use {
-    switch::{CPU_PORT, DEVICE_ID, Switch, SwitchKind},
+    switch::{BMV2, CPU_PORT, DEVICE_ID, Switch, SwitchKind},
     testbed::{ROUTER_PORT, Router, Testbed},
     topology::{Cluster, Gateway, far_end, free_link},
 };

@@ -19,6 +19,17 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
 
+/// Has the kernel kill the command's process when the thread that starts it ends.
+pub fn ending_with_parent(command: &mut Command) -> &mut Command {
+    // SAFETY: prctl is async-signal-safe, and gets no pointers.
+    unsafe {
+        command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        })
+    }
+}
+
 /// A child process with its output in a log file. It is killed when dropped, and when the *thread* that started it ends.
 #[derive(Debug)]
 pub struct Process {
@@ -55,14 +66,7 @@ impl Process {
             command.stdin(Stdio::null()).stdout(file.try_clone()?);
         }
         command.stderr(file);
-        // SAFETY: prctl is async-signal-safe, and gets no pointers.
-        unsafe {
-            command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-                0 => Ok(()),
-                _ => Err(io::Error::last_os_error()),
-            });
-        }
-        let child = command.spawn().map_err(Error::start(command.get_program()))?;
+        let child = ending_with_parent(&mut command).spawn().map_err(Error::start(command.get_program()))?;
         Ok(Self { name: name.to_owned(), log, command, child, exit_status: None, is_graceful: false })
     }
 

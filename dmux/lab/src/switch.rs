@@ -8,6 +8,10 @@ use dmux_host::loopback::free_address;
 
 use crate::{Error, Result, on_path};
 
+/// The program of BMv2.
+pub const BMV2: &str = "simple_switch_grpc";
+/// Environment variable that makes BMv2 the switch of all tests, if it is `bmv2`.
+const TEST_SWITCH: &str = "DMUX_TEST_SWITCH";
 /// P4Runtime device id of every switch.
 pub const DEVICE_ID: u64 = 1;
 /// Port number of packet-in and packet-out.
@@ -19,6 +23,20 @@ pub enum SwitchKind {
     Embedded,
     /// `simple_switch_grpc`. Its ports must be network interfaces.
     Bmv2,
+    /// The same with the ports of the embedded switch, through a second process. That needs no privileges.
+    CabledBmv2,
+}
+
+impl SwitchKind {
+    /// The kind of new switches.
+    pub fn of_tests() -> Self {
+        if std::env::var_os(TEST_SWITCH).is_some_and(|kind| kind == "bmv2") { Self::CabledBmv2 } else { Self::Embedded }
+    }
+
+    /// Fails if its program is missing.
+    pub fn check(self) -> Result<()> {
+        if self == Self::Embedded || on_path(BMV2).is_some() { Ok(()) } else { Err(Error::NoBmv2) }
+    }
 }
 
 /// A switch without a program: its controller loads one.
@@ -33,9 +51,9 @@ pub struct Switch {
 }
 
 impl Switch {
-    /// An embedded switch without ports, at a free address.
+    /// A switch without ports, at a free address.
     pub fn new() -> Result<Self> {
-        Ok(Self { kind: SwitchKind::Embedded, p4runtime: free_address()?, ports: Vec::new(), options: Vec::new() })
+        Ok(Self { kind: SwitchKind::of_tests(), p4runtime: free_address()?, ports: Vec::new(), options: Vec::new() })
     }
 
     /// Adds a port. The device is a network interface or an end of a link, with options after commas.
@@ -53,15 +71,18 @@ impl Switch {
         let device_id = DEVICE_ID.to_string();
         let cpu_port = CPU_PORT.to_string();
         let ports = self.ports.iter().flat_map(|port| ["-i", port]);
+        self.kind.check()?;
         match self.kind {
-            SwitchKind::Embedded => {
+            SwitchKind::Embedded | SwitchKind::CabledBmv2 => {
                 dmux.args(["switch", "--p4runtime", &address, "--device-id", &device_id, "--cpu-port", &cpu_port]);
                 dmux.args(ports).args(&self.options).args(compiles_at_load.then_some("--compile-at-load"));
+                if self.kind == SwitchKind::CabledBmv2 {
+                    dmux.args(["--bmv2-dataplane", &free_address()?.to_string()]);
+                }
                 Ok(dmux)
             }
             SwitchKind::Bmv2 => {
-                let program = on_path("simple_switch_grpc").ok_or(Error::NotInstalled("simple_switch_grpc"))?;
-                let mut bmv2 = Command::new(program);
+                let mut bmv2 = Command::new(BMV2);
                 bmv2.args(["--no-p4", "--device-id", &device_id]).args(ports);
                 bmv2.args(["--", "--grpc-server-addr", &address, "--cpu-port", &cpu_port]).args(&self.options);
                 Ok(bmv2)

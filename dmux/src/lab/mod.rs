@@ -20,8 +20,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use client::Client;
+use dmux_lab::SwitchKind;
 use dmux_lab::namespace::{self, Privileges};
 use report::Report;
 use setup::Lab;
@@ -48,6 +49,9 @@ pub struct LabArgs {
     output: Format,
     #[arg(long, hide = true)]
     json: bool,
+    /// The P4 switches: embedded ones, BMv2 (`simple_switch_grpc` on PATH), or BMv2 at the second gateway only.
+    #[arg(long, value_enum, value_name = "KIND", default_value = "embedded")]
+    switch: Switches,
     /// Capture the packets of each link to pcap files in this directory.
     #[arg(long, value_name = "DIR")]
     pcap: Option<PathBuf>,
@@ -92,8 +96,28 @@ pub struct LabArgs {
     keep: Option<PathBuf>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Switches {
+    Embedded,
+    Bmv2,
+    Mixed,
+}
+
+impl Switches {
+    fn kind_at(self, gateway: u16) -> SwitchKind {
+        match (self, gateway) {
+            (Self::Bmv2, _) | (Self::Mixed, 2) => SwitchKind::CabledBmv2,
+            _ => SwitchKind::Embedded,
+        }
+    }
+}
+
 /// Runs `dmux lab`. Fails if a step fails.
 pub async fn run(args: LabArgs) -> anyhow::Result<()> {
+    if args.switch != Switches::Embedded {
+        anyhow::ensure!(!args.metalinks, "--metalinks needs the embedded switch: BMv2's queues do not share a link");
+        SwitchKind::CabledBmv2.check()?;
+    }
     if args.hosts || args.anycast || args.internet {
         namespace::enter(Privileges::UserNamespace)?;
     }
@@ -128,7 +152,7 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     if let Some(pcap) = &args.pcap {
         std::fs::create_dir_all(pcap).with_context(|| format!("--pcap {}: cannot be created", pcap.display()))?;
     }
-    let topology = if args.hosts {
+    let mut topology = if args.hosts {
         Topology::for_hosts()
     } else if args.anycast {
         Topology::for_anycast()
@@ -139,6 +163,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     } else {
         Topology::new(args.pcap.as_deref())
     }?;
+    for gateway in &mut topology.gateways {
+        gateway.switch.kind = args.switch.kind_at(gateway.id);
+    }
     let mut lab = Lab::prepare(topology, &dir)?;
 
     let interrupted = crate::signals::terminated()?;

@@ -1,6 +1,8 @@
 //! `dmux switch`: the embedded software switch.
 
 mod audit;
+mod bmv2_arguments;
+mod bmv2_cables;
 mod log;
 mod pcap;
 mod program;
@@ -20,6 +22,8 @@ use dmux_softswitch::trace::TraceConfig;
 use dmux_softswitch::{MAX_WORKERS, PortError};
 use tokio::net::TcpListener;
 
+pub use bmv2_arguments::from_bmv2;
+use bmv2_cables::{Bmv2Args, Settings, become_bmv2, carry_frames};
 pub use log::LogArgs;
 pub use pcap::spaced_pcap;
 use program::ProgramArgs;
@@ -67,8 +71,8 @@ pub struct SwitchArgs {
     /// Add a port: NUMBER@INTERFACE, NUMBER@tap:NAME, NUMBER@udp:LOCAL>REMOTE or NUMBER@pcap:IN>OUT, with options after
     /// commas. Repeat for more ports.
     ///
-    /// INTERFACE is opened with AF_XDP if its driver has zero copy, else with AF_PACKET (needs CAP_NET_RAW);
-    /// xdp:INTERFACE and packet:INTERFACE select one of them. A TAP interface is created if it is missing (needs
+    /// INTERFACE is opened with AF_PACKET (needs CAP_NET_RAW), xdp:INTERFACE with AF_XDP, and xdp-zerocopy:INTERFACE
+    /// with AF_XDP in the driver's zero-copy mode. A TAP interface is created if it is missing (needs
     /// CAP_NET_ADMIN). udp exchanges frames in UDP datagrams. pcap reads frames from one file and writes to another.
     ///
     /// Options: delay=5ms, loss=0.1%, rate=10mbit, queue=1000 and seed=7 emulate a link for sent frames.
@@ -124,12 +128,19 @@ pub struct SwitchArgs {
     metrics: Option<SocketAddr>,
     #[command(flatten)]
     pub log: LogArgs,
+    #[command(flatten)]
+    bmv2: Bmv2Args,
 }
 
 /// Runs until SIGTERM or SIGINT.
 pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     if let Some(command) = args.audit {
         return audit::run(command).await;
+    }
+    if let Some(dataplane) = args.bmv2.bmv2_dataplane {
+        let SwitchArgs { p4runtime, device_id, cpu_port, priority_queues, ports, .. } = args;
+        let settings = Settings { dataplane, p4runtime, device_id, cpu_port, priority_queues, ports };
+        return if args.bmv2.cables { carry_frames(&settings).await } else { become_bmv2(&settings) };
     }
     let stop = crate::signals::terminated()?;
     let program = args.program.read()?;

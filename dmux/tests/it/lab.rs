@@ -90,3 +90,13 @@ fn every_step_of_the_lab_of_autonomous_systems_holds() {
     let all = ["berlin", "oslo", "berlin"];
     assert_eq!(landings, [all, ["paris", "oslo", "paris"], ["oslo"; 3], all]);
 }
+
+#[test]
+#[ignore = "needs simple_switch_grpc"]
+fn the_labs_hold_on_bmv2() {
+    assert_eq!(names(&steps_of(&["--switch", "bmv2"])), STEPS);
+    assert_eq!(names(&steps_of(&["--switch", "mixed"])), STEPS);
+    for lab in ["--anycast", "--hosts", "--disaster", "--internet"] {
+        steps_of(&[lab, "--switch", "bmv2"]);
+    }
+}

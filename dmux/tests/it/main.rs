@@ -58,6 +58,7 @@ mod standby;
 mod status;
 mod support;
 mod switch_flags;
+mod switch_kinds;
 mod test_networks;
 mod uplinks;
 mod watch;

@@ -62,3 +62,25 @@ fn flags_set_egress_queues_priorities_and_the_drop_port() {
     has(&text, &lines);
     assert!(dir.path().join("port3_in.pcap").is_file(), "a capture of what port 3 receives");
 }
+
+#[test]
+fn under_the_name_of_bmv2_it_takes_that_command_line() {
+    let [p4runtime, in_port, out_port] = free_addresses(3)[..] else { panic!("three addresses") };
+    let host = UdpSocket::bind("127.0.0.1:0").unwrap();
+    host.set_read_timeout(Some(PATIENCE)).unwrap();
+    let at = host.local_addr().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join(dmux_lab::BMV2);
+    std::os::unix::fs::symlink(DMUX, &program).unwrap();
+    let line = format!(
+        "-i 3@udp:{in_port}>{at} -i 510@udp:{out_port}>127.0.0.1:9 --nanolog ipc:///tmp/log.ipc --log-console --thrift-port 9090 \
+         {PROGRAM} -- --grpc-server-addr {p4runtime}"
+    );
+    let switch = Process::spawn(dir.path(), "switch", Command::new(program).args(line.split(' '))).unwrap();
+    wait("the start", || switch.log().contains("device_id=0").then_some(()));
+    assert!(switch.log().contains("no use for --nanolog, --thrift-port\n"), "{}", switch.log());
+    host.send_to(&[3, 0, 0, 7], in_port).unwrap();
+    let mut received = [0; 100];
+    host.recv(&mut received).unwrap();
+    assert_eq!(received[3], 7);
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use dmux_host::link::LinkSpec;
 use dmux_host::loopback::free_address;
-use dmux_lab::{Cluster, Router, Testbed, far_end, free_link};
+use dmux_lab::{Cluster, Router, SwitchKind, Testbed, far_end, free_link};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 use tempfile::TempDir;
 
@@ -145,6 +145,8 @@ struct Site<'a> {
     others: usize,
     /// Starts a proxy for the switch's P4Runtime address, and returns the proxy's address.
     before: Option<&'a dyn Fn(SocketAddr) -> SocketAddr>,
+    /// `None`: the kind of all tests.
+    switch: Option<SwitchKind>,
 }
 
 const SITE: Site<'_> = Site {
@@ -156,6 +158,7 @@ const SITE: Site<'_> = Site {
     interfaces: &[],
     others: 0,
     before: None,
+    switch: None,
 };
 const ACCESS: Site<'_> = Site { lan: 2, wan: 1, ..SITE };
 
@@ -181,6 +184,11 @@ impl Gateway {
     /// Starts a gateway with this number of WAN hosts, and waits until its switch is programmed.
     pub fn start(hosts: u16) -> Self {
         Self::start_with(hosts, 200, 1000)
+    }
+
+    /// As `start_on`, with this kind of switch.
+    pub fn start_with_switch(kind: SwitchKind, interfaces: &[&str], hosts: u16) -> Self {
+        Self::start_site(&Site { wan: hosts, interfaces, switch: Some(kind), ..SITE })
     }
 
     /// Starts a gateway with network interfaces instead of the first hosts' links.
@@ -239,6 +247,7 @@ impl Gateway {
             add_hosts(gateway, lan, wan);
         }
         let (own, others) = gateways.split_first_mut().expect("a gateway");
+        own.switch.kind = site.switch.unwrap_or(own.switch.kind);
         let mut links = Vec::new();
         for port in 1..=site.lan + site.wan {
             let link = free_link().unwrap();
