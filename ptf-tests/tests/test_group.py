@@ -805,6 +805,18 @@ class ClientsWithMembersOfAnotherGroup(GroupTest):
         self.assertEqual(self.direct_count("member", of_scope)[0], 2)
 
 
+class ACopyIsNotCopiedAgain(GroupTest):
+    """Controllers write no replica with number 0, which is that of the original packet."""
+
+    def runTest(self):
+        self.add_group(0x7F02, 0, 1, 256)
+        key = {"dst": GROUP, "protocol": p.UDP, "dst_port": PORT}
+        self.modify("group", key, "to_copies", mask=0, gateway_addr=GATEWAY, flow_addr=GATEWAY, last_flow_addr=0, affinity=1, copies=0x7F02)
+        self.insert("group_bucket", {**key, "bucket": 1}, "to_member", dst=MEMBER[0], dst_port=MEMBER[1])
+        question = udp((CLIENT, 5601), (GROUP, PORT), b"question")
+        self.assertEqual(len(self.exchange(CLIENT_SIDE, into(CLIENT_SIDE, question)).sent[ROUTER_SIDE]), 1)
+
+
 class SeveralMembersGetEachPacket(GroupTest):
     """Each member sees the client at a different port, and all answers come from the group's address."""
 

@@ -461,7 +461,12 @@ control V1Egress(inout headers_t hdr, inout metadata_t meta, inout standard_meta
             /* In this multicast group the egress ports are only numbers of copies. */
             meta.arch.copy = intrinsic.egress_port[7:0];
             meta.arch.again = true;
-            recirculate_preserving_field_list(FIELDS_AGAIN);
+            /* Number 0 is the original, which would be copied again, without end. */
+            if (meta.arch.copy == 0) {
+                mark_to_drop(intrinsic);
+            } else {
+                recirculate_preserving_field_list(FIELDS_AGAIN);
+            }
         } else if (meta.flood && intrinsic.egress_port == meta.ingress_port) {
             mark_to_drop(intrinsic);
         }

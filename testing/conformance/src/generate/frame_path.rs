@@ -116,6 +116,11 @@ impl TracedProgram {
         FramePath::read(&batch.process_traced(port, frame, NOW_US, &mut |_, _: &[u8]| {}), &self.indices)
     }
 
+    /// Whether a frame has looped until the embedded switch dropped it. BMv2 would never finish with it.
+    pub(super) fn has_looped(&self) -> bool {
+        self.worker.stats().cut_off > 0
+    }
+
     /// Enables all digests, without batching.
     pub(super) fn want_digests(&self) {
         let digests = self.pipeline.dataplane.digests();

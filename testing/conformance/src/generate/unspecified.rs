@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use dmux_softswitch::pipeline::Clock;
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ impl Clock for ManualClock {
 /// Removes the frames whose path is unspecified. Returns the unspecified parts of the other frames' results.
 ///
 /// # Errors
-/// The embedded switch refuses the program.
+/// The embedded switch refuses the program, or a frame loops.
 pub fn exclude_unspecified(
     program: &Program,
     entries: &Entries,
@@ -101,6 +101,7 @@ fn compare(programs: &[Program], entries: &Entries, frames: &[Frame]) -> Result<
         for (n, (port, frame)) in frames.iter().enumerate() {
             now_us += pause;
             let told = watched.results(*port, frame, now_us, now_us + wait);
+            ensure!(!watched.has_looped(), "this frame at port {port} loops without end: {frame:02x?}");
             match first.get(n) {
                 None => {
                     open.masks.push(told.frames.iter().map(|(port, frame)| (*port, vec![0; frame.len()])).collect());
