@@ -23,7 +23,12 @@ COMPUTING = (
 WAITING_TESTS_PER_PROCESSOR = 3
 # Tests that run after the others of their binary. A count of flows keeps an unoptimised switch busy for a second, and
 # beside other tests for so long that its controller takes it for hung.
-ALONE = {"Rust dmux (it)": ["member_operations::a_drained_member_keeps_its_connections_and_gets_no_new_ones"]}
+ALONE = {
+    "Rust dmux (it)": [
+        "member_operations::a_drained_member_keeps_its_connections_and_gets_no_new_ones",
+        "member_operations::connections_outlast_restarts_until_an_operator_closes_them",
+    ]
+}
 # The system tests that `make check` repeats on BMv2, without those that read registers or need exact meters.
 ON_BMV2 = {
     "Rust dmux (it)": [

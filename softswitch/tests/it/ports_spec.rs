@@ -107,7 +107,7 @@ fn invalid_text_is_rejected_with_a_reason_and_the_grammar() {
         ("1@veth0,loss=101%", "not a percentage"),
         ("1@veth0,loss=nan%", "not a percentage"),
         ("1@veth0,rate=10", "not a rate"),
-        ("1@veth0,rate=10mbps", "not a rate"),
+        ("1@veth0,rate=10MB/s", "not a rate"),
         ("1@veth0,rate=0mbit", "not between"),
         ("1@veth0,rate=1001gbit", "not between"),
         ("1@veth0,queue=0", "not a number of frames"),
