@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::format::Writer;
 /// The control characters that commands print themselves. Others come from names, and are shown as escapes.
 const LAYOUT: [char; 2] = ['\n', '\t'];
 
-/// The result of a command whose output says all. `main` exits with this status.
+/// An exit status without a further message.
 #[derive(Debug, Error)]
 #[error("exit status {0}")]
 pub struct ExitStatus(pub u8);

@@ -43,6 +43,7 @@ impl Silence {
 }
 
 /// Finds where the packets to a registration address end, by two empty datagrams. Takes a second at most.
+#[doc(hidden)]
 pub async fn find_cause(registration: SocketAddrV4) -> String {
     let began = Instant::now();
     let mut check = GatewayCheck::new(registration);

@@ -64,7 +64,7 @@ pub fn date(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms).min(MAX_DATE)).to_string()
 }
 
-/// A number with its noun, whose plural ends in `s`.
+/// A number with its noun. The plural must end in `s`.
 pub fn counted(count: impl Display, noun: &str) -> String {
     match count.to_string().as_str() {
         "1" => format!("1 {noun}"),

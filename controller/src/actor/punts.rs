@@ -60,7 +60,7 @@ impl PuntReplies {
         }
     }
 
-    /// Reports a packet for the controller whose checksum is wrong.
+    /// Logs a punted packet with a wrong checksum.
     pub fn on_bad_checksum(&mut self, now: Duration, frame: &[u8]) {
         let packet = Ethernet::parse(frame).and_then(|(_, packet)| Ipv4::parse(packet));
         if let Ok(Ipv4 { src, .. }) = packet.map(|packet| packet.header)

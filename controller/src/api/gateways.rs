@@ -261,7 +261,8 @@ mod tests {
             by_leader: by == 2,
             gateways: BTreeMap::from_iter(seen.iter().map(|&(id, switch)| {
                 let silent_ms = Some(u64::from(id) * 1000);
-                let (reachable, unasked) = (switch == Reachable, switch == Unknown);
+                let reachable = switch == Reachable;
+                let unasked = switch == Unknown;
                 (id, v1::Gateway { id, switch: switch.into(), reachable, unasked, silent_ms, ..v1::Gateway::default() })
             })),
         };

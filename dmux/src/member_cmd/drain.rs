@@ -212,8 +212,8 @@ async fn remaining(
     let why = match client.list_flows(wanted).await.map(tonic::Response::into_inner) {
         Ok(flows) if flows.silent.is_empty() => return Ok(Remaining::Flows(flows.total)),
         Ok(flows) if flows.silent.len() == flows.without_flows.len() => {
-            let blind = list.members.iter().filter(|listed| flows.without_flows.contains(&listed.gateway));
-            match (flows.total, blind.map(|listed| listed.packets).sum()) {
+            let unlisted = list.members.iter().filter(|listed| flows.without_flows.contains(&listed.gateway));
+            match (flows.total, unlisted.map(|listed| listed.packets).sum()) {
                 (0, Some(packets)) => return Ok(Remaining::Packets(packets)),
                 (0, None) => "the counters of its switch cannot be read".to_owned(),
                 (total, _) => return Ok(Remaining::Flows(total)),
@@ -245,8 +245,8 @@ async fn wait_for_flows(client: &mut GroupsClient<Connection>, id: &MemberId, ar
         // The first count may be earlier than the draining in a switch, so a zero has to be repeated.
         let is_confirmed = !now.is_none() || last.as_ref().is_some_and(Remaining::is_none);
         let has_changed = last.as_ref() != Some(&now);
-        let is_said = matches!((&last, &now), (Some(Remaining::Packets(_)), Remaining::Packets(_)));
-        if is_confirmed && !is_said && (now.is_none() || has_changed) {
+        let is_printed = matches!((&last, &now), (Some(Remaining::Packets(_)), Remaining::Packets(_)));
+        if is_confirmed && !is_printed && (now.is_none() || has_changed) {
             now.print(id)?;
         }
         if has_changed {

@@ -64,7 +64,7 @@ fn translate(given: &[OsString]) -> (Vec<OsString>, Vec<&str>) {
     translated
         .extend(DEFAULTS.iter().filter(|(flag, _)| !has(flag)).map(|(flag, value)| format!("{flag}={value}").into()));
     // A flag of TLS without its file stays, and is refused, because the server would otherwise be open.
-    let is_spent = |name: &str| match name {
+    let is_omitted = |name: &str| match name {
         TLS => has("--grpc-server-cert"),
         CLIENT_AUTHENTICATION => has("--grpc-server-cacert"),
         _ => name == "--",
@@ -85,7 +85,7 @@ fn translate(given: &[OsString]) -> (Vec<OsString>, Vec<&str>) {
             ignored.push(name);
         } else if IGNORED_FLAGS.contains(&name) {
             ignored.push(name);
-        } else if !is_spent(name) {
+        } else if !is_omitted(name) {
             translated.push(argument.clone());
         }
     }

@@ -36,8 +36,9 @@ impl EntityStream {
 }
 
 impl Session {
-    /// The same session, whose reads fail until the switch has a program with a cookie. BMv2 crashes at a read before
-    /// its first program.
+    /// The same session, but reads fail until the switch has a program with a cookie. BMv2 crashes at a read before its
+    /// first program.
+    #[doc(hidden)]
     #[must_use]
     pub fn reading_after_load(&self) -> Self {
         Self { is_loaded: Some(Arc::default()), ..self.clone() }

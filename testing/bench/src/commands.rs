@@ -70,7 +70,7 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     Ok(section)
 }
 
-/// The time of a command whose output has a text, ms.
+/// The duration of a command, ms. Fails unless its output contains `expected`.
 fn time(testbed: &Testbed, arguments: &[&str], expected: &str) -> Result<f64> {
     let began = Instant::now();
     let output = testbed.command(arguments).output()?;

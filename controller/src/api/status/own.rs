@@ -20,7 +20,7 @@ const MAX_LAG: u64 = 1000;
 const TABLE_PERCENT: u64 = 80;
 const FLOW_CELLS_PERCENT: u64 = 60;
 
-/// The gateway's own findings, whose causes begin with its name.
+/// The gateway's own findings. Each cause begins with the gateway's name.
 pub(super) struct OwnChecks<'a> {
     pub service: &'a DmuxService,
     /// The gateway as commands name it.
@@ -38,7 +38,7 @@ impl OwnChecks<'_> {
         self.add(Severity::Warning, kind, cause, remedy);
     }
 
-    /// Adds a warning of another module, whose advice follows the separator.
+    /// Adds a warning of another module. The text after the separator is the remedy.
     fn warn_with_advice(&mut self, kind: Kind, warning: &str, separator: &str) {
         let (cause, remedy) = warning.rsplit_once(separator).unwrap_or((warning, ""));
         self.warn(kind, cause, remedy);
