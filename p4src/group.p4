@@ -10,7 +10,7 @@
  * If all members have joined at other gateways, the client's packet is tunnelled unchanged to one of them, which
  * translates it. There, proxy_source accepts the tunnel, and the packet is never tunnelled again.
  *
- * The hash bucket of a new flow selects its member (newcomer.p4). The port q is the index of the flow's cell in the
+ * The hash bucket of a new flow selects its member (select_member.p4). The port q is the index of the flow's cell in the
  * switch's registers (arch/v1model/flows.p4), so the controller is not involved.
  */
 

@@ -12,10 +12,18 @@
  * The parser continues only where the lengths in the headers promise enough bytes, so that a short or unusual datagram
  * in transit is routed like any other. The stage that needs a header decides whether it is mandatory. Reading past the
  * end of the frame is always an error. IPv4 options and fragments end parsing after the fixed IPv4 header, because the
- * next header is not at its usual position. Anycast groups also need the ports of first fragments (GROUP_CASE). */
+ * next header is not at its usual position. Anycast groups need more headers (arch/v1model/group_states.p4). */
 
 #ifndef DMUX_PARSER_P4
 #define DMUX_PARSER_P4
+
+/* Ranges of lengths, in the form that a hardware parser matches. */
+#define BYTES_0_TO_15 0 &&& 0xFFF0
+#define BYTES_16_TO_19 0x0010 &&& 0xFFFC
+#define BYTES_16_TO_23 0x0010 &&& 0xFFF8
+#define BYTES_20_TO_23 0x0014 &&& 0xFFFC
+#define BYTES_24_TO_27 0x0018 &&& 0xFFFC
+#define WORDS_0_TO_3 0 &&& 0xC
 
 /* Parses from the Ethernet header. */
 parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta) {
@@ -95,36 +103,40 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
         transition select(hdr.ipv4.version, hdr.ipv4.ihl, hdr.ipv4.more_fragments, hdr.ipv4.fragment_offset, hdr.ipv4.protocol) {
             (4, 5, 0, 0, IP_PROTOCOL_UDP): parse_udp_length;
             (4, 5, 0, 0, IP_PROTOCOL_ICMP): parse_icmp_length;
-            GROUP_CASE
+#ifdef WITH_GROUPS
+            (4, 5, 1, 0, IP_PROTOCOL_UDP): parse_fragment_length;
+            (4, 5, 0, 0, IP_PROTOCOL_TCP): parse_tcp_length;
+            (4, 5, 0, 0, IP_PROTOCOL_IPV4): parse_inner_length;
+#endif
             (4, 5, _, _, _): parse_other_length;
-            (4, 0 &&& 0xC, _, _, _): bad_length;
+            (4, WORDS_0_TO_3, _, _, _): bad_length;
             (4, 4, _, _, _): bad_length;
             (4, _, _, _, _): parse_options_length;
             default: bad_version;
         }
     }
 
-    /* An IPv4 packet has at least 20 bytes: not 0 to 15, nor 16 to 19. */
+    /* An IPv4 packet has at least 20 bytes. */
     state parse_other_length {
         transition select(hdr.ipv4.total_len) {
-            0 &&& 0xFFF0: bad_length;
-            0x0010 &&& 0xFFFC: bad_length;
+            BYTES_0_TO_15: bad_length;
+            BYTES_16_TO_19: bad_length;
             default: accept;
         }
     }
 
     state parse_options_length {
         transition select(hdr.ipv4.total_len) {
-            0 &&& 0xFFF0: bad_length;
-            0x0010 &&& 0xFFFC: bad_length;
+            BYTES_0_TO_15: bad_length;
+            BYTES_16_TO_19: bad_length;
             default: options;
         }
     }
 
     state parse_udp_length {
         transition select(hdr.ipv4.total_len) {
-            0 &&& 0xFFF0: bad_length;
-            0x0010 &&& 0xFFFC: bad_length;
+            BYTES_0_TO_15: bad_length;
+            BYTES_16_TO_19: bad_length;
             default: parse_udp;
         }
     }
@@ -146,21 +158,27 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
 
     state parse_icmp_length {
         transition select(hdr.ipv4.total_len) {
-            /* Below 28 bytes (here 0 to 15, 16 to 23, 24 to 27) there is no room for an ICMP header. */
-            0 &&& 0xFFF0: bad_length;
-            0x0010 &&& 0xFFFC: bad_length;
-            0x0014 &&& 0xFFFC: accept;
-            0x0018 &&& 0xFFFC: accept;
+            /* Below 28 bytes there is no room for an ICMP header. */
+            BYTES_0_TO_15: bad_length;
+            BYTES_16_TO_19: bad_length;
+            BYTES_20_TO_23: accept;
+            BYTES_24_TO_27: accept;
             default: parse_icmp;
         }
     }
 
     state parse_icmp {
         packet.extract(hdr.icmp);
-        AFTER_ICMP
+#ifdef WITH_GROUPS
+        transition parse_icmp_type;
+#else
+        transition accept;
+#endif
     }
 
-    GROUP_STATES
+#ifdef WITH_GROUPS
+#include "../arch/v1model/group_states.p4"
+#endif
 
     state parse_udp {
         packet.extract(hdr.udp);
@@ -169,7 +187,7 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
         meta.dst_port = hdr.udp.dst_port;
         transition select(hdr.udp.dst_port, hdr.udp.len) {
             /* Below 16 bytes there is no room for a shim. */
-            (DMUX_PORT, 0 &&& 0xFFF0): accept;
+            (DMUX_PORT, BYTES_0_TO_15): accept;
             (DMUX_PORT, _): parse_shim;
             default: accept;
         }
@@ -180,8 +198,8 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
         PARSED_SHIM(hdr, meta)
         transition select(hdr.shim.version, hdr.shim.kind, hdr.udp.len) {
             (SHIM_VERSION, SHIM_KIND_DATA, _): data;
-            /* Below 24 bytes (here 16 to 23) there is no room for an origin header. */
-            (SHIM_VERSION, SHIM_KIND_RETURN, 0x0010 &&& 0xFFF8): short_return;
+            /* Below 24 bytes there is no room for an origin header. */
+            (SHIM_VERSION, SHIM_KIND_RETURN, BYTES_16_TO_23): short_return;
             (SHIM_VERSION, SHIM_KIND_RETURN, _): parse_return;
             (SHIM_VERSION, SHIM_KIND_PROBE, PROBE_UDP_BYTES): parse_probe;
             (SHIM_VERSION, SHIM_KIND_PROBE, _): bad_probe;
@@ -292,9 +310,15 @@ control GatewayDeparser(packet_out packet, in headers_t hdr) {
         packet.emit(hdr.vlan);
         packet.emit(hdr.substrate);
         packet.emit(hdr.ipv4);
-        EMIT_INNER(packet, hdr)
+#ifdef WITH_GROUPS
+        packet.emit(hdr.inner);
+#endif
         packet.emit(hdr.icmp);
-        EMIT_GROUP_HEADERS(packet, hdr)
+#ifdef WITH_GROUPS
+        packet.emit(hdr.quoted);
+        packet.emit(hdr.tcp);
+        packet.emit(hdr.mss);
+#endif
         packet.emit(hdr.udp);
         packet.emit(hdr.shim);
         packet.emit(hdr.origin);

@@ -12,7 +12,7 @@ PORT = 80
 MEMBER, OTHER = (ROUTER, 8080), ("203.0.113.7", 80)
 # Another gateway behind that port, and the number that identifies the group there.
 PEER, NUMBER = "203.0.113.2", 0xBEEF
-# Forwarding to a member (Way in arch/v1model/shell.p4).
+# Forwarding to a member (Way in arch/v1model/types.p4).
 TRANSLATED, PROXY, DIRECT = range(3)
 
 

@@ -164,12 +164,7 @@ header mirrored_h {
 #define LAN_PORT(META) META.lan_port
 #define PARSE_FAILED(META) (META.arch.parser_error != 0)
 #define ARCH_HEADERS bridge_h bridge;
-/* No anycast groups, because the chip has no room for their flow cells. */
-#define GROUP_CASE
-#define GROUP_STATES
-#define AFTER_ICMP transition accept;
-#define EMIT_INNER(PACKET, HDR)
-#define EMIT_GROUP_HEADERS(PACKET, HDR)
+/* WITH_GROUPS is not defined, because the chip has no room for the flow cells of anycast groups. */
 #include "../../include/headers.p4"
 #include "../../include/parser.p4"
 #include "../../normalise.p4"

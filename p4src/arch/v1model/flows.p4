@@ -59,11 +59,6 @@ const bit<24> HALF_OPEN_AGE = 5;
  * 256 ticks, 4 1/2 minutes. */
 const bit<24> LATE_ANSWERS = 0xFFFF00;
 
-const bit<8> TCP_FIN = 0x01;
-const bit<8> TCP_RST = 0x04;
-const bit<8> TCP_FIN_OR_RST = 0x05;
-const bit<8> TCP_SYN = 0x02;
-const bit<8> TCP_ACK = 0x10;
 
 /* States in flow_until. */
 const bit<40> HALF_OPEN = 0x40000000;
@@ -102,7 +97,7 @@ control FlowSet(in bit<17> number, in bit<4> addresses, in bit<1> is_tcp, out bi
 control Flows(inout headers_t hdr, inout metadata_t meta) {
     FlowSet() first_set;
     FlowSet() second_set;
-    Newcomer() newcomer;
+    SelectMember() select_member;
     WatchMember() watch_member;
 
     @name(".flow_client")
@@ -296,7 +291,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 meta.drop_reason = DropReason.FRAGMENT;
             } else if (meta.drop_reason == DropReason.NONE) {
                 until = 0;
-                newcomer.apply(hdr, meta);
+                select_member.apply(hdr, meta);
                 if (slot == NO_SLOT) {
                     replaceable = FLOW_ASKED - UDP_ENDED_AGE + 1;
                     if (is_tcp == 1) {

@@ -1,4 +1,4 @@
-/* Newcomer: selects the member for a new flow of an anycast group.
+/* Member selection: the member for a new flow of an anycast group.
  *
  *   group_scope ─▶ group_bucket ─▶ a member, or the gateway where one has joined
  *
@@ -6,8 +6,8 @@
  * stores their members.
  */
 
-#ifndef DMUX_NEWCOMER_P4
-#define DMUX_NEWCOMER_P4
+#ifndef DMUX_SELECT_MEMBER_P4
+#define DMUX_SELECT_MEMBER_P4
 
 /* The hash bucket of a new flow: by client address, or by client address and port. The lower half of the hash selects it,
  * so a client reaches the same member through each gateway. Where gateways share a group's clients, those in a tunnel have
@@ -29,7 +29,7 @@ control MemberBucket(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-control Newcomer(inout headers_t hdr, inout metadata_t meta) {
+control SelectMember(inout headers_t hdr, inout metadata_t meta) {
     MemberBucket() member_bucket;
 
     /* The group whose members are used. */
