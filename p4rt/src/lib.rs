@@ -67,6 +67,8 @@ mod election;
 pub mod p4info;
 pub mod port_counts;
 pub mod port_state;
+#[doc(hidden)]
+pub mod register_cells;
 pub mod role;
 pub mod status;
 pub mod tofino;

@@ -162,8 +162,8 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
         return
     binaries = [binary for binary in binaries if only in binary.name]
     ordinary = [binary for binary in binaries if "test" in tiers and binary.names() != binary.names("--ignored")]
-    computing_steps = [step for b in ordinary if b.is_computing() for step in b.ordinary_tests(ROOT)]
-    waiting_steps = [step for b in ordinary if not b.is_computing() for step in b.ordinary_tests(ROOT)]
+    computing_steps = [b.ordinary_tests(ROOT) for b in ordinary if b.is_computing()]
+    waiting_steps = [b.ordinary_tests(ROOT) for b in ordinary if not b.is_computing()]
     with ThreadPoolExecutor(1) as background:
         computing = background.submit(run_all, report, computing_steps)
         run_all(report, waiting_steps)

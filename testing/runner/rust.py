@@ -4,7 +4,7 @@ import json
 import os
 import re
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,14 +21,6 @@ COMPUTING = (
 )
 # Tests at once, for each processor, in the other binaries. Their tests mostly wait.
 WAITING_TESTS_PER_PROCESSOR = 3
-# Tests that run after the others of their binary. A count of flows keeps an unoptimised switch busy for a second, and
-# beside other tests for so long that its controller takes it for hung.
-ALONE = {
-    "Rust dmux (it)": [
-        "member_operations::a_drained_member_keeps_its_connections_and_gets_no_new_ones",
-        "member_operations::connections_outlast_restarts_until_an_operator_closes_them",
-    ]
-}
 # The system tests that `make check` repeats on BMv2, without those that read registers or need exact meters.
 ON_BMV2 = {
     "Rust dmux (it)": [
@@ -62,12 +54,9 @@ class Binary:
         environment = {"CARGO_MANIFEST_DIR": str(root / self.folder)}
         return Step(name, [*priority, self.path, *arguments], libtest, self.folder, environment)
 
-    def ordinary_tests(self, root: Path) -> Iterator[Step]:
+    def ordinary_tests(self, root: Path) -> Step:
         threads = len(os.sched_getaffinity(0)) * (1 if self.is_computing() else WAITING_TESTS_PER_PROCESSOR)
-        alone = ALONE.get(self.name, [])
-        yield self.step(root, self.name, ["--test-threads", str(threads), *(f"--skip={test}" for test in alone)])
-        if alone:
-            yield self.step(root, f"{self.name}, alone", ["--test-threads", "1", "--exact", *alone])
+        return self.step(root, self.name, ["--test-threads", str(threads)])
 
     def names(self, *options: str) -> list[str]:
         listed = subprocess.check_output([self.path, "--list", "--format", "terse", *options], text=True)

@@ -31,6 +31,11 @@ pub fn port_states(dataplane: &Dataplane) -> BTreeMap<u16, bool> {
     dataplane.replication().ports()
 }
 
+/// Index and value of a register's cells that are not 0. `None` if it does not exist, or is wider than 64 bits.
+pub fn used_cells(dataplane: &Dataplane, register: usize) -> Option<impl Iterator<Item = (usize, u64)>> {
+    dataplane.registers.get(register)?.used_cells()
+}
+
 /// The default action that the program gives a table.
 pub fn initial_default_action(program: &Program, table: TableIx) -> Option<&ActionCall> {
     program.defaults.get(table.0)?.call.as_ref()

@@ -4,6 +4,7 @@ use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;
 use dmux_p4rt::port_counts::{self, PORT_COUNTS, PortCounts};
 use dmux_p4rt::port_state::{self, PORT_STATE};
+use dmux_p4rt::register_cells::REGISTER_CELLS;
 
 use super::binding::{ArrayBinding, TableBinding};
 use super::config::ForwardingPipeline;
@@ -12,7 +13,7 @@ use super::entry::{encode_colours, encode_counter, encode_meter};
 use super::error::Refused;
 use super::key::EntryKey;
 use super::profiles::{read_groups, read_members};
-use super::register::read_registers;
+use super::register::{read_registers, read_used_cells};
 use super::value_set::read_value_sets;
 use super::write::{cells, direct_key};
 use crate::pipeline::internal::port_states;
@@ -70,6 +71,9 @@ pub(crate) fn read(
                 };
                 add(Entity::ExternEntry(port_counts::encode(port.into(), &counts)));
             }
+        }
+        Entity::ExternEntry(filter) if filter.extern_type_id == REGISTER_CELLS => {
+            read_used_cells(pipeline, filter.extern_id, &mut |e| add(Entity::ExternEntry(e)))?;
         }
         Entity::ExternEntry(e) => nothing(e.extern_type_id == 0, "externs")?,
         Entity::PacketReplicationEngineEntry(filter) => {

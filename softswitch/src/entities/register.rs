@@ -1,12 +1,14 @@
 //! Registers: specification 1.4, section 9.7. BMv2 answers these with UNIMPLEMENTED.
 
 use dmux_p4rt::p4::v1;
+use dmux_p4rt::register_cells::{self, MAX_CELLS_PER_ENTRY, RegisterCells};
 use num_bigint::BigUint;
 
 use super::config::ForwardingPipeline;
 use super::error::Refused;
 use super::read::{arrays, index};
 use super::write::cells;
+use crate::pipeline::internal::used_cells;
 
 /// Writes one cell, or all cells if the index is unset.
 pub(super) fn set_register(pipeline: &ForwardingPipeline, entry: &v1::RegisterEntry) -> Result<(), Refused> {
@@ -42,6 +44,27 @@ pub(super) fn read_registers(
     Ok(())
 }
 
+/// The cells of a register that are not 0 ([`register_cells`]).
+pub(super) fn read_used_cells(
+    pipeline: &ForwardingPipeline,
+    register_id: u32,
+    found: &mut dyn FnMut(v1::ExternEntry),
+) -> Result<(), Refused> {
+    let register = pipeline.binding.register(register_id)?;
+    let too_wide =
+        || Refused::invalid(format!("register {} has more than 64 bits: read it by RegisterEntry", register.name));
+    let mut used = used_cells(&pipeline.dataplane, register.ix).ok_or_else(too_wide)?;
+    loop {
+        let part = used.by_ref().take(MAX_CELLS_PER_ENTRY).map(|(index, value)| (index as u64, value));
+        let (indexes, values) = part.unzip();
+        let cells = RegisterCells { size: register.size as u64, indexes, values };
+        found(register_cells::encode(register_id, &cells));
+        if cells.indexes.len() < MAX_CELLS_PER_ENTRY {
+            return Ok(());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::config::ForwardingPipeline;
@@ -50,6 +73,7 @@ mod tests {
     use dmux_p4rt::P4Info;
     use dmux_p4rt::p4::v1;
     use dmux_p4rt::p4::v1::entity::Entity;
+    use dmux_p4rt::register_cells::{self, REGISTER_CELLS};
     use std::sync::Arc;
     use tonic::Code;
 
@@ -68,6 +92,11 @@ mod tests {
     "#;
 
     fn pipeline() -> ForwardingPipeline {
+        pipeline_with_register(3, 140)
+    }
+
+    fn pipeline_with_register(size: usize, width: u32) -> ForwardingPipeline {
+        let info = INFO.replace("size: 3", &format!("size: {size}")).replace("140", &width.to_string());
         let std = [["ingress_port", "9"], ["egress_spec", "9"], ["egress_port", "9"], ["_padding", "5"]];
         let std: Vec<_> =
             std.iter().map(|f| serde_json::json!([f[0], f[1].parse::<u32>().unwrap_or(1), false])).collect();
@@ -77,7 +106,7 @@ mod tests {
             "headers": [{"name": "standard_metadata", "id": 0, "header_type": "standard_metadata", "metadata": true},
                 {"name": "h", "id": 1, "header_type": "h_t", "metadata": false}],
             "parse_vsets": [{"name": "s", "id": 0, "compressed_bitwidth": 24, "max_size": 2}],
-            "register_arrays": [{"name": "r", "id": 0, "size": 3, "bitwidth": 140}],
+            "register_arrays": [{"name": "r", "id": 0, "size": size, "bitwidth": width}],
             "parsers": [{"name": "parser", "id": 0, "init_state": "start", "parse_states": [{"name": "start", "id": 0,
                 "parser_ops": [{"op": "extract", "parameters": [{"type": "regular", "value": "h"}]}],
                 "transition_key": [{"type": "field", "value": ["h", "a"]}, {"type": "field", "value": ["h", "b"]}],
@@ -87,7 +116,7 @@ mod tests {
             "pipelines": [{"name": "ingress", "id": 0, "init_table": null, "tables": [], "conditionals": []}],
         });
         let config = v1::ForwardingPipelineConfig {
-            p4info: P4Info::from_text(INFO).ok().map(|i| i.raw().clone()),
+            p4info: P4Info::from_text(&info).ok().map(|i| i.raw().clone()),
             p4_device_config: json.to_string().into_bytes(),
             cookie: None,
         };
@@ -129,6 +158,33 @@ mod tests {
             Err(Code::InvalidArgument)
         );
         assert_eq!(read_all(&p, Entity::RegisterEntry(v1::RegisterEntry::default())), all);
+    }
+
+    #[test]
+    fn a_read_of_used_cells_leaves_out_the_empty_ones() {
+        let wanted = Entity::ExternEntry(v1::ExternEntry {
+            extern_type_id: REGISTER_CELLS,
+            extern_id: 0x1600_0001,
+            entry: None,
+        });
+        let p = pipeline_with_register(10_000, 64);
+        let used = || {
+            let mut all = Vec::new();
+            for entity in read_all(&p, wanted.clone()) {
+                let Entity::ExternEntry(entry) = entity else { panic!("{entity:?}") };
+                let part = register_cells::decode(&entry).unwrap();
+                assert_eq!(part.size, 10_000);
+                all.extend(part.indexes.into_iter().zip(part.values));
+            }
+            all
+        };
+        assert_eq!((read_all(&p, wanted.clone()).len(), used()), (1, vec![]), "an empty register tells its size");
+        assert_eq!(modify(&p, cell(Some(9999), &[0xff; 8])), Ok(()));
+        assert_eq!(used(), [(9999, u64::MAX)]);
+        assert_eq!(modify(&p, cell(None, &[7])), Ok(()));
+        assert_eq!(used(), (0..10_000).map(|index| (index, 7)).collect::<Vec<_>>());
+        let too_wide = read::read(&pipeline(), &v1::Entity { entity: Some(wanted) }, &mut |_| ());
+        assert_eq!(too_wide.map_err(|why| why.code), Err(Code::InvalidArgument));
     }
 
     #[test]

@@ -1,0 +1,38 @@
+//! The cells of a register that are not 0. P4Runtime has a message for each cell, also for the empty ones, which takes
+//! a second for a million. Like the [port state](crate::port_state), this is a read-only extern of the embedded switch:
+//! `extern_id` is the register, `entry` a [`RegisterCells`]. Only registers of at most 64 bits can be read in this way.
+
+use prost::Message;
+
+use crate::p4::v1::ExternEntry;
+
+/// `extern_type_id` of the entries.
+pub const REGISTER_CELLS: u32 = 0x83;
+/// Maximum cells of one entry. An answer has at least one entry.
+pub const MAX_CELLS_PER_ENTRY: usize = 4096;
+const URL: &str = "type.googleapis.com/dmux.switch.v1.RegisterCells";
+
+/// Some cells of a register.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RegisterCells {
+    /// Number of all cells of the register.
+    #[prost(uint64, tag = "1")]
+    pub size: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub indexes: Vec<u64>,
+    /// One for each index.
+    #[prost(uint64, repeated, tag = "3")]
+    pub values: Vec<u64>,
+}
+
+/// Encodes cells of a register.
+pub fn encode(register_id: u32, cells: &RegisterCells) -> ExternEntry {
+    let entry = Some(prost_types::Any { type_url: URL.into(), value: cells.encode_to_vec() });
+    ExternEntry { extern_type_id: REGISTER_CELLS, extern_id: register_id, entry }
+}
+
+/// Decodes the cells. `None`: an entry of another type.
+pub fn decode(entry: &ExternEntry) -> Option<RegisterCells> {
+    let cells = entry.entry.as_ref().filter(|cells| entry.extern_type_id == REGISTER_CELLS && cells.type_url == URL)?;
+    RegisterCells::decode(cells.value.as_slice()).ok()
+}
