@@ -120,6 +120,29 @@ pub fn run(pipeline: &Path, dir: &Path, quick: bool, is_bmv2: bool) -> Result<()
     Ok(())
 }
 
+/// Entry point of the child process of `dmux-bench quiet`: nothing fails, so no client may change its host.
+pub fn no_false_alarms(pipeline: &Path, dir: &Path, duration: Duration) -> Result<()> {
+    let mut site = Site::start(pipeline, &std::path::absolute(dir)?, false)?;
+    let mut clients = Vec::new();
+    for (kind, server, wanted) in [("router", None, None), ("member", Some(GROUP), Some(SERVERS[0]))] {
+        let client = Client::start(site.machine(CLIENT), server)?;
+        let host = client.settle(0, wanted)?;
+        clients.push((kind, client, host));
+    }
+    std::thread::sleep(duration);
+    let mut all_moved = 0;
+    for (kind, client, host) in clients {
+        let answers = client.answers.lock();
+        let moved = answers.iter().filter(|(_, by)| *by != host).count();
+        println!("a client of a {kind} on a host: {} answers, {moved} by another {kind}", answers.len());
+        all_moved += moved;
+    }
+    if all_moved > 0 {
+        bail!("a running router or member lost its client:\n{}", site.processes.get("controller1")?.log());
+    }
+    Ok(())
+}
+
 fn percentiles(mut times: Result<Vec<f64>>) -> [(u8, Cell); 2] {
     [50, 99].map(|p| match &mut times {
         Ok(times) => (p, Cell::samples(percentile(times, p.into()).into_iter().collect())),

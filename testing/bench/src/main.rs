@@ -159,7 +159,7 @@ enum Command {
         #[arg(long, default_value_t = 1000)]
         most: usize,
     },
-    /// Keep the machine busy and check that no controller marks a running gateway as unreachable
+    /// Keep the machine busy and check that no controller marks a running gateway, router or member as unreachable
     Quiet {
         /// Duration in minutes
         #[arg(long, default_value_t = 10)]
@@ -242,6 +242,14 @@ enum Internal {
         quick: bool,
         #[arg(long)]
         bmv2: bool,
+    },
+    Quiet {
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        minutes: u64,
     },
     /// A Raft node.
     RaftNode {
@@ -326,6 +334,9 @@ fn main() -> Result<()> {
         }
         Some(Command::Internal(Internal::Health { pipeline, dir, quick, bmv2 })) => {
             health::run(&pipeline, &dir, quick, bmv2)
+        }
+        Some(Command::Internal(Internal::Quiet { pipeline, dir, minutes })) => {
+            health::no_false_alarms(&pipeline, &dir, std::time::Duration::from_secs(60 * minutes))
         }
         Some(Command::Internal(Internal::RaftNode { id, dir })) => raft_node::run(id, dir),
         Some(Command::Rocketfuel { maps }) => rocketfuel::run(&maps),

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_host::client::ClientLink;
+use dmux_lab::namespace::{self, Privileges};
 use dmux_lab::wait::until_async;
 use dmux_wire::ProviderId;
 
@@ -188,8 +189,8 @@ impl Stage {
     }
 }
 
-/// Keeps the machine busy with `load` spinning threads while a client sends. Fails if a controller marks a gateway or router as
-/// unreachable, or if the client changes its router.
+/// Keeps the machine busy with `load` spinning threads while clients send. Fails if a controller marks a gateway or
+/// router as unreachable, or if a client changes its router or member.
 pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()> {
     let beside = std::env::current_exe()?.parent().context("cannot find this program's folder")?.to_owned();
     let dir = tempfile::Builder::new().prefix("quiet-").tempdir_in(beside)?;
@@ -201,14 +202,10 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
         let mut stage = Stage { world, link };
         let stream = Stream::start(stage.link.clone(), ProviderId::ANY);
         stage.settled(&stream, 2).await?;
-        let accusations = |world: &mut World| -> Result<usize> {
-            let count = |site| {
-                let log = world.processes.get(&format!("controller{site}"))?.log();
-                Ok(log.matches("answers=false").count() + log.matches("a router answers neither").count())
-            };
-            SITES.into_iter().map(count).sum()
-        };
         let before = accusations(&mut stage.world)?;
+        let mut on_hosts = namespace::reexecute(Privileges::UserNamespace)?;
+        on_hosts.args(["internal", "quiet", "--minutes", &minutes.to_string(), "--pipeline"]).arg(pipeline);
+        let mut on_hosts = on_hosts.arg("--dir").arg(dir.path().join("hosts")).spawn()?;
         for _ in 0..load {
             let stop = stop.clone();
             std::thread::spawn(move || {
@@ -223,17 +220,32 @@ pub fn no_false_alarms(pipeline: &Path, minutes: u64, load: usize) -> Result<()>
         let sent = stream.since(began);
         let moved = sent.iter().filter(|s| s.by.is_some_and(|by| by != router_ipv6(2))).count();
         let lost = sent.iter().filter(|s| s.by.is_none() && s.at.elapsed() > ANSWERED_WITHIN).count();
-        let accused = accusations(&mut stage.world)? - before;
+        let mut lines = accusations(&mut stage.world)?;
+        lines.retain(|line| !before.contains(line));
+        let accused = lines.len();
         println!(
             "{minutes} min with {load} busy threads: {} packets, {lost} without an answer, {moved} answered by another router, \
              {accused} times a gateway or router was marked as unreachable",
             sent.len()
         );
-        ensure!(accused == 0 && moved == 0, "a running gateway or router was marked as unreachable");
+        let has_kept_hosts = on_hosts.wait()?.success();
+        ensure!(accused == 0 && moved == 0, "a running gateway or router was marked as unreachable:\n{}", lines.join("\n"));
+        ensure!(has_kept_hosts, "the run with routers and members on hosts has failed");
         Ok(())
     });
     stop.store(true, Ordering::Relaxed);
     outcome
+}
+
+/// The controllers' log lines about unreachable gateways and routers.
+fn accusations(world: &mut World) -> Result<Vec<String>> {
+    let is_accusation = |line: &&str| line.contains("answers=false") || line.contains("a router answers neither");
+    let mut lines = Vec::new();
+    for site in SITES {
+        let log = world.processes.get(&format!("controller{site}"))?.log();
+        lines.extend(log.lines().filter(is_accusation).map(|line| format!("site {site}: {line}")));
+    }
+    Ok(lines)
 }
 
 async fn wait<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> Result<T> {
