@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dmux_api::GatewayNames;
 use dmux_api::v1::from_operator::What as From;
 use dmux_api::v1::to_operator::What as To;
 use dmux_api::v1::verdict::Decision;
@@ -64,6 +65,7 @@ pub struct AdmitArgs {
 /// A message from a controller, and the sender for the answer.
 struct ControllerMessage {
     what: To,
+    gateway: String,
     verdicts: mpsc::Sender<FromOperator>,
 }
 
@@ -79,7 +81,7 @@ pub async fn run(args: AdmitArgs) -> anyhow::Result<()> {
     let follow = tokio::spawn(follow(args.api.clone(), metanet, heard));
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let outcome = loop {
-        let ControllerMessage { what, verdicts } = tokio::select! {
+        let ControllerMessage { what, gateway, verdicts } = tokio::select! {
             next = requests.recv() => match next {
                 Some(next) => next,
                 None => break Ok(()),
@@ -89,7 +91,7 @@ pub async fn run(args: AdmitArgs) -> anyhow::Result<()> {
         match what {
             To::Closed(closed) => print_line(outcome_text(&closed))?,
             To::Request(request) => {
-                print_line(format_args!("request {}", described(&request)))?;
+                print_line(format_args!("request {}", described(&request, &gateway)))?;
                 let decision = tokio::select! {
                     decision = decide(&args, &request, &mut lines) => decision?,
                     () = &mut stop => break Ok(()),
@@ -160,13 +162,12 @@ fn refusal(text: &str) -> Decision {
     Decision::Refusal(Refusal { text: text.into(), retry_after_ms: 0 })
 }
 
-fn described(request: &ConnectRequest) -> String {
+fn described(request: &ConnectRequest, gateway: &str) -> String {
     let link = request.link.clone().unwrap_or_default();
     let name = if request.name.is_empty() { String::new() } else { format!(" ({})", request.name) };
     format!(
-        "{} of gateway {}: {}{name} at port {} ({}) requests {}, {}-term, to metanet {}",
+        "{} of gateway {gateway}: {}{name} at port {} ({}) requests {}, {}-term, to metanet {}",
         request.id,
-        link.gateway,
         request.mac,
         request.port,
         link.name,
@@ -189,9 +190,16 @@ async fn follow(any: ApiArgs, metanet: MetanetName, heard: mpsc::Sender<Controll
         let ask = controllers.borrow().clone();
         for api in ask {
             let Ok(gateways) = gateways(&api).await else { continue };
+            let names = GatewayNames::new(gateways.iter().map(|gateway| (gateway.id, gateway.name.clone())));
             for gateway in &gateways {
                 if known.insert(gateway.id) {
-                    tokio::spawn(stream(controllers.subscribe(), gateway.id, metanet, heard.clone()));
+                    tokio::spawn(stream(
+                        controllers.subscribe(),
+                        gateway.id,
+                        names.name(gateway.id),
+                        metanet,
+                        heard.clone(),
+                    ));
                 }
             }
             controllers.send_modify(|all| add_controllers(all, &gateways));
@@ -220,7 +228,8 @@ async fn gateways(api: &ApiArgs) -> anyhow::Result<Vec<Gateway>> {
 /// Receives a gateway's requests, and reconnects after failures.
 async fn stream(
     controllers: watch::Receiver<Vec<ApiArgs>>,
-    gateway: u32,
+    id: u32,
+    gateway: String,
     metanet: MetanetName,
     heard: mpsc::Sender<ControllerMessage>,
 ) {
@@ -229,7 +238,7 @@ async fn stream(
         let mut failed = None;
         let ask = controllers.borrow().clone();
         for api in ask {
-            match listen(&api, gateway, metanet, &heard).await {
+            match listen(&api, id, &gateway, metanet, &heard).await {
                 Ok(()) => {
                     (complained, failed) = (false, None);
                     break;
@@ -248,19 +257,24 @@ async fn stream(
 
 async fn listen(
     api: &ApiArgs,
-    gateway: u32,
+    id: u32,
+    gateway: &str,
     metanet: MetanetName,
     heard: &mpsc::Sender<ControllerMessage>,
 ) -> anyhow::Result<()> {
     let (verdicts, said) = mpsc::channel(MAX_QUEUED_VERDICTS);
-    let hello = FromOperator { what: Some(From::Hello(Hello { metanets: vec![metanet], gateway })) };
+    let hello = FromOperator { what: Some(From::Hello(Hello { metanets: vec![metanet], gateway: id })) };
     verdicts.send(hello).await?;
     let mut client = api.metanets().await?;
     let mut messages = client.serve(ReceiverStream::new(said)).await.map_err(status_error)?.into_inner();
     print_warning(format_args!("receiving requests from gateway {gateway} through {}", api.address()));
     while let Some(message) = messages.message().await.map_err(status_error)? {
         let Some(what) = message.what else { continue };
-        if heard.send(ControllerMessage { what, verdicts: verdicts.clone() }).await.is_err() {
+        if heard
+            .send(ControllerMessage { what, gateway: gateway.to_owned(), verdicts: verdicts.clone() })
+            .await
+            .is_err()
+        {
             break;
         }
     }

@@ -133,7 +133,7 @@ pub fn text(answer: &Explanation, gateways: &GatewayNames) -> String {
     let mut out = String::new();
     let mut client = "client";
     if let Some(metalink) = &answer.metalink {
-        let _ = writeln!(out, "{}", metalink_text(metalink));
+        let _ = writeln!(out, "{}", metalink_text(metalink, gateways));
         client = "hashed as client";
     }
     let any = u64::from(answer.provider) == u64::from(ProviderId::ANY.0);
@@ -201,7 +201,7 @@ pub fn draining_text(draining: &Draining) -> String {
 }
 
 /// Lease of a metalink, and the rates in the switch's meters.
-pub fn metalink_text(explained: &ExplainedMetalink) -> String {
+pub fn metalink_text(explained: &ExplainedMetalink, gateways: &GatewayNames) -> String {
     let metalink = explained.metalink.clone().unwrap_or_default();
     let id = metalink.id.unwrap_or_default();
     let metanet = metalink.metanet.as_ref().map_or_else(String::new, shown);
@@ -219,7 +219,7 @@ pub fn metalink_text(explained: &ExplainedMetalink) -> String {
          promised: {}, {}-term lease, ends {ends}{renewable}\n\
          switch:   passes {} from the endpoint, {} to it{missing}",
         id.mli,
-        id.gateway,
+        gateways.name(id.gateway),
         metalink.mac,
         metalink.port,
         metalink.link,

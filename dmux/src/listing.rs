@@ -319,7 +319,7 @@ impl Listing {
                 let answer = collect_stream(client.stream_capacity(request), older.get_capacity(request))
                     .await
                     .map_err(status_error)?;
-                let warnings = access::unconfigured_links(&answer.links);
+                let warnings = access::unconfigured_links(&answer.links, &names::gateways(api).await?);
                 Self::new(answer.links, access::capacity).warn(warnings)
             }
             Resource::Groups => Self::new(names::groups(api).await?, groups::groups),

@@ -16,6 +16,7 @@ use super::access_messages::{
 use super::audit;
 use super::backend;
 use super::names::check_name;
+use super::names::gateway_name;
 use super::parts::{self, Parts};
 use super::proposal::propose;
 use super::refusals::status_of;
@@ -88,7 +89,8 @@ impl AccessService {
     async fn await_other_switch(&self, id: MetalinkId, applied: u64) -> Result<Option<String>, Status> {
         let node = self.store.read(|r| r.gateway(id.gateway).map(|gateway| gateway.node)).unwrap_or_default();
         let unknown = |why: &str| {
-            Some(format!("the controller of gateway {} does not report whether its switch has it: {why}", id.gateway))
+            let gateway = gateway_name(&self.store, id.gateway);
+            Some(format!("the controller of gateway {gateway} does not report whether its switch has it: {why}"))
         };
         // Most clusters configure the same deadline everywhere, and this call must outlast the peer's.
         let peer = PeerChannel::at(&self.store, node, self.within + PEER_GRACE);
@@ -195,7 +197,8 @@ impl Access for AccessService {
 
     async fn renew_metalink(&self, request: Request<v1::MetalinkName>) -> Result<Response<v1::Metalink>, Status> {
         let metalink = metalink_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
-        audit::describe_change(&format!("metalink {} of gateway {}: lease renewed", metalink.mli.0, metalink.gateway));
+        let gateway = gateway_name(&self.store, metalink.gateway);
+        audit::describe_change(&format!("metalink {} of gateway {gateway}: lease renewed", metalink.mli.0));
         match self.renewals.renew(metalink).await {
             Ok(Reply::Refused(refusal)) => Err(status_of(&refusal)),
             Ok(_) => self.metalink(metalink).await,

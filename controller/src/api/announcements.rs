@@ -8,6 +8,7 @@ use dmux_wire::GatewayId;
 use tonic::{Code, Status};
 
 use super::audit;
+use super::names::gateway_name;
 use super::proposal::propose;
 use super::services::DmuxService;
 use crate::model::{Command, Level};
@@ -61,6 +62,7 @@ impl DmuxService {
                 Ok(_) => return Ok(v1::DrainGatewayReply { changed, warning: String::new() }),
                 Err(status) if status.code() != Code::Unavailable => return Err(status),
                 Err(status) if !is_own => {
+                    let gateway = gateway_name(&self.store, gateway);
                     let advice = format!("the controller of gateway {gateway} takes this command without a quorum");
                     return Err(Status::unavailable(format!("{}; {advice}", status.message())));
                 }

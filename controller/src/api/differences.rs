@@ -8,6 +8,7 @@ use dmux_p4rt::client::Session;
 use dmux_wire::GatewayId;
 use tonic::{Response, Status};
 
+use super::names::gateway_name;
 use super::services::DmuxService;
 use super::{audit, backend};
 use crate::actor::inbox::Input;
@@ -49,7 +50,8 @@ impl DmuxService {
 
     /// Reads a switch and corrects it.
     pub(crate) async fn correct_switch(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
-        let gateway = if name.gateway == 0 { self.config.gateway.id.into() } else { name.gateway };
+        let id = if name.gateway == 0 { self.config.gateway.id.into() } else { name.gateway };
+        let gateway = u16::try_from(id).map_or_else(|_| id.to_string(), |id| gateway_name(&self.store, GatewayId(id)));
         audit::describe_change(&format!("switch of gateway {gateway}: what differs from the plan is written"));
         if let Some(mut controller) = self.controller_of(name.gateway)? {
             return controller.sync_switch(name).await;

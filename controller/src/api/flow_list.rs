@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 use super::backend;
 use super::group_messages::{group, member};
 use super::members::peer_error;
+use super::names::{GatewayNames, gateway_name};
 use super::refusals::status_of;
 use super::services::GroupsService;
 use crate::actor::inbox::Input;
@@ -56,6 +57,7 @@ impl GroupsService {
         };
         let (own, others) = tokio::join!(self.own_flows(filter), others);
         let mut all = v1::FlowList::default();
+        let names = self.store.read(|r| GatewayNames::of(r));
         for (gateway, answer) in [(self.gateway, own)].into_iter().chain(others) {
             match answer {
                 Ok(list) => {
@@ -64,7 +66,7 @@ impl GroupsService {
                     all.silent.extend(list.silent);
                     all.without_flows.extend(list.without_flows);
                 }
-                Err(why) => all.silent.push(format!("the flows at gateway {gateway} are missing: {why}")),
+                Err(why) => all.silent.push(format!("the flows at gateway {} are missing: {why}", names.name(gateway))),
             }
         }
         all.flows.sort_by_cached_key(|flow| {
@@ -93,12 +95,12 @@ impl GroupsService {
             return Ok(list);
         }
         let Some((cells, clock_us)) = self.read_cells().await? else {
-            let gateway = self.gateway;
+            let gateway = gateway_name(&self.store, self.gateway);
             list.silent.push(format!(
                 "the flows at gateway {gateway} are missing: its switch does not show flows, because its registers cannot \
                  be read, as with BMv2"
             ));
-            list.without_flows.push(gateway.0.into());
+            list.without_flows.push(self.gateway.0.into());
             return Ok(list);
         };
         let local = backend::actor(&self.inputs, Input::Local).await.map_err(reason)?;

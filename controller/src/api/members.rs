@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 
 use super::gateways::ANSWER_WITHIN;
 use super::group_messages::{group, member};
+use super::names::{GatewayNames, gateway_name};
 use super::proposal::propose;
 use super::services::GroupsService;
 use super::switches::no_packet_counts;
@@ -45,7 +46,7 @@ impl GroupsService {
             },
             None => Err("it is not connected".to_owned()),
         };
-        let silent = counted.as_ref().err().map(|why| no_packet_counts(self.gateway, why));
+        let silent = counted.as_ref().err().map(|why| no_packet_counts(&gateway_name(&self.store, self.gateway), why));
         let (counted, gateway) = (counted.unwrap_or_default(), self.gateway.0.into());
         let members = self.request_members(Membership::ListMembers).await?;
         let names = self.request_members(Membership::Names).await?;
@@ -92,6 +93,7 @@ impl GroupsService {
             self.call_other_gateways(PEER_DEADLINE, |gateway, peer| members_of(gateway, peer, request.clone()));
         let (own, others) = tokio::join!(own, others);
         let mut all = own?;
+        let names = self.store.read(|r| GatewayNames::of(r));
         for (gateway, answer) in others {
             match answer {
                 Ok(theirs) => {
@@ -99,7 +101,7 @@ impl GroupsService {
                     all.silent.extend(theirs.silent);
                 }
                 Err(why) => {
-                    all.silent.push(format!("the members at gateway {gateway} are missing: {why}"));
+                    all.silent.push(format!("the members at gateway {} are missing: {why}", names.name(gateway)));
                     all.missing.push(gateway.0.into());
                 }
             }
@@ -174,8 +176,9 @@ impl GroupsService {
             async move { GroupsClient::new(peer).close_flows(request).await.map_err(|status| peer_error(&status)) }
         };
         let answers = self.call_other_gateways(PEER_DEADLINE, close).await.into_iter();
+        let names = self.store.read(|r| GatewayNames::of(r));
         let failure = |(gateway, answer): (_, Result<_, String>)| {
-            answer.err().map(|why| format!("flows at gateway {gateway} may continue: {why}"))
+            answer.err().map(|why| format!("flows at gateway {} may continue: {why}", names.name(gateway)))
         };
         Ok(v1::CloseFlowsReply { silent: answers.filter_map(failure).collect() })
     }

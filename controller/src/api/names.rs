@@ -1,9 +1,11 @@
 //! Names that operators give to objects.
 
+use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
 use dmux_wire::text::is_printable;
 
 use crate::model::Model;
+use crate::replicated::Replicated;
 
 /// The gateways as commands and files name them.
 pub(super) struct GatewayNames(dmux_api::GatewayNames);
@@ -23,6 +25,11 @@ impl GatewayNames {
         let known = u16::try_from(id).ok().filter(|_| self.0.ids().any(|known| known == id));
         known.map(GatewayId).ok_or_else(|| format!("there is no gateway {id}; `dmux get gateways` lists all"))
     }
+}
+
+/// The name of one gateway for a message.
+pub(super) fn gateway_name(store: &Store<Replicated>, gateway: GatewayId) -> String {
+    store.read(|r| GatewayNames::of(r).name(gateway))
 }
 
 /// Refuses a new name with control characters. The state machine cannot do this, because its log may have such names.

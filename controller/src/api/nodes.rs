@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 use super::audit::{describe_change, describe_command};
 use super::backend::{up_to_date, wait_for_quorum};
 use super::gateways::ANSWER_WITHIN;
+use super::names::gateway_name;
 use super::parts::{self, Parts};
 use super::proposal::{OUTCOME_UNKNOWN, propose};
 use crate::actor::clock::WallClock;
@@ -313,10 +314,11 @@ impl Nodes for NodesService {
         let Some(node) = node else {
             return Err(Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` shows all")));
         };
+        let name = gateway_name(&self.store, gateway);
         let is_member = status.voters.contains_key(&node) || status.learners.contains_key(&node);
         if is_member && !self.runs_other_gateway(node, gateway).await {
             return Err(Status::failed_precondition(format!(
-                "node {node} controls gateway {gateway}: stop it for good, and remove it first with `dmux node remove {node}`"
+                "node {node} controls gateway {name}: stop it for good, and remove it first with `dmux node remove {node}`"
             )));
         }
         let gone = v1::RemoveGatewayReply {
@@ -327,7 +329,7 @@ impl Nodes for NodesService {
         if !with_all && gone != v1::RemoveGatewayReply::default() {
             let v1::RemoveGatewayReply { registrations, access_links, metalinks } = gone;
             return Err(Status::failed_precondition(format!(
-                "gateway {gateway} has {}, {} and {}, which go with it",
+                "gateway {name} has {}, {} and {}, which go with it",
                 counted(registrations, "registered router"),
                 counted(access_links, "access link"),
                 counted(metalinks, "metalink")

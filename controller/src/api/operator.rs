@@ -42,7 +42,7 @@ impl DmuxService {
             Some(session) => io::router_counters(&session).await.map_err(|e| e.to_string()),
             None => Err(self.snapshot.borrow().switch.detail.clone()),
         };
-        let silent = counters.as_ref().err().map(|why| no_packet_counts(self.config.gateway_id(), why));
+        let silent = counters.as_ref().err().map(|why| no_packet_counts(&self.config.gateway.name, why));
         let counters = counters.unwrap_or_default();
         let known = routers::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
         Ok((routers::routers(self.state.clone(), known), Vec::from_iter(silent)))

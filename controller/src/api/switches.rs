@@ -166,7 +166,7 @@ pub(crate) fn state(snapshot: &Snapshot) -> String {
 }
 
 /// Message for answers that lack the switch's counters.
-pub(crate) fn no_packet_counts(gateway: GatewayId, why: &str) -> String {
+pub(crate) fn no_packet_counts(gateway: &str, why: &str) -> String {
     format!("the switch of gateway {gateway} gives no packet counts: {why}")
 }
 

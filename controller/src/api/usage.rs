@@ -15,6 +15,7 @@ use tonic::Status;
 
 use super::access_messages::{link_to_api, metalink_name};
 use super::gateways::ANSWER_WITHIN;
+use super::names::{GatewayNames, gateway_name};
 use super::services::AccessService;
 use super::{backend, parts};
 use crate::actor::inbox::Input;
@@ -40,8 +41,9 @@ impl AccessService {
             return Ok(uses);
         }
         let others: Vec<_> = self.store.read(|r| {
+            let names = GatewayNames::of(r);
             let others = r.gateways().filter(|gateway| gateway.id != self.gateway && wanted(gateway.id));
-            others.map(|gateway| (gateway.id, gateway.node)).collect()
+            others.map(|gateway| (gateway.id, names.name(gateway.id), gateway.node)).collect()
         });
         let others = async {
             // Reading counters may take a switch seconds, so controllers that do not answer at all are found with a
@@ -50,12 +52,14 @@ impl AccessService {
             // Bounded by MAX_GATEWAYS, each with a deadline.
             let asked: JoinSet<_> = others
                 .into_iter()
-                .map(|(gateway, node)| {
+                .map(|(gateway, name, node)| {
                     let peer = answering.contains(&node).then(|| PeerChannel::at(&self.store, node, PEER_DEADLINE));
                     async move {
                         match peer {
-                            Some(peer) => uses_of(gateway, peer).await,
-                            None => Err(format!("gateway {gateway}: its controller does not answer")),
+                            Some(peer) => {
+                                uses_of(gateway, peer).await.map_err(|why| format!("gateway {name}: {}", why.message()))
+                            }
+                            None => Err(format!("gateway {name}: its controller does not answer")),
                         }
                     }
                 })
@@ -137,7 +141,8 @@ impl AccessService {
         };
         let mut uses = v1::Uses::default();
         let seen = seen.unwrap_or_else(|why| {
-            uses.silent.push(format!("the switch of gateway {} gives no counters: {why}", self.gateway));
+            let gateway = gateway_name(&self.store, self.gateway);
+            uses.silent.push(format!("the switch of gateway {gateway} gives no counters: {why}"));
             BTreeMap::new()
         });
         let mut endpoints: BTreeMap<Endpoint, v1::EndpointUse> = BTreeMap::new();
@@ -206,10 +211,9 @@ pub(crate) fn in_parts(uses: v1::Uses) -> impl Iterator<Item = v1::Uses> + Send 
     metalinks.chain(endpoints).chain(silent)
 }
 
-async fn uses_of(gateway: GatewayId, peer: PeerChannel) -> Result<v1::Uses, String> {
+async fn uses_of(gateway: GatewayId, peer: PeerChannel) -> Result<v1::Uses, Status> {
     let request = GetRequest { local: true, gateway: gateway.0.into(), ..Default::default() };
     let mut client = AccessClient::new(peer);
     let mut older = client.clone();
-    let answer = collect_stream(client.stream_use(request), older.get_use(request)).await;
-    answer.map_err(|why| format!("gateway {gateway}: {}", why.message()))
+    collect_stream(client.stream_use(request), older.get_use(request)).await
 }

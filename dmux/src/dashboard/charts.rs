@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use dmux_api::GatewayNames;
 use dmux_api::v1::{Member, Port, Switch};
 use dmux_wire::DropReason;
 use parking_lot::Mutex;
@@ -88,7 +89,7 @@ const CHARTS: [Chart; 5] = [
         title: "Use of the metalinks' promised rates",
         unit: "%",
         resource: Resource::Metalinks,
-        values: |list, counters, now| metalinks(list.objects(), counters, now),
+        values: |list, counters, now| metalinks(list.objects(), &list.gateways, counters, now),
         prometheus_title: "Capacity of access links that is promised to metalinks",
         query: "100 * sum by (instance, link) (dmux_access_link_promised_bits_per_second) \
                 / sum by (instance, link) (dmux_access_link_capacity_bits_per_second)",
@@ -150,14 +151,14 @@ fn shares(members: &[Member], counters: &mut Counters, now: Instant) -> Values {
     rates.into_iter().filter_map(share).collect()
 }
 
-fn metalinks(metalinks: &[MetalinkState], counters: &mut Counters, now: Instant) -> Values {
+fn metalinks(metalinks: &[MetalinkState], gateways: &GatewayNames, counters: &mut Counters, now: Instant) -> Values {
     let mut readings = Vec::new();
     let mut promised = HashMap::new();
     for MetalinkState { metalink, rx, tx, .. } in metalinks.iter().filter(|known| known.metalink.rate > 0) {
         let id = metalink.id.unwrap_or_default();
         for (direction, used) in [("sent", rx), ("received", tx)] {
             let Some(used) = used else { continue };
-            let series = format!("gateway {} MLI {} {direction}", id.gateway, id.mli);
+            let series = format!("gateway {} MLI {} {direction}", gateways.name(id.gateway), id.mli);
             promised.insert(series.clone(), metalink.rate as f64);
             readings.push(Reading { series, source: (id.gateway, 0), total: 8.0 * used.bytes as f64 });
         }

@@ -85,8 +85,8 @@ pub async fn answer(api: &ApiArgs, mut request: TraceRequest) -> anyhow::Result<
         }
         Question::Router(request) => {
             let explanation = api.connect().await?.explain(request).await.map_err(status_error)?.into_inner();
-            let notes =
-                explanation.metalink.iter().map(metalink_text).chain(explanation.draining.iter().map(draining_text));
+            let metalink = explanation.metalink.iter().map(|metalink| metalink_text(metalink, &names));
+            let notes = metalink.chain(explanation.draining.iter().map(draining_text));
             Ok(json!({ "notes": notes.collect::<Vec<_>>(), "explanation": explanation, "gateways": gateways }))
         }
     }

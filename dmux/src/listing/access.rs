@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use dmux_api::GatewayNames;
 use dmux_api::collect_stream;
 use dmux_api::states::InSite;
 use dmux_api::v1::access_client::AccessClient;
@@ -225,12 +226,13 @@ pub fn endpoints(list: &[EndpointUse]) -> Columns {
 }
 
 /// Warnings of access links that have a capacity but are not in their gateway's site configuration.
-pub fn unconfigured_links(links: &[AccessLink]) -> Vec<String> {
+pub fn unconfigured_links(links: &[AccessLink], gateways: &GatewayNames) -> Vec<String> {
     let warning = |link: &AccessLink| {
         let id = link.id.clone().unwrap_or_default();
         format!(
             "gateway {}: its site configuration has no access link {:?}, so metalinks on it are rolled back",
-            id.gateway, id.name
+            gateways.name(id.gateway),
+            id.name
         )
     };
     links.iter().filter(|link| link.in_site() == InSite::No).map(warning).collect()

@@ -125,7 +125,7 @@ fn a_request_reaches_an_operator_that_named_another_controller() {
     let connected = granted(&gateway, &connect);
     assert_eq!((connected.rate, connected.lease), (5_000_000, Lease::Short));
     // The gateway's own controller was not named.
-    let through = format!("requests from gateway 1 through {}", other.address());
+    let through = format!("requests from gateway g1 through {}", other.address());
     assert!(serving.log().contains(&through), "{through}");
 }
 

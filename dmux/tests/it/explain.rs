@@ -239,9 +239,9 @@ fn both_directions_of_a_metalink_and_the_end_of_a_released_one_are_explained() {
     }
 
     let missing = |mli: &str, words: &[&str]| refused(&["explain", "--metalink", mli, "--api", &api], words);
-    missing("7", &["no metalink 7 at gateway 1", "dmux get metalinks"]);
+    missing("7", &["no metalink 7 at gateway g1", "dmux get metalinks"]);
     refused(&[&claim("attic", 2).split(' ').collect::<Vec<_>>()[..], &["--api", &api]].concat(), &["attic"]);
-    missing("2", &["metalink 2 of gateway 1", "rolled the claim back", "no access link \"attic\""]);
+    missing("2", &["metalink 2 of gateway g1", "rolled the claim back", "no access link \"attic\""]);
     let both = ExplainRequest { protocol: 41, ..question.clone() };
     let refusal = gateway.api.explain(both).expect_err("a metalink has a protocol");
     assert!(refusal.message().contains("leave"), "{refusal}");

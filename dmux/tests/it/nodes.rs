@@ -77,7 +77,7 @@ fn a_node_joins_loses_its_vote_and_leaves_with_its_gateway() {
     are(&[&first[..], &[(4, "silent", true)]].concat());
     refused(
         &["gateway", "remove", "--gateway", "4", "--api", &apis[0]],
-        &["node 4 controls gateway 4", "dmux node remove 4"],
+        &["node 4 controls gateway g4", "dmux node remove 4"],
     );
     succeed(&["node", "remove", "4", "--api", &apis[1]]);
     are(&first);

@@ -25,8 +25,8 @@ fn objects_are_named_in_commands_lists_and_completions() {
         refused(&["gateway", "drain", "rome", "--api", &api], &["no gateway \"rome\""]);
         assert!(gateway.run("explain --client 203.0.113.9 --group web").contains("at gateway g1"));
 
-        let all = gateway.run("get gateway g1");
-        assert!(["switches:", "ports:", "members:", "synced"].iter().all(|part| all.contains(part)), "{all}");
+        let all = wait("it is synced", || Some(gateway.run("get gateway g1")).filter(|all| all.contains("synced")));
+        assert!(["switches:", "ports:", "members:"].iter().all(|part| all.contains(part)), "{all}");
         assert_eq!(get(&api, "gateway g1")["ports"][0]["number"], 1);
         assert_eq!(get(&api, "members --gateway 2"), serde_json::json!([]));
         refused(&["get", "routers", "--group", "web", "--api", &api], &["--group selects nothing"]);
@@ -45,6 +45,30 @@ fn objects_are_named_in_commands_lists_and_completions() {
                 let offered = Command::new("bash").args(["-c", &script]).env("DMUX_API", &api).output().unwrap();
                 (String::from_utf8_lossy(&offered.stdout).trim() == expected).then_some(())
             });
+        }
+    });
+}
+
+#[test]
+fn the_commands_of_the_page_work() {
+    inside(|| {
+        let server = Host::on(1, "port1");
+        let mut gateway = Gateway::start_on(&["port1"], 2);
+        let api = gateway.api.address().to_string();
+        gateway.run(&format!("group create {WEB} --name web"));
+        let _echo = Echo::start(&server, 1);
+        let joined = member(&gateway, &server, 1, WEB, &[]);
+        wait_for_line(&joined, 1, "is a member of");
+        let _router = gateway.named_router(2, "r1", 7);
+        wait("the router is registered", || gateway.run("get registrations").contains("r1").then_some(()));
+
+        let block = include_str!("../../../docs/cli.md").split("```\n").nth(1).expect("a block");
+        let commands = block.replace("berlin", "g1").replace("web s1", "web s");
+        let script = format!("dmux() {{ '{DMUX}' \"$@\"; }}\n{commands}complete -p dmux");
+        let said = dmux_lab::run(Command::new("bash").args(["-ec", &script]).env("DMUX_API", &api)).unwrap();
+        assert!(["gateway g1 is drained", "members:", "_clap_complete_dmux"].iter().all(|part| said.contains(part)), "{said}");
+        for list in ["get routers", "get members"] {
+            wait(list, || gateway.run(list).contains(" drain").then_some(()));
         }
     });
 }

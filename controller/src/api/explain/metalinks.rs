@@ -6,6 +6,7 @@ use tonic::Status;
 
 use super::super::access_messages::metalink_to_api;
 use super::{Explainer, PacketPath, PlannedPath, outcome};
+use crate::api::names::GatewayNames;
 use crate::config::ControllerConfig;
 use crate::explain::{Question, Walk};
 use crate::model::{Cell, Metalink, MetalinkId, Mli, Model, ReleasedMetalink};
@@ -35,6 +36,7 @@ pub(crate) fn question(
 
 fn find(model: &Model, id: MetalinkId, now: u64) -> Result<&Metalink, Status> {
     let MetalinkId { gateway, mli: Mli(mli) } = id;
+    let gateway = GatewayNames::of(model).name(gateway);
     let missing = || match model.released_metalink(id) {
         Some(ReleasedMetalink { owner, at, given_back }) => {
             let why = match given_back {
