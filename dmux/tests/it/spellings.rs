@@ -60,7 +60,7 @@ fn the_commands_of_the_page_work() {
         let joined = member(&gateway, &server, 1, WEB, &[]);
         wait_for_line(&joined, 1, "is a member of");
         let _router = gateway.named_router(2, "r1", 7);
-        wait("the router is registered", || gateway.run("get registrations").contains("r1").then_some(()));
+        wait("the router is registered", || gateway.run("get routers").contains("r1").then_some(()));
 
         let block = include_str!("../../../docs/cli.md").split("```\n").nth(1).expect("a block");
         let commands = block.replace("berlin", "g1").replace("web s1", "web s");
