@@ -123,10 +123,17 @@ async fn set_draining(DrainArgs { gateway, api }: DrainArgs, draining: bool) -> 
     let mut client = api.connect().await?;
     let began = Instant::now();
     let request = DrainGatewayRequest { gateway: id, draining };
-    let DrainGatewayReply { changed, warning } =
+    let DrainGatewayReply { changed, unconfirmed, not_stored } =
         client.drain_gateway(request).await.map_err(status_error)?.into_inner();
-    if !warning.is_empty() {
-        print_warning(warning);
+    if unconfirmed {
+        print_warning(
+            "the cluster has not confirmed this: it takes effect at this gateway now, and the cluster records it later",
+        );
+    }
+    if not_stored {
+        print_warning(
+            "a restart before that ends it, because its file cannot be written; the controller's log has the cause",
+        );
     }
     let mut is_first_answer = true;
     loop {

@@ -17,6 +17,7 @@ use dmux_api::v1::{JoinRequest, MemberName};
 use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::member::health::Condition;
 use dmux_host::member::monitor::HealthReport;
+use dmux_wire::failed_checks::FailedChecks;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -264,12 +265,12 @@ impl Membership {
             Condition::Draining => true,
         };
         let error = match self.gateway.join(&self.args, self.share(draining), self.check.clone()).await {
-            Ok((lease, unreachable)) => {
+            Ok((lease, failed)) => {
                 self.lease_end = Some(Instant::now() + lease);
-                let status = match (draining, unreachable.is_empty()) {
+                let status = match (draining, failed) {
                     (true, _) => Status::Draining(why),
-                    (false, false) => Status::Draining(unreachable),
-                    (false, true) => Status::Member,
+                    (false, Some(failed)) => Status::Draining(failed.to_string()),
+                    (false, None) => Status::Member,
                 };
                 return (Some(status), Some(lease / RENEWALS));
             }
@@ -303,12 +304,12 @@ impl Gateway {
         args: &JoinArgs,
         share: Share,
         check: Option<Vec<u8>>,
-    ) -> Result<(Duration, String), JoinError> {
+    ) -> Result<(Duration, Option<FailedChecks>), JoinError> {
         let client = match self {
             Self::Api(client) => client,
             Self::Nearest(nearest) => {
                 let lease = nearest.join(share, check).await?;
-                return Ok((lease, nearest.unreachable().to_owned()));
+                return Ok((lease, nearest.failed_checks()));
             }
         };
         let MemberName { group, member } = name(args);
@@ -328,7 +329,10 @@ impl Gateway {
             ..JoinRequest::default()
         };
         let joined = client.join(wanted).await.map_err(join_error)?.into_inner();
-        Ok((Duration::from_millis(joined.lease_ms.into()), joined.unreachable))
+        Ok((
+            Duration::from_millis(joined.lease_ms.into()),
+            FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused),
+        ))
     }
 
     async fn leave(&mut self, args: &JoinArgs) -> Result<(), JoinError> {

@@ -25,6 +25,7 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_wire::control::{self, Domain, Join, JoinBody, Kind, MemberBody, RefusalCode};
+use dmux_wire::failed_checks::FailedChecks;
 use dmux_wire::frame::Datagram;
 use dmux_wire::{Shim, ShimKind};
 use ed25519_dalek::Signer;
@@ -84,7 +85,7 @@ pub struct MemberCore {
     stopping: bool,
     close_on_failure: Option<bool>,
     check: Option<Vec<u8>>,
-    unreachable: String,
+    failed_checks: Option<FailedChecks>,
 }
 
 impl MemberCore {
@@ -100,7 +101,7 @@ impl MemberCore {
             stopping: false,
             close_on_failure: None,
             check: None,
-            unreachable: String::new(),
+            failed_checks: None,
         }
     }
 
@@ -152,9 +153,10 @@ impl MemberCore {
         self.check = check;
     }
 
-    /// Why the gateway's checks fail according to its last answer, as a clause for people. Empty while they succeed.
-    pub fn unreachable(&self) -> &str {
-        &self.unreachable
+    /// Why the gateway's checks fail according to its last answer.
+    #[doc(hidden)]
+    pub fn failed_checks(&self) -> Option<FailedChecks> {
+        self.failed_checks
     }
 
     fn request(&mut self, unix: Duration, nonce: u64, request: Request) -> Vec<u8> {
@@ -197,7 +199,7 @@ impl MemberCore {
                 Some(Answer::Again)
             }
             Kind::Joined(joined) => {
-                self.unreachable = printable(&joined.unreachable);
+                self.failed_checks = FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused);
                 Some(Answer::Joined(Duration::from_millis(joined.lease_ms.into())))
             }
             Kind::Refused(refused) => {
@@ -250,7 +252,7 @@ mod tests {
         assert!(body.sequence > before && body.cookie == [9; 17] && body.member == member && body.weight == 3);
         let signature = ed25519_dalek::Signature::from_slice(&second.signature).unwrap();
         key.verifying_key().verify_strict(&Domain::Join.signed_bytes(&second.body), &signature).unwrap();
-        let joined = Kind::Joined(Joined { lease_ms: 10_000, gateway: 1, unreachable: String::new() });
+        let joined = Kind::Joined(Joined { lease_ms: 10_000, gateway: 1, ..Joined::default() });
         assert_eq!(answered(&mut core, 7, joined.clone()), Some(Answer::Joined(Duration::from_secs(10))));
         assert_eq!(answered(&mut core, 7, joined), None, "it was answered already");
 

@@ -13,6 +13,8 @@ mod compat;
 pub mod control;
 mod error;
 pub mod ethernet;
+#[doc(hidden)]
+pub mod failed_checks;
 pub mod frame;
 pub mod icmpv4;
 mod ids;

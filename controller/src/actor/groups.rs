@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dmux_tables::{GroupTable, Table};
 use dmux_wire::control::RefusalCode;
+use dmux_wire::failed_checks::FailedChecks;
 
 use super::context::Context;
 use super::member_checks::MemberChecking;
@@ -105,11 +106,11 @@ impl AnycastGroups {
         cx: &Context,
         listening: Duration,
         request: &MemberRequest,
-    ) -> Result<(Duration, String), Refused> {
+    ) -> Result<(Duration, Option<FailedChecks>), Refused> {
         let &MemberRequest { group, member, leaves, .. } = request;
         if leaves {
             self.members.leave(group, member);
-            return Ok((Duration::ZERO, String::new()));
+            return Ok((Duration::ZERO, None));
         }
         let check = request.check.as_deref();
         let joined = self.join(cx, listening, (group, member), request.report(), check);
@@ -144,7 +145,7 @@ impl AnycastGroups {
         (group, member): (GroupAddress, SocketAddrV4),
         report: ServerReport,
         check: Option<&[u8]>,
-    ) -> Result<(Duration, String), JoinError> {
+    ) -> Result<(Duration, Option<FailedChecks>), JoinError> {
         // Without table sizes, the program is unknown.
         if !cx.sizes.is_empty() && !cx.sizes.contains_key(&GroupTable::TABLE_ID) {
             return Err(JoinError::NoGroupsHere);
@@ -173,7 +174,7 @@ impl AnycastGroups {
         let is_unreachable = self.checks.on_renewal(cx.clock.mono(), (group, member), share.direct, check);
         let was_unreachable = flags.is_unreachable && check.is_some() && listening < self.restored_until;
         self.members.set_unreachable(group, member, is_unreachable || was_unreachable);
-        Ok((self.members.lease(), self.checks.failure_text(cx, group, member)))
+        Ok((self.members.lease(), self.checks.failure(cx, group, member)))
     }
 
     /// Removes silent members, plans the changes, and reports them to other gateways. Returns the time of the next

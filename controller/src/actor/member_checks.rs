@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dmux_p4rt::p4::v1::DigestList;
 use dmux_tables::SuspicionDigest;
+use dmux_wire::failed_checks::FailedChecks;
 
 use super::context::Context;
 use crate::arp_icmp;
@@ -87,19 +88,11 @@ impl MemberChecking {
         }
     }
 
-    /// The lasting failure of a member's checks, as a clause for its operator. Empty without one.
-    pub fn failure_text(&self, cx: &Context, group: GroupAddress, server: SocketAddrV4) -> String {
+    /// The lasting failure of a member's checks.
+    pub fn failure(&self, cx: &Context, group: GroupAddress, server: SocketAddrV4) -> Option<FailedChecks> {
         let failure = self.paths.get(&(group, server)).and_then(|path| self.checks.failure(path));
-        let from = source(cx);
-        match failure.filter(|(_, since)| cx.clock.mono() >= *since + REPORT_AFTER) {
-            None => String::new(),
-            Some((Failure::Refused, _)) => format!(
-                "it refuses the gateway's checks from {from}; check its firewall and the address on which it listens"
-            ),
-            Some((Failure::Silent, _)) => {
-                format!("the gateway's checks from {from} get no answer; check its firewall and its route to {from}")
-            }
-        }
+        let (failure, _) = failure.filter(|(_, since)| cx.clock.mono() >= *since + REPORT_AFTER)?;
+        Some(FailedChecks { from: source(cx), is_refused: failure == Failure::Refused })
     }
 
     /// Handles the switch's suspicions.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_wire::GatewayId;
+use dmux_wire::failed_checks::FailedChecks;
 use tokio::sync::oneshot;
 
 use super::clock::SwitchClock;
@@ -27,7 +28,7 @@ pub(crate) enum Membership {
         report: ServerReport,
         /// The server asks for checks; for UDP, with this question.
         check: Option<Vec<u8>>,
-        reply: oneshot::Sender<Result<(Duration, String), JoinError>>,
+        reply: oneshot::Sender<Result<(Duration, Option<FailedChecks>), JoinError>>,
     },
     /// Removes a member. The answer is whether it was one.
     Leave { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },

@@ -59,7 +59,7 @@ impl DmuxService {
         // A request that still waits for the cluster is replaced, so that it cannot undo this one.
         if !is_own || (self.store.has_quorum() && requested.is_none()) {
             match propose(&self.store, command.clone(), within.min(MAX_WAIT)).await {
-                Ok(_) => return Ok(v1::DrainGatewayReply { changed, warning: String::new() }),
+                Ok(_) => return Ok(v1::DrainGatewayReply { changed, ..v1::DrainGatewayReply::default() }),
                 Err(status) if status.code() != Code::Unavailable => return Err(status),
                 Err(status) if !is_own => {
                     let gateway = gateway_name(&self.store, gateway);
@@ -70,12 +70,8 @@ impl DmuxService {
             }
         }
         audit::describe_command(&self.store, &command);
-        let mut warning = "the cluster has not confirmed this: it takes effect at this gateway now, and the cluster \
-                           records it later"
-            .to_owned();
-        if let Err(error) = self.local_drain.request(draining) {
-            warning += &format!("; a restart before that ends it, because its file cannot be written: {error}");
-        }
-        Ok(v1::DrainGatewayReply { changed, warning })
+        let stored =
+            self.local_drain.request(draining).inspect_err(|error| tracing::warn!(%error, "a drain cannot be stored"));
+        Ok(v1::DrainGatewayReply { changed, unconfirmed: true, not_stored: stored.is_err() })
     }
 }

@@ -9,6 +9,7 @@ use dmux_api::v1::groups_server::Groups;
 use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
 use dmux_wire::control::MemberBody;
+use dmux_wire::failed_checks::FailedChecks;
 use tonic::{Request, Response, Status};
 
 use super::group_messages::{group, member, prefix, scope};
@@ -169,8 +170,13 @@ impl Groups for GroupsService {
         let share = Share { weight, backup, direct, silent: false };
         let report = ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby: false };
         match self.request_members(|reply| Membership::Join { group, member, report, check, reply }).await? {
-            Ok((lease, unreachable)) => {
-                Ok(Response::new(v1::JoinReply { lease_ms: lease.as_millis() as u32, unreachable }))
+            Ok((lease, failed)) => {
+                let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
+                Ok(Response::new(v1::JoinReply {
+                    lease_ms: lease.as_millis() as u32,
+                    failed_checks_from,
+                    checks_refused,
+                }))
             }
             Err(JoinError::Refused(refusal)) => Err(status_of(&refusal)),
             Err(JoinError::TooMany(why)) => Err(Status::resource_exhausted(why.to_string())),

@@ -17,6 +17,7 @@ use dmux_host::member::direct_return::DirectReturn;
 use dmux_host::member::mss_clamp::MssClamp;
 use dmux_host::member::{Answer, MemberConfig, MemberCore};
 use dmux_host::silence_reports::find_cause;
+use dmux_wire::failed_checks::FailedChecks;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -159,9 +160,9 @@ impl Nearest {
         self.registration
     }
 
-    /// Why the gateway's checks fail; empty while they succeed.
-    pub fn unreachable(&self) -> &str {
-        self.core.unreachable()
+    /// Why the gateway's checks fail, if they do.
+    pub fn failed_checks(&self) -> Option<FailedChecks> {
+        self.core.failed_checks()
     }
 
     /// Joins or renews the membership. Returns the duration of the lease.

@@ -4,6 +4,7 @@ mod presence;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::panic::AssertUnwindSafe;
 
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use tokio::net::UdpSocket;
@@ -34,7 +35,8 @@ pub struct SocketSink {
     /// The socket's port, if the program has an address of this host.
     local_port: Option<u16>,
     presence: Presence,
-    outage: watch::Sender<Option<String>>,
+    /// The wrapper keeps the sink unwind safe, as it has been in releases.
+    outage: AssertUnwindSafe<watch::Sender<Option<String>>>,
 }
 
 impl SocketSink {
@@ -61,7 +63,7 @@ impl SocketSink {
             opened: Instant::now(),
             local_port: is_local.then_some(own.port()),
             presence: Presence::new(is_local),
-            outage: watch::Sender::new(None),
+            outage: AssertUnwindSafe(watch::Sender::new(None)),
         };
         sink.check_presence();
         Ok(sink)

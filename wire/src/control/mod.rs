@@ -113,7 +113,7 @@ mod tests {
             Kind::Deregister(Deregister { body: vec![], signature: vec![] }),
             Kind::DeregisterAck(DeregisterAck { sequence: 10 }),
             Kind::Join(Join { body: vec![1], chain: vec![vec![2; 400]], signature: vec![4; 64] }),
-            Kind::Joined(Joined { lease_ms: 10_000, gateway: 9, unreachable: String::new() }),
+            Kind::Joined(Joined { lease_ms: 10_000, gateway: 9, failed_checks_from: 7, checks_refused: true }),
         ];
         for kind in kinds {
             let bytes = encode(11, kind.clone()).unwrap();

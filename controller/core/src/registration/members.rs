@@ -6,6 +6,7 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_wire::control::{Domain, Join, Joined, Kind, MemberBody, RefusalCode};
+use dmux_wire::failed_checks::FailedChecks;
 
 use super::pending::Requester;
 use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
@@ -192,11 +193,17 @@ impl Registrar {
         &mut self,
         now: Now,
         joining: &MemberRequest,
-        outcome: Result<(Duration, String), Refused>,
+        outcome: Result<(Duration, Option<FailedChecks>), Refused>,
     ) -> Vec<Effect> {
         match outcome {
-            Ok((lease, unreachable)) => {
-                let joined = Joined { lease_ms: lease.as_millis() as u32, gateway: self.gateway.0.into(), unreachable };
+            Ok((lease, failed)) => {
+                let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
+                let joined = Joined {
+                    lease_ms: lease.as_millis() as u32,
+                    gateway: self.gateway.0.into(),
+                    failed_checks_from,
+                    checks_refused,
+                };
                 reply_effects(joining.asker, Kind::Joined(joined), Proven::Yes)
             }
             Err(refusal) => self.refuse(now, joining.asker, &refusal, Proven::Yes),

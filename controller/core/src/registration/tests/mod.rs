@@ -162,7 +162,7 @@ impl Site {
                 }
                 Effect::Answer { kind, .. } => replies.push(*kind),
                 Effect::Join(joining) => {
-                    queue.extend(self.registrar.joined(self.now, &joining, Ok((crate::groups::LEASE, String::new()))))
+                    queue.extend(self.registrar.joined(self.now, &joining, Ok((crate::groups::LEASE, None))))
                 }
                 Effect::Liveness { .. } | Effect::Log { .. } => {}
             }
