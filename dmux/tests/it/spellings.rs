@@ -66,7 +66,10 @@ fn the_commands_of_the_page_work() {
         let commands = block.replace("berlin", "g1").replace("web s1", "web s");
         let script = format!("dmux() {{ '{DMUX}' \"$@\"; }}\n{commands}complete -p dmux");
         let said = dmux_lab::run(Command::new("bash").args(["-ec", &script]).env("DMUX_API", &api)).unwrap();
-        assert!(["gateway g1 is drained", "members:", "_clap_complete_dmux"].iter().all(|part| said.contains(part)), "{said}");
+        assert!(
+            ["gateway g1 is drained", "members:", "_clap_complete_dmux"].iter().all(|part| said.contains(part)),
+            "{said}"
+        );
         for list in ["get routers", "get members"] {
             wait(list, || gateway.run(list).contains(" drain").then_some(()));
         }
