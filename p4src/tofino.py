@@ -64,6 +64,9 @@ def resources(stages: list, tables: set[str]) -> str:
 
 def main() -> int:
     out = Path(sys.argv[1])
+    # ARP is not the first transition of its state.
+    if "parse_arp" not in json.dumps(json.loads((out / "pipe" / "context.json").read_text())["parser"]):
+        sys.exit("tofino.py: this p4c has dropped the parser's conditions; use one with p4lang/p4c pull request 5753")
     CONFIGS.mkdir(exist_ok=True)
     p4info = same_ids((out / "gateway.p4info.txtpb").read_text(), MODEL.read_text())
     (CONFIGS / "gateway.p4info.txtpb").write_text(p4info)

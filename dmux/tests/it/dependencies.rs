@@ -42,7 +42,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
     ("dmux-mdp", &["dmux-host", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
-    ("dmux-conformance", &["dmux-softswitch", "dmux-p4rt", "dmux-wire"]),
+    ("dmux-conformance", &["dmux-controller-core", "dmux-softswitch", "dmux-tables", "dmux-p4rt", "dmux-wire"]),
 ];
 const FREE: &[&str] = &["dmux", "dmux-bench"];
 

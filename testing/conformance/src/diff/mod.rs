@@ -80,6 +80,15 @@ impl Case {
         for (_, undefined) in UNDEFINED.iter().filter(|(name, _)| *name == program.name) {
             frames.retain(|(_, frame)| !undefined(frame));
         }
+        Self::of(program, entries, frames, seed)
+    }
+
+    /// A case with given entries and frames.
+    ///
+    /// # Errors
+    /// The embedded switch refuses the program.
+    #[doc(hidden)]
+    pub fn of(program: &Program, entries: Entries, mut frames: Vec<Frame>, seed: u64) -> Result<Self> {
         let drawn = frames.len();
         let Unspecified { masks, members } =
             exclude_unspecified(program, &entries, &mut frames, &SeededRng::new(seed))?;

@@ -3,7 +3,12 @@
 use std::path::Path;
 
 use dmux_conformance::diff::{Case, Peer, compare, compare_with};
+use dmux_conformance::generate::{Entries, coverage};
 use dmux_conformance::program::{Program, on_path};
+use dmux_conformance::seeded_rng::SeededRng;
+use dmux_conformance::target::Frame;
+
+use crate::planned;
 
 /// Programs that the embedded switch supports completely.
 const PROGRAMS: [&str; 12] = [
@@ -51,4 +56,47 @@ async fn differences_between_two_versions_are_found() {
     let other = Program { json: serde_json::to_vec(&tree).unwrap(), ..program.clone() };
     let report = compare_with(Peer::Version(&other), &program, &case).await.unwrap();
     assert!(report.differences.iter().any(|d| d.contains("the other version sends")), "{:?}", report.differences);
+}
+
+/// The gateway with a controller's entries: a frame for each path, and mutants with another byte in their headers.
+fn planned_case() -> (Entries, Vec<Frame>) {
+    const MUTANTS: usize = 20;
+    const HEADER_BYTES: usize = 60;
+    const IPV4_HEADER: std::ops::Range<usize> = 14..34;
+
+    let mut dice = SeededRng::new(1);
+    let mut frames = Vec::new();
+    for (port, frame) in planned::cases().into_iter().map(|case| case.frame).chain(planned::further_frames()) {
+        frames.push((port, frame.clone()));
+        for _ in 0..MUTANTS {
+            let mut mutant = frame.clone();
+            mutant[dice.below(HEADER_BYTES)] ^= 1 << dice.below(8);
+            if mutant[12..14] == dmux_wire::ethernet::IPV4.to_be_bytes() {
+                mutant[24..26].fill(0);
+                let checksum = dmux_wire::checksum::Sum::default().bytes(&mutant[IPV4_HEADER]).finish();
+                mutant[24..26].copy_from_slice(&checksum.to_be_bytes());
+            }
+            frames.push((port, mutant));
+        }
+    }
+    (Entries { first: Vec::new(), tables: planned::entries(true, 0) }, frames)
+}
+
+#[test]
+fn the_planned_case_hits_all_tables_of_the_gateway() {
+    let (entries, frames) = planned_case();
+    let tables = coverage(&planned::v1model_program(), &entries, &frames).unwrap().tables;
+    assert!(tables.len() > 20 && tables.values().all(|is_hit| *is_hit), "{tables:?}");
+}
+
+#[tokio::test]
+#[ignore = "needs simple_switch_grpc"]
+async fn the_embedded_switch_equals_bmv2_for_the_planned_case() {
+    let program = planned::v1model_program();
+    let bmv2 = on_path("simple_switch_grpc").expect("simple_switch_grpc is on PATH");
+    let (entries, frames) = planned_case();
+    let case = Case::of(&program, entries, frames, 1).unwrap();
+    let report = compare(&bmv2, &program, &case).await.unwrap();
+    println!("{report:?}, {} excluded, {}", case.open, case.coverage);
+    assert!(report.differences.is_empty() && report.stopped.is_empty() && report.equal_frames > 500);
 }

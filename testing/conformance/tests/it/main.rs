@@ -4,5 +4,6 @@
 mod diff;
 mod fuzz;
 mod lock;
+mod planned;
 mod programs;
 mod tofino;

@@ -1,0 +1,279 @@
+//! The gateway's own paths: the entries of a controller's plan, and a frame for each path.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use dmux_conformance::program::Program;
+use dmux_conformance::target::{CPU_PORT, Frame};
+use dmux_controller_core::groups::Share;
+use dmux_controller_core::mac_table::LanMac;
+use dmux_controller_core::model::{
+    AccessLink, Admission, Claim, Command, Destination, Endpoint, Gateway, Group, GroupAddress, GroupPolicy, LeaseKind,
+    Level, LinkKey, Metanet, Model, Registration, RegistrationKey,
+};
+use dmux_controller_core::plan::{Entry, SiteConfig, plan};
+use dmux_controller_core::selection::{LocalState, Selection};
+use dmux_p4rt::p4::v1::TableEntry;
+use dmux_tables::{AccessLinkIndex, PortId, VlanId};
+use dmux_wire::arp::ArpOperation;
+use dmux_wire::frame::{Datagram, udp_frame};
+use dmux_wire::{
+    Arp, DMUX_PORT, DropReason, Ethernet, GatewayId, Ipv4, MacAddr, Origin, Probe, ProbeType, ProtocolId, ProviderId,
+    PuntReason, ServiceIndex, Shim, ShimKind, Substrate, Vlan, ethernet, ipv4,
+};
+
+const SITE: &str = r#"
+ports = [
+    { number = 1, role = "wan", mac = "02:00:00:00:01:01" },
+    { number = 2, role = "wan", mac = "02:00:00:00:01:01" },
+    { number = 3, role = "access", mac = "02:00:00:00:01:01" },
+    { number = 4, role = "access", mac = "02:00:00:00:01:01" },
+]
+next_hops.clients = { port = 1, mac = "02:00:00:00:ff:01", mtu = 1500 }
+next_hops.routers = { port = 2, mac = "02:00:00:00:ff:02", mtu = 1300 }
+routes = [{ prefix = "0.0.0.0/0", next_hops = ["clients"] }, { prefix = "10.1.0.0/16", next_hops = ["routers"] }]
+access_links = [{ name = "lan", ports = [3, 4], provisioned_vid = 100, multipoint_vid = 200, pcp = 5, queue = QUEUE }]
+"#;
+pub const CLIENTS: u16 = 1;
+pub const ROUTERS: u16 = 2;
+pub const LAN: u16 = 3;
+pub const OTHER_LAN: u16 = 4;
+const OWN_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 1]);
+const HOST_MAC: MacAddr = MacAddr([2, 0, 0, 0, 9, 9]);
+const NEIGHBOUR_MAC: MacAddr = MacAddr([2, 0, 0, 0, 9, 10]);
+const OWN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), DMUX_PORT);
+const PEER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 2), DMUX_PORT);
+const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 1), DMUX_PORT);
+const REGISTRATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 2), DMUX_PORT);
+/// An anycast group, and the one that serves some of its clients.
+const GROUPS: [&str; 2] = ["198.51.100.20:53/udp", "198.51.100.21:53/udp"];
+const PROTOCOL: ProtocolId = ProtocolId(41);
+/// Providers with one router, with three, and with two of which one drains.
+const SINGLE: ProviderId = ProviderId(7);
+const SEVERAL: ProviderId = ProviderId(8);
+const DRAINING: ProviderId = ProviderId(9);
+const PAYLOAD: &[u8] = b"a packet of a new protocol, long enough for a frame without padding";
+
+/// Places in the frame of a UDP datagram, and of a probe.
+pub const UDP_CHECKSUM: Range<usize> = 40..42;
+const SENDING_TIME: Range<usize> = 58..64;
+const REFLECTION_TIMES: Range<usize> = 64..76;
+
+/// The result that a case is about.
+#[derive(Debug, PartialEq)]
+pub enum Fate {
+    Sent(u16),
+    Punted(PuntReason),
+    Dropped(DropReason),
+}
+
+pub struct Case {
+    pub name: String,
+    pub frame: Frame,
+    pub fate: Fate,
+    /// The time stamps that the switch writes into a probe.
+    pub stamps: Option<Range<usize>>,
+}
+
+fn client(n: u8) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, n), 5555)
+}
+
+fn router(n: u8) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::new(10, 1, 0, n), 4000)
+}
+
+pub fn v1model_program() -> Program {
+    Program::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bmv2-configs/gateway")).unwrap()
+}
+
+/// The program for Tofino has no anycast groups. `queue` is that of metaframes.
+pub fn entries(has_groups: bool, queue: u8) -> Vec<TableEntry> {
+    let own = GatewayId(1);
+    let mut commands = vec![Command::RaiseLevel { level: Level::NEWEST }];
+    for (id, address) in [(1, OWN), (2, PEER)] {
+        let gateway = Gateway {
+            id: GatewayId(id),
+            name: format!("g{id}"),
+            unicast: *address.ip(),
+            api: String::new(),
+            node: id.into(),
+        };
+        commands.push(Command::PutGateway { at: 0, gateway });
+    }
+    for (n, provider) in (1..).zip([SINGLE, SEVERAL, SEVERAL, SEVERAL, DRAINING, DRAINING]) {
+        let registration = Registration {
+            key: RegistrationKey { protocol: PROTOCOL, router: router(n) },
+            provider,
+            weight: 1,
+            gateway: own,
+            public_key: [0; 32],
+            sequence: 1,
+            name: String::new(),
+            registered_at: 0,
+            not_after: 0,
+            draining: None,
+            chain: Vec::new(),
+        };
+        commands.push(Command::Register { at: 0, registration });
+    }
+    let link = LinkKey { gateway: own, name: "lan".into() };
+    let metanet = Destination { protocol: PROTOCOL, provider: SINGLE };
+    let endpoint = Endpoint { port: LAN, mac: HOST_MAC };
+    commands.push(Command::PutAccessLink { at: 0, link: AccessLink::new(link.clone(), 1_000_000_000) });
+    commands.push(Command::PutMetanet {
+        at: 0,
+        metanet: Metanet { multipoint: true, ..Metanet::new(metanet, "ipv6", Admission::ByOperator) },
+    });
+    let lease = LeaseKind::Long;
+    let claim =
+        Claim { link, endpoint, metanet, rate: 1_000_000, lease, request: 1, by_operator: true, chain: Vec::new() };
+    commands.push(Command::ClaimMetalink { at: 0, claim });
+    let station = |mac| LanMac { link: AccessLinkIndex(1), vid: VlanId::new(0).unwrap(), mac };
+    let stations = [(station(HOST_MAC), PortId::of::<LAN>()), (station(NEIGHBOUR_MAC), PortId::of::<OTHER_LAN>())];
+    let mut local = LocalState { stations: Arc::new(stations.into()), ..LocalState::new(own) };
+    if has_groups {
+        let [group, to]: [GroupAddress; 2] = GROUPS.map(|address| address.parse().unwrap());
+        for address in [group, to] {
+            commands.push(Command::PutGroup {
+                at: 0,
+                group: Group { address, name: "dns".into(), policy: GroupPolicy::default() },
+            });
+        }
+        commands.push(Command::PutScope { at: 0, group, clients: "203.0.113.2/32".parse().unwrap(), to });
+        let members = [(group, 7), (to, 8)].map(|(group, n)| (group, [(router(n), Share::EQUAL)].into()));
+        local = LocalState {
+            members: Arc::new(BTreeMap::from(members)),
+            proxies: true,
+            choices: true,
+            scopes: true,
+            ..local
+        };
+    }
+
+    let mut model = Model::new();
+    let apply = |model: &mut Model, command| assert_eq!(model.apply(model.applied() + 1, &command).refusal(), None);
+    commands.into_iter().for_each(|command| apply(&mut model, command));
+    let site = SiteConfig::parse(&SITE.replace("QUEUE", &queue.to_string())).unwrap();
+    // A router drains from the buckets that it had before.
+    let (_, before) = plan(&model, &local, &site, &Selection::default());
+    let key = RegistrationKey { protocol: PROTOCOL, router: router(5) };
+    apply(&mut model, Command::Drain { at: 1, key, draining: true });
+    let mut all: Vec<_> = plan(&model, &local, &site, &before).0.entries().values().cloned().collect();
+    all.sort_by_key(Entry::stage);
+    all.iter().map(Entry::encode).collect()
+}
+
+fn datagram(from: SocketAddrV4, to: SocketAddrV4, shim: Shim, origin: Option<Origin>, payload: &[u8]) -> Vec<u8> {
+    udp_frame(HOST_MAC, OWN_MAC, from, to, &Datagram { shim, origin, payload }.to_vec()).unwrap()
+}
+
+fn ethernet_frame(vlan: Option<Vlan>, ether_type: u16, payload: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::new();
+    Ethernet { dst: OWN_MAC, src: HOST_MAC, vlan, ether_type }.emit(&mut frame);
+    frame.extend(payload);
+    frame
+}
+
+fn metaframe(vid: Option<u16>, mli: u32) -> Vec<u8> {
+    let mut payload = Vec::new();
+    Substrate::new(mli).emit(&mut payload);
+    payload.extend(PAYLOAD);
+    ethernet_frame(vid.map(|vid| Vlan { pcp: 0, dei: false, vid }), ethernet::SUBSTRATE, &payload)
+}
+
+fn probe(from: SocketAddrV4, to: SocketAddrV4, probe_type: ProbeType) -> Vec<u8> {
+    let mut payload = Vec::new();
+    Probe { probe_type, ..Probe::request(GatewayId(2), 77) }.emit(&mut payload);
+    datagram(from, to, Shim::of_no_protocol(ShimKind::Probe), None, &payload)
+}
+
+pub fn cases() -> Vec<Case> {
+    use Fate::{Dropped, Punted, Sent};
+
+    let data = |n, provider, payload| {
+        datagram(client(n), SERVICE, Shim::new(ShimKind::Data, PROTOCOL, provider), None, payload)
+    };
+    let back =
+        |n, origin| datagram(router(n), OWN, Shim::new(ShimKind::Return, PROTOCOL, SINGLE), Some(origin), PAYLOAD);
+    let of_client = Origin::Client { address: *client(1).ip(), port: 5555, service: ServiceIndex(1) };
+    let of_metalink = Origin::Metalink { mli: 1, gateway: GatewayId(1) };
+    let control = datagram(router(1), REGISTRATION, Shim::of_no_protocol(ShimKind::Control), None, PAYLOAD);
+    let packet = |header: Ipv4, payload: &[u8]| ethernet_frame(None, ethernet::IPV4, &header.packet(payload).unwrap());
+    let transit = Ipv4::new(*client(1).ip(), *router(9).ip(), 253);
+    let ping = [&[8, 0, 0xf7, 0xfd, 0, 1, 0, 1][..], &[0; 40]].concat();
+    let arp = |operation| {
+        let arp =
+            Arp { operation, sender_mac: HOST_MAC, sender: *client(1).ip(), target_mac: OWN_MAC, target: *OWN.ip() };
+        let mut frame = arp.frame();
+        frame.resize(60, 0);
+        frame
+    };
+    let mut without_checksum = data(1, SINGLE, PAYLOAD);
+    without_checksum[UDP_CHECKSUM].fill(0);
+    let packet_out = |port: u8, submit: u8, frame: Vec<u8>| [vec![0, port, submit, 0], frame].concat();
+
+    let mut bridged = packet(transit, PAYLOAD);
+    bridged[..6].copy_from_slice(&NEIGHBOUR_MAC.0);
+
+    let simple = [
+        ("LAN traffic", LAN, bridged, Sent(OTHER_LAN)),
+        ("client to router", CLIENTS, data(1, SINGLE, PAYLOAD), Sent(ROUTERS)),
+        ("without UDP checksum", CLIENTS, without_checksum, Sent(ROUTERS)),
+        ("longest packet", CLIENTS, data(1, SINGLE, &[7; 1256]), Sent(ROUTERS)),
+        ("router to client", ROUTERS, back(1, of_client), Sent(CLIENTS)),
+        ("unregistered router", ROUTERS, back(9, of_client), Dropped(DropReason::UnregisteredReturner)),
+        ("metaframe in", LAN, metaframe(Some(100), 1), Sent(ROUTERS)),
+        ("metaframe out", ROUTERS, back(1, of_metalink), Sent(LAN)),
+        ("unknown metalink", LAN, metaframe(Some(100), 2), Dropped(DropReason::UnknownMetalink)),
+        ("discovery", LAN, metaframe(None, 0), Punted(PuntReason::Discovery)),
+        ("endpoint's control message", LAN, metaframe(Some(100), 0xff_ffff), Punted(PuntReason::MetalinkControl)),
+        ("router's control message", ROUTERS, control, Punted(PuntReason::Control)),
+        ("probe reply", CLIENTS, probe(PEER, OWN, ProbeType::Reply), Punted(PuntReason::ProbeReply)),
+        ("stranger's probe", CLIENTS, probe(client(1), OWN, ProbeType::Request), Dropped(DropReason::UnknownProber)),
+        ("ARP request", CLIENTS, arp(ArpOperation::Request), Sent(CLIENTS)),
+        ("ARP reply", CLIENTS, arp(ArpOperation::Reply), Punted(PuntReason::ArpReply)),
+        ("ping", CLIENTS, packet(Ipv4::new(*client(1).ip(), *OWN.ip(), ipv4::ICMP), &ping), Sent(CLIENTS)),
+        (
+            "spoofed source",
+            CLIENTS,
+            packet(Ipv4 { src: *OWN.ip(), ..transit }, PAYLOAD),
+            Dropped(DropReason::SpoofedSource),
+        ),
+        ("transit", CLIENTS, packet(transit, PAYLOAD), Sent(ROUTERS)),
+        ("TTL expired", CLIENTS, packet(Ipv4 { ttl: 1, ..transit }, PAYLOAD), Punted(PuntReason::TtlExpired)),
+        ("too big", CLIENTS, data(1, SINGLE, &[7; 1257]), Punted(PuntReason::TooBig)),
+        ("no router", CLIENTS, data(1, ProviderId(99), PAYLOAD), Punted(PuntReason::NoRoute)),
+        ("packet-out to a port", CPU_PORT, packet_out(3, 0, arp(ArpOperation::Reply)), Sent(LAN)),
+        ("routed packet-out", CPU_PORT, packet_out(0, 1, packet(transit, PAYLOAD)), Sent(ROUTERS)),
+        ("packet-out as received", CPU_PORT, packet_out(0, 2, data(1, SINGLE, PAYLOAD)), Sent(ROUTERS)),
+    ];
+    let case = |name: &str, port, frame, fate| Case { name: name.to_owned(), frame: (port, frame), fate, stamps: None };
+    let mut all: Vec<_> = simple.into_iter().map(|(name, port, frame, fate)| case(name, port, frame, fate)).collect();
+    let reflected = case("reflected probe", CLIENTS, probe(PEER, OWN, ProbeType::Request), Sent(CLIENTS));
+    let own = case("own probe", CPU_PORT, packet_out(0, 1, probe(OWN, PEER, ProbeType::Request)), Sent(CLIENTS));
+    all.extend([Case { stamps: Some(REFLECTION_TIMES), ..reflected }, Case { stamps: Some(SENDING_TIME), ..own }]);
+    for (name, provider) in [("bucket", SEVERAL), ("any provider", ProviderId::ANY), ("draining", DRAINING)] {
+        all.extend(
+            (1..=8).map(|n| case(&format!("{name}, client {n}"), CLIENTS, data(n, provider, PAYLOAD), Sent(ROUTERS))),
+        );
+    }
+    all
+}
+
+/// Frames for the tables that the cases do not reach: those of anycast groups, and of shared MLIs.
+pub fn further_frames() -> Vec<Frame> {
+    let group = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 53);
+    let udp = |from, to| udp_frame(HOST_MAC, OWN_MAC, from, to, PAYLOAD).unwrap();
+    let tunnelled = Ipv4::new(*PEER.ip(), *OWN.ip(), 4).packet(&udp(client(3), group)[14..]).unwrap();
+    vec![
+        (CLIENTS, udp(client(1), group)),
+        (CLIENTS, udp(client(2), group)),
+        (CLIENTS, ethernet_frame(None, ethernet::IPV4, &tunnelled)),
+        (ROUTERS, udp(router(7), SocketAddrV4::new(*OWN.ip(), 40_000))),
+        (LAN, metaframe(Some(200), 0xff_fc00)),
+    ]
+}

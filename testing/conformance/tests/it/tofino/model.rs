@@ -1,0 +1,251 @@
+//! Runs tofino-configs/ on Intel's model of the chip, by the scripts of its `tofino_test_harness`.
+//!
+//! Ports are those of v1model: the controller's is translated.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::io::{BufRead, BufReader, Lines, PipeReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+
+use anyhow::{Context, Result, bail, ensure};
+use dmux_conformance::stf::expect::hex;
+use dmux_conformance::target::{CPU_PORT, Frame};
+use dmux_p4rt::P4Info;
+use dmux_p4rt::bytestring::decode;
+use dmux_p4rt::p4::v1::field_match::FieldMatchType;
+use dmux_p4rt::p4::v1::table_action::Type;
+use dmux_p4rt::p4::v1::{FieldMatch, TableEntry};
+use tempfile::TempDir;
+
+/// `CPU_PORT_2`, `LOOPBACK_PORT` and `CPU_SESSION` of p4src/arch/tna/shell.p4.
+const CHIP_CPU_PORT: u16 = 192;
+const LOOPBACK_PORT: u16 = 68;
+const CPU_SESSION: u32 = 1;
+/// The pipes of the loopback port and of the controller's port. Each has its own counters.
+const PIPES: [u8; 2] = [0, 1];
+
+static INFO: LazyLock<P4Info> =
+    LazyLock::new(|| P4Info::from_text(&fs::read_to_string(file("gateway.p4info.txtpb")).unwrap()).unwrap());
+
+fn file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tofino-configs").join(name)
+}
+
+/// What the chip has made of a frame.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    pub frames: Vec<Frame>,
+    /// The queue that ingress has selected last.
+    pub queue: Option<u8>,
+}
+
+/// A running harness.
+pub struct Model {
+    process: Child,
+    output: Lines<BufReader<PipeReader>>,
+    /// Writes that restore the memory from before the entries. The harness has no command that removes an entry.
+    undoing: Vec<Vec<u8>>,
+    folder: TempDir,
+}
+
+impl Model {
+    /// Loads the program.
+    pub fn start() -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        fs::write(
+            folder.path().join("tofino.bin"),
+            [fs::read(file("gateway.tofino.bin"))?, mirror_session()].concat(),
+        )?;
+        let (reader, writer) = std::io::pipe()?;
+        let mut command = Command::new("tofino_test_harness");
+        command.args(["-l01", "tofino.bin", "-l01"]).arg(file("gateway.context.json"));
+        // The logs show the queue, and the memory that an entry takes.
+        command.args(["-p", "-T", "table.cpp:4"]);
+        // Raw mode keeps later loads from adding the program's constant entries again.
+        command.args(["-r", "-"]).current_dir(&folder);
+        command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
+        let process = command.spawn().context("tofino_test_harness does not start")?;
+        drop(command);
+        let mut model = Self { process, output: BufReader::new(reader).lines(), undoing: Vec::new(), folder };
+        model.run(&format!("wire {LOOPBACK_PORT} -> {LOOPBACK_PORT}"))?;
+        Ok(model)
+    }
+
+    /// Runs a command, and returns its output.
+    fn run(&mut self, command: &str) -> Result<Vec<String>> {
+        // The complaint about an unknown command marks the end of the output.
+        writeln!(self.process.stdin.as_mut().context("no input")?, "{command}\nend")?;
+        let mut lines = Vec::new();
+        for line in &mut self.output {
+            let line = line?;
+            if line.ends_with("Unknown command end") {
+                return Ok(lines);
+            }
+            ensure!(!line.starts_with("<stdin>:"), "{command}: {line}");
+            lines.push(line);
+        }
+        bail!("the harness has ended at {command}: {:?}", &lines[lines.len().saturating_sub(5)..])
+    }
+
+    /// Adds entries, which have the ids of the P4Info, to empty tables.
+    pub fn add(&mut self, entries: &[TableEntry]) -> Result<()> {
+        let mut entries: Vec<_> = entries.iter().collect();
+        // A higher address of a ternary table wins.
+        entries.sort_by_key(|entry| (entry.priority, entry.r#match.iter().map(prefix_length).sum::<i32>()));
+        let mut addresses = BTreeMap::new();
+        for entry in entries {
+            let address = addresses.entry(entry.table_id).and_modify(|last| *last += 1).or_default();
+            let log = self.run(&addition(entry, *address)?)?;
+            self.undoing.extend(log.iter().filter_map(|line| undoing(line)));
+        }
+        Ok(())
+    }
+
+    /// Removes all entries.
+    pub fn clear(&mut self) -> Result<()> {
+        if !self.undoing.is_empty() {
+            fs::write(self.folder.path().join("undo.bin"), self.undoing.drain(..).rev().flatten().collect::<Vec<_>>())?;
+            self.run("load undo.bin")?;
+        }
+        Ok(())
+    }
+
+    pub fn send(&mut self, (port, frame): &Frame) -> Result<Outcome> {
+        let port = if *port == CPU_PORT { CHIP_CPU_PORT } else { *port };
+        let mut outcome = Outcome::default();
+        for line in self.run(&format!("packet {port} {}\nwait", hex(frame)))? {
+            if let Some(port) = line.strip_prefix("unexpected packet output on port ") {
+                let port = port.trim_end_matches(':').parse()?;
+                outcome.frames.push((if port == CHIP_CPU_PORT { CPU_PORT } else { port }, Vec::new()));
+            } else if let Some((_, queue)) = line.split_once("ig_intr_md_for_tm.qid[4:0] = 0x") {
+                outcome.queue = Some(u8::from_str_radix(queue.trim(), 16)?);
+            } else if let Some(((_, frame), bytes)) = outcome.frames.last_mut().zip(dumped_bytes(&line)) {
+                frame.extend(bytes);
+            }
+        }
+        outcome.frames.retain(|(port, _)| *port != LOOPBACK_PORT);
+        Ok(outcome)
+    }
+
+    /// Packets of a counter's cell since the start.
+    pub fn count(&mut self, counter: &str, index: u64) -> Result<u64> {
+        let mut sum = 0;
+        for pipe in PIPES {
+            let lines = self.run(&format!("check_counter {pipe}:{counter}({index})"))?;
+            let packets = lines.iter().flat_map(|line| line.split(' ')).find_map(|word| word.strip_prefix("packets="));
+            sum += packets.with_context(|| format!("no count in {lines:?}"))?.parse::<u64>()?;
+        }
+        Ok(sum)
+    }
+}
+
+impl Drop for Model {
+    fn drop(&mut self) {
+        // An error means that it has ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// The reversal of a write in the harness's log, in the format of `tofino.bin`.
+fn undoing(line: &str) -> Option<Vec<u8>> {
+    const STAGE_MEMORY: u64 = 1 << 41 | 2 << 30;
+    const TCAM: u64 = 4 << 18;
+    /// Units in a row of SRAMs, and in a column of TCAMs.
+    const UNITS: u64 = 12;
+
+    // Each write of SRAM first reads the word. A TCAM row of zeros matches nothing.
+    let (name, rest) = line.split_once("(0, ")?;
+    let place: Vec<u64> = rest.split(',').next()?.split(':').map(|n| n.parse().ok()).collect::<Option<_>>()?;
+    let [stage, unit, word] = place[..] else { return None };
+    let (memory, before) = match name.rsplit(':').next()? {
+        "read_sram" => ((unit / UNITS) << 14 | (unit % UNITS) << 10, rest.split_once(" = ")?.1.get(..32)?),
+        "write_tcam" => (TCAM | (unit % UNITS) << 14 | (unit / UNITS) << 10, "0"),
+        _ => return None,
+    };
+    let address = STAGE_MEMORY | stage << 33 | memory | word;
+    let before = u128::from_str_radix(before, 16).ok()?;
+    Some(
+        [
+            &b"\0\0\0D"[..],
+            &address.to_le_bytes(),
+            &u128::BITS.to_le_bytes(),
+            &1_u32.to_le_bytes(),
+            &before.to_le_bytes(),
+        ]
+        .concat(),
+    )
+}
+
+/// The bytes of a line of a hex dump: an offset, up to 16 bytes, and their characters.
+fn dumped_bytes(line: &str) -> Option<Vec<u8>> {
+    line.get(5..54)?.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).ok()).collect()
+}
+
+/// The clone session that the controller sets up, as writes of registers in the format of `tofino.bin`. The harness has no
+/// command for it.
+fn mirror_session() -> Vec<u8> {
+    const SESSION: u32 = 0x027a_0000 + 32 * CPU_SESSION;
+    const SESSION_CONTROL: u32 = SESSION + 0x14;
+    const MIRROR_CONTROL: u32 = 0x027a_8000;
+    const HAS_PORT: u32 = 1 << 3;
+    const FROM_EGRESS: u32 = 1 << 1;
+    const UNTRUNCATED: u32 = 0x3ff0 << 16;
+    let writes = [
+        (SESSION, u32::from(CHIP_CPU_PORT) << 4 | HAS_PORT),
+        (SESSION_CONTROL, FROM_EGRESS | UNTRUNCATED),
+        (MIRROR_CONTROL, FROM_EGRESS),
+    ];
+    writes
+        .into_iter()
+        .flat_map(|(address, value)| [u32::from(b'R') << 24, address, value])
+        .flat_map(u32::to_le_bytes)
+        .collect()
+}
+
+fn prefix_length(field: &FieldMatch) -> i32 {
+    if let Some(FieldMatchType::Lpm(prefix)) = &field.field_match_type { prefix.prefix_len } else { 0 }
+}
+
+/// The command that adds an entry. `address` is its place, if the table is ternary.
+fn addition(entry: &TableEntry, address: usize) -> Result<String> {
+    let table = INFO.table(entry.table_id).with_context(|| format!("Tofino has no table for {entry:?}"))?;
+    let number = |bytes: &[u8]| decode(bytes, u128::BITS);
+    let mut keys = String::new();
+    let mut is_exact = true;
+    for field in &table.fields {
+        let given = entry.r#match.iter().find(|given| given.field_id == field.id);
+        let (value, mask) = match given.and_then(|given| given.field_match_type.as_ref()) {
+            Some(FieldMatchType::Exact(exact)) => {
+                let value = number(&exact.value)?;
+                let is_cpu_port = field.name == "port" && value == CPU_PORT.into();
+                write!(keys, " {}:{:#x}", field.name, if is_cpu_port { CHIP_CPU_PORT.into() } else { value })?;
+                continue;
+            }
+            Some(FieldMatchType::Lpm(prefix)) => {
+                (number(&prefix.value)?, u128::MAX << (field.bits - prefix.prefix_len.unsigned_abs()))
+            }
+            Some(FieldMatchType::Ternary(ternary)) => (number(&ternary.value)?, number(&ternary.mask)?),
+            None => (0, 0),
+            Some(other) => bail!("the harness cannot match {other:?}"),
+        };
+        let digit =
+            |bit: u32| if mask >> bit & 1 == 0 { '*' } else { char::from(b'0' + u8::from(value >> bit & 1 == 1)) };
+        write!(keys, " {}:0b{}", field.name, (0..field.bits).rev().map(digit).collect::<String>())?;
+        is_exact = false;
+    }
+    let Some(Type::Action(call)) = entry.action.as_ref().and_then(|action| action.r#type.as_ref()) else {
+        bail!("{entry:?} has no action");
+    };
+    let action = INFO.action(call.action_id).with_context(|| format!("Tofino has no action for {entry:?}"))?;
+    let mut arguments = Vec::new();
+    for argument in &call.params {
+        let parameter = action.param(argument.param_id).context("an unknown parameter")?;
+        arguments.push(format!("{}:{:#x}", parameter.name, number(&argument.value)?));
+    }
+    let address = if is_exact { String::new() } else { format!(" {address}") };
+    Ok(format!("add {}{address}{keys} {}({})", table.name, action.name, arguments.join(", ")))
+}
