@@ -1,5 +1,5 @@
-//! The cells of a register that are not 0. P4Runtime has a message for each cell, also for the empty ones, which takes
-//! a second for a million. Like the [port state](crate::port_state), this is a read-only extern of the embedded switch:
+//! The cells of a register that are not 0. P4Runtime has a message for each cell, also for the empty ones, which keeps
+//! the switch busy. Like the [port state](crate::port_state), this is a read-only extern of the embedded switch:
 //! `extern_id` is the register, `entry` a [`RegisterCells`]. Only registers of at most 64 bits can be read in this way.
 
 use prost::Message;

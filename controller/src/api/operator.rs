@@ -8,6 +8,7 @@ use dmux_wire::GatewayId;
 use tonic::{Request, Response, Status};
 
 use super::latencies::Distances;
+use super::names::gateway_name;
 use super::parts::{self, Parts};
 use super::services::DmuxService;
 use super::switches::no_packet_counts;
@@ -42,7 +43,10 @@ impl DmuxService {
             Some(session) => io::router_counters(&session).await.map_err(|e| e.to_string()),
             None => Err(self.snapshot.borrow().switch.detail.clone()),
         };
-        let silent = counters.as_ref().err().map(|why| no_packet_counts(&self.config.gateway.name, why));
+        let silent = counters
+            .as_ref()
+            .err()
+            .map(|why| no_packet_counts(&gateway_name(&self.store, self.config.gateway_id()), why));
         let counters = counters.unwrap_or_default();
         let known = routers::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
         Ok((routers::routers(self.state.clone(), known), Vec::from_iter(silent)))
