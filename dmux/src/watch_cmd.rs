@@ -124,7 +124,11 @@ fn what(what: &What, gateways: &GatewayNames) -> String {
 
 fn registration(event: &RegistrationEvent, gateways: &GatewayNames) -> String {
     let router = event.router.clone().unwrap_or_default();
-    let detail = if event.detail.is_empty() { String::new() } else { format!(": {}", event.detail) };
+    let detail = match event.previous_gateway {
+        0 if event.detail.is_empty() => String::new(),
+        0 => format!(": {}", event.detail),
+        previous => format!(": previously at gateway {}", gateways.name(previous)),
+    };
     format!(
         "router {} {} at gateway {} {}, protocol {}, provider {}, weight {}{detail}",
         router.name,
@@ -203,6 +207,9 @@ mod tests {
         let drained = MemberEvent { group, member, before: "serving".into(), now: "drained".into() };
         let drained = text(&Event { what: Some(What::Member(drained)), ..event.clone() });
         assert!(drained.ends_with("member 203.0.113.7:8080 of group 198.51.100.20:80/tcp drained (before: serving)"));
+        let adopted = RegistrationEvent { previous_gateway: 2, ..RegistrationEvent::default() };
+        let adopted = text(&Event { what: Some(What::Registration(adopted)), ..event.clone() });
+        assert!(adopted.ends_with(": previously at gateway paris"), "{adopted}");
         let choice = ChoiceEvent { protocol: 41, provider: 1, before: Some(2), now: None, suspect: false };
         let event = Event { what: Some(What::Choice(choice)), ..event };
         assert!(text(&event).ends_with("protocol 41 of any provider: no router is left (before: at gateway paris)"));

@@ -214,9 +214,10 @@ fn to_message(event: ClusterEvent) -> Option<What> {
     Some(match event {
         ClusterEvent::Registered(now) => registration(RegistrationChange::Registered, &now, String::new()),
         ClusterEvent::Changed(now, detail) => registration(RegistrationChange::Changed, &now, detail),
-        ClusterEvent::Adopted { from, now } => {
-            registration(RegistrationChange::Adopted, &now, format!("previously at gateway {from}"))
-        }
+        ClusterEvent::Adopted { from, now } => What::Registration(v1::RegistrationEvent {
+            previous_gateway: from.0.into(),
+            ..registration_event(RegistrationChange::Adopted, &now, format!("previously at gateway {from}"))
+        }),
         ClusterEvent::Renewed(now) => registration(RegistrationChange::Renewed, &now, String::new()),
         ClusterEvent::Gone(last) => registration(RegistrationChange::Gone, &last, String::new()),
         ClusterEvent::GatewayAdded(g) => gateway(GatewayChange::Added, g.id, g.name),
@@ -281,12 +282,17 @@ fn metalink_event(kind: MetalinkChange, metalink: Option<MetalinkId>, endpoint: 
 }
 
 fn registration(kind: RegistrationChange, registered: &Registered, detail: String) -> What {
-    What::Registration(v1::RegistrationEvent {
+    What::Registration(registration_event(kind, registered, detail))
+}
+
+fn registration_event(kind: RegistrationChange, registered: &Registered, detail: String) -> v1::RegistrationEvent {
+    v1::RegistrationEvent {
         kind: kind.into(),
         protocol: registered.registration.key.protocol.0.into(),
         router: Some(to_considered(registered)),
         detail,
-    })
+        previous_gateway: 0,
+    }
 }
 
 #[cfg(test)]

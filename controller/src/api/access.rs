@@ -223,8 +223,8 @@ impl Access for AccessService {
         let v1::AwaitMetalinkRequest { id, applied } = request.into_inner();
         let metalink = metalink_id(id.as_ref()).map_err(Status::invalid_argument)?;
         if metalink.gateway != self.gateway {
-            let why =
-                format!("only the controller of gateway {} can wait for its switch; call that one", metalink.gateway);
+            let gateway = gateway_name(&self.store, metalink.gateway);
+            let why = format!("only the controller of gateway {gateway} can wait for its switch; call that one");
             return Err(Status::failed_precondition(why));
         }
         self.programmed(metalink, applied).await

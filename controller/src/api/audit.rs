@@ -31,7 +31,7 @@ use tonic::metadata::MetadataValue;
 pub(super) use descriptions::describe;
 
 use super::backend;
-use super::refusals::status_of;
+use super::refusals::status_with_name;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::certificates::Role;
@@ -153,7 +153,7 @@ impl DryRun {
             let mut after = before.clone();
             let reply = after.0.apply(applied + 1, &command);
             if let Some(refusal) = reply.refusal() {
-                return Err(status_of(refusal));
+                return Err(status_with_name(&before, refusal));
             }
             let planned = |model| plan(model, &local, &site, &Selection::default()).0;
             let (before, after) = (planned(&before), planned(&after));

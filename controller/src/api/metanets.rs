@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::names::gateway_name;
 use crate::actor::inbox::Input;
 use crate::actor::metanet_owners::{MetanetOwnerId, OwnerMessage};
 use crate::attachment::{ApprovalRequestId, MAX_APPROVAL_REQUESTS, Verdict};
@@ -61,14 +62,15 @@ impl MetanetApi {
         said: Streaming<FromOperator>,
     ) -> Result<Response<<Self as MetanetService>::ServeStream>, Status> {
         let gateway = hello.gateway;
-        let node = u16::try_from(gateway).ok().and_then(|id| self.store.read(|r| Some(r.gateway(GatewayId(id))?.node)));
-        let node = node.ok_or_else(|| Status::not_found(format!("there is no gateway {gateway}")))?;
+        let known = u16::try_from(gateway).ok().and_then(|id| self.store.read(|r| r.gateway(GatewayId(id)).cloned()));
+        let known = known.ok_or_else(|| Status::not_found(format!("there is no gateway {gateway}")))?;
         // 0 stands for the answering controller's own gateway.
         let hello = FromOperator { what: Some(From::Hello(v1::Hello { gateway: 0, ..hello })) };
         let said = tokio_stream::once(hello).chain(said.map_while(Result::ok));
-        let mut there = MetanetServiceClient::new(PeerChannel::streaming(&self.store, node));
+        let mut there = MetanetServiceClient::new(PeerChannel::streaming(&self.store, known.node));
         let told = there.serve(said).await.map_err(|why| match why.code() {
             Code::Unavailable => {
+                let gateway = gateway_name(&self.store, known.id);
                 Status::unavailable(format!("the controller of gateway {gateway} does not answer: {}", why.message()))
             }
             _ => why,

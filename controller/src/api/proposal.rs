@@ -5,7 +5,7 @@ use std::time::Duration;
 use dmux_raft_store::{ProposeError, Store};
 use tonic::Status;
 
-use super::refusals::status_of;
+use super::refusals::status_with_name;
 use super::{audit, backend};
 use crate::model::{Command, Reply};
 use crate::replicated::Replicated;
@@ -27,7 +27,7 @@ pub(crate) async fn propose(
     }
     backend::wait_for_quorum(store, within).await?;
     match store.propose(command, within).await {
-        Ok((_, Reply::Refused(refusal))) => Err(status_of(&refusal)),
+        Ok((_, Reply::Refused(refusal))) => Err(store.read(|r| status_with_name(r, &refusal))),
         Ok(applied) => Ok(applied),
         Err(error @ ProposeError::Unknown { .. }) => Err(Status::unavailable(format!("{error}. {OUTCOME_UNKNOWN}"))),
         Err(error) => Err(Status::unavailable(format!("{error}; nothing is changed, now or later"))),

@@ -3,12 +3,30 @@
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::model::Refusal;
+use super::names::GatewayNames;
+use crate::model::{Model, Refusal};
 
 /// Metadata key of a refusal: the highest rate that would have been granted, bit/s.
 pub const FITS_KEY: &str = "dmux-fits-bit-s";
 /// Metadata key of a refusal: when the claim fits, ms since the Unix epoch.
 pub const RETRY_AT_KEY: &str = "dmux-retry-at-ms";
+
+/// The status of a refusal that may be about a gateway. Refusals are stored, and contain only its id.
+pub(super) fn status_with_name(model: &Model, refusal: &Refusal) -> Status {
+    use Refusal as R;
+    let (R::BadGateway { gateway, .. }
+    | R::AddressTaken { by: gateway, .. }
+    | R::GatewayInUse { gateway, .. }
+    | R::NotOwner(gateway)
+    | R::GatewayHasAccessLinks { gateway, .. }
+    | R::GatewayTaken { gateway, .. }) = refusal
+    else {
+        return status_of(refusal);
+    };
+    let status = status_of(refusal);
+    let name = GatewayNames::of(model).name(*gateway);
+    Status::new(status.code(), status.message().replacen(&format!("gateway {gateway}"), &format!("gateway {name}"), 1))
+}
 
 /// The gRPC status of a refusal, with the rate that would have fitted.
 pub(crate) fn status_of(refusal: &Refusal) -> Status {
@@ -59,7 +77,19 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Limit;
+    use crate::model::{Command, Gateway, Limit};
+
+    #[test]
+    fn a_refusal_names_its_gateway() {
+        let id = dmux_wire::GatewayId(1);
+        let unicast = [192, 0, 2, 1].into();
+        let gateway = Gateway { id, name: "berlin".into(), unicast, api: "192.0.2.1:51710".into(), node: 1 };
+        let mut model = Model::default();
+        model.apply(1, &Command::PutGateway { at: 0, gateway });
+        let status = status_with_name(&model, &Refusal::GatewayTaken { gateway: id, node: 1 });
+        assert_eq!(status.code(), Code::Aborted);
+        assert!(status.message().starts_with("gateway berlin belongs to node 1;"), "{status}");
+    }
 
     #[test]
     fn a_refusal_for_lack_of_capacity_contains_the_rate_that_fits() {

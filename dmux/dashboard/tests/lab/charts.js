@@ -41,8 +41,9 @@ export function charts(lab) {
         const drops = Object.entries(await latest(page, "drops"));
         assert(drops.every(([reason]) => reasons.includes(reason)) && drops.some(([, rate]) => rate > 0), `${drops}`);
         const [{ id }] = await lab.json("get", "metalinks");
+        const { name } = (await lab.json("get", "gateways")).find((gateway) => gateway.id === id.gateway);
         // The lab sends a sixth of the rate at most.
-        const used = (await latest(page, "metalinks"))[`gateway 1 MLI ${id.mli} sent`];
+        const used = (await latest(page, "metalinks"))[`gateway ${name} MLI ${id.mli} sent`];
         assert(used > 1 && used < 20, `${used}`);
         await assertSharesAndTables(lab, page);
         assert.match((await rowsOf(page.locator("#view")))[0].STATE, /^valid for \d+ days/);
