@@ -9,6 +9,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo:rerun-if-changed={file}");
     }
     let descriptors = protox::compile(files, [root])?;
-    prost_build::Config::new().compile_fds(descriptors)?;
+    let mut config = prost_build::Config::new();
+    // Prost omits these traits for messages that contain a list of messages, but programs rely on them.
+    for message in [".dmux.control.v1.ControlMessage", ".dmux.control.v1.PeerPage"] {
+        config.type_attribute(message, "#[derive(Eq, Hash)]");
+    }
+    config.compile_fds(descriptors)?;
     Ok(())
 }

@@ -92,6 +92,7 @@ impl Observations {
         }
         registrar.set_cut_off(!view.is_empty() && unreachable.len() == view.len());
         registrar.set_unreachable(unreachable.clone());
+        registrar.set_distances(local.rtts.clone());
         local.unreachable = unreachable;
     }
 

@@ -150,6 +150,53 @@ impl SessionBody {
     }
 }
 
+/// The validated body of a request for peers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListPeersBody {
+    pub protocol: ProtocolId,
+    /// The router's address and port.
+    pub router: SocketAddrV4,
+    /// The cookie of a challenge. Empty if there was none.
+    pub cookie: Vec<u8>,
+    /// Digest of the list that the router has, or 0.
+    pub known_digest: u64,
+    /// The last peer of the previous page.
+    pub after: Option<SocketAddrV4>,
+}
+
+impl ListPeersBody {
+    /// The bytes that the signature of an encoded body covers.
+    pub fn signed_bytes(body: &[u8]) -> Vec<u8> {
+        [b"dmux-control-v1 list peers\0", body].concat()
+    }
+
+    /// Encodes the body, for signing and sending.
+    pub fn encode(&self) -> Vec<u8> {
+        generated::ListPeersBody {
+            protocol: self.protocol.0.into(),
+            router_address: (*self.router.ip()).into(),
+            router_port: self.router.port().into(),
+            cookie: self.cookie.clone(),
+            known_digest: self.known_digest,
+            after_address: self.after.map_or(0, |after| (*after.ip()).into()),
+            after_port: self.after.map_or(0, |after| after.port().into()),
+        }
+        .encode_to_vec()
+    }
+
+    /// Decodes and validates a body.
+    pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
+        let raw = generated::ListPeersBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
+        Ok(Self {
+            protocol: protocol(raw.protocol)?,
+            router: router(raw.router_address, raw.router_port)?,
+            cookie: cookie(raw.cookie)?,
+            known_digest: raw.known_digest,
+            after: (raw.after_address != 0).then(|| router(raw.after_address, raw.after_port)).transpose()?,
+        })
+    }
+}
+
 /// The validated body of a server's anycast group membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinBody {

@@ -8,11 +8,13 @@ mod body;
 use prost::Message;
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use body::ListPeersBody;
 pub use body::{BodyError, JoinBody, MemberBody, RegisterBody, SessionBody};
 pub use generated::control_message::Kind;
 pub use generated::{
     Accepted, Challenge, Check, CheckAck, ControlMessage, Deregister, DeregisterAck, Join, Joined, Keepalive,
-    KeepaliveAck, RefusalCode, Refused, Register,
+    KeepaliveAck, ListPeers, Peer, PeerPage, RefusalCode, Refused, Register,
 };
 
 pub(crate) mod generated {
@@ -153,6 +155,7 @@ mod tests {
             let _ = RegisterBody::decode(&bytes);
             let _ = SessionBody::decode(&bytes);
             let _ = JoinBody::decode(&bytes);
+            let _ = ListPeersBody::decode(&bytes);
         }
     }
 }

@@ -56,6 +56,7 @@ mod foreign_keepalives;
 mod gateway_drains;
 mod grace;
 mod members;
+mod peer_lists;
 mod pending;
 mod reception_clock;
 mod refusal;

@@ -13,6 +13,7 @@ use super::changes::POSTPONED_CHECK_INTERVAL;
 use super::foreign_keepalives::ForeignKeepalives;
 use super::gateway_drains::GatewayDrains;
 use super::members::VerifiedServers;
+use super::peer_lists::PeerLists;
 use super::pending::{Pending, Purpose, RequestChannel, Requester, SlotStatus};
 use super::refusal::Throttle;
 use super::requests::{bad_body, stale_sequence};
@@ -57,6 +58,7 @@ pub struct Registrar {
     pub(super) is_isolated: bool,
     pub(super) gateway_drains: GatewayDrains,
     pub(super) has_provisional: bool,
+    pub(super) peer_lists: PeerLists,
 }
 
 impl Registrar {
@@ -77,6 +79,7 @@ impl Registrar {
             is_isolated: false,
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
+            peer_lists: PeerLists::default(),
         }
     }
 
@@ -194,6 +197,7 @@ impl Registrar {
             Kind::Keepalive(request) => Some(self.keepalive(now, view, asker, request)),
             Kind::Deregister(request) => Some(self.deregister(now, view, asker, request)),
             Kind::Join(request) if !asker.is_call() => Some(self.join(now, view, asker, request)),
+            Kind::ListPeers(request) if !asker.is_call() => Some(self.list_peers(now, view, asker, request)),
             _ => None,
         }
     }

@@ -370,7 +370,7 @@ pub(super) fn bad_body(error: &BodyError) -> Refused {
     Refused::new(error.code(), error.to_string())
 }
 
-fn bad_signature() -> Refused {
+pub(super) fn bad_signature() -> Refused {
     Refused::new(
         RefusalCode::BadSignature,
         "the signature does not verify under the router certificate's key; give `dmux router` the key that belongs to \
@@ -378,7 +378,7 @@ fn bad_signature() -> Refused {
     )
 }
 
-fn address_mismatch(asker: Requester, claimed: std::net::SocketAddrV4) -> Refused {
+pub(super) fn address_mismatch(asker: Requester, claimed: std::net::SocketAddrV4) -> Refused {
     let text = format!(
         "the message names {claimed} but came from {}; register from the address and port that serve, without NAT",
         asker.from

@@ -1,6 +1,7 @@
 //! The registrar's read access to the replicated state.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use dmux_wire::GatewayId;
 
@@ -54,6 +55,16 @@ pub trait RegistrationView {
     /// Whether the destination has a registration for which `is_usable` holds.
     fn has_router(&self, _: Destination, _is_usable: &dyn Fn(&Registration) -> bool) -> bool {
         true
+    }
+
+    /// The registrations after a key, in the order of their keys.
+    fn registrations_after(&self, _: RegistrationKey) -> Box<dyn Iterator<Item = &Registration> + '_> {
+        Box::new(std::iter::empty())
+    }
+
+    /// The replicated distance in µs between two gateways.
+    fn distance_us(&self, _from: GatewayId, _to: GatewayId) -> Option<u64> {
+        None
     }
 
     /// Whether every controller supports excused expiries and adoptions, which add no penalty.
@@ -115,6 +126,15 @@ impl RegistrationView for Model {
     fn has_router(&self, destination: Destination, is_usable: &dyn Fn(&Registration) -> bool) -> bool {
         let mut routers = self.gateways_serving(destination).flat_map(|gateway| self.serving(destination, gateway));
         routers.any(|registered| is_usable(&registered.registration))
+    }
+
+    fn registrations_after(&self, key: RegistrationKey) -> Box<dyn Iterator<Item = &Registration> + '_> {
+        Box::new(self.registrations_from(Bound::Excluded(key)).map(|r| &r.registration))
+    }
+
+    fn distance_us(&self, from: GatewayId, to: GatewayId) -> Option<u64> {
+        let recorded = self.latency(from, to).or_else(|| self.latency(to, from)).map(|latency| latency.rtt_us.into());
+        recorded.or_else(|| Some(self.coordinate(from)?.distance_us(self.coordinate(to)?)))
     }
 
     fn excuses(&self) -> bool {

@@ -8,6 +8,7 @@ mod dampening;
 mod hostile;
 mod members;
 mod outages;
+mod peer_lists;
 mod provisional;
 mod refusals;
 mod revocation;
