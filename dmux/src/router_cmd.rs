@@ -16,8 +16,8 @@ use dmux_host::ping::ipv6_of;
 use dmux_host::privileges;
 use dmux_host::router::ipv6::{PEER_PORT, Peers, RouterPrefix, TunSink};
 use dmux_host::router::{
-    Count, Echo, EchoAny, EncryptedSink, Event, FrameTransport, RetryPolicy, RouterConfig, RouterCore, RouterDaemon,
-    Sink, SocketSink, Stats, Transport, UdpTransport,
+    Count, Echo, EchoAny, EncryptedSink, Event, FrameTransport, PeersByProtocol, RetryPolicy, RouterConfig, RouterCore,
+    RouterDaemon, Sink, SocketSink, Stats, Transport, UdpTransport,
 };
 use dmux_host::secure::RouterEncryption;
 use dmux_host::silence_reports::find_cause;
@@ -89,9 +89,10 @@ pub struct RouterArgs {
     #[arg(long, value_name = "PREFIX", requires = "tun")]
     prefix: Option<RouterPrefix>,
     /// Address of another router with the same --prefix. The routers forward packets to each other's clients, so
-    /// clients keep their addresses when they move between them. Uses UDP port 51701. Repeat for more.
-    #[arg(long, value_name = "ADDRESS", requires = "tun")]
-    peer: Vec<Ipv4Addr>,
+    /// clients keep their addresses when they move between them. Uses UDP port 51701. Repeat for more. "auto" takes all
+    /// registered routers of the same provider.
+    #[arg(long, value_name = "ADDRESS|auto", requires = "tun", value_parser = peer)]
+    peer: Vec<Peer>,
     /// MTU of the --tun device. The default fits into Ethernet frames with the tunnel's headers.
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT_MTU, value_parser = clap::value_parser!(u16).range(1280..), requires = "tun")]
     mtu: u16,
@@ -103,6 +104,9 @@ pub struct RouterArgs {
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["tun", "echo"])]
     #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,
+    /// Tell the program of --socket when a host has moved or is still there, and which other routers the protocol has.
+    #[arg(long, requires = "socket")]
+    events: bool,
     /// Encrypt packets between clients and this router. With "auto", each client decides; with "require", clients without
     /// encryption get no IPv6.
     #[arg(long, value_enum, default_value_t = Encrypt::Auto)]
@@ -115,6 +119,21 @@ pub struct RouterArgs {
     /// it, --echo answers at every address, and multicast requests from the 6to4 address of --address.
     #[arg(long, value_name = "ADDRESS", requires = "echo")]
     echo_address: Option<Ipv6Addr>,
+}
+
+/// A value of `--peer`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Peer {
+    At(Ipv4Addr),
+    Auto,
+}
+
+fn peer(text: &str) -> Result<Peer, &'static str> {
+    if text == "auto" {
+        Ok(Peer::Auto)
+    } else {
+        text.parse().map(Peer::At).map_err(|_| "give an IPv4 address, or auto")
+    }
 }
 
 impl RouterArgs {
@@ -165,7 +184,8 @@ pub async fn run(args: RouterArgs) -> anyhow::Result<()> {
     let routed_to = args.link.is_none().then_some(args.registration);
     let encryption = of_router(args.encrypt, &args.protocols, &credentials)?;
     let monitor = RouterMonitor::default();
-    let own = RouterState { cores, renewed: files.follow(credentials), routed_to, monitor, encryption };
+    let peers = watch::Sender::default();
+    let own = RouterState { cores, renewed: files.follow(credentials), routed_to, monitor, encryption, peers };
     let router = SocketAddrV4::new(args.address, args.port);
     if let (Some(link), Some(mac), Some(gateway_mac)) = (args.link, args.mac, args.gateway_mac) {
         let transport = FrameTransport::open(link, mac, gateway_mac, router)
@@ -195,6 +215,8 @@ struct RouterState {
     monitor: RouterMonitor,
     /// `None`: packets are in the clear.
     encryption: Option<RouterEncryption>,
+    /// The other routers, which are fetched if this channel has a receiver.
+    peers: watch::Sender<PeersByProtocol>,
 }
 
 async fn serve(args: &RouterArgs, mut own: RouterState, transport: impl Transport) -> anyhow::Result<()> {
@@ -213,11 +235,15 @@ async fn serve(args: &RouterArgs, mut own: RouterState, transport: impl Transpor
         })?;
         tracing::info!(device = name, address = %prefix.own(), mtu = args.mtu, "the kernel routes the clients' packets");
         if !args.peer.is_empty() {
-            ensure!(!args.peer.contains(&args.address), "--peer {}: this is the router's own address", args.address);
-            let peers = Peers::open(args.address, &args.peer)
+            let fixed =
+                args.peer.iter().filter_map(|peer| if let Peer::At(address) = peer { Some(*address) } else { None });
+            let fixed: Vec<_> = fixed.collect();
+            ensure!(!fixed.contains(&args.address), "--peer {}: this is the router's own address", args.address);
+            let peers = Peers::open(args.address, &fixed)
                 .await
                 .with_context(|| format!("--peer: UDP port {PEER_PORT} of {} cannot be bound", args.address))?;
-            sink.share(peers);
+            let is_auto = args.peer.contains(&Peer::Auto);
+            sink.share(if is_auto { peers.discovering(own.peers.subscribe(), args.provider) } else { peers });
         }
         privileges::keep_net_admin().context("privileges cannot be dropped")?;
         if let Some(warning) = forwarding::warning(name) {
@@ -226,6 +252,7 @@ async fn serve(args: &RouterArgs, mut own: RouterState, transport: impl Transpor
         until_stopped(own, transport, sink).await?
     } else if let Some(program) = args.socket {
         let sink = SocketSink::open(program).await.with_context(|| format!("--socket {program}: cannot be reached"))?;
+        let sink = if args.events { sink.with_events(own.peers.subscribe()) } else { sink };
         until_stopped(own, transport, sink).await?
     } else if args.echo {
         match args.echo_address {
@@ -247,6 +274,7 @@ async fn until_stopped(own: RouterState, transport: impl Transport, sink: impl S
     let drain = signals::toggled().context("signals cannot be waited for")?;
     let sink = EncryptedSink::new(sink, own.encryption.map(|encryption| (encryption, own.renewed.clone())));
     let daemon = RouterDaemon::new(own.cores, transport, sink).renewed_by(own.renewed).monitored_by(own.monitor);
+    let daemon = if own.peers.is_closed() { daemon } else { daemon.listing_peers(own.peers) };
     let log = |protocol, event: &Event| log(protocol, event, own.routed_to);
     daemon.run(stop, drain, log).await.context("the network failed; start the router again")
 }

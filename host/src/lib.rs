@@ -46,6 +46,7 @@ pub mod silence_reports;
 pub mod sockets;
 pub mod station;
 pub mod status;
+mod tickets;
 mod transport;
 pub mod tunnel;
 mod udp;

@@ -108,7 +108,9 @@ impl NetNamespace {
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    fn namespace(&self) -> String {
+    /// The file that names the namespace.
+    #[doc(hidden)]
+    pub fn namespace(&self) -> String {
         format!("/proc/{}/ns/net", self.keeper.id())
     }
 }

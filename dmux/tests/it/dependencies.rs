@@ -38,9 +38,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("dmux-metanet", &[]),
-    ("dmux-host", &["dmux-kernel", "dmux-lab", "dmux-metanet", "dmux-wire"]),
+    ("dmux-kit", &[]),
+    ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
-    ("dmux-mdp", &["dmux-host", "dmux-lab", "dmux-metanet", "dmux-wire"]),
+    ("dmux-mdp", &["dmux-host", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
     ("dmux-conformance", &["dmux-controller-core", "dmux-softswitch", "dmux-tables", "dmux-p4rt", "dmux-wire"]),
 ];

@@ -167,16 +167,21 @@ fn a_link_that_swallows_long_packets_is_found_out() {
 
 #[test]
 fn routers_of_one_prefix_hand_a_client_over() {
-    inside(|| hand_a_client_over("no"));
+    inside(|| hand_a_client_over("no", None));
+}
+
+#[test]
+fn routers_that_find_each_other_hand_a_client_over() {
+    inside(|| hand_a_client_over("no", Some("auto")));
 }
 
 #[test]
 fn routers_of_one_prefix_hand_an_encrypted_client_over() {
-    inside(|| hand_a_client_over("require"));
+    inside(|| hand_a_client_over("require", None));
 }
 
 /// The server's packets arrive at the first router, also after the client has moved to the second.
-fn hand_a_client_over(encrypt: &str) {
+fn hand_a_client_over(encrypt: &str, peer: Option<&str>) {
     let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));
     let gateway = Gateway::start_on(&["port1", "port2", "port3"], 3);
     let server = serve(&first);
@@ -189,12 +194,16 @@ fn hand_a_client_over(encrypt: &str) {
 
     let [one, two] = [2, 3]
         .map(|port| (gateway.certify(&format!("r{port}"), 7, host_address(port)), host_address(port).to_string()));
-    let first_router = router_with(&gateway, &first, 2, &one.0, &["--peer", &two.1, "--encrypt", encrypt]);
+    let first_router =
+        router_with(&gateway, &first, 2, &one.0, &["--peer", peer.unwrap_or(&two.1), "--encrypt", encrypt]);
     let client = client(&gateway, &here, "client", &["--encrypt", encrypt]);
     let mut stream = connect(&here, server);
     talk(&mut stream);
-    let mut second_router = router_with(&gateway, &second, 3, &two.0, &["--peer", &one.1, "--encrypt", encrypt]);
+    let mut second_router =
+        router_with(&gateway, &second, 3, &two.0, &["--peer", peer.unwrap_or(&one.1), "--encrypt", encrypt]);
     wait("two routers are registered", || (gateway.api.routers()?.len() == 2).then_some(()));
+    let has_peer = |router: &Process| peer.is_none() || router.log().contains("is a peer now");
+    wait("they know each other", || (has_peer(&first_router) && has_peer(&second_router)).then_some(()));
     // New clients get the second router, and with another address the client counts as new.
     first_router.signal(libc::SIGUSR1).unwrap();
     let moved = ExplainRequest { client: client_address(1, 9).to_string(), protocol: 41, ..ExplainRequest::default() };

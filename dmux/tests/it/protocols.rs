@@ -1,4 +1,4 @@
-//! Runs the programs of docs/protocols.md unchanged.
+//! Programs behind `dmux router --socket` and `dmux client --socket`.
 
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
@@ -7,13 +7,61 @@ use std::thread;
 use std::time::Duration;
 
 use dmux_host::router::WAY_LEN;
+use dmux_kit::{host, router};
 
 use crate::support::namespace::{Host, inside};
-use crate::support::{DMUX, Gateway, PATIENCE, Process, free_addresses, host_address, wait};
+use crate::support::{DMUX, Gateway, PATIENCE, Process, client_address, free_addresses, host_address, wait};
 
-fn program(name: &str) -> String {
-    program_on(include_str!("../../../docs/protocols.md"), name)
-}
+/// Programs without the library, as the manual of release 2427219 has them.
+const HOST: &str = r#"import socket, struct, sys
+
+SERVICE = ("198.51.100.1", 51700)
+SHIM = struct.pack("!BBHI", 0x10, 0, 253, 1)
+
+own, *words = sys.argv[1:]
+network = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+network.settimeout(0.5)
+to, text = words or ("", "")
+unanswered = 0
+while True:
+    network.sendto(SHIM + "\n".join([to, own, text]).encode(), SERVICE)
+    unanswered += 1
+    if unanswered == 10:
+        print("no router answers; trying on", file=sys.stderr)
+    try:
+        while True:
+            packet, source = network.recvfrom(2000)
+            if source != SERVICE:
+                continue
+            _, sender, answer = packet[8:].decode().split("\n")
+            unanswered = 0
+            if sender:
+                print(f"{sender}: {answer}", flush=True)
+                sys.exit()
+    except TimeoutError:
+        pass  # send again, which also keeps NATs open
+    except ValueError:
+        pass  # no packet of this protocol
+"#;
+const ROUTER: &str = r#"import socket
+
+adaptor = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+adaptor.bind(("127.0.0.1", 6000))
+paths = {}
+while True:
+    datagram, dmux = adaptor.recvfrom(10000)
+    path, packet = datagram[:22], datagram[22:]
+    try:
+        to, sender, text = packet.decode().split("\n")
+    except ValueError:
+        continue  # no packet of this protocol: anyone can send datagrams
+    paths[sender] = path
+    if to in paths:
+        adaptor.sendto(paths[to] + packet, dmux)
+        adaptor.sendto(path + f"{sender}\n{to}\nheard".encode(), dmux)
+    else:
+        adaptor.sendto(path + f"{sender}\n\n".encode(), dmux)
+"#;
 
 /// Source text of a program on a page.
 pub fn program_on(page: &str, name: &str) -> String {
@@ -37,7 +85,7 @@ fn a_protocol_of_ones_own_gets_from_host_to_host() {
         };
         let run = |(command, name): (Command, String)| Process::spawn(&dir, &name, &command).unwrap();
 
-        let router = run(python(&there, "router.py", &program("router.py"), &[]));
+        let router = run(python(&there, "router.py", ROUTER, &[]));
         let (credentials, own) = (gateway.certify("r", 7, host_address(3)), host_address(3).to_string());
         let mut command = there.command(DMUX);
         command.args(["router", "--protocol", "253", "--provider", "7", "--address", &own]);
@@ -47,7 +95,7 @@ fn a_protocol_of_ones_own_gets_from_host_to_host() {
             command.args(["--credentials", &credentials, "--socket", "127.0.0.1:6000"]),
         )
         .unwrap();
-        let host = program("host.py");
+        let host = HOST.to_owned();
         let mut waits = run(python(&bob, "host.py", &host, &["bob"]));
         // This host uses `dmux client` for the tunnel.
         let mut command = alice.command(DMUX);
@@ -103,8 +151,8 @@ fn a_router_is_registered_only_while_its_program_runs() {
 fn the_programs_ignore_datagrams_that_are_no_text() {
     let (dir, service) = (tempfile::tempdir().expect("a folder"), UdpSocket::bind("127.0.0.1:0").expect("a socket"));
     service.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    let start = |name: &str, before: &str, after: &str| {
-        let (file, source) = (dir.path().join(name), program(name));
+    let start = |name: &str, source: &str, before: &str, after: &str| {
+        let file = dir.path().join(name);
         assert!(source.contains(before), "{before}");
         fs::write(&file, source.replace(before, after)).expect("written");
         Process::spawn(dir.path(), name, Command::new("python3").arg(file).arg("bob")).unwrap()
@@ -114,7 +162,7 @@ fn the_programs_ignore_datagrams_that_are_no_text() {
 
     let address = service.local_addr().expect("an address");
     let own = format!("(\"{}\", {})", address.ip(), address.port());
-    let mut host = start("host.py", r#"("198.51.100.1", 51700)"#, &own);
+    let mut host = start("host.py", HOST, r#"("198.51.100.1", 51700)"#, &own);
     wait("the host reports that no router answers", || host.log().contains("no router answers").then_some(()));
     let (_, from) = service.recv_from(&mut buffer).expect("a packet of the host");
     for packet in others.into_iter().chain([&b"bob\n\n"[..], b"bob\nalice\nhello"]) {
@@ -124,7 +172,7 @@ fn the_programs_ignore_datagrams_that_are_no_text() {
     assert!(host.succeeds().unwrap());
 
     let adaptor = free_addresses(1)[0];
-    let router = start("router.py", "6000", &adaptor.port().to_string());
+    let router = start("router.py", ROUTER, "6000", &adaptor.port().to_string());
     service.set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
     let path = [7; WAY_LEN];
     wait("the router answers, after other datagrams", || {
@@ -135,6 +183,84 @@ fn the_programs_ignore_datagrams_that_are_no_text() {
         (buffer[..length] == *[&path[..], b"bob\n\n"].concat()).then_some(())
     });
     drop(router);
+}
+
+/// Runs a test with a host and a router's program. Its last argument moves the host to another address.
+fn with_moving_host(options: &[&str], test: impl FnOnce(&Host, router::Router, &dyn Fn())) {
+    inside(|| {
+        let [here, there] = [(1, "port1"), (2, "port2")].map(|(port, name)| Host::on(port, name));
+        let gateway = Gateway::start_on(&["port1", "port2"], 2);
+        let start = |host: &Host, line: String| {
+            let mut command = host.command(DMUX);
+            command.args(line.split(' ')).args(["--protocol", "253"]).args(options);
+            Process::spawn(gateway.dir.path(), &line[..6], &command).unwrap()
+        };
+        let own = host_address(2);
+        let credentials = gateway.certify("r", 7, own);
+        let program = there.run(|| router::Router::bind("127.0.0.1:6000".parse().unwrap()).unwrap());
+        let _router = start(
+            &there,
+            format!("router --provider 7 --address {own} --credentials {credentials} --socket 127.0.0.1:6000"),
+        );
+        let _client = start(&here, "client --socket 127.0.0.1:6001".into());
+        test(&here, program, &|| {
+            let new = client_address(1, 9);
+            here.ip(&format!("address add {new}/32 dev cable1"));
+            here.ip(&format!("address del {}/32 dev cable1", host_address(1)));
+        });
+    });
+}
+
+const SHORTLY: Option<Duration> = Some(Duration::from_millis(100));
+
+#[test]
+fn both_programs_learn_that_a_listening_host_has_moved() {
+    with_moving_host(&["--events"], |here, mut router, relocate| {
+        let mut host = here.run(|| host::Host::connect("127.0.0.1:6001".parse().unwrap()).unwrap());
+        let mut until = |expected: host::Message| {
+            wait(&format!("{expected:?}"), || host.receive(SHORTLY).unwrap().filter(|message| *message == expected));
+        };
+        until(host::Message::Event(host::Event::Connected));
+        relocate();
+        until(host::Message::Event(host::Event::PathChanged));
+        let mut alive = Vec::new();
+        let (old, new) = wait("the router's program learns it", || match router.receive(SHORTLY).unwrap()? {
+            router::Message::Event(router::Event::Moved { old, new }) => Some((old, new)),
+            router::Message::Event(router::Event::Alive { path }) => {
+                alive.push(path);
+                None
+            }
+            router::Message::Event(_) => None,
+            packet @ router::Message::Packet { .. } => panic!("the host has sent no {packet:?}"),
+        });
+        assert!(alive.contains(&old) && old != new);
+        router.send(&new, b"news").unwrap();
+        until(host::Message::Packet(b"news".to_vec()));
+
+        drop(router);
+        until(host::Message::Event(host::Event::NoRouter));
+        wait("the status names the cause", || {
+            let shown = here.command(DMUX).args(["client", "status"]).output().unwrap().stdout;
+            String::from_utf8(shown).unwrap().contains("a gateway answers, but no router of protocol 253").then_some(())
+        });
+    });
+}
+
+#[test]
+fn the_last_packet_of_a_program_without_events_is_repeated_on_its_new_path() {
+    with_moving_host(&[], |here, mut router, relocate| {
+        let host = here.run(|| UdpSocket::bind("127.0.0.1:0").unwrap());
+        let mut next_path = || match router.receive(SHORTLY).unwrap()? {
+            router::Message::Packet { path, packet } if packet == b"subscribe" => Some(path),
+            other => panic!("{other:?} without --events"),
+        };
+        let old = wait("the subscription arrives", || {
+            host.send_to(b"subscribe", "127.0.0.1:6001").unwrap();
+            next_path()
+        });
+        relocate();
+        wait("it arrives on the new path", || next_path().filter(|path| *path != old));
+    });
 }
 
 /// Starts a server that returns every IPv4 packet to its source by swapping addresses and ports.

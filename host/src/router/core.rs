@@ -29,7 +29,7 @@ use super::{Action, Delivery, Event, Now, RouterConfig};
 use crate::credentials::Credentials;
 use crate::silence_reports::Silence;
 use crate::status::{PathStatistics, RegistrationStatus};
-use requests::control_datagram;
+pub(super) use requests::control_datagram;
 use session::Session;
 
 /// Duration of an outage after which the router deregisters. Gateways charge a deregistration as a flap, so a quick
@@ -243,6 +243,11 @@ impl RouterCore {
     /// The gateway that receives the keepalives, while registered.
     pub fn gateway(&self) -> Option<GatewayId> {
         if let State::Registered(session) = &self.state { Some(session.gateway) } else { None }
+    }
+
+    /// Configuration and credentials, for other requests in the name of the registration.
+    pub(super) fn identity(&self) -> (&RouterConfig, &Credentials) {
+        (&self.config, &self.credentials)
     }
 
     /// The registration's status.

@@ -10,6 +10,7 @@ use dmux_wire::ProtocolId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::peer_list::{PeerList, PeersByProtocol};
 use super::{Action, Event, Now, Outgoing, RouterCore, Sink, Transport};
 use crate::credentials::{Credentials, CredentialsWatch};
 use crate::link::MAX_FRAME;
@@ -32,6 +33,9 @@ pub struct RouterDaemon<T, S> {
     renewed: CredentialsWatch,
     stats: Stats,
     monitor: RouterMonitor,
+    /// One for each core, if they are requested.
+    peer_lists: Vec<PeerList>,
+    peers: Option<watch::Sender<PeersByProtocol>>,
     started: Instant,
 }
 
@@ -45,6 +49,8 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             renewed: CredentialsWatch::default(),
             stats: Stats::default(),
             monitor: RouterMonitor::default(),
+            peer_lists: Vec::new(),
+            peers: None,
             started: Instant::now(),
         }
     }
@@ -59,6 +65,13 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     #[must_use]
     pub fn monitored_by(self, monitor: RouterMonitor) -> Self {
         Self { monitor, ..self }
+    }
+
+    /// Fetches the other routers of each protocol while registered, and publishes them in this channel.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listing_peers(self, peers: watch::Sender<PeersByProtocol>) -> Self {
+        Self { peer_lists: self.cores.iter().map(|_| PeerList::default()).collect(), peers: Some(peers), ..self }
     }
 
     /// Registers and serves until `stop`, then deregisters. Drains while `drain` is true. `tell` receives every event
@@ -84,7 +97,8 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         })
         .await?;
         while !self.cores.iter().all(RouterCore::is_stopped) {
-            let due = self.cores.iter().filter_map(RouterCore::deadline).min();
+            let poll = self.poll_peers().await?;
+            let due = self.cores.iter().filter_map(RouterCore::deadline).chain(poll).min();
             let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
             tokio::select! {
                 received = self.transport.receive(&mut buffer) => {
@@ -139,6 +153,11 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         tell: &mut impl FnMut(ProtocolId, &Event),
     ) -> io::Result<()> {
         let Some(delivery) = self.cores.iter().find_map(|core| core.delivery(from, payload)) else {
+            let now = self.started.elapsed();
+            let mut lists = self.cores.iter().zip(&mut self.peer_lists);
+            if lists.any(|(core, list)| from == core.identity().0.registration && list.takes(now, payload)) {
+                return Ok(());
+            }
             // All cores get the answer; only the one whose request has this nonce uses it.
             return self.each(tell, |core, now| core.datagram(now, from, payload)).await;
         };
@@ -148,6 +167,26 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             self.transport.send(from, &delivery.answer(&answer)).await?;
         }
         Ok(())
+    }
+
+    /// Publishes new lists of peers, and sends the requests that are due. Returns the time of the next one.
+    async fn poll_peers(&mut self) -> io::Result<Option<Duration>> {
+        let Some(published) = &self.peers else { return Ok(None) };
+        let now = self.started.elapsed();
+        let mut next = None;
+        for (core, list) in self.cores.iter().zip(&mut self.peer_lists).filter(|(core, _)| core.gateway().is_some()) {
+            let (config, credentials) = core.identity();
+            if let Some(peers) = list.take_whole() {
+                published.send_modify(|all| drop(all.insert(config.protocol.0, peers.into())));
+            }
+            if now >= list.due()
+                && let Some(request) = list.request(now, config, &credentials.key, rand::random())
+            {
+                self.transport.send(config.registration, &request).await?;
+            }
+            next = Some(next.map_or(list.due(), |next| list.due().min(next)));
+        }
+        Ok(next)
     }
 
     /// Calls `step` for each core and performs its actions.

@@ -12,6 +12,7 @@ mod core;
 mod daemon;
 mod encryption;
 pub mod ipv6;
+mod peer_list;
 mod relay;
 mod sequence;
 mod sink;
@@ -31,6 +32,8 @@ pub use crate::udp::UdpTransport;
 pub use daemon::{RouterDaemon, Stats};
 pub use dmux_wire::Now;
 pub use encryption::EncryptedSink;
+#[doc(hidden)]
+pub use peer_list::PeersByProtocol;
 pub use sink::{Count, Echo, EchoAny, Outgoing, Sink};
 pub use socket::{SocketSink, WAY_LEN};
 

@@ -1,18 +1,22 @@
 //! A sink for any protocol: a local program, connected by UDP.
 
+mod peer_events;
 mod presence;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 
+use dmux_kit::router::{Event, ReturnPath};
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Delivery, GATEWAY_LEN, Outgoing, Sink, split_addressed};
+use super::{Delivery, GATEWAY_LEN, Outgoing, PeersByProtocol, Sink, split_addressed};
 use crate::link::MAX_FRAME;
+use crate::tickets::{Keepalive, TicketIssuer};
+use peer_events::PeerEvents;
 use presence::Presence;
 
 /// Length of the return path before each packet. A program sends it back with its answers.
@@ -35,8 +39,11 @@ pub struct SocketSink {
     /// The socket's port, if the program has an address of this host.
     local_port: Option<u16>,
     presence: Presence,
-    /// The wrapper keeps the sink unwind safe, as it has been in releases.
+    tickets: TicketIssuer,
+    /// The wrappers keep the sink unwind safe, as it has been in releases.
     outage: AssertUnwindSafe<watch::Sender<Option<String>>>,
+    /// `None` if the program gets no events.
+    events: AssertUnwindSafe<Option<PeerEvents>>,
 }
 
 impl SocketSink {
@@ -63,10 +70,37 @@ impl SocketSink {
             opened: Instant::now(),
             local_port: is_local.then_some(own.port()),
             presence: Presence::new(is_local),
+            tickets: TicketIssuer::new(rand::random(), rand::random()),
             outage: AssertUnwindSafe(watch::Sender::new(None)),
+            events: AssertUnwindSafe(None),
         };
         sink.check_presence();
         Ok(sink)
+    }
+
+    /// Sends events to the program, in the format of `dmux-kit`: of hosts, and with these peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_events(self, peers: watch::Receiver<PeersByProtocol>) -> Self {
+        Self { events: AssertUnwindSafe(Some(PeerEvents::new(peers))), ..self }
+    }
+
+    /// Handles a client's keepalive, with or without a ticket. Returns the answer.
+    fn keepalive(&mut self, delivery: &Delivery<'_>, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
+        let now = self.opened.elapsed();
+        let path = ReturnPath(delivery.way().addressed(&[]).try_into().ok()?);
+        let (old, answer) = match keepalive {
+            Some(Keepalive::Request(ticket)) => {
+                (self.tickets.path_of(now, &ticket), Some(self.tickets.answer(now, &path)))
+            }
+            _ => (None, None),
+        };
+        if self.events.is_some() {
+            let event =
+                old.filter(|old| *old != path).map_or(Event::Alive { path }, |old| Event::Moved { old, new: path });
+            self.send(&event.datagram());
+        }
+        answer.filter(|_| !self.presence.is_missing()).map(|answer| answer.packet())
     }
 
     fn check_presence(&mut self) {
@@ -82,7 +116,7 @@ impl SocketSink {
     }
 
     /// Starts or ends the outage.
-    fn report_presence(&self) {
+    fn report_presence(&mut self) {
         let program = self.program;
         let is_missing = self.presence.is_missing();
         if is_missing == self.outage.borrow().is_some() {
@@ -94,6 +128,7 @@ impl SocketSink {
             Some(reason) => tracing::warn!("{reason}"),
             None => tracing::info!(%program, "the program listens, so the router takes clients"),
         }
+        self.tickets.restart();
         self.outage.send_replace(reason);
     }
 
@@ -115,9 +150,9 @@ impl SocketSink {
 
 impl Sink for SocketSink {
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
-        // A client's keepalive, which keeps NAT mappings open.
-        if delivery.packet.is_empty() {
-            return None;
+        let keepalive = Keepalive::parse(delivery.packet);
+        if keepalive.is_some() || delivery.packet.is_empty() {
+            return self.keepalive(delivery, keepalive);
         }
         self.send(&delivery.way().addressed(delivery.packet));
         None
@@ -129,6 +164,10 @@ impl Sink for SocketSink {
                 received = self.socket.recv(&mut self.buffer) => received,
                 () = sleep_until(self.opened + self.presence.due()) => {
                     self.check_presence();
+                    continue;
+                }
+                page = next_page(self.events.as_mut()) => {
+                    self.send(&page.datagram());
                     continue;
                 }
             };
@@ -154,6 +193,13 @@ impl Sink for SocketSink {
 
     fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
         Some(self.outage.subscribe())
+    }
+}
+
+async fn next_page(events: Option<&mut PeerEvents>) -> Event {
+    match events {
+        Some(events) => events.next().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -205,7 +205,7 @@ impl ClientMonitor {
         self.new_port.get_or_insert(now);
     }
 
-    /// Records a router solicitation.
+    /// Records a router solicitation, or a keepalive that the router answers.
     pub(crate) fn solicited(&mut self, now: Duration) {
         self.path.expect_answer(now);
     }
@@ -279,7 +279,7 @@ impl ClientMonitor {
         }
         let has_tried_new_port = self.new_port.is_some_and(|since| now >= since + NEW_PORT_TIMEOUT);
         match self.gateway.poll(now)? {
-            Finding::NoRouter if !has_tried_new_port => Some(Finding::OldPort),
+            Finding::NoRouter if self.is_probed && !has_tried_new_port => Some(Finding::OldPort),
             finding => Some(finding),
         }
     }
@@ -334,10 +334,10 @@ impl ClientMonitor {
         let path = self.path.report(now);
         let name = self.device.as_deref();
         let address = name.and_then(device::address);
-        let is_measuring = self.is_probed && (self.path.is_outdated(now) || path.silent && finding.is_none());
+        let is_measuring = self.is_probed && self.path.is_outdated(now) || path.silent && finding.is_none();
         let problem = match name {
-            // With other protocols, silence may be normal.
-            _ if !self.is_probed => None,
+            // With other protocols, only the keepalives of a program with events expect an answer.
+            _ if !self.is_probed && !path.silent => None,
             _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
             _ if path.silent => Some(self.silence_cause(&finding.unwrap_or(Finding::NoGateway))),
             Some(name) => self.device_problem(name, address.is_some(), path.last_answer_ms.is_some()),

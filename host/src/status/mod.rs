@@ -17,3 +17,5 @@ pub use path_statistics::PathReport;
 pub(crate) use path_statistics::PathStatistics;
 pub use router::{RegistrationStatus, RouterEncryptionStatus, RouterMonitor, RouterStatus};
 pub use socket::{Daemon, Status, StatusError, StatusRequests, listen, query, running};
+#[doc(hidden)]
+pub use socket::{listen_as_endpoint, query_endpoints};

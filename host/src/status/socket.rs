@@ -59,11 +59,12 @@ impl fmt::Display for Daemon {
     }
 }
 
-impl Daemon {
-    /// Path of the socket; the first byte marks an abstract name.
-    fn socket(self, name: &str) -> String {
-        format!("\0dmux/{self}/{name}")
-    }
+/// The kind in the names of endpoints' sockets. [`Daemon`] cannot gain a variant, because programs match on it.
+const ENDPOINT: &str = "endpoint";
+
+/// Path of a daemon's socket; the first byte marks an abstract name.
+fn socket_path(kind: impl fmt::Display, name: &str) -> String {
+    format!("\0dmux/{kind}/{name}")
 }
 
 /// The status of a daemon.
@@ -86,7 +87,8 @@ impl<T> Default for StatusRequests<T> {
 
 impl<T> StatusRequests<T> {
     /// The next request; pending forever without a socket. Cancel safe.
-    pub(crate) async fn next(&mut self) -> oneshot::Sender<T> {
+    #[doc(hidden)]
+    pub async fn next(&mut self) -> oneshot::Sender<T> {
         if let Some(requests) = &mut self.0
             && let Some(request) = requests.recv().await
         {
@@ -98,7 +100,16 @@ impl<T> StatusRequests<T> {
 
 /// Opens a daemon's socket. The daemon runs without one if that fails. Must be called within a tokio runtime.
 pub fn listen<T: Status>(daemon: Daemon, name: &str) -> StatusRequests<T> {
-    let listener = match UnixListener::bind(daemon.socket(name)) {
+    listen_as(&daemon.to_string(), name)
+}
+
+/// As [`listen`], for an endpoint.
+pub fn listen_as_endpoint<T: Status>(name: &str) -> StatusRequests<T> {
+    listen_as(ENDPOINT, name)
+}
+
+fn listen_as<T: Status>(daemon: &str, name: &str) -> StatusRequests<T> {
+    let listener = match UnixListener::bind(socket_path(daemon, name)) {
         Ok(listener) => listener,
         Err(error) => {
             tracing::warn!(%error, name, "`dmux {daemon} status` will not show this {daemon}: its socket cannot be opened");
@@ -170,17 +181,8 @@ pub async fn query<T: DeserializeOwned>(daemon: Daemon, name: &str) -> Result<T,
         io::ErrorKind::ConnectionRefused => StatusError::NotRunning { daemon, name: own_name() },
         _ => StatusError::Socket { name: own_name(), source },
     };
-    let mut document = Vec::new();
-    let reading = async {
-        let stream = UnixStream::connect(daemon.socket(name)).await?;
-        let user = stream.peer_cred()?.uid();
-        if is_trusted(user, own_user()) {
-            stream.take(MAX_ANSWER).read_to_end(&mut document).await?;
-        }
-        Ok::<_, io::Error>(user)
-    };
-    let user = timeout(ANSWER_TIMEOUT, reading).await;
-    let user = user.map_err(|_| StatusError::Silent { daemon, name: own_name() })?.map_err(failed)?;
+    let answer = timeout(ANSWER_TIMEOUT, read(&socket_path(daemon, name))).await;
+    let (user, document) = answer.map_err(|_| StatusError::Silent { daemon, name: own_name() })?.map_err(failed)?;
     if !is_trusted(user, own_user()) {
         return Err(StatusError::OtherUser { name: own_name(), user });
     }
@@ -188,6 +190,34 @@ pub async fn query<T: DeserializeOwned>(daemon: Daemon, name: &str) -> Result<T,
         return Err(StatusError::Silent { daemon, name: own_name() });
     }
     serde_json::from_slice(&document).map_err(|source| StatusError::Format { daemon, name: own_name(), source })
+}
+
+/// The endpoints in this network namespace, by name.
+pub async fn query_endpoints<T: DeserializeOwned>() -> io::Result<Vec<(String, io::Result<T>)>> {
+    let query = async |name: &str| {
+        let (user, document) = timeout(ANSWER_TIMEOUT, read(&socket_path(ENDPOINT, name))).await??;
+        if !is_trusted(user, own_user()) {
+            return Err(io::Error::other(format!("it is a process of user {user}; run this command as that user")));
+        }
+        Ok(serde_json::from_slice(&document)?)
+    };
+    let mut all = Vec::new();
+    for name in names(ENDPOINT)? {
+        let status = query(&name).await;
+        all.push((name, status));
+    }
+    Ok(all)
+}
+
+/// The user of a socket's process, and its answer if that user is trusted.
+async fn read(path: &str) -> io::Result<(u32, Vec<u8>)> {
+    let stream = UnixStream::connect(path).await?;
+    let user = stream.peer_cred()?.uid();
+    let mut document = Vec::new();
+    if is_trusted(user, own_user()) {
+        stream.take(MAX_ANSWER).read_to_end(&mut document).await?;
+    }
+    Ok((user, document))
 }
 
 fn own_user() -> u32 {
@@ -201,12 +231,16 @@ fn is_trusted(user: u32, own: u32) -> bool {
 
 /// Names of the running daemons in this network namespace.
 pub fn running(daemon: Daemon) -> io::Result<Vec<String>> {
+    names(daemon)
+}
+
+fn names(daemon: impl fmt::Display) -> io::Result<Vec<String>> {
     // Other programs' names may be no UTF-8.
     Ok(parse_sockets(&String::from_utf8_lossy(&fs::read("/proc/net/unix")?), daemon))
 }
 
 /// Parses /proc/net/unix: address, references, protocol, flags, type, state, inode, name. An abstract name begins with @.
-fn parse_sockets(sockets: &str, daemon: Daemon) -> Vec<String> {
+fn parse_sockets(sockets: &str, daemon: impl fmt::Display) -> Vec<String> {
     let prefix = format!("@dmux/{daemon}/");
     let names = sockets.lines().filter_map(|line| {
         let columns: Vec<_> = line.split_whitespace().collect();

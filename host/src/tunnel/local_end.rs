@@ -5,14 +5,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use dmux_wire::ProtocolId;
-use tokio::net::UdpSocket;
 
 use super::ipv6::Ipv6Client;
+use super::program::ProgramSocket;
 use super::routes::{IpPrefix, add_route};
 use super::{IPV6, kernel_config};
 use crate::device::{Device, DeviceConfig};
 use crate::interface::index_of;
-use crate::link::MAX_FRAME;
 
 /// The local users of a tunnel.
 #[derive(Debug, Clone)]
@@ -32,7 +31,7 @@ pub enum Programs {
 #[derive(Debug)]
 pub(super) enum Local {
     Device(Device),
-    Socket { socket: UdpSocket, program: Option<SocketAddr>, buffer: Vec<u8> },
+    Socket(ProgramSocket),
 }
 
 impl Local {
@@ -40,10 +39,7 @@ impl Local {
     pub(super) async fn open(programs: &Programs, protocol: ProtocolId) -> io::Result<(Self, Option<Ipv6Client>)> {
         let (config, address, routes) = match programs {
             Programs::Kernel { device, address, routes } => (device, address, routes),
-            Programs::Socket(at) => {
-                let socket = UdpSocket::bind(at).await?;
-                return Ok((Self::Socket { socket, program: None, buffer: vec![0; MAX_FRAME] }, None));
-            }
+            Programs::Socket(at) => return Ok((Self::Socket(ProgramSocket::bind(*at).await?), None)),
         };
         if protocol == IPV6 {
             kernel_config::check_ipv6()?;
@@ -74,30 +70,23 @@ impl Local {
     pub(super) async fn receive(&mut self, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         match self {
             Self::Device(device) => device.receive(each).await,
-            Self::Socket { socket, program, buffer } => {
-                // The error is an ICMP "port unreachable" for an earlier packet.
-                if let Ok((length, from)) = socket.recv_from(buffer).await {
-                    *program = Some(from);
-                    each(&buffer[..length]);
-                }
+            Self::Socket(program) => {
+                each(program.receive().await);
                 Ok(())
             }
         }
     }
 
-    /// Passes a packet to the programs, at [`flush`](Self::flush) at the latest. A program on the socket gets none
-    /// before it has sent one.
+    /// Passes a packet to the programs, at [`flush`](Self::flush) at the latest.
     pub(super) fn send(&mut self, packet: &[u8]) {
         match self {
             Self::Device(device) => device.send(packet),
-            Self::Socket { socket, program, .. } => {
-                if let Some(program) = program
-                    && let Err(error) = socket.try_send_to(packet, *program)
-                {
-                    tracing::debug!(%error, "cannot send a packet to the program");
-                }
-            }
+            Self::Socket(program) => program.send(packet),
         }
+    }
+
+    pub(super) fn program(&mut self) -> Option<&mut ProgramSocket> {
+        if let Self::Socket(program) = self { Some(program) } else { None }
     }
 
     pub(super) fn flush(&mut self) {
@@ -110,7 +99,7 @@ impl Local {
     pub(super) fn reduce_mtu(&mut self, longest: usize) {
         match self {
             Self::Device(device) => device.reduce_mtu(longest),
-            Self::Socket { .. } => tracing::debug!(longest, "a packet of the program exceeds the path MTU"),
+            Self::Socket(_) => tracing::debug!(longest, "a packet of the program exceeds the path MTU"),
         }
     }
 }

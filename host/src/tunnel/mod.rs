@@ -14,6 +14,7 @@
 //! paths all the time, so a change loses no packets in flight.
 
 mod autoconf;
+mod control_packets;
 mod encryption;
 mod handshakes;
 mod inbound;
@@ -26,6 +27,7 @@ mod network_monitor;
 mod path_mtu;
 mod paths;
 mod port_changes;
+mod program;
 mod reachability;
 mod requests;
 mod router_advertisements;
@@ -277,7 +279,11 @@ impl Tunnel {
                 if let Some(ipv6) = &mut self.ipv6 {
                     ipv6.path_changed(now);
                 }
+                if let Some(program) = self.programs.program() {
+                    program.path_changed(now);
+                }
             } else {
+                let program_due = self.programs.program().and_then(|program| program.due());
                 let control_due = self.ipv6.as_ref().map(Ipv6Client::due);
                 tokio::select! {
                     received = self.programs.receive(each) => received?,
@@ -332,6 +338,10 @@ impl Tunnel {
                         self.send_handshake(&shim, &mut tell).await?;
                         continue;
                     }
+                    () = until(self.started, program_due) => {
+                        self.send_for_program(&shim, &mut tell).await?;
+                        continue;
+                    }
                     () = &mut stop => break,
                 }
             }
@@ -375,64 +385,12 @@ impl Tunnel {
         change.has_new_uplink
     }
 
-    /// Sends router solicitations and answers to the router that are due. Returns whether the router has become
-    /// unreachable.
-    async fn send_control_packets(&mut self, shim: &[u8], tell: &mut impl FnMut(Duration, &Event)) -> io::Result<bool> {
-        let Some(ipv6) = &mut self.ipv6 else { return Ok(false) };
-        let was_reachable = ipv6.is_reachable();
-        let now = self.started.elapsed();
-        if ipv6.is_solicitation_due(now) {
-            self.monitor.solicited(now);
-        }
-        let packets = ipv6.control_packets(now, |error| self.programs.send(error));
-        let is_lost = was_reachable && !ipv6.is_reachable();
-        self.programs.flush();
-        for packet in packets {
-            let packet = [shim, &packet].concat();
-            self.send(&packet, packet.len(), tell).await?;
-        }
-        Ok(is_lost)
-    }
-
-    /// Sends the MTU probes that are due, and reports a smaller path MTU to the router.
-    async fn send_mtu_probes(&mut self, shim: &[u8], tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
-        self.fit_path();
-        let now = self.started.elapsed();
-        let parts = self.path.as_mut().zip(self.ipv6.as_ref());
-        if let Some(report) = parts.and_then(|(path, ipv6)| path.report(now, ipv6.link_local())) {
-            let packet = [shim, &report].concat();
-            self.send(&packet, packet.len(), tell).await?;
-        }
-        let Some(path) = &mut self.path else { return Ok(()) };
-        path.set_round_trip(self.monitor.round_trip());
-        let is_repetition = path.is_probing();
-        let lengths = path.lengths(now);
-        if is_repetition {
-            self.monitor.repeated(now, &lengths);
-        } else {
-            self.monitor.probed(now, &lengths);
-            if let Some(ipv6) = &mut self.ipv6 {
-                ipv6.probed(now);
-            }
-        }
-        for length in lengths {
-            let mut packet = shim.to_vec();
-            packet.resize(SHIM_LEN + usize::from(length), 0);
-            self.send(&packet, packet.len(), tell).await?;
-        }
-        Ok(())
-    }
-
-    fn fit_path(&mut self) {
-        if let Some(longest) = self.path.as_ref().and_then(|path| path.passes(self.started.elapsed())) {
-            self.programs.reduce_mtu(longest.into());
-            self.monitor.fits_path();
-        }
-    }
-
     /// Handles a packet for this machine.
     fn take(&mut self, now: Duration, packet: &[u8]) {
         self.monitor.received(now, packet);
+        if self.programs.program().is_some_and(|program| program.takes_keepalive(now, packet)) {
+            return;
+        }
         let was_reachable = self.ipv6.as_ref().is_none_or(Ipv6Client::is_reachable);
         let is_for_programs = self.ipv6.as_mut().is_none_or(|ipv6| ipv6.received(now, packet));
         // The path may be another one after an outage, during which the probes have backed off.

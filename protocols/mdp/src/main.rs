@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
+use dmux_kit::router::{Message, Router};
 use dmux_mdp::daemon::{Ports, registration};
 use dmux_mdp::{Address, MAX_DATA, NAME, Socket};
 use dmux_metanet::{ControlDaemon, Endpoint};
@@ -17,8 +18,6 @@ const PROTOCOL: u16 = 253;
 /// Interval of the datagrams by which the router learns the return path to a host, and of a client's repetitions.
 const INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 10;
-/// Length of the return path that `dmux router` puts before each packet.
-const RETURN_PATH: usize = 22;
 /// Hosts that the router knows. It starts anew beyond them, because hosts announce themselves again.
 const MAX_HOSTS: usize = 1_000_000;
 
@@ -65,19 +64,17 @@ fn announce(endpoint: &Endpoint) -> io::Result<()> {
 }
 
 fn router(listen: SocketAddr) -> io::Result<()> {
-    let (socket, mut buffer) = (UdpSocket::bind(listen)?, [0; 2000]);
-    let mut paths: HashMap<u32, [u8; RETURN_PATH]> = HashMap::new();
+    let mut router = Router::bind(listen)?;
+    let mut paths = HashMap::new();
     loop {
-        let (length, dmux) = socket.recv_from(&mut buffer)?;
-        let Some((path, packet)) = buffer[..length].split_first_chunk_mut() else { continue };
-        let Some((to, from)) = Address::of_packet(packet).filter(|(_, from)| from.host != 0) else { continue };
+        let Some(Message::Packet { path, packet }) = router.receive(None)? else { continue };
+        let Some((to, from)) = Address::of_packet(&packet).filter(|(_, from)| from.host != 0) else { continue };
         if paths.len() >= MAX_HOSTS {
             paths.clear();
         }
-        paths.insert(from.host, *path);
+        paths.insert(from.host, path);
         if let Some(onward) = paths.get(&to.host) {
-            *path = *onward;
-            socket.send_to(&buffer[..length], dmux)?;
+            router.send(onward, &packet)?;
         }
     }
 }

@@ -119,7 +119,7 @@ impl RouterCore {
 }
 
 /// The payload of a datagram with a control message; `None` if the message is too long.
-pub(super) fn control_datagram(nonce: u64, kind: Kind) -> Option<Vec<u8>> {
+pub(crate) fn control_datagram(nonce: u64, kind: Kind) -> Option<Vec<u8>> {
     let message = control::encode(nonce, kind).ok()?;
     Some(Datagram { shim: Shim::of_no_protocol(ShimKind::Control), origin: None, payload: &message }.to_vec())
 }

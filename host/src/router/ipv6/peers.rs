@@ -8,18 +8,21 @@
 //!
 //! Routers authenticate each other by IPv4 address only, as routers and gateways do for tunnelled packets.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_wire::ShimKind;
 use dmux_wire::frame::Datagram;
+use dmux_wire::{ProviderId, ShimKind};
 use socket2::SockRef;
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
 
 use crate::link::MAX_FRAME;
-use crate::router::{ReturnPath, WAY_LEN, relay, split_addressed};
+use crate::router::{PeersByProtocol, ReturnPath, WAY_LEN, relay, split_addressed};
 
 /// UDP port of the routers.
 pub const PEER_PORT: u16 = 51_701;
@@ -110,6 +113,19 @@ pub struct Peers {
     own: SocketAddrV4,
     peers: Vec<SocketAddr>,
     buffer: Vec<u8>,
+    /// The wrapper keeps the type unwind safe, as it has been in releases.
+    discovery: AssertUnwindSafe<Option<Discovery>>,
+}
+
+/// Peers that the gateway lists.
+#[derive(Debug)]
+struct Discovery {
+    listed: watch::Receiver<PeersByProtocol>,
+    provider: ProviderId,
+    /// The configured peers, which stay.
+    fixed: Vec<SocketAddr>,
+    /// New peers that lack this router's clients.
+    new: Vec<SocketAddr>,
 }
 
 impl Peers {
@@ -124,14 +140,50 @@ impl Peers {
             // A peer that is not running yet sends its own request when it starts.
             let _ = socket.send_to(&[VERSION, HELLO], peer).await;
         }
-        Ok(Self { socket: Arc::new(socket), own, peers, buffer: vec![0; MAX_FRAME] })
+        Ok(Self { socket: Arc::new(socket), own, peers, buffer: vec![0; MAX_FRAME], discovery: AssertUnwindSafe(None) })
+    }
+
+    /// Also takes the listed routers of this provider as peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn discovering(self, listed: watch::Receiver<PeersByProtocol>, provider: ProviderId) -> Self {
+        let discovery = Discovery { listed, provider, fixed: self.peers.clone(), new: Vec::new() };
+        Self { discovery: AssertUnwindSafe(Some(discovery)), ..self }
+    }
+
+    /// Takes over the gateway's list, and requests the clients of new peers.
+    fn follow_list(&mut self) {
+        let Some(Discovery { listed, provider, fixed, new }) = &mut *self.discovery else { return };
+        let listed = listed.borrow_and_update();
+        let routers = listed.values().flat_map(|peers| peers.iter());
+        let others = routers.filter(|peer| peer.provider == provider.0 && peer.address != *self.own.ip());
+        let all: BTreeSet<SocketAddr> =
+            others.map(|peer| (peer.address, PEER_PORT).into()).chain(fixed.clone()).collect();
+        for peer in all.iter().filter(|peer| !self.peers.contains(peer)) {
+            tracing::info!(peer = %peer.ip(), "a router of the same provider is a peer now");
+            // A peer that does not know this router yet ignores both, and does the same when it does.
+            let _ = self.socket.try_send_to(&[VERSION, HELLO], *peer);
+            new.push(*peer);
+        }
+        self.peers = all.into_iter().collect();
     }
 
     /// The next message and its sender. Cancel safe.
     pub(super) async fn receive(&mut self) -> (SocketAddr, PeerMessage) {
         loop {
+            if let Some(new) = self.discovery.as_mut().and_then(|discovery| discovery.new.pop()) {
+                return (new, PeerMessage::Hello);
+            }
+            let changed = async { self.discovery.as_mut()?.listed.changed().await.ok() };
+            let received = tokio::select! {
+                received = self.socket.recv_from(&mut self.buffer) => received,
+                Some(()) = changed => {
+                    self.follow_list();
+                    continue;
+                }
+            };
             // An ICMP error from a peer that is not running.
-            let Ok((length, from)) = self.socket.recv_from(&mut self.buffer).await else { continue };
+            let Ok((length, from)) = received else { continue };
             match parse(&self.buffer[..length]).filter(|message| self.is_from_peer(from, message)) {
                 Some(said) => return (from, said),
                 None => tracing::debug!(%from, "ignored a datagram from an unknown peer or in an unknown format"),
