@@ -1,6 +1,7 @@
 //! `dmux endpoint`: an endpoint on an access LAN, with metalinks to metanets.
 
 mod sockets;
+mod status;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, Subcommand};
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::LeaseKind;
 use dmux_host::credentials::{ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
@@ -26,6 +27,7 @@ use dmux_wire::{MacAddr, Rate};
 use serde_json::{Value, json};
 
 use self::sockets::{Sockets, SocketsArgs};
+use self::status::EndpointMonitor;
 use crate::api_client::Format;
 use crate::credentials::Files;
 use crate::input::network_address;
@@ -44,7 +46,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("port").args(["interface", "link"]))]
 #[command(group = ArgGroup::new("packets").args(["connect", "sockets"]).multiple(true))]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct EndpointArgs {
+    #[command(subcommand)]
+    command: Option<EndpointCommand>,
     /// Network interface on the access LAN. Requires root or CAP_NET_RAW.
     #[arg(long, value_name = "NAME", required_unless_present_any = ["link", "sockets"])]
     interface: Option<String>,
@@ -80,6 +85,16 @@ pub struct EndpointArgs {
     output: Format,
     #[command(flatten)]
     sockets: SocketsArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum EndpointCommand {
+    /// Show the gateway, the metalinks and the protocols of running endpoints, and why a metalink is missing.
+    Status {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t = Format::Table)]
+        output: Format,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,9 +182,13 @@ impl EndpointArgs {
 
 /// Runs `dmux endpoint` until SIGTERM or SIGINT.
 pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
+    if let Some(EndpointCommand::Status { output }) = args.command {
+        return status::show(output).await;
+    }
     let wanted = args.wanted()?;
+    let monitor = EndpointMonitor::start(&args);
     if args.sockets.are_enabled() && wanted.is_empty() {
-        return sockets::run_through_tunnel(&args).await;
+        return sockets::run_through_tunnel(&args, &monitor).await;
     }
     let carriers = args.carriers(&wanted)?;
     let mut users = Vec::new();
@@ -188,7 +207,7 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     let config = EndpointConfig { mac, wanted: wanted.clone(), timers: RetryPolicy::default() };
     let core = EndpointCore::new(config, credentials.clone(), rand::random());
     let told = signals::terminated().context("signals cannot be waited for")?;
-    let sockets = Sockets::start_on(&args, &port, mac)?.map(RefCell::new);
+    let sockets = Sockets::start_on(&args, &port, mac, &monitor)?.map(RefCell::new);
     let seen = tokio::sync::Notify::new();
     let has_gateway = Cell::new(false);
     let stop = async {
@@ -209,6 +228,7 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
         if let Some(sockets) = &sockets {
             sockets.borrow_mut().on(event);
         }
+        monitor.on(now, event);
         say(&line(now, event, args.output));
         match event {
             Event::Found(_) => has_gateway.set(true),
@@ -223,6 +243,7 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
         if let Some(sockets) = &sockets {
             sockets.borrow_mut().set_silent(metanet, is_silent);
         }
+        monitor.set_silent(metanet, is_silent);
         say(&silence_line(metanet, is_silent, args.output));
     };
     let carried = daemon.run_reporting_silence(stop, on_event, on_silence).await;

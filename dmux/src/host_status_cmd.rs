@@ -13,6 +13,7 @@ use crate::client_cmd::{self, ClientArgs};
 use crate::output::{print_line, print_warning};
 use crate::registry_cmd;
 use crate::router_cmd::{self, RouterArgs};
+use crate::status_rows::{Rows, age, text};
 
 // Without a doc comment, so that the help is that of `ClientArgs`.
 #[derive(Debug, Args)]
@@ -88,9 +89,6 @@ pub async fn router(args: RouterCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Labels and values of a status.
-type Rows = Vec<(&'static str, String)>;
-
 async fn show<T: DeserializeOwned + Serialize>(
     daemon: Daemon,
     args: StatusArgs,
@@ -121,10 +119,6 @@ async fn find<T: DeserializeOwned>(daemon: Daemon, name: Option<String>) -> anyh
     }
     ensure!(!found.is_empty(), "no `dmux {daemon}` has answered");
     Ok(found)
-}
-
-fn text(rows: &[(&str, String)]) -> String {
-    rows.iter().map(|(label, value)| format!("{label:<12}{value}")).collect::<Vec<_>>().join("\n")
 }
 
 fn client_rows(status: &ClientStatus) -> Rows {
@@ -222,17 +216,6 @@ fn quality(path: &PathReport, packets: &str) -> Rows {
     }
     rows.extend(path.loss_percent.map(|loss| ("loss", format!("{loss} % of {} {packets}", path.probes))));
     rows
-}
-
-/// A duration in ms as text.
-fn age(ms: u64) -> String {
-    let seconds = ms / 1000;
-    match seconds {
-        0..60 => format!("{seconds} s"),
-        60..3600 => format!("{} min", seconds / 60),
-        3600..172_800 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }
 
 #[cfg(test)]

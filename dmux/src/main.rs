@@ -42,6 +42,7 @@ mod settings_cmd;
 mod signals;
 mod site_cmd;
 mod status_cmd;
+mod status_rows;
 mod switch_cmd;
 mod watch_cmd;
 

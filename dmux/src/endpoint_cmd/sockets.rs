@@ -15,7 +15,7 @@ use dmux_wire::{MacAddr, Rate};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use super::{EndpointArgs, say};
+use super::{EndpointArgs, EndpointMonitor, say};
 use crate::api_client::Format;
 use crate::signals;
 
@@ -59,7 +59,12 @@ pub(super) struct Sockets {
 
 impl Sockets {
     /// Starts the service on an access LAN, if it is enabled.
-    pub(super) fn start_on(args: &EndpointArgs, port: &AccessPort, mac: MacAddr) -> anyhow::Result<Option<Self>> {
+    pub(super) fn start_on(
+        args: &EndpointArgs,
+        port: &AccessPort,
+        mac: MacAddr,
+        monitor: &EndpointMonitor,
+    ) -> anyhow::Result<Option<Self>> {
         let (true, Some(name), AccessPort::Interface(interface)) = (args.sockets.are_enabled(), &args.interface, port)
         else {
             return Ok(None);
@@ -72,12 +77,13 @@ impl Sockets {
             Rate(requested)
         );
         let metanets = args.connect.iter().map(|connect| connect.0.metanet).collect();
-        let sockets = Self::start(args, Some(AccessLan { interface: name.clone(), mac, metanets, link_rate }))?;
+        let sockets =
+            Self::start(args, Some(AccessLan { interface: name.clone(), mac, metanets, link_rate }), monitor.clone())?;
         interface.restrict_to_control_messages(CONTROL_PRIORITY).context("--interface")?;
         Ok(Some(sockets))
     }
 
-    fn start(args: &EndpointArgs, access_lan: Option<AccessLan>) -> anyhow::Result<Self> {
+    fn start(args: &EndpointArgs, access_lan: Option<AccessLan>, monitor: EndpointMonitor) -> anyhow::Result<Self> {
         let mut config = SocketsConfig::new(args.sockets.sockets.clone().unwrap_or_default());
         (config.access_lan, config.tunnel) = (access_lan, args.tunnel);
         (config.daemon_group, config.socket_group) =
@@ -90,6 +96,7 @@ impl Sockets {
         });
         let printer = tokio::spawn(async move {
             while let Some(event) = events.recv().await {
+                monitor.on_sockets(&event);
                 line(&event, format).inspect(|line| say(line));
             }
         });
@@ -133,11 +140,11 @@ impl Sockets {
 }
 
 /// Runs the service without an access LAN, until SIGTERM or SIGINT.
-pub(super) async fn run_through_tunnel(args: &EndpointArgs) -> anyhow::Result<()> {
+pub(super) async fn run_through_tunnel(args: &EndpointArgs, monitor: &EndpointMonitor) -> anyhow::Result<()> {
     ensure!(args.interface.is_none(), "--sockets: give --connect for each metanet on this --interface");
     ensure!(args.tunnel.is_some(), "--sockets: give --interface and --connect for metalinks, or --tunnel, or both");
     let terminated = signals::terminated().context("signals cannot be waited for")?;
-    let sockets = Sockets::start(args, None)?;
+    let sockets = Sockets::start(args, None, monitor.clone())?;
     terminated.await;
     sockets.stop().await;
     Ok(())
