@@ -63,6 +63,7 @@ def lints() -> list[Step]:
             for at in folders
         ),
         dashboard("dashboard lints and types", ["run", "check"]),
+        Step("Lua lints", ["luacheck", "dmux.lua"], folder=ROOT / "protocols/kit/wireshark", needs=["luacheck"]),
         Step("alert rules", ["promtool", "test", "rules", "deploy/monitoring/alerts_test.yml"], needs=["promtool"]),
         Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]),
     ]

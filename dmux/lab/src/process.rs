@@ -198,6 +198,12 @@ impl Processes {
         self.0.get_mut(name).ok_or_else(|| Error::UnknownProcess(name.to_owned()))
     }
 
+    /// The names, each with whether its process runs.
+    #[doc(hidden)]
+    pub fn states(&mut self) -> impl Iterator<Item = (&str, bool)> {
+        self.0.iter_mut().map(|(name, process)| (name.as_str(), process.try_wait().is_none()))
+    }
+
     /// Sends SIGKILL to all of these processes, then waits for their ends and removes them.
     pub fn kill(&mut self, names: &[&str]) -> Result<()> {
         for name in names {

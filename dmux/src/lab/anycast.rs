@@ -32,8 +32,8 @@ const ATTEMPT: Duration = Duration::from_millis(250);
 /// Runs all steps.
 pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab: ordinary servers at two gateways, and a client at a third\n");
-    let laptop = NetNamespace::new()?;
-    let servers = [NetNamespace::new()?, NetNamespace::new()?];
+    let laptop = lab.add_machine(LAPTOP[0])?;
+    let servers = [lab.add_machine(SERVERS[0])?, lab.add_machine(SERVERS[1])?];
     cable(lab, &laptop, lab.topology.host(LAPTOP[0]))?;
     for (machine, name) in servers.iter().zip(SERVERS) {
         cable(lab, machine, lab.topology.host(name))?;

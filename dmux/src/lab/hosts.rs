@@ -42,10 +42,10 @@ const SILENCE: Duration = Duration::from_secs(10);
 
 /// Network namespaces of the lab's machines.
 struct Machines {
-    laptop: NetNamespace,
-    phone: NetNamespace,
-    router: NetNamespace,
-    server: NetNamespace,
+    laptop: Arc<NetNamespace>,
+    phone: Arc<NetNamespace>,
+    router: Arc<NetNamespace>,
+    server: Arc<NetNamespace>,
 }
 
 /// Runs all steps.
@@ -64,9 +64,10 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     changes::all(lab, report, &machines, &conversation).await
 }
 
-fn machines(lab: &Lab) -> anyhow::Result<Machines> {
-    let new = NetNamespace::new;
-    let machines = Machines { laptop: new()?, phone: new()?, router: new()?, server: new()? };
+fn machines(lab: &mut Lab) -> anyhow::Result<Machines> {
+    let mut new = |name| lab.add_machine(name);
+    let machines =
+        Machines { laptop: new(LAPTOP[0])?, phone: new(PHONE)?, router: new(ROUTER)?, server: new("server")? };
     for (machine, name) in [(&machines.laptop, LAPTOP[0]), (&machines.phone, PHONE), (&machines.router, ROUTER)] {
         cable(lab, machine, lab.topology.host(name))?;
     }

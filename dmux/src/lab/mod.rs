@@ -3,6 +3,7 @@
 
 mod anycast;
 mod client;
+mod control;
 mod disaster;
 mod explained;
 mod flow;
@@ -10,20 +11,24 @@ mod hosts;
 mod internet;
 mod metalinks;
 mod operator;
+mod protocol;
 mod report;
 mod setup;
 mod showcase;
 mod steps;
 mod topology;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use client::Client;
+use control::{HeldLab, LabCommand};
 use dmux_lab::SwitchKind;
 use dmux_lab::namespace::{self, Privileges};
+use dmux_wire::ProtocolId;
 use report::Report;
 use setup::Lab;
 use topology::Topology;
@@ -43,7 +48,10 @@ const TAIL: usize = 12;
 
 /// Try dmux on this machine: three gateways, four routers and two clients, without root or configuration.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct LabArgs {
+    #[command(subcommand)]
+    command: Option<LabCommand>,
     /// Output format: text, or one JSON document at the end.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
@@ -55,23 +63,28 @@ pub struct LabArgs {
     /// Capture the packets of each link to pcap files in this directory.
     #[arg(long, value_name = "DIR")]
     pcap: Option<PathBuf>,
-    /// Keep the processes running afterwards until Ctrl-C, for `dmux get … --api …`.
+    /// Keep the processes running afterwards until Ctrl-C, for `dmux get … --api …` and `dmux lab exec|kill|start`.
     #[arg(long)]
     hold: bool,
     /// With --hold: add an anycast group, a metalink and steady traffic, and show the lab in `dmux dashboard`.
-    #[arg(long, requires = "hold")]
+    #[arg(long, requires = "hold", conflicts_with_all = ["hosts", "anycast", "internet", "metalinks"])]
     dashboard: bool,
+    /// With --hold: start a network for your own programs of this protocol, with two routers and three hosts
+    /// (docs/protocols.md). Requires `ip` and `unshare`.
+    #[arg(long, value_name = "ID", requires = "hold")]
+    #[arg(conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "disaster", "metalinks"])]
+    protocol: Option<ProtocolId>,
     /// Run another lab: machines without IPv6 in their networks get it through dmux, and use ping and curl. Requires
     /// `ip` and `unshare`.
-    #[arg(long, conflicts_with_all = ["pcap", "hold", "metalinks"])]
+    #[arg(long, conflicts_with_all = ["pcap", "metalinks"])]
     hosts: bool,
     /// Run another lab: ordinary servers at two gateways share an anycast address, and a client connects to it from a
     /// third. Requires `ip` and `unshare`.
-    #[arg(long, conflicts_with_all = ["pcap", "hold", "hosts", "metalinks"])]
+    #[arg(long, conflicts_with_all = ["pcap", "hosts", "metalinks"])]
     anycast: bool,
     /// Run another lab: three gateways in different autonomous systems announce one prefix by BGP. One dies, one is
     /// drained, both return. Uses FRR and BIRD if they are installed. Requires `ip` and `unshare`.
-    #[arg(long, conflicts_with_all = ["pcap", "hold", "hosts", "anycast", "metalinks"])]
+    #[arg(long, conflicts_with_all = ["pcap", "hosts", "anycast", "metalinks"])]
     internet: bool,
     /// Run another lab: two of three controllers are destroyed with their disks. The survivor becomes a new cluster, and
     /// two new machines join it.
@@ -82,7 +95,7 @@ pub struct LabArgs {
     repeat: u32,
     /// Run another lab: two metalinks and best-effort traffic share an access link of 100 Mbit/s. Measures the rates
     /// for a minute and draws them.
-    #[arg(long, conflicts_with_all = ["pcap", "hold"])]
+    #[arg(long, conflicts_with = "pcap")]
     metalinks: bool,
     /// Run --metalinks for a fifth of the time.
     #[arg(long, requires = "metalinks")]
@@ -114,12 +127,17 @@ impl Switches {
 
 /// Runs `dmux lab`. Fails if a step fails.
 pub async fn run(args: LabArgs) -> anyhow::Result<()> {
+    if let Some(command) = args.command {
+        return control::run(command).await;
+    }
+    anyhow::ensure!(args.protocol != Some(ProtocolId(0)), "--protocol 0: protocol numbers start at 1");
     if args.switch != Switches::Embedded {
         anyhow::ensure!(!args.metalinks, "--metalinks needs the embedded switch: BMv2's queues do not share a link");
         SwitchKind::CabledBmv2.check()?;
     }
-    if args.hosts || args.anycast || args.internet {
-        namespace::enter(Privileges::UserNamespace)?;
+    let privileges = if args.protocol.is_some() { Privileges::highest() } else { Privileges::UserNamespace };
+    if args.hosts || args.anycast || args.internet || args.protocol.is_some() {
+        namespace::enter(privileges)?;
     }
     if args.hosts {
         let tun = std::fs::OpenOptions::new().read(true).write(true).open(TUN);
@@ -141,9 +159,14 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     let is_json = args.json || args.output == Format::Json;
     let mut report = Report::new(is_json);
     if args.metalinks {
-        metalinks::run(&mut report, &dir, &args.svg, args.quick).await?;
+        let mut site = metalinks::run(&mut report, &dir, &args.svg, args.quick).await?;
         if is_json {
             print_line(report.json()?)?;
+        }
+        if args.hold {
+            let gateways = std::slice::from_ref(&site.gateway);
+            let lab = HeldLab { dir: &dir, gateways, processes: &mut site.processes, machines: &BTreeMap::new() };
+            serve_until(lab, &report, interruption()).await?;
         }
         let (held, all) = report.tally();
         anyhow::ensure!(report.ok(), "{} of {all} rates are not as provisioned", all - held);
@@ -152,7 +175,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     if let Some(pcap) = &args.pcap {
         std::fs::create_dir_all(pcap).with_context(|| format!("--pcap {}: cannot be created", pcap.display()))?;
     }
-    let mut topology = if args.hosts {
+    let mut topology = if let Some(protocol) = args.protocol {
+        Topology::for_protocol(protocol, args.pcap.as_deref())
+    } else if args.hosts {
         Topology::for_hosts()
     } else if args.anycast {
         Topology::for_anycast()
@@ -173,7 +198,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     let mut clients = None;
     let outcome = tokio::select! {
         outcome = tokio::time::timeout(limit, async {
-            if args.hosts {
+            if args.protocol.is_some() {
+                protocol::all(&mut lab, &mut report).await
+            } else if args.hosts {
                 hosts::all(&mut lab, &mut report).await
             } else if args.anycast {
                 anycast::all(&mut lab, &mut report).await
@@ -221,25 +248,43 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for Ctrl-C. With `showcase`, these clients send traffic meanwhile, and the dashboard is served.
+/// Answers commands until Ctrl-C. With `showcase`, these clients send traffic meanwhile, and the dashboard is served.
 async fn hold(lab: &mut Lab, report: &Report, showcase: Option<[Client; 2]>) -> anyhow::Result<()> {
-    report.say("\nThe lab stays up until Ctrl-C. In another terminal:");
-    for gateway in &lab.topology.gateways {
-        report.say(&format!("  dmux status --api {}    # the controller of {}", gateway.api, gateway.name));
-    }
-    report.say("Switches have counted drops for the packets that reached them before their entries.");
-    let Some(clients) = showcase else {
-        crate::signals::terminated()?.await;
-        return Ok(());
+    let traffic = match showcase {
+        Some(clients) => Some(showcase::start(lab, clients).await?),
+        None => None,
     };
-    let metrics = lab.topology.metrics.iter();
-    report.say(&format!("Prometheus can scrape {}", metrics.map(|a| a.to_string()).collect::<Vec<_>>().join(" ")));
-    report.say("The clients also ask for a provider without routers, so that the charts have drops (no_route).");
-    report.say("When this machine stalls, the metalink's packets arrive together and count as a violation.");
-    let mut traffic = showcase::start(lab, clients).await?;
-    let args = DashboardArgs::at(lab.topology.gateway(topology::ACCESS_GATEWAY).api.to_string());
+    let Lab { topology, testbed, processes, machines, .. } = lab;
+    let until = async {
+        report.say("Switches have counted drops for the packets that reached them before their entries.");
+        let Some(mut traffic) = traffic else { return interruption().await };
+        let metrics = topology.metrics.iter();
+        report.say(&format!("Prometheus can scrape {}", metrics.map(|a| a.to_string()).collect::<Vec<_>>().join(" ")));
+        report.say("The clients also ask for a provider without routers, so that the charts have drops (no_route).");
+        report.say("When this machine stalls, the metalink's packets arrive together and count as a violation.");
+        let args = DashboardArgs::at(topology.gateway(topology::ACCESS_GATEWAY).api.to_string());
+        tokio::select! {
+            outcome = dashboard::run(args) => outcome,
+            Some(ended) = traffic.join_next() => ended?.map(drop).context("the lab's traffic has ended"),
+        }
+    };
+    serve_until(HeldLab { dir: &testbed.dir, gateways: &topology.gateways, processes, machines }, report, until).await
+}
+
+async fn serve_until(
+    mut lab: HeldLab<'_>,
+    report: &Report,
+    end: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    let socket = lab.listen(report).await?;
     tokio::select! {
-        outcome = dashboard::run(args) => outcome,
-        Some(ended) = traffic.join_next() => ended?.map(drop).context("the lab's traffic has ended"),
+        outcome = end => outcome,
+        failed = lab.serve(&socket) => failed,
     }
+}
+
+/// Waits for Ctrl-C.
+async fn interruption() -> anyhow::Result<()> {
+    crate::signals::terminated()?.await;
+    Ok(())
 }

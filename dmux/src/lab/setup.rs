@@ -1,12 +1,15 @@
 //! Writes the lab's files and starts its processes.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::{Process, Processes, Router, Testbed};
 
-use super::topology::{PIPELINE, PROTOCOL, PROVIDERS, Role, Topology};
+use super::topology::{PIPELINE, PROVIDERS, Role, Topology};
 
 /// P4 program of the lab's switches, and its P4Info.
 const PROGRAM_JSON: &str = include_str!("../../../bmv2-configs/gateway.json");
@@ -27,6 +30,10 @@ pub struct Lab {
     pub topology: Topology,
     pub testbed: Testbed,
     pub processes: Processes,
+    /// Files of the machines' network namespaces, for `dmux lab exec`.
+    pub machines: BTreeMap<String, String>,
+    /// Namespaces and tasks that outlive the steps, for `--hold`.
+    kept: Vec<Box<dyn Any>>,
 }
 
 impl Lab {
@@ -36,14 +43,27 @@ impl Lab {
         testbed.logs = dir.join("log");
         fs::create_dir_all(&testbed.logs)?;
         for provider in PROVIDERS {
-            testbed.issue_provider(provider, &[PROTOCOL])?;
+            testbed.issue_provider(provider, &[topology.protocol])?;
         }
         for host in &topology.hosts {
             if let Role::Router(provider, _) = host.role {
                 testbed.issue_router(host.name, provider, host.address)?;
             }
         }
-        Ok(Self { topology, testbed, processes: Processes::default() })
+        Ok(Self { topology, testbed, processes: Processes::default(), machines: BTreeMap::new(), kept: Vec::new() })
+    }
+
+    /// Creates a machine that lasts as long as the lab.
+    pub fn add_machine(&mut self, name: &str) -> anyhow::Result<Arc<NetNamespace>> {
+        let machine = Arc::new(NetNamespace::new()?);
+        self.machines.insert(name.to_owned(), machine.namespace());
+        self.keep(machine.clone());
+        Ok(machine)
+    }
+
+    /// Drops a value at the end of the lab.
+    pub fn keep(&mut self, value: impl Any) {
+        self.kept.push(Box::new(value));
     }
 
     /// Starts the switches and the controllers of all gateways.
@@ -63,7 +83,7 @@ impl Lab {
         let router = Router {
             name,
             address: host.address,
-            protocol: PROTOCOL,
+            protocol: self.topology.protocol,
             provider,
             link: host.link()?,
             mac: host.mac(),

@@ -111,6 +111,8 @@ impl Host {
 /// The whole topology.
 #[derive(Debug, Clone)]
 pub struct Topology {
+    /// The protocol of the routers.
+    pub protocol: ProtocolId,
     /// The three gateways.
     pub gateways: Vec<Gateway>,
     /// Clients and routers.
@@ -176,6 +178,29 @@ impl Topology {
         Self::build(hosts, &LINKS, None)
     }
 
+    /// The topology of `--protocol`: a host at each gateway, and routers at the first and the third.
+    pub fn for_protocol(protocol: ProtocolId, pcap: Option<&Path>) -> anyhow::Result<Self> {
+        let host = |name, gateway, port, last, role| {
+            let address = Ipv4Addr::new(203, 0, 113, last);
+            Host { name, gateway, port, address, role, cable: Cable::Interface(name) }
+        };
+        let router = |provider| Role::Router(provider, Ipv6Addr::UNSPECIFIED);
+        let hosts = vec![
+            host("alice", 1, 1, 12, Role::Client(1)),
+            host("bob", 2, 1, 72, Role::Client(1)),
+            host("carol", 3, 1, 202, Role::Client(1)),
+            host("r1", 1, 2, 11, router(PROVIDERS[0])),
+            host("r2", 3, 2, 201, router(PROVIDERS[1])),
+        ];
+        let mut topology = Self { protocol, ..Self::build(hosts, &LINKS, pcap)? };
+        for gateway in &mut topology.gateways {
+            // The user's programs restart often, and a compiler may stall the machine.
+            gateway.set("dmux.dampening.suppress", 0);
+            gateway.set("dmux.expire_after_ms", 3000);
+        }
+        Ok(topology)
+    }
+
     /// The topology of `--internet`: a router at each gateway. The gateways reach each other through other networks.
     pub fn for_internet() -> anyhow::Result<Self> {
         let mut hosts = Vec::new();
@@ -209,7 +234,7 @@ impl Topology {
             let capture = capture(pcap, &cluster.gateway(a).name, &cluster.gateway(b).name);
             cluster.link((a, &format!("{link},{delay}{capture}")), (b, &format!("{},{delay}", far_end(link))));
         }
-        Ok(Self { gateways: cluster.gateways, hosts, metrics: Vec::new(), lan: None })
+        Ok(Self { protocol: PROTOCOL, gateways: cluster.gateways, hosts, metrics: Vec::new(), lan: None })
     }
 
     /// A host by name.

@@ -20,6 +20,7 @@ mod faulty_switch;
 mod gateway;
 mod groups;
 mod hangs;
+mod held_labs;
 mod host_encryption;
 mod host_status;
 mod hosts;

@@ -17,12 +17,14 @@ mod site;
 mod topology;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use dmux_api::states::AnnouncementState;
 use dmux_lab::wait::until_async;
 use serde_json::json;
+use tokio::task::JoinSet;
 
 use self::client::{Client, Losses};
 use self::daemons::Daemon;
@@ -44,14 +46,21 @@ const LIMITS: [(u8, Duration); 2] = [(1, Duration::from_millis(500)), (6, Durati
 /// Runs all steps, then kills a gateway `repeat` more times.
 pub async fn all(lab: &mut Lab, report: &mut Report, repeat: u32) -> anyhow::Result<()> {
     report.say("dmux lab: three gateways announce one prefix by BGP, six autonomous systems, three clients\n");
-    let network = Network::new(&SITES)?;
+    let network = Arc::new(Network::new(&SITES)?);
+    lab.machines.extend(network.machines());
+    lab.keep(network.clone());
     let daemons = Daemon::installed();
     if daemons.is_empty() {
         let sessions = path_vector::listen(&network, &SITES)?;
-        return tokio::select! {
+        let routed = network.clone();
+        let mut routers = JoinSet::new();
+        routers.spawn(async move { path_vector::run(&routed, sessions).await });
+        let outcome = tokio::select! {
             outcome = steps(lab, report, &network, &daemons, repeat) => outcome,
-            end = path_vector::run(&network, sessions) => end.map(|never| match never {}),
+            Some(end) = routers.join_next() => end?.map(|never| match never {}),
         };
+        lab.keep(routers);
+        return outcome;
     }
     daemons::start(lab, &network, &daemons)?;
     steps(lab, report, &network, &daemons, repeat).await

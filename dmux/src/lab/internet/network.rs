@@ -60,6 +60,12 @@ impl Network {
         Ok(network)
     }
 
+    /// The names of the machines, with the files of their namespaces.
+    pub fn machines(&self) -> impl Iterator<Item = (String, String)> {
+        let routers = self.routers.iter().map(|(system, machine)| (format!("router{system}"), machine.namespace()));
+        routers.chain(self.clients.iter().map(|(system, machine)| (format!("client{system}"), machine.namespace())))
+    }
+
     /// Creates the links of a system to those with higher numbers.
     fn connect(&self, system: u8) -> anyhow::Result<()> {
         let near = self.router(system)?;

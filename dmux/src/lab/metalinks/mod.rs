@@ -34,14 +34,14 @@ const INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(2
 const WINDOWS: u32 = 6;
 
 /// Runs the experiment, and writes its drawing to `svg`.
-pub async fn run(report: &mut Report, dir: &Path, svg: &Path, quick: bool) -> anyhow::Result<()> {
+pub async fn run(report: &mut Report, dir: &Path, svg: &Path, quick: bool) -> anyhow::Result<Site> {
     let mut site = Site::start(dir, LINK)?;
     let interval = INTERVALS[usize::from(quick)];
     let outcome = experiment(report, &mut site, interval, svg).await;
     if outcome.is_err() {
         site.processes.tails(super::TAIL).iter().for_each(print_warning);
     }
-    outcome
+    outcome.map(|()| site)
 }
 
 async fn experiment(report: &mut Report, site: &mut Site, interval: Duration, svg: &Path) -> anyhow::Result<()> {

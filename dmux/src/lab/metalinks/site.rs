@@ -74,7 +74,7 @@ pub fn sender_mac(port: u16) -> MacAddr {
 /// Running processes and the relays between them.
 pub struct Site {
     testbed: Testbed,
-    gateway: Gateway,
+    pub gateway: Gateway,
     pub processes: Processes,
     /// Relays by switch port, from 1.
     relays: Vec<Relay>,

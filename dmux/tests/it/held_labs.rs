@@ -1,0 +1,195 @@
+//! `dmux lab --hold`, with the commands and programs of docs/protocols.md and docs/sockets.md unchanged.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use dmux_lab::wait::until;
+use tempfile::TempDir;
+
+use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
+
+const PROTOCOLS: &str = include_str!("../../../docs/protocols.md");
+const SOCKETS: &str = include_str!("../../../docs/sockets.md");
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// A named block of a page.
+fn block<'a>(page: &'a str, name: &str) -> &'a str {
+    let mut blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    blocks.find(|(title, _)| title.split(' ').nth(1) == Some(name)).expect(name).1
+}
+
+/// A shell in a folder with the programs of a page, and a held lab.
+struct Terminal {
+    /// The lab, and the commands in the background.
+    jobs: Vec<Process>,
+    dir: TempDir,
+}
+
+impl Terminal {
+    fn with_lab(line: &str, page: &str, programs: &[&str]) -> Self {
+        let mut terminal = Self { jobs: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        for name in programs {
+            fs::write(terminal.dir.path().join(name), block(page, name)).unwrap();
+        }
+        terminal.start(line);
+        let lab = &mut terminal.jobs[0];
+        let is_held = || lab.check().map(|()| lab.log().contains("Logs and certificates")).unwrap().then_some(());
+        until(5 * PATIENCE, "the lab is held", is_held).unwrap();
+        terminal
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let path = format!("{}:{}", Path::new(DMUX).parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &line.replace("sudo ", "")]).current_dir(&self.dir);
+        shell.env("PATH", path).env("DMUX_LAB", self.dir.path().join("lab"));
+        shell
+    }
+
+    fn start(&mut self, line: &str) {
+        let name = format!("job{}", self.jobs.len());
+        self.jobs
+            .push(Process::spawn(self.dir.path(), &name, &self.command(&format!("exec {line}"))).unwrap().graceful());
+    }
+
+    /// Runs a line, in the background if it has an ampersand. Returns its output.
+    fn run(&mut self, line: &str) -> String {
+        if let Some((line, _)) = line.split_once(" &") {
+            self.start(line);
+            return String::new();
+        }
+        let mut process = Process::spawn(self.dir.path(), "line", &self.command(line)).unwrap();
+        assert!(process.succeeds().unwrap(), "{line}: {}", process.log());
+        let output = process.log();
+        fs::remove_file(self.dir.path().join("line.log")).unwrap();
+        output
+    }
+
+    fn failure(&self, line: &str) -> String {
+        let output = self.command(line).output().unwrap();
+        assert!(!output.status.success(), "{line}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    /// Waits until a job's output has these texts, in this order.
+    fn prints(&self, job: usize, texts: &[&str]) {
+        wait(&format!("job {job} prints {texts:?}"), || {
+            let log = self.jobs[job].log();
+            texts.iter().try_fold(&log[..], |rest, text| Some(rest.split_once(text)?.1)).map(drop)
+        });
+    }
+}
+
+#[test]
+fn the_first_protocol_runs_without_root_and_survives_failures() {
+    let _processors = reserve_processors();
+    let lab = "dmux lab --protocol 253 --hold";
+    assert!(PROTOCOLS.contains(lab));
+    let programs = ["router.py", "host.py", "bare_host.py"];
+    // Root of a user namespace has no more rights than a user.
+    let mut terminal = Terminal::with_lab(&format!("unshare --map-root-user {lab}"), PROTOCOLS, &programs);
+    let [r1, alice, bob, r2] = [1, 2, 3, 4];
+    block(PROTOCOLS, "first").lines().for_each(|line| drop(terminal.run(line)));
+    terminal.prints(alice, &["CONNECTED", "b'alice is here'"]);
+    terminal.prints(bob, &["CONNECTED", "b'bob is here'"]);
+    terminal.prints(r1, &["other routers: []"]);
+    assert!(terminal.run("dmux lab exec gateways -- dmux get routers").contains("203.0.113.11"));
+    // Carol's gateway may get its entries later than the others.
+    terminal.run("until timeout 3 dmux lab exec carol -- python3 bare_host.py | grep carol; do :; done");
+    terminal.prints(alice, &["b'carol is here'"]);
+
+    let [second_router, kill_r1, kill_oslo, start_r1] = block(PROTOCOLS, "failures").lines().collect::<Vec<_>>()[..]
+    else {
+        panic!("four commands")
+    };
+    terminal.run(second_router);
+    terminal.prints(r1, &["other routers: ['203.0.113.201']"]);
+    terminal.prints(r2, &["other routers: ['203.0.113.11']"]);
+    assert_eq!(terminal.run(kill_r1), "r1 is killed\n");
+    terminal.prints(r2, &["203.0.113.11", "other routers: []"]);
+    // A slow failover is an outage, which ends with another event.
+    let greeted = "b'alice is here'";
+    terminal.prints(alice, &["carol", "HostEvent.", greeted]);
+    assert_eq!(terminal.run(kill_oslo), "switch3 is killed\ncontroller3 is killed\n");
+    terminal.prints(alice, &["carol", greeted, "NO_ROUTER"]);
+    terminal.run(start_r1);
+    terminal.prints(alice, &["carol", greeted, "NO_ROUTER", "CONNECTED", greeted]);
+
+    terminal.run("dmux lab kill alice");
+    terminal.prints(alice, &["NO_CLIENT"]);
+    terminal.run("dmux lab start alice");
+    terminal.prints(alice, &["NO_CLIENT", "CONNECTED", greeted]);
+    assert_eq!(terminal.run("dmux lab start r1"), "r1 runs already\n");
+    assert!(terminal.failure("dmux lab kill r9").contains("controller3 (ended)"));
+    assert!(terminal.failure("dmux lab exec dave -- true").contains("alice, bob, carol, r1, r2, gateways"));
+    assert_eq!(terminal.command("dmux lab exec bob -- sh -c 'exit 7'").status().unwrap().code(), Some(7));
+
+    terminal.jobs[0].interrupt().unwrap();
+    assert!(terminal.jobs[0].succeeds().unwrap());
+    assert!(terminal.failure("dmux lab kill r1").contains("no lab is held"));
+}
+
+#[test]
+fn the_machines_of_another_lab_outlast_its_steps() {
+    let _processors = reserve_processors();
+    let mut terminal = Terminal::with_lab("dmux lab --anycast --hold", "", &[]);
+    assert_eq!(terminal.run("dmux lab start paris"), "switch2 is started\ncontroller2 runs already\n");
+    let fetch = "import urllib.request as u; print(u.build_opener(u.ProxyHandler({})).open('http://198.51.100.20', timeout=2).read())";
+    terminal.run(&format!("until dmux lab exec laptop -- python3 -c \"{fetch}\" | grep server2; do sleep 0.2; done"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn two_programs_greet_each_other_by_sockets_as_root() {
+    let lab = "sudo dmux lab --protocol 254 --hold";
+    assert!(SOCKETS.contains(lab));
+    let mut terminal = Terminal::with_lab(lab, SOCKETS, &["greet.c", "names.py", "names_router.py"]);
+    let dir = terminal.dir.path().to_owned();
+    symlink(format!("{REPOSITORY}/metanet"), dir.join("metanet")).unwrap();
+    fs::create_dir(dir.join("target")).unwrap();
+    // Cargo puts the library beside this test.
+    symlink(std::env::current_exe().unwrap().with_file_name(""), dir.join("target/release")).unwrap();
+    let last = block(SOCKETS, "lab").lines().map(|line| terminal.run(line)).last();
+    assert_eq!(last.unwrap(), "alice: hi\n");
+    terminal.prints(4, &["bob: hi"]);
+}
+
+#[test]
+#[ignore = "needs tshark"]
+fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
+    let _processors = reserve_processors();
+    let mut terminal = Terminal::with_lab("dmux lab --hold --dashboard --pcap captures", "", &[]);
+    for folder in ["proto", "protocols"] {
+        symlink(format!("{REPOSITORY}/{folder}"), terminal.dir.path().join(folder)).unwrap();
+    }
+    // The lab's endpoint sends 20 metaframes of 1 kB a second.
+    let lan = terminal.dir.path().join("captures/berlin-lan.pcap");
+    wait("metaframes are captured", || (lan.metadata().ok()?.len() > 100_000).then_some(()));
+    terminal.jobs[0].interrupt().unwrap();
+    terminal.jobs[0].succeeds().unwrap();
+
+    let tshark = block(PROTOCOLS, "wireshark").trim();
+    assert!(terminal.run(tshark).contains("ICMPv6"));
+    for (link, filter) in [
+        ("berlin-c1", "dmux.kind == 0 and dmux.protocol == 41 and dmux.provider == 1 and icmpv6.type == 128"),
+        ("berlin-r1", "dmux.kind == 2 and dmux.origin.client == 203.0.113.12 and icmpv6.type == 129"),
+        ("berlin-r1", "dmux.kind == 1 and dmux.metalink == 1 and dmux.origin.gateway == 1 and dmux.origin.mli > 0"),
+        (
+            "paris-r2",
+            r#"protobuf.message.name == "dmux.control.v1.RegisterBody" and protobuf.field.name == "provider""#,
+        ),
+        ("berlin-paris", "dmux.probe.type == 2 and dmux.probe.gateway == 1 and dmux.probe.t_reflect_out > 0"),
+        ("berlin-lan", r#"dmux_substrate.mli == 0 and protobuf.message.name == "dmux.control.v1.Offer""#),
+        ("berlin-lan", r#"vlan and protobuf.message.name == "dmux.control.v1.Connected""#),
+    ] {
+        let of_link = tshark.replace("berlin-r1", link);
+        let mut count = |filter: &str| {
+            let shown = terminal.run(&format!("{of_link} -Y '{filter}' -T fields -e frame.number"));
+            shown.lines().filter(|line| line.parse::<u32>().is_ok()).count()
+        };
+        assert_ne!(count(filter), 0, "{link}: {filter}");
+        assert_eq!(count("_ws.malformed || _ws.lua.error || dmux.truncated"), 0, "{link}");
+    }
+}

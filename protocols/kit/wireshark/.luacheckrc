@@ -1,0 +1,2 @@
+-- The globals of Wireshark's Lua API.
+read_globals = { "Dissector", "DissectorTable", "Proto", "ProtoExpert", "ProtoField", "base", "expert", "ftypes" }
