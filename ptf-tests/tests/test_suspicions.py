@@ -14,6 +14,8 @@ MEMBER_SILENCE_S = 0.08
 # Codes of ICMP's "destination unreachable".
 PORT_UNREACHABLE, FRAGMENTATION_NEEDED = 3, 4
 SYN, RST_ACK = 0x02, 0x14
+# A member of no other test, because BMv2 keeps the registers in which they leave theirs unanswered.
+ANSWERING = (MEMBER[0], MEMBER[1] + 77)
 
 
 def suspicion(member, is_error):
@@ -42,9 +44,11 @@ class SuspicionsAboutMembers(GroupTest):
         return GATEWAY, next(flow_ports(client, (GROUP, PORT)))
 
     def runTest(self):
+        self.join(ANSWERING)
+        self.lead_to(ANSWERING)
         client = (CLIENT, 5901)
         flow = self.ask(udp, client)
-        self.assert_answers(udp, MEMBER, client, flow[1])
+        self.assert_answers(udp, ANSWERING, client, flow[1])
         self.ask_for_digests(DIGEST)
         # An answered member is not suspected after a pause. One without an answer is.
         self.lead_to(OTHER)
@@ -52,14 +56,14 @@ class SuspicionsAboutMembers(GroupTest):
         time.sleep(2 * MEMBER_SILENCE_S)
         self.ask(udp, client)
         self.ask(udp, (CLIENT, 5902))
-        self.assertNotIn(suspicion(MEMBER, False), self.digests_until(DIGEST, suspicion(OTHER, False)))
+        self.assertNotIn(suspicion(ANSWERING, False), self.digests_until(DIGEST, suspicion(OTHER, False)))
         # The suspicion is repeated, also for new flows.
         time.sleep(2 * MEMBER_SILENCE_S)
         self.ask(udp, (CLIENT, 5904))
         self.digests_until(DIGEST, suspicion(OTHER, False))
 
-        self.exchange(ROUTER_SIDE, error_about(udp(flow, MEMBER)))
-        self.digests_until(DIGEST, suspicion(MEMBER, True))
+        self.exchange(ROUTER_SIDE, error_about(udp(flow, ANSWERING)))
+        self.digests_until(DIGEST, suspicion(ANSWERING, True))
 
         self.lead_to(OTHER, p.TCP)
         flow = self.ask(tcp, (CLIENT, 5903), payload=b"", flags=SYN)
