@@ -18,10 +18,10 @@ control Normalise(inout headers_t hdr, inout metadata_t meta) {
                 meta.drop_reason = DropReason.BAD_SHIM_KIND;
             }
             SET_PATH(meta, Path.BACK);
-            meta.total_len = GROWTH_NORMAL_SHIM;
+            meta.total_len = GROWTH_NORMAL_SHIM - COUNTED_FCS_BYTES;
         } else {
             SET_PATH(meta, Path.TUNNEL);
-            meta.total_len = GROWTH_NORMAL_DATA;
+            meta.total_len = GROWTH_NORMAL_DATA - COUNTED_FCS_BYTES;
             hdr.shim.setValid();
             hdr.shim.version = SHIM_VERSION;
             hdr.shim.kind = SHIM_KIND_DATA;

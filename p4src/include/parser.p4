@@ -26,7 +26,7 @@
 #define WORDS_0_TO_3 0 &&& 0xC
 
 /* Parses from the Ethernet header. */
-parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta) {
+parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta) PARSER_PARAMETERS {
     PARSER_CHECKSUMS
 
     state start {
@@ -195,7 +195,6 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
 
     state parse_shim {
         packet.extract(hdr.shim);
-        PARSED_SHIM(hdr, meta)
         transition select(hdr.shim.version, hdr.shim.kind, hdr.udp.len) {
             (SHIM_VERSION, SHIM_KIND_DATA, _): data;
             /* Below 24 bytes there is no room for an origin header. */
@@ -246,7 +245,6 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
 
     state parse_origin {
         packet.extract(hdr.origin);
-        PARSED_ORIGIN(hdr, meta)
         transition accept;
     }
 
@@ -267,7 +265,7 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
 }
 
 parser GatewayParser(packet_in packet, inout headers_t hdr, inout metadata_t meta, in bit<9> ingress_port) {
-    FrameParser() frame_parser;
+    FrameParser(IN_INGRESS) frame_parser;
 
     state start {
         transition select(ingress_port) {

@@ -25,7 +25,8 @@ control RewriteChecksums(inout headers_t hdr, in metadata_t meta) {
         if (meta.udp_changed) {
             hdr.udp.checksum = udp_checksum.update({ meta.arch.udp_residual, hdr.ipv4.total_len, hdr.ipv4.src, hdr.ipv4.dst,
                 hdr.udp.src_port, hdr.udp.dst_port, hdr.udp.len, hdr.shim.version, hdr.shim.kind, hdr.shim.flags,
-                hdr.origin.client, hdr.origin.client_port, hdr.origin.service_index }, true);
+                hdr.shim.protocol, hdr.shim.provider, hdr.origin.client, hdr.origin.client_port, hdr.origin.service_index },
+                true);
         }
     }
 }

@@ -39,8 +39,8 @@ const bit<2> RED_TX = 2;
 const bit<3> DIGEST_VIOLATION = 1;
 const bit<3> DIGEST_LAN_SOURCE = 2;
 
-/* Bytes that egress counts in addition to the frame: bridge header, next hop, and frame check sequence. */
-const bit<16> BRIDGE_BYTES = 31 + 16 + 4;
+/* The length that egress gets is that of the frame as it arrived, with its frame check sequence. */
+#define COUNTED_FCS_BYTES 4
 
 @pa_container_size("egress", "hdr.ipv4.src", 32)
 @pa_container_size("egress", "hdr.ipv4.dst", 32)
@@ -158,7 +158,7 @@ header mirrored_h {
 /* The path by service, known before admission. */
 #define SERVED(META) META.path = META.service_path;
 #define FROM_CPU(HDR, META) HDR.packet_out.isValid()
-#define NO_WAY_OUT(PORT) (PORT == 192 || PORT == 320)
+#define NO_WAY_OUT(PORT) (PORT == 192 || PORT == 320 || PORT[15:9] != 0)
 #define FROM_CPU_PORT(STATE) CPU_PORT_2: STATE; CPU_PORT_4: STATE;
 #define MASK_BUCKET(META, MASK) META.bucket = META.bucket & MASK
 #define LAN_PORT(META) META.lan_port
@@ -403,7 +403,7 @@ control TnaIngressDeparser(packet_out packet, inout headers_t hdr, in metadata_t
 }
 
 parser TnaEgressParser(packet_in packet, out headers_t hdr, out metadata_t meta, out egress_intrinsic_metadata_t intrinsic) {
-    FrameParser() frame_parser;
+    FrameParser(true) frame_parser;
 
     state start {
         packet.extract(intrinsic);
@@ -471,8 +471,8 @@ control TnaEgress(inout headers_t hdr, inout metadata_t meta, in egress_intrinsi
             meta.arch.port_difference = 7w0 ++ intrinsic.egress_port;
             meta.arch.port_difference = meta.arch.port_difference ^ hdr.bridge.ingress_port;
             if (meta.path == Path.METAFRAME && meta.from_metalink && meta.drop_reason == DropReason.NONE) {
-                hdr.ipv4.total_len = intrinsic.pkt_length - (BRIDGE_BYTES + 14);
-                hdr.udp.len = intrinsic.pkt_length - (BRIDGE_BYTES + 34);
+                hdr.ipv4.total_len = hdr.ipv4.total_len + intrinsic.pkt_length;
+                hdr.udp.len = hdr.udp.len + intrinsic.pkt_length;
                 meta.ipv4_changed = true;
             } else {
                 if (hdr.bridge.routed == 1 && meta.drop_reason == DropReason.NONE && meta.punt_reason == PuntReason.NONE) {

@@ -59,7 +59,6 @@ const bit<24> HALF_OPEN_AGE = 5;
  * 256 ticks, 4 1/2 minutes. */
 const bit<24> LATE_ANSWERS = 0xFFFF00;
 
-
 /* States in flow_until. */
 const bit<40> HALF_OPEN = 0x40000000;
 const bit<40> ENDED = 0x08000000;

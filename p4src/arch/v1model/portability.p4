@@ -18,10 +18,12 @@
 
 /* The parser does not handle checksums; verify_checksum and update_checksum do. */
 #define PARSER_CHECKSUMS
+#define PARSER_PARAMETERS
+#define IN_INGRESS
 #define PARSED_IPV4(HDR, META)
 #define PARSED_UDP(HDR, META)
-#define PARSED_SHIM(HDR, META)
-#define PARSED_ORIGIN(HDR, META)
+/* The length of a frame excludes its frame check sequence. */
+#define COUNTED_FCS_BYTES 0
 
 /* The frame ended within a header. */
 #define PARSE_FAILED(META) META.parse_failed

@@ -9,6 +9,7 @@ use std::io::{BufRead, BufReader, Lines, PipeReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_conformance::stf::expect::hex;
@@ -20,10 +21,18 @@ use dmux_p4rt::p4::v1::table_action::Type;
 use dmux_p4rt::p4::v1::{FieldMatch, TableEntry};
 use tempfile::TempDir;
 
-/// `CPU_PORT_2`, `LOOPBACK_PORT` and `CPU_SESSION` of p4src/arch/tna/shell.p4.
-const CHIP_CPU_PORT: u16 = 192;
+use super::memory::{self, CHIP_CPU_PORT};
+
+/// As in p4src/arch/tna/shell.p4.
 const LOOPBACK_PORT: u16 = 68;
-const CPU_SESSION: u32 = 1;
+/// A port of a pipe without the program, which drops all frames.
+const UNUSED_PORT: u16 = 384;
+/// Lines of the model's packet thread, which may interrupt any other line.
+const THREAD_MESSAGES: [&str; 2] =
+    [":-:-:<0,-,0>:Begin packet processing", ":-:-:<0,-,0>:Waiting for packets to process"];
+/// Steps of the clock until a meter's new colour is stored.
+const COLOUR_DELAY: usize = 4;
+const PATIENCE: Duration = Duration::from_secs(20);
 /// The pipes of the loopback port and of the controller's port. Each has its own counters.
 const PIPES: [u8; 2] = [0, 1];
 
@@ -57,7 +66,13 @@ impl Model {
         let folder = tempfile::tempdir()?;
         fs::write(
             folder.path().join("tofino.bin"),
-            [fs::read(file("gateway.tofino.bin"))?, mirror_session()].concat(),
+            [
+                fs::read(file("gateway.tofino.bin"))?,
+                memory::mirror_session(),
+                memory::internal_ports(),
+                memory::green_meters(),
+            ]
+            .concat(),
         )?;
         let (reader, writer) = std::io::pipe()?;
         let mut command = Command::new("tofino_test_harness");
@@ -70,7 +85,8 @@ impl Model {
         let process = command.spawn().context("tofino_test_harness does not start")?;
         drop(command);
         let mut model = Self { process, output: BufReader::new(reader).lines(), undoing: Vec::new(), folder };
-        model.run(&format!("wire {LOOPBACK_PORT} -> {LOOPBACK_PORT}"))?;
+        // Waits until the program is loaded.
+        model.run("wait")?;
         Ok(model)
     }
 
@@ -79,13 +95,20 @@ impl Model {
         // The complaint about an unknown command marks the end of the output.
         writeln!(self.process.stdin.as_mut().context("no input")?, "{command}\nend")?;
         let mut lines = Vec::new();
+        let mut begun = String::new();
         for line in &mut self.output {
-            let line = line?;
-            if line.ends_with("Unknown command end") {
+            let line = std::mem::take(&mut begun) + &line?;
+            if let Some(before) = THREAD_MESSAGES.iter().find_map(|message| line.strip_suffix(message)) {
+                before.clone_into(&mut begun);
+                continue;
+            }
+            let is_last = line.contains("Unknown command end");
+            // The log of a recirculated frame may interrupt the marker. Its lines have a part such as <0,0,0>.
+            ensure!(is_last || !line.starts_with("<stdin>:") || line.contains(":<0,"), "{command}: {line}");
+            lines.push(line);
+            if is_last {
                 return Ok(lines);
             }
-            ensure!(!line.starts_with("<stdin>:"), "{command}: {line}");
-            lines.push(line);
         }
         bail!("the harness has ended at {command}: {:?}", &lines[lines.len().saturating_sub(5)..])
     }
@@ -99,16 +122,37 @@ impl Model {
         for entry in entries {
             let address = addresses.entry(entry.table_id).and_modify(|last| *last += 1).or_default();
             let log = self.run(&addition(entry, *address)?)?;
-            self.undoing.extend(log.iter().filter_map(|line| undoing(line)));
+            self.undoing.extend(log.iter().filter_map(|line| memory::undoing(line)));
         }
         Ok(())
     }
 
     /// Removes all entries.
     pub fn clear(&mut self) -> Result<()> {
-        if !self.undoing.is_empty() {
-            fs::write(self.folder.path().join("undo.bin"), self.undoing.drain(..).rev().flatten().collect::<Vec<_>>())?;
-            self.run("load undo.bin")?;
+        let writes: Vec<_> = self.undoing.drain(..).rev().flatten().collect();
+        self.load(&writes)
+    }
+
+    /// Makes a meter's cell red or green for this frame. The frame is sent twice: the chip computes a colour after
+    /// a packet, and the model stores it with the next.
+    pub fn set_meter(&mut self, meter: &str, index: u64, is_red: bool, frame: &Frame) -> Result<()> {
+        self.load(&memory::meter_cell(meter, index, if is_red { memory::RED } else { memory::GREEN }))?;
+        for _ in 0..2 {
+            self.send(frame)?;
+            (0..COLOUR_DELAY).try_for_each(|_| self.advance_clock().map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Advances the model's clock by 8 ns, which only a frame can do. Returns the output.
+    fn advance_clock(&mut self) -> Result<Vec<String>> {
+        self.run(&format!("packet {UNUSED_PORT} {}\nwait", hex(&[0; 64])))
+    }
+
+    fn load(&mut self, writes: &[u8]) -> Result<()> {
+        if !writes.is_empty() {
+            fs::write(self.folder.path().join("writes.bin"), writes)?;
+            self.run("load writes.bin")?;
         }
         Ok(())
     }
@@ -116,7 +160,20 @@ impl Model {
     pub fn send(&mut self, (port, frame): &Frame) -> Result<Outcome> {
         let port = if *port == CPU_PORT { CHIP_CPU_PORT } else { *port };
         let mut outcome = Outcome::default();
-        for line in self.run(&format!("packet {port} {}\nwait", hex(frame)))? {
+        let mut log = self.run(&format!("packet {port} {}\nwait", hex(frame)))?;
+        let has =
+            |log: &[String], text: &str| log.iter().any(|line| line.contains(&format!("{text} {LOOPBACK_PORT} ")));
+        if has(&log, "Tx Pkt to port") {
+            log.extend(self.advance_clock()?);
+            let deadline = Instant::now() + PATIENCE;
+            while !has(&log, "Ingress Pkt from port") {
+                ensure!(Instant::now() < deadline, "the frame does not return from the loopback port");
+                log.extend(self.run("sleep 0.01\nwait")?);
+            }
+            log.extend(self.run("wait")?);
+        }
+        for line in log {
+            ensure!(!line.starts_with("ERROR"), "the model has failed: {line}");
             if let Some(port) = line.strip_prefix("unexpected packet output on port ") {
                 let port = port.trim_end_matches(':').parse()?;
                 outcome.frames.push((if port == CHIP_CPU_PORT { CPU_PORT } else { port }, Vec::new()));
@@ -126,7 +183,12 @@ impl Model {
                 frame.extend(bytes);
             }
         }
-        outcome.frames.retain(|(port, _)| *port != LOOPBACK_PORT);
+        // A packet-in begins with its ingress port.
+        for (_, packet_in) in outcome.frames.iter_mut().filter(|(port, _)| *port == CPU_PORT) {
+            if packet_in.starts_with(&CHIP_CPU_PORT.to_be_bytes()) {
+                packet_in[..2].copy_from_slice(&CPU_PORT.to_be_bytes());
+            }
+        }
         Ok(outcome)
     }
 
@@ -150,60 +212,9 @@ impl Drop for Model {
     }
 }
 
-/// The reversal of a write in the harness's log, in the format of `tofino.bin`.
-fn undoing(line: &str) -> Option<Vec<u8>> {
-    const STAGE_MEMORY: u64 = 1 << 41 | 2 << 30;
-    const TCAM: u64 = 4 << 18;
-    /// Units in a row of SRAMs, and in a column of TCAMs.
-    const UNITS: u64 = 12;
-
-    // Each write of SRAM first reads the word. A TCAM row of zeros matches nothing.
-    let (name, rest) = line.split_once("(0, ")?;
-    let place: Vec<u64> = rest.split(',').next()?.split(':').map(|n| n.parse().ok()).collect::<Option<_>>()?;
-    let [stage, unit, word] = place[..] else { return None };
-    let (memory, before) = match name.rsplit(':').next()? {
-        "read_sram" => ((unit / UNITS) << 14 | (unit % UNITS) << 10, rest.split_once(" = ")?.1.get(..32)?),
-        "write_tcam" => (TCAM | (unit % UNITS) << 14 | (unit / UNITS) << 10, "0"),
-        _ => return None,
-    };
-    let address = STAGE_MEMORY | stage << 33 | memory | word;
-    let before = u128::from_str_radix(before, 16).ok()?;
-    Some(
-        [
-            &b"\0\0\0D"[..],
-            &address.to_le_bytes(),
-            &u128::BITS.to_le_bytes(),
-            &1_u32.to_le_bytes(),
-            &before.to_le_bytes(),
-        ]
-        .concat(),
-    )
-}
-
 /// The bytes of a line of a hex dump: an offset, up to 16 bytes, and their characters.
 fn dumped_bytes(line: &str) -> Option<Vec<u8>> {
     line.get(5..54)?.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).ok()).collect()
-}
-
-/// The clone session that the controller sets up, as writes of registers in the format of `tofino.bin`. The harness has no
-/// command for it.
-fn mirror_session() -> Vec<u8> {
-    const SESSION: u32 = 0x027a_0000 + 32 * CPU_SESSION;
-    const SESSION_CONTROL: u32 = SESSION + 0x14;
-    const MIRROR_CONTROL: u32 = 0x027a_8000;
-    const HAS_PORT: u32 = 1 << 3;
-    const FROM_EGRESS: u32 = 1 << 1;
-    const UNTRUNCATED: u32 = 0x3ff0 << 16;
-    let writes = [
-        (SESSION, u32::from(CHIP_CPU_PORT) << 4 | HAS_PORT),
-        (SESSION_CONTROL, FROM_EGRESS | UNTRUNCATED),
-        (MIRROR_CONTROL, FROM_EGRESS),
-    ];
-    writes
-        .into_iter()
-        .flat_map(|(address, value)| [u32::from(b'R') << 24, address, value])
-        .flat_map(u32::to_le_bytes)
-        .collect()
 }
 
 fn prefix_length(field: &FieldMatch) -> i32 {
