@@ -61,8 +61,8 @@ pub struct ClientArgs {
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["address", "route", "only", "lan", "inbound", "open", "encrypt", "tun", "mtu", "no_offload"])]
     #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,
-    /// Tell the program of --socket when its path changes or no router answers. Each datagram to it then begins with a
-    /// byte for its kind (docs/protocols.md).
+    /// Send events to the program of --socket when its path changes or no router answers. Each datagram to it then
+    /// begins with a byte for its kind (docs/protocols.md).
     #[arg(long, requires = "socket")]
     events: bool,
     /// Address of the TUN device, such as 10.7.0.2/16. For IPv6 it is configured automatically.

@@ -104,7 +104,7 @@ pub struct RouterArgs {
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["tun", "echo"])]
     #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,
-    /// Tell the program of --socket when a host has moved or is still there, and which other routers the protocol has.
+    /// Send events to the program of --socket: hosts that have moved or are still there, and the protocol's other routers.
     #[arg(long, requires = "socket")]
     events: bool,
     /// Encrypt packets between clients and this router. With "auto", each client decides; with "require", clients without

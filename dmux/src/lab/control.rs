@@ -121,7 +121,7 @@ pub async fn run(command: LabCommand) -> anyhow::Result<()> {
     };
     let path = socket_path();
     let mut stream = UnixStream::connect(&path).await.with_context(|| {
-        format!("no lab is held at {}: run `dmux lab --hold`, and wait until it says that it stays up", path.display())
+        format!("no lab is held at {}: run `dmux lab --hold`, and wait until it prints its commands", path.display())
     })?;
     let exchange = async {
         check_user(&stream)?;
@@ -165,7 +165,7 @@ pub struct HeldLab<'a> {
     pub machines: &'a BTreeMap<String, String>,
 }
 
-/// The lab's socket, whose file is removed with it.
+/// The lab's socket. Dropping it removes its file.
 pub struct ControlSocket {
     listener: UnixListener,
     path: PathBuf,

@@ -19,7 +19,7 @@ local KEEPALIVE_MARKER = "\0dmux keepalive"
 local KEEPALIVE_LEN = 66
 local KEEPALIVE_TYPES = { "request", "answer" }
 local PACKAGE = "dmux.control.v1."
--- Fields whose bytes are a signed message.
+-- The type of the signed body in each message.
 local SIGNED_BODIES = {
     Register = "RegisterBody",
     Keepalive = "SessionBody",

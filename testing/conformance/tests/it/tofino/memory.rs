@@ -17,7 +17,7 @@ const UNITS: u64 = 12;
 const VIRTUAL_METER: u64 = 1 << 41 | 3 << 30 | 1 << 25;
 /// A meter's cell with the highest rates and bursts.
 pub const GREEN: u128 = (1 << 54) - 1;
-/// A meter's cell without rates and bursts, whose committed level is -1.
+/// A meter's cell without rates and bursts, and with a committed level of -1.
 pub const RED: u128 = 0x7f_ffff << 54;
 
 pub static CONTEXT: LazyLock<Value> =
