@@ -1,12 +1,17 @@
 //! `dmux client`: IPv6 or another protocol for the programs of this machine.
 
+pub mod multicast;
+
 use std::io;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use dmux_controller::certificates::Holder;
+use dmux_frm::host::daemon::Daemon as MulticastDaemon;
+use dmux_frm::identity::Identity;
+use dmux_frm::scope::{MAX_NAMED_GROUPS, Scope};
 use dmux_host::credentials::{Credentials, ENDPOINT_CERTIFICATE_FILE, ENDPOINT_KEY_FILE};
 use dmux_host::endpoint::{AccessPort, EndpointConfig, EndpointCore, Event, MetalinkRequest, RetryPolicy};
 use dmux_host::interface::Interface;
@@ -18,19 +23,22 @@ use dmux_host::tunnel::{
 };
 use dmux_wire::metalink::{Lease, MetanetId};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId, Rate};
+use ed25519_dalek::SigningKey;
 use tokio::sync::watch;
 
 use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_client};
 use crate::endpoint_cmd;
 use crate::input::network_address;
-use crate::signals;
+use crate::{key_file, signals};
 
 /// Give this machine IPv6 through the dmux network. Address and route are configured automatically, and removed at the
 /// end.
 ///
 /// Requires root or CAP_NET_ADMIN. If the machine has IPv6 already, new connections only use dmux for the prefixes of
 /// --route.
+///
+/// With --multicast it gives this machine's programs multicast instead.
 ///
 /// For another --protocol, either a program exchanges packets through --socket, or the kernel does, with the address of
 /// --address.
@@ -65,6 +73,16 @@ pub struct ClientArgs {
     /// begins with a byte for its kind (docs/protocols.md).
     #[arg(long, requires = "socket")]
     events: bool,
+    /// Tunnel multicast instead of IPv6: programs join and send to groups as on a LAN (docs/multicast.md).
+    #[arg(long, conflicts_with_all = ["protocol", "socket", "address", "route", "only", "lan", "inbound", "open", "encrypt", "authority", "mtu", "no_offload"])]
+    multicast: bool,
+    /// With --multicast: tunnel this group whatever its scope and its TTL, such as 239.255.0.1. Repeat for more.
+    #[arg(long = "group", value_name = "GROUP", requires = "multicast", value_parser = multicast::group)]
+    groups: Vec<IpAddr>,
+    /// With --multicast: the file with the key that determines this machine's source addresses. It is created if it is
+    /// missing. Without it, they change at each start.
+    #[arg(long, value_name = "FILE", requires = "multicast")]
+    key: Option<PathBuf>,
     /// Address of the TUN device, such as 10.7.0.2/16. For IPv6 it is configured automatically.
     #[arg(long, value_name = "ADDRESS/BITS")]
     address: Option<IpPrefix>,
@@ -94,8 +112,8 @@ pub struct ClientArgs {
     /// these are accepted; otherwise any router is.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// Name of the TUN device.
-    #[arg(long, value_name = "NAME", default_value = "dmux0")]
+    /// Name of the TUN device. With --multicast the default is dmux-multicast.
+    #[arg(long, value_name = "NAME", default_value = "dmux0", default_value_if("multicast", "true", "dmux-multicast"))]
     tun: String,
     /// MTU of the TUN device. The default fits into Ethernet frames with the tunnel's headers.
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT_MTU, value_parser = clap::value_parser!(u16).range(1280..))]
@@ -114,7 +132,7 @@ enum Inbound {
 impl ClientArgs {
     fn programs(&self) -> anyhow::Result<Programs> {
         ensure!(self.protocol.0 > 0, "--protocol 0: protocol numbers start at 1");
-        if let Some(at) = self.socket {
+        if let Some(at) = self.socket.or(self.multicast.then_some((Ipv4Addr::LOCALHOST, 0).into())) {
             return Ok(Programs::Socket(at));
         }
         ensure!(
@@ -145,6 +163,17 @@ impl ClientArgs {
             Some(ports) if self.lan.is_none() => bail!("--open {ports}: other hosts are only reachable with --lan"),
             _ => Ok(()),
         }
+    }
+
+    /// The program of `--multicast`, with its device.
+    async fn multicast(&self) -> anyhow::Result<MulticastDaemon> {
+        ensure!(self.groups.len() <= MAX_NAMED_GROUPS, "--group: give at most {MAX_NAMED_GROUPS}");
+        let key = match &self.key {
+            Some(file) => key_file::load_or_create(file).context("--key")?,
+            None => SigningKey::from_bytes(&rand::random()),
+        };
+        let opened = MulticastDaemon::open(&self.tun, Identity::new(key), Scope { named: self.groups.clone() }).await;
+        opened.map_err(|error| device_error(&self.tun, error))
     }
 
     /// An endpoint that requests a metalink to the protocol's metanet.
@@ -179,7 +208,10 @@ struct Endpoint {
 }
 
 /// Runs `dmux client` until SIGTERM or SIGINT.
-pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
+pub async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
+    if args.multicast {
+        args.protocol = ProtocolId(dmux_frm::PROTOCOL);
+    }
     let programs = args.programs()?;
     let stop = signals::terminated().context("signals cannot be waited for")?;
     let endpoint = args.interface.as_ref().map(|interface| args.endpoint(interface)).transpose()?;
@@ -190,7 +222,11 @@ pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
     if let Some(encryption) = encryption {
         tunnel = tunnel.encrypted(encryption);
     }
-    if args.events {
+    let multicast = if args.multicast { Some(args.multicast().await?) } else { None };
+    if let Some(daemon) = &multicast {
+        daemon.client.connect(tunnel.connect_program(daemon.client.local_addr()?).await?).await?;
+    }
+    if args.events || args.multicast {
         tunnel = tunnel.with_events();
     }
     if !args.only.is_empty() {
@@ -206,8 +242,8 @@ pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
         )?;
     }
     let name = match &config.programs {
-        Programs::Kernel { device, .. } => device.name.clone(),
-        Programs::Socket(at) => at.to_string(),
+        Programs::Socket(at) if !args.multicast => at.to_string(),
+        _ => args.tun.clone(),
     };
     tunnel = tunnel.answering(status::listen(Daemon::Client, &name));
     if let Some(Endpoint { core, port, renewed }) = endpoint {
@@ -222,7 +258,18 @@ pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
         Event::Renewed(_) | Event::Found(_) => tracing::debug!("{}", endpoint_cmd::text(now, event)),
         _ => tracing::info!("{}", endpoint_cmd::text(now, event)),
     };
-    let carried = tunnel.run(stop, tell).await.context("the device or the network failed; start the client again")?;
+    let mut outcome = Ok(());
+    let stop = async {
+        match multicast {
+            Some(daemon) => {
+                outcome =
+                    tokio::spawn(multicast::run(daemon, name, stop)).await.unwrap_or_else(|error| Err(error.into()))
+            }
+            None => stop.await,
+        }
+    };
+    let carried = tunnel.run(stop, tell).await;
+    let carried = outcome.and(carried).context("the device or the network failed; start the client again")?;
     let PacketCounters { sent, by_metalink, delivered, strange } = carried;
     tracing::info!(sent, by_metalink, delivered, strange, "stopped");
     Ok(())
@@ -230,22 +277,25 @@ pub async fn run(args: ClientArgs) -> anyhow::Result<()> {
 
 /// Adds to an error what a person can do about it.
 fn explain(programs: &Programs, error: io::Error) -> anyhow::Error {
-    use io::ErrorKind as K;
     let context = match programs {
         // Not an error of the system, but this program's explanation.
-        Programs::Kernel { .. } if error.kind() == K::Unsupported && error.raw_os_error().is_none() => {
+        Programs::Kernel { .. } if error.kind() == io::ErrorKind::Unsupported && error.raw_os_error().is_none() => {
             "IPv6 is switched off on this machine".to_owned()
         }
-        Programs::Kernel { device, .. } => {
-            let remedy = match error.kind() {
-                K::PermissionDenied => "; this requires root or CAP_NET_ADMIN, and access to /dev/net/tun",
-                K::NotFound => "; /dev/net/tun is missing: run `modprobe tun`, or pass the device into the container",
-                K::AlreadyExists => "; stop the client that has it, or choose another name",
-                _ => "",
-            };
-            format!("--tun {}: the device cannot be created{remedy}", device.name)
-        }
+        Programs::Kernel { device, .. } => return device_error(&device.name, error),
         Programs::Socket(at) => format!("--socket {at}: this address and port cannot be bound"),
     };
     anyhow::Error::new(error).context(context)
+}
+
+fn device_error(name: &str, error: io::Error) -> anyhow::Error {
+    let remedy = match error.kind() {
+        io::ErrorKind::PermissionDenied => "; this requires root or CAP_NET_ADMIN, and access to /dev/net/tun",
+        io::ErrorKind::NotFound => {
+            "; /dev/net/tun is missing: run `modprobe tun`, or pass the device into the container"
+        }
+        io::ErrorKind::AlreadyExists => "; stop the client that has it, or choose another name",
+        _ => "",
+    };
+    anyhow::Error::new(error).context(format!("--tun {name}: the device cannot be created{remedy}"))
 }

@@ -9,7 +9,7 @@ use dmux_wire::units::parse_yes_or_no;
 const SECTIONS: [(&str, &[&str]); 5] = [
     ("Try it", &["lab"]),
     ("Set up", &["site", "ca", "context", "completion", "manual"]),
-    ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint"]),
+    ("Daemons", &["controller", "switch", "router", "frm", "member", "client", "endpoint"]),
     ("Look", &["status", "get", "explain", "watch", "ping", "dashboard", "export"]),
     (
         "Change",

@@ -1,5 +1,7 @@
 //! `dmux client status` and `dmux router status`: the clients and routers that run on this machine.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use dmux_host::status::{
@@ -9,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api_client::{Format, to_json};
-use crate::client_cmd::{self, ClientArgs};
+use crate::client_cmd::{self, ClientArgs, multicast};
 use crate::output::{print_line, print_warning};
 use crate::registry_cmd;
 use crate::router_cmd::{self, RouterArgs};
@@ -66,7 +68,7 @@ struct StatusArgs {
 /// Runs `dmux client` or its subcommand.
 pub async fn client(args: ClientCommand) -> anyhow::Result<()> {
     match args.command {
-        Some(ClientSubcommand::Status(args)) => show(Daemon::Client, args, client_rows).await,
+        Some(ClientSubcommand::Status(args)) => show(args.output, &clients(args.name).await?, client_rows),
         None => client_cmd::run(args.run).await,
     }
 }
@@ -75,7 +77,8 @@ pub async fn client(args: ClientCommand) -> anyhow::Result<()> {
 pub async fn router(args: RouterCommand) -> anyhow::Result<()> {
     match args {
         RouterCommand { command: Some(RouterSubcommand::Status(args)), .. } => {
-            show(Daemon::Router, args, router_rows).await
+            let routers: Vec<_> = find(Daemon::Router, args.name).await?.into_values().collect();
+            show(args.output, &routers, router_rows)
         }
         RouterCommand { command: Some(RouterSubcommand::Drain(args)), .. } => registry_cmd::drain(args).await,
         RouterCommand { command: Some(RouterSubcommand::Undrain(args)), .. } => {
@@ -89,31 +92,49 @@ pub async fn router(args: RouterCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn show<T: DeserializeOwned + Serialize>(
-    daemon: Daemon,
-    args: StatusArgs,
-    rows: impl Fn(&T) -> Rows,
-) -> anyhow::Result<()> {
-    let found: Vec<T> = find(daemon, args.name).await?;
-    match args.output {
+fn show<T: Serialize>(format: Format, found: &[T], rows: impl Fn(&T) -> Rows) -> anyhow::Result<()> {
+    match format {
         Format::Json => print_line(to_json(&found)?),
         Format::Table => print_line(found.iter().map(|status| text(&rows(status))).collect::<Vec<_>>().join("\n\n")),
     }
 }
 
-async fn find<T: DeserializeOwned>(daemon: Daemon, name: Option<String>) -> anyhow::Result<Vec<T>> {
+/// The status of a client, with that of its program of `--multicast`.
+#[derive(Debug, Serialize)]
+struct Client {
+    #[serde(flatten)]
+    tunnel: ClientStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    multicast: Option<dmux_frm::host::Status>,
+}
+
+async fn clients(name: Option<String>) -> anyhow::Result<Vec<Client>> {
+    let tunnels: BTreeMap<_, ClientStatus> = find(Daemon::Client, name).await?;
+    let mut programs: BTreeMap<_, _> = status::query_all(multicast::KIND).await?.into_iter().collect();
+    let client = |(name, mut tunnel): (String, ClientStatus)| {
+        let multicast = programs.remove(&name).and_then(Result::ok);
+        if multicast.is_some() {
+            tunnel.device = Some(name);
+        }
+        Client { tunnel, multicast }
+    };
+    Ok(tunnels.into_iter().map(client).collect())
+}
+
+/// The statuses of running daemons, by name.
+async fn find<T: DeserializeOwned>(daemon: Daemon, name: Option<String>) -> anyhow::Result<BTreeMap<String, T>> {
     if let Some(name) = name {
-        return Ok(vec![status::query(daemon, &name).await?]);
+        return Ok([(name.clone(), status::query(daemon, &name).await?)].into());
     }
     let names = status::running(daemon).context("the sockets of this machine cannot be listed")?;
     ensure!(
         !names.is_empty(),
         "no `dmux {daemon}` runs in this network namespace; `ip netns exec NAME dmux {daemon} status` shows those in another"
     );
-    let mut found = Vec::new();
+    let mut found = BTreeMap::new();
     for name in names {
         match status::query(daemon, &name).await {
-            Ok(status) => found.push(status),
+            Ok(status) => drop(found.insert(name, status)),
             Err(error) => print_warning(error),
         }
     }
@@ -121,7 +142,7 @@ async fn find<T: DeserializeOwned>(daemon: Daemon, name: Option<String>) -> anyh
     Ok(found)
 }
 
-fn client_rows(status: &ClientStatus) -> Rows {
+fn client_rows(Client { tunnel: status, multicast }: &Client) -> Rows {
     let name = status.device.clone().unwrap_or_else(|| "for a program on this machine".into());
     let gateway = if status.metalink { "that of this LAN, by a metalink" } else { "the nearest" };
     let mut rows =
@@ -133,6 +154,7 @@ fn client_rows(status: &ClientStatus) -> Rows {
     rows.extend(status.inbound.as_ref().map(|state| ("inbound", inbound(state))));
     rows.extend(quality(&status.path, "probes"));
     rows.extend(status.mtu.map(|mtu| ("MTU", format!("{mtu} bytes"))));
+    rows.extend(multicast.iter().flat_map(multicast::rows));
     rows.extend(status.problem.clone().map(|problem| ("problem", problem)));
     rows
 }
@@ -276,7 +298,7 @@ inbound     no, only answers and connections to 22/tcp
 round trip  23.1 ms (smoothed 25.0 ± 3.1 ms)
 loss        1.6 % of 64 probes
 MTU         1456 bytes";
-        assert_eq!(text(&client_rows(&status)), expected);
+        assert_eq!(text(&client_rows(&Client { tunnel: status, multicast: None })), expected);
     }
 
     #[test]
@@ -303,7 +325,7 @@ state       no answers for 2 min
 gateway     the nearest; service address 198.51.100.1:51700
 encryption  no
 problem     this host has no route there";
-        assert_eq!(text(&client_rows(&status)), expected);
+        assert_eq!(text(&client_rows(&Client { tunnel: status, multicast: None })), expected);
     }
 
     #[test]

@@ -20,12 +20,14 @@ mod dashboard;
 mod encryption;
 mod endpoint_cmd;
 mod explain_cmd;
+mod frm_cmd;
 mod gateway_cmd;
 mod get_cmd;
 mod group_cmd;
 mod host_status_cmd;
 mod input;
 mod kernel_conflicts;
+mod key_file;
 mod lab;
 mod listing;
 mod manual_cmd;
@@ -93,6 +95,7 @@ enum Command {
     Controller(controller_cmd::ControllerArgs),
     Switch(switch_cmd::SwitchArgs),
     Router(host_status_cmd::RouterCommand),
+    Frm(frm_cmd::FrmArgs),
     Client(host_status_cmd::ClientCommand),
     Endpoint(endpoint_cmd::EndpointArgs),
     Member(member_cmd::MemberArgs),
@@ -138,8 +141,10 @@ fn main() -> ExitCode {
     let matches = command_line::parse(Cli::command(), arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Other commands print results, so only warnings are logged beside them.
-    let daemon =
-        matches!(cli.command, Command::Controller(_) | Command::Switch(_) | Command::Router(_) | Command::Client(_));
+    let daemon = matches!(
+        cli.command,
+        Command::Controller(_) | Command::Switch(_) | Command::Router(_) | Command::Frm(_) | Command::Client(_)
+    );
     let default_level = if daemon { DAEMON_LEVEL } else { "warn" };
     let log = if let Command::Switch(args) = &cli.command { Some(&args.log) } else { None };
     let filter = match log.and_then(switch_cmd::LogArgs::filter) {
@@ -162,7 +167,9 @@ fn main() -> ExitCode {
     // another thread.
     let mut runtime = match &cli.command {
         // A router or a client is a single task, so worker threads would only be woken to look for work.
-        Command::Switch(_) | Command::Router(_) | Command::Client(_) => tokio::runtime::Builder::new_current_thread(),
+        Command::Switch(_) | Command::Router(_) | Command::Frm(_) | Command::Client(_) => {
+            tokio::runtime::Builder::new_current_thread()
+        }
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = match runtime.enable_all().build() {
@@ -180,6 +187,7 @@ fn main() -> ExitCode {
             Command::Controller(args) => controller_cmd::run(args).await,
             Command::Switch(args) => switch_cmd::run(args).await,
             Command::Router(args) => host_status_cmd::router(args).await,
+            Command::Frm(args) => frm_cmd::run(args).await,
             Command::Client(args) => host_status_cmd::client(args).await,
             Command::Endpoint(args) => endpoint_cmd::run(args).await,
             Command::Config(args) => config_cmd::run(args).await,

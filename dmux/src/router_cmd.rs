@@ -1,5 +1,6 @@
 //! `dmux router`: a router of a new protocol.
 
+mod built_in;
 mod forwarding;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_router};
 use crate::input::network_address;
 use crate::signals;
+pub use built_in::{BuiltInRouter, RegistrationArgs};
 
 /// Run a router of a new protocol: register at the nearest gateway and forward the clients' packets.
 ///
@@ -107,6 +109,9 @@ pub struct RouterArgs {
     /// Send events to the program of --socket: hosts that have moved or are still there, and the protocol's other routers.
     #[arg(long, requires = "socket")]
     events: bool,
+    /// Let hops fragment the packets of the program of --socket. Otherwise those that exceed a host's path MTU are lost.
+    #[arg(long, requires = "socket", conflicts_with = "link")]
+    fragments: bool,
     /// Encrypt packets between clients and this router. With "auto", each client decides; with "require", clients without
     /// encryption get no IPv6.
     #[arg(long, value_enum, default_value_t = Encrypt::Auto)]
@@ -177,31 +182,28 @@ impl RouterArgs {
 
 /// Runs `dmux router` until SIGTERM or SIGINT.
 pub async fn run(args: RouterArgs) -> anyhow::Result<()> {
-    let configs = args.configs()?;
-    let files = args.files()?;
-    let credentials = files.load()?;
-    let cores = configs.iter().map(|&config| RouterCore::new(config, credentials.clone(), rand::random())).collect();
-    let routed_to = args.link.is_none().then_some(args.registration);
-    let encryption = of_router(args.encrypt, &args.protocols, &credentials)?;
-    let monitor = RouterMonitor::default();
-    let peers = watch::Sender::default();
-    let own = RouterState { cores, renewed: files.follow(credentials), routed_to, monitor, encryption, peers };
+    let own = RouterState::new(&args)?;
     let router = SocketAddrV4::new(args.address, args.port);
     if let (Some(link), Some(mac), Some(gateway_mac)) = (args.link, args.mac, args.gateway_mac) {
         let transport = FrameTransport::open(link, mac, gateway_mac, router)
             .with_context(|| format!("--link {link}: is the local address this machine's, and its port free?"))?;
         serve(&args, own, transport).await
     } else {
-        let transport = UdpTransport::bind(router).await.with_context(|| {
-            format!(
-                "{router} cannot be bound: --address must be an address of this machine and --port free on it (or attach to a \
-                 switch with --link)"
-            )
-        })?;
-        let transport = if args.no_offload { transport.one_by_one() } else { transport };
-        let transport = if args.tun.is_some() { transport.with_fragments() } else { transport };
-        serve(&args, own, transport).await
+        serve(&args, own, bind(&args).await?).await
     }
+}
+
+async fn bind(args: &RouterArgs) -> anyhow::Result<UdpTransport> {
+    let router = SocketAddrV4::new(args.address, args.port);
+    let transport = UdpTransport::bind(router).await.with_context(|| {
+        format!(
+            "{router} cannot be bound: --address must be an address of this machine and --port free on it (or attach to a \
+             switch with --link)"
+        )
+    })?;
+    let transport = if args.no_offload { transport.one_by_one() } else { transport };
+    let transport = if args.tun.is_some() { transport.with_fragments() } else { transport };
+    Ok(if args.fragments { transport.with_all_fragments() } else { transport })
 }
 
 /// State of a router before it starts.
@@ -219,10 +221,26 @@ struct RouterState {
     peers: watch::Sender<PeersByProtocol>,
 }
 
-async fn serve(args: &RouterArgs, mut own: RouterState, transport: impl Transport) -> anyhow::Result<()> {
+impl RouterState {
+    fn new(args: &RouterArgs) -> anyhow::Result<Self> {
+        let configs = args.configs()?;
+        let files = args.files()?;
+        let credentials = files.load()?;
+        let routed_to = args.link.is_none().then_some(args.registration);
+        let requests = status::listen(Daemon::Router, &SocketAddrV4::new(args.address, args.port).to_string());
+        Ok(Self {
+            cores: configs.iter().map(|&config| RouterCore::new(config, credentials.clone(), rand::random())).collect(),
+            routed_to,
+            monitor: RouterMonitor::new(requests, args.tun.clone(), routed_to.is_some()),
+            encryption: of_router(args.encrypt, &args.protocols, &credentials)?,
+            renewed: files.follow(credentials),
+            peers: watch::Sender::default(),
+        })
+    }
+}
+
+async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -> anyhow::Result<()> {
     let router = SocketAddrV4::new(args.address, args.port);
-    let requests = status::listen(Daemon::Router, &router.to_string());
-    own.monitor = RouterMonitor::new(requests, args.tun.clone(), own.routed_to.is_some());
     for protocol in &args.protocols {
         tracing::info!(%router, %protocol, registration = %args.registration, "registering");
     }

@@ -38,6 +38,8 @@ pub struct UdpTransport {
     batches_from: Mutex<Option<Instant>>,
     /// Whether the kernel sends datagrams that may be fragmented now. `None`: never.
     fragments: Option<Mutex<bool>>,
+    /// Lengths of those datagrams.
+    fragmentable: RangeInclusive<usize>,
     arrived: Mutex<ReceivedBatch>,
 }
 
@@ -70,6 +72,7 @@ impl UdpTransport {
             max_segments,
             batches_from: Mutex::default(),
             fragments: None,
+            fragmentable: FRAGMENTABLE,
             arrived: Mutex::default(),
         })
     }
@@ -80,7 +83,7 @@ impl UdpTransport {
         // The old socket is still open, so the kernel selects another port.
         let next = Self::bind(SocketAddrV4::new(*local.ip(), 0)).await?;
         let fragments = self.fragments.as_ref().map(|_| Mutex::default());
-        *self = Self { max_segments: self.max_segments, fragments, ..next };
+        *self = Self { max_segments: self.max_segments, fragments, fragmentable: self.fragmentable.clone(), ..next };
         self.local_addr()
     }
 
@@ -96,6 +99,13 @@ impl UdpTransport {
     #[must_use]
     pub fn with_fragments(self) -> Self {
         Self { fragments: Some(Mutex::default()), ..self }
+    }
+
+    /// Lets hops fragment all datagrams.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_all_fragments(self) -> Self {
+        Self { fragmentable: 0..=MAX_PAYLOAD, ..self.with_fragments() }
     }
 
     /// The bound address and port.
@@ -121,8 +131,8 @@ impl UdpTransport {
     /// Sets whether datagrams of this length may be fragmented. The setting cannot change while the guard exists.
     fn set_fragments(&self, length: usize) -> Option<MutexGuard<'_, bool>> {
         let mut are_allowed = self.fragments.as_ref()?.lock();
-        let allow = FRAGMENTABLE.contains(&length);
-        if length >= *FRAGMENTABLE.start() && allow != *are_allowed {
+        let allow = self.fragmentable.contains(&length);
+        if length >= *self.fragmentable.start() && allow != *are_allowed {
             let value = if allow { libc::IP_PMTUDISC_DONT } else { libc::IP_PMTUDISC_DO };
             match set_ip_option(&self.socket, libc::IP_MTU_DISCOVER, value) {
                 Ok(()) => *are_allowed = allow,
@@ -304,6 +314,11 @@ fn path_mtu(to: SocketAddrV4) -> io::Result<usize> {
         libc::getsockopt(probe.as_raw_fd(), libc::IPPROTO_IP, libc::IP_MTU, (&raw mut mtu).cast(), &raw mut length)
     };
     if result < 0 { Err(io::Error::last_os_error()) } else { usize::try_from(mtu).map_err(io::Error::other) }
+}
+
+/// Requests room for bursts. A refusal is no error, because the room only reduces loss under load.
+pub(crate) fn enlarge_receive_buffer(socket: &UdpSocket) {
+    let _ = socket2::SockRef::from(socket).set_recv_buffer_size(SOCKET_BUFFER);
 }
 
 fn set_ip_option(socket: &UdpSocket, option: libc::c_int, value: libc::c_int) -> io::Result<()> {

@@ -15,6 +15,7 @@ from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
 COMPUTING = (
     "Rust controller/core (lib)",
     "Rust controller/routing (lib)",
+    "Rust protocols/frm (it)",
     "Rust softswitch/pipeline (lib)",
     "Rust testing/conformance (lib)",
     "Rust testing/simtest (it)",

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
 use dmux_host::endpoint::{Event, shown};
 use dmux_host::sockets::SocketsEvent;
 use dmux_host::status::{self, Status};
@@ -14,8 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{EndpointArgs, printable, text};
-use crate::api_client::{Format, to_json};
-use crate::output::{print_line, print_warning};
+use crate::api_client::Format;
 use crate::status_rows::{self, Rows, age};
 
 const NO_GATEWAY: &str = "no gateway answers; check that this is an access LAN, and that the gateway's controller runs";
@@ -75,7 +73,7 @@ impl EndpointMonitor {
             metanets: args.connect.iter().map(|connect| (shown(connect.0.metanet), MetanetStatus::default())).collect(),
         })));
         // Several endpoints may use one interface, with other MAC addresses.
-        let mut requests = status::listen_as_endpoint(&std::process::id().to_string());
+        let mut requests = status::listen_as("endpoint", &std::process::id().to_string());
         let shared = monitor.clone();
         tokio::spawn(async move {
             loop {
@@ -157,23 +155,7 @@ impl EndpointMonitor {
 
 /// Runs `dmux endpoint status`.
 pub(super) async fn show(format: Format) -> anyhow::Result<()> {
-    let answers = status::query_endpoints().await.context("the sockets of this machine cannot be listed")?;
-    ensure!(!answers.is_empty(), "no `dmux endpoint` runs in this network namespace");
-    let mut found: Vec<EndpointStatus> = Vec::new();
-    for (process, answer) in answers {
-        match answer {
-            Ok(status) => found.push(status),
-            Err(error) => {
-                print_warning(format_args!("the endpoint of process {} has no status: {error}", printable(&process)))
-            }
-        }
-    }
-    ensure!(!found.is_empty(), "no `dmux endpoint` has answered");
-    let texts = found.iter().map(|status| status_rows::text(&rows(status)));
-    match format {
-        Format::Json => print_line(to_json(&found)?),
-        Format::Table => print_line(texts.collect::<Vec<_>>().join("\n\n")),
-    }
+    status_rows::show_all("endpoint", format, rows).await
 }
 
 fn rows(status: &EndpointStatus) -> Rows {

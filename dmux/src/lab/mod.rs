@@ -29,6 +29,7 @@ use control::{HeldLab, LabCommand};
 use dmux_lab::SwitchKind;
 use dmux_lab::namespace::{self, Privileges};
 use dmux_wire::ProtocolId;
+use internet::Scenario;
 use report::Report;
 use setup::Lab;
 use topology::Topology;
@@ -86,6 +87,10 @@ pub struct LabArgs {
     /// drained, both return. Uses FRR and BIRD if they are installed. Requires `ip` and `unshare`.
     #[arg(long, conflicts_with_all = ["pcap", "hosts", "anycast", "metalinks"])]
     internet: bool,
+    /// Run another lab: multicast for hosts behind NATs, in six domains. Members come and go, a router and a gateway
+    /// die. Requires `ip` and `unshare`.
+    #[arg(long, conflicts_with_all = ["pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "disaster", "metalinks"])]
+    multicast: bool,
     /// Run another lab: two of three controllers are destroyed with their disks. The survivor becomes a new cluster, and
     /// two new machines join it.
     #[arg(long, conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "metalinks"])]
@@ -136,10 +141,10 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         SwitchKind::CabledBmv2.check()?;
     }
     let privileges = if args.protocol.is_some() { Privileges::highest() } else { Privileges::UserNamespace };
-    if args.hosts || args.anycast || args.internet || args.protocol.is_some() {
+    if args.hosts || args.anycast || args.internet || args.multicast || args.protocol.is_some() {
         namespace::enter(privileges)?;
     }
-    if args.hosts {
+    if args.hosts || args.multicast {
         let tun = std::fs::OpenOptions::new().read(true).write(true).open(TUN);
         tun.with_context(|| {
             format!("this lab needs {TUN}: `modprobe tun`, or start the container with `--device {TUN}`")
@@ -183,6 +188,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         Topology::for_anycast()
     } else if args.internet {
         Topology::for_internet()
+    } else if args.multicast {
+        Topology::without_hosts(ProtocolId(dmux_frm::PROTOCOL))
     } else if args.dashboard {
         Topology::for_dashboard(args.pcap.as_deref())
     } else {
@@ -205,7 +212,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
             } else if args.anycast {
                 anycast::all(&mut lab, &mut report).await
             } else if args.internet {
-                internet::all(&mut lab, &mut report, args.repeat).await
+                internet::all(&mut lab, &mut report, Scenario::Failover { repeat: args.repeat }).await
+            } else if args.multicast {
+                internet::all(&mut lab, &mut report, Scenario::Multicast).await
             } else if args.disaster {
                 disaster::all(&mut lab, &mut report).await
             } else {

@@ -192,13 +192,21 @@ impl Topology {
             host("r1", 1, 2, 11, router(PROVIDERS[0])),
             host("r2", 3, 2, 201, router(PROVIDERS[1])),
         ];
-        let mut topology = Self { protocol, ..Self::build(hosts, &LINKS, pcap)? };
-        for gateway in &mut topology.gateways {
+        Ok(Self::build(hosts, &LINKS, pcap)?.for_programs(protocol))
+    }
+
+    /// The gateways of `--internet` alone, for a lab that adds its own machines.
+    pub fn without_hosts(protocol: ProtocolId) -> anyhow::Result<Self> {
+        Ok(Self::build(Vec::new(), &[], None)?.for_programs(protocol))
+    }
+
+    fn for_programs(mut self, protocol: ProtocolId) -> Self {
+        for gateway in &mut self.gateways {
             // The user's programs restart often, and a compiler may stall the machine.
             gateway.set("dmux.dampening.suppress", 0);
             gateway.set("dmux.expire_after_ms", 3000);
         }
-        Ok(topology)
+        Self { protocol, ..self }
     }
 
     /// The topology of `--internet`: a router at each gateway. The gateways reach each other through other networks.

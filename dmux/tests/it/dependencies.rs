@@ -39,6 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("dmux-metanet", &[]),
     ("dmux-kit", &[]),
+    ("dmux-frm", &["dmux-kernel", "dmux-kit", "dmux-wire"]),
     ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
     ("dmux-mdp", &["dmux-host", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),

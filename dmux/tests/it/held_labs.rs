@@ -1,4 +1,4 @@
-//! `dmux lab --hold`, with the commands and programs of docs/protocols.md and docs/sockets.md unchanged.
+//! `dmux lab --hold`, with the commands and programs of the manual unchanged.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
 
 const PROTOCOLS: &str = include_str!("../../../docs/protocols.md");
+const MULTICAST: &str = include_str!("../../../docs/multicast.md");
 const SOCKETS: &str = include_str!("../../../docs/sockets.md");
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -192,4 +193,26 @@ fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
         assert_ne!(count(filter), 0, "{link}: {filter}");
         assert_eq!(count("_ws.malformed || _ws.lua.error || dmux.truncated"), 0, "{link}");
     }
+}
+
+#[test]
+#[ignore = "needs nft and socat and iperf and ffmpeg"]
+fn unmodified_programs_use_multicast_behind_nats() {
+    let _processors = reserve_processors();
+    let lab = "dmux lab --multicast --hold";
+    assert!(MULTICAST.contains(lab));
+    let mut terminal = Terminal::with_lab(lab, MULTICAST, &[]);
+    terminal.prints(0, &["behind a NAT", "9 of 9 steps passed"]);
+    let lines = |name| block(MULTICAST, name).trim().split_once('\n').expect("two commands");
+    let programs = [("socat", "carol", "239.1.2.3", "hello"), ("iperf", "dave", "ff0e::1234", "(0%)")];
+    for (job, (name, host, group, expected)) in (1..).zip(programs) {
+        let (receiver, sender) = lines(name);
+        terminal.run(receiver);
+        terminal.run(&format!("until dmux lab exec {host} -- dmux client status | grep {group}; do sleep 0.1; done"));
+        terminal.run(&format!("sleep 1; {sender}"));
+        terminal.prints(job, &[expected]);
+    }
+    let (sender, receiver) = lines("ffmpeg");
+    terminal.run(sender);
+    assert!(terminal.run(receiver).contains("stream,320,240"));
 }

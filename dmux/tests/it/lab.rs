@@ -92,11 +92,21 @@ fn every_step_of_the_lab_of_autonomous_systems_holds() {
 }
 
 #[test]
+fn every_step_of_the_multicast_lab_holds() {
+    let steps = steps_of(&["--multicast"]);
+    let expected =
+        ["start", "domains", "joined", "tree", "delay", "left", "killed_router", "killed_gateway", "returned"];
+    assert_eq!(names(&steps), expected);
+    // The link with three members behind it.
+    assert_eq!(["multicast", "unicast"].map(|way| steps[3]["measured"][way][2].as_u64()), [Some(200), Some(600)]);
+}
+
+#[test]
 #[ignore = "needs simple_switch_grpc"]
 fn the_labs_hold_on_bmv2() {
     assert_eq!(names(&steps_of(&["--switch", "bmv2"])), STEPS);
     assert_eq!(names(&steps_of(&["--switch", "mixed"])), STEPS);
-    for lab in ["--anycast", "--hosts", "--disaster", "--internet"] {
+    for lab in ["--anycast", "--hosts", "--disaster", "--internet", "--multicast"] {
         steps_of(&[lab, "--switch", "bmv2"]);
     }
 }

@@ -34,6 +34,7 @@ mod member_checks;
 mod member_operations;
 mod member_sites;
 mod metalinks;
+mod multicast;
 mod neighbours;
 mod next_hops;
 mod no_gateway;

@@ -3,19 +3,20 @@
 mod peer_events;
 mod presence;
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 
-use dmux_kit::router::{Event, ReturnPath};
+use dmux_kit::router::{Event, ReturnPath, parse_copy_request};
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Delivery, GATEWAY_LEN, Outgoing, PeersByProtocol, Sink, split_addressed};
-use crate::link::MAX_FRAME;
 use crate::tickets::{Keepalive, TicketIssuer};
+use crate::udp::enlarge_receive_buffer;
 use peer_events::PeerEvents;
 use presence::Presence;
 
@@ -34,6 +35,8 @@ const PROBE: [u8; WAY_LEN + 1] = [0; WAY_LEN + 1];
 pub struct SocketSink {
     socket: UdpSocket,
     buffer: Vec<u8>,
+    /// Copies of the program's last packet that are not sent yet.
+    copies: VecDeque<Outgoing>,
     program: SocketAddr,
     opened: Instant,
     /// The socket's port, if the program has an address of this host.
@@ -57,6 +60,7 @@ impl SocketSink {
         };
         let socket = UdpSocket::bind(local).await?;
         socket.connect(program).await?;
+        enlarge_receive_buffer(&socket);
         // `try_send` works only after tokio has seen the socket writable.
         socket.writable().await?;
         let own = socket.local_addr()?;
@@ -66,7 +70,8 @@ impl SocketSink {
             // The kernel has replaced an unspecified address.
             program: socket.peer_addr()?,
             socket,
-            buffer: vec![0; WAY_LEN + MAX_FRAME],
+            buffer: vec![0; u16::MAX.into()],
+            copies: VecDeque::new(),
             opened: Instant::now(),
             local_port: is_local.then_some(own.port()),
             presence: Presence::new(is_local),
@@ -83,6 +88,12 @@ impl SocketSink {
     #[must_use]
     pub fn with_events(self, peers: watch::Receiver<PeersByProtocol>) -> Self {
         Self { events: AssertUnwindSafe(Some(PeerEvents::new(peers))), ..self }
+    }
+
+    /// The source of the datagrams to the program.
+    #[doc(hidden)]
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
     }
 
     /// Handles a client's keepalive, with or without a ticket. Returns the answer.
@@ -160,6 +171,9 @@ impl Sink for SocketSink {
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
         loop {
+            if let Some(copies) = self.copies.pop_front() {
+                return Ok(copies);
+            }
             let received = tokio::select! {
                 received = self.socket.recv(&mut self.buffer) => received,
                 () = sleep_until(self.opened + self.presence.due()) => {
@@ -182,7 +196,9 @@ impl Sink for SocketSink {
             self.presence.received(self.opened.elapsed());
             match outgoing(&self.buffer[..length]) {
                 Some(outgoing) => return Ok(outgoing),
-                None if self.buffer[..length].starts_with(&PROBE[..WAY_LEN]) => {}
+                None if self.buffer[..length].starts_with(&PROBE[..WAY_LEN]) => {
+                    self.copies = copies(&self.buffer[..length]);
+                }
                 None => tracing::warn!(
                     length,
                     "dropped a datagram of the program: it does not begin with the {WAY_LEN} bytes of a client's packet"
@@ -206,6 +222,23 @@ async fn next_page(events: Option<&mut PeerEvents>) -> Event {
 fn outgoing(datagram: &[u8]) -> Option<Outgoing> {
     let (gateway, _, payload) = split_addressed(datagram)?;
     Some(Outgoing { gateway, payloads: payload.to_vec(), length: payload.len() })
+}
+
+/// The copies that a datagram requests, in batches for one gateway.
+fn copies(datagram: &[u8]) -> VecDeque<Outgoing> {
+    let mut batches = VecDeque::<Outgoing>::new();
+    let Some((paths, packet)) = parse_copy_request(datagram) else { return batches };
+    for (gateway, _, headers) in paths.iter().filter_map(|path| split_addressed(path)) {
+        let length = headers.len() + packet.len();
+        if batches.back().is_none_or(|batch| batch.gateway != gateway) {
+            batches.push_back(Outgoing { gateway, payloads: Vec::new(), length });
+        }
+        if let Some(batch) = batches.back_mut() {
+            batch.payloads.extend_from_slice(headers);
+            batch.payloads.extend_from_slice(packet);
+        }
+    }
+    batches
 }
 
 #[cfg(test)]
@@ -234,5 +267,28 @@ mod tests {
         let outgoing = tokio::time::timeout(std::time::Duration::from_secs(20), sink.outgoing()).await.unwrap();
         let Outgoing { gateway, payloads, length } = outgoing.unwrap();
         assert_eq!((gateway, payloads, length), (delivery.gateway, delivery.answer(b"back"), 20));
+    }
+
+    #[test]
+    fn copies_for_one_gateway_are_one_batch() {
+        let shim = Shim::new(ShimKind::Forward, ProtocolId(253), ProviderId(7));
+        let address = Ipv4Addr::new(198, 18, 0, 1);
+        let host = |port| {
+            let gateway = if port < 300 { "192.0.2.1:51700" } else { "192.0.2.2:51700" };
+            let origin = Origin::Client { address, port, service: ServiceIndex(1) };
+            Delivery { gateway: gateway.parse().unwrap(), shim, origin, packet: b"" }
+        };
+        let path = |port| ReturnPath(host(port).way().addressed(&[]).try_into().unwrap());
+        assert_eq!(path(1).address(), Some(address));
+        let paths: Vec<_> = (0..302).map(path).collect();
+        let requests: Vec<_> = dmux_kit::router::copy_requests(&paths, b"news").collect();
+        let batch = |ports: std::ops::Range<u16>| Outgoing {
+            gateway: host(ports.start).gateway,
+            payloads: ports.flat_map(|port| host(port).answer(b"news")).collect(),
+            length: 20,
+        };
+        let batches: Vec<_> = requests.iter().flat_map(|request| copies(request)).collect();
+        assert_eq!(batches, [0..255, 255..300, 300..302].map(batch));
+        assert!(copies(&requests[0][..1000]).is_empty() && copies(&PROBE).is_empty());
     }
 }

@@ -59,9 +59,6 @@ impl fmt::Display for Daemon {
     }
 }
 
-/// The kind in the names of endpoints' sockets. [`Daemon`] cannot gain a variant, because programs match on it.
-const ENDPOINT: &str = "endpoint";
-
 /// Path of a daemon's socket; the first byte marks an abstract name.
 fn socket_path(kind: impl fmt::Display, name: &str) -> String {
     format!("\0dmux/{kind}/{name}")
@@ -74,6 +71,12 @@ pub trait Status: Serialize + Send + 'static {
         false
     }
 }
+
+/// A status that needs no measurement.
+#[derive(Debug, Serialize)]
+pub struct Json<T>(pub T);
+
+impl<T: Serialize + Send + 'static> Status for Json<T> {}
 
 /// Requests for the status, for the run loop of a daemon. By default there are none.
 #[derive(Debug)]
@@ -103,12 +106,8 @@ pub fn listen<T: Status>(daemon: Daemon, name: &str) -> StatusRequests<T> {
     listen_as(&daemon.to_string(), name)
 }
 
-/// As [`listen`], for an endpoint.
-pub fn listen_as_endpoint<T: Status>(name: &str) -> StatusRequests<T> {
-    listen_as(ENDPOINT, name)
-}
-
-fn listen_as<T: Status>(daemon: &str, name: &str) -> StatusRequests<T> {
+/// As [`listen`], for the daemon of another command. [`Daemon`] cannot gain variants, because programs match on it.
+pub fn listen_as<T: Status>(daemon: &str, name: &str) -> StatusRequests<T> {
     let listener = match UnixListener::bind(socket_path(daemon, name)) {
         Ok(listener) => listener,
         Err(error) => {
@@ -192,17 +191,17 @@ pub async fn query<T: DeserializeOwned>(daemon: Daemon, name: &str) -> Result<T,
     serde_json::from_slice(&document).map_err(|source| StatusError::Format { daemon, name: own_name(), source })
 }
 
-/// The endpoints in this network namespace, by name.
-pub async fn query_endpoints<T: DeserializeOwned>() -> io::Result<Vec<(String, io::Result<T>)>> {
+/// The daemons of [`listen_as`] in this network namespace, by name.
+pub async fn query_all<T: DeserializeOwned>(daemon: &str) -> io::Result<Vec<(String, io::Result<T>)>> {
     let query = async |name: &str| {
-        let (user, document) = timeout(ANSWER_TIMEOUT, read(&socket_path(ENDPOINT, name))).await??;
+        let (user, document) = timeout(ANSWER_TIMEOUT, read(&socket_path(daemon, name))).await??;
         if !is_trusted(user, own_user()) {
             return Err(io::Error::other(format!("it is a process of user {user}; run this command as that user")));
         }
         Ok(serde_json::from_slice(&document)?)
     };
     let mut all = Vec::new();
-    for name in names(ENDPOINT)? {
+    for name in names(daemon)? {
         let status = query(&name).await;
         all.push((name, status));
     }

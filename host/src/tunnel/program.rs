@@ -11,6 +11,7 @@ use super::{Local, Tunnel};
 use crate::endpoint;
 use crate::link::MAX_FRAME;
 use crate::tickets::{Keepalive, TicketHolder};
+use crate::udp::enlarge_receive_buffer;
 
 /// Time after a change of the path in which a program without events may send a packet itself.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -38,6 +39,7 @@ pub(super) struct ProgramSocket {
 impl ProgramSocket {
     pub async fn bind(at: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(at).await?;
+        enlarge_receive_buffer(&socket);
         let recovery = Recovery::Repetition(None);
         Ok(Self { socket, program: None, buffer: vec![0; MAX_FRAME], last_length: 0, recovery })
     }
@@ -124,6 +126,14 @@ impl Tunnel {
             program.recovery = Recovery::Events(TicketHolder::new());
         }
         self
+    }
+
+    /// Accepts only the datagrams of the program at this address. Returns the address to which it sends.
+    #[doc(hidden)]
+    pub async fn connect_program(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
+        let program = self.programs.program().ok_or(io::ErrorKind::Unsupported)?;
+        program.socket.connect(address).await?;
+        program.socket.local_addr()
     }
 
     /// Sends the keepalive or the repetition that is due.

@@ -8,7 +8,7 @@ import enum
 import json
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from typing import Any, NewType
@@ -18,6 +18,7 @@ ReturnPath = NewType("ReturnPath", bytes)
 
 _PATH_LEN = 22
 _NO_PATH = bytes(_PATH_LEN)
+_MAX_COPIES = 255
 _MAX_DATAGRAM = 65_535
 # First bytes of the client's datagrams.
 _PACKET = b"\0"
@@ -107,6 +108,13 @@ class Router:
         """Sends a packet to a host. It is lost if `dmux router` has sent nothing yet."""
         if self._adaptor:
             self._socket.sendto(path + data, self._adaptor)
+
+    def send_to_all(self, paths: Iterable[ReturnPath], data: bytes) -> None:
+        """Sends a packet to many hosts, in less time than `send` takes for each."""
+        rest = sorted(paths)
+        while rest and self._adaptor:
+            some, rest = rest[:_MAX_COPIES], rest[_MAX_COPIES:]
+            self._socket.sendto(_NO_PATH + bytes([len(some)]) + b"".join(some) + data, self._adaptor)
 
     def receive(self, timeout: float | None = None) -> RouterMessage | None:
         """Waits for a packet or an event. Returns None after the timeout, in seconds."""

@@ -26,6 +26,10 @@ use crate::{MAX_DATAGRAM, is_timeout};
 pub const PATH_LEN: usize = 22;
 /// The return path in front of events, which leads nowhere.
 const NO_PATH: [u8; PATH_LEN] = [0; PATH_LEN];
+/// Offsets of the shim's flags and of the origin header in a return path (docs/formats.md).
+const FLAGS: usize = 7;
+const ORIGIN: usize = 14;
+const METALINK_FLAG: u8 = 1;
 /// Peers in one datagram, which then has less than 8,000 bytes.
 const PEERS_PER_PAGE: usize = 32;
 
@@ -38,6 +42,33 @@ impl ReturnPath {
     pub fn datagram(&self, packet: &[u8]) -> Vec<u8> {
         [&self.0, packet].concat()
     }
+
+    /// The host's public IPv4 address, which the hosts behind one NAT share. `None` on a metalink.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        let address = self.0[ORIGIN..].first_chunk::<4>().copied().map(Ipv4Addr::from);
+        address.filter(|_| self.0[FLAGS] & METALINK_FLAG == 0)
+    }
+}
+
+/// The datagrams that make `dmux router` send a copy of a packet on each path. It sends the copies for consecutive paths
+/// through one gateway with one system call; sorted paths are in this order.
+pub fn copy_requests<'a>(paths: &'a [ReturnPath], packet: &'a [u8]) -> impl Iterator<Item = Vec<u8>> + 'a {
+    paths.chunks(u8::MAX.into()).map(|paths| {
+        let mut datagram = Vec::with_capacity((paths.len() + 1) * PATH_LEN + 1 + packet.len());
+        datagram.extend_from_slice(&NO_PATH);
+        datagram.push(paths.len() as u8);
+        paths.iter().for_each(|path| datagram.extend_from_slice(&path.0));
+        datagram.extend_from_slice(packet);
+        datagram
+    })
+}
+
+/// The paths and the packet in one of the [`copy_requests`].
+#[doc(hidden)]
+pub fn parse_copy_request(datagram: &[u8]) -> Option<(&[[u8; PATH_LEN]], &[u8])> {
+    let (count, rest) = datagram.strip_prefix(&NO_PATH)?.split_first()?;
+    let (paths, packet) = rest.split_at_checked(usize::from(*count) * PATH_LEN)?;
+    Some((paths.as_chunks().0, packet))
 }
 
 impl fmt::Debug for ReturnPath {
@@ -171,6 +202,12 @@ impl Router {
     /// Sends a packet to a host. It is lost if `dmux router` has sent nothing yet.
     pub fn send(&self, path: &ReturnPath, packet: &[u8]) -> io::Result<()> {
         self.adaptor.map_or(Ok(()), |adaptor| self.socket.send_to(&path.datagram(packet), adaptor).map(drop))
+    }
+
+    /// Sends a packet to many hosts, in less time than [`send`](Self::send) takes for each.
+    pub fn send_to_all(&self, paths: &[ReturnPath], packet: &[u8]) -> io::Result<()> {
+        let Some(adaptor) = self.adaptor else { return Ok(()) };
+        copy_requests(paths, packet).try_for_each(|datagram| self.socket.send_to(&datagram, adaptor).map(drop))
     }
 
     /// Waits for a packet or an event. Returns `None` after the timeout.

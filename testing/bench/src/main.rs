@@ -38,7 +38,7 @@
 //! | `netns` | a network namespace with veth pairs |
 //! | `churn`, `keepalives`, `flood`, `meters_live` | parts of the sections veth, registrations and meters |
 //! | `table`, `machine` | the results, and the conditions of a run |
-//! | `anycast`, `rocketfuel`, `learners` | research runs, with their results in docs/evaluation.md |
+//! | `anycast`, `rocketfuel`, `learners`, `multicast` | research runs, with their results in docs/evaluation.md |
 //! | `flow_lifetime_tests` | tests of the lifetime of flows in the switch |
 //!
 //! No time makes a run fail: figures are medians with their spread, and ratios to a peer that was measured in the same
@@ -68,6 +68,7 @@ mod machine;
 mod metalinks;
 mod meters;
 mod meters_live;
+mod multicast;
 mod nat;
 mod netns;
 mod pipeline;
@@ -159,6 +160,8 @@ enum Command {
         #[arg(long, default_value_t = 1000)]
         most: usize,
     },
+    /// Multicast: 100,000 groups in 100 domains in simulated time, and a router's rate beside a loop of sendmmsg
+    Multicast,
     /// Keep the machine busy and check that no controller marks a running gateway, router or member as unreachable
     Quiet {
         /// Duration in minutes
@@ -342,6 +345,7 @@ fn main() -> Result<()> {
         Some(Command::Rocketfuel { maps }) => rocketfuel::run(&maps),
         Some(Command::Anycast { maps, svg }) => anycast::run(maps.as_deref(), svg.as_deref()),
         Some(Command::Learners { most }) => learners::run(most),
+        Some(Command::Multicast) => multicast::run(&cli.options.pipeline, cli.options.quick),
         Some(Command::Quiet { minutes, load }) => failover::no_false_alarms(&cli.options.pipeline, minutes, load),
     }
 }

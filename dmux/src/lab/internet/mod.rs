@@ -11,6 +11,7 @@
 
 mod client;
 mod daemons;
+mod multicast;
 mod network;
 mod path_vector;
 mod site;
@@ -43,9 +44,23 @@ const SITES: [u8; 3] = [BERLIN, PARIS, OSLO];
 /// Maximum outages after a gateway's end, of its system's own client and of one whose packets cross three systems.
 const LIMITS: [(u8, Duration); 2] = [(1, Duration::from_millis(500)), (6, Duration::from_secs(2))];
 
-/// Runs all steps, then kills a gateway `repeat` more times.
-pub async fn all(lab: &mut Lab, report: &mut Report, repeat: u32) -> anyhow::Result<()> {
-    report.say("dmux lab: three gateways announce one prefix by BGP, six autonomous systems, three clients\n");
+/// The labs on this network.
+#[derive(Debug, Clone, Copy)]
+pub enum Scenario {
+    /// `--internet`, which finally kills a gateway this many more times.
+    Failover {
+        repeat: u32,
+    },
+    Multicast,
+}
+
+/// Runs all steps.
+pub async fn all(lab: &mut Lab, report: &mut Report, scenario: Scenario) -> anyhow::Result<()> {
+    let users = match scenario {
+        Scenario::Failover { .. } => "three clients",
+        Scenario::Multicast => "each a multicast domain",
+    };
+    report.say(&format!("dmux lab: three gateways announce one prefix by BGP, six autonomous systems, {users}\n"));
     let network = Arc::new(Network::new(&SITES)?);
     lab.machines.extend(network.machines());
     lab.keep(network.clone());
@@ -56,14 +71,14 @@ pub async fn all(lab: &mut Lab, report: &mut Report, repeat: u32) -> anyhow::Res
         let mut routers = JoinSet::new();
         routers.spawn(async move { path_vector::run(&routed, sessions).await });
         let outcome = tokio::select! {
-            outcome = steps(lab, report, &network, &daemons, repeat) => outcome,
+            outcome = steps(lab, report, &network, &daemons, scenario) => outcome,
             Some(end) = routers.join_next() => end?.map(|never| match never {}),
         };
         lab.keep(routers);
         return outcome;
     }
     daemons::start(lab, &network, &daemons)?;
-    steps(lab, report, &network, &daemons, repeat).await
+    steps(lab, report, &network, &daemons, scenario).await
 }
 
 async fn steps(
@@ -71,7 +86,7 @@ async fn steps(
     report: &mut Report,
     network: &Network,
     daemons: &[Daemon],
-    repeat: u32,
+    scenario: Scenario,
 ) -> anyhow::Result<()> {
     let took = site::start(lab).await?;
     let software = match daemons.iter().map(Daemon::name).collect::<Vec<_>>() {
@@ -80,6 +95,10 @@ async fn steps(
     };
     let line = format!("berlin, paris and oslo are up in {}; the systems' routers: {software}", human(took));
     report.step("start", true, vec![line], json!({ "ms": ms(took), "routers": software }));
+    let repeat = match scenario {
+        Scenario::Failover { repeat } => repeat,
+        Scenario::Multicast => return multicast::steps(lab, report, network).await,
+    };
 
     let clients = CLIENTS
         .into_iter()

@@ -1,0 +1,309 @@
+//! `dmux lab --multicast`: six multicast domains, one in each autonomous system of `--internet`.
+//!
+//! ```text
+//!   alice, bob ─ d1 ─── d2 ─── d3 ─ carol
+//!                │             │
+//!                d4 ────────── d6 ─ erin, frank
+//!                 ╲           ╱
+//!                  ╰── d5 ───╯
+//!                      dave
+//! ```
+
+mod machines;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use dmux_frm::router::NeighbourState;
+use dmux_lab::wait::until_async;
+use serde_json::json;
+
+use super::network::Network;
+use super::topology::SYSTEMS;
+use super::{BERLIN, percentile, site};
+use crate::lab::operator::LOAD_PATIENCE;
+use crate::lab::report::{Report, human, ms};
+use crate::lab::setup::Lab;
+use machines::{HOSTS, Host, LINKS, PRIVATE, has_nat, router_address, router_name};
+use stream::{Receiver, Sender};
+
+const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
+/// The member whose gateway and routers outlive berlin, and which leaves for a while.
+const CAROL: &str = "carol";
+/// The domain that is killed. It has no hosts.
+const TRANSIT: u8 = 4;
+/// Packets of a measurement.
+const PACKETS: usize = 200;
+/// Consecutive packets that all members must receive for a stream to count as steady. They outlast a hold time.
+const STEADY: usize = 400;
+/// Time after which no packet is under way.
+const UNDER_WAY: Duration = Duration::from_millis(200);
+/// Length and number of the intervals of the loss over time.
+const LOSS_INTERVAL: Duration = Duration::from_millis(100);
+const LOSS_INTERVALS: u32 = 15;
+
+/// State shared by the steps.
+struct Multicast<'a> {
+    lab: &'a mut Lab,
+    report: &'a mut Report,
+    network: &'a Network,
+    hosts: Vec<Host>,
+    alice: Sender,
+    members: BTreeMap<&'static str, Receiver>,
+}
+
+/// Runs the steps after the gateways' start.
+pub(super) async fn steps(lab: &mut Lab, report: &mut Report, network: &Network) -> anyhow::Result<()> {
+    let began = Instant::now();
+    machines::start_routers(lab, network)?;
+    let hosts = (0..HOSTS.len()).map(|index| machines::start_host(lab, network, index));
+    let hosts = hosts.collect::<anyhow::Result<Vec<_>>>()?;
+    let members = HOSTS.iter().zip(&hosts).skip(1).map(|((name, _), host)| Ok((*name, Receiver::on(&host.machine)?)));
+    let members = members.collect::<anyhow::Result<_>>()?;
+    let mut multicast = Multicast { lab, report, network, alice: Sender::on(&hosts[0].machine)?, hosts, members };
+    multicast.domains(began).await?;
+    multicast.joined().await?;
+    multicast.tree().await?;
+    multicast.delay().await?;
+    multicast.left().await?;
+    multicast.killed_router().await?;
+    multicast.killed_gateway().await
+}
+
+impl Multicast<'_> {
+    /// Waits until all neighbours have sessions, and each host is attached to the router of its system.
+    async fn converged(&self) -> anyhow::Result<()> {
+        let is_ready = |domain| {
+            machines::status(self.lab, self.network, domain).is_some_and(|status| {
+                let has_hosts = status.hosts == HOSTS.iter().filter(|(_, system)| *system == domain).count();
+                has_hosts && status.neighbours.iter().all(|neighbour| neighbour.state == NeighbourState::Established)
+            })
+        };
+        let all_ready = async || Ok(SYSTEMS.into_iter().all(is_ready).then_some(()));
+        until_async(LOAD_PATIENCE, "each router has its neighbours and its hosts", all_ready).await
+    }
+
+    async fn domains(&mut self, began: Instant) -> anyhow::Result<()> {
+        self.converged().await?;
+        let took = began.elapsed();
+        let links = LINKS.map(|(a, b)| format!("d{a}–d{b}")).join(" ");
+        let hosts = HOSTS.map(|(name, system)| format!("{name} (d{system})")).join(", ");
+        let nat = match has_nat() {
+            true => format!("each has the address {PRIVATE}, behind a NAT"),
+            false => "they have no NATs, because `nft` is not installed".into(),
+        };
+        let lines = vec![
+            format!("six routers (`dmux frm`) have their neighbours after {}: {links}", human(took)),
+            format!("hosts (`dmux client --multicast`): {hosts}"),
+            nat,
+        ];
+        self.report.step("domains", true, lines, json!({ "ms": ms(took), "nat": has_nat() }));
+        Ok(())
+    }
+
+    /// Sends packets, and waits for them. Returns their numbers.
+    async fn send(&mut self, to: Ipv4Addr, count: usize) -> anyhow::Result<Range<usize>> {
+        let first = self.alice.sent.len();
+        for _ in 0..count {
+            self.alice.send(to).await?;
+        }
+        tokio::time::sleep(UNDER_WAY).await;
+        Ok(first..self.alice.sent.len())
+    }
+
+    /// Joins a group while alice sends to it. Returns the time until the first packet.
+    async fn join(&mut self, name: &str, group: Ipv4Addr) -> anyhow::Result<Duration> {
+        let began = Instant::now();
+        let first = self.alice.sent.len();
+        self.members[name].socket.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)?;
+        loop {
+            self.alice.send(group).await?;
+            if let Some(time) = self.members[name].received(first..usize::MAX).values().min() {
+                return Ok(*time - began);
+            }
+            ensure!(began.elapsed() < LOAD_PATIENCE, "{name} gets no packet for {group}");
+        }
+    }
+
+    async fn joined(&mut self) -> anyhow::Result<()> {
+        let mut lines = vec![format!("alice sends to {GROUP} every {}; the others join:", human(stream::INTERVAL))];
+        let mut measured = BTreeMap::new();
+        for (name, system) in &HOSTS[1..] {
+            let took = self.join(name, GROUP).await?;
+            lines.push(format!("{name} (d{system}): first packet after {}", human(took)));
+            measured.insert(name, ms(took));
+        }
+        self.report.step("joined", true, lines, json!({ "first_packet_ms": measured }));
+        Ok(())
+    }
+
+    /// The packets that each link has carried so far.
+    fn link_packets(&self) -> anyhow::Result<Vec<u64>> {
+        let packets = |(a, b)| {
+            let neighbours = machines::status(self.lab, self.network, a)?.neighbours;
+            let neighbour = neighbours.into_iter().find(|neighbour| neighbour.address == router_address(b))?;
+            Some(neighbour.sent + neighbour.received)
+        };
+        LINKS.into_iter().map(packets).collect::<Option<_>>().context("a router has no status")
+    }
+
+    /// Sends [`PACKETS`] packets to each group. Returns their numbers, and the packets on each link.
+    async fn count_links(&mut self, groups: &[Ipv4Addr]) -> anyhow::Result<(Range<usize>, Vec<u64>)> {
+        let first = self.send(GROUP, 0).await?.start;
+        let before = self.link_packets()?;
+        for group in groups {
+            self.send(*group, PACKETS).await?;
+        }
+        let packets = self.link_packets()?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before));
+        Ok((first..self.alice.sent.len(), packets.collect()))
+    }
+
+    /// The number of these packets that each member has received, and that as text.
+    fn counts(&self, numbers: Range<usize>) -> (BTreeMap<&'static str, usize>, String) {
+        let counts = self.members.iter().map(|(name, member)| (*name, member.received(numbers.clone()).len()));
+        let counts: BTreeMap<_, _> = counts.collect();
+        let text = counts.iter().map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ");
+        (counts, text)
+    }
+
+    async fn tree(&mut self) -> anyhow::Result<()> {
+        let (numbers, multicast) = self.count_links(&[GROUP]).await?;
+        let (counts, text) = self.counts(numbers);
+        // A group with one member takes the path of unicast.
+        let mut own_groups = Vec::new();
+        for ((name, _), last) in HOSTS[1..].iter().zip(1..) {
+            own_groups.push(Ipv4Addr::new(239, 2, 0, last));
+            self.join(name, Ipv4Addr::new(239, 2, 0, last)).await?;
+        }
+        let (_, unicast) = self.count_links(&own_groups).await?;
+        let mut lines = vec![format!("of {PACKETS} packets, the members received: {text}")];
+        lines.push("packets on each link, beside a copy of its own for each member:".into());
+        let links = LINKS.iter().zip(multicast.iter().zip(&unicast));
+        lines.extend(links.map(|((a, b), (multicast, unicast))| format!("d{a}–d{b} {multicast:>4} {unicast:>4}")));
+        let ok =
+            counts.values().all(|count| *count == PACKETS) && multicast.iter().all(|count| *count <= PACKETS as u64);
+        self.report.step("tree", ok, lines, json!({ "received": counts, "multicast": multicast, "unicast": unicast }));
+        Ok(())
+    }
+
+    async fn delay(&mut self) -> anyhow::Result<()> {
+        let numbers = self.send(GROUP, PACKETS).await?;
+        let delays = |alice: &Sender, member: &Receiver, numbers| -> Vec<Duration> {
+            member.received(numbers).into_iter().map(|(number, time)| time - alice.sent[number]).collect()
+        };
+        let mut added = Vec::new();
+        for (index, (name, _)) in HOSTS.iter().enumerate().skip(1) {
+            let (machine, address) = self.hosts[index].public.clone();
+            // Without NATs, the member's socket has the public address itself.
+            let own = has_nat().then(|| Receiver::on(&machine)).transpose()?;
+            let direct = self.send(address, PACKETS / 10).await?;
+            let mut direct = delays(&self.alice, own.as_ref().unwrap_or(&self.members[name]), direct);
+            direct.sort_unstable();
+            let multicast = delays(&self.alice, &self.members[name], numbers.clone());
+            added.extend(multicast.into_iter().map(|delay| delay.saturating_sub(percentile(&direct, 50))));
+        }
+        added.sort_unstable();
+        let percentiles = [10, 25, 50, 75, 90].map(|percent| percentile(&added, percent));
+        let text = percentiles.map(human).join(", ");
+        let line = format!("one-way delay beyond that of direct unicast, percentiles 10, 25, 50, 75, 90: {text}");
+        self.report.step("delay", !added.is_empty(), vec![line], json!({ "added_ms": percentiles.map(ms) }));
+        Ok(())
+    }
+
+    async fn left(&mut self) -> anyhow::Result<()> {
+        self.members[CAROL].socket.leave_multicast_v4(&GROUP, &Ipv4Addr::UNSPECIFIED)?;
+        let (numbers, links) = self.count_links(&[GROUP]).await?;
+        let (counts, text) = self.counts(numbers);
+        let took = self.join(CAROL, GROUP).await?;
+        let branch = links[0] + links[1];
+        let lines = vec![
+            format!("carol leaves: {text}; {branch} packets on the links to d3"),
+            format!("carol joins again: first packet after {}", human(took)),
+        ];
+        let ok = branch == 0 && counts.iter().all(|(name, count)| *count == if *name == CAROL { 0 } else { PACKETS });
+        self.report.step("left", ok, lines, json!({ "received": counts, "first_packet_ms": ms(took) }));
+        Ok(())
+    }
+
+    /// Sends until all members receive every packet. Returns the numbers of all these packets.
+    async fn until_steady(&mut self) -> anyhow::Result<Range<usize>> {
+        let began = Instant::now();
+        let first = self.alice.sent.len();
+        let lag = UNDER_WAY.div_duration_f64(stream::INTERVAL) as usize;
+        loop {
+            self.alice.send(GROUP).await?;
+            let end = self.alice.sent.len().saturating_sub(lag);
+            let is_due = end >= first + STEADY && end.is_multiple_of(lag);
+            if is_due && self.members.values().all(|member| member.received(end - STEADY..end).len() == STEADY) {
+                return Ok(first..end);
+            }
+            ensure!(began.elapsed() < LOAD_PATIENCE, "the stream does not resume: {}", self.counts(first..end).1);
+        }
+    }
+
+    /// Reports for how long each member lost packets.
+    fn outages(
+        &mut self,
+        step: &'static str,
+        mut lines: Vec<String>,
+        numbers: Range<usize>,
+        mut measured: serde_json::Value,
+    ) {
+        for (name, member) in &self.members {
+            let received = member.received(numbers.clone());
+            let lost = numbers.clone().filter(|number| !received.contains_key(number));
+            let outage: Duration = lost.map(|number| self.alice.sent[number + 1] - self.alice.sent[number]).sum();
+            let text =
+                if outage.is_zero() { "no packet lost".into() } else { format!("packets lost for {}", human(outage)) };
+            lines.push(format!("{name}: {text}, {} duplicates", member.duplicates()));
+            measured["outage_ms"][name] = ms(outage).into();
+        }
+        self.report.step(step, self.members.values().all(|member| member.duplicates() == 0), lines, measured);
+    }
+
+    async fn killed_router(&mut self) -> anyhow::Result<()> {
+        let name = router_name(TRANSIT);
+        self.lab.process(&name)?.kill();
+        let numbers = self.until_steady().await?;
+        self.outages(
+            "killed_router",
+            vec![format!("{name} killed; its neighbours route around it:")],
+            numbers,
+            json!({}),
+        );
+        self.lab.process(&name)?.restart()?;
+        self.converged().await?;
+        self.until_steady().await.map(drop)
+    }
+
+    async fn killed_gateway(&mut self) -> anyhow::Result<()> {
+        self.lab.process(&site::switch(BERLIN))?.kill();
+        let began = Instant::now();
+        let numbers = self.until_steady().await?;
+        let received = self.members[CAROL].received(numbers.clone());
+        let loss = |interval| {
+            let times = LOSS_INTERVAL * interval..LOSS_INTERVAL * (interval + 1);
+            let sent: Vec<_> =
+                numbers.clone().filter(|number| times.contains(&(self.alice.sent[*number] - began))).collect();
+            100 * sent.iter().filter(|number| !received.contains_key(number)).count() / sent.len().max(1)
+        };
+        let losses: Vec<_> = (0..LOSS_INTERVALS).map(loss).collect();
+        let text = losses.iter().map(usize::to_string).collect::<Vec<_>>().join(" ");
+        let lines = vec![
+            "berlin's switch killed, the gateway of all hosts but carol; BGP takes them to paris:".into(),
+            format!("carol's loss in %, for each {}: {text}", human(LOSS_INTERVAL)),
+        ];
+        self.outages("killed_gateway", lines, numbers, json!({ "loss_percent": losses }));
+        self.lab.process(&site::switch(BERLIN))?.restart()?;
+        let began = Instant::now();
+        self.converged().await?;
+        let line = format!("berlin's switch restarted: alice and bob are at d1 again after {}", human(began.elapsed()));
+        let numbers = self.until_steady().await?;
+        self.outages("returned", vec![line], numbers, json!({}));
+        Ok(())
+    }
+}

@@ -1,0 +1,323 @@
+//! A host's end of the tunnel: it passes the kernel's reports and packets to the router, and the router's queries and
+//! packets to the kernel. Pure, except for [`daemon`] and its device.
+
+pub mod daemon;
+mod device;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::identity::{Identity, Sources};
+use crate::ip::Packet;
+use crate::membership::{MAX_ENTRIES, Membership, SourceFilter};
+use crate::message::{MIN_REFRESH_LEN, Request, ToHost, ToRouter, decode, encode, padded};
+use crate::scope::{Scope, is_link_local};
+use crate::{DropReason, Drops, MTU, count, igmp};
+
+/// Interval of refreshes while they are answered, and otherwise.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum interval of attachments, because each packet under way causes a challenge.
+const ATTACH_INTERVAL: Duration = Duration::from_millis(50);
+/// Unanswered refreshes after which the router counts as lost.
+const MAX_UNANSWERED: u8 = 8;
+/// Interval of MTU probes while they are answered, and the number of lost ones that show a smaller path MTU.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_LOST_PROBES: u8 = 4;
+/// The MTU on such a path: the minimum of IPv6.
+const SMALL_MTU: u16 = 1280;
+/// Length of a packet's header.
+const HEADER_LEN: usize = 9;
+/// Time for which the status shows a problem, and after which it is logged again.
+const PROBLEM_LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// No router has answered yet, or for two seconds.
+    NoRouter,
+    /// The router has no room for this host.
+    Refused,
+    Attached,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    pub state: State,
+    pub sources: Sources,
+    pub groups: Vec<(IpAddr, SourceFilter)>,
+    pub mtu: u16,
+    /// Packets for groups.
+    pub sent: u64,
+    pub received: u64,
+    pub dropped: Drops,
+    /// The reason why packets or joins are lost, with its remedy.
+    pub problem: Option<String>,
+}
+
+/// The packets that a host has to send.
+#[derive(Debug, Default)]
+pub struct Output {
+    pub to_router: Vec<Vec<u8>>,
+    pub to_kernel: Vec<Vec<u8>>,
+}
+
+#[derive(Debug)]
+pub struct Host {
+    identity: Identity,
+    scope: Scope,
+    state: State,
+    /// The cookie for requests, and the one before it.
+    cookies: [u64; 2],
+    /// The router's instance. Packets of others are duplicates from the router before a move.
+    instance: Option<u32>,
+    refresh_at: Duration,
+    attach_at: Duration,
+    unanswered: u8,
+    mtu: u16,
+    probe_at: Duration,
+    lost_probes: u8,
+    /// A copy of the router's state, for the status.
+    membership: Membership,
+    /// Number of the last report.
+    sequence: u64,
+    sent: u64,
+    received: u64,
+    dropped: Drops,
+    problem: Option<(Duration, String)>,
+    pub output: Output,
+}
+
+impl Host {
+    /// `nonce` must be random.
+    pub fn new(identity: Identity, scope: Scope, nonce: u64) -> Self {
+        Self {
+            identity,
+            scope,
+            state: State::NoRouter,
+            cookies: [nonce; 2],
+            instance: None,
+            refresh_at: Duration::ZERO,
+            attach_at: Duration::ZERO,
+            unanswered: 0,
+            mtu: MTU,
+            probe_at: Duration::ZERO,
+            lost_probes: 0,
+            membership: Membership::default(),
+            sequence: 0,
+            sent: 0,
+            received: 0,
+            dropped: Drops::new(),
+            problem: None,
+            output: Output::default(),
+        }
+    }
+
+    /// The MTU that the device should have.
+    pub fn mtu(&self) -> u16 {
+        self.mtu
+    }
+
+    /// Handles a packet that the kernel has routed to the device.
+    pub fn receive_from_kernel(&mut self, now: Duration, bytes: &[u8]) {
+        let result = match Packet::parse(bytes) {
+            Some(packet) if igmp::is_control(&packet) => self.report(&packet, bytes),
+            Some(packet) => self.send_packet(now, &packet, bytes),
+            None => Err(DropReason::Malformed),
+        };
+        // The kernel itself sends to local groups of each device.
+        count(&mut self.dropped, result.or_else(|why| if why == DropReason::LocalScope { Ok(()) } else { Err(why) }));
+    }
+
+    fn report(&mut self, packet: &Packet<'_>, bytes: &[u8]) -> Result<(), DropReason> {
+        let mut records = igmp::records(packet)?;
+        records.retain(|record| self.scope.contains(record.group));
+        if !records.is_empty() {
+            self.sequence += 1;
+            self.send(Request::Report { sequence: self.sequence }, bytes);
+        }
+        let results = records.iter().map(|record| self.membership.apply(record, self.sequence, usize::MAX).map(drop));
+        results.fold(Ok(()), Result::and)
+    }
+
+    fn send_packet(&mut self, now: Duration, packet: &Packet<'_>, bytes: &[u8]) -> Result<(), DropReason> {
+        let Packet { source, destination: group, ttl, .. } = *packet;
+        self.scope.check(group)?;
+        if !self.identity.sources.contains(source) {
+            self.warn(now, || {
+                format!("packets from {source} to {group} are dropped: let the program bind to no address")
+            });
+            return Err(DropReason::ForgedSource);
+        }
+        if self.scope.named.contains(&group) {
+            self.send(Request::Packet, &packet.with_ttl(u8::MAX));
+        } else if ttl > 1 {
+            self.send(Request::Packet, bytes);
+        } else {
+            self.warn(now, || {
+                format!("packets to {group} have TTL {ttl}, which passes no router: let the program set a TTL of 32, or give --group {group}")
+            });
+            return Err(DropReason::TtlExpired);
+        }
+        self.sent += 1;
+        Ok(())
+    }
+
+    /// Handles a message that has come through the tunnel.
+    pub fn receive_from_router(&mut self, now: Duration, message: &[u8]) {
+        let result = decode(message).and_then(|(header, payload)| self.handle(now, header, payload, message.len()));
+        count(&mut self.dropped, result);
+    }
+
+    fn handle(&mut self, now: Duration, header: ToHost, payload: &[u8], length: usize) -> Result<(), DropReason> {
+        match header {
+            ToHost::Packet { instance } if Some(instance) == self.instance => return self.deliver(payload),
+            ToHost::Challenge { refused, cookie } if self.cookies.contains(&refused) => {
+                self.set_cookie(cookie);
+                if now >= self.attach_at {
+                    self.attach_at = now + ATTACH_INTERVAL;
+                    self.send(Request::Attach { proof: self.identity.prove(cookie), scope: self.scope.clone() }, &[]);
+                }
+            }
+            ToHost::Full { cookie } if self.cookies.contains(&cookie) => {
+                self.answered(now, State::Refused);
+                self.warn(now, || "the router has no room for more hosts, or for more behind this address".into());
+            }
+            ToHost::Attached { answered, cookie, instance, queries, exceeded } if self.cookies.contains(&answered) => {
+                self.set_cookie(cookie);
+                self.instance = Some(instance);
+                // Reports were lost during an outage.
+                if queries || self.state != State::Attached {
+                    self.membership.queried();
+                    self.output.to_kernel.extend(igmp::queries());
+                }
+                if length == usize::from(self.mtu) + HEADER_LEN {
+                    self.lost_probes = 0;
+                    self.probe_at = now + PROBE_INTERVAL;
+                }
+                self.answered(now, State::Attached);
+                exceeded.into_iter().for_each(|limit| self.warn(now, || exceeded_text(limit)));
+            }
+            _ => return Err(DropReason::NotAttached),
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, bytes: &[u8]) -> Result<(), DropReason> {
+        let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
+        self.scope.check(packet.destination)?;
+        self.received += 1;
+        self.output.to_kernel.push(if is_link_local(packet.destination) {
+            packet.with_ttl(u8::MAX)
+        } else {
+            bytes.into()
+        });
+        Ok(())
+    }
+
+    fn set_cookie(&mut self, cookie: u64) {
+        if cookie != self.cookies[0] {
+            self.cookies = [cookie, self.cookies[0]];
+        }
+    }
+
+    fn answered(&mut self, now: Duration, state: State) {
+        if state == State::Attached && self.state != state {
+            let Sources { ipv4, ipv6 } = self.identity.sources;
+            tracing::info!(%ipv4, %ipv6, "attached to a multicast router");
+        }
+        self.state = state;
+        self.unanswered = 0;
+        self.refresh_at = now + REFRESH_INTERVAL;
+    }
+
+    /// Refreshes at once, because the router may be another one, or know another path. The path may have a larger MTU.
+    pub fn path_changed(&mut self, now: Duration) {
+        self.refresh_at = now;
+        self.probe_at = now;
+        self.lost_probes = 0;
+        self.mtu = MTU;
+    }
+
+    /// Time of the next [`poll`](Self::poll).
+    pub fn due(&self) -> Duration {
+        self.refresh_at
+    }
+
+    /// Sends a refresh, and an MTU probe if one is due.
+    pub fn poll(&mut self, now: Duration) {
+        if self.unanswered == MAX_UNANSWERED {
+            self.state = State::NoRouter;
+            tracing::warn!("no multicast router answers; `dmux client status` names the cause");
+        }
+        let refresh = ToRouter { cookie: self.cookies[0], request: Request::Refresh { sequence: self.sequence } };
+        self.output.to_router.push(padded(&refresh, MIN_REFRESH_LEN));
+        // Only while short refreshes are answered do lost probes show a limit of the length.
+        if self.state == State::Attached && self.unanswered == 0 && now >= self.probe_at {
+            if self.lost_probes >= MAX_LOST_PROBES {
+                self.reduce_mtu(now);
+            }
+            self.lost_probes += 1;
+            self.output.to_router.push(padded(&refresh, usize::from(self.mtu) + HEADER_LEN));
+        }
+        self.unanswered = self.unanswered.saturating_add(1);
+        self.refresh_at = now + if self.unanswered > MAX_UNANSWERED { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+    }
+
+    fn reduce_mtu(&mut self, now: Duration) {
+        self.lost_probes = 0;
+        let failed = std::mem::replace(&mut self.mtu, SMALL_MTU);
+        let remedy = if failed > SMALL_MTU { "the device's MTU is reduced" } else { "programs must send shorter ones" };
+        self.problem = self.problem.take().filter(|(_, text)| text.contains(remedy));
+        self.warn(now, || format!("the path to the router loses packets of {failed} bytes: {remedy}"));
+    }
+
+    /// Ends the host's streams.
+    pub fn detach(&mut self) {
+        self.send(Request::Detach, &[]);
+    }
+
+    fn send(&mut self, request: Request, payload: &[u8]) {
+        self.output.to_router.push(encode(&ToRouter { cookie: self.cookies[0], request }, payload));
+    }
+
+    /// Logs a problem, unless a recent one is still shown.
+    fn warn(&mut self, now: Duration, text: impl FnOnce() -> String) {
+        if self.problem(now).is_none() {
+            let text = text();
+            tracing::warn!("{text}");
+            self.problem = Some((now, text));
+        }
+    }
+
+    fn problem(&self, now: Duration) -> Option<&String> {
+        self.problem.as_ref().filter(|(since, _)| now < *since + PROBLEM_LIFETIME).map(|(_, text)| text)
+    }
+
+    pub fn status(&self, now: Duration) -> Status {
+        Status {
+            state: self.state,
+            sources: self.identity.sources,
+            groups: self.membership.groups().map(|(group, wanted)| (group, wanted.clone())).collect(),
+            mtu: self.mtu,
+            sent: self.sent,
+            received: self.received,
+            dropped: self.dropped.clone(),
+            problem: self.problem(now).cloned(),
+        }
+    }
+}
+
+fn exceeded_text(limit: DropReason) -> String {
+    match limit {
+        DropReason::SendingRate => "the router drops packets above its --host-rate: send more slowly".into(),
+        DropReason::TooManyGroups => {
+            format!(
+                "the router refuses joins: a host has at most {MAX_ENTRIES} groups and sources, and the router may be full"
+            )
+        }
+        _ => "the router delays joins and leaves, because they are too frequent".into(),
+    }
+}

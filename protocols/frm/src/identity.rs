@@ -1,0 +1,118 @@
+//! Source addresses of hosts, which are hashes of their public keys (as in RFC 3972). Any router can check them, so a
+//! sender keeps its addresses when it moves to another router, and no router assigns any.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
+
+/// The IPv4 sources: the half of the reserved class E that lacks the broadcast address.
+pub const IPV4_SOURCES: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 5);
+/// The IPv6 sources: a unique local prefix (RFC 4193).
+pub const IPV6_SOURCES: (Ipv6Addr, u8) = (Ipv6Addr::new(0xfd9c, 0x51e7, 0x0f43, 0, 0, 0, 0, 0), 48);
+/// Zero bits at the start of a valid hash. Each doubles the cost of a key for another host's address (RFC 3972 §7.2).
+const WORK_BITS: u32 = 16;
+/// Start of all signed and hashed bytes, so that they mean nothing in other protocols.
+const CONTEXT: &[u8] = b"dmux frm host";
+
+/// The source addresses of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sources {
+    pub ipv4: Ipv4Addr,
+    pub ipv6: Ipv6Addr,
+}
+
+impl Sources {
+    pub fn contains(&self, address: IpAddr) -> bool {
+        address == self.ipv4 || address == self.ipv6
+    }
+
+    /// `None` if the hash lacks its zero bits.
+    fn of(public_key: &[u8; 32], modifier: u64) -> Option<Self> {
+        let mut hash = Context::new(&SHA256);
+        [CONTEXT, public_key, &modifier.to_be_bytes()].into_iter().for_each(|part| hash.update(part));
+        let hash = hash.finish();
+        let (first, last) = hash.as_ref().split_first_chunk()?;
+        let bits = u128::from_be_bytes(*last.first_chunk()?);
+        (u128::from_be_bytes(*first).leading_zeros() >= WORK_BITS).then(|| Self {
+            ipv4: (IPV4_SOURCES.0.to_bits() | (bits >> Ipv6Addr::BITS - Ipv4Addr::BITS) as u32 >> IPV4_SOURCES.1)
+                .into(),
+            ipv6: (IPV6_SOURCES.0.to_bits() | bits >> IPV6_SOURCES.1).into(),
+        })
+    }
+}
+
+/// A host's key, with its addresses.
+#[derive(Debug, Clone)]
+pub struct Identity {
+    key: SigningKey,
+    modifier: u64,
+    pub sources: Sources,
+}
+
+impl Identity {
+    /// The same key always has the same addresses.
+    pub fn new(key: SigningKey) -> Self {
+        let public_key = key.verifying_key().to_bytes();
+        let mut modifier = 0;
+        loop {
+            if let Some(sources) = Sources::of(&public_key, modifier) {
+                return Self { key, modifier, sources };
+            }
+            modifier += 1;
+        }
+    }
+
+    /// The proof for the router that has sent this cookie.
+    pub fn prove(&self, cookie: u64) -> Proof {
+        let signature = self.key.sign(&signed(cookie));
+        let signature = [*signature.r_bytes(), *signature.s_bytes()];
+        Proof { public_key: self.key.verifying_key().to_bytes(), modifier: self.modifier, signature }
+    }
+}
+
+/// The proof that the receiver of a cookie owns its addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    public_key: [u8; 32],
+    modifier: u64,
+    signature: [[u8; 32]; 2],
+}
+
+impl Proof {
+    /// The addresses, if the proof is valid.
+    pub fn verify(&self, cookie: u64) -> Option<Sources> {
+        let sources = Sources::of(&self.public_key, self.modifier)?;
+        let signature = Signature::from_components(self.signature[0], self.signature[1]);
+        VerifyingKey::from_bytes(&self.public_key).ok()?.verify_strict(&signed(cookie), &signature).ok()?;
+        Some(sources)
+    }
+}
+
+fn signed(cookie: u64) -> Vec<u8> {
+    [CONTEXT, &cookie.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proof_holds_only_for_its_cookie_and_its_key() {
+        let [own, other] = [1, 2].map(|seed| Identity::new(SigningKey::from_bytes(&[seed; 32])));
+        let proof = own.prove(7);
+        assert_eq!(proof.verify(7), Some(own.sources));
+        assert_eq!(proof.verify(8), None);
+        assert_eq!(Proof { signature: other.prove(7).signature, ..proof }.verify(7), None);
+        assert_eq!(Proof { modifier: proof.modifier + 1, ..proof }.verify(7), None);
+        assert!(own.sources.ipv4 != other.sources.ipv4 && own.sources.ipv6 != other.sources.ipv6);
+    }
+
+    /// Users write these addresses into their programs' configurations.
+    #[test]
+    fn the_addresses_of_a_key_never_change() {
+        let Sources { ipv4, ipv6 } = Identity::new(SigningKey::from_bytes(&[1; 32])).sources;
+        assert_eq!(format!("{ipv4} {ipv6}"), "245.132.128.80 fd9c:51e7:f43:b090:a04:f9c9:8402:3a61");
+    }
+}

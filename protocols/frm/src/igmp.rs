@@ -1,0 +1,140 @@
+//! Reports and queries of IGMPv2 and v3 (RFC 2236, 3376), and of MLDv1 and v2 (RFC 2710, 3810).
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use dmux_wire::checksum::Sum;
+
+use crate::DropReason;
+use crate::ip::{self, HOP_BY_HOP, ICMPV6, IGMP, Packet};
+
+const IGMP_QUERY: u8 = 0x11;
+const IGMPV1_REPORT: u8 = 0x12;
+const IGMPV2_REPORT: u8 = 0x16;
+const IGMPV2_LEAVE: u8 = 0x17;
+const IGMPV3_REPORT: u8 = 0x22;
+const MLD_QUERY: u8 = 130;
+const MLDV1_REPORT: u8 = 131;
+const MLDV1_DONE: u8 = 132;
+const MLDV2_REPORT: u8 = 143;
+/// The router alert option of IPv4 (RFC 2113), and hop-by-hop options with that of IPv6 (RFC 2711).
+const ROUTER_ALERT: [u8; 4] = [0x94, 4, 0, 0];
+const MLD_OPTIONS: [u8; 8] = [ICMPV6, 0, 5, 2, 0, 0, 1, 0];
+/// Time within which hosts answer a query, ms. Short, because each link has one host.
+const MAX_RESPONSE_MS: u16 = 100;
+/// Number of times that a host sends each change (QRV).
+const ROBUSTNESS: u8 = 3;
+/// Interval of queries, in seconds.
+pub const QUERY_INTERVAL_S: u8 = 10;
+
+/// The types of group records (RFC 3376 §4.2.12). A host's current state and a change of its mode have the same effect,
+/// because it is alone on its link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Include = 3,
+    Exclude = 4,
+    Allow = 5,
+    Block = 6,
+}
+
+/// A group record of a report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    pub change: Change,
+    pub group: IpAddr,
+    pub sources: Vec<IpAddr>,
+}
+
+/// Whether a packet is a message of IGMP or MLD. Routers never forward these.
+pub fn is_control(packet: &Packet<'_>) -> bool {
+    match packet.source {
+        IpAddr::V4(_) => packet.protocol == IGMP,
+        IpAddr::V6(_) => {
+            packet.protocol == ICMPV6 && matches!(packet.payload, [MLD_QUERY..=MLDV1_DONE | MLDV2_REPORT, ..])
+        }
+    }
+}
+
+/// The records of a [control](is_control) packet. Those of earlier versions are translated (RFC 3376 §7.3.2).
+pub fn records(packet: &Packet<'_>) -> Result<Vec<Record>, DropReason> {
+    let sum = match (packet.source, packet.destination) {
+        (IpAddr::V6(from), IpAddr::V6(to)) => Sum::default().pseudo_v6(from, to, ICMPV6, packet.payload.len() as u32),
+        _ => Sum::default(),
+    };
+    let whole = |change, group: Option<IpAddr>| Some(vec![Record { change, group: group?, sources: Vec::new() }]);
+    let records = match (packet.source, packet.payload) {
+        _ if sum.bytes(packet.payload).finish() != 0 => None,
+        (IpAddr::V4(_), [IGMPV1_REPORT | IGMPV2_REPORT, _, _, _, rest @ ..]) => {
+            whole(Change::Exclude, first::<4>(rest))
+        }
+        (IpAddr::V4(_), [IGMPV2_LEAVE, _, _, _, rest @ ..]) => whole(Change::Include, first::<4>(rest)),
+        (IpAddr::V4(_), [IGMPV3_REPORT, _, _, _, _, _, rest @ ..]) => group_records::<4>(rest),
+        (IpAddr::V6(_), [MLDV1_REPORT, _, _, _, _, _, _, _, rest @ ..]) => whole(Change::Exclude, first::<16>(rest)),
+        (IpAddr::V6(_), [MLDV1_DONE, _, _, _, _, _, _, _, rest @ ..]) => whole(Change::Include, first::<16>(rest)),
+        (IpAddr::V6(_), [MLDV2_REPORT, _, _, _, _, _, rest @ ..]) => group_records::<16>(rest),
+        _ => None,
+    };
+    records.ok_or(DropReason::Malformed)
+}
+
+fn first<const N: usize>(bytes: &[u8]) -> Option<IpAddr>
+where
+    IpAddr: From<[u8; N]>,
+{
+    bytes.first_chunk().copied().map(IpAddr::from)
+}
+
+/// Parses the number of records, and the records, with addresses of `N` bytes.
+fn group_records<const N: usize>(bytes: &[u8]) -> Option<Vec<Record>>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (count, mut rest) = bytes.split_first_chunk()?;
+    let mut records = Vec::new();
+    for _ in 0..u16::from_be_bytes(*count) {
+        let (&[kind, auxiliary_words, high, low], body) = rest.split_first_chunk()?;
+        let (addresses, after) = body.split_at_checked((1 + usize::from(u16::from_be_bytes([high, low]))) * N)?;
+        rest = after.get(usize::from(auxiliary_words) * 4..)?;
+        let change = match kind {
+            1 | 3 => Change::Include,
+            2 | 4 => Change::Exclude,
+            5 => Change::Allow,
+            6 => Change::Block,
+            // Unknown types must be ignored.
+            _ => continue,
+        };
+        let mut addresses = addresses.as_chunks::<N>().0.iter().copied().map(IpAddr::from);
+        records.push(Record { change, group: addresses.next()?, sources: addresses.collect() });
+    }
+    Some(records)
+}
+
+/// The general queries of IGMPv3 and of MLDv2.
+pub fn queries() -> [Vec<u8>; 2] {
+    let intervals = [ROBUSTNESS, QUERY_INTERVAL_S, 0, 0];
+    let igmp = [&[IGMP_QUERY, (MAX_RESPONSE_MS / 100) as u8, 0, 0][..], &[0; 4], &intervals].concat();
+    let igmp = with_checksum(Sum::default(), igmp);
+    let querier = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+    let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+    let mld = [&[MLD_QUERY, 0, 0, 0][..], &MAX_RESPONSE_MS.to_be_bytes(), &[0; 2 + 16], &intervals].concat();
+    let mld = with_checksum(Sum::default().pseudo_v6(querier, all_nodes, ICMPV6, mld.len() as u32), mld);
+    [
+        // Hosts accept the unspecified source whatever their `rp_filter`.
+        ip::ipv4(Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(224, 0, 0, 1), &ROUTER_ALERT, IGMP, &igmp),
+        ip::ipv6(querier, all_nodes, HOP_BY_HOP, &[&MLD_OPTIONS[..], &mld].concat()),
+    ]
+}
+
+/// An IGMPv3 report with one record, for simulations and benchmarks.
+pub fn report(change: Change, group: Ipv4Addr, sources: &[Ipv4Addr]) -> Vec<u8> {
+    let mut igmp = vec![IGMPV3_REPORT, 0, 0, 0, 0, 0, 0, 1, change as u8, 0];
+    igmp.extend((sources.len() as u16).to_be_bytes());
+    igmp.extend([group].iter().chain(sources).flat_map(Ipv4Addr::octets));
+    let all_routers = Ipv4Addr::new(224, 0, 0, 22);
+    ip::ipv4(Ipv4Addr::UNSPECIFIED, all_routers, &ROUTER_ALERT, IGMP, &with_checksum(Sum::default(), igmp))
+}
+
+fn with_checksum(pseudo_header: Sum, mut message: Vec<u8>) -> Vec<u8> {
+    let checksum = pseudo_header.bytes(&message).finish();
+    message[2..4].copy_from_slice(&checksum.to_be_bytes());
+    message
+}

@@ -1,0 +1,80 @@
+//! Multicast over dmux, after FRM (Ratnasamy, Ermolinskiy, Shenker: "Revisiting IP Multicast", 2006). The manual is
+//! `docs/multicast.md`. The items of this crate are for `dmux` and its benchmarks, and may change.
+//!
+//! ```text
+//!  programs ── kernel ── host ── dmux client ── gateway ── dmux router ── router ═══ other domains' routers
+//!                          └──────── message: packets, IGMP, MLD ──────────┘      link: routes, packets with trees
+//! ```
+//!
+//! Only the two modules named `daemon` know dmux, through `dmux-kit`. They and `host::device` have all IO.
+
+#![doc(hidden)]
+
+pub mod host;
+pub mod identity;
+pub mod igmp;
+pub mod ip;
+pub mod membership;
+pub mod message;
+pub mod router;
+pub mod scope;
+pub mod simulation;
+mod socket;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The protocol's number in dmux: the first one that is no IP protocol's.
+pub const PROTOCOL: u16 = 256;
+/// Length of the longest IP packet. It holds seven MPEG-TS packets over RTP and IPv4, and fits Ethernet with a tree.
+pub const MTU: u16 = 1360;
+
+/// Reason why a packet or a request was dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DropReason {
+    /// It is truncated, too long, or has a wrong checksum.
+    Malformed,
+    /// The host has not returned a cookie yet.
+    NotAttached,
+    /// The source address is not the host's, or a signature is wrong.
+    ForgedSource,
+    /// The destination is no group.
+    NotAGroup,
+    /// The group is local to a link or a site.
+    LocalScope,
+    /// The TTL or hop limit does not reach beyond this router.
+    TtlExpired,
+    SendingRate,
+    JoinRate,
+    TooManyGroups,
+    TooManyHosts,
+    /// The sender is no neighbour, or lacks the key of a certified router.
+    NotANeighbour,
+    /// A route's path contains this domain, or is longer than any valid one.
+    RoutingLoop,
+    TooManyDomains,
+    /// A Bloom filter has more ones than a router ever sets.
+    FullFilter,
+    /// A false positive of a tree's filter has led the packet here.
+    OffTree,
+    /// The domain has no member: a false positive of its group filter, or a leave that is still under way.
+    NoMembers,
+}
+
+/// Number of drops for each reason.
+pub type Drops = BTreeMap<DropReason, u64>;
+
+fn count(drops: &mut Drops, result: Result<(), DropReason>) {
+    if let Err(reason) = result {
+        *drops.entry(reason).or_default() += 1;
+    }
+}
+
+/// A bijection that spreads each bit over all others: the finalizer of SplitMix64.
+fn mix(value: u64) -> u64 {
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}

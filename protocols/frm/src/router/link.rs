@@ -1,0 +1,370 @@
+//! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order.
+//!
+//! ```text
+//!  hello    0 │ own nonce (8) │ the neighbour's nonce, or 0 (8) │ HMAC-SHA256 (32)
+//!  sealed   1 │ counter (8)   │ frame, IP packet                │ ChaCha20-Poly1305 tag (16)
+//! ```
+//!
+//! The secret is the Diffie-Hellman value of the keys in both routers' certificates, so only these two have it. Each
+//! session has new nonces, and with them new keys.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use ed25519_dalek::{SigningKey, VerifyingKey};
+use ring::aead::{self, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce};
+use ring::{hkdf, hmac};
+use serde::{Deserialize, Serialize};
+
+use super::routes::{Domain, Update};
+use super::tree::Tree;
+use crate::DropReason;
+use crate::message::{decode, encode};
+
+const HELLO: u8 = 0;
+const SEALED: u8 = 1;
+const HELLO_LEN: usize = 1 + 8 + 8;
+const SEALED_HEADER_LEN: usize = 1 + 8;
+/// Interval of hellos, of keepalives, and of retransmissions.
+pub const INTERVAL: Duration = Duration::from_millis(250);
+/// Silence after which a session ends.
+const HOLD_TIME: Duration = Duration::from_millis(1500);
+/// Minimum interval between rounds of updates, which bounds the exploration of paths after a failure (BGP's MRAI).
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// Datagrams of a round, and updates in each: three of the longest fit into 1,200 bytes.
+const ROUND_LEN: usize = 32;
+const UPDATES_PER_FRAME: usize = 3;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Frame {
+    /// An IP packet follows.
+    Packet(Tree),
+    Updates {
+        sequence: u64,
+        updates: Vec<Update>,
+    },
+    /// The sequence number of the next updates that the sender expects. It is also the keepalive.
+    Ack(u64),
+}
+
+/// The result of a datagram.
+#[derive(Debug)]
+pub enum Received<'a> {
+    Nothing,
+    /// A hello, to be sent back.
+    Answer(Vec<u8>),
+    /// The session has begun. The hello is to be sent back.
+    Established(Vec<u8>),
+    Updates(Vec<Update>),
+    Packet(Tree, &'a [u8]),
+}
+
+#[derive(Debug)]
+pub struct Link {
+    own: Domain,
+    neighbour: Domain,
+    secret: hkdf::Prk,
+    nonce: u64,
+    session: Option<Session>,
+    /// Time of the next hello or acknowledgement.
+    send_at: Duration,
+    /// Time of the last datagram of the session, or of this link's creation.
+    received_at: Duration,
+}
+
+#[derive(Debug)]
+struct Session {
+    /// The neighbour's nonce.
+    nonce: u64,
+    sealing: LessSafeKey,
+    opening: LessSafeKey,
+    sent: u64,
+    /// The highest received counter, and a bit for it and each one below (RFC 4303 §3.4.3).
+    highest: u64,
+    window: u128,
+    /// Sequence number of the next updates from the neighbour, and of the first unacknowledged ones to it.
+    expected: u64,
+    acknowledged: u64,
+    unacknowledged: VecDeque<Frame>,
+    /// Time of the last round or its retransmission.
+    round_at: Option<Duration>,
+}
+
+impl Link {
+    /// `nonce` must be random. A link has at most one session. `None` if the public key is invalid.
+    pub fn new(now: Duration, own: (Domain, &SigningKey), neighbour: (Domain, &[u8; 32]), nonce: u64) -> Option<Self> {
+        let public_key = VerifyingKey::from_bytes(neighbour.1).ok().filter(|key| !key.is_weak())?;
+        let shared = public_key.to_montgomery().mul_clamped(own.1.to_scalar_bytes());
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"dmux frm link").extract(shared.as_bytes());
+        Some(Self { own: own.0, neighbour: neighbour.0, secret, nonce, session: None, send_at: now, received_at: now })
+    }
+
+    pub fn is_established(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// Whether the neighbour has been silent for the hold time.
+    pub fn has_expired(&self, now: Duration) -> bool {
+        now >= self.received_at + HOLD_TIME
+    }
+
+    /// Prolongs the hold time, because this router has not run for so long.
+    pub fn stalled(&mut self, time: Duration) {
+        self.received_at += time;
+    }
+
+    pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a>, DropReason> {
+        if datagram.first() == Some(&HELLO) {
+            return self.receive_hello(now, datagram).ok_or(DropReason::NotANeighbour);
+        }
+        let session = self.session.as_mut().ok_or(DropReason::NotANeighbour)?;
+        let (frame, packet) = decode(session.open(datagram).ok_or(DropReason::NotANeighbour)?)?;
+        self.received_at = now;
+        Ok(match frame {
+            Frame::Packet(tree) => Received::Packet(tree, packet),
+            Frame::Updates { sequence, updates } => {
+                self.send_at = now;
+                if sequence != session.expected {
+                    return Ok(Received::Nothing);
+                }
+                session.expected += 1;
+                Received::Updates(updates)
+            }
+            Frame::Ack(expected) => {
+                while session.acknowledged < expected && session.unacknowledged.pop_front().is_some() {
+                    session.acknowledged += 1;
+                }
+                Received::Nothing
+            }
+        })
+    }
+
+    fn receive_hello(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static>> {
+        let (hello, tag) = datagram.split_first_chunk::<HELLO_LEN>()?;
+        hmac::verify(&self.key(hmac::HMAC_SHA256, self.neighbour, [0; 2])?, hello, tag).ok()?;
+        let nonce = u64::from_be_bytes(*hello[1..].first_chunk()?);
+        let is_answer = u64::from_be_bytes(*hello.last_chunk()?) == self.nonce;
+        Some(match &self.session {
+            // The hello may be a replay. If the neighbour has restarted, the session expires.
+            Some(session) if is_answer || session.nonce != nonce => Received::Nothing,
+            None if is_answer => {
+                let key = |sender, nonces| self.key(&CHACHA20_POLY1305, sender, nonces).map(LessSafeKey::new);
+                self.session = Some(Session {
+                    nonce,
+                    sealing: key(self.own, [self.nonce, nonce])?,
+                    opening: key(self.neighbour, [nonce, self.nonce])?,
+                    sent: 0,
+                    highest: 0,
+                    window: 0,
+                    expected: 0,
+                    acknowledged: 0,
+                    unacknowledged: VecDeque::new(),
+                    round_at: None,
+                });
+                self.received_at = now;
+                Received::Established(self.hello(nonce)?)
+            }
+            _ => Received::Answer(self.hello(nonce)?),
+        })
+    }
+
+    fn hello(&self, echoed: u64) -> Option<Vec<u8>> {
+        let hello = [&[HELLO][..], &self.nonce.to_be_bytes(), &echoed.to_be_bytes()].concat();
+        let tag = hmac::sign(&self.key(hmac::HMAC_SHA256, self.own, [0; 2])?, &hello);
+        Some([&hello, tag.as_ref()].concat())
+    }
+
+    /// The key of one direction, with the sender's nonce first.
+    fn key<A: hkdf::KeyType, K: for<'a> From<hkdf::Okm<'a, A>>>(
+        &self,
+        algorithm: A,
+        sender: Domain,
+        nonces: [u64; 2],
+    ) -> Option<K> {
+        let nonces = nonces.map(u64::to_be_bytes);
+        self.secret.expand(&[&sender.octets(), nonces.as_flattened()], algorithm).ok().map(K::from)
+    }
+
+    /// The datagram with a packet. `None` without a session.
+    pub fn seal_packet(&mut self, tree: Tree, packet: &[u8]) -> Option<Vec<u8>> {
+        self.session.as_mut()?.seal(&Frame::Packet(tree), packet)
+    }
+
+    /// Time of the next [`poll`](Self::poll), if there are updates to send or not.
+    pub fn due(&self, has_updates: bool) -> Duration {
+        let round_due = self.session.as_ref().and_then(|session| session.round_due(has_updates));
+        round_due.map_or(self.send_at, |due| due.min(self.send_at))
+    }
+
+    /// The datagrams that are due. Hellos are sent only if this router is the `active` side.
+    pub fn poll(&mut self, now: Duration, active: bool, updates: impl Iterator<Item = Update>) -> Vec<Vec<u8>> {
+        let mut datagrams = Vec::new();
+        if now >= self.send_at {
+            self.send_at = now + INTERVAL;
+            datagrams.extend(match &mut self.session {
+                Some(session) => session.seal(&Frame::Ack(session.expected), &[]),
+                None => self.hello(0).filter(|_| active),
+            });
+        }
+        if let Some(session) = &mut self.session
+            && session.round_due(true).is_some_and(|due| now >= due)
+        {
+            if session.unacknowledged.is_empty() {
+                let updates: Vec<_> = updates.take(ROUND_LEN * UPDATES_PER_FRAME).collect();
+                let frames = updates.chunks(UPDATES_PER_FRAME).zip(session.acknowledged..);
+                session
+                    .unacknowledged
+                    .extend(frames.map(|(some, sequence)| Frame::Updates { sequence, updates: some.to_vec() }));
+            }
+            for frame in session.unacknowledged.clone() {
+                session.round_at = Some(now);
+                datagrams.extend(session.seal(&frame, &[]));
+            }
+        }
+        datagrams
+    }
+}
+
+impl Session {
+    fn round_due(&self, has_updates: bool) -> Option<Duration> {
+        let wait = if self.unacknowledged.is_empty() { has_updates.then_some(ROUND_INTERVAL)? } else { INTERVAL };
+        Some(self.round_at.map_or(Duration::ZERO, |at| at + wait))
+    }
+
+    fn seal(&mut self, frame: &impl Serialize, packet: &[u8]) -> Option<Vec<u8>> {
+        self.sent += 1;
+        let mut datagram = encode(&(SEALED, self.sent.to_be_bytes(), frame), packet);
+        let body = &mut datagram[SEALED_HEADER_LEN..];
+        let tag = self.sealing.seal_in_place_separate_tag(nonce(self.sent), Aad::empty(), body).ok()?;
+        datagram.extend_from_slice(tag.as_ref());
+        Some(datagram)
+    }
+
+    /// `None` if the datagram is forged or replayed.
+    fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Option<&'a [u8]> {
+        let ([SEALED, counter @ ..], body) = datagram.split_first_chunk_mut::<SEALED_HEADER_LEN>()? else {
+            return None;
+        };
+        let counter = u64::from_be_bytes(*counter);
+        let body = self.opening.open_in_place(nonce(counter), Aad::empty(), body).ok()?;
+        let shifted = |bits: u128, by: u64| bits.unbounded_shl(by.try_into().unwrap_or(u32::MAX));
+        self.window = shifted(self.window, counter.saturating_sub(self.highest));
+        self.highest = self.highest.max(counter);
+        let bit = shifted(1, self.highest - counter);
+        let is_new = bit & !self.window != 0;
+        self.window |= bit;
+        is_new.then_some(body)
+    }
+}
+
+fn nonce(counter: u64) -> Nonce {
+    let mut nonce = [0; aead::NONCE_LEN];
+    nonce[aead::NONCE_LEN - size_of::<u64>()..].copy_from_slice(&counter.to_be_bytes());
+    Nonce::assume_unique_for_key(nonce)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::super::group_filter::{Key, PageId};
+    use super::super::routes::Routes;
+    use super::super::tree;
+    use super::*;
+
+    const NOW: Duration = Duration::ZERO;
+
+    /// The link of router `own` with the key `key` to a neighbour with its own key.
+    fn link(own: u8, key: u8, neighbour: u8, nonce: u64) -> Link {
+        let address = |n| Domain::new(10, 0, 0, n);
+        let [key, other] = [key, neighbour].map(|seed| SigningKey::from_bytes(&[seed; 32]));
+        Link::new(NOW, (address(own), &key), (address(neighbour), other.verifying_key().as_bytes()), nonce).unwrap()
+    }
+
+    /// Passes hellos back and forth. Returns those of `a`.
+    fn handshake(a: &mut Link, b: &mut Link) -> Vec<Vec<u8>> {
+        let mut hellos = a.poll(NOW, true, std::iter::empty());
+        let answer = |link: &mut Link, mut hello: Vec<u8>| match link.receive(NOW, &mut hello) {
+            Ok(Received::Answer(hello) | Received::Established(hello)) => Some(hello),
+            _ => None,
+        };
+        while let Some(hello) = answer(b, hellos[hellos.len() - 1].clone()).and_then(|hello| answer(a, hello)) {
+            hellos.push(hello);
+        }
+        hellos
+    }
+
+    #[test]
+    fn a_session_needs_the_certified_key_and_fresh_hellos() {
+        let mut b = link(2, 2, 1, 20);
+        handshake(&mut link(1, 9, 2, 10), &mut b);
+        assert!(!b.is_established());
+        let mut a = link(1, 1, 2, 10);
+        let hellos = handshake(&mut a, &mut b);
+        assert!(a.is_established() && b.is_established());
+
+        let mut restarted = link(2, 2, 1, 21);
+        let mut reflected = link(1, 1, 2, 20);
+        for hello in hellos {
+            assert!(matches!(restarted.receive(NOW, &mut hello.clone()), Ok(Received::Answer(_))));
+            assert!(reflected.receive(NOW, &mut hello.clone()).is_err());
+        }
+    }
+
+    #[test]
+    fn packets_may_be_reordered_but_not_changed_or_replayed() {
+        let mut a = link(1, 1, 2, 10);
+        let mut b = link(2, 2, 1, 20);
+        handshake(&mut a, &mut b);
+        let (_, tree) = tree::encode(vec![&[Domain::LOCALHOST]], 1).remove(0);
+        let sealed: Vec<_> = (0..200).map(|_| a.seal_packet(tree.clone(), b"news").unwrap()).collect();
+        let mut accepts =
+            |datagram: &[u8]| matches!(b.receive(NOW, &mut datagram.to_vec()), Ok(Received::Packet(_, b"news")));
+        for at in 0..sealed[0].len() {
+            let mut changed = sealed[0].clone();
+            changed[at] ^= 1;
+            assert!(!accepts(&changed) && !accepts(&sealed[0][..at]));
+        }
+        let accepted = [5, 0, 5, 0, 199, 100, 100, 6].map(|n| accepts(&sealed[n]));
+        assert_eq!(accepted, [true, true, false, false, true, true, false, false]);
+    }
+
+    /// Mutants of all frames, sealed as by a faulty neighbour, and passed on to their users.
+    #[test]
+    fn fuzz_the_frames_of_a_neighbour() {
+        let mut a = link(1, 1, 2, 10);
+        let mut b = link(2, 2, 1, 20);
+        handshake(&mut a, &mut b);
+        let mut routes = Routes::new(b.own);
+        routes.add_neighbour(a.own);
+        let domain = Domain::LOCALHOST;
+        let page = Update::Page { domain, id: PageId { salt: 1, order: 2, index: 1 }, page: Box::new([3; _]) };
+        let updates = vec![page, Update::Path { domain, path: vec![a.own, domain] }];
+        let (_, tree) = tree::encode(vec![&[b.own, domain]], 1).remove(0);
+        let frames = [Frame::Updates { sequence: 0, updates }, Frame::Packet(tree), Frame::Ack(1)];
+        let mut random = StdRng::seed_from_u64(1);
+        let mut accepted = 0;
+        for frame in frames.iter().cycle().take(30_000) {
+            let mut bytes = encode(frame, &[]);
+            let at = random.random_range(0..bytes.len());
+            bytes[at] = random.random();
+            bytes.truncate(random.random_range(at..4 * bytes.len()));
+            let mut datagram = a.session.as_mut().unwrap().seal(&(), &bytes).unwrap();
+            b.session.as_mut().unwrap().expected = 0;
+            match b.receive(NOW, &mut datagram) {
+                Ok(Received::Updates(updates)) => {
+                    accepted +=
+                        updates.into_iter().filter(|update| routes.receive(a.own, update.clone()).is_ok()).count();
+                }
+                Ok(Received::Packet(tree, _)) if tree.check().is_ok() => {
+                    accepted += tree.towards(domain).into_iter().count()
+                }
+                _ => {}
+            }
+        }
+        assert!(accepted > 5000, "{accepted}");
+        let paths = routes.paths_to_members([Key::new(domain.into(), None); 2]);
+        assert!(paths.iter().all(|path| !path.contains(&b.own)));
+    }
+}

@@ -1,0 +1,185 @@
+//! A multicast router, which is one domain. Pure, except for [`daemon`].
+
+mod backbone;
+pub mod daemon;
+mod group_filter;
+mod hosts;
+mod link;
+mod members;
+mod rate;
+mod routes;
+mod tree;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_kit::router::{Peer, ReturnPath};
+use ed25519_dalek::SigningKey;
+use rand::rngs::StdRng;
+use rand::{Rng, RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
+
+use crate::ip::Packet;
+use crate::message::{ToHost, encode};
+use crate::{DropReason, Drops, count, igmp};
+use backbone::{Backbone, Datagrams};
+pub use backbone::{MAX_NEIGHBOURS, NeighbourState, NeighbourStatus};
+pub use hosts::MAX_HOSTS_PER_ADDRESS;
+use hosts::{Hosts, Messages};
+
+/// Interval at which silent hosts are looked for.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub address: Ipv4Addr,
+    /// The key of the router's certificate.
+    pub key: SigningKey,
+    /// The only neighbours. Without any, the router selects some, and accepts all registered routers.
+    pub neighbours: Vec<Ipv4Addr>,
+    /// Maximum sending rate of each host, bit/s.
+    pub host_rate: u64,
+}
+
+/// The datagrams that a router has to send.
+#[derive(Debug, Default)]
+pub struct Output {
+    pub to_hosts: Messages,
+    pub to_routers: Datagrams,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    pub address: Ipv4Addr,
+    pub hosts: usize,
+    /// Groups with members in this domain.
+    pub groups: usize,
+    pub neighbours: Vec<NeighbourStatus>,
+    /// Other domains with a route.
+    pub domains: usize,
+    /// Memory of all routes and group filters.
+    pub route_bytes: usize,
+    /// Cached trees of this domain's senders.
+    pub trees: usize,
+    /// Packets from hosts, and copies to hosts.
+    pub from_hosts: u64,
+    pub to_hosts: u64,
+    pub dropped: Drops,
+}
+
+#[derive(Debug)]
+pub struct Router {
+    address: Ipv4Addr,
+    hosts: Hosts,
+    backbone: Backbone,
+    expire_at: Duration,
+    from_hosts: u64,
+    to_hosts: u64,
+    dropped: Drops,
+    pub output: Output,
+}
+
+impl Router {
+    /// `seed` must be secret, and new at each start.
+    pub fn new(config: Config, seed: [u8; 32]) -> Self {
+        let mut random = StdRng::from_seed(seed);
+        Self {
+            address: config.address,
+            hosts: Hosts::new(random.random(), random.next_u32(), random.next_u64(), config.host_rate),
+            backbone: Backbone::new(config.address, config.key, &config.neighbours, random),
+            expire_at: Duration::ZERO,
+            from_hosts: 0,
+            to_hosts: 0,
+            dropped: Drops::new(),
+            output: Output::default(),
+        }
+    }
+
+    pub fn set_key(&mut self, key: SigningKey) {
+        self.backbone.set_key(key);
+    }
+
+    pub fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
+        self.backbone.set_peers(now, peers);
+    }
+
+    pub fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]) {
+        let received = self.hosts.receive(now, path, message, &mut self.output.to_hosts);
+        let result = received.and_then(|packet| packet.map_or(Ok(()), |packet| self.originate(path, &packet)));
+        count(&mut self.dropped, result);
+    }
+
+    pub fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]) {
+        let received = self.backbone.receive(now, from, datagram, &mut self.output.to_routers);
+        let result =
+            received.and_then(|packet| packet.map_or(Ok(()), |(tree, bytes)| self.forward(from, &tree, bytes)));
+        count(&mut self.dropped, result);
+    }
+
+    fn originate(&mut self, sender: ReturnPath, packet: &Packet<'_>) -> Result<(), DropReason> {
+        let bytes = decremented(packet)?;
+        self.from_hosts += 1;
+        self.backbone.originate(packet, &bytes, &mut self.output.to_routers);
+        self.deliver(packet, &bytes, Some(sender));
+        Ok(())
+    }
+
+    fn forward(&mut self, from: Ipv4Addr, tree: &tree::Tree, bytes: &[u8]) -> Result<(), DropReason> {
+        tree.check()?;
+        let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
+        let bytes = decremented(&packet)?;
+        let is_transit = self.backbone.forward(from, tree, &bytes, &mut self.output.to_routers);
+        if tree.reaches_hosts() {
+            self.deliver(&packet, &bytes, None).then_some(()).ok_or(DropReason::NoMembers)
+        } else {
+            is_transit.then_some(()).ok_or(DropReason::OffTree)
+        }
+    }
+
+    /// Copies a packet to this domain's members, except for its sender. Returns whether there is one.
+    fn deliver(&mut self, packet: &Packet<'_>, bytes: &[u8], sender: Option<ReturnPath>) -> bool {
+        let paths: Vec<_> = self.hosts.members.receivers(packet).filter(|path| Some(*path) != sender).collect();
+        if paths.is_empty() {
+            return false;
+        }
+        self.to_hosts += paths.len() as u64;
+        self.output.to_hosts.push((paths, encode(&ToHost::Packet { instance: self.hosts.instance }, bytes)));
+        true
+    }
+
+    /// Time of the next [`poll`](Self::poll).
+    pub fn due(&self) -> Duration {
+        if self.hosts.members.filter.has_changed() { Duration::ZERO } else { self.backbone.due() }
+    }
+
+    pub fn poll(&mut self, now: Duration) {
+        if now >= self.expire_at {
+            self.expire_at = now + EXPIRY_INTERVAL;
+            self.hosts.expire(now);
+        }
+        if let Some(filter) = self.hosts.members.filter.take_change() {
+            self.backbone.set_own_filter(filter);
+        }
+        self.backbone.poll(now, &mut self.output.to_routers);
+    }
+
+    pub fn status(&self) -> Status {
+        Status {
+            address: self.address,
+            hosts: self.hosts.count(),
+            groups: self.hosts.members.groups(),
+            neighbours: self.backbone.neighbours(),
+            domains: self.backbone.routes().domains(),
+            route_bytes: self.backbone.routes().bytes(),
+            trees: self.backbone.cached_trees(),
+            from_hosts: self.from_hosts,
+            to_hosts: self.to_hosts,
+            dropped: self.dropped.clone(),
+        }
+    }
+}
+
+/// A packet as it leaves this router.
+fn decremented(packet: &Packet<'_>) -> Result<Vec<u8>, DropReason> {
+    if packet.ttl > 1 { Ok(packet.with_ttl(packet.ttl - 1)) } else { Err(DropReason::TtlExpired) }
+}

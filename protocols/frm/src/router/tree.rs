@@ -1,0 +1,186 @@
+//! The tree of a packet, as a Bloom filter of its edges (FRM §4.2).
+//!
+//! An edge is hashed with the whole path before it, which has the effect of the bit permutations of Särelä et al.
+//! ("Forwarding anomalies in Bloom filter-based multicast", 2011). A copy that a false positive has led astray therefore
+//! meets neither the tree nor its own path again. At most half of the bits are ones, so it passes each further edge with a
+//! probability of 1 in 256 at most, and dies out.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::routes::{Domain, MAX_PATH};
+use crate::{DropReason, mix};
+
+/// Bits that an edge sets.
+const HASHES: u64 = 8;
+const BYTES_PER_EDGE: usize = 2;
+/// Bounds of a filter's length. Short filters would have few distinct patterns.
+const MIN_FILTER: usize = 16;
+const MAX_FILTER: usize = 64;
+/// The last edge of each path, to the domain's own hosts. It is no address of a domain.
+const TO_HOSTS: u64 = 1 << 32;
+
+/// The header of a packet between routers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tree {
+    /// The hash of the path so far.
+    #[serde(with = "postcard::fixint::be")]
+    trail: u64,
+    /// Number of edges on that path.
+    hops: u8,
+    filter: Vec<u8>,
+}
+
+impl Tree {
+    /// Refuses the headers that could cause a storm or a loop.
+    pub fn check(&self) -> Result<(), DropReason> {
+        let ones: u32 = self.filter.iter().map(|byte| byte.count_ones()).sum();
+        match self.filter.len() {
+            _ if usize::from(self.hops) > MAX_PATH => Err(DropReason::RoutingLoop),
+            length @ MIN_FILTER..=MAX_FILTER if ones as usize > length * 8 / 2 => Err(DropReason::FullFilter),
+            MIN_FILTER..=MAX_FILTER => Ok(()),
+            _ => Err(DropReason::Malformed),
+        }
+    }
+
+    /// Whether the packet is for the hosts of the domain that has it.
+    pub fn reaches_hosts(&self) -> bool {
+        self.contains(mix(self.trail ^ TO_HOSTS))
+    }
+
+    /// The header for a neighbour, if the edge to it is in the tree.
+    pub fn towards(&self, neighbour: Domain) -> Option<Self> {
+        let trail = step(self.trail, &neighbour);
+        self.contains(trail).then(|| Self { trail, hops: self.hops + 1, filter: self.filter.clone() })
+    }
+
+    fn contains(&self, edge: u64) -> bool {
+        bits(edge, self.filter.len()).all(|(byte, bit)| self.filter[byte] & bit != 0)
+    }
+
+    /// The tree of these paths, which begin after the first hop.
+    fn of(paths: &[&[Domain]], trail: u64) -> Self {
+        let edges: BTreeSet<u64> = paths.iter().flat_map(|path| edges(trail, path)).collect();
+        let mut filter = vec![0; MIN_FILTER.max(edges.len() * BYTES_PER_EDGE)];
+        let length = filter.len();
+        for (byte, bit) in edges.into_iter().flat_map(|edge| bits(edge, length)) {
+            filter[byte] |= bit;
+        }
+        Self { trail, hops: 1, filter }
+    }
+
+    /// Whether a false positive makes a transit domain pass the packet to its hosts. They may get it from another tree.
+    fn has_duplicates(&self, paths: &[&[Domain]]) -> bool {
+        let mut transit = paths.iter().flat_map(|path| (0..path.len()).map(|length| &path[..length]));
+        transit.any(|path| self.contains(mix(path.iter().fold(self.trail, step) ^ TO_HOSTS)) && !paths.contains(&path))
+    }
+}
+
+fn step(trail: u64, next: &Domain) -> u64 {
+    mix(trail ^ u64::from(next.to_bits()))
+}
+
+/// The hashes of a path's edges, with that to the hosts at its end.
+fn edges(mut trail: u64, path: &[Domain]) -> Vec<u64> {
+    let mut edges = Vec::new();
+    for next in path {
+        trail = step(trail, next);
+        edges.push(trail);
+    }
+    edges.push(mix(trail ^ TO_HOSTS));
+    edges
+}
+
+fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
+    (0..HASHES)
+        .map(move |n| mix(edge.wrapping_add(n)) % (8 * bytes as u64))
+        .map(|bit| (bit as usize / 8, 1 << (bit % 8)))
+}
+
+/// Merges paths into trees, each with the neighbour that gets it. A neighbour gets several if its edges exceed one
+/// filter. `salt` varies the false positives.
+pub fn encode(mut paths: Vec<&[Domain]>, mut salt: u64) -> Vec<(Domain, Tree)> {
+    // Neighbours in this order share the longest beginnings.
+    paths.sort_unstable();
+    let mut parts: Vec<(Domain, usize, Vec<&[Domain]>)> = Vec::new();
+    for (first, rest) in paths.into_iter().filter_map(<[Domain]>::split_first) {
+        if let Some((neighbour, edges, part)) = parts.last_mut()
+            && neighbour == first
+        {
+            let shared = part.last().map_or(0, |last| last.iter().zip(rest).take_while(|(a, b)| a == b).count());
+            let with_path = *edges + rest.len() + 1 - shared;
+            if with_path * BYTES_PER_EDGE <= MAX_FILTER {
+                *edges = with_path;
+                part.push(rest);
+                continue;
+            }
+        }
+        parts.push((*first, rest.len() + 1, vec![rest]));
+    }
+    let mut tree = |part: &[&[Domain]]| loop {
+        salt = mix(salt.wrapping_add(1));
+        let tree = Tree::of(part, salt);
+        if !tree.has_duplicates(part) {
+            return tree;
+        }
+    };
+    parts.iter().map(|(neighbour, _, part)| (*neighbour, tree(part))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Forwards a packet. Returns the domains that pass it to their hosts, and the number of its copies.
+    fn flood(neighbours: impl Fn(Domain) -> Vec<Domain>, first: Domain, tree: Tree) -> (Vec<Domain>, usize) {
+        let mut reached = Vec::new();
+        let mut copies = 0;
+        let mut under_way = vec![(first, tree)];
+        while let Some((at, tree)) = under_way.pop() {
+            copies += 1;
+            if tree.check().is_ok() {
+                reached.extend(tree.reaches_hosts().then_some(at));
+                under_way.extend(neighbours(at).into_iter().filter_map(|to| Some((to, tree.towards(to)?))));
+            }
+        }
+        (reached, copies)
+    }
+
+    proptest! {
+        #[test]
+        fn each_member_domain_gets_one_copy(
+            parents in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 1..200),
+            salt: u64,
+        ) {
+            let mut paths = vec![Vec::new()];
+            for (parent, _) in &parents {
+                paths.push([&parent.get(&paths)[..], &[Domain::from_bits(paths.len() as u32)]].concat());
+            }
+            let members = paths[1..].iter().zip(&parents).filter(|(_, (_, is_member))| *is_member);
+            let members: Vec<&[Domain]> = members.map(|(path, _)| &path[..]).collect();
+            let children = |at| paths.iter().filter_map(|path| path.last_chunk().filter(|[from, _]| *from == at)).map(|[_, to]| *to).collect();
+            let trees = encode(members.clone(), salt).into_iter();
+            let mut reached: Vec<_> = trees.flat_map(|(first, tree)| flood(children, first, tree).0).collect();
+            reached.sort_unstable();
+            prop_assert_eq!(reached, members.iter().map(|path| path[path.len() - 1]).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn the_fullest_filters_cause_no_storm_and_fuller_ones_are_refused() {
+        let neighbours = |_| (0..64).map(Domain::from_bits).collect();
+        let copies = |n| {
+            flood(neighbours, Domain::UNSPECIFIED, Tree { trail: mix(n), hops: 1, filter: vec![0x55; MAX_FILTER] }).1
+        };
+        let all: usize = (0..1000).map(copies).sum();
+        assert!((1100..1500).contains(&all), "{all}: a quarter of the copies have a successor");
+        let check = |hops, filter: &[u8]| Tree { trail: 1, hops, filter: filter.to_vec() }.check();
+        assert_eq!(check(1, &[0xff; MAX_FILTER]), Err(DropReason::FullFilter));
+        assert_eq!(check(1, &[0x57; MIN_FILTER]), Err(DropReason::FullFilter));
+        assert_eq!(check(u8::MAX, &[1; MIN_FILTER]), Err(DropReason::RoutingLoop));
+        assert_eq!([check(1, &[]), check(1, &[0; MAX_FILTER + 1])], [Err(DropReason::Malformed); 2]);
+    }
+}

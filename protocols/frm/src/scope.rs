@@ -1,0 +1,105 @@
+//! The groups that pass through the tunnel. The others stay on the host's LAN.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::DropReason;
+
+/// Maximum number of groups that a user names.
+pub const MAX_NAMED_GROUPS: usize = 32;
+const IPV4_GROUPS: (Ipv4Addr, u8) = (Ipv4Addr::new(224, 0, 0, 0), 4);
+const IPV4_LINK_LOCAL: (Ipv4Addr, u8) = (Ipv4Addr::new(224, 0, 0, 0), 24);
+/// The local scope (RFC 2365 §6.1), which contains SSDP's group.
+const IPV4_LOCAL_SCOPE: (Ipv4Addr, u8) = (Ipv4Addr::new(239, 255, 0, 0), 16);
+/// Scopes of IPv6 (RFC 7346): link-local, and the tunnelled ones, organization and global.
+const IPV6_LINK_LOCAL: u16 = 0x2;
+const IPV6_SCOPES: [u16; 2] = [0x8, 0xe];
+/// The valid flags of IPv6 groups: permanent, transient, by prefix (RFC 3306), with a rendezvous point (RFC 3956).
+const IPV6_FLAGS: [u16; 4] = [0x0, 0x1, 0x3, 0x7];
+
+/// The groups of one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    /// Groups that are tunnelled whatever their scope and their TTL.
+    pub named: Vec<IpAddr>,
+}
+
+impl Scope {
+    pub fn contains(&self, group: IpAddr) -> bool {
+        let is_wide = match group {
+            IpAddr::V4(group) => !has(IPV4_LINK_LOCAL, group) && !has(IPV4_LOCAL_SCOPE, group),
+            IpAddr::V6(group) => ipv6_prefixes().any(|prefix| prefix == group.segments()[0]),
+        };
+        group.is_multicast() && (is_wide || self.named.contains(&group))
+    }
+
+    pub fn check(&self, group: IpAddr) -> Result<(), DropReason> {
+        match self.contains(group) {
+            true => Ok(()),
+            false if group.is_multicast() => Err(DropReason::LocalScope),
+            false => Err(DropReason::NotAGroup),
+        }
+    }
+
+    /// Prefixes that cover exactly these groups.
+    pub fn prefixes(&self) -> Vec<(IpAddr, u8)> {
+        let mut prefixes = Vec::new();
+        let mut open = vec![IPV4_GROUPS];
+        while let Some(prefix @ (address, length)) = open.pop() {
+            let local = [IPV4_LINK_LOCAL, IPV4_LOCAL_SCOPE];
+            if !local.iter().any(|(local, _)| has(prefix, *local)) {
+                prefixes.push((address.into(), length));
+            } else if !local.contains(&prefix) {
+                let upper = address.to_bits() | 1 << (Ipv4Addr::BITS - 1) >> length;
+                open.extend([(address, length + 1), (upper.into(), length + 1)]);
+            }
+        }
+        prefixes.extend(ipv6_prefixes().map(|first| (Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0).into(), 16)));
+        prefixes.extend(self.named.iter().map(|group| (*group, if group.is_ipv4() { 32 } else { 128 })));
+        prefixes
+    }
+}
+
+/// Whether a group is valid on one link only. Receivers of such groups may insist on a TTL of 255.
+pub fn is_link_local(group: IpAddr) -> bool {
+    match group {
+        IpAddr::V4(group) => has(IPV4_LINK_LOCAL, group),
+        IpAddr::V6(group) => group.segments()[0] & 0xf <= IPV6_LINK_LOCAL,
+    }
+}
+
+fn has((prefix, length): (Ipv4Addr, u8), address: Ipv4Addr) -> bool {
+    (prefix.to_bits() ^ address.to_bits()).leading_zeros() >= length.into()
+}
+
+fn ipv6_prefixes() -> impl Iterator<Item = u16> {
+    IPV6_FLAGS.into_iter().flat_map(|flags| IPV6_SCOPES.map(|scope| 0xff00 | flags << 4 | scope))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_routed(scope: &Scope, group: IpAddr) -> bool {
+        scope.prefixes().into_iter().any(|(prefix, length)| match (prefix, group) {
+            (IpAddr::V4(prefix), IpAddr::V4(group)) => has((prefix, length), group),
+            (IpAddr::V6(prefix), IpAddr::V6(group)) => {
+                (prefix.to_bits() ^ group.to_bits()).leading_zeros() >= length.into()
+            }
+            _ => false,
+        })
+    }
+
+    #[test]
+    fn local_groups_are_neither_routed_nor_tunnelled_unless_they_are_named() {
+        let scope = Scope { named: vec!["224.0.0.252".parse().unwrap(), "ff05::9".parse().unwrap()] };
+        let wide = "224.0.1.0 224.0.0.252 232.1.1.1 239.254.255.255 ff0e::1 ff3e::8000:1 ff18::1 ff05::9";
+        let local = "224.0.0.251 224.0.0.255 239.255.0.0 239.255.255.250 10.0.0.1 240.0.0.1 ff02::fb ff05::c fe0e::1";
+        for (groups, expected) in [(wide, true), (local, false)] {
+            for group in groups.split(' ').map(|group| group.parse().unwrap()) {
+                assert_eq!([scope.contains(group), is_routed(&scope, group)], [expected; 2], "{group}");
+            }
+        }
+    }
+}
