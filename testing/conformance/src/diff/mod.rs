@@ -36,8 +36,10 @@ const MAX_RESTARTS: usize = 3;
 /// A program, and a predicate for its frames with undefined behaviour.
 type Undefined = (&'static str, fn(&[u8]) -> bool);
 
-/// Frames that are excluded because BMv2 would crash.
-const UNDEFINED: [Undefined; 1] = [
+/// Frames that are excluded because BMv2 would crash, or might never finish.
+const UNDEFINED: [Undefined; 2] = [
+    // The number of rounds is in a header of 13 bytes, which the program does not check.
+    ("recirculate", |frame| frame.len() < 13),
     // The stack has five elements.
     ("stack_ops", |frame| matches!(frame, [5 | 6, index, ..] if *index >= 5)),
 ];

@@ -22,6 +22,8 @@ use crate::program::Program;
 use crate::target::Frame;
 
 const NOW_US: u64 = 1_000_000;
+/// BMv2 stores its clone sessions as the multicast groups from this one on.
+const BMV2_MULTICAST_GROUPS: u128 = 0x8000;
 
 /// Prefixes of trace lines that count as coverage.
 const POINTS: [&str; 6] = ["parser state ", "if ", "statement ", "egress", "deparser", "dropped"];
@@ -41,18 +43,20 @@ pub(super) struct FrameResults {
     /// Names of digests, and the bytes of each member.
     pub digests: Vec<(String, Vec<Vec<u8>>)>,
     points: BTreeSet<String>,
+    indices: Indices,
 }
 
 impl FrameResults {
-    /// Whether the results differ in bytes only, not in number, length or port.
+    /// Whether the results differ in bytes only, not in number, length, port, or the cells of arrays.
     pub(super) fn alike(&self, other: &Self) -> bool {
         let ports = |told: &Self| told.frames.iter().map(|(port, frame)| (*port, frame.len())).collect::<Vec<_>>();
         let digests = |told: &Self| told.digests.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>();
-        self.points == other.points && ports(self) == ports(other) && digests(self) == digests(other)
+        let has_same_path = self.points == other.points && self.indices == other.indices;
+        has_same_path && ports(self) == ports(other) && digests(self) == digests(other)
     }
 }
 
-/// Fields that are used as array indices, with the smallest size of those arrays.
+/// Fields that are used as array indices, with a value or with the smallest size of those arrays.
 type Indices = BTreeMap<String, u128>;
 
 /// A table lookup.
@@ -74,8 +78,10 @@ pub(super) struct FramePath {
     pub points: BTreeSet<String>,
     /// Table lookups in order.
     pub lookups: Vec<Lookup>,
-    /// Whether an array index was out of bounds, which may crash BMv2.
+    /// Whether an array index was out of bounds, which may crash BMv2, or a multicast group was one of its clone sessions.
     pub index_out_of_bounds: bool,
+    /// The last value of each index, unless that is 0.
+    indices: Indices,
 }
 
 impl TracedProgram {
@@ -96,7 +102,9 @@ impl TracedProgram {
             .context("the embedded switch refuses the program")?;
         let mut worker = Worker::new(&pipeline.dataplane);
         worker.seed(seed);
-        Ok(Self { pipeline, worker, clock, indices: indices(&program.tree()?) })
+        let mut indices = indices(&program.tree()?);
+        indices.insert("intrinsic_metadata.mcast_grp".into(), BMV2_MULTICAST_GROUPS);
+        Ok(Self { pipeline, worker, clock, indices })
     }
 
     /// Writes an update. Returns whether it was accepted.
@@ -152,7 +160,8 @@ impl TracedProgram {
                 told.push((list.name.clone(), members.collect()));
             }
         }
-        FrameResults { frames, digests: told, points: FramePath::read(&trace, &self.indices).points }
+        let FramePath { points, indices, .. } = FramePath::read(&trace, &self.indices);
+        FrameResults { frames, digests: told, points, indices }
     }
 }
 
@@ -176,10 +185,14 @@ impl FramePath {
                     way.points.insert(text.to_owned());
                 }
             } else if indent == 6 {
-                let change = text
-                    .split_once(" = ")
-                    .and_then(|(name, rest)| Some((indices.get(name)?, hexstr(rest.split_whitespace().next()?)?)));
-                way.index_out_of_bounds |= change.is_some_and(|(size, value)| value >= *size);
+                if let Some((name, rest)) = text.split_once(" = ")
+                    && let Some(size) = indices.get(name)
+                    && let Some(value) = rest.split_whitespace().next().and_then(hexstr)
+                {
+                    way.index_out_of_bounds |= value >= *size;
+                    way.indices.insert(name.to_owned(), value);
+                    way.indices.retain(|_, value| *value != 0);
+                }
             } else if indent == 4
                 && let Some((outcome, action)) = text.split_once(": ")
                 && matches!(outcome, "hit" | "miss")
@@ -242,6 +255,13 @@ mod tests {
             ]}],
         });
         assert_eq!(indices(&tree), Indices::from([("h.a".to_owned(), 4)]));
+    }
+
+    #[test]
+    fn the_clone_sessions_of_bmv2_are_no_multicast_groups() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../softswitch/tests/programs/multicast");
+        let mut traced = TracedProgram::new(&Program::load(path.as_ref()).unwrap(), 1).unwrap();
+        assert_eq!([0x7f, 0x80].map(|byte| traced.run(1, &[byte; 11]).index_out_of_bounds), [false, true]);
     }
 
     #[test]

@@ -190,4 +190,9 @@ mod tests {
         assert_eq!(masks, [[0, 0, 0, 0], [0, 0, 0, 0xff], [0, 0xff, 0, 0], [0, 0, 0xff, 0]]);
         assert_eq!(open.members, BTreeSet::from([("seen_t".to_owned(), 1)]));
     }
+
+    #[test]
+    fn a_frame_that_counts_by_an_invalid_header_is_unspecified() {
+        assert_eq!(settled("counters", &[&[1, 2], &[1], &[1, 0]]).0, [(1, vec![1, 2]), (1, vec![1, 0])]);
+    }
 }
