@@ -12,7 +12,7 @@ help:
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
-	@echo 'make fuzz   ten minutes of each fuzzer: of the embedded switch, of the encryption, and of multicast'
+	@echo 'make fuzz   ten minutes of each fuzzer: of the embedded switch, of the encryption, of multicast and of i3'
 	@echo 'make p4     recompile p4src/ into bmv2-configs/ and tofino-configs/ (needs p4c on PATH)'
 
 lab:
@@ -53,6 +53,7 @@ fuzz:
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-softswitch --test it p4runtime_oracle
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-host --lib secure::tests::fuzz
 	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-frm --test it fuzz
+	DMUX_FUZZ_SECONDS=600 cargo test --quiet --release -p dmux-i3 --test it fuzz
 
 compat:
 	python3 testing/compat/check.py $(ARGS)

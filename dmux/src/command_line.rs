@@ -6,10 +6,11 @@ use clap::{ArgMatches, Command};
 use dmux_wire::units::parse_yes_or_no;
 
 /// The commands by their use.
-const SECTIONS: [(&str, &[&str]); 5] = [
+const SECTIONS: [(&str, &[&str]); 6] = [
     ("Try it", &["lab"]),
     ("Set up", &["site", "ca", "context", "completion", "manual"]),
-    ("Daemons", &["controller", "switch", "router", "frm", "member", "client", "endpoint"]),
+    ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint"]),
+    ("Protocols", &["frm", "i3"]),
     ("Look", &["status", "get", "explain", "watch", "ping", "dashboard", "export"]),
     (
         "Change",

@@ -32,10 +32,14 @@ fn variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
+/// The folder of dmux in the user's configuration directory.
+pub fn folder() -> Option<PathBuf> {
+    Some(variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?.join("dmux"))
+}
+
 /// Path of the contexts file: `DMUX_CONTEXTS`, or else `dmux/contexts.toml` in the user's configuration directory.
 pub fn file() -> anyhow::Result<PathBuf> {
-    let folder = || variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
-    let file = variable("DMUX_CONTEXTS").or_else(|| Some(folder()?.join("dmux/contexts.toml")));
+    let file = variable("DMUX_CONTEXTS").or_else(|| Some(folder()?.join("contexts.toml")));
     file.context("there is no home directory: name the file with the contexts in DMUX_CONTEXTS")
 }
 

@@ -2,15 +2,14 @@
 
 use std::net::Ipv4Addr;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
-use dmux_frm::router::daemon::{Daemon, PORT};
-use dmux_frm::router::{Config, MAX_NEIGHBOURS, NeighbourState, Status};
-use dmux_host::status::{self, Json};
+use dmux_frm::router::{Config, MAX_NEIGHBOURS, Router, Status};
+use dmux_overlay::daemon::Router as _;
 use dmux_wire::{ProtocolId, Rate};
 
 use crate::api_client::Format;
-use crate::router_cmd::{BuiltInRouter, RegistrationArgs};
+use crate::router_cmd::{BuiltInRouter, RegistrationArgs, neighbour_rows};
 use crate::status_rows::{self, Rows, counts};
 
 /// The name of this command's status sockets.
@@ -60,27 +59,8 @@ pub async fn run(args: FrmArgs) -> anyhow::Result<()> {
     ensure!(neighbours.len() <= MAX_NEIGHBOURS, "--neighbour: give at most {MAX_NEIGHBOURS}");
     ensure!(host_rate.0 > 0, "--host-rate: must be more than 0 bit/s");
     let router = BuiltInRouter::new(router, ProtocolId(dmux_frm::PROTOCOL))?;
-    let mut credentials = router.credentials();
-    let key = credentials.borrow_and_update().key.clone();
-    let mut daemon = Daemon::open(Config { address, key, neighbours, host_rate: host_rate.0 }).await.with_context(|| {
-        format!("{address}:{PORT} cannot be bound: --address must be an address of this machine that no other `dmux frm` has")
-    })?;
-    let registered = router.connect(&daemon.adaptor).await?;
-    let mut requests = status::listen_as(KIND, &address.to_string());
-    let program = tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                () = daemon.step() => {}
-                Ok(()) = credentials.changed() => daemon.router.set_key(credentials.borrow().key.clone()),
-                // The command that requested it may have ended.
-                request = requests.next() => drop(request.send(Json(daemon.router.status()))),
-            }
-        }
-    });
-    tokio::select! {
-        stopped = registered => stopped,
-        Err(error) = program => Err(error.into()),
-    }
+    let config = Config { address, key: router.key(), neighbours, host_rate: host_rate.0 };
+    router.run(KIND, Router::new(config, rand::random())).await
 }
 
 fn rows(status: &Status) -> Rows {
@@ -90,18 +70,7 @@ fn rows(status: &Status) -> Rows {
         ("groups", format!("{} with members here", status.groups)),
         ("domains", format!("{} with a route", status.domains)),
     ];
-    rows.extend(status.neighbours.iter().map(|neighbour| {
-        let state = match neighbour.state {
-            NeighbourState::Established => {
-                format!("established; {} packets sent, {} received", neighbour.sent, neighbour.received)
-            }
-            NeighbourState::Silent => {
-                format!("silent: open UDP port {PORT} in both directions, and check its --neighbour")
-            }
-            NeighbourState::NotRegistered => "not registered: see `dmux router status` here and there".into(),
-        };
-        ("neighbour", format!("{} {state}", neighbour.address))
-    }));
+    rows.extend(neighbour_rows("neighbour", &status.neighbours, Router::PORT));
     rows.push(("packets", format!("{} from hosts, {} to hosts", status.from_hosts, status.to_hosts)));
     rows.extend(counts("dropped", &status.dropped));
     rows

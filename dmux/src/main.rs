@@ -25,6 +25,7 @@ mod gateway_cmd;
 mod get_cmd;
 mod group_cmd;
 mod host_status_cmd;
+mod i3_cmd;
 mod input;
 mod kernel_conflicts;
 mod key_file;
@@ -96,6 +97,7 @@ enum Command {
     Switch(switch_cmd::SwitchArgs),
     Router(host_status_cmd::RouterCommand),
     Frm(frm_cmd::FrmArgs),
+    I3(i3_cmd::I3Args),
     Client(host_status_cmd::ClientCommand),
     Endpoint(endpoint_cmd::EndpointArgs),
     Member(member_cmd::MemberArgs),
@@ -145,6 +147,7 @@ fn main() -> ExitCode {
         cli.command,
         Command::Controller(_) | Command::Switch(_) | Command::Router(_) | Command::Frm(_) | Command::Client(_)
     );
+    let daemon = daemon || matches!(&cli.command, Command::I3(args) if args.is_daemon());
     let default_level = if daemon { DAEMON_LEVEL } else { "warn" };
     let log = if let Command::Switch(args) = &cli.command { Some(&args.log) } else { None };
     let filter = match log.and_then(switch_cmd::LogArgs::filter) {
@@ -167,7 +170,7 @@ fn main() -> ExitCode {
     // another thread.
     let mut runtime = match &cli.command {
         // A router or a client is a single task, so worker threads would only be woken to look for work.
-        Command::Switch(_) | Command::Router(_) | Command::Frm(_) | Command::Client(_) => {
+        Command::Switch(_) | Command::Router(_) | Command::Frm(_) | Command::I3(_) | Command::Client(_) => {
             tokio::runtime::Builder::new_current_thread()
         }
         _ => tokio::runtime::Builder::new_multi_thread(),
@@ -179,7 +182,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let is_status = matches!(cli.command, Command::Status(_));
+    let may_hang = matches!(cli.command, Command::Status(_) | Command::I3(_));
     let outcome = runtime.block_on(async {
         match cli.command {
             Command::Ca(args) => ca_cmd::run(args).await,
@@ -188,6 +191,7 @@ fn main() -> ExitCode {
             Command::Switch(args) => switch_cmd::run(args).await,
             Command::Router(args) => host_status_cmd::router(args).await,
             Command::Frm(args) => frm_cmd::run(args).await,
+            Command::I3(args) => i3_cmd::run(args).await,
             Command::Client(args) => host_status_cmd::client(args).await,
             Command::Endpoint(args) => endpoint_cmd::run(args).await,
             Command::Config(args) => config_cmd::run(args).await,
@@ -218,8 +222,8 @@ fn main() -> ExitCode {
             Command::Lab(args) => lab::run(args).await,
         }
     });
-    if is_status {
-        // A name lookup that hangs must not delay the result.
+    if may_hang {
+        // A name lookup that hangs, or a read of standard input, must not delay the result.
         runtime.shutdown_background();
     }
     match outcome {

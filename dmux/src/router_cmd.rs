@@ -31,7 +31,7 @@ use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_router};
 use crate::input::network_address;
 use crate::signals;
-pub use built_in::{BuiltInRouter, RegistrationArgs};
+pub use built_in::{BuiltInRouter, RegistrationArgs, neighbour_rows};
 
 /// Run a router of a new protocol: register at the nearest gateway and forward the clients' packets.
 ///

@@ -197,8 +197,8 @@ pub(super) fn write_pair(
 pub fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
+        // A part, as on a full disk, would block the next attempt.
+        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).inspect_err(|_| drop(std::fs::remove_file(path)))
     };
     write().with_context(|| format!("{}: cannot be written; existing files are not overwritten", path.display()))
 }

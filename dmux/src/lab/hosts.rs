@@ -146,7 +146,7 @@ fn serve(server: &NetNamespace) -> anyhow::Result<()> {
 }
 
 /// A client's global IPv6 address, once the kernel has configured it.
-fn address(machine: &NetNamespace) -> anyhow::Result<Option<Ipv6Addr>> {
+pub(super) fn address(machine: &NetNamespace) -> anyhow::Result<Option<Ipv6Addr>> {
     let shown = machine.ip("-6 -o address show scope global -tentative").unwrap_or_default();
     let address = shown.split_whitespace().skip_while(|word| *word != "inet6").nth(1).and_then(|a| a.split('/').next());
     Ok(address.map(str::parse).transpose()?)

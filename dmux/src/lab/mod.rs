@@ -15,6 +15,7 @@ mod protocol;
 mod report;
 mod setup;
 mod showcase;
+mod sshd;
 mod steps;
 mod topology;
 
@@ -91,6 +92,10 @@ pub struct LabArgs {
     /// die. Requires `ip` and `unshare`.
     #[arg(long, conflicts_with_all = ["pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "disaster", "metalinks"])]
     multicast: bool,
+    /// Run another lab: ssh and rsync reach a laptop by its name, between two NATs, while it moves, and a server and a
+    /// gateway die. Requires `ip`, `unshare`, OpenSSH and rsync.
+    #[arg(long, conflicts_with_all = ["pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "multicast", "disaster", "metalinks"])]
+    rendezvous: bool,
     /// Run another lab: two of three controllers are destroyed with their disks. The survivor becomes a new cluster, and
     /// two new machines join it.
     #[arg(long, conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "metalinks"])]
@@ -141,10 +146,17 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         SwitchKind::CabledBmv2.check()?;
     }
     let privileges = if args.protocol.is_some() { Privileges::highest() } else { Privileges::UserNamespace };
-    if args.hosts || args.anycast || args.internet || args.multicast || args.protocol.is_some() {
+    if args.hosts || args.anycast || args.internet || args.multicast || args.rendezvous || args.protocol.is_some() {
         namespace::enter(privileges)?;
     }
-    if args.hosts || args.multicast {
+    if args.rendezvous {
+        let has_programs = sshd::is_installed() && dmux_lab::on_path("rsync").is_some();
+        anyhow::ensure!(
+            has_programs,
+            "this lab needs ssh, sshd and rsync: install openssh-client, openssh-server and rsync"
+        );
+    }
+    if args.hosts || args.multicast || args.rendezvous {
         let tun = std::fs::OpenOptions::new().read(true).write(true).open(TUN);
         tun.with_context(|| {
             format!("this lab needs {TUN}: `modprobe tun`, or start the container with `--device {TUN}`")
@@ -190,6 +202,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         Topology::for_internet()
     } else if args.multicast {
         Topology::without_hosts(ProtocolId(dmux_frm::PROTOCOL))
+    } else if args.rendezvous {
+        Topology::without_hosts(ProtocolId(dmux_i3::PROTOCOL))
     } else if args.dashboard {
         Topology::for_dashboard(args.pcap.as_deref())
     } else {
@@ -215,6 +229,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
                 internet::all(&mut lab, &mut report, Scenario::Failover { repeat: args.repeat }).await
             } else if args.multicast {
                 internet::all(&mut lab, &mut report, Scenario::Multicast).await
+            } else if args.rendezvous {
+                internet::all(&mut lab, &mut report, Scenario::Rendezvous).await
             } else if args.disaster {
                 disaster::all(&mut lab, &mut report).await
             } else {

@@ -5,16 +5,18 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use dmux_host::credentials::Credentials;
 use dmux_host::router::SocketSink;
+use dmux_host::status::{self, Json};
 use dmux_host::tunnel::DEFAULT_MTU;
+use dmux_overlay::daemon::{Daemon, Router};
+use dmux_overlay::mesh::{NeighbourState, NeighbourStatus};
 use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId};
-use tokio::net::UdpSocket;
-use tokio::sync::watch;
+use ed25519_dalek::SigningKey;
 
 use super::{RouterArgs, RouterState, bind, until_stopped};
 use crate::encryption::Encrypt;
 use crate::input::network_address;
+use crate::status_rows::Rows;
 
 // Without a doc comment, so that the help is that of the command.
 #[derive(Debug, Args)]
@@ -73,21 +75,49 @@ impl BuiltInRouter {
         Ok(Self { state: RouterState::new(&args)?, args })
     }
 
-    /// The credentials, which are renewed while the router runs.
-    pub fn credentials(&self) -> watch::Receiver<Credentials> {
-        self.state.renewed.clone()
+    /// The key of the router's certificate.
+    pub fn key(&self) -> SigningKey {
+        self.state.renewed.borrow().key.clone()
     }
 
-    /// Connects the router with its program's socket, so that no other process can send to either. The returned future
-    /// runs the router until SIGTERM or SIGINT.
-    pub async fn connect(
-        self,
-        program: &UdpSocket,
-    ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>> + use<>> {
+    /// Runs the router with its program until SIGTERM or SIGINT. `command` names its status socket.
+    pub async fn run<R: Router>(self, command: &str, program: R) -> anyhow::Result<()> {
+        let address = self.args.address;
+        let mut daemon = Daemon::open(address, program).await.with_context(|| {
+            format!("{address}:{} cannot be bound: --address must be an address of this machine that no other `dmux {command}` has", R::PORT)
+        })?;
         let transport = bind(&self.args).await?;
-        let sink = SocketSink::open(program.local_addr()?).await.context("the loopback interface is down")?;
-        program.connect(sink.local_addr()?).await?;
+        // Both sockets are connected, so that no other process can send to either.
+        let sink = SocketSink::open(daemon.adaptor.local_addr()?).await?;
+        daemon.adaptor.connect(sink.local_addr()?).await?;
         let sink = sink.with_events(self.state.peers.subscribe());
-        Ok(async move { until_stopped(self.state, transport, sink).await.map(drop) })
+        let mut credentials = self.state.renewed.clone();
+        let mut requests = status::listen_as(command, &address.to_string());
+        let program = tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    () = daemon.step() => {}
+                    Ok(()) = credentials.changed() => daemon.router.set_key(credentials.borrow().key.clone()),
+                    // The command that requested it may have ended.
+                    request = requests.next() => drop(request.send(Json(daemon.router.status()))),
+                }
+            }
+        });
+        tokio::select! {
+            stopped = until_stopped(self.state, transport, sink) => stopped.map(drop),
+            Err(error) = program => Err(error.into()),
+        }
     }
+}
+
+/// The status of the sessions with other routers, which use this UDP port.
+pub fn neighbour_rows(label: &'static str, neighbours: &[NeighbourStatus], port: u16) -> Rows {
+    let row = |NeighbourStatus { address, state, sent, received }: &NeighbourStatus| match state {
+        NeighbourState::Established => format!("{address} established; {sent} packets sent, {received} received"),
+        NeighbourState::Silent => {
+            format!("{address} silent: it must run, accept this router, and exchange UDP at port {port}")
+        }
+        NeighbourState::NotRegistered => format!("{address} not registered: see `dmux router status` here and there"),
+    };
+    neighbours.iter().map(|neighbour| (label, row(neighbour))).collect()
 }

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
 
 const PROTOCOLS: &str = include_str!("../../../docs/protocols.md");
+const I3: &str = include_str!("../../../docs/i3.md");
 const MULTICAST: &str = include_str!("../../../docs/multicast.md");
 const SOCKETS: &str = include_str!("../../../docs/sockets.md");
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -215,4 +216,36 @@ fn unmodified_programs_use_multicast_behind_nats() {
     let (sender, receiver) = lines("ffmpeg");
     terminal.run(sender);
     assert!(terminal.run(receiver).contains("stream,320,240"));
+}
+
+#[test]
+#[ignore = "needs nft and ssh and rsync"]
+fn ssh_and_rsync_reach_a_machine_by_its_name() {
+    let _processors = reserve_processors();
+    let mut terminal = Terminal::with_lab("dmux lab --rendezvous --hold --keep files", I3, &[]);
+    terminal.prints(0, &["behind a NAT", "9 of 9 steps passed"]);
+    // Each host has a configuration of its own, and the lab's sshd has another port and user.
+    let lines = |name| -> Vec<String> {
+        let on_host = |line: &str| {
+            let (host, command) = line.split("    #").next()?.split_once("$ ")?;
+            let command = command.replace("--to 22", "--to 2222").replace("ssh -o", "ssh -F files/ssh/config -o");
+            Some(format!("env XDG_CONFIG_HOME={host} dmux lab exec {host} -- sh -c \"{command}\""))
+        };
+        block(I3, name).lines().map(|line| on_host(line).expect("a host and a command")).collect()
+    };
+    let [listen, connect] = &lines("ticket")[..] else { panic!("two commands") };
+    terminal.start(listen);
+    let ticket =
+        wait("a ticket", || Some(terminal.jobs[1].log().split_once("i3 connect ")?.1.split_once('\n')?.0.to_owned()));
+    terminal.run(&connect.replace("TICKET", &ticket));
+    assert!(terminal.jobs[1].succeeds().unwrap());
+    assert_eq!(terminal.run("cat notes.txt"), "hello\n");
+
+    let [desk, laptop, listen, save, ssh] = &lines("ssh")[..] else { panic!("five commands") };
+    let [desk, laptop] = [desk, laptop].map(|line| terminal.run(line));
+    terminal.start(&listen.replace("DESK", desk.trim()));
+    terminal.prints(2, &["listening as", laptop.trim()]);
+    terminal.run(&save.replace("LAPTOP", laptop.trim()));
+    assert_eq!(terminal.run(ssh), terminal.run("hostname"));
+    terminal.prints(2, &["connected:", desk.trim()]);
 }

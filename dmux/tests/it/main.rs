@@ -24,6 +24,7 @@ mod held_labs;
 mod host_encryption;
 mod host_status;
 mod hosts;
+mod i3;
 mod lab;
 mod lan;
 mod lan_first;

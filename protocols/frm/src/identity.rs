@@ -36,7 +36,7 @@ impl Sources {
         let (first, last) = hash.as_ref().split_first_chunk()?;
         let bits = u128::from_be_bytes(*last.first_chunk()?);
         (u128::from_be_bytes(*first).leading_zeros() >= WORK_BITS).then(|| Self {
-            ipv4: (IPV4_SOURCES.0.to_bits() | (bits >> Ipv6Addr::BITS - Ipv4Addr::BITS) as u32 >> IPV4_SOURCES.1)
+            ipv4: (IPV4_SOURCES.0.to_bits() | (bits >> (Ipv6Addr::BITS - Ipv4Addr::BITS)) as u32 >> IPV4_SOURCES.1)
                 .into(),
             ipv6: (IPV6_SOURCES.0.to_bits() | bits >> IPV6_SOURCES.1).into(),
         })

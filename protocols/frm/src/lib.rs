@@ -3,10 +3,10 @@
 //!
 //! ```text
 //!  programs ── kernel ── host ── dmux client ── gateway ── dmux router ── router ═══ other domains' routers
-//!                          └──────── message: packets, IGMP, MLD ──────────┘      link: routes, packets with trees
+//!                          └──────── message: packets, IGMP, MLD ──────────┘      mesh: routes, packets with trees
 //! ```
 //!
-//! Only the two modules named `daemon` know dmux, through `dmux-kit`. They and `host::device` have all IO.
+//! Only `host::daemon` and the daemon of `dmux-overlay` know dmux, through `dmux-kit`. They and `host::device` have all IO.
 
 #![doc(hidden)]
 
@@ -19,10 +19,11 @@ pub mod message;
 pub mod router;
 pub mod scope;
 pub mod simulation;
-mod socket;
 
 use std::collections::BTreeMap;
 
+use dmux_overlay::encoding::Malformed;
+use dmux_overlay::mesh::Rejection;
 use serde::{Deserialize, Serialize};
 
 /// The protocol's number in dmux: the first one that is no IP protocol's.
@@ -66,15 +67,14 @@ pub enum DropReason {
 /// Number of drops for each reason.
 pub type Drops = BTreeMap<DropReason, u64>;
 
-fn count(drops: &mut Drops, result: Result<(), DropReason>) {
-    if let Err(reason) = result {
-        *drops.entry(reason).or_default() += 1;
+impl From<Malformed> for DropReason {
+    fn from(_: Malformed) -> Self {
+        Self::Malformed
     }
 }
 
-/// A bijection that spreads each bit over all others: the finalizer of SplitMix64.
-fn mix(value: u64) -> u64 {
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
+impl From<Rejection> for DropReason {
+    fn from(rejection: Rejection) -> Self {
+        if rejection == Rejection::Malformed { Self::Malformed } else { Self::NotANeighbour }
+    }
 }

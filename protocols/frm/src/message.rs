@@ -1,6 +1,5 @@
 //! Messages between a host and its router: a header in postcard's encoding, then an IP packet or padding.
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::DropReason;
@@ -56,24 +55,4 @@ pub enum ToHost {
         /// The limit that the host has exceeded since the last answer.
         exceeded: Option<DropReason>,
     },
-}
-
-pub fn encode(header: &impl Serialize, payload: &[u8]) -> Vec<u8> {
-    // Encoding into a vector never fails.
-    let mut bytes =
-        postcard::to_extend(header, Vec::with_capacity(MIN_REFRESH_LEN + payload.len())).unwrap_or_default();
-    bytes.extend_from_slice(payload);
-    bytes
-}
-
-/// A header, with zeros up to this length.
-pub fn padded(header: &impl Serialize, length: usize) -> Vec<u8> {
-    let mut bytes = encode(header, &[]);
-    bytes.resize(length.max(bytes.len()), 0);
-    bytes
-}
-
-/// The header and the bytes after it.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DropReason> {
-    postcard::take_from_bytes(bytes).map_err(|_| DropReason::Malformed)
 }

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::{PATH_LEN, Peer, ReturnPath};
+use dmux_overlay::daemon::Router as _;
 use ed25519_dalek::SigningKey;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -145,12 +146,12 @@ impl Simulation {
         self.send(host, group, u8::MAX, payload);
         let domain = self.hosts[host].domain;
         let queued =
-            |routers: &[Option<Router>]| routers[domain].as_ref().map_or(0, |router| router.output.to_routers.len());
-        let before = queued(&self.routers);
+            |routers: &mut [Option<Router>]| routers[domain].as_mut().map_or(0, |router| router.output().1.len());
+        let before = queued(&mut self.routers);
         if let Some(bytes) = self.hosts[host].host.output.to_router.pop() {
             self.arrive(Datagram::ToRouter { host, bytes });
         }
-        queued(&self.routers) - before
+        queued(&mut self.routers) - before
     }
 
     pub fn run(&mut self, time: Duration) {
@@ -187,12 +188,12 @@ impl Simulation {
             if self.now >= router.due() {
                 router.poll(self.now);
             }
-            for (to, bytes) in router.output.to_routers.drain(..) {
+            for (to, bytes) in router.output().1.drain(..) {
                 self.backbone_lengths.iter_mut().for_each(|lengths| lengths.push(bytes.len()));
                 let to = (to.to_bits() - address(0).to_bits()) as usize;
                 self.under_way.push_back(Datagram::Backbone { from, to, bytes });
             }
-            for (paths, bytes) in router.output.to_hosts.drain(..) {
+            for (paths, bytes) in router.output().0.drain(..) {
                 self.under_way.extend(paths.into_iter().map(|path| Datagram::ToHost { path, bytes: bytes.clone() }));
             }
         }

@@ -2,34 +2,54 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
 
-use dmux_kit::router::{Event, Message, PeerLists, copy_requests};
+use dmux_kit::router::{Event, Message, Peer, PeerLists, ReturnPath, copy_requests};
+use ed25519_dalek::SigningKey;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Config, Router};
+use crate::hosts::Messages;
+use crate::mesh::Datagrams;
 use crate::socket::{MAX_BATCH, MAX_DATAGRAM, bind, log_loss};
 
-/// The UDP port at which routers reach each other.
-pub const PORT: u16 = 51702;
+/// A protocol's router, without IO.
+pub trait Router: Send + 'static {
+    /// The protocol's number, and the UDP port at which its routers reach each other.
+    const PROTOCOL: u16;
+    const PORT: u16;
+    type Status: serde::Serialize + Send + 'static;
+
+    /// Takes the key of a renewed certificate.
+    fn set_key(&mut self, key: SigningKey);
+    fn set_peers(&mut self, now: Duration, peers: &[Peer]);
+    fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]);
+    fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]);
+    /// Time of the next [`poll`](Self::poll).
+    fn due(&self) -> Duration;
+    fn poll(&mut self, now: Duration);
+    /// The queues of datagrams, which the caller empties.
+    fn output(&mut self) -> (&mut Messages, &mut Datagrams);
+    fn status(&self) -> Self::Status;
+}
 
 #[derive(Debug)]
-pub struct Daemon {
-    pub router: Router,
+pub struct Daemon<R> {
+    pub router: R,
     /// The socket for `dmux router`, to which the caller connects it.
     pub adaptor: UdpSocket,
-    backbone: UdpSocket,
+    mesh: UdpSocket,
     peers: PeerLists,
     buffer: Vec<u8>,
     started: Instant,
 }
 
-impl Daemon {
-    pub async fn open(config: Config) -> io::Result<Self> {
+impl<R: Router> Daemon<R> {
+    pub async fn open(address: Ipv4Addr, router: R) -> io::Result<Self> {
         Ok(Self {
+            router,
             adaptor: bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).await?,
-            backbone: bind(SocketAddrV4::new(config.address, PORT)).await?,
-            router: Router::new(config, rand::random()),
+            mesh: bind(SocketAddrV4::new(address, R::PORT)).await?,
             peers: PeerLists::default(),
             buffer: vec![0; MAX_DATAGRAM],
             started: Instant::now(),
@@ -40,7 +60,7 @@ impl Daemon {
     pub async fn step(&mut self) {
         tokio::select! {
             _ = self.adaptor.readable() => {}
-            _ = self.backbone.readable() => {}
+            _ = self.mesh.readable() => {}
             () = sleep_until(self.started + self.router.due()) => {}
         }
         let now = self.started.elapsed();
@@ -53,16 +73,17 @@ impl Daemon {
             }
         }
         for _ in 0..MAX_BATCH {
-            let Ok((length, SocketAddr::V4(from))) = self.backbone.try_recv_from(&mut self.buffer) else { break };
+            let Ok((length, SocketAddr::V4(from))) = self.mesh.try_recv_from(&mut self.buffer) else { break };
             self.router.receive_from_router(now, *from.ip(), &mut self.buffer[..length]);
         }
         if now >= self.router.due() {
             self.router.poll(now);
         }
-        for (to, datagram) in self.router.output.to_routers.drain(..) {
-            log_loss(self.backbone.try_send_to(&datagram, (to, PORT).into()));
+        let (to_hosts, to_routers) = self.router.output();
+        for (to, datagram) in to_routers.drain(..) {
+            log_loss(self.mesh.try_send_to(&datagram, (to, R::PORT).into()));
         }
-        for (paths, message) in self.router.output.to_hosts.drain(..) {
+        for (paths, message) in to_hosts.drain(..) {
             copy_requests(&paths, &message).for_each(|request| log_loss(self.adaptor.try_send(&request)));
         }
         // `dmux router` may run on this thread, and has these datagrams to send.

@@ -2,43 +2,59 @@
 //!
 //! ```text
 //!  hello    0 │ own nonce (8) │ the neighbour's nonce, or 0 (8) │ HMAC-SHA256 (32)
-//!  sealed   1 │ counter (8)   │ frame, IP packet                │ ChaCha20-Poly1305 tag (16)
+//!  sealed   1 │ counter (8)   │ frame                           │ ChaCha20-Poly1305 tag (16)
 //! ```
 //!
 //! The secret is the Diffie-Hellman value of the keys in both routers' certificates, so only these two have it. Each
 //! session has new nonces, and with them new keys.
 
 use std::collections::VecDeque;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use ring::aead::{self, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce};
 use ring::{hkdf, hmac};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::routes::{Domain, Update};
-use super::tree::Tree;
-use crate::DropReason;
-use crate::message::{decode, encode};
+use crate::encoding::{decode, encode};
 
 const HELLO: u8 = 0;
 const SEALED: u8 = 1;
 const HELLO_LEN: usize = 1 + 8 + 8;
 const SEALED_HEADER_LEN: usize = 1 + 8;
-/// Interval of hellos, of keepalives, and of retransmissions.
-pub const INTERVAL: Duration = Duration::from_millis(250);
-/// Silence after which a session ends.
-const HOLD_TIME: Duration = Duration::from_millis(1500);
+/// Intervals of silence after which a session ends.
+const HOLD_INTERVALS: u32 = 6;
+/// Time after which a link without a session is replaced.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum interval between rounds of updates, which bounds the exploration of paths after a failure (BGP's MRAI).
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// Datagrams of a round, and updates in each: three of the longest fit into 1,200 bytes.
+/// Datagrams of a round, and updates in each: three of 380 bytes fit into 1,200.
 const ROUND_LEN: usize = 32;
 const UPDATES_PER_FRAME: usize = 3;
 
+/// The sessions of one protocol.
+#[derive(Debug, Clone, Copy)]
+pub struct Protocol {
+    /// Part of all keys, because a certificate may be for several protocols.
+    pub name: &'static str,
+    /// Interval of hellos, of keepalives, and of retransmissions.
+    pub interval: Duration,
+}
+
+/// Reason why a datagram is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rejection {
+    /// It is forged or replayed, or its sender has no session.
+    NotANeighbour,
+    Malformed,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-enum Frame {
-    /// An IP packet follows.
-    Packet(Tree),
+enum Frame<Update> {
+    /// A packet follows.
+    Packet,
     Updates {
         sequence: u64,
         updates: Vec<Update>,
@@ -49,23 +65,24 @@ enum Frame {
 
 /// The result of a datagram.
 #[derive(Debug)]
-pub enum Received<'a> {
+pub enum Received<'a, Update> {
     Nothing,
     /// A hello, to be sent back.
     Answer(Vec<u8>),
     /// The session has begun. The hello is to be sent back.
     Established(Vec<u8>),
     Updates(Vec<Update>),
-    Packet(Tree, &'a [u8]),
+    Packet(&'a [u8]),
 }
 
 #[derive(Debug)]
-pub struct Link {
-    own: Domain,
-    neighbour: Domain,
+pub struct Link<Update> {
+    interval: Duration,
+    own: Ipv4Addr,
+    neighbour: Ipv4Addr,
     secret: hkdf::Prk,
     nonce: u64,
-    session: Option<Session>,
+    session: Option<Session<Update>>,
     /// Time of the next hello or acknowledgement.
     send_at: Duration,
     /// Time of the last datagram of the session, or of this link's creation.
@@ -73,7 +90,7 @@ pub struct Link {
 }
 
 #[derive(Debug)]
-struct Session {
+struct Session<Update> {
     /// The neighbour's nonce.
     nonce: u64,
     sealing: LessSafeKey,
@@ -85,27 +102,43 @@ struct Session {
     /// Sequence number of the next updates from the neighbour, and of the first unacknowledged ones to it.
     expected: u64,
     acknowledged: u64,
-    unacknowledged: VecDeque<Frame>,
+    unacknowledged: VecDeque<Frame<Update>>,
     /// Time of the last round or its retransmission.
     round_at: Option<Duration>,
 }
 
-impl Link {
+impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
     /// `nonce` must be random. A link has at most one session. `None` if the public key is invalid.
-    pub fn new(now: Duration, own: (Domain, &SigningKey), neighbour: (Domain, &[u8; 32]), nonce: u64) -> Option<Self> {
+    pub fn new(
+        now: Duration,
+        protocol: Protocol,
+        own: (Ipv4Addr, &SigningKey),
+        neighbour: (Ipv4Addr, &[u8; 32]),
+        nonce: u64,
+    ) -> Option<Self> {
         let public_key = VerifyingKey::from_bytes(neighbour.1).ok().filter(|key| !key.is_weak())?;
         let shared = public_key.to_montgomery().mul_clamped(own.1.to_scalar_bytes());
-        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"dmux frm link").extract(shared.as_bytes());
-        Some(Self { own: own.0, neighbour: neighbour.0, secret, nonce, session: None, send_at: now, received_at: now })
+        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, format!("dmux {} link", protocol.name).as_bytes())
+            .extract(shared.as_bytes());
+        Some(Self {
+            interval: protocol.interval,
+            own: own.0,
+            neighbour: neighbour.0,
+            secret,
+            nonce,
+            session: None,
+            send_at: now,
+            received_at: now,
+        })
     }
 
     pub fn is_established(&self) -> bool {
         self.session.is_some()
     }
 
-    /// Whether the neighbour has been silent for the hold time.
-    pub fn has_expired(&self, now: Duration) -> bool {
-        now >= self.received_at + HOLD_TIME
+    /// The end of the link, unless the neighbour sends something.
+    pub fn expires_at(&self) -> Duration {
+        self.received_at + if self.is_established() { HOLD_INTERVALS * self.interval } else { HANDSHAKE_TIMEOUT }
     }
 
     /// Prolongs the hold time, because this router has not run for so long.
@@ -113,15 +146,16 @@ impl Link {
         self.received_at += time;
     }
 
-    pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a>, DropReason> {
+    pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a, Update>, Rejection> {
         if datagram.first() == Some(&HELLO) {
-            return self.receive_hello(now, datagram).ok_or(DropReason::NotANeighbour);
+            return self.receive_hello(now, datagram).ok_or(Rejection::NotANeighbour);
         }
-        let session = self.session.as_mut().ok_or(DropReason::NotANeighbour)?;
-        let (frame, packet) = decode(session.open(datagram).ok_or(DropReason::NotANeighbour)?)?;
+        let session = self.session.as_mut().ok_or(Rejection::NotANeighbour)?;
+        let (frame, packet) =
+            decode(session.open(datagram).ok_or(Rejection::NotANeighbour)?).map_err(|_| Rejection::Malformed)?;
         self.received_at = now;
         Ok(match frame {
-            Frame::Packet(tree) => Received::Packet(tree, packet),
+            Frame::Packet => Received::Packet(packet),
             Frame::Updates { sequence, updates } => {
                 self.send_at = now;
                 if sequence != session.expected {
@@ -139,7 +173,7 @@ impl Link {
         })
     }
 
-    fn receive_hello(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static>> {
+    fn receive_hello(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static, Update>> {
         let (hello, tag) = datagram.split_first_chunk::<HELLO_LEN>()?;
         hmac::verify(&self.key(hmac::HMAC_SHA256, self.neighbour, [0; 2])?, hello, tag).ok()?;
         let nonce = u64::from_be_bytes(*hello[1..].first_chunk()?);
@@ -178,7 +212,7 @@ impl Link {
     fn key<A: hkdf::KeyType, K: for<'a> From<hkdf::Okm<'a, A>>>(
         &self,
         algorithm: A,
-        sender: Domain,
+        sender: Ipv4Addr,
         nonces: [u64; 2],
     ) -> Option<K> {
         let nonces = nonces.map(u64::to_be_bytes);
@@ -186,13 +220,13 @@ impl Link {
     }
 
     /// The datagram with a packet. `None` without a session.
-    pub fn seal_packet(&mut self, tree: Tree, packet: &[u8]) -> Option<Vec<u8>> {
-        self.session.as_mut()?.seal(&Frame::Packet(tree), packet)
+    pub fn seal_packet(&mut self, header: &impl Serialize, packet: &[u8]) -> Option<Vec<u8>> {
+        self.session.as_mut()?.seal(&(Frame::<Update>::Packet, header), packet)
     }
 
     /// Time of the next [`poll`](Self::poll), if there are updates to send or not.
     pub fn due(&self, has_updates: bool) -> Duration {
-        let round_due = self.session.as_ref().and_then(|session| session.round_due(has_updates));
+        let round_due = self.session.as_ref().and_then(|session| session.round_due(self.interval, has_updates));
         round_due.map_or(self.send_at, |due| due.min(self.send_at))
     }
 
@@ -200,14 +234,14 @@ impl Link {
     pub fn poll(&mut self, now: Duration, active: bool, updates: impl Iterator<Item = Update>) -> Vec<Vec<u8>> {
         let mut datagrams = Vec::new();
         if now >= self.send_at {
-            self.send_at = now + INTERVAL;
+            self.send_at = now + self.interval;
             datagrams.extend(match &mut self.session {
-                Some(session) => session.seal(&Frame::Ack(session.expected), &[]),
+                Some(session) => session.seal(&Frame::<Update>::Ack(session.expected), &[]),
                 None => self.hello(0).filter(|_| active),
             });
         }
         if let Some(session) = &mut self.session
-            && session.round_due(true).is_some_and(|due| now >= due)
+            && session.round_due(self.interval, true).is_some_and(|due| now >= due)
         {
             if session.unacknowledged.is_empty() {
                 let updates: Vec<_> = updates.take(ROUND_LEN * UPDATES_PER_FRAME).collect();
@@ -225,9 +259,9 @@ impl Link {
     }
 }
 
-impl Session {
-    fn round_due(&self, has_updates: bool) -> Option<Duration> {
-        let wait = if self.unacknowledged.is_empty() { has_updates.then_some(ROUND_INTERVAL)? } else { INTERVAL };
+impl<Update> Session<Update> {
+    fn round_due(&self, interval: Duration, has_updates: bool) -> Option<Duration> {
+        let wait = if self.unacknowledged.is_empty() { has_updates.then_some(ROUND_INTERVAL)? } else { interval };
         Some(self.round_at.map_or(Duration::ZERO, |at| at + wait))
     }
 
@@ -265,21 +299,19 @@ fn nonce(counter: u64) -> Nonce {
 
 #[cfg(test)]
 mod tests {
-    use rand::rngs::StdRng;
-    use rand::{RngExt, SeedableRng};
-
-    use super::super::group_filter::{Key, PageId};
-    use super::super::routes::Routes;
-    use super::super::tree;
     use super::*;
+
+    type Link = super::Link<u8>;
 
     const NOW: Duration = Duration::ZERO;
 
     /// The link of router `own` with the key `key` to a neighbour with its own key.
     fn link(own: u8, key: u8, neighbour: u8, nonce: u64) -> Link {
-        let address = |n| Domain::new(10, 0, 0, n);
+        let address = |n| Ipv4Addr::new(10, 0, 0, n);
         let [key, other] = [key, neighbour].map(|seed| SigningKey::from_bytes(&[seed; 32]));
-        Link::new(NOW, (address(own), &key), (address(neighbour), other.verifying_key().as_bytes()), nonce).unwrap()
+        let protocol = Protocol { name: "test", interval: Duration::from_secs(1) };
+        Link::new(NOW, protocol, (address(own), &key), (address(neighbour), other.verifying_key().as_bytes()), nonce)
+            .unwrap()
     }
 
     /// Passes hellos back and forth. Returns those of `a`.
@@ -317,10 +349,9 @@ mod tests {
         let mut a = link(1, 1, 2, 10);
         let mut b = link(2, 2, 1, 20);
         handshake(&mut a, &mut b);
-        let (_, tree) = tree::encode(vec![&[Domain::LOCALHOST]], 1).remove(0);
-        let sealed: Vec<_> = (0..200).map(|_| a.seal_packet(tree.clone(), b"news").unwrap()).collect();
+        let sealed: Vec<_> = (0..200).map(|_| a.seal_packet(&(), b"news").unwrap()).collect();
         let mut accepts =
-            |datagram: &[u8]| matches!(b.receive(NOW, &mut datagram.to_vec()), Ok(Received::Packet(_, b"news")));
+            |datagram: &[u8]| matches!(b.receive(NOW, &mut datagram.to_vec()), Ok(Received::Packet(b"news")));
         for at in 0..sealed[0].len() {
             let mut changed = sealed[0].clone();
             changed[at] ^= 1;
@@ -330,41 +361,25 @@ mod tests {
         assert_eq!(accepted, [true, true, false, false, true, true, false, false]);
     }
 
-    /// Mutants of all frames, sealed as by a faulty neighbour, and passed on to their users.
     #[test]
-    fn fuzz_the_frames_of_a_neighbour() {
+    fn updates_arrive_once_and_in_order_although_a_third_of_all_datagrams_is_lost() {
         let mut a = link(1, 1, 2, 10);
         let mut b = link(2, 2, 1, 20);
         handshake(&mut a, &mut b);
-        let mut routes = Routes::new(b.own);
-        routes.add_neighbour(a.own);
-        let domain = Domain::LOCALHOST;
-        let page = Update::Page { domain, id: PageId { salt: 1, order: 2, index: 1 }, page: Box::new([3; _]) };
-        let updates = vec![page, Update::Path { domain, path: vec![a.own, domain] }];
-        let (_, tree) = tree::encode(vec![&[b.own, domain]], 1).remove(0);
-        let frames = [Frame::Updates { sequence: 0, updates }, Frame::Packet(tree), Frame::Ack(1)];
-        let mut random = StdRng::seed_from_u64(1);
-        let mut accepted = 0;
-        for frame in frames.iter().cycle().take(30_000) {
-            let mut bytes = encode(frame, &[]);
-            let at = random.random_range(0..bytes.len());
-            bytes[at] = random.random();
-            bytes.truncate(random.random_range(at..4 * bytes.len()));
-            let mut datagram = a.session.as_mut().unwrap().seal(&(), &bytes).unwrap();
-            b.session.as_mut().unwrap().expected = 0;
-            match b.receive(NOW, &mut datagram) {
-                Ok(Received::Updates(updates)) => {
-                    accepted +=
-                        updates.into_iter().filter(|update| routes.receive(a.own, update.clone()).is_ok()).count();
+        let mut updates = 0..=u8::MAX;
+        let mut received = Vec::new();
+        let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(1);
+        let mut passes = |_: &Vec<u8>| rand::RngExt::random_ratio(&mut random, 2, 3);
+        for now in (0..200).map(Duration::from_secs) {
+            for mut datagram in a.poll(now, true, &mut updates).into_iter().filter(&mut passes) {
+                if let Ok(Received::Updates(some)) = b.receive(now, &mut datagram) {
+                    received.extend(some);
                 }
-                Ok(Received::Packet(tree, _)) if tree.check().is_ok() => {
-                    accepted += tree.towards(domain).into_iter().count()
-                }
-                _ => {}
+            }
+            for mut datagram in b.poll(now, true, std::iter::empty()).into_iter().filter(&mut passes) {
+                a.receive(now, &mut datagram).unwrap();
             }
         }
-        assert!(accepted > 5000, "{accepted}");
-        let paths = routes.paths_to_members([Key::new(domain.into(), None); 2]);
-        assert!(paths.iter().all(|path| !path.contains(&b.own)));
+        assert!(received.into_iter().eq(0..=u8::MAX));
     }
 }

@@ -1,4 +1,4 @@
-//! The UDP sockets of both daemons.
+//! The UDP sockets of routers and hosts.
 
 use std::io;
 use std::net::SocketAddrV4;

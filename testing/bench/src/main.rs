@@ -38,7 +38,7 @@
 //! | `netns` | a network namespace with veth pairs |
 //! | `churn`, `keepalives`, `flood`, `meters_live` | parts of the sections veth, registrations and meters |
 //! | `table`, `machine` | the results, and the conditions of a run |
-//! | `anycast`, `rocketfuel`, `learners`, `multicast` | research runs, with their results in docs/evaluation.md |
+//! | `anycast`, `rocketfuel`, `learners`, `multicast`, `triggers` | research runs, with their results in docs/evaluation.md |
 //! | `flow_lifetime_tests` | tests of the lifetime of flows in the switch |
 //!
 //! No time makes a run fail: figures are medians with their spread, and ratios to a peer that was measured in the same
@@ -87,6 +87,7 @@ mod sockets;
 mod switches;
 mod table;
 mod test_network;
+mod triggers;
 mod veth;
 mod writes;
 
@@ -162,6 +163,8 @@ enum Command {
     },
     /// Multicast: 100,000 groups in 100 domains in simulated time, and a router's rate beside a loop of sendmmsg
     Multicast,
+    /// An i3 server with a million triggers, beside one with a thousand
+    Triggers,
     /// Keep the machine busy and check that no controller marks a running gateway, router or member as unreachable
     Quiet {
         /// Duration in minutes
@@ -346,6 +349,7 @@ fn main() -> Result<()> {
         Some(Command::Anycast { maps, svg }) => anycast::run(maps.as_deref(), svg.as_deref()),
         Some(Command::Learners { most }) => learners::run(most),
         Some(Command::Multicast) => multicast::run(&cli.options.pipeline, cli.options.quick),
+        Some(Command::Triggers) => triggers::run(),
         Some(Command::Quiet { minutes, load }) => failover::no_false_alarms(&cli.options.pipeline, minutes, load),
     }
 }

@@ -9,7 +9,6 @@
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::Instant;
 
@@ -21,18 +20,12 @@ use serde_json::json;
 use super::{CLIENTS, EchoConnection, FILE_SIZE, Lab, Machines, Report, SERVER, attach, human, ms, program, skip};
 use crate::lab::anycast::text_record;
 use crate::lab::operator::until_synced;
+use crate::lab::sshd;
 use crate::lab::topology::LAPTOP;
 
-/// Path of the SSH server, which is on the PATH of root only.
-const SSHD: &str = "/usr/sbin/sshd";
-const SSH_PORT: u16 = 2222;
 /// Path of the QUIC server of ngtcp2, and its port.
 const QUIC_SERVER: &str = "/usr/sbin/gtlsserver";
 const QUIC_PORT: &str = "4433";
-/// Runs the SSH server as an ordinary user. As root it would change its user, and the lab's user namespace has no other.
-/// Arguments: the server, its passwd file and its configuration.
-const START_SSHD: &str = "mount --bind \"$1\" /etc/passwd && \
-                          exec unshare --user --map-user=1000 --map-group=1000 \"$0\" -D -e -f \"$2\"";
 /// The DNS server's answer.
 const NAME: &str = "the server";
 /// MTU of the narrower line: DS-Lite, and many clouds.
@@ -48,7 +41,10 @@ pub(super) async fn all(
     conversation: &EchoConnection,
 ) -> anyhow::Result<()> {
     serve_names(&machines.server)?;
-    let ssh = start_sshd(lab, &machines.server)?;
+    let ssh = sshd::start(lab, &machines.server, &format!("Host server\nHostName {SERVER}\n"))?;
+    if ssh.is_some() {
+        fs::write(lab.testbed.path("ssh/file"), vec![b'x'; FILE_SIZE])?;
+    }
     start_quic_server(lab, &machines.server)?;
     narrow_line(lab, report, machines, conversation).await?;
     programs(lab, report, machines, ssh.as_deref()).await?;
@@ -66,36 +62,6 @@ fn serve_names(server: &NetNamespace) -> anyhow::Result<()> {
         }
     });
     Ok(())
-}
-
-/// Starts an SSH server, if one is installed. Returns the configuration file for its clients.
-fn start_sshd(lab: &mut Lab, server: &NetNamespace) -> anyhow::Result<Option<String>> {
-    if !Path::new(SSHD).is_file() || on_path("ssh-keygen").is_none() {
-        return Ok(None);
-    }
-    let dir = lab.testbed.dir.join("ssh");
-    fs::create_dir_all(&dir)?;
-    let path = |name: &str| dir.join(name).display().to_string();
-    for key in ["host", "user"] {
-        dmux_lab::run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", &path(key)]))?;
-    }
-    fs::write(path("file"), vec![b'x'; FILE_SIZE])?;
-    fs::write(path("passwd"), format!("laptop:x:1000:1000::{}:/bin/sh\n", dir.display()))?;
-    let config = format!(
-        "Port {SSH_PORT}\nListenAddress {SERVER}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\nPidFile none\n",
-        path("host"),
-        path("user.pub")
-    );
-    fs::write(path("sshd_config"), config)?;
-    let config = format!(
-        "Host server\nHostName {SERVER}\nPort {SSH_PORT}\nUser laptop\nIdentityFile {}\nBatchMode yes\nLogLevel ERROR\n\
-         StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nConnectionAttempts 5\nConnectTimeout 10\n",
-        path("user")
-    );
-    fs::write(path("config"), config)?;
-    let line = ["unshare", "--mount", "sh", "-c", START_SSHD, SSHD, &path("passwd"), &path("sshd_config")];
-    lab.start_program("sshd", server, &line)?;
-    Ok(Some(path("config")))
 }
 
 /// Starts a QUIC server, if one is installed.

@@ -11,9 +11,11 @@
 
 mod client;
 mod daemons;
+mod homes;
 mod multicast;
 mod network;
 mod path_vector;
+mod rendezvous;
 mod site;
 mod topology;
 
@@ -52,6 +54,7 @@ pub enum Scenario {
         repeat: u32,
     },
     Multicast,
+    Rendezvous,
 }
 
 /// Runs all steps.
@@ -59,6 +62,7 @@ pub async fn all(lab: &mut Lab, report: &mut Report, scenario: Scenario) -> anyh
     let users = match scenario {
         Scenario::Failover { .. } => "three clients",
         Scenario::Multicast => "each a multicast domain",
+        Scenario::Rendezvous => "three i3 servers",
     };
     report.say(&format!("dmux lab: three gateways announce one prefix by BGP, six autonomous systems, {users}\n"));
     let network = Arc::new(Network::new(&SITES)?);
@@ -98,6 +102,7 @@ async fn steps(
     let repeat = match scenario {
         Scenario::Failover { repeat } => repeat,
         Scenario::Multicast => return multicast::steps(lab, report, network).await,
+        Scenario::Rendezvous => return rendezvous::steps(lab, report, network).await,
     };
 
     let clients = CLIENTS

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_kit::host::{Event, Message};
+use dmux_overlay::socket::{MAX_BATCH, MAX_DATAGRAM, bind, log_loss};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
 
@@ -13,7 +14,6 @@ use super::{Host, Status};
 use crate::MTU;
 use crate::identity::Identity;
 use crate::scope::Scope;
-use crate::socket::{MAX_BATCH, MAX_DATAGRAM, bind, log_loss};
 
 /// Interval at which removed addresses and routes are restored.
 const CONFIGURE_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,14 +7,16 @@ mod device;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use dmux_overlay::count;
+use dmux_overlay::encoding::{decode, encode, padded};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Identity, Sources};
 use crate::ip::Packet;
 use crate::membership::{MAX_ENTRIES, Membership, SourceFilter};
-use crate::message::{MIN_REFRESH_LEN, Request, ToHost, ToRouter, decode, encode, padded};
+use crate::message::{MIN_REFRESH_LEN, Request, ToHost, ToRouter};
 use crate::scope::{Scope, is_link_local};
-use crate::{DropReason, Drops, MTU, count, igmp};
+use crate::{DropReason, Drops, MTU, igmp};
 
 /// Interval of refreshes while they are answered, and otherwise.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -167,7 +169,9 @@ impl Host {
 
     /// Handles a message that has come through the tunnel.
     pub fn receive_from_router(&mut self, now: Duration, message: &[u8]) {
-        let result = decode(message).and_then(|(header, payload)| self.handle(now, header, payload, message.len()));
+        let result = decode(message)
+            .map_err(DropReason::from)
+            .and_then(|(header, payload)| self.handle(now, header, payload, message.len()));
         count(&mut self.dropped, result);
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::mix;
+use dmux_overlay::mix;
 
 /// 2,048 bits.
 pub type Page = [u64; 32];

@@ -1,12 +1,9 @@
-//! A multicast router, which is one domain. Pure, except for [`daemon`].
+//! A multicast router, which is one domain. Pure.
 
 mod backbone;
-pub mod daemon;
 mod group_filter;
 mod hosts;
-mod link;
 mod members;
-mod rate;
 mod routes;
 mod tree;
 
@@ -14,21 +11,22 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::{Peer, ReturnPath};
+use dmux_overlay::encoding::{decode, encode};
+use dmux_overlay::hosts::Messages;
+use dmux_overlay::mesh::{Datagrams, NeighbourStatus};
+use dmux_overlay::{count, daemon};
 use ed25519_dalek::SigningKey;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use crate::ip::Packet;
-use crate::message::{ToHost, encode};
-use crate::{DropReason, Drops, count, igmp};
-use backbone::{Backbone, Datagrams};
-pub use backbone::{MAX_NEIGHBOURS, NeighbourState, NeighbourStatus};
-pub use hosts::MAX_HOSTS_PER_ADDRESS;
-use hosts::{Hosts, Messages};
-
-/// Interval at which silent hosts are looked for.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+use crate::message::ToHost;
+use crate::{DropReason, Drops, igmp};
+use backbone::Backbone;
+pub use backbone::MAX_NEIGHBOURS;
+use hosts::Hosts;
+use tree::Tree;
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -39,13 +37,6 @@ pub struct Config {
     pub neighbours: Vec<Ipv4Addr>,
     /// Maximum sending rate of each host, bit/s.
     pub host_rate: u64,
-}
-
-/// The datagrams that a router has to send.
-#[derive(Debug, Default)]
-pub struct Output {
-    pub to_hosts: Messages,
-    pub to_routers: Datagrams,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,11 +63,9 @@ pub struct Router {
     address: Ipv4Addr,
     hosts: Hosts,
     backbone: Backbone,
-    expire_at: Duration,
     from_hosts: u64,
     to_hosts: u64,
     dropped: Drops,
-    pub output: Output,
 }
 
 impl Router {
@@ -87,48 +76,26 @@ impl Router {
             address: config.address,
             hosts: Hosts::new(random.random(), random.next_u32(), random.next_u64(), config.host_rate),
             backbone: Backbone::new(config.address, config.key, &config.neighbours, random),
-            expire_at: Duration::ZERO,
             from_hosts: 0,
             to_hosts: 0,
             dropped: Drops::new(),
-            output: Output::default(),
         }
-    }
-
-    pub fn set_key(&mut self, key: SigningKey) {
-        self.backbone.set_key(key);
-    }
-
-    pub fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
-        self.backbone.set_peers(now, peers);
-    }
-
-    pub fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]) {
-        let received = self.hosts.receive(now, path, message, &mut self.output.to_hosts);
-        let result = received.and_then(|packet| packet.map_or(Ok(()), |packet| self.originate(path, &packet)));
-        count(&mut self.dropped, result);
-    }
-
-    pub fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]) {
-        let received = self.backbone.receive(now, from, datagram, &mut self.output.to_routers);
-        let result =
-            received.and_then(|packet| packet.map_or(Ok(()), |(tree, bytes)| self.forward(from, &tree, bytes)));
-        count(&mut self.dropped, result);
     }
 
     fn originate(&mut self, sender: ReturnPath, packet: &Packet<'_>) -> Result<(), DropReason> {
         let bytes = decremented(packet)?;
         self.from_hosts += 1;
-        self.backbone.originate(packet, &bytes, &mut self.output.to_routers);
+        self.backbone.originate(packet, &bytes);
         self.deliver(packet, &bytes, Some(sender));
         Ok(())
     }
 
-    fn forward(&mut self, from: Ipv4Addr, tree: &tree::Tree, bytes: &[u8]) -> Result<(), DropReason> {
+    fn forward(&mut self, from: Ipv4Addr, bytes: &[u8]) -> Result<(), DropReason> {
+        let (tree, bytes): (Tree, _) = decode(bytes)?;
         tree.check()?;
         let packet = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)).ok_or(DropReason::Malformed)?;
         let bytes = decremented(&packet)?;
-        let is_transit = self.backbone.forward(from, tree, &bytes, &mut self.output.to_routers);
+        let is_transit = self.backbone.forward(from, &tree, &bytes);
         if tree.reaches_hosts() {
             self.deliver(&packet, &bytes, None).then_some(()).ok_or(DropReason::NoMembers)
         } else {
@@ -143,35 +110,63 @@ impl Router {
             return false;
         }
         self.to_hosts += paths.len() as u64;
-        self.output.to_hosts.push((paths, encode(&ToHost::Packet { instance: self.hosts.instance }, bytes)));
+        self.hosts.output.push((paths, encode(&ToHost::Packet { instance: self.hosts.instance }, bytes)));
         true
     }
+}
 
-    /// Time of the next [`poll`](Self::poll).
-    pub fn due(&self) -> Duration {
-        if self.hosts.members.filter.has_changed() { Duration::ZERO } else { self.backbone.due() }
+impl daemon::Router for Router {
+    const PROTOCOL: u16 = crate::PROTOCOL;
+    const PORT: u16 = 51702;
+    type Status = Status;
+
+    fn set_key(&mut self, key: SigningKey) {
+        self.backbone.mesh.key = key;
     }
 
-    pub fn poll(&mut self, now: Duration) {
-        if now >= self.expire_at {
-            self.expire_at = now + EXPIRY_INTERVAL;
-            self.hosts.expire(now);
-        }
+    fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
+        self.backbone.set_peers(now, peers);
+    }
+
+    fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]) {
+        let received = self.hosts.receive(now, path, message);
+        let result = received.and_then(|packet| packet.map_or(Ok(()), |packet| self.originate(path, &packet)));
+        count(&mut self.dropped, result);
+    }
+
+    fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]) {
+        let received = self.backbone.receive(now, from, datagram);
+        let result = received.and_then(|packet| packet.map_or(Ok(()), |bytes| self.forward(from, bytes)));
+        count(&mut self.dropped, result);
+    }
+
+    fn due(&self) -> Duration {
+        if self.hosts.members.filter.has_changed() { Duration::ZERO } else { self.backbone.mesh.due() }
+    }
+
+    fn poll(&mut self, now: Duration) {
+        self.hosts.expire(now);
+        let Backbone { mesh, routing, .. } = &mut self.backbone;
         if let Some(filter) = self.hosts.members.filter.take_change() {
-            self.backbone.set_own_filter(filter);
+            routing.routes.set_own_filter(filter);
         }
-        self.backbone.poll(now, &mut self.output.to_routers);
+        mesh.poll(now, routing);
     }
 
-    pub fn status(&self) -> Status {
+    fn output(&mut self) -> (&mut Messages, &mut Datagrams) {
+        (&mut self.hosts.output, &mut self.backbone.mesh.output)
+    }
+
+    fn status(&self) -> Status {
+        let Backbone { mesh, routing, .. } = &self.backbone;
         Status {
             address: self.address,
             hosts: self.hosts.count(),
             groups: self.hosts.members.groups(),
-            neighbours: self.backbone.neighbours(),
-            domains: self.backbone.routes().domains(),
-            route_bytes: self.backbone.routes().bytes(),
-            trees: self.backbone.cached_trees(),
+            neighbours: mesh.status(),
+            domains: routing.routes.domains(),
+            route_bytes: routing.routes.bytes(),
+            trees: routing.trees.len(),
             from_hosts: self.from_hosts,
             to_hosts: self.to_hosts,
             dropped: self.dropped.clone(),

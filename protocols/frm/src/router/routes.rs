@@ -227,6 +227,10 @@ impl Routes {
 
 #[cfg(test)]
 mod tests {
+    use dmux_overlay::encoding::{decode, encode};
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
     use super::*;
 
     const fn domain(n: u32) -> Domain {
@@ -276,5 +280,24 @@ mod tests {
         assert!(!routes.route(domain(9)).unwrap().filter.pages().iter().any(|page| is_overfull(page)));
         let accepted = (10..100).filter(|n| routes.receive(domain(2), page(*n, 12, 0, 1)).is_ok());
         assert_eq!(accepted.count(), MAX_PAGES / 4096 - 1);
+    }
+
+    /// Mutants of a neighbour's updates. No route that results has a loop, or a filter that is too full.
+    #[test]
+    fn fuzz_updates() {
+        let mut routes = Routes::new(domain(1));
+        routes.add_neighbour(domain(2));
+        let mut random = StdRng::seed_from_u64(1);
+        let mut accepted = 0;
+        for update in [page(9, 2, 1, 0x5555), path(&[2, 5, 9])].iter().cycle().take(20_000) {
+            let mut bytes = encode(update, &[]);
+            let at = random.random_range(0..bytes.len().min(20));
+            bytes[at] = if random.random() { random.random() } else { random.random_range(0..10) };
+            let Ok((update, _)) = decode(&bytes) else { continue };
+            accepted += usize::from(routes.receive(domain(2), update).is_ok());
+            let Some(Route { path, filter }) = routes.route(domain(9)) else { continue };
+            assert!(!path.contains(&domain(1)) && !filter.pages().iter().take(4).any(|page| is_overfull(page)));
+        }
+        assert!(accepted > 5000, "{accepted}");
     }
 }

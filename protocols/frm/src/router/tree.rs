@@ -7,10 +7,11 @@
 
 use std::collections::BTreeSet;
 
+use dmux_overlay::mix;
 use serde::{Deserialize, Serialize};
 
 use super::routes::{Domain, MAX_PATH};
-use crate::{DropReason, mix};
+use crate::DropReason;
 
 /// Bits that an edge sets.
 const HASHES: u64 = 8;
@@ -150,6 +151,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn fuzz_headers(trail: u64, hops in 0..30_u8, filter in prop::collection::vec(any::<u8>(), 0..80)) {
+            let neighbours = |_| (0..64).map(Domain::from_bits).collect();
+            prop_assert!(flood(neighbours, Domain::UNSPECIFIED, Tree { trail, hops, filter }).1 < 50, "a storm");
+        }
+
         #[test]
         fn each_member_domain_gets_one_copy(
             parents in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 1..200),

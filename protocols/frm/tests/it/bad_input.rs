@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
-use dmux_frm::message::{Request, ToHost, ToRouter, decode, encode, padded};
-use dmux_frm::router::MAX_HOSTS_PER_ADDRESS;
+use dmux_frm::message::{Request, ToHost, ToRouter};
 use dmux_frm::simulation::path;
 use dmux_frm::{igmp, ip};
 use dmux_kit::router::ReturnPath;
+use dmux_overlay::encoding::{decode, encode, padded};
+use dmux_overlay::hosts::MAX_HOSTS_PER_ADDRESS;
 use dmux_wire::checksum::Sum;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,7 +18,7 @@ use crate::*;
 fn exchange(network: &mut Simulation, path: ReturnPath, message: &[u8]) -> Vec<Vec<u8>> {
     let router = network.routers[0].as_mut().unwrap();
     router.receive_from_host(network.now, path, message);
-    let answers = router.output.to_hosts.extract_if(.., |(paths, _)| *paths == [path]);
+    let answers = router.output().0.extract_if(.., |(paths, _)| *paths == [path]);
     answers.map(|(_, answer)| answer).collect()
 }
 
@@ -153,7 +154,7 @@ fn mutated_report(random: &mut StdRng) -> Vec<u8> {
     if is_mld { ip::ipv6(address, address, ip::ICMPV6, &body) } else { ip::ipv4(GROUP, GROUP, &[], ip::IGMP, &body) }
 }
 
-/// `DMUX_FUZZ_SECONDS` prolongs it. The frames between routers have their fuzzer beside their keys, in `router/link.rs`.
+/// `DMUX_FUZZ_SECONDS` prolongs it. Updates and trees have their fuzzers in `router/`.
 #[test]
 fn fuzz_the_messages_of_hosts_and_routers() {
     let time = std::env::var("DMUX_FUZZ_SECONDS").map_or(Duration::ZERO, |text| SECOND * text.parse().unwrap());

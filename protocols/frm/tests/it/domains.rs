@@ -1,8 +1,8 @@
 //! Routing and forwarding between domains.
 
-use dmux_frm::router::NeighbourState;
 use dmux_frm::simulation::{DELAY, address};
 use dmux_kit::router::Peer;
+use dmux_overlay::mesh::NeighbourState;
 
 use crate::*;
 

@@ -1,4 +1,5 @@
 //! Routers and hosts in simulated time. `dmux/tests/it/multicast.rs` has the tests with kernels and programs.
+#![allow(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
 mod bad_input;
 mod domains;
@@ -13,6 +14,7 @@ use dmux_frm::igmp::Change;
 use dmux_frm::scope::Scope;
 use dmux_frm::simulation::{Simulation, key};
 use dmux_frm::{DropReason, router};
+use dmux_overlay::daemon::Router;
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
 const SECOND: Duration = Duration::from_secs(1);

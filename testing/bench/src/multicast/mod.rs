@@ -16,6 +16,7 @@ use dmux_frm::router::Status;
 use dmux_frm::scope::Scope;
 use dmux_frm::simulation::{DELAY, Simulation, key};
 use dmux_lab::namespace::{self, Privileges};
+use dmux_overlay::daemon::Router;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

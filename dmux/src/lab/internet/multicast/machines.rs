@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use dmux_frm::router::Status;
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::{on_path, run};
 use dmux_wire::ProviderId;
 
+use super::super::homes;
 use super::super::network::Network;
 use super::super::topology::SYSTEMS;
 use crate::lab::setup::Lab;
@@ -16,18 +16,9 @@ use crate::lab::setup::Lab;
 pub const LINKS: [(u8, u8); 7] = [(1, 2), (2, 3), (1, 4), (4, 5), (4, 6), (3, 6), (5, 6)];
 /// The hosts with their systems. The first one is the sender.
 pub const HOSTS: [(&str, u8); 6] = [("alice", 1), ("bob", 1), ("carol", 3), ("dave", 5), ("erin", 6), ("frank", 6)];
-/// The address of all hosts, and of their home routers.
-pub const PRIVATE: &str = "192.168.1.2";
-const HOME_ROUTER: &str = "192.168.1.1";
-const MASQUERADE: &str = "add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; \
-                          add rule ip nat out oifname wan masquerade";
 
 pub fn router_name(domain: u8) -> String {
     format!("d{domain}")
-}
-
-pub fn router_address(domain: u8) -> Ipv4Addr {
-    Ipv4Addr::new(10, domain, 3, 1)
 }
 
 /// Domains 1 and 2 have one provider, so that their hosts may use either. The other hosts have one router.
@@ -38,14 +29,12 @@ fn provider(domain: u8) -> ProviderId {
 pub fn start_routers(lab: &mut Lab, network: &Network) -> anyhow::Result<()> {
     for domain in SYSTEMS {
         let name = router_name(domain);
-        let address = router_address(domain);
         let machine = network.router(domain)?;
-        machine.ip(&format!("address add {address}/32 dev lo"))?;
-        lab.testbed.issue_provider(provider(domain), &[lab.topology.protocol])?;
-        let credentials = lab.testbed.issue_router(&name, provider(domain), address)?;
+        let (address, credentials) =
+            homes::certify(lab, network, domain, &name, provider(domain), lab.topology.protocol)?;
         let mut options = format!("--address {address} --provider {}", provider(domain));
         for (_, neighbour) in LINKS.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]).filter(|(own, _)| *own == domain) {
-            options += &format!(" --neighbour {}", router_address(neighbour));
+            options += &format!(" --neighbour {}", homes::router_address(neighbour));
         }
         let arguments: Vec<_> = ["frm", "--credentials", &credentials].into_iter().chain(options.split(' ')).collect();
         lab.start(&name, machine, &arguments)?;
@@ -66,30 +55,13 @@ pub struct Host {
     pub public: (Arc<NetNamespace>, Ipv4Addr),
 }
 
-pub fn has_nat() -> bool {
-    on_path("nft").is_some()
-}
-
 /// Connects the host with this index in [`HOSTS`], and starts its client.
 pub fn start_host(lab: &mut Lab, network: &Network, index: usize) -> anyhow::Result<Host> {
     let (name, system) = HOSTS[index];
     let machine = lab.add_machine(name)?;
-    let edge = if has_nat() { lab.add_machine(&format!("{name}-nat"))? } else { machine.clone() };
-    let [upstream, address] = [1, 2].map(|last| Ipv4Addr::new(10, system, 10 + index as u8, last));
-    network.router(system)?.cable_to(name, &edge, "wan")?;
-    network.router(system)?.ip(&format!("address add {upstream}/24 dev {name}"))?;
-    edge.ip(&format!("address add {address}/24 dev wan"))?;
-    edge.ip(&format!("route add default via {upstream}"))?;
-    if has_nat() {
-        edge.cable_to("lan", &machine, "lan")?;
-        edge.ip(&format!("address add {HOME_ROUTER}/24 dev lan"))?;
-        edge.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
-        run(edge.command("nft").arg(MASQUERADE))?;
-        machine.ip(&format!("address add {PRIVATE}/24 dev lan"))?;
-        machine.ip(&format!("route add default via {HOME_ROUTER}"))?;
-    }
+    let public = homes::connect(lab, network, &machine, name, system, index as u8)?;
     machine.run(|| std::fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "1"))??;
     let key = lab.testbed.path(&format!("{name}.key"));
     lab.start(name, &machine, &["client", "--multicast", "--provider", &provider(system).to_string(), "--key", &key])?;
-    Ok(Host { machine, public: (edge, address) })
+    Ok(Host { machine, public })
 }

@@ -18,17 +18,18 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use dmux_frm::router::NeighbourState;
 use dmux_lab::wait::until_async;
+use dmux_overlay::mesh::NeighbourState;
 use serde_json::json;
 
+use super::homes::{self, has_nat, router_address};
 use super::network::Network;
 use super::topology::SYSTEMS;
 use super::{BERLIN, percentile, site};
 use crate::lab::operator::LOAD_PATIENCE;
 use crate::lab::report::{Report, human, ms};
 use crate::lab::setup::Lab;
-use machines::{HOSTS, Host, LINKS, PRIVATE, has_nat, router_address, router_name};
+use machines::{HOSTS, Host, LINKS, router_name};
 use stream::{Receiver, Sender};
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
@@ -92,14 +93,10 @@ impl Multicast<'_> {
         let took = began.elapsed();
         let links = LINKS.map(|(a, b)| format!("d{a}–d{b}")).join(" ");
         let hosts = HOSTS.map(|(name, system)| format!("{name} (d{system})")).join(", ");
-        let nat = match has_nat() {
-            true => format!("each has the address {PRIVATE}, behind a NAT"),
-            false => "they have no NATs, because `nft` is not installed".into(),
-        };
         let lines = vec![
             format!("six routers (`dmux frm`) have their neighbours after {}: {links}", human(took)),
             format!("hosts (`dmux client --multicast`): {hosts}"),
-            nat,
+            homes::description(),
         ];
         self.report.step("domains", true, lines, json!({ "ms": ms(took), "nat": has_nat() }));
         Ok(())

@@ -1,0 +1,278 @@
+//! QUIC connections to names, for `dmux i3 listen` and `dmux i3 connect`.
+//!
+//! A dialler sends its ticket's secret on a unidirectional stream, and data on bidirectional ones, all without waiting.
+//! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`] otherwise.
+
+mod socket;
+mod stream;
+mod tls;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use ed25519_dalek::SigningKey;
+pub use quinn::Connection;
+use quinn::{
+    ConnectionError, Endpoint, EndpointConfig, Incoming, MtuDiscoveryConfig, TokioRuntime, TransportConfig, VarInt,
+};
+use quinn_proto::RandomConnectionIdGenerator;
+use ring::digest::{SHA256, digest};
+use ring::hmac;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::{Host, InvalidName, Name, Target, id};
+use socket::{Dialled, MAX_DATAGRAM, Socket, address};
+pub use stream::Stream;
+
+/// Silence after which a connection ends, and the interval of its keepalives.
+const IDLE_TIMEOUT: VarInt = VarInt::from_u32(120_000);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The round trip that is assumed before the first measurement. Lost first packets are repeated after three times this.
+const INITIAL_RTT: Duration = Duration::from_millis(100);
+/// Streams and unread bytes of a connection, and the bytes before its admission.
+const MAX_STREAMS: u32 = 256;
+const STREAM_WINDOW: u32 = 4 << 20;
+const WINDOW: u32 = 16 << 20;
+const EARLY_WINDOW: u32 = 256 << 10;
+/// Maximum number of connections that wait for their admission, and the time for that.
+const MAX_WAITING: usize = 256;
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time in which a name must have a trigger. A listener that restarts or moves has none for a moment.
+const ABSENCE_TIMEOUT: Duration = Duration::from_millis(1200);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the last packets at the end.
+const LINGER: Duration = Duration::from_millis(20);
+
+/// Reason why a listener closes a connection. The numbers are QUIC's error codes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("the listener does not admit this host's key: give it this host's name with --allow, or use a ticket")]
+    UnknownKey = 1,
+    #[error("the listener did not issue this ticket: each start of it prints a new one")]
+    WrongTicket = 2,
+    #[error("the ticket was used already: it admits one connection")]
+    UsedTicket = 3,
+}
+
+/// Reason why a connection or a stream has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error("no host listens at this name: run `dmux i3 listen` there")]
+    NoListener,
+    #[error("the listener does not answer: it may have lost its network, or have been killed")]
+    Silent,
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error("the listener cannot connect to the port of its --to")]
+    TargetUnreachable,
+    #[error("the other end has closed the connection")]
+    Closed,
+    #[error("the connection has failed: {0}")]
+    Connection(ConnectionError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<ConnectionError> for Failure {
+    fn from(error: ConnectionError) -> Self {
+        let ConnectionError::ApplicationClosed(close) = &error else { return Self::Connection(error) };
+        let mut refusals = [Refusal::UnknownKey, Refusal::WrongTicket, Refusal::UsedTicket].into_iter();
+        refusals.find(|refusal| *refusal as u64 == close.error_code.into_inner()).map_or(Self::Closed, Self::Refused)
+    }
+}
+
+/// A listener's name, with the secret of a ticket or without. As text they are joined by a hyphen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Address {
+    pub name: Name,
+    pub secret: Option<u128>,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.name, self.secret.map(|secret| format!("-{}", id::text(secret))).unwrap_or_default())
+    }
+}
+
+impl FromStr for Address {
+    type Err = InvalidName;
+
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
+        Ok(match text.split_once('-') {
+            Some((name, secret)) => Self { name: name.parse()?, secret: Some(id::parse(secret).ok_or(InvalidName)?) },
+            None => Self { name: text.parse()?, secret: None },
+        })
+    }
+}
+
+/// The diallers that a listener admits.
+#[derive(Debug, Default)]
+pub struct Admission {
+    names: BTreeSet<Name>,
+    secret: Option<u128>,
+    is_used: AtomicBool,
+}
+
+impl Admission {
+    /// Admits these names, and one connection with this secret.
+    pub fn new(names: BTreeSet<Name>, secret: Option<u128>) -> Self {
+        Self { names, secret, is_used: AtomicBool::new(false) }
+    }
+
+    async fn check(&self, connection: &Connection, name: Name) -> Result<(), Refusal> {
+        if self.names.contains(&name) {
+            return Ok(());
+        }
+        let mut stream = connection.accept_uni().await.map_err(|_| Refusal::UnknownKey)?;
+        let given = stream.read_to_end(size_of::<u128>()).await.unwrap_or_default();
+        // Hashes are compared, so that timing reveals nothing of the secret.
+        let is_equal =
+            |secret: u128| digest(&SHA256, &secret.to_be_bytes()).as_ref() == digest(&SHA256, &given).as_ref();
+        match self.secret.is_some_and(is_equal) {
+            _ if given.is_empty() => Err(Refusal::UnknownKey),
+            false => Err(Refusal::WrongTicket),
+            true if self.is_used.swap(true, Ordering::Relaxed) => Err(Refusal::UsedTicket),
+            true => Ok(()),
+        }
+    }
+}
+
+fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(MAX_DATAGRAM);
+    let mut config = TransportConfig::default();
+    config
+        .max_idle_timeout(Some(IDLE_TIMEOUT.into()))
+        .keep_alive_interval(Some(KEEPALIVE_INTERVAL))
+        .initial_rtt(INITIAL_RTT);
+    config.max_concurrent_bidi_streams(streams.into()).max_concurrent_uni_streams(streams.into());
+    config.stream_receive_window(STREAM_WINDOW.into()).receive_window(window.into());
+    config.mtu_discovery_config(Some(discovery)).datagram_receive_buffer_size(None);
+    config.into()
+}
+
+/// One end of connections.
+#[derive(Debug)]
+pub struct Node {
+    endpoint: Endpoint,
+    socket: Arc<Socket>,
+    key: SigningKey,
+}
+
+impl Node {
+    /// Waits until a server answers. `key` identifies this end in TLS; that of a dialler's host may be another one.
+    pub async fn open(host: Host, key: SigningKey) -> io::Result<Self> {
+        let socket = Socket::open(host).await;
+        // With the same secret after a restart, a listener can reset its old connections at once (RFC 9000 §10.3).
+        let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), b"dmux i3 reset");
+        let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())));
+        config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
+        let endpoint = Endpoint::new_with_abstract_socket(config, None, socket.clone(), Arc::new(TokioRuntime))?;
+        Ok(Self { endpoint, socket, key })
+    }
+
+    /// Inserts the public trigger of the host's name.
+    pub async fn listen(&self, admission: Admission) -> io::Result<Listener> {
+        let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server(&self.key)?));
+        config.transport_config(transport(1, EARLY_WINDOW)).max_incoming(MAX_WAITING);
+        self.endpoint.set_server_config(Some(config));
+        self.socket.host.insert(self.socket.host.name().id(), Target::Host).await.map_err(io::Error::other)?;
+        Ok(Listener { endpoint: self.endpoint.clone(), admission: admission.into(), waiting: JoinSet::new() })
+    }
+
+    /// Connects to a listener. A refusal shows at the first read. A node dials one name only.
+    pub async fn dial(&self, to: Address) -> Result<Connection, Failure> {
+        *self.socket.dialled.lock() = Some(Dialled { name: to.name, private: None, is_absent: false });
+        let mut config = quinn::ClientConfig::new(Arc::new(tls::client(&self.key, to.name)?));
+        config.transport_config(transport(0, WINDOW));
+        // An address as the server's name is not sent.
+        let connecting = self.endpoint.connect_with(config, address(to.name.id()), "::").map_err(io::Error::other)?;
+        let failure = async {
+            sleep(ABSENCE_TIMEOUT).await;
+            match *self.socket.dialled.lock() {
+                Some(Dialled { private: None, is_absent: true, .. }) => return Failure::NoListener,
+                Some(Dialled { private: None, .. }) => {
+                    tracing::warn!("{}; trying for some more seconds", Failure::Silent)
+                }
+                _ => {}
+            }
+            sleep(DIAL_TIMEOUT - ABSENCE_TIMEOUT).await;
+            Failure::Silent
+        };
+        let connection = tokio::select! {
+            connected = connecting => connected?,
+            failure = failure => return Err(failure),
+        };
+        let secret = to.secret.map(u128::to_be_bytes);
+        // Dropping the stream finishes it.
+        connection
+            .open_uni()
+            .await?
+            .write_all(secret.as_ref().map_or(&[], |secret| secret))
+            .await
+            .map_err(io::Error::from)?;
+        Ok(connection)
+    }
+
+    /// Closes all connections, and removes the triggers.
+    pub async fn close(&self) {
+        self.endpoint.close(0_u32.into(), &[]);
+        sleep(LINGER).await;
+        self.socket.host.remove_all();
+        sleep(LINGER).await;
+    }
+}
+
+#[derive(Debug)]
+pub struct Listener {
+    endpoint: Endpoint,
+    admission: Arc<Admission>,
+    waiting: JoinSet<Option<(Name, Connection)>>,
+}
+
+impl Listener {
+    /// Waits for an admitted connection, and returns it with the dialler's name. Cancel safe.
+    pub async fn accept(&mut self) -> (Name, Connection) {
+        loop {
+            tokio::select! {
+                Some(incoming) = self.endpoint.accept() => self.start(incoming),
+                Some(admitted) = self.waiting.join_next() => {
+                    if let Ok(Some(admitted)) = admitted {
+                        return admitted;
+                    }
+                }
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    fn start(&mut self, incoming: Incoming) {
+        if self.waiting.len() >= MAX_WAITING {
+            return incoming.refuse();
+        }
+        // Diallers that receive nothing cannot take the second half of the room.
+        if self.waiting.len() >= MAX_WAITING / 2 && !incoming.remote_address_validated() {
+            return drop(incoming.retry());
+        }
+        let admission = self.admission.clone();
+        let admit = async move {
+            let connection = incoming.await.ok()?;
+            let name = tls::peer_name(&connection)?;
+            if let Err(refusal) = admission.check(&connection, name).await {
+                tracing::warn!(%name, ?refusal, "a connection is refused");
+                connection.close((refusal as u32).into(), &[]);
+                return None;
+            }
+            connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
+            connection.set_receive_window(WINDOW.into());
+            Some((name, connection))
+        };
+        self.waiting.spawn(async { timeout(ADMISSION_TIMEOUT, admit).await.ok()? });
+    }
+}

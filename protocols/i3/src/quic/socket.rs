@@ -1,0 +1,141 @@
+//! A socket for quinn whose addresses are prefixes of identifiers.
+//!
+//! Each datagram begins with the prefix of its sender's private trigger. So only the first ones of a connection pass the
+//! listener's public trigger, and QUIC notices no move.
+
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::time::Instant;
+
+use crate::{Host, Id, MAX_PAYLOAD, Name, Received, Target};
+
+/// Length of the longest QUIC datagram.
+pub const MAX_DATAGRAM: u16 = (MAX_PAYLOAD - size_of::<u128>()) as u16;
+
+/// Silence after which a listener's public trigger gets a copy of each datagram, because it may have restarted.
+const PRIVATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The listener that a socket dials.
+#[derive(Debug, Clone, Copy)]
+pub struct Dialled {
+    pub name: Name,
+    /// The private trigger in its last datagram, and the time of that.
+    pub private: Option<(Id, Instant)>,
+    /// Whether a server has reported that its name has no trigger.
+    pub is_absent: bool,
+}
+
+#[derive(Debug)]
+pub struct Socket {
+    pub host: Host,
+    /// This host's private trigger, and the one before it.
+    private: Mutex<[Id; 2]>,
+    /// `None` for a listener.
+    pub dialled: Mutex<Option<Dialled>>,
+}
+
+pub fn address(id: Id) -> SocketAddr {
+    (Ipv6Addr::from_bits(id.prefix), 1).into()
+}
+
+impl Socket {
+    /// Waits until a server answers.
+    pub async fn open(host: Host) -> Arc<Self> {
+        let private = host.private_id().await;
+        // No answer is awaited, because the nearest server stores this trigger before it forwards the next packet.
+        drop(host.insert(private, Target::Host));
+        Arc::new(Self { host, private: Mutex::new([private; 2]), dialled: Mutex::default() })
+    }
+
+    /// A listener's private trigger, which is replaced when another server has become the nearest.
+    fn near_trigger(&self) -> Id {
+        let mut private = self.private.lock();
+        let [current, previous] = *private;
+        if let Some(locator) = self.host.locator().filter(|locator| *locator != current.locator()) {
+            if previous != current {
+                self.host.remove(previous);
+            }
+            *private = [Id::private(locator, rand::random()), current];
+            drop(self.host.insert(private[0], Target::Host));
+        }
+        private[0]
+    }
+}
+
+impl AsyncUdpSocket for Socket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(AlwaysWritable)
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let dialled = *self.dialled.lock();
+        // A new trigger of a dialler would be a migration for the listener's QUIC.
+        let own = if dialled.is_some() { self.private.lock()[0] } else { self.near_trigger() };
+        let ids = match (dialled, transmit.destination.ip()) {
+            (Some(Dialled { name, private, .. }), _) => {
+                let is_recent = private.is_some_and(|(_, at)| at.elapsed() < PRIVATE_TIMEOUT);
+                [private.map(|(id, _)| id), (!is_recent).then(|| name.id())]
+            }
+            (None, IpAddr::V6(to)) => [Some(Id { prefix: to.to_bits(), suffix: 0 }), None],
+            (None, IpAddr::V4(_)) => [None; 2],
+        };
+        let packet = [&own.prefix.to_be_bytes(), transmit.contents].concat();
+        ids.into_iter().flatten().try_for_each(|id| self.host.send(&[id], &packet)).map_err(io::Error::other)
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let ([buffer, ..], [meta, ..]) = (buffers, meta) else { return Poll::Ready(Ok(0)) };
+        loop {
+            match (ready!(self.host.poll_receive(context)), &mut *self.dialled.lock()) {
+                (Received::Packet { data, .. }, dialled) => {
+                    let Some((prefix, datagram)) = data.split_first_chunk() else { continue };
+                    let Some(room) = buffer.get_mut(..datagram.len()).filter(|room| !room.is_empty()) else { continue };
+                    room.copy_from_slice(datagram);
+                    let mut from = Id { prefix: u128::from_be_bytes(*prefix), suffix: 0 };
+                    if let Some(dialled) = dialled {
+                        dialled.private = Some((from, Instant::now()));
+                        from = dialled.name.id();
+                    }
+                    *meta =
+                        RecvMeta { addr: address(from), len: room.len(), stride: room.len(), ..RecvMeta::default() };
+                    return Poll::Ready(Ok(1));
+                }
+                (Received::NoTrigger(id), Some(dialled)) => {
+                    dialled.is_absent |= id == dialled.name.id();
+                }
+                (Received::NoTrigger(_), None) => {}
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(address(self.host.name().id()))
+    }
+
+    fn may_fragment(&self) -> bool {
+        false
+    }
+}
+
+/// Packets above a queue's length are lost, as in the network.
+#[derive(Debug)]
+struct AlwaysWritable;
+
+impl UdpPoller for AlwaysWritable {
+    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}

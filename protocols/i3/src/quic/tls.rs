@@ -1,0 +1,141 @@
+//! TLS 1.3 with raw Ed25519 keys (RFC 7250) on both sides. A key is checked against its name.
+
+use std::io;
+use std::sync::Arc;
+
+use ed25519_dalek::{Signature, SigningKey, VerifyingKey};
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
+use rustls::crypto::ring::{default_provider, sign};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::AlwaysResolvesServerRawPublicKeys;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::version::TLS13;
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use crate::Name;
+
+const ALPN: &[u8] = b"dmux-i3/1";
+/// The DER structures around an Ed25519 private key and public key (RFC 8410).
+const PRIVATE_KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
+
+fn certified(key: &SigningKey) -> io::Result<Arc<CertifiedKey>> {
+    let private =
+        sign::any_eddsa_type(&[&PRIVATE_KEY_PREFIX[..], key.as_bytes()].concat().into()).map_err(io::Error::other)?;
+    let public = [&PUBLIC_KEY_PREFIX[..], key.verifying_key().as_bytes()].concat();
+    Ok(Arc::new(CertifiedKey::new(vec![public.into()], private)))
+}
+
+/// Accepts all keys; the listener checks them after the handshake, because a ticket may admit an unknown one.
+pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
+    let builder =
+        rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
+    let mut config = builder
+        .map_err(io::Error::other)?
+        .with_client_cert_verifier(Arc::new(Verifier(None)))
+        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(key)?)));
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.send_tls13_tickets = 0;
+    config.try_into().map_err(io::Error::other)
+}
+
+/// Accepts only the key of this name.
+pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> {
+    let builder =
+        rustls::ClientConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
+    let mut config = builder
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier(Some(listener))))
+        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(key)?)));
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.resumption = Resumption::disabled();
+    config.try_into().map_err(io::Error::other)
+}
+
+/// The name of the other end's key.
+pub fn peer_name(connection: &quinn::Connection) -> Option<Name> {
+    let keys = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    public_key(keys.first()?).ok().map(Name::of)
+}
+
+fn public_key(der: &[u8]) -> Result<&[u8; 32], Error> {
+    der.strip_prefix(&PUBLIC_KEY_PREFIX).and_then(|key| key.try_into().ok()).ok_or(CertificateError::BadEncoding.into())
+}
+
+fn verify(message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+    let key = VerifyingKey::from_bytes(public_key(der)?);
+    let verified = key.and_then(|key| key.verify_strict(message, &Signature::from_slice(signed.signature())?));
+    verified.map(|()| HandshakeSignatureValid::assertion()).map_err(|_| CertificateError::BadSignature.into())
+}
+
+/// The verifier of a listener's name, or of any dialler.
+#[derive(Debug)]
+struct Verifier(Option<Name>);
+
+/// The methods that both of rustls's traits have.
+macro_rules! signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(rustls::PeerIncompatible::Tls12NotOffered.into())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            key: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify(message, key, signed)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            vec![SignatureScheme::ED25519]
+        }
+
+        fn requires_raw_public_keys(&self) -> bool {
+            true
+        }
+    };
+}
+
+impl ServerCertVerifier for Verifier {
+    signatures!();
+
+    fn verify_server_cert(
+        &self,
+        key: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let is_expected = Some(Name::of(public_key(key)?)) == self.0;
+        is_expected.then(ServerCertVerified::assertion).ok_or(CertificateError::NotValidForName.into())
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    signatures!();
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        key: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        public_key(key).map(|_| ClientCertVerified::assertion())
+    }
+}

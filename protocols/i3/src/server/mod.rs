@@ -1,0 +1,384 @@
+//! An i3 server. Pure.
+//!
+//! A host's nearest server checks its messages, and passes each to the server of its identifier. That one answers or
+//! forwards on return paths itself, so a packet takes at most one hop between servers for each identifier.
+
+mod ring;
+mod triggers;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_kit::router::{PATH_LEN, Peer, ReturnPath};
+use dmux_overlay::encoding::{decode, encode};
+use dmux_overlay::hosts::{Attachments, Messages};
+use dmux_overlay::mesh::{Content, Datagrams, Mesh, NeighbourStatus, Protocol};
+use dmux_overlay::rate::RateLimiter;
+use dmux_overlay::{count, daemon};
+use ed25519_dalek::SigningKey;
+use rand::rngs::StdRng;
+use rand::{Rng, RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Id, Name};
+use crate::message::{Error, MAX_TRIGGERS, Proof, Request, Target, ToHost, ToServer, check};
+use ring::Ring;
+use triggers::{Destination, LEASE, Triggers};
+
+/// A server counts as dead after 0.6 s. A false alarm loses nothing, because the next server has the triggers.
+const SESSIONS: Protocol = Protocol { name: "i3", interval: Duration::from_millis(100) };
+/// Maximum number of servers, because each has a session with all others.
+const MAX_SERVERS: usize = 256;
+/// Maximum number of triggers with stacks that a packet passes in a row, and of the copies that they make of it.
+const MAX_CHAIN: u8 = 8;
+const MAX_BRANCHES: u8 = 16;
+/// 4,000 insertions and removals a second for each host, and their burst.
+const INSERTION_COST: Duration = Duration::from_micros(250);
+const INSERTION_BURST: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    pub address: Ipv4Addr,
+    pub hosts: usize,
+    /// Stored triggers, with the copies for other servers.
+    pub triggers: usize,
+    pub servers: Vec<NeighbourStatus>,
+    /// Packets from hosts, and copies to hosts.
+    pub from_hosts: u64,
+    pub to_hosts: u64,
+    pub dropped: BTreeMap<Error, u64>,
+}
+
+#[derive(Debug)]
+struct Host {
+    name: Name,
+    /// Its triggers, with the ends of their leases.
+    triggers: HashMap<Id, Duration>,
+    insertions: RateLimiter,
+}
+
+/// The host that gets an answer, with the cookie of its request.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Origin {
+    path: [u8; PATH_LEN],
+    #[serde(with = "postcard::fixint::be")]
+    cookie: u64,
+}
+
+/// A message for the server of an identifier.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum Order {
+    /// A packet follows. `origin` gets a notice if it reaches no trigger.
+    Forward {
+        stack: Vec<Id>,
+        chain: u8,
+        branches: u8,
+        origin: Option<Origin>,
+    },
+    Insert {
+        id: Id,
+        owner: Name,
+        destination: Destination,
+        origin: Option<Origin>,
+    },
+    Remove {
+        id: Id,
+        owner: Name,
+    },
+}
+
+#[derive(Debug)]
+pub struct Server {
+    address: Ipv4Addr,
+    /// Maximum sending rate of a host, bit/s.
+    host_rate: u64,
+    hosts: Attachments<Host>,
+    mesh: Mesh<()>,
+    ring: Ring,
+    triggers: Triggers,
+    expire_at: Duration,
+    from_hosts: u64,
+    to_hosts: u64,
+    dropped: BTreeMap<Error, u64>,
+    output: Messages,
+}
+
+impl Server {
+    /// `key` is that of the server's certificate. `seed` must be secret, and new at each start.
+    pub fn new(address: Ipv4Addr, key: SigningKey, host_rate: u64, seed: [u8; 32]) -> Self {
+        let mut random = StdRng::from_seed(seed);
+        Self {
+            address,
+            host_rate,
+            hosts: Attachments::new(random.random()),
+            ring: Ring::new(address, random.next_u32()),
+            mesh: Mesh::new(SESSIONS, address, key, 0, random),
+            triggers: Triggers::default(),
+            expire_at: Duration::ZERO,
+            from_hosts: 0,
+            to_hosts: 0,
+            dropped: BTreeMap::new(),
+            output: Messages::new(),
+        }
+    }
+
+    fn request(&mut self, now: Duration, path: ReturnPath, message: &[u8]) -> Result<(), Error> {
+        let (ToServer { cookie, request }, payload) = decode(message)?;
+        let origin = Origin { path: path.0, cookie };
+        if let Request::Attach(proof) = &request
+            && self.hosts.is_valid(now, path, cookie)
+        {
+            let attached = self.attach(now, path, cookie, proof);
+            if attached == Err(Error::TooManyHosts) {
+                self.answer(origin, &ToHost::Full { cookie });
+            }
+            attached?;
+        }
+        let is_refresh = matches!(request, Request::Refresh | Request::Attach(_));
+        let found = if is_refresh { self.hosts.refresh(now, path, cookie) } else { self.hosts.get(now, path, cookie) };
+        match (request, found) {
+            (Request::Send(stack), Some(host)) => {
+                check(&stack, payload)?;
+                if !host.may_send(now, payload.len(), self.host_rate) {
+                    return Err(Error::SendingRate);
+                }
+                self.from_hosts += 1;
+                self.forward(now, stack, 0, MAX_BRANCHES, Some(origin), payload)
+            }
+            (Request::Insert(id, target), Some(host)) => match host.state.insert(now, path, id, target) {
+                Ok(destination) => {
+                    let owner = host.state.name;
+                    self.store(now, id, |is_first| Order::Insert {
+                        id,
+                        owner,
+                        destination: destination.clone(),
+                        origin: is_first.then_some(origin),
+                    })
+                }
+                // The host repeats it.
+                Err(Error::InsertionRate) => Err(Error::InsertionRate),
+                Err(refusal) => {
+                    self.answer(origin, &ToHost::Inserted { cookie, id, result: Err(refusal) });
+                    Err(refusal)
+                }
+            },
+            (Request::Remove(id), Some(host)) => {
+                host.state.admit(now)?;
+                host.state.triggers.remove(&id);
+                let owner = host.state.name;
+                self.store(now, id, |_| Order::Remove { id, owner })
+            }
+            (_, found) => {
+                let is_attached = found.is_some();
+                let Ring { locator, epoch, .. } = self.ring;
+                let answer = encode(
+                    &ToHost::Cookie { cookie, next: self.hosts.cookie(now, path), is_attached, locator, epoch },
+                    &[],
+                );
+                // The path may be forged.
+                self.output.extend((answer.len() <= message.len()).then(|| (vec![path], answer)));
+                // Each host begins with a refresh.
+                if is_refresh { Ok(()) } else { Err(Error::NotAttached) }
+            }
+        }
+    }
+
+    fn attach(&mut self, now: Duration, path: ReturnPath, cookie: u64, proof: &Proof) -> Result<(), Error> {
+        self.hosts.admit(now, path)?;
+        let name = proof.verify(cookie)?;
+        if self.hosts.get(now, path, cookie).is_some_and(|host| host.state.name == name) {
+            return Ok(());
+        }
+        // The path's last key leaves no triggers, so that new keys do not raise its limit.
+        if let Some(Host { name: owner, triggers, .. }) = self.hosts.remove(path) {
+            triggers.into_keys().try_for_each(|id| self.store(now, id, |_| Order::Remove { id, owner }))?;
+        }
+        let host = Host { name, triggers: HashMap::new(), insertions: RateLimiter::default() };
+        Ok(self.hosts.insert(now, path, cookie, host)?)
+    }
+
+    fn answer(&mut self, origin: Origin, answer: &ToHost) {
+        self.output.push((vec![ReturnPath(origin.path)], encode(answer, &[])));
+    }
+
+    /// Passes an order to both servers of an identifier. Its argument is whether it is for the first one.
+    fn store(&mut self, now: Duration, id: Id, order: impl Fn(bool) -> Order) -> Result<(), Error> {
+        let first = self.pass(now, self.ring.first(id.locator()), order(true), &[]);
+        first.and(self.ring.second(id.locator()).map_or(Ok(()), |second| self.pass(now, second, order(false), &[])))
+    }
+
+    /// Passes a packet to the server of its first identifier.
+    fn forward(
+        &mut self,
+        now: Duration,
+        stack: Vec<Id>,
+        chain: u8,
+        branches: u8,
+        origin: Option<Origin>,
+        payload: &[u8],
+    ) -> Result<(), Error> {
+        check(&stack, payload)?;
+        self.pass(now, self.ring.first(stack[0].locator()), Order::Forward { stack, chain, branches, origin }, payload)
+    }
+
+    fn pass(&mut self, now: Duration, server: Ipv4Addr, order: Order, payload: &[u8]) -> Result<(), Error> {
+        if server == self.address {
+            return self.execute(now, order, payload);
+        }
+        self.mesh.send(server, &order, payload);
+        Ok(())
+    }
+
+    /// Executes an order here, also if this server would select another one: its sender may know of a failure earlier.
+    fn execute(&mut self, now: Duration, order: Order, payload: &[u8]) -> Result<(), Error> {
+        match order {
+            Order::Forward { stack, chain, branches, origin } => {
+                check(&stack, payload)?;
+                self.match_triggers(now, stack, chain, branches.min(MAX_BRANCHES), origin, payload)
+            }
+            Order::Insert { id, owner, destination, origin } => {
+                let result = self.triggers.insert(now, id, owner, destination);
+                if let Some(origin @ Origin { cookie, .. }) = origin {
+                    self.answer(origin, &ToHost::Inserted { cookie, id, result });
+                }
+                result
+            }
+            Order::Remove { id, owner } => {
+                self.triggers.remove(id, owner);
+                Ok(())
+            }
+        }
+    }
+
+    fn match_triggers(
+        &mut self,
+        now: Duration,
+        stack: Vec<Id>,
+        chain: u8,
+        branches: u8,
+        origin: Option<Origin>,
+        payload: &[u8],
+    ) -> Result<(), Error> {
+        let Some((&id, rest)) = stack.split_first() else { return Err(Error::TooLong) };
+        let mut paths = Vec::new();
+        let mut stacks = Vec::new();
+        for destination in self.triggers.matching(now, id) {
+            match destination {
+                Destination::Path(path) => paths.push(ReturnPath(*path)),
+                Destination::Stack(ids) => stacks.push([ids, rest].concat()),
+            }
+        }
+        if paths.is_empty() && stacks.is_empty() {
+            // An identifier without triggers is skipped (i3 §2.5).
+            if !rest.is_empty() {
+                return self.forward(now, rest.to_vec(), chain, branches, origin, payload);
+            }
+            origin.into_iter().for_each(|origin| self.answer(origin, &ToHost::NoTrigger { cookie: origin.cookie, id }));
+            return Err(Error::NoTrigger);
+        }
+        if !paths.is_empty() {
+            paths.sort_unstable();
+            paths.dedup();
+            self.to_hosts += paths.len() as u64;
+            self.output.push((paths, encode(&ToHost::Packet(stack.clone()), payload)));
+        }
+        stacks.sort_unstable();
+        stacks.dedup();
+        // The copies share the branches, so that no tree of triggers multiplies a packet without bounds.
+        let share = (usize::from(branches) / stacks.len().max(1)).max(1) as u8;
+        let forward = |(n, stack)| match chain < MAX_CHAIN && n < branches.into() {
+            true => self.forward(now, stack, chain + 1, share, None, payload),
+            false => Err(Error::ChainTooLong),
+        };
+        stacks.into_iter().enumerate().map(forward).fold(Ok(()), Result::and)
+    }
+}
+
+impl Host {
+    fn admit(&mut self, now: Duration) -> Result<(), Error> {
+        self.insertions.admits(now, INSERTION_COST, INSERTION_BURST).then_some(()).ok_or(Error::InsertionRate)
+    }
+
+    /// Checks and counts a trigger of this host.
+    fn insert(&mut self, now: Duration, path: ReturnPath, id: Id, target: Target) -> Result<Destination, Error> {
+        self.admit(now)?;
+        if !id.may_be_inserted_by(self.name) {
+            return Err(Error::NotTheOwner);
+        }
+        let destination = match target {
+            Target::Host => Destination::Path(path.0),
+            Target::Stack(ids) => check(&ids, &[]).map(|()| Destination::Stack(ids.into()))?,
+        };
+        if self.triggers.len() >= MAX_TRIGGERS && !self.triggers.contains_key(&id) {
+            self.triggers.retain(|_, until| *until > now);
+            if self.triggers.len() >= MAX_TRIGGERS {
+                return Err(Error::TooManyTriggers);
+            }
+        }
+        self.triggers.insert(id, now + LEASE);
+        Ok(destination)
+    }
+}
+
+impl daemon::Router for Server {
+    const PROTOCOL: u16 = crate::PROTOCOL;
+    const PORT: u16 = 51703;
+    type Status = Status;
+
+    fn set_key(&mut self, key: SigningKey) {
+        self.mesh.key = key;
+    }
+
+    fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
+        self.mesh.set_peers(now, peers);
+        // A server whose registration has just ended keeps its session, and with it its share.
+        let mut all: Vec<_> = peers.iter().map(|peer| peer.address).filter(|peer| *peer != self.address).collect();
+        all.sort_unstable();
+        self.mesh.wanted = all.into_iter().take(MAX_SERVERS).collect();
+    }
+
+    fn receive_from_host(&mut self, now: Duration, path: ReturnPath, message: &[u8]) {
+        let result = self.request(now, path, message);
+        count(&mut self.dropped, result);
+    }
+
+    fn receive_from_router(&mut self, now: Duration, from: Ipv4Addr, datagram: &mut [u8]) {
+        let result = match self.mesh.receive(now, from, datagram, &mut self.ring) {
+            Ok(Content::Packet(bytes)) => {
+                decode(bytes).map_err(Error::from).and_then(|(order, payload)| self.execute(now, order, payload))
+            }
+            other => other.map(drop).map_err(Error::from),
+        };
+        count(&mut self.dropped, result);
+    }
+
+    fn due(&self) -> Duration {
+        self.mesh.due()
+    }
+
+    fn poll(&mut self, now: Duration) {
+        self.mesh.poll(now, &mut self.ring);
+        self.hosts.expire(now);
+        if now >= self.expire_at {
+            self.expire_at = now + LEASE / 3;
+            self.triggers.expire(now);
+        }
+    }
+
+    fn output(&mut self) -> (&mut Messages, &mut Datagrams) {
+        (&mut self.output, &mut self.mesh.output)
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            address: self.address,
+            hosts: self.hosts.count(),
+            triggers: self.triggers.count(),
+            servers: self.mesh.status(),
+            from_hosts: self.from_hosts,
+            to_hosts: self.to_hosts,
+            dropped: self.dropped.clone(),
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The assignment of identifiers to servers, by rendezvous hashing: a server that comes or goes moves only its own share.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use dmux_overlay::mesh::Listener;
+use dmux_overlay::mix;
+
+/// This server, and those with which it has a session.
+#[derive(Debug)]
+pub struct Ring {
+    own: Ipv4Addr,
+    servers: BTreeSet<Ipv4Addr>,
+    /// Changes with the servers.
+    pub epoch: u32,
+    /// A locator that this server has itself.
+    pub locator: u32,
+}
+
+impl Ring {
+    /// `epoch` must be random.
+    pub fn new(own: Ipv4Addr, epoch: u32) -> Self {
+        Self { own, servers: [own].into(), epoch, locator: 0 }
+    }
+
+    /// The server of a locator.
+    pub fn first(&self, locator: u32) -> Ipv4Addr {
+        self.best(locator, None).unwrap_or(self.own)
+    }
+
+    /// The server with the copies, which becomes the first one when that fails.
+    pub fn second(&self, locator: u32) -> Option<Ipv4Addr> {
+        self.best(locator, Some(self.first(locator)))
+    }
+
+    fn best(&self, locator: u32, except: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+        let servers = self.servers.iter().copied().filter(|server| Some(*server) != except);
+        servers.max_by_key(|server| mix(u64::from(locator) << u32::BITS | u64::from(server.to_bits())))
+    }
+}
+
+impl Listener for Ring {
+    type Update = ();
+
+    fn changed(&mut self, server: Ipv4Addr, is_established: bool) {
+        if is_established {
+            self.servers.insert(server)
+        } else {
+            self.servers.remove(&server)
+        };
+        self.epoch = self.epoch.wrapping_add(1);
+        // The old one is kept if possible, because hosts have private triggers with it.
+        self.locator = (self.locator..=u32::MAX).find(|locator| self.first(*locator) == self.own).unwrap_or(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_have_equal_shares_and_the_second_takes_over() {
+        let server = |n| Ipv4Addr::new(10, 0, 0, n);
+        let mut ring = Ring::new(server(0), 0);
+        (1..10).for_each(|n| ring.changed(server(n), true));
+        assert_eq!(ring.first(ring.locator), server(0));
+        let before: Vec<_> = (0..10_000).map(|locator| (ring.first(locator), ring.second(locator))).collect();
+        for n in 0..10 {
+            assert!(before.iter().filter(|(first, _)| *first == server(n)).count().abs_diff(1000) < 100);
+        }
+        ring.changed(server(3), false);
+        for (locator, (first, second)) in (0..).zip(before) {
+            assert_eq!(Some(ring.first(locator)), if first == server(3) { second } else { Some(first) });
+        }
+    }
+}

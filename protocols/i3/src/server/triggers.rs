@@ -1,0 +1,86 @@
+//! The triggers that a server stores.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use dmux_kit::router::PATH_LEN;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Id, Name};
+use crate::message::{Error, MAX_TRIGGERS};
+
+/// Lifetime of a trigger that is not renewed.
+pub const LEASE: Duration = Duration::from_secs(30);
+/// Maximum number of triggers of a server.
+const CAPACITY: usize = 1 << 22;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Destination {
+    /// The return path of the host, which has returned a cookie on it.
+    Path([u8; PATH_LEN]),
+    Stack(Box<[Id]>),
+}
+
+#[derive(Debug)]
+struct Trigger {
+    suffix: u128,
+    /// The host that may replace or remove it.
+    owner: Name,
+    destination: Destination,
+    /// The end of its lease, in seconds.
+    until: u32,
+}
+
+#[derive(Debug, Default)]
+pub struct Triggers {
+    by_prefix: HashMap<u128, Vec<Trigger>>,
+    count: usize,
+}
+
+impl Triggers {
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Inserts or renews a host's trigger.
+    pub fn insert(&mut self, now: Duration, id: Id, owner: Name, destination: Destination) -> Result<(), Error> {
+        let trigger = Trigger { suffix: id.suffix, owner, destination, until: seconds(now + LEASE) };
+        self.remove(id, owner);
+        if self.count >= CAPACITY || self.by_prefix.get(&id.prefix).is_some_and(|same| same.len() >= MAX_TRIGGERS) {
+            return Err(Error::TooManyTriggers);
+        }
+        // Most prefixes have one trigger.
+        self.by_prefix.entry(id.prefix).or_insert_with(|| Vec::with_capacity(1)).push(trigger);
+        self.count += 1;
+        Ok(())
+    }
+
+    pub fn remove(&mut self, id: Id, owner: Name) {
+        let Some(same) = self.by_prefix.get_mut(&id.prefix) else { return };
+        self.count -= same.extract_if(.., |trigger| trigger.suffix == id.suffix && trigger.owner == owner).count();
+        if same.is_empty() {
+            self.by_prefix.remove(&id.prefix);
+        }
+    }
+
+    /// The destinations of the identifier with the same prefix and the longest match of the suffix. Among equally long
+    /// matches the later bits decide, so that one identifier gets all packets of another.
+    pub fn matching(&self, now: Duration, id: Id) -> impl Iterator<Item = &Destination> {
+        let alive =
+            self.by_prefix.get(&id.prefix).into_iter().flatten().filter(move |trigger| trigger.until > seconds(now));
+        let best = alive.clone().map(|trigger| trigger.suffix).min_by_key(|suffix| suffix ^ id.suffix);
+        alive.filter(move |trigger| Some(trigger.suffix) == best).map(|trigger| &trigger.destination)
+    }
+
+    /// Frees the triggers whose leases have ended.
+    pub fn expire(&mut self, now: Duration) {
+        self.by_prefix.retain(|_, same| {
+            self.count -= same.extract_if(.., |trigger| trigger.until <= seconds(now)).count();
+            !same.is_empty()
+        });
+    }
+}
+
+fn seconds(time: Duration) -> u32 {
+    time.as_secs() as u32
+}

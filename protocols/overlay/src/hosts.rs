@@ -1,0 +1,153 @@
+//! The hosts that are attached to a router.
+//!
+//! As an AMT relay does (RFC 7450 §4.2.1.2), a router keeps no state for a path, and sends it no more than it receives
+//! from it, until the host there has returned a cookie. The host must go on returning new ones.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_kit::router::ReturnPath;
+use ring::hmac;
+
+use crate::rate::RateLimiter;
+
+/// Maximum number of hosts, and of those behind one NAT.
+const MAX_HOSTS: usize = 1 << 16;
+pub const MAX_HOSTS_PER_ADDRESS: usize = 256;
+/// Silence after which a host is forgotten.
+const HOST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which silent hosts are looked for.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A cookie is valid in the period in which it was made, and in the next one.
+const COOKIE_PERIOD_S: u64 = 30;
+/// 100 attachments a second for each address, and their burst.
+const ATTACHMENT_COST: Duration = Duration::from_millis(10);
+const ATTACHMENT_BURST: Duration = Duration::from_secs(4);
+/// Burst of a sender, which takes the key frames of a video.
+const SENDING_BURST: Duration = Duration::from_millis(200);
+/// Short packets cost the network as much as those of this length.
+const MIN_COST_BYTES: usize = 256;
+
+/// Messages for hosts, each with the paths that get a copy.
+pub type Messages = Vec<(Vec<ReturnPath>, Vec<u8>)>;
+
+/// Reason why a host is not attached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    TooManyHosts,
+    TooFrequent,
+}
+
+/// A host, with the protocol's `state` of it.
+#[derive(Debug)]
+pub struct Attachment<State> {
+    pub state: State,
+    /// The cookie of its last refresh, which saves the HMAC for packets.
+    cookie: u64,
+    refreshed_at: Duration,
+    sending: RateLimiter,
+}
+
+impl<State> Attachment<State> {
+    /// Whether the host may send a packet of this length, at a rate in bit/s.
+    pub fn may_send(&mut self, now: Duration, length: usize, rate: u64) -> bool {
+        let cost = Duration::from_nanos(8_000_000_000 * length.max(MIN_COST_BYTES) as u64 / rate.max(1));
+        self.sending.admits(now, cost, SENDING_BURST)
+    }
+}
+
+/// The hosts behind one public address.
+#[derive(Debug, Default)]
+struct Address {
+    hosts: usize,
+    attachments: RateLimiter,
+}
+
+#[derive(Debug)]
+pub struct Attachments<State> {
+    hosts: HashMap<ReturnPath, Attachment<State>>,
+    /// Hosts on metalinks have no address.
+    addresses: HashMap<Option<Ipv4Addr>, Address>,
+    secret: hmac::Key,
+    expire_at: Duration,
+}
+
+impl<State> Attachments<State> {
+    pub fn new(secret: [u8; 32]) -> Self {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret);
+        Self { hosts: HashMap::new(), addresses: HashMap::new(), secret, expire_at: Duration::ZERO }
+    }
+
+    pub fn count(&self) -> usize {
+        self.hosts.len()
+    }
+
+    /// The current cookie of a path.
+    pub fn cookie(&self, now: Duration, path: ReturnPath) -> u64 {
+        self.cookie_of(now.as_secs() / COOKIE_PERIOD_S, path)
+    }
+
+    fn cookie_of(&self, period: u64, path: ReturnPath) -> u64 {
+        let tag = hmac::sign(&self.secret, &[&period.to_be_bytes()[..], &path.0].concat());
+        tag.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+    }
+
+    pub fn is_valid(&self, now: Duration, path: ReturnPath, cookie: u64) -> bool {
+        let period = now.as_secs() / COOKIE_PERIOD_S;
+        [period, period.wrapping_sub(1)].map(|period| self.cookie_of(period, path)).contains(&cookie)
+    }
+
+    /// The host at a path, if the cookie is its own.
+    pub fn get(&mut self, now: Duration, path: ReturnPath, cookie: u64) -> Option<&mut Attachment<State>> {
+        let is_own = self.hosts.get(&path)?.cookie == cookie || self.is_valid(now, path, cookie);
+        self.hosts.get_mut(&path).filter(|_| is_own)
+    }
+
+    /// As [`get`](Self::get) for a recent cookie, which keeps the host attached.
+    pub fn refresh(&mut self, now: Duration, path: ReturnPath, cookie: u64) -> Option<&mut Attachment<State>> {
+        let is_valid = self.is_valid(now, path, cookie);
+        let host = self.hosts.get_mut(&path).filter(|_| is_valid)?;
+        host.cookie = cookie;
+        host.refreshed_at = now;
+        Some(host)
+    }
+
+    /// Counts an attempt to attach, with a valid cookie. It comes before costly checks.
+    pub fn admit(&mut self, now: Duration, path: ReturnPath) -> Result<(), Refusal> {
+        if self.addresses.len() >= MAX_HOSTS && !self.addresses.contains_key(&path.address()) {
+            return Err(Refusal::TooManyHosts);
+        }
+        let attachments = &mut self.addresses.entry(path.address()).or_default().attachments;
+        attachments.admits(now, ATTACHMENT_COST, ATTACHMENT_BURST).then_some(()).ok_or(Refusal::TooFrequent)
+    }
+
+    /// Attaches a host at a path that has none.
+    pub fn insert(&mut self, now: Duration, path: ReturnPath, cookie: u64, state: State) -> Result<(), Refusal> {
+        let address = self.addresses.entry(path.address()).or_default();
+        if self.hosts.len() >= MAX_HOSTS || path.address().is_some() && address.hosts >= MAX_HOSTS_PER_ADDRESS {
+            return Err(Refusal::TooManyHosts);
+        }
+        address.hosts += 1;
+        self.hosts.insert(path, Attachment { state, cookie, refreshed_at: now, sending: RateLimiter::default() });
+        Ok(())
+    }
+
+    pub fn remove(&mut self, path: ReturnPath) -> Option<State> {
+        let host = self.hosts.remove(&path)?;
+        self.addresses.entry(path.address()).and_modify(|address| address.hosts -= 1);
+        Some(host.state)
+    }
+
+    /// Removes silent hosts, and returns them.
+    pub fn expire(&mut self, now: Duration) -> Vec<(ReturnPath, State)> {
+        if now < self.expire_at {
+            return Vec::new();
+        }
+        self.expire_at = now + EXPIRY_INTERVAL;
+        self.addresses.retain(|_, address| address.hosts > 0 || !address.attachments.is_full(now));
+        let silent = self.hosts.iter().filter(|(_, host)| now >= host.refreshed_at + HOST_TIMEOUT);
+        let paths: Vec<_> = silent.map(|(path, _)| *path).collect();
+        paths.into_iter().filter_map(|path| Some((path, self.remove(path)?))).collect()
+    }
+}

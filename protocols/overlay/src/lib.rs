@@ -1,0 +1,33 @@
+//! Parts that the routers of FRM and i3 share, on top of `dmux-kit`. They may change with any release.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | [`hosts`] | the hosts that have returned a cookie |
+//! | [`mesh`], `link` | sessions with the other certified routers |
+//! | [`daemon`], [`socket`] | a router on its sockets; all other modules are pure |
+
+#![doc(hidden)]
+
+pub mod daemon;
+pub mod encoding;
+pub mod hosts;
+mod link;
+pub mod mesh;
+pub mod rate;
+pub mod socket;
+
+use std::collections::BTreeMap;
+
+/// Counts a drop by its reason.
+pub fn count<Reason: Ord>(drops: &mut BTreeMap<Reason, u64>, result: Result<(), Reason>) {
+    if let Err(reason) = result {
+        *drops.entry(reason).or_default() += 1;
+    }
+}
+
+/// A bijection that spreads each bit over all others: the finalizer of SplitMix64.
+pub fn mix(value: u64) -> u64 {
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}

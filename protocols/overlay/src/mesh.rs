@@ -1,0 +1,244 @@
+//! The sessions of a router with its neighbours, which are registered routers of its protocol.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_kit::router::Peer;
+use ed25519_dalek::SigningKey;
+use rand::Rng;
+use rand::rngs::StdRng;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::link::{Link, Received};
+pub use crate::link::{Protocol, Rejection};
+use crate::rate::RateLimiter;
+
+/// Time for which a router counts as certified after its registration has ended, as it does when its gateway fails.
+const REGISTRATION_GRACE: Duration = Duration::from_secs(30);
+/// Mean interval of key exchanges with routers that call first, because anyone can forge their addresses.
+const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
+
+/// Datagrams for other routers.
+pub type Datagrams = Vec<(Ipv4Addr, Vec<u8>)>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NeighbourState {
+    /// The gateway does not list it as a registered router.
+    NotRegistered,
+    /// It does not answer hellos.
+    Silent,
+    Established,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NeighbourStatus {
+    pub address: Ipv4Addr,
+    pub state: NeighbourState,
+    /// Packets in this session.
+    pub sent: u64,
+    pub received: u64,
+}
+
+/// The state of a protocol that depends on its neighbours.
+pub trait Listener {
+    /// A message that reaches the neighbour once, and in order.
+    type Update: Clone + Serialize + DeserializeOwned;
+
+    /// A session has begun, or ended.
+    fn changed(&mut self, neighbour: Ipv4Addr, is_established: bool);
+
+    fn has_updates(&self, _for: Ipv4Addr) -> bool {
+        false
+    }
+
+    fn next_update(&mut self, _for: Ipv4Addr) -> Option<Self::Update> {
+        None
+    }
+}
+
+/// The content of a neighbour's datagram.
+#[derive(Debug)]
+pub enum Content<'a, Update> {
+    Packet(&'a [u8]),
+    /// Empty for datagrams of the session itself.
+    Updates(Vec<Update>),
+}
+
+#[derive(Debug)]
+struct Certified {
+    public_key: [u8; 32],
+    /// `None` while it is registered.
+    left_at: Option<Duration>,
+}
+
+#[derive(Debug)]
+struct Neighbour<Update> {
+    link: Link<Update>,
+    public_key: [u8; 32],
+    sent: u64,
+    received: u64,
+}
+
+#[derive(Debug)]
+pub struct Mesh<Update> {
+    protocol: Protocol,
+    own: Ipv4Addr,
+    /// The key of this router's certificate, for the next sessions.
+    pub key: SigningKey,
+    /// The routers to which this one sends hellos.
+    pub wanted: BTreeSet<Ipv4Addr>,
+    /// Other routers are accepted while there are fewer neighbours than this.
+    accepts_below: usize,
+    certified: BTreeMap<Ipv4Addr, Certified>,
+    neighbours: BTreeMap<Ipv4Addr, Neighbour<Update>>,
+    key_exchanges: RateLimiter,
+    random: StdRng,
+    due: Duration,
+    pub output: Datagrams,
+}
+
+impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
+    pub fn new(protocol: Protocol, own: Ipv4Addr, key: SigningKey, accepts_below: usize, random: StdRng) -> Self {
+        Self {
+            protocol,
+            own,
+            key,
+            wanted: BTreeSet::new(),
+            accepts_below,
+            certified: BTreeMap::new(),
+            neighbours: BTreeMap::new(),
+            key_exchanges: RateLimiter::default(),
+            random,
+            due: Duration::ZERO,
+            output: Datagrams::new(),
+        }
+    }
+
+    /// Takes the list of the registered routers.
+    pub fn set_peers(&mut self, now: Duration, peers: &[Peer]) {
+        self.due = self.due.min(now);
+        for certified in self.certified.values_mut() {
+            certified.left_at.get_or_insert(now);
+        }
+        for peer in peers.iter().filter(|peer| peer.address != self.own) {
+            self.certified.insert(peer.address, Certified { public_key: peer.public_key, left_at: None });
+        }
+    }
+
+    fn new_neighbour(&mut self, now: Duration, address: Ipv4Addr) -> Option<Neighbour<Update>> {
+        let public_key = self.certified.get(&address)?.public_key;
+        let nonce = self.random.next_u64().max(1);
+        let link = Link::new(now, self.protocol, (self.own, &self.key), (address, &public_key), nonce)?;
+        Some(Neighbour { link, public_key, sent: 0, received: 0 })
+    }
+
+    pub fn receive<'a>(
+        &mut self,
+        now: Duration,
+        from: Ipv4Addr,
+        datagram: &'a mut [u8],
+        listener: &mut impl Listener<Update = Update>,
+    ) -> Result<Content<'a, Update>, Rejection> {
+        let received = match self.neighbours.get_mut(&from) {
+            Some(neighbour) => neighbour.link.receive(now, datagram)?,
+            None => self.accept(now, from, datagram).ok_or(Rejection::NotANeighbour)?,
+        };
+        let mut updates = Vec::new();
+        match received {
+            Received::Packet(packet) => {
+                self.neighbours.entry(from).and_modify(|neighbour| neighbour.received += 1);
+                return Ok(Content::Packet(packet));
+            }
+            Received::Nothing => {}
+            Received::Updates(received) => updates = received,
+            Received::Answer(hello) => self.output.push((from, hello)),
+            Received::Established(hello) => {
+                tracing::info!(neighbour = %from, "the session with a neighbour is established");
+                listener.changed(from, true);
+                self.output.push((from, hello));
+            }
+        }
+        self.due = self.due.min(now);
+        Ok(Content::Updates(updates))
+    }
+
+    /// Handles the datagram of a router that calls first.
+    fn accept<'a>(&mut self, now: Duration, from: Ipv4Addr, datagram: &'a mut [u8]) -> Option<Received<'a, Update>> {
+        let may_call = self.neighbours.len() < self.accepts_below && self.certified.contains_key(&from);
+        if !may_call || !self.key_exchanges.admits(now, KEY_EXCHANGE_COST, self.protocol.interval) {
+            return None;
+        }
+        let mut neighbour = self.new_neighbour(now, from)?;
+        let received = neighbour.link.receive(now, datagram).ok()?;
+        self.neighbours.insert(from, neighbour);
+        Some(received)
+    }
+
+    /// Sends a packet, which is lost without a session.
+    pub fn send(&mut self, to: Ipv4Addr, header: &impl Serialize, payload: &[u8]) {
+        if let Some(neighbour) = self.neighbours.get_mut(&to)
+            && let Some(datagram) = neighbour.link.seal_packet(header, payload)
+        {
+            neighbour.sent += 1;
+            self.output.push((to, datagram));
+        }
+    }
+
+    /// The neighbours with a session.
+    pub fn established(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.neighbours.iter().filter(|(_, neighbour)| neighbour.link.is_established()).map(|(address, _)| *address)
+    }
+
+    /// Time of the next [`poll`](Self::poll).
+    pub fn due(&self) -> Duration {
+        self.due
+    }
+
+    /// Ends and begins sessions, and sends hellos, keepalives and updates.
+    pub fn poll(&mut self, now: Duration, listener: &mut impl Listener<Update = Update>) {
+        let late = now.saturating_sub(self.due);
+        self.certified.retain(|_, certified| certified.left_at.is_none_or(|at| now < at + REGISTRATION_GRACE));
+        self.neighbours.retain(|address, neighbour| {
+            if late > self.protocol.interval {
+                neighbour.link.stalled(late);
+            }
+            let is_certified =
+                self.certified.get(address).is_some_and(|known| known.public_key == neighbour.public_key);
+            let stays = is_certified && now < neighbour.link.expires_at();
+            if !stays && neighbour.link.is_established() {
+                let cause = if is_certified { "it is silent" } else { "its key is no longer registered" };
+                tracing::warn!(neighbour = %address, "the session with a neighbour has ended: {cause}");
+                listener.changed(*address, false);
+            }
+            stays
+        });
+        let missing: Vec<_> =
+            self.wanted.iter().filter(|wanted| !self.neighbours.contains_key(wanted)).copied().collect();
+        for address in missing {
+            let neighbour = self.new_neighbour(now, address);
+            self.neighbours.extend(neighbour.map(|neighbour| (address, neighbour)));
+        }
+        self.due = now + self.protocol.interval;
+        for (&address, Neighbour { link, .. }) in &mut self.neighbours {
+            let updates = std::iter::from_fn(|| listener.next_update(address));
+            let datagrams = link.poll(now, self.wanted.contains(&address), updates);
+            self.output.extend(datagrams.into_iter().map(|datagram| (address, datagram)));
+            self.due = self.due.min(link.due(listener.has_updates(address))).min(link.expires_at());
+        }
+    }
+
+    pub fn status(&self) -> Vec<NeighbourStatus> {
+        let addresses: BTreeSet<_> = self.wanted.iter().chain(self.neighbours.keys()).copied().collect();
+        let status = |address| match self.neighbours.get(&address) {
+            Some(Neighbour { link, sent, received, .. }) => {
+                let state = if link.is_established() { NeighbourState::Established } else { NeighbourState::Silent };
+                NeighbourStatus { address, state, sent: *sent, received: *received }
+            }
+            None => NeighbourStatus { address, state: NeighbourState::NotRegistered, sent: 0, received: 0 },
+        };
+        addresses.into_iter().map(status).collect()
+    }
+}
