@@ -9,8 +9,8 @@ use ed25519_dalek::SigningKey;
 use crate::id::Id;
 use crate::message::{Error, MAX_TRIGGERS, Proof, REFRESH_LEN, Request, Target, ToHost, ToServer, check};
 
-/// Interval of refreshes, from which the servers learn a new path. It is short for a while after each packet, so that a
-/// running connection pauses briefly, and while no server answers.
+/// Interval of refreshes, from which the servers learn a new path. It is short for a while after the start and after each
+/// packet, so that a running connection pauses briefly.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 const BUSY_TIME: Duration = Duration::from_secs(3);
@@ -54,7 +54,7 @@ pub struct Client {
     /// The locator and the epoch of the server, once one has answered.
     ring: Option<(u32, u32)>,
     /// Whether the server has refused this host.
-    pub is_refused: bool,
+    is_refused: bool,
     refreshed_at: Option<Duration>,
     attach_at: Duration,
     busy_until: Duration,
