@@ -156,9 +156,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
             "this lab needs ssh, sshd and rsync: install openssh-client, openssh-server and rsync"
         );
     }
-    if args.hosts || args.multicast || args.rendezvous {
-        let tun = std::fs::OpenOptions::new().read(true).write(true).open(TUN);
-        tun.with_context(|| {
+    if args.hosts || args.multicast {
+        open_tun().with_context(|| {
             format!("this lab needs {TUN}: `modprobe tun`, or start the container with `--device {TUN}`")
         })?;
     }
@@ -306,6 +305,10 @@ async fn serve_until(
         outcome = end => outcome,
         failed = lab.serve(&socket) => failed,
     }
+}
+
+fn open_tun() -> std::io::Result<std::fs::File> {
+    std::fs::OpenOptions::new().read(true).write(true).open(TUN)
 }
 
 /// Waits for Ctrl-C.

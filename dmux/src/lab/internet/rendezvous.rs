@@ -30,7 +30,7 @@ use super::{BERLIN, OSLO, PARIS, SITES, homes, percentile, site};
 use crate::lab::operator::LOAD_PATIENCE;
 use crate::lab::report::{Report, human, ms};
 use crate::lab::setup::Lab;
-use crate::lab::sshd;
+use crate::lab::{TUN, open_tun, sshd};
 
 const PROVIDER: ProviderId = ProviderId(7);
 /// The provider and the system of the IPv6 router, for the comparison.
@@ -161,6 +161,14 @@ impl Rendezvous<'_> {
     }
 
     async fn compared(&mut self) -> anyhow::Result<()> {
+        if let Err(error) = open_tun() {
+            self.report.skip(
+                "compared",
+                vec![format!("ssh over IPv6: not tried, as it needs {TUN}: {error}")],
+                json!({}),
+            );
+            return Ok(());
+        }
         let (provider, system) = IPV6_ROUTER;
         let (address, credentials) = homes::certify(self.lab, self.network, system, "ipv6", provider, IPV6)?;
         let machine = self.network.router(system)?;

@@ -18,6 +18,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use dmux_lab::SwitchKind;
 use dmux_lab::wait::until_async;
 use dmux_overlay::mesh::NeighbourState;
 use serde_json::json;
@@ -37,10 +38,14 @@ const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
 const CAROL: &str = "carol";
 /// The domain that is killed. It has no hosts.
 const TRANSIT: u8 = 4;
-/// Packets of a measurement.
-const PACKETS: usize = 200;
-/// Consecutive packets that all members must receive for a stream to count as steady. They outlast a hold time.
-const STEADY: usize = 400;
+/// Interval of the stream's packets. One gateway copies each for five hosts, which BMv2 does slowly.
+const INTERVAL: Duration = Duration::from_millis(5);
+const BMV2_INTERVAL: Duration = Duration::from_millis(40);
+/// Duration of a measurement, and its attempts.
+const MEASUREMENT: Duration = Duration::from_secs(1);
+const ATTEMPTS: usize = 3;
+/// Time for which all members must receive each packet for a stream to count as steady. It outlasts a hold time.
+const STEADY: Duration = Duration::from_secs(2);
 /// Time after which no packet is under way.
 const UNDER_WAY: Duration = Duration::from_millis(200);
 /// Length and number of the intervals of the loss over time.
@@ -54,6 +59,8 @@ struct Multicast<'a> {
     network: &'a Network,
     hosts: Vec<Host>,
     alice: Sender,
+    /// Packets of a measurement.
+    packets: usize,
     members: BTreeMap<&'static str, Receiver>,
 }
 
@@ -65,7 +72,10 @@ pub(super) async fn steps(lab: &mut Lab, report: &mut Report, network: &Network)
     let hosts = hosts.collect::<anyhow::Result<Vec<_>>>()?;
     let members = HOSTS.iter().zip(&hosts).skip(1).map(|((name, _), host)| Ok((*name, Receiver::on(&host.machine)?)));
     let members = members.collect::<anyhow::Result<_>>()?;
-    let mut multicast = Multicast { lab, report, network, alice: Sender::on(&hosts[0].machine)?, hosts, members };
+    let is_embedded = lab.topology.gateways.iter().all(|gateway| gateway.switch.kind == SwitchKind::Embedded);
+    let alice = Sender::on(&hosts[0].machine, if is_embedded { INTERVAL } else { BMV2_INTERVAL })?;
+    let mut multicast =
+        Multicast { lab, report, network, packets: alice.packets_in(MEASUREMENT), alice, hosts, members };
     multicast.domains(began).await?;
     multicast.joined().await?;
     multicast.tree().await?;
@@ -127,7 +137,7 @@ impl Multicast<'_> {
     }
 
     async fn joined(&mut self) -> anyhow::Result<()> {
-        let mut lines = vec![format!("alice sends to {GROUP} every {}; the others join:", human(stream::INTERVAL))];
+        let mut lines = vec![format!("alice sends to {GROUP} every {}; the others join:", human(self.alice.interval))];
         let mut measured = BTreeMap::new();
         for (name, system) in &HOSTS[1..] {
             let took = self.join(name, GROUP).await?;
@@ -148,15 +158,30 @@ impl Multicast<'_> {
         LINKS.into_iter().map(packets).collect::<Option<_>>().context("a router has no status")
     }
 
-    /// Sends [`PACKETS`] packets to each group. Returns their numbers, and the packets on each link.
-    async fn count_links(&mut self, groups: &[Ipv4Addr]) -> anyhow::Result<(Range<usize>, Vec<u64>)> {
-        let first = self.send(GROUP, 0).await?.start;
-        let before = self.link_packets()?;
-        for group in groups {
-            self.send(*group, PACKETS).await?;
+    /// Sends the packets of a measurement to each group. Returns their numbers, and the packets on each link. It is
+    /// repeated if it does not have these `copies` for members and `is_settled` links, because a leave may still be under
+    /// way, or the machine may have stalled.
+    async fn count_links(
+        &mut self,
+        groups: &[Ipv4Addr],
+        copies: usize,
+        is_settled: fn(&[u64]) -> bool,
+    ) -> anyhow::Result<(Range<usize>, Vec<u64>)> {
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            let first = self.send(GROUP, 0).await?.start;
+            let before = self.link_packets()?;
+            for group in groups {
+                self.send(*group, self.packets).await?;
+            }
+            let after = self.link_packets()?.into_iter();
+            let packets: Vec<_> = after.zip(before).map(|(after, before)| after.saturating_sub(before)).collect();
+            let numbers = first..self.alice.sent.len();
+            let received: usize = self.counts(numbers.clone()).0.values().sum();
+            if received == copies * self.packets && is_settled(&packets) || attempts.next().is_none() {
+                return Ok((numbers, packets));
+            }
         }
-        let packets = self.link_packets()?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before));
-        Ok((first..self.alice.sent.len(), packets.collect()))
     }
 
     /// The number of these packets that each member has received, and that as text.
@@ -168,7 +193,7 @@ impl Multicast<'_> {
     }
 
     async fn tree(&mut self) -> anyhow::Result<()> {
-        let (numbers, multicast) = self.count_links(&[GROUP]).await?;
+        let (numbers, multicast) = self.count_links(&[GROUP], self.members.len(), |_| true).await?;
         let (counts, text) = self.counts(numbers);
         // A group with one member takes the path of unicast.
         let mut own_groups = Vec::new();
@@ -176,19 +201,19 @@ impl Multicast<'_> {
             own_groups.push(Ipv4Addr::new(239, 2, 0, last));
             self.join(name, Ipv4Addr::new(239, 2, 0, last)).await?;
         }
-        let (_, unicast) = self.count_links(&own_groups).await?;
-        let mut lines = vec![format!("of {PACKETS} packets, the members received: {text}")];
+        let (_, unicast) = self.count_links(&own_groups, self.members.len(), |_| true).await?;
+        let mut lines = vec![format!("of {} packets, the members received: {text}", self.packets)];
         lines.push("packets on each link, beside a copy of its own for each member:".into());
         let links = LINKS.iter().zip(multicast.iter().zip(&unicast));
         lines.extend(links.map(|((a, b), (multicast, unicast))| format!("d{a}–d{b} {multicast:>4} {unicast:>4}")));
-        let ok =
-            counts.values().all(|count| *count == PACKETS) && multicast.iter().all(|count| *count <= PACKETS as u64);
+        let ok = counts.values().all(|count| *count == self.packets)
+            && multicast.iter().all(|count| *count <= self.packets as u64);
         self.report.step("tree", ok, lines, json!({ "received": counts, "multicast": multicast, "unicast": unicast }));
         Ok(())
     }
 
     async fn delay(&mut self) -> anyhow::Result<()> {
-        let numbers = self.send(GROUP, PACKETS).await?;
+        let numbers = self.send(GROUP, self.packets).await?;
         let delays = |alice: &Sender, member: &Receiver, numbers| -> Vec<Duration> {
             member.received(numbers).into_iter().map(|(number, time)| time - alice.sent[number]).collect()
         };
@@ -197,7 +222,7 @@ impl Multicast<'_> {
             let (machine, address) = self.hosts[index].public.clone();
             // Without NATs, the member's socket has the public address itself.
             let own = has_nat().then(|| Receiver::on(&machine)).transpose()?;
-            let direct = self.send(address, PACKETS / 10).await?;
+            let direct = self.send(address, self.packets / 10).await?;
             let mut direct = delays(&self.alice, own.as_ref().unwrap_or(&self.members[name]), direct);
             direct.sort_unstable();
             let multicast = delays(&self.alice, &self.members[name], numbers.clone());
@@ -213,7 +238,7 @@ impl Multicast<'_> {
 
     async fn left(&mut self) -> anyhow::Result<()> {
         self.members[CAROL].socket.leave_multicast_v4(&GROUP, &Ipv4Addr::UNSPECIFIED)?;
-        let (numbers, links) = self.count_links(&[GROUP]).await?;
+        let (numbers, links) = self.count_links(&[GROUP], self.members.len() - 1, |links| links[..2] == [0; 2]).await?;
         let (counts, text) = self.counts(numbers);
         let took = self.join(CAROL, GROUP).await?;
         let branch = links[0] + links[1];
@@ -221,7 +246,8 @@ impl Multicast<'_> {
             format!("carol leaves: {text}; {branch} packets on the links to d3"),
             format!("carol joins again: first packet after {}", human(took)),
         ];
-        let ok = branch == 0 && counts.iter().all(|(name, count)| *count == if *name == CAROL { 0 } else { PACKETS });
+        let ok =
+            branch == 0 && counts.iter().all(|(name, count)| *count == if *name == CAROL { 0 } else { self.packets });
         self.report.step("left", ok, lines, json!({ "received": counts, "first_packet_ms": ms(took) }));
         Ok(())
     }
@@ -230,12 +256,13 @@ impl Multicast<'_> {
     async fn until_steady(&mut self) -> anyhow::Result<Range<usize>> {
         let began = Instant::now();
         let first = self.alice.sent.len();
-        let lag = UNDER_WAY.div_duration_f64(stream::INTERVAL) as usize;
+        let lag = self.alice.packets_in(UNDER_WAY);
+        let steady = self.alice.packets_in(STEADY);
         loop {
             self.alice.send(GROUP).await?;
             let end = self.alice.sent.len().saturating_sub(lag);
-            let is_due = end >= first + STEADY && end.is_multiple_of(lag);
-            if is_due && self.members.values().all(|member| member.received(end - STEADY..end).len() == STEADY) {
+            let is_due = end >= first + steady && end.is_multiple_of(lag);
+            if is_due && self.members.values().all(|member| member.received(end - steady..end).len() == steady) {
                 return Ok(first..end);
             }
             ensure!(began.elapsed() < LOAD_PATIENCE, "the stream does not resume: {}", self.counts(first..end).1);

@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 use dmux_lab::namespace::NetNamespace;
 use parking_lot::Mutex;
 
-/// Interval of a stream's packets.
-pub const INTERVAL: Duration = Duration::from_millis(5);
 pub const PORT: u16 = 5004;
 const TTL: u32 = 32;
 /// Length of a packet, which begins with its number.
@@ -22,15 +20,21 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub struct Sender {
     socket: UdpSocket,
+    pub interval: Duration,
     /// The time of each packet.
     pub sent: Vec<Instant>,
 }
 
 impl Sender {
-    pub fn on(machine: &NetNamespace) -> io::Result<Self> {
+    pub fn on(machine: &NetNamespace, interval: Duration) -> io::Result<Self> {
         let socket = machine.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))??;
         socket.set_multicast_ttl_v4(TTL)?;
-        Ok(Self { socket, sent: Vec::new() })
+        Ok(Self { socket, interval, sent: Vec::new() })
+    }
+
+    /// The number of packets in this time.
+    pub fn packets_in(&self, time: Duration) -> usize {
+        (time.as_micros() / self.interval.as_micros()) as usize
     }
 
     /// Sends the next packet, and waits for the time of the one after it.
@@ -40,7 +44,7 @@ impl Sender {
         let now = Instant::now();
         self.sent.push(now);
         self.socket.send_to(&packet, SocketAddrV4::new(to, PORT))?;
-        tokio::time::sleep_until((now + INTERVAL).into()).await;
+        tokio::time::sleep_until((now + self.interval).into()).await;
         Ok(())
     }
 }
