@@ -43,6 +43,9 @@ pub enum Event {
 struct Lease {
     target: Target,
     send_at: Duration,
+    /// Time from an answer to the next renewal. It begins anew after a change of the servers and doubles, because an answer
+    /// may be that to an insertion before the change.
+    interval: Duration,
     is_confirmed: bool,
 }
 
@@ -103,7 +106,10 @@ impl Client {
         }
         // At once, so that it precedes the packets that ask for answers to it.
         self.request(Request::Insert(id, target.clone()), &[]);
-        self.leases.insert(id, Lease { target, send_at: now + RETRY_INTERVAL, is_confirmed: false });
+        self.leases.insert(
+            id,
+            Lease { target, send_at: now + RETRY_INTERVAL, interval: RENEWAL_INTERVAL, is_confirmed: false },
+        );
         self.leases_at = self.leases_at.min(now + RETRY_INTERVAL);
         Ok(())
     }
@@ -145,14 +151,18 @@ impl Client {
                 }
                 // The triggers have an old path, or belong on other servers.
                 if self.ring.replace((locator, epoch)).is_none_or(|(_, before)| before != epoch) || attaches {
-                    self.leases.values_mut().for_each(|lease| lease.send_at = now);
+                    for lease in self.leases.values_mut() {
+                        lease.send_at = now;
+                        lease.interval = RETRY_INTERVAL;
+                    }
                     self.send_leases(now);
                 }
                 None
             }
             (ToHost::Inserted { cookie, id, result }, _) if self.cookies.contains(&cookie) => {
                 let lease = self.leases.get_mut(&id)?;
-                lease.send_at = now + RENEWAL_INTERVAL;
+                lease.send_at = now + lease.interval;
+                lease.interval = RENEWAL_INTERVAL.min(2 * lease.interval);
                 let is_renewal = std::mem::replace(&mut lease.is_confirmed, true);
                 match result {
                     Err(error) if is_renewal => tracing::warn!(?id, "a trigger is not renewed: {error}"),

@@ -141,9 +141,10 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         self.received_at + if self.is_established() { HOLD_INTERVALS * self.interval } else { HANDSHAKE_TIMEOUT }
     }
 
-    /// Prolongs the hold time, because this router has not run for so long.
-    pub fn stalled(&mut self, time: Duration) {
-        self.received_at += time;
+    /// Prolongs the hold time, because this router has not run for so long. Datagrams that were queued meanwhile may have
+    /// prolonged it already.
+    pub fn stalled(&mut self, now: Duration, time: Duration) {
+        self.received_at = now.min(self.received_at + time);
     }
 
     pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a, Update>, Rejection> {
@@ -341,6 +342,21 @@ mod tests {
         for hello in hellos {
             assert!(matches!(restarted.receive(NOW, &mut hello.clone()), Ok(Received::Answer(_))));
             assert!(reflected.receive(NOW, &mut hello.clone()).is_err());
+        }
+    }
+
+    #[test]
+    fn a_session_outlasts_a_stall_of_its_own_router_by_one_hold_time_at_most() {
+        let after = Duration::from_secs(100);
+        for has_queued_datagram in [false, true] {
+            let mut a = link(1, 1, 2, 10);
+            let mut b = link(2, 2, 1, 20);
+            handshake(&mut a, &mut b);
+            if has_queued_datagram {
+                b.receive(after, &mut a.seal_packet(&(), b"old").unwrap()).unwrap();
+            }
+            b.stalled(after, after);
+            assert_eq!(b.expires_at(), after + HOLD_INTERVALS * b.interval);
         }
     }
 

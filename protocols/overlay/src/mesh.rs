@@ -203,7 +203,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
         self.certified.retain(|_, certified| certified.left_at.is_none_or(|at| now < at + REGISTRATION_GRACE));
         self.neighbours.retain(|address, neighbour| {
             if late > self.protocol.interval {
-                neighbour.link.stalled(late);
+                neighbour.link.stalled(now, late);
             }
             let is_certified =
                 self.certified.get(address).is_some_and(|known| known.public_key == neighbour.public_key);
