@@ -57,16 +57,7 @@ impl Stream {
             while let length @ 1.. = input.read(&mut buffer).await? {
                 send.write_all(&buffer[..length]).await.map_err(write_failure)?;
             }
-            // A stream that was reset needs no end.
-            let _ = send.finish();
-            match send.stopped().await {
-                // The other end closes the connection when it has everything, maybe before its last acknowledgement.
-                Err(StoppedError::ConnectionLost(error)) => match error.into() {
-                    Failure::Closed => Ok(()),
-                    failure => Err(failure),
-                },
-                _ => Ok(()),
-            }
+            finish(send).await
         };
         let inward = async move {
             let mut buffer = vec![0; BUFFER_LEN];
@@ -85,7 +76,22 @@ impl Stream {
             tokio::try_join!(outward, inward).map(drop)
         };
         // Otherwise the other end would take the part that it has for the whole.
-        result.inspect_err(|_| self.abort(ABORTED))
+        result.inspect_err(|_| self.abort(ABORTED))?;
+        if ends_with_output { finish(&mut self.send).await } else { Ok(()) }
+    }
+}
+
+/// Ends a stream, and waits until the other end has all of it.
+async fn finish(send: &mut SendStream) -> Result<(), Failure> {
+    // It may have ended, or have been reset.
+    let _ = send.finish();
+    match send.stopped().await {
+        // The other end closes the connection when it has everything, maybe before its last acknowledgement.
+        Err(StoppedError::ConnectionLost(error)) => match error.into() {
+            Failure::Closed => Ok(()),
+            failure => Err(failure),
+        },
+        _ => Ok(()),
     }
 }
 

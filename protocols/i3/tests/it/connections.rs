@@ -137,3 +137,22 @@ async fn a_restarted_listener_ends_its_old_connections() {
     stream.write_all(b"word").await.unwrap();
     timeout(3 * SECOND, connection.closed()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn both_ends_succeed_when_a_dialler_on_a_terminal_has_received_everything() {
+    let network = Network::start(1).await;
+    let node = Node::open(network.host(LISTENER, 0), key(LISTENER)).await.unwrap();
+    let mut listener = node.listen(Admission::new([name(FRIEND)].into(), None)).await.unwrap();
+    let sending =
+        async { Stream::accept(&listener.accept().await.1).await?.carry(&b"notes"[..], Vec::new(), false).await };
+    let mut notes = Vec::new();
+    let (_keyboard, terminal) = tokio::io::duplex(1);
+    let receiving = async {
+        let connection = dial(&network, FRIEND, None).await?;
+        let result = Stream::open(&connection).await?.carry(terminal, &mut notes, true).await;
+        connection.close(0_u32.into(), &[]);
+        result
+    };
+    tokio::try_join!(sending, receiving).unwrap();
+    assert_eq!(notes, b"notes");
+}
