@@ -17,7 +17,7 @@ const LATER_METHODS: [&str; 10] = [
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["api", "registry", "access", "metanet", "groups", "nodes", "settings"]
+    let files = ["api", "registry", "access", "metanet", "groups", "nodes", "peering", "settings"]
         .map(|name| format!("dmux/api/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);

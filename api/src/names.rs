@@ -23,7 +23,7 @@ impl GatewayNames {
     /// A word that identifies the gateway in commands: its name, or its id if the name is ambiguous or needs quotes.
     pub fn name(&self, id: u32) -> String {
         let is_word = |name: &&String| {
-            name.starts_with(char::is_alphabetic) && name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
+            name.starts_with(char::is_alphabetic) && name.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c))
         };
         let is_unique = |name: &&String| self.by_name.get(*name).is_some_and(|ids| ids.len() == 1);
         self.by_id.get(&id).filter(is_word).filter(is_unique).map_or_else(|| id.to_string(), String::clone)

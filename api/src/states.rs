@@ -99,6 +99,8 @@ states! {
     BfdState { AdminDown = "admin down", Down = "down", Init = "init", Up = "up" }
     /// Whether a router gets clients.
     RouterState { Live = "live", Silent = "silent", Suspect = "suspect", Draining = "draining", Dampened = "dampened" }
+    /// Whether a peer's exports arrive.
+    PeerState { Connected = "connected", Suspect = "suspect", Disconnected = "disconnected" }
     /// The origin of a round trip between gateways.
     LatencySource { Measured = "measured", Probed = "probed", Estimated = "reckoned" }
     /// How routers or members are selected.
@@ -149,7 +151,7 @@ states! {
         NotAnnounced = "not-announced", GatewayUnreachable = "gateway-unreachable", NoGateway = "no-gateway",
         NoRouter = "no-router", NoMember = "no-member", MemberFailing = "member-failing",
         RouterSuppressed = "router-suppressed", Drained = "drained", AccessLinkMissing = "access-link-missing",
-        Unchecked = "unchecked",
+        Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused",
     }
 }
 
@@ -182,6 +184,8 @@ fields! {
     Announcement { state: AnnouncementState, via: AnnounceVia }
     RoutingSession { state: BgpState, bfd: BfdState }
     Router { state: RouterState }
+    Peer { state: PeerState }
+    PeerEvent { before: PeerState, now: PeerState }
     Latency { source: LatencySource }
     ProtocolConfig { policy: SelectionPolicy }
     Explanation { switch_state: SwitchState, policy: SelectionPolicy }

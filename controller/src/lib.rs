@@ -30,6 +30,7 @@
 //! | `switch` | the P4Runtime client |
 //! | `speaker` | sockets of the BGP and BFD sessions, and routes in the kernel |
 //! | `calls` | gRPC calls between controllers |
+//! | `peering` | connections to other clusters |
 //! | `actor` | the task that owns all state machines |
 //! | [`api`] | the operator API's services |
 //! | [`runtime`] | starts and connects all tasks |
@@ -46,6 +47,8 @@ mod disk;
 mod known_state;
 mod local_drain;
 mod messages;
+#[doc(hidden)]
+pub mod peering;
 mod random;
 mod replicated;
 pub mod runtime;

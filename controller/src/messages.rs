@@ -1,8 +1,10 @@
 //! Conversions for messages that several calls of the operator API contain.
 
+use dmux_api::states::PeerState;
 use dmux_api::v1;
 use dmux_wire::{ProtocolId, ProviderId};
 
+use crate::model::peering::PeerCluster;
 use crate::model::{Destination, Registered};
 
 pub(crate) fn metanet_name(id: Destination) -> v1::MetanetName {
@@ -26,5 +28,14 @@ pub(crate) fn to_considered(registered: &Registered) -> v1::Considered {
         gateway: registration.gateway.0.into(),
         weight: registration.weight.into(),
         index: registered.router.0,
+    }
+}
+
+/// Whether a peer's exports arrive, and the reason if not.
+pub(crate) fn peer_state(peer: &PeerCluster) -> (PeerState, String) {
+    match &peer.lost {
+        None => (PeerState::Connected, String::new()),
+        Some(lost) if peer.has_imports() => (PeerState::Suspect, lost.why.clone()),
+        Some(lost) => (PeerState::Disconnected, lost.why.clone()),
     }
 }

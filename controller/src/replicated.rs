@@ -48,6 +48,10 @@ impl Application for Replicated {
         Model::restore(bytes).map(Self).map_err(|e| RestoreError(e.to_string()))
     }
 
+    fn on_backup_restored(&mut self, nonce: u64) {
+        self.0.mark_restored(nonce);
+    }
+
     fn level(&self) -> u8 {
         self.0.level().0
     }

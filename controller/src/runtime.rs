@@ -10,6 +10,7 @@
 
 mod credentials;
 mod own_certificates;
+mod peering;
 mod preflight;
 mod recovery;
 mod reload;
@@ -32,6 +33,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use self::credentials::{Loaded, cluster_tls, operator_api_identity, switch_target};
+use self::peering::PeeringFiles;
 use self::reload::Configuration;
 use crate::actor::clocks::{self, Comparison};
 use crate::actor::gateway_ownership::gateway_to_inherit;
@@ -45,6 +47,7 @@ use crate::certificates::{self, CertificateError, Endings};
 use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig};
 use crate::disk::DiskWatch;
 use crate::local_drain::LocalDrain;
+use crate::peering::Peering;
 use crate::random::random_bytes;
 use crate::registration::AuthorityError;
 use crate::speaker;
@@ -139,7 +142,8 @@ impl Controller {
     /// and the switch are reachable.
     pub async fn start(config: impl Into<ConfigFile>, start: Start) -> Result<Self, ControllerError> {
         let started_by = start.clone();
-        let ConfigFile { controller: config, routing, .. } = config.into();
+        let mut file = config.into();
+        let ConfigFile { controller: config, routing, .. } = file.clone();
         let config = Arc::new(config);
         let wall = WallClock::system();
         let certificates = renewal::watch(&config);
@@ -157,6 +161,11 @@ impl Controller {
             Some(metrics) => Some(listen("metrics.listen", metrics.listen).await?.0),
             None => None,
         };
+        let peering_files = PeeringFiles::load(&file)?;
+        let peering_socket = match &file.peering {
+            Some(peering) => Some(listen("peering.listen", peering.listen).await?.0),
+            None => None,
+        };
         let store = StoreBuilder::new(store_config(&config, start)?).max_voters(Some(MAX_VOTERS));
         let store = store.read_if_unwritable().open(Replicated::default()).await?;
         let config = match inherited_gateway(&config, &store) {
@@ -172,8 +181,7 @@ impl Controller {
             None => config,
         };
 
-        let mut file = ConfigFile::from(ControllerConfig::clone(&config));
-        file.routing = routing.clone();
+        file.controller.clone_from(&config);
         let current = watch::Sender::new(Arc::new(file));
 
         let local_drain = LocalDrain::open(&config.data);
@@ -263,7 +271,9 @@ impl Controller {
             wall: wall.clone(),
             within,
         };
+        let peering = Peering::new(store.clone(), wall.clone(), Arc::new(peering_files.network()));
         let service = DmuxService {
+            peering: peering.clone(),
             config: config.clone(),
             current: current.subscribe(),
             store: store.clone(),
@@ -292,11 +302,13 @@ impl Controller {
             let endings = endings.clone();
             let clocks = clocks.clone();
             let status = service.status.clone();
+            let peering = peering.clone();
             let render = move || {
                 let config = config.borrow().clone();
                 let endings = endings.read();
                 metrics::scrape(&config, &store, &snapshot, &announcement, &endings, clocks.borrow().own)
                     + &metrics::findings(&status)
+                    + &metrics::peers::peers(&store, &peering)
             };
             tasks.spawn(named("metrics", dmux_metrics::serve(listener, render)));
         }
@@ -310,6 +322,8 @@ impl Controller {
             tasks.spawn(named("BGP speaker", speaker::run(current.subscribe(), announced, session_states)));
         }
         tasks.spawn(named("operator API", service.serve(listener, remote, offered, registry, access, groups)));
+        let peering = peering_files.run(peering, config.gateway_id(), peering_socket, current.subscribe());
+        tasks.spawn(named("peering", peering));
         tasks.spawn(named("watchers' task", follow.run()));
         tasks.spawn(named("clocks' task", clocks::keep_synchronised(store.clone(), wall.clone(), comparisons)));
         let leases = leases::expire_leases(config.clone(), store.clone(), wall.clone());

@@ -176,6 +176,14 @@ groups:
           summary: The cluster has had the problem {{ $labels.kind }} for 15 minutes.
           action: "`dmux status` shows the cause."
 
+      - alert: DmuxPeerFails
+        expr: max by (kind) (dmux_findings{kind=~"peer-lost|peer-refused"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} peers have the problem {{ $labels.kind }}."
+          action: "`dmux status` shows the cause."
+
       - alert: DmuxStillDrained
         expr: max(dmux_findings{kind="drained"}) > 0
         for: 1d

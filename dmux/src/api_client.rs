@@ -17,6 +17,7 @@ use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::metanet_service_client::MetanetServiceClient;
 use dmux_api::v1::nodes_client::NodesClient;
+use dmux_api::v1::peering_client::PeeringClient;
 use dmux_api::v1::registry_client::RegistryClient;
 use dmux_api::v1::settings_client::SettingsClient;
 use dmux_controller::certificates::{Expiry, Operator, Pem, check_pair};
@@ -34,8 +35,8 @@ use crate::output::print_warning;
 
 /// Default API address: the controller of this machine.
 const DEFAULT_API: &str = "127.0.0.1";
-/// Timeout of `apply` and `export`, which take longer for more settings.
-const SETTINGS_DEADLINE: Duration = Duration::from_secs(600);
+/// Timeout of `apply` and `export`, which take longer for more settings, and of `peer accept`.
+const LONG_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -194,9 +195,19 @@ impl ApiArgs {
         Ok(NodesClient::new(self.channel().await?))
     }
 
+    /// Connects to the service for peers.
+    pub async fn peering(&self) -> anyhow::Result<PeeringClient<Connection>> {
+        Ok(PeeringClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    /// The same for a call that tries each address of another cluster.
+    pub async fn peering_patiently(&self) -> anyhow::Result<PeeringClient<Connection>> {
+        Ok(PeeringClient::new(self.open(LONG_DEADLINE).await?))
+    }
+
     /// Connects to the service for `apply` and `export`.
     pub async fn settings(&self) -> anyhow::Result<SettingsClient<Connection>> {
-        Ok(SettingsClient::new(self.open(SETTINGS_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(SettingsClient::new(self.open(LONG_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Connects without choosing a service.

@@ -20,6 +20,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
             "node",
             "group",
             "prefix",
+            "peer",
             "metanet",
             "access-link",
             "metalink",

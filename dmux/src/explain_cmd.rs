@@ -157,6 +157,13 @@ pub fn text(answer: &Explanation, gateways: &GatewayNames) -> String {
                 format!("at gateway {}, {distance}", gateways.name(chosen.gateway))
             };
             let _ = writeln!(out, "chosen: {}, provider {}, {at}", router(chosen), chosen.provider);
+            if !answer.peer.is_empty() {
+                let _ = writeln!(
+                    out,
+                    "imported from peer {}, whose distances count {} ms more",
+                    answer.peer, answer.peer_margin_ms
+                );
+            }
         }
         None => {
             let _ = writeln!(out, "chosen: none");

@@ -8,6 +8,7 @@ mod groups;
 mod latencies;
 mod next_hops;
 mod nodes;
+mod peers;
 mod ports;
 mod routers;
 
@@ -96,6 +97,9 @@ pub enum Resource {
     /// Anycast prefixes that only some of the gateways announce
     #[value(alias = "prefix")]
     Prefixes,
+    /// Other clusters with which this one peers: state, exports, imports, refusals
+    #[value(alias = "peer")]
+    Peers,
 }
 
 impl Resource {
@@ -334,6 +338,10 @@ impl Listing {
             Resource::Prefixes => {
                 let answer = api.groups().await?.get_prefixes(request).await.map_err(status_error)?.into_inner();
                 Self::new(answer.prefixes, groups::prefixes)
+            }
+            Resource::Peers => {
+                let answer = api.peering().await?.get_peers(request).await.map_err(status_error)?.into_inner();
+                Self::new(answer.peers, peers::peers)
             }
         };
         listing.with_names(api).await

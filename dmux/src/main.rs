@@ -37,6 +37,7 @@ mod metanet;
 mod names;
 mod node_cmd;
 mod output;
+mod peer_cmd;
 mod ping_cmd;
 mod prefix_cmd;
 mod registry_cmd;
@@ -67,6 +68,7 @@ Terms:
   protocol       a new network protocol, by its number; 41 is IPv6
   provider       an operator of routers, by its number; 1 means any provider
   router         a router of a new protocol, which registers at the nearest gateway
+  peer           another operator's cluster, with which this one shares routers
   anycast group  an IPv4 address and port that is load-balanced over its members, ordinary servers
   access link    the capacity of a LAN at a gateway, on which endpoints lease metalinks
   endpoint       a host on such a LAN
@@ -119,6 +121,7 @@ enum Command {
     Revoke(registry_cmd::RevokeArgs),
     Group(group_cmd::GroupArgs),
     Prefix(prefix_cmd::PrefixArgs),
+    Peer(peer_cmd::PeerArgs),
     AccessLink(access_cmd::AccessLinkArgs),
     Metanet(access_cmd::MetanetArgs),
     Metalink(access_cmd::MetalinkArgs),
@@ -218,6 +221,7 @@ fn main() -> ExitCode {
             Command::Group(args) => group_cmd::group(args).await,
             Command::Member(args) => member_cmd::run(args).await,
             Command::Prefix(args) => prefix_cmd::run(args).await,
+            Command::Peer(args) => peer_cmd::run(args).await,
             Command::Manual(args) => manual_cmd::run(&args, Cli::command()),
             Command::Lab(args) => lab::run(args).await,
         }

@@ -66,7 +66,8 @@ pub fn only<T: fmt::Display + Ord>(kind: &str, name: &str, list: &str, mut found
 
 pub async fn gateways(api: &ApiArgs) -> anyhow::Result<GatewayNames> {
     let answer = api.connect().await?.get_gateways(LOCAL).await.map_err(status_error)?.into_inner();
-    Ok(GatewayNames::new(answer.gateways.into_iter().map(|gateway| (gateway.id, gateway.name))))
+    let foreign = answer.foreign.into_iter().map(|gateway| (gateway.id, gateway.name));
+    Ok(GatewayNames::new(answer.gateways.into_iter().map(|gateway| (gateway.id, gateway.name)).chain(foreign)))
 }
 
 pub async fn groups(api: &ApiArgs) -> anyhow::Result<Vec<Group>> {

@@ -14,7 +14,7 @@ use crate::names;
 use crate::output::print_line;
 use crate::signals;
 
-/// Print events as they happen, one a line: routers, members, gateways, switches, drains, leaders and quorum.
+/// Print events as they happen, one a line: routers, members, gateways, switches, drains, peers, leaders and quorum.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
     #[command(flatten)]
@@ -57,10 +57,15 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<()> {
 
 /// Reads the names again after an event that adds or changes one.
 pub async fn follow_names(api: &ApiArgs, event: &Event, gateways: &mut GatewayNames) {
-    if let Some(What::GatewayEvent(gateway)) = &event.what
-        && matches!(gateway.kind(), GatewayChange::Added | GatewayChange::Changed)
-        && let Ok(names) = names::gateways(api).await
-    {
+    let is_unknown = |id: u32| gateways.ids().all(|known| known != id);
+    let has_new_name = match &event.what {
+        Some(What::GatewayEvent(gateway)) => matches!(gateway.kind(), GatewayChange::Added | GatewayChange::Changed),
+        // The gateway of a peer is listed once it has a router.
+        Some(What::Registration(event)) => event.router.as_ref().is_some_and(|router| is_unknown(router.gateway)),
+        Some(What::Choice(choice)) => choice.now.is_some_and(is_unknown),
+        _ => false,
+    };
+    if has_new_name && let Ok(names) = names::gateways(api).await {
         *gateways = names;
     }
 }
@@ -101,6 +106,10 @@ fn what(what: &What, gateways: &GatewayNames) -> String {
         What::Announcement(a) if a.detail.is_empty() => format!("anycast prefixes {} (before: {})", a.now, a.before),
         What::Announcement(a) => format!("anycast prefixes {} (before: {}): {}", a.now, a.before, a.detail),
         What::Member(m) => member(m),
+        What::Peer(p) if p.before.is_empty() => format!("peer {} added", p.name),
+        What::Peer(p) if p.now.is_empty() => format!("peer {} removed", p.name),
+        What::Peer(p) if p.detail.is_empty() => format!("peer {} {} (was {})", p.name, p.now, p.before),
+        What::Peer(p) => format!("peer {} {} (was {}): {}", p.name, p.now, p.before, p.detail),
         What::Liveness(l) => {
             let state = if l.heard { "heard again" } else { "silent" };
             format!("router {} of protocol {} {state}", l.address, l.protocol)

@@ -34,6 +34,9 @@ pub trait Application: Send + Sync + Sized + 'static {
     /// The bytes are not a valid snapshot.
     fn restore(version: u16, bytes: &[u8]) -> Result<Self, RestoreError>;
 
+    /// Called once when the state of a backup becomes that of a new cluster. `nonce` is random.
+    fn on_backup_restored(&mut self, _nonce: u64) {}
+
     /// The cluster's format level, a part of the state. [`Application::snapshot`] writes in this level, and `apply`
     /// behaves like a program that supports no newer one.
     fn level(&self) -> u8 {

@@ -141,9 +141,11 @@ pub(crate) fn apply_to<A: Application>(shared: &Shared<A>, entries: Vec<Entry>) 
     ErasedState::apply(shared, &mut entries.into_iter()).map(drop)
 }
 
-/// Checks that this program can read a snapshot.
-pub(crate) fn check<A: Application>(data: &[u8]) -> Result<(), RestoreError> {
-    decode_app::<A>(data, &Levels::of::<A>(None)).map(drop)
+/// The first snapshot of a new cluster, from that of a backup.
+pub(crate) fn restored<A: Application>(data: &[u8]) -> Result<Vec<u8>, RestoreError> {
+    let mut app = decode_app::<A>(data, &Levels::of::<A>(None))?;
+    app.on_backup_restored(rand::random());
+    Ok(encode_app(&app))
 }
 
 /// Encodes the application's version, little-endian, and its bytes.

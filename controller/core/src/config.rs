@@ -5,6 +5,7 @@ mod builder;
 mod check;
 mod file;
 mod first_start;
+mod peering;
 mod port_address;
 mod reload;
 mod section;
@@ -27,6 +28,7 @@ use crate::site::SiteConfig;
 pub use announce::{AnnounceConfig, AnnounceVia, Community, MAX_NEIGHBOURS, NeighbourConfig};
 pub use builder::ConfigBuilder;
 pub use file::{ConfigFile, RoutingConfig};
+pub use peering::{PeeringConfig, PeeringTls};
 pub use port_address::PortAddress;
 #[doc(hidden)]
 pub use reload::Reload;
@@ -354,9 +356,9 @@ impl ControllerConfig {
     /// Parses and checks the text of a file without [`RoutingConfig`]; [`ConfigFile`] reads all files. `path` is for
     /// messages and is the base of relative paths.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
-        let ConfigFile { controller, routing } = ConfigFile::parse(text, path)?;
-        if routing != RoutingConfig::default() {
-            let text = "this program uses neither [announce] nor `address` of next hops or ports".into();
+        let ConfigFile { controller, routing, peering } = ConfigFile::parse(text, path)?;
+        if routing != RoutingConfig::default() || peering.is_some() {
+            let text = "this program uses neither [announce], [peering] nor `address` of next hops or ports".into();
             return Err(ConfigError::Value { path: path.to_owned(), text });
         }
         Ok(controller)

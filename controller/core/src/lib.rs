@@ -19,6 +19,8 @@ pub mod model;
 pub mod next_hops;
 mod observed;
 mod path_checks;
+#[doc(hidden)]
+pub mod peering;
 pub mod plan;
 pub mod probing;
 mod provisional;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
+use crate::model::peering::SignedRegistration;
 use crate::model::{Command, Level, Model, Registration, RegistrationKey, Reply};
 
 /// Pause before a registration is proposed again, if the replica does not have it by then.
@@ -22,7 +23,7 @@ const MAX_PROPOSALS: usize = 256;
 /// What a router has requested.
 #[derive(Debug, Clone)]
 enum Request {
-    Register(Box<Registration>),
+    Register(Box<Registration>, Option<Box<SignedRegistration>>),
     /// Only its keepalives have arrived, so the cluster's attributes hold.
     Adopt {
         gateway: GatewayId,
@@ -79,7 +80,7 @@ impl Provisional {
     /// is left.
     pub fn rebase(&mut self, replica: &Model, at: u64) -> Option<Model> {
         self.waiting.retain(|key, waiting| {
-            replica.registration(key).is_none_or(|known| known.registration.sequence < waiting.request.sequence())
+            replica.own_registration(key).is_none_or(|known| known.registration.sequence < waiting.request.sequence())
         });
         if self.waiting.is_empty() {
             return None;
@@ -104,7 +105,10 @@ impl Request {
     fn of(command: &Command) -> Option<(RegistrationKey, Self)> {
         match *command {
             Command::Register { ref registration, .. } => {
-                Some((registration.key, Self::Register(Box::new(registration.clone()))))
+                Some((registration.key, Self::Register(Box::new(registration.clone()), None)))
+            }
+            Command::RegisterSigned { ref registration, ref signed, .. } => {
+                Some((registration.key, Self::Register(Box::new(registration.clone()), Some(signed.clone()))))
             }
             Command::Adopt { key, gateway, sequence, .. } | Command::AdoptExcused { key, gateway, sequence, .. } => {
                 Some((key, Self::Adopt { gateway, sequence }))
@@ -115,14 +119,14 @@ impl Request {
 
     fn sequence(&self) -> u64 {
         match self {
-            Self::Register(registration) => registration.sequence,
+            Self::Register(registration, _) => registration.sequence,
             Self::Adopt { sequence, .. } => *sequence,
         }
     }
 
     /// Applies all of the request's commands to a copy, which keeps the replica's log index.
     fn apply_to(&self, copy: &mut Model, key: RegistrationKey, at: u64) -> Reply {
-        if matches!(self, Self::Register(wanted) if is_only_moved(copy, wanted)) {
+        if matches!(self, Self::Register(wanted, _) if is_only_moved(copy, wanted)) {
             copy.apply(copy.applied(), &self.command(copy, key, at));
         }
         copy.apply(copy.applied(), &self.command(copy, key, at))
@@ -133,8 +137,15 @@ impl Request {
         let (gateway, sequence) = match self {
             Self::Adopt { gateway, sequence } => (*gateway, *sequence),
             // The registration follows its adoption, because the previous gateway may record other attributes first.
-            Self::Register(wanted) if is_only_moved(model, wanted) => (wanted.gateway, wanted.sequence - 1),
-            Self::Register(wanted) => return Command::Register { at, registration: Registration::clone(wanted) },
+            Self::Register(wanted, _) if is_only_moved(model, wanted) => (wanted.gateway, wanted.sequence - 1),
+            Self::Register(wanted, None) => return Command::Register { at, registration: Registration::clone(wanted) },
+            Self::Register(wanted, Some(signed)) => {
+                return Command::RegisterSigned {
+                    at,
+                    registration: Registration::clone(wanted),
+                    signed: signed.clone(),
+                };
+            }
         };
         match model.level() >= Level::V16 {
             true => Command::AdoptExcused { at, key, gateway, sequence },
@@ -146,7 +157,7 @@ impl Request {
 /// Whether the state has the registration with the same attributes at another gateway, and a sequence number is
 /// free for its adoption.
 fn is_only_moved(model: &Model, wanted: &Registration) -> bool {
-    let Some(known) = model.registration(&wanted.key).map(|known| &known.registration) else { return false };
+    let Some(known) = model.own_registration(&wanted.key).map(|known| &known.registration) else { return false };
     // An operator's draining is no attribute of the request.
     let draining = if model.is_drained(&wanted.key) { known.draining } else { wanted.draining };
     let there = Registration { gateway: known.gateway, draining, ..wanted.clone() };

@@ -1,12 +1,13 @@
-//! Events about the controllers and about drained gateways, from the differences between two observations. Pure.
+//! Events about the controllers, drained gateways and peers, from the differences between two observations. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_api::states::{GatewayChange, NodeChange};
+use dmux_api::states::{GatewayChange, NodeChange, PeerState};
 use dmux_api::v1::event::What;
-use dmux_api::v1::{GatewayEvent, NodeEvent};
+use dmux_api::v1::{GatewayEvent, NodeEvent, PeerEvent};
 use dmux_wire::GatewayId;
 
+use crate::messages::peer_state;
 use crate::model::{Model, NodeId};
 
 /// The gateways that an operator drains.
@@ -23,6 +24,30 @@ impl DrainedGateways {
             Some(What::GatewayEvent(GatewayEvent { kind: kind.into(), id: id.0.into(), name }))
         };
         before.symmetric_difference(&self.0).filter_map(event).collect()
+    }
+}
+
+/// The state of each peer, by name.
+#[derive(Debug, Default)]
+pub(super) struct PeerStates(BTreeMap<String, PeerState>);
+
+impl PeerStates {
+    pub fn follow(&mut self, model: &Model) -> Vec<What> {
+        let now = model.peers().map(|peer| (peer.name.clone(), peer_state(peer).0)).collect();
+        let before = std::mem::replace(&mut self.0, now);
+        let names: BTreeSet<_> =
+            before.keys().chain(self.0.keys()).filter(|name| before.get(*name) != self.0.get(*name)).collect();
+        let text = |state: Option<&PeerState>| state.map(ToString::to_string).unwrap_or_default();
+        let event = |name: &String| {
+            let detail = model.peer_named(name).map(|peer| peer_state(peer).1).unwrap_or_default();
+            What::Peer(PeerEvent {
+                name: name.clone(),
+                before: text(before.get(name)),
+                now: text(self.0.get(name)),
+                detail,
+            })
+        };
+        names.into_iter().map(event).collect()
     }
 }
 

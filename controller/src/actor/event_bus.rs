@@ -25,7 +25,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use super::clock::WallClock;
-use super::cluster_events::{ClusterView, DrainedGateways, NodeChanges, node_event};
+use super::cluster_events::{ClusterView, DrainedGateways, NodeChanges, PeerStates, node_event};
 use crate::events::{ClusterEvent, Follower};
 use crate::groups::{MemberChange, MemberState};
 use crate::messages::to_considered;
@@ -114,6 +114,7 @@ pub(crate) struct ChangeFeed {
     store: Store<Replicated>,
     hub: EventBus,
     drained: DrainedGateways,
+    peers: PeerStates,
     arrivals: mpsc::Receiver<oneshot::Sender<Result<Events, Status>>>,
 }
 
@@ -134,7 +135,10 @@ impl SubscribeHandle {
 impl ChangeFeed {
     pub(crate) fn new(store: Store<Replicated>, hub: EventBus) -> (Self, SubscribeHandle) {
         let (door, arrivals) = mpsc::channel(MAX_PENDING_SUBSCRIPTIONS);
-        (Self { store, hub, drained: DrainedGateways::default(), arrivals }, SubscribeHandle(door))
+        (
+            Self { store, hub, drained: DrainedGateways::default(), peers: PeerStates::default(), arrivals },
+            SubscribeHandle(door),
+        )
     }
 
     /// Runs until all handles are dropped.
@@ -182,6 +186,7 @@ impl ChangeFeed {
             self.hub.publish(self.store.read(|r| follower.follow(r)));
         }
         self.hub.publish_messages(self.store.read(|r| self.drained.follow(r)));
+        self.hub.publish_messages(self.store.read(|r| self.peers.follow(r)));
     }
 }
 

@@ -45,7 +45,7 @@ impl Observations {
     ) -> Option<Duration> {
         let by_coordinates = probing.mapper.is_active();
         let mut local = LocalState { dead: BTreeMap::new(), by_coordinates, ..cx.planner.local().clone() };
-        self.observe_gateways(&mut local, registrar, probing);
+        self.observe_gateways(cx, &mut local, registrar, probing);
         let (path_mtus, mtu_expiry) = self.path_mtus.current(now);
         local.path_mtus = path_mtus;
         for port in self.ports_down.symmetric_difference(&local.ports_down) {
@@ -79,7 +79,13 @@ impl Observations {
         router_due.into_iter().chain(mtu_expiry).min()
     }
 
-    fn observe_gateways(&mut self, local: &mut LocalState, registrar: &mut Registrar, probing: &GatewayProbing) {
+    fn observe_gateways(
+        &mut self,
+        cx: &Context,
+        local: &mut LocalState,
+        registrar: &mut Registrar,
+        probing: &GatewayProbing,
+    ) {
         if self.prober_version == probing.prober.version() {
             return;
         }
@@ -90,7 +96,8 @@ impl Observations {
         for gateway in unreachable.symmetric_difference(&local.unreachable) {
             tracing::info!(%gateway, answers = !unreachable.contains(gateway), "gateway");
         }
-        registrar.set_cut_off(!view.is_empty() && unreachable.len() == view.len());
+        let own: Vec<_> = cx.store.read(|r| view.keys().filter(|id| r.foreign_gateway(**id).is_none()).collect());
+        registrar.set_cut_off(!own.is_empty() && own.iter().all(|id| unreachable.contains(id)));
         registrar.set_unreachable(unreachable.clone());
         registrar.set_distances(local.rtts.clone());
         local.unreachable = unreachable;

@@ -48,8 +48,12 @@ impl GatewayProbing {
         }
         match self.prober.reply(now, from, probe.sequence, stamps) {
             Ok((peer, rtt)) => {
-                let theirs = cx.store.read(|r| r.coordinate(peer).copied());
-                self.mapper.sample(now, peer, rtt, theirs.as_ref());
+                // The coordinates of other clusters are not comparable.
+                if let Some(theirs) =
+                    cx.store.read(|r| r.foreign_gateway(peer).is_none().then(|| r.coordinate(peer).copied()))
+                {
+                    self.mapper.sample(now, peer, rtt, theirs.as_ref());
+                }
             }
             Err(error) => tracing::debug!(%error, "probe reply ignored"),
         }
@@ -80,7 +84,8 @@ impl GatewayProbing {
         if self.mapper.is_active() {
             return;
         }
-        let samples = self.prober.report(now);
+        let mut samples = self.prober.report(now);
+        samples.retain(|sample| cx.store.read(|r| r.foreign_gateway(sample.to).is_none()));
         if !samples.is_empty() {
             let peers: Vec<_> = samples.iter().map(|sample| sample.to).collect();
             let command = Command::RecordLatencies { at: cx.clock.unix_ms(), from: cx.gateway(), samples };
@@ -100,7 +105,7 @@ impl GatewayProbing {
     }
 
     /// Selects the gateways to probe: all, or a sample if there are too many. Watched gateways are always probed. So
-    /// are unreachable ones, because they would otherwise count as reachable again.
+    /// are unreachable ones, because they would otherwise count as reachable again, and the gateways of peers' routers.
     pub fn select_peers(&mut self, cx: &Context, now: Duration) {
         let mut peers = cx.store.read(|r| {
             let gateways: Vec<_> = r.gateways().map(|g| (g.id, r.coordinate(g.id).copied())).collect();
@@ -108,7 +113,7 @@ impl GatewayProbing {
             let unreachable = &cx.planner.local().unreachable;
             let wanted = |id| chosen.contains(id) || self.watched.contains(id) || unreachable.contains(id);
             let others = r.gateways().filter(|g| g.id != cx.gateway() && wanted(&g.id));
-            others.map(|g| (g.id, g.unicast)).collect::<Vec<_>>()
+            others.map(|g| (g.id, g.unicast)).chain(r.probed_gateways(cx.config.gateway.address)).collect::<Vec<_>>()
         });
         peers.sort_unstable();
         self.prober.set_peers(now, peers);

@@ -45,7 +45,7 @@ use crate::site::SiteConfig;
 /// The audit log, in the data directory.
 pub(super) const FILE: &str = "changes.jsonl";
 /// Calls that support a dry run: they propose one command and have no other effect. `Apply` has its own.
-const DRY_RUN_CALLS: [&str; 23] = [
+const DRY_RUN_CALLS: [&str; 25] = [
     "AdjustMetalink",
     "Apply",
     "ClaimMetalink",
@@ -62,9 +62,11 @@ const DRY_RUN_CALLS: [&str; 23] = [
     "PutConfig",
     "PutGroup",
     "PutMetanet",
+    "PutPeer",
     "PutPrefix",
     "PutScope",
     "RemoveAccessLink",
+    "RemovePeer",
     "Revoke",
     "RevokeMetalink",
     "SetMemberWeight",

@@ -271,7 +271,10 @@ fn explanation(model: &Model, own: GatewayId, question: Question, decision: &Pla
             cell_read: false,
         }
     });
+    let peer = explained.chosen.as_ref().and_then(|chosen| model.peer_at(chosen.registration.gateway));
     v1::Explanation {
+        peer: peer.map(|peer| peer.name.clone()).unwrap_or_default(),
+        peer_margin_ms: peer.map_or(0, |peer| peer.settings.margin_ms),
         gateway: own.0.into(),
         gateway_name: model.gateway(own).map(|g| g.name.clone()).unwrap_or_default(),
         client: client.to_string(),

@@ -43,7 +43,9 @@ impl DmuxService {
             reports: &reports,
         };
         let gateways = self.store.read(|r| gateways(r, &seen));
-        v1::Gateways { gateways, level: raft.level.into(), held_back_by: raft.held_back_by }
+        let foreign =
+            self.store.read(|r| r.foreign_sites().map(|(alias, at)| self.foreign_gateway(r, alias, at)).collect());
+        v1::Gateways { gateways, level: raft.level.into(), held_back_by: raft.held_back_by, foreign }
     }
 
     /// `GetGateways` answers of other controllers: the leader's if a node does not answer, because the leader receives

@@ -36,7 +36,9 @@ impl GroupsService {
     /// packets from anycast prefixes. An existing prefix can still be changed.
     pub(super) async fn check_unused(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
         let (is_known, router) = self.store.read(|r| {
-            let mut routers = r.registrations().map(|registered| registered.registration.key.router);
+            // Imported routers yield to a prefix.
+            let own = r.registrations().filter(|registered| !r.is_imported(&registered.registration));
+            let mut routers = own.map(|registered| registered.registration.key.router);
             let is_known = r.anycast_prefixes().any(|known| known.prefix == prefix);
             (is_known, routers.find(|router| prefix.contains(*router.ip())))
         });

@@ -2,6 +2,7 @@
 //! switch, and no series is per endpoint, metalink or router.
 
 mod groups;
+pub(crate) mod peers;
 
 use std::collections::BTreeMap;
 

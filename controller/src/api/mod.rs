@@ -29,6 +29,7 @@ mod nodes;
 mod operator;
 pub(crate) mod own_announcement;
 mod parts;
+mod peers;
 mod ports;
 mod probe;
 mod proposal;

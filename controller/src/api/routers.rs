@@ -64,7 +64,8 @@ fn router(model: &Model, registered: &Registered, known: &RouterContext) -> v1::
         gateway: registration.gateway.0.into(),
         name: registration.name.clone(),
         index: registered.router.0,
-        state: if reuse_at_ms.is_some() { RouterState::Dampened } else { state(&known.local, registered) }.into(),
+        state: if reuse_at_ms.is_some() { RouterState::Dampened } else { state(model, &known.local, registered) }
+            .into(),
         registered_at_ms: registration.registered_at,
         packets: counted.map(|c| c.packets),
         bytes: counted.map(|c| c.bytes),
@@ -72,6 +73,7 @@ fn router(model: &Model, registered: &Registered, known: &RouterContext) -> v1::
         penalty: penalty.map_or(0, |p| p.penalty),
         reuse_at_ms,
         provisional: false,
+        peer: model.peer_at(registration.gateway).map(|peer| peer.name.clone()).unwrap_or_default(),
     }
 }
 
@@ -90,10 +92,12 @@ fn suppressed_router(model: &Model, key: RegistrationKey, now_ms: u64) -> v1::Ro
 
 /// The state of a router that is not suppressed: the first that applies, in the order in which an explanation rejects
 /// routers.
-fn state(local: &LocalState, registered: &Registered) -> RouterState {
+fn state(model: &Model, local: &LocalState, registered: &Registered) -> RouterState {
     if !local.is_live(&registered.registration) {
         RouterState::Silent
-    } else if local.is_suspect(registered) {
+    } else if local.is_suspect(registered)
+        || model.peer_at(registered.registration.gateway).is_some_and(|peer| peer.lost.is_some())
+    {
         RouterState::Suspect
     } else if registered.registration.draining.is_some() {
         RouterState::Draining
@@ -129,14 +133,15 @@ mod tests {
             router: RouterIndex(1),
             registration: Registration { draining, ..registration.clone() },
         };
+        let model = Model::new();
         let mut local = LocalState::new(GatewayId(1));
-        assert_eq!(state(&local, &registered(None)), RouterState::Live);
-        assert_eq!(state(&local, &registered(Some(3))), RouterState::Draining);
+        assert_eq!(state(&model, &local, &registered(None)), RouterState::Live);
+        assert_eq!(state(&model, &local, &registered(Some(3))), RouterState::Draining);
         local.unreachable.insert(GatewayId(2));
-        assert_eq!(state(&local, &registered(Some(3))), RouterState::Suspect);
+        assert_eq!(state(&model, &local, &registered(Some(3))), RouterState::Suspect);
         local.dead.insert(key, 5);
-        assert_eq!(state(&local, &registered(None)), RouterState::Silent);
+        assert_eq!(state(&model, &local, &registered(None)), RouterState::Silent);
         local.dead.insert(key, 4);
-        assert_eq!(state(&local, &registered(None)), RouterState::Suspect, "it was heard since");
+        assert_eq!(state(&model, &local, &registered(None)), RouterState::Suspect, "it was heard since");
     }
 }

@@ -9,6 +9,7 @@ use dmux_api::v1::dmux_server::DmuxServer;
 use dmux_api::v1::groups_server::GroupsServer;
 use dmux_api::v1::metanet_service_server::MetanetServiceServer;
 use dmux_api::v1::nodes_server::NodesServer;
+use dmux_api::v1::peering_server::PeeringServer;
 use dmux_api::v1::registry_server::RegistryServer;
 use dmux_api::v1::settings_server::SettingsServer;
 use tokio::net::TcpListener;
@@ -20,6 +21,7 @@ use super::audit::AuditLayer;
 use super::flow_census::FlowCensusTask;
 use super::metanets::MetanetApi;
 use super::nodes::NodesService;
+use super::peers::PeersService;
 use super::registry::RegistryService;
 use super::remote::Remote;
 use super::services::{AccessService, DmuxService, GroupsService};
@@ -59,7 +61,8 @@ impl DmuxService {
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
         let reflect =
             || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-        let services = Routes::new(DmuxServer::from_arc(service))
+        let services = Routes::new(DmuxServer::from_arc(service.clone()))
+            .add_service(PeeringServer::new(PeersService(service)))
             .add_service(RegistryServer::new(registry))
             .add_service(AccessServer::new(access))
             .add_service(GroupsServer::from_arc(groups))

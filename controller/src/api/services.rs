@@ -25,6 +25,7 @@ use crate::config::{ConfigFile, ControllerConfig};
 use crate::explain::ClientSeen;
 use crate::known_state::KnownState;
 use crate::local_drain::LocalDrain;
+use crate::peering::Peering;
 use crate::replicated::Replicated;
 
 pub(crate) struct DmuxService {
@@ -49,6 +50,7 @@ pub(crate) struct DmuxService {
     pub clocks: watch::Receiver<Comparison>,
     pub announcement: OwnAnnouncement,
     pub status: Arc<StatusMemory>,
+    pub peering: Peering,
 }
 
 impl DmuxService {

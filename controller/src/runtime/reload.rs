@@ -69,5 +69,6 @@ fn check_certificates(file: &ConfigFile) -> Result<(), ControllerError> {
     let wall = WallClock::system();
     credentials::authorities(file, &wall)?;
     OwnCertificates::of(file, &wall)?;
+    super::peering::check(file)?;
     Loaded::expiries(file).map(drop)
 }

@@ -50,18 +50,19 @@ export function gatewayDetails(about, close) {
       element.hidden = !site;
       if (!site) return;
       write(title, `${site.name}: ${site.condition}`);
-      write(facts, `gateway ${site.id} · ${site.address} · controller: ${site.role || "unknown"}`);
+      const own = `gateway ${site.id} · ${site.address} · controller: ${site.role || "unknown"}`;
+      write(facts, site.peer ? `gateway of peer ${site.peer} · ${site.address}` : own);
       notices(faults, site.faults);
       // Buttons are replaced only if they change, because one may have the focus.
       if (actionsFor !== `${site.id} ${site.drained}`) {
         actionsFor = `${site.id} ${site.drained}`;
         const trace = html("a", { href: link("trace", { gateway: site.id }) }, "Trace a packet from here");
-        fill(actions, ...actionButtons(about, gatewayActions(site.id, site.drained)), trace);
+        fill(actions, ...(site.peer ? [] : [...actionButtons(about, gatewayActions(site.id, site.drained)), trace]));
       }
       /** @type {Record<string, number>} */
       const counts = { routers: site.routers, members: site.groups, "access-links": site.access_links };
       const loads = sections.map(({ resource, key, heading, rows, element }) => {
-        element.hidden = counts[resource] === 0;
+        element.hidden = counts[resource] === 0 || (!!site.peer && resource !== "routers");
         if (element.hidden) return null;
         const filter = `${key}=${site.id}`;
         set(heading, { href: link("lists", { of: resource, filter }) });

@@ -63,6 +63,8 @@ interface Site {
   name: string;
   address: string;
   role: string;
+  /** Empty for a gateway of this cluster. */
+  peer: string;
   condition: Condition;
   faults: string[];
   announcement: string;

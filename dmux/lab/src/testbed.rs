@@ -140,6 +140,13 @@ impl Testbed {
         self.run(&["ca", "init", "--name", "dmux lab authority", "--out", &self.path("authority")]).map(drop)
     }
 
+    /// Creates a CA in the folder `controllers`, and issues the certificate of all controllers to the folder `peering`.
+    pub fn issue_peering_certificate(&self) -> Result<()> {
+        self.run(&["ca", "init", "--name", "dmux lab controllers", "--out", &self.path("controllers")])?;
+        let options = ["--ca", &self.path("controllers"), "--name", "controller", "--out", &self.path("peering")];
+        self.run(&[&["ca", "controller"], &options[..]].concat()).map(drop)
+    }
+
     /// Issues a provider's certificate to the folder `providerID`, unless that exists.
     pub fn issue_provider(&self, provider: ProviderId, protocols: &[ProtocolId]) -> Result<()> {
         let out = self.path(&format!("provider{provider}"));

@@ -76,6 +76,15 @@ impl Gateway {
         self.set("switch.pipeline", pipeline.display().to_string());
     }
 
+    /// Lets the controller listen for peers, with the certificate of [`Testbed::issue_peering_certificate`](crate::Testbed).
+    pub fn listen_for_peers(&mut self, cluster: &str, listen: SocketAddr) {
+        self.set("peering.name", cluster);
+        self.set("peering.listen", listen.to_string());
+        for (key, file) in [("cert", "controller.crt"), ("key", "controller.key"), ("ca", "ca.crt")] {
+            self.set(&format!("peering.tls.{key}"), format!("peering/{file}"));
+        }
+    }
+
     /// Adds a WAN port, and the host behind it as the next hop of a prefix.
     pub fn add_host(&mut self, port: u16, device: &dyn Display, name: &str, mac: MacAddr, prefix: &str) {
         self.prefixes.push(prefix.to_owned());

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dmux_api::states::{AnnouncementState, BgpState, LatencySource, NodeRole, SwitchReachability};
-use dmux_api::v1::{AccessLink, Announcement, Gateway, Latency, Member, Router, Switch};
+use dmux_api::states::{AnnouncementState, BgpState, LatencySource, NodeRole, PeerState, SwitchReachability};
+use dmux_api::v1::{AccessLink, Announcement, ForeignGateway, Gateway, Latency, Member, Peer, Router, Switch};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -45,6 +45,8 @@ struct Site {
     name: String,
     address: String,
     role: String,
+    /// Empty for a gateway of this cluster.
+    peer: String,
     condition: Condition,
     /// Reasons for the condition.
     faults: Vec<String>,
@@ -78,6 +80,21 @@ impl Site {
         }
         if matches!(gateway.role(), NodeRole::Candidate | NodeRole::Silent | NodeRole::CutOff) {
             site.fault(Condition::Degraded, format!("controller: {}", gateway.role));
+        }
+        site
+    }
+
+    /// A gateway of a peer.
+    fn foreign(peer: &Peer, gateway: &ForeignGateway) -> Self {
+        let ForeignGateway { id, name, address, .. } = gateway.clone();
+        let mut site = Self { id, name, address, peer: peer.name.clone(), ..Self::default() };
+        if gateway.probed_by == 0 {
+            site.fault(Condition::Unknown, "switch: not probed".into());
+        } else if !gateway.reachable {
+            site.fault(Condition::Down, format!("switch: {}", SwitchReachability::Unreachable));
+        }
+        if peer.state() != PeerState::Connected {
+            site.fault(Condition::Degraded, format!("peer {}: {}", peer.state, peer.detail));
         }
         site
     }
@@ -123,10 +140,14 @@ struct Objects<'a> {
     routers: &'a [Router],
     members: &'a [Member],
     access_links: &'a [AccessLink],
+    peers: &'a [Peer],
 }
 
 fn sites(gateways: &[Gateway], objects: &Objects<'_>) -> Vec<Site> {
     let mut sites: BTreeMap<_, _> = gateways.iter().map(|gateway| (gateway.id, Site::new(gateway))).collect();
+    for peer in objects.peers {
+        sites.extend(peer.sites.iter().map(|gateway| (gateway.id, Site::foreign(peer, gateway))));
+    }
     let mut at = |gateway: u32, change: &dyn Fn(&mut Site)| sites.get_mut(&gateway).into_iter().for_each(change);
     for switch in objects.switches {
         at(switch.gateway, &|site| site.add_switch(switch));
@@ -187,7 +208,7 @@ pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRe
         true => Some(cache.get(Query::all(resource), freshness).await),
         false => None,
     };
-    let (gateways, latencies, switches, announcements, routers, members, access_links) = tokio::join!(
+    let (gateways, latencies, switches, announcements, routers, members, access_links, peers) = tokio::join!(
         cache.get(Query { local: outline, ..Query::all(Resource::Gateways) }, freshness),
         get(Resource::Latencies, true),
         get(Resource::Switches, !outline),
@@ -195,6 +216,8 @@ pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRe
         get(Resource::Routers, !outline),
         get(Resource::Members, !outline),
         get(Resource::AccessLinks, !outline),
+        // Controllers of earlier releases have no such list, so its absence is no warning.
+        get(Resource::Peers, true),
     );
     let gateways = gateways?;
     let mut warnings: BTreeSet<_> = gateways.warnings().into_iter().collect();
@@ -212,14 +235,20 @@ pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRe
         routers: objects_of(&routers),
         members: objects_of(&members),
         access_links: objects_of(&access_links),
+        peers: objects_of(&peers),
     };
     let sites = sites(gateways.snapshot.listing.objects(), &objects);
+    let mut links = links(objects_of(&latencies), gateways.snapshot.listing.objects::<Gateway>().len());
+    let probed = objects.peers.iter().flat_map(|peer| &peer.sites);
+    links.extend(
+        probed.filter_map(|to| Some(Link { from: to.probed_by, to: to.id, rtt_us: to.rtt_us?, estimated: false })),
+    );
     let coordinates = latencies.iter().flatten().flat_map(|cached| &cached.snapshot.listing.coordinates);
     let positions: BTreeMap<_, _> =
         coordinates.filter(|known| known.trusted).map(|known| (known.gateway, &known.position_us)).collect();
     Ok(json!({
         "outline": outline,
-        "links": links(objects_of(&latencies), sites.len()),
+        "links": links,
         "sites": sites,
         "positions": positions,
         "warnings": warnings,

@@ -22,7 +22,7 @@ const CLIENT_PORT: u16 = 5555;
 /// UDP echo port (RFC 862), inside the tunnel.
 const ECHO_PORT: u16 = 7;
 /// Service address and port.
-const SERVICE_SOCKET: SocketAddrV4 = SocketAddrV4::new(SERVICE, DMUX_PORT);
+pub const SERVICE_SOCKET: SocketAddrV4 = SocketAddrV4::new(SERVICE, DMUX_PORT);
 
 /// Answer to an echo request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Client {
     /// Connects to the lab. Must be called within a tokio runtime.
     pub fn attach(topology: &Topology, host: &Host) -> anyhow::Result<Self> {
         let Role::Client(count) = host.role else { anyhow::bail!("{} is not a client", host.name) };
-        let link = ClientLink::open(&ClientConfig {
+        Self::open(&ClientConfig {
             link: host.link()?,
             mac: host.mac(),
             gateway_mac: topology.gateway(host.gateway).mac,
@@ -59,9 +59,13 @@ impl Client {
             addresses: count,
             service: SERVICE_SOCKET,
         })
-        .with_context(|| format!("attaching {}", host.name))?;
-        let link = Arc::new(link);
-        let addresses = (0..count).map(|n| link.address(n)).collect();
+        .with_context(|| format!("attaching {}", host.name))
+    }
+
+    /// The same for a host that is not in the topology.
+    pub fn open(config: &ClientConfig) -> anyhow::Result<Self> {
+        let link = Arc::new(ClientLink::open(config)?);
+        let addresses = (0..config.addresses).map(|n| link.address(n)).collect();
         let waiting = PendingRequests::default();
         tokio::spawn(receive(link.clone(), waiting.clone()));
         Ok(Self { link, addresses, waiting, serial: Arc::default() })

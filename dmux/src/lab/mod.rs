@@ -6,6 +6,7 @@ mod client;
 mod control;
 mod disaster;
 mod explained;
+mod federation;
 mod flow;
 mod hosts;
 mod internet;
@@ -100,6 +101,10 @@ pub struct LabArgs {
     /// two new machines join it.
     #[arg(long, conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "metalinks"])]
     disaster: bool,
+    /// Run another lab: two operators under one prefix peer. The peering breaks and returns, a router moves to the other
+    /// operator, and one operator's cluster dies.
+    #[arg(long, conflicts_with_all = ["pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "multicast", "rendezvous", "disaster", "metalinks"])]
+    federation: bool,
     /// Kill a gateway of --internet this many more times, and check how long packets are lost.
     #[arg(long, value_name = "TIMES", requires = "internet", default_value_t = 0)]
     repeat: u32,
@@ -203,6 +208,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         Topology::without_hosts(ProtocolId(dmux_frm::PROTOCOL))
     } else if args.rendezvous {
         Topology::without_hosts(ProtocolId(dmux_i3::PROTOCOL))
+    } else if args.federation {
+        federation::gateways().map(Topology::of_gateways)
     } else if args.dashboard {
         Topology::for_dashboard(args.pcap.as_deref())
     } else {
@@ -230,6 +237,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
                 internet::all(&mut lab, &mut report, Scenario::Multicast).await
             } else if args.rendezvous {
                 internet::all(&mut lab, &mut report, Scenario::Rendezvous).await
+            } else if args.federation {
+                federation::all(&mut lab, &mut report).await
             } else if args.disaster {
                 disaster::all(&mut lab, &mut report).await
             } else {

@@ -7,8 +7,10 @@ use std::time::Duration;
 use anyhow::Context;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::nodes_client::NodesClient;
+use dmux_api::v1::peering_client::PeeringClient;
 use dmux_api::v1::{
-    Announcement, DrainGatewayRequest, ExplainRequest, Explanation, Gateway, GetRequest, Latency, Node, Router, Switch,
+    Announcement, DrainGatewayRequest, ExplainRequest, Explanation, Gateway, GetRequest, Latency, Node, Peer, Router,
+    Switch,
 };
 use dmux_lab::wait::until_async;
 use tonic::transport::{Channel, Endpoint};
@@ -48,6 +50,11 @@ impl Operator {
     /// `dmux get routers`
     pub async fn routers(&self) -> anyhow::Result<Vec<Router>> {
         Ok(self.client().get_routers(GetRequest::default()).await?.into_inner().routers)
+    }
+
+    /// `dmux get peers`
+    pub async fn peers(&self) -> anyhow::Result<Vec<Peer>> {
+        Ok(PeeringClient::new(self.0.clone()).get_peers(GetRequest::default()).await?.into_inner().peers)
     }
 
     /// `dmux get latencies`

@@ -113,7 +113,7 @@ impl Host {
 pub struct Topology {
     /// The protocol of the routers.
     pub protocol: ProtocolId,
-    /// The three gateways.
+    /// Three, or those of two clusters.
     pub gateways: Vec<Gateway>,
     /// Clients and routers.
     pub hosts: Vec<Host>,
@@ -198,6 +198,11 @@ impl Topology {
     /// The gateways of `--internet` alone, for a lab that adds its own machines.
     pub fn without_hosts(protocol: ProtocolId) -> anyhow::Result<Self> {
         Ok(Self::build(Vec::new(), &[], None)?.for_programs(protocol))
+    }
+
+    /// Gateways alone, for a lab that connects them itself.
+    pub fn of_gateways(gateways: Vec<Gateway>) -> Self {
+        Self { protocol: PROTOCOL, gateways, hosts: Vec::new(), metrics: Vec::new(), lan: None }
     }
 
     fn for_programs(mut self, protocol: ProtocolId) -> Self {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::support::{Gateway, get, prometheus, succeed, wait};
 
 /// The resources of `dmux get`, which fails if the controller does not answer within 5 s.
-const ALL: [&str; 19] = [
+const ALL: [&str; 20] = [
     "gateways",
     "nodes",
     "routers",
@@ -25,6 +25,7 @@ const ALL: [&str; 19] = [
     "groups",
     "members",
     "prefixes",
+    "peers",
 ];
 
 #[test]

@@ -102,11 +102,18 @@ fn every_step_of_the_multicast_lab_holds() {
 }
 
 #[test]
+fn every_step_of_the_lab_of_two_operators_holds() {
+    let peering = ["start", "peered", "closest_router", "broken_peering"];
+    let failures = ["moved_router", "killed_site", "killed_cluster", "returned"];
+    assert_eq!(names(&steps_of(&["--federation"])), [peering, failures].concat());
+}
+
+#[test]
 #[ignore = "needs simple_switch_grpc"]
 fn the_labs_hold_on_bmv2() {
     assert_eq!(names(&steps_of(&["--switch", "bmv2"])), STEPS);
     assert_eq!(names(&steps_of(&["--switch", "mixed"])), STEPS);
-    for lab in ["--anycast", "--hosts", "--disaster", "--internet", "--multicast"] {
+    for lab in ["--anycast", "--hosts", "--disaster", "--internet", "--multicast", "--federation"] {
         steps_of(&[lab, "--switch", "bmv2"]);
     }
 }

@@ -44,6 +44,7 @@ mod operators;
 mod outages;
 mod output_formats;
 mod path_checks;
+mod peering;
 mod peers;
 mod ping;
 mod programs;

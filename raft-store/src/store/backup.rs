@@ -53,7 +53,7 @@ impl<A: Application> Store<A> {
             return Err(StoreError::Config(format!("node {id} at {addr:?} cannot be a member")));
         }
         let (meta, data) = format::decode_snapshot_file(backup).map_err(|e| unusable(e.to_string()))?;
-        state::check::<A>(&data).map_err(|e| unusable(e.to_string()))?;
+        let data = state::restored::<A>(&data).map_err(|e| unusable(e.to_string()))?;
         let last =
             meta.last_log_id.ok_or_else(|| unusable("it comes from a cluster without any log entries".to_owned()))?;
         let engine: Arc<dyn Engine> = Arc::new(SledEngine::open(dir)?);

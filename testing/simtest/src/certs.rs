@@ -2,40 +2,63 @@
 
 use std::sync::OnceLock;
 
-use dmux_controller::model::GroupAddress;
+use dmux_controller::model::peering::Listener;
+use dmux_controller::model::{Fingerprint, GroupAddress};
 use dmux_controller::registration::Authorities;
+use dmux_controller::registration::chain::certificate_fingerprint;
 use dmux_host::credentials::Credentials;
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::EncodePrivateKey;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType, date_time_ymd};
 
-use crate::topology::{MAX_ROUTERS, address, protocol, provider};
+use crate::topology::{MAX_CLUSTERS, MAX_ROUTERS, address, protocol, provider};
 
-/// Seed of the CA's key.
+/// Seed of the first cluster's CA.
 const AUTHORITY: u8 = 1;
 
-/// The CA and all certificates.
+/// The CA of one cluster, and all its certificates.
 struct Certificates {
     authority: Vec<u8>,
     routers: Vec<Credentials>,
+    /// The chain of a controller, with the CA's certificate.
+    controller: Vec<Vec<u8>>,
 }
 
-static PKI: OnceLock<Result<Certificates, String>> = OnceLock::new();
+static PKI: OnceLock<Result<Vec<Certificates>, String>> = OnceLock::new();
 
-fn pki() -> Result<&'static Certificates, String> {
-    PKI.get_or_init(|| make().map_err(|e| format!("the certificates cannot be made: {e}")))
-        .as_ref()
-        .map_err(Clone::clone)
+fn pki(cluster: usize) -> Result<&'static Certificates, String> {
+    let make_all = || (0..MAX_CLUSTERS as u8).map(make).collect::<Result<_, _>>();
+    let all = PKI.get_or_init(|| make_all().map_err(|e| format!("the certificates cannot be made: {e}")));
+    Ok(&all.as_ref()?[cluster])
 }
 
 /// The CAs that may certify providers.
-pub fn authorities() -> Result<Authorities, String> {
-    Authorities::from_der(std::slice::from_ref(&pki()?.authority)).map_err(|e| e.to_string())
+pub fn authorities(cluster: usize) -> Result<Authorities, String> {
+    Authorities::from_der(std::slice::from_ref(&pki(cluster)?.authority)).map_err(|e| e.to_string())
 }
 
-/// Credentials of the `n`th router.
-pub fn router(n: usize) -> Result<Credentials, String> {
-    pki()?.routers.get(n).cloned().ok_or_else(|| format!("there is no router {n}"))
+/// Credentials of the `n`th router, from a cluster's CA.
+pub fn router(n: usize, cluster: usize) -> Result<Credentials, String> {
+    pki(cluster)?.routers.get(n).cloned().ok_or_else(|| format!("there is no router {n}"))
+}
+
+/// The keys of the `n`th router's chain, which are the same with every CA.
+pub fn router_keys(n: usize) -> Vec<Fingerprint> {
+    let chain = pki(0).iter().flat_map(|pki| &pki.routers[n].chain).collect::<Vec<_>>();
+    chain.into_iter().filter_map(|der| Some(certificate_fingerprint(der).ok()?.0)).collect()
+}
+
+/// The chain that a cluster's controllers present to peers, and their listener at an address.
+pub fn peering(cluster: usize, address: String) -> Result<(Vec<Vec<u8>>, Listener), String> {
+    let Certificates { authority, controller, .. } = pki(cluster)?;
+    let (key, _) = certificate_fingerprint(authority).map_err(|e| e.to_string())?;
+    let listener = Listener {
+        address,
+        name: format!("cluster{cluster}"),
+        controller_authorities: [key].into(),
+        router_authorities: [(key, authority.clone())].into(),
+    };
+    Ok((controller.clone(), listener))
 }
 
 /// Credentials of an anycast group's server at the address of the `n`th router.
@@ -77,9 +100,9 @@ fn authority_params() -> CertificateParams {
     params
 }
 
-fn make() -> Result<Certificates, Failed> {
+fn make(cluster: u8) -> Result<Certificates, Failed> {
     let of_authority = authority_params();
-    let (_, pair) = key(AUTHORITY)?;
+    let (_, pair) = key(AUTHORITY + cluster)?;
     let authority = of_authority.self_signed(&pair)?.der().to_vec();
     let issuer = Issuer::new(of_authority, pair);
     let mut routers = Vec::new();
@@ -101,5 +124,6 @@ fn make() -> Result<Certificates, Failed> {
         let der = of_router.signed_by(&router_pair, &provider_issuer)?.der().to_vec();
         routers.push(Credentials { key: signing, chain: vec![der, provider_der] });
     }
-    Ok(Certificates { authority, routers })
+    let controller = params("controller").signed_by(&key(20 + cluster)?.1, &issuer)?.der().to_vec();
+    Ok(Certificates { controller: vec![controller, authority.clone()], authority, routers })
 }

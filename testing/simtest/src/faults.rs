@@ -64,6 +64,8 @@ pub enum Fault {
     ClosePort(Site, bool),
     /// A controller's disk is full, or has room again.
     FillDisk(Site, bool),
+    /// Cuts the connections between a cluster and its peers, or restores them.
+    Isolate(usize, bool),
 }
 
 impl Fault {

@@ -148,7 +148,8 @@ impl Seen {
     fn follow(&mut self, index: u64, model: &Model) {
         for registered in model.registrations() {
             let new = &registered.registration;
-            let before = self.sequences.insert(new.key, new.sequence);
+            // An import has the number of the router's last registration, which may be below that of an adoption.
+            let before = if model.is_imported(new) { None } else { self.sequences.insert(new.key, new.sequence) };
             if before.is_some_and(|before| before > new.sequence) {
                 self.broken.get_or_insert(format!("at log index {index} the sequence of {} falls", new.key.router));
             }

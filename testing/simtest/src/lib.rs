@@ -23,12 +23,14 @@ mod duplicate_gateway_id;
 mod endpoint;
 pub mod entropy;
 mod faults;
+mod federation;
 mod group_restarts;
 mod groups;
 mod histories;
 mod net;
 mod node;
 mod outages;
+mod peer_network;
 mod quorum_loss;
 mod router;
 mod run;
@@ -49,6 +51,10 @@ pub use cluster::{
 pub use crash_points::FaultPoint;
 pub use crashes::{Crash, Request, a_metalink_outlasts_the_quorum, an_endpoint_dies, nothing_leaks};
 pub use duplicate_gateway_id::{a_gateway_id_is_copied, a_gateway_is_taken_back};
+pub use federation::{
+    a_guest_is_revoked_by_its_operator, a_peering_breaks, a_site_of_a_peer_dies, imports_outlast_the_quorum,
+    run_federation,
+};
 pub use group_restarts::restarts_change_no_decision;
 pub use groups::{FailoverTimes, a_group_outlives_its_parts};
 pub use outages::outages_are_not_counted_as_flaps;

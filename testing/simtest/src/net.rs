@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_controller::peering::Connection;
 use dmux_raft_store::{Call, CallFuture, Server, Transport, TransportError};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::crash_points::{CrashPoints, FaultPoint};
-use crate::topology::Site;
+use crate::topology::{self, Site};
 
 /// Timeout for a connection to a peer that does not answer.
 const CONNECT: Duration = Duration::from_secs(1);
@@ -54,6 +55,10 @@ struct State {
     weather: DatagramFaults,
     slow_disks: BTreeMap<Site, Duration>,
     members: BTreeMap<String, Member>,
+    /// Clusters whose connections to their peers are cut.
+    isolated: BTreeSet<usize>,
+    /// The listeners for peers.
+    listeners: BTreeMap<Site, PeerListener>,
 }
 
 #[derive(Clone)]
@@ -61,6 +66,13 @@ struct Member {
     site: Site,
     boot: u64,
     server: Server,
+}
+
+/// A controller's listener for peers.
+#[derive(Clone)]
+pub struct PeerListener {
+    pub chain: Vec<Vec<u8>>,
+    pub accepted: mpsc::Sender<Connection>,
 }
 
 impl State {
@@ -92,6 +104,8 @@ impl Net {
             weather: DatagramFaults::FAIR,
             slow_disks: BTreeMap::new(),
             members: BTreeMap::new(),
+            isolated: BTreeSet::new(),
+            listeners: BTreeMap::new(),
         })))
     }
 
@@ -147,6 +161,26 @@ impl Net {
         };
     }
 
+    /// Cuts the connections between a cluster and its peers, or restores them. Datagrams are not affected.
+    pub fn isolate(&self, cluster: usize, is_isolated: bool) {
+        let mut state = self.state();
+        if is_isolated {
+            state.isolated.insert(cluster)
+        } else {
+            state.isolated.remove(&cluster)
+        };
+    }
+
+    pub fn listen_for_peers(&self, site: Site, listener: PeerListener) {
+        self.state().listeners.insert(site, listener);
+    }
+
+    /// The listener for peers at a site, unless its port is closed.
+    pub fn peer_listener(&self, site: Site) -> Option<PeerListener> {
+        let state = self.state();
+        state.listeners.get(&site).filter(|_| !state.closed.contains(&site)).cloned()
+    }
+
     /// Whether datagrams pass between two sites in both directions, without loss.
     pub fn connects(&self, a: Site, b: Site) -> bool {
         let state = self.state();
@@ -174,7 +208,7 @@ impl Net {
     }
 
     /// Waits while the controller of a site is suspended.
-    async fn runs(&self, site: Site) {
+    pub async fn runs(&self, site: Site) {
         let mut hung = self.state().hung.subscribe();
         // Never an error, because the sender lives as long as the network.
         let _ = hung.wait_for(|sites| !sites.contains(&site)).await;
@@ -200,6 +234,7 @@ impl Net {
         state.cut.clear();
         state.severed.clear();
         state.closed.clear();
+        state.isolated.clear();
         state.stalls.clear();
         state.hung.send_replace(BTreeSet::new());
         state.weather = DatagramFaults::FAIR;
@@ -229,10 +264,12 @@ impl Net {
     }
 
     /// Latency of a message in a stream, including retransmissions; `None` if it cannot arrive.
-    fn stream(&self, from: Site, to: Site) -> Option<Duration> {
+    pub fn stream(&self, from: Site, to: Site) -> Option<Duration> {
         let mut state = self.state();
         let severed = from != to && [from, to].iter().any(|site| state.severed.contains(site));
-        if severed || state.cut.contains(&(from, to)) {
+        let clusters = [from, to].map(topology::cluster);
+        let is_isolated = clusters[0] != clusters[1] && clusters.iter().any(|cluster| state.isolated.contains(cluster));
+        if severed || is_isolated || state.cut.contains(&(from, to)) {
             return None;
         }
         let stall = match state.stalls.get(&from).copied() {

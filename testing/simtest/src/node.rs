@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dmux_controller::config::{ConfigBuilder, ControllerConfig};
 use dmux_controller::model::{Level, Model, RegistrationKey};
+use dmux_controller::peering::Peering;
 use dmux_controller::plan::{Action, Event, Update};
 use dmux_controller::runtime::{
     ActorView, PacketOutSink, Parts, Replicated, SimulatedController, SwitchAction, SwitchEvent, SwitchInput,
@@ -26,8 +27,9 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::crash_points::FaultPoint;
 use crate::histories::AppliedStates;
-use crate::net::MemberTransport;
-use crate::topology::{ACCESS_LINK, ACCESS_PORT, Site, unicast};
+use crate::net::{MemberTransport, PeerListener};
+use crate::peer_network::PeerNetwork;
+use crate::topology::{self, ACCESS_LINK, ACCESS_PORT, Site, unicast};
 use crate::world::World;
 use crate::{access, certs};
 
@@ -59,6 +61,7 @@ pub struct Node {
 struct Running {
     store: Store<Replicated>,
     bare: SimulatedController,
+    peering: Option<Peering>,
     tasks: Vec<AbortHandle>,
 }
 
@@ -71,7 +74,7 @@ fn config(world: &World, site: Site, id: u64) -> Result<ControllerConfig, String
     let (number, nowhere) = (site + 1, SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
     let mac = |a, b| MacAddr([2, 0, 0, 0, a, b]);
     let own = mac(1, number as u8);
-    let draft = ConfigBuilder::new(number as u16, &format!("site-{number}"), unicast(site))
+    let draft = ConfigBuilder::new(topology::gateway(site).0, &format!("site-{number}"), unicast(site))
         .listen(address(id), nowhere, nowhere)
         .set("node", id as i64)
         .set("timers.audit_s", world.audits() as i64)
@@ -194,7 +197,8 @@ impl Node {
         self.boot += 1;
         self.world.net.hang(self.site, false);
         let (world, site, boot, id) = (self.world.clone(), self.site, self.boot, self.id);
-        let members = (1..=world.sites() as u64).map(|n| (n, address(n).to_string()));
+        let sites = (0..world.sites()).filter(|other| topology::cluster(*other) == topology::cluster(site));
+        let members = sites.map(|site| site as u64 + 1).map(|n| (n, address(n).to_string()));
         let start = match self.joins {
             false => Start::Bootstrap { members: members.collect() },
             true => Start::Join { seeds: members.map(|(_, addr)| addr).collect(), replaces: self.replaces },
@@ -230,7 +234,7 @@ impl Node {
         let (bare, actions) = SimulatedController::start(Parts {
             config: config(&world, site, id)?,
             store: store.clone(),
-            authorities: certs::authorities()?,
+            authorities: certs::authorities(topology::cluster(site))?,
             secret: world.net.bytes(),
             wall: world.wall_of(site),
             frames: Arc::new(ToSwitch { world: world.clone(), site, connected: connected.clone() }),
@@ -254,9 +258,31 @@ impl Node {
             }
         });
         let follow: JoinHandle<()> = tokio::spawn(follow(world.clone(), store.clone(), self.histories.clone(), site));
-        let tasks = vec![session.abort_handle(), follow.abort_handle()];
-        self.running = Some(Running { store, bare, tasks });
+        let mut tasks = vec![session.abort_handle(), follow.abort_handle()];
+        let peering = (world.setup().clusters > 1).then(|| self.start_peering(&store, &mut tasks)).transpose()?;
+        self.running = Some(Running { store, bare, peering, tasks });
         Ok(())
+    }
+
+    fn start_peering(&self, store: &Store<Replicated>, tasks: &mut Vec<AbortHandle>) -> Result<Peering, String> {
+        let (chain, listener) = certs::peering(topology::cluster(self.site), self.site.to_string())?;
+        let (accepted, incoming) = mpsc::channel(1);
+        self.world.net.listen_for_peers(self.site, PeerListener { chain: chain.clone(), accepted });
+        let network = PeerNetwork { net: self.world.net.clone(), site: self.site, chain };
+        let peering = Peering::new(store.clone(), self.world.wall_of(self.site), Arc::new(network));
+        let running = peering.clone().run(topology::gateway(self.site), watch::channel(Some(listener)).1, incoming);
+        tasks.push(tokio::spawn(running).abort_handle());
+        Ok(peering)
+    }
+
+    /// Its peering, while it runs in one of several clusters.
+    pub fn peering(&self) -> Option<&Peering> {
+        self.running.as_ref()?.peering.as_ref()
+    }
+
+    /// The states that the nodes of its cluster have applied.
+    pub fn histories(&self) -> &Arc<AppliedStates> {
+        &self.histories
     }
 
     /// Cuts the power: unsynced data may be lost, and all tasks stop.

@@ -96,7 +96,8 @@ impl Router {
                 ..RetryPolicy::default()
             },
         };
-        let core = RouterCore::new(config, certs::router(self.n)?, self.world.net.bytes());
+        let core =
+            RouterCore::new(config, certs::router(self.n, self.world.setup().home_of(self.n))?, self.world.net.bytes());
         let (inbox, datagrams) = mpsc::unbounded_channel();
         if let Some(port) = self.world.port(address(self.n)) {
             self.world.set_port(address(self.n), Port { inbox: Some(inbox), ..port });

@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::quorum_loss;
 use crate::router::Router;
 use crate::setup::Setup;
-use crate::topology::{self, MAX_ROUTERS, Site};
+use crate::topology::{self, CLUSTER_SITES, MAX_ROUTERS, Site};
 use crate::world::{Clock, World};
 
 /// Interval of the checks in a running cluster.
@@ -83,11 +83,9 @@ pub enum ScheduledEvent {
     Fault(Fault),
 }
 
-/// A running cluster.
+/// A running cluster, or several that peer.
 pub struct Run {
     pub world: Arc<World>,
-    /// States that its nodes have applied.
-    pub histories: Arc<AppliedStates>,
     checks: Checks,
     pub nodes: Vec<Node>,
     /// Replaced controllers that are still running.
@@ -119,11 +117,11 @@ pub async fn run(seed: u64, aloud: bool) -> Result<Report, Failure> {
 impl Run {
     /// A cluster whose machines are off.
     pub fn new(world: &Arc<World>) -> Self {
-        let histories = Arc::<AppliedStates>::default();
-        let nodes = (0..world.sites()).map(|site| Node::new(world.clone(), histories.clone(), site)).collect();
+        let histories: Vec<Arc<AppliedStates>> = (0..world.setup().clusters).map(|_| Arc::default()).collect();
+        let node = |site| Node::new(world.clone(), histories[topology::cluster(site)].clone(), site);
+        let nodes = (0..world.sites()).map(node).collect();
         Self {
             world: world.clone(),
-            histories,
             checks: Checks::default(),
             nodes,
             replaced_nodes: Vec::new(),
@@ -147,13 +145,15 @@ impl Run {
         Failure { seed, what, story }
     }
 
-    async fn all(&mut self, seed: u64) -> Result<Report, String> {
+    /// Starts routers, and runs the faults of a seed from now on.
+    pub(crate) async fn all(&mut self, seed: u64) -> Result<Report, String> {
+        let begin = self.world.now();
         let routers = usize::try_from(self.world.net.pick(2..MAX_ROUTERS as u64 + 1)).unwrap_or(2);
         for n in 0..routers {
             let home = self.site();
             self.routers.push(Router::new(self.world.clone(), n, home));
             let at = Duration::from_millis(self.world.net.pick(500..3_500));
-            self.plan(at, ScheduledEvent::Fault(Fault::RouterStart(n)));
+            self.plan(begin + at, ScheduledEvent::Fault(Fault::RouterStart(n)));
         }
         if self.world.setup().endpoints {
             for site in 0..self.nodes.len() {
@@ -174,10 +174,11 @@ impl Run {
             self.world.set_audits(4);
         }
         for (at, fault) in drawn {
-            self.plan(at, ScheduledEvent::Fault(fault));
+            self.plan(begin + at, ScheduledEvent::Fault(fault));
         }
+        let heal_at = begin + heal_at;
         self.start().await?;
-        self.plan(FAULTS_FROM, ScheduledEvent::Churn);
+        self.plan(begin + FAULTS_FROM, ScheduledEvent::Churn);
         self.until(heal_at).await?;
         self.heal().await?;
         let settled = self.settle().await?;
@@ -193,7 +194,7 @@ impl Run {
         for site in 0..self.nodes.len() {
             self.nodes[site].start().await?;
         }
-        self.plan(LOOK, ScheduledEvent::Look);
+        self.plan(self.world.now() + LOOK, ScheduledEvent::Look);
         Ok(())
     }
 
@@ -215,7 +216,7 @@ impl Run {
             match due {
                 ScheduledEvent::Look => {
                     self.checks.note_replaced(&self.world, &self.replaced_nodes);
-                    self.checks.during(&self.world, &self.histories, &self.nodes, &self.routers).await?;
+                    self.checks.during(&self.world, &self.nodes, &self.routers).await?;
                     self.plan(at + LOOK, ScheduledEvent::Look);
                 }
                 ScheduledEvent::Churn => {
@@ -275,10 +276,13 @@ impl Run {
                 self.propose(|at| Command::Drain { at, key: topology::key(n), draining });
             }
             Fault::Revoke(n, providers) => {
-                let chain = self.histories.chain(&topology::key(n));
+                // The router's own operator revokes it, so that this holds in all clusters.
+                let first = self.world.setup().home_of(n) * CLUSTER_SITES;
+                let chain = self.nodes[first].histories().chain(&topology::key(n));
                 // A router without any registration has no recorded key.
                 if let Some(&fingerprint) = chain.get(usize::from(providers)) {
-                    self.propose(|at| Command::Revoke { at, fingerprint, note: format!("router {n}'s") });
+                    let site = first + self.site() % CLUSTER_SITES;
+                    self.propose_at(site, |at| Command::Revoke { at, fingerprint, note: format!("router {n}'s") });
                 }
             }
             Fault::EndpointStart(n) => self.endpoints[n].start(access::wanted(Lease::Short)),
@@ -286,6 +290,7 @@ impl Run {
             Fault::EndpointStop(n, false) => self.endpoints[n].pull(),
             Fault::ClosePort(site, closed) => world.net.close_port(site, closed),
             Fault::FillDisk(site, is_full) => self.nodes[site].set_disk_full(is_full).await?,
+            Fault::Isolate(cluster, is_isolated) => world.net.isolate(cluster, is_isolated),
             Fault::Wipe(site) => {
                 self.nodes[site].crash();
                 self.nodes[site].wipe();
@@ -306,7 +311,10 @@ impl Run {
 
     /// Sends an operator's command to a random controller and ignores the result.
     fn propose(&self, command: impl FnOnce(u64) -> Command) {
-        let site = self.site();
+        self.propose_at(self.site(), command);
+    }
+
+    fn propose_at(&self, site: Site, command: impl FnOnce(u64) -> Command) {
         let Some(store) = self.nodes[site].store().cloned() else { return };
         let world = self.world.clone();
         let command = command(u64::try_from(world.wall(Clock::Site(site)).as_millis()).unwrap_or(u64::MAX));
@@ -337,7 +345,7 @@ impl Run {
         }
         config.version += 1;
         config.services.insert(MOVED_SERVICE, Ipv4Addr::new(198, 51, 100, moved));
-        let histories = self.histories.clone();
+        let histories = self.nodes[site].histories().clone();
         let world = self.world.clone();
         tokio::spawn(async move {
             let version = config.version;
@@ -378,7 +386,7 @@ impl Run {
     pub async fn settle(&mut self) -> Result<Duration, String> {
         let patience = self.world.now() + SETTLE;
         loop {
-            let settled = check::settled(&self.world, &self.histories, &self.nodes, &self.routers, &self.endpoints);
+            let settled = check::settled(&self.world, &self.nodes, &self.routers, &self.endpoints);
             let settled = settled.await;
             match settled {
                 Ok(()) => return Ok(self.world.now()),

@@ -18,7 +18,7 @@ const REVOKED_WITHIN: Duration = Duration::from_secs(1);
 /// Long enough for every active router to send keepalives, and for every other one to expire.
 const A_WHILE: Duration = Duration::from_secs(10);
 /// Number of sites. Each has one router at the start.
-pub(crate) const SITES: usize = 3;
+pub(crate) const SITES: usize = topology::CLUSTER_SITES;
 /// Number of the router that starts later, near the first site.
 pub(crate) const LATE_ROUTER: usize = SITES;
 
@@ -103,7 +103,7 @@ async fn revoked(run: &mut Run) -> Result<(), String> {
         if holders(run, n) != all {
             return Err(format!("router {n} is in the switches of {:?} only", holders(run, n)));
         }
-        let chain = run.histories.chain(&topology::key(n));
+        let chain = run.nodes[0].histories().chain(&topology::key(n));
         let fingerprint = *chain.get(usize::from(providers)).ok_or("a chain is too short")?;
         let note = format!("router {n}'s");
         let reply = command(run, through, |at| Command::Revoke { at, fingerprint, note }).await?;

@@ -34,6 +34,8 @@ pub struct Setup {
     pub upgrade: Option<Level>,
     /// The quorum is lost for longer than clients may go without an answer.
     pub quorum_loss: bool,
+    /// Number of clusters. Several peer under one prefix, and share all routers.
+    pub clusters: usize,
 }
 
 impl Setup {
@@ -48,6 +50,7 @@ impl Setup {
         buckets: 256,
         upgrade: None,
         quorum_loss: false,
+        clusters: 1,
     };
 
     /// Enables each feature for some seeds.
@@ -69,7 +72,13 @@ impl Setup {
             buckets: if random.random_bool(0.2) { 256 } else { 16 },
             upgrade: random.random_bool(0.2).then_some(PREVIOUS_FORMAT),
             quorum_loss: random.random_bool(0.3),
+            clusters: 1,
         }
+    }
+
+    /// The cluster whose authority has certified the `n`th router.
+    pub fn home_of(&self, n: usize) -> usize {
+        n % self.clusters
     }
 
     /// Applies the features to a controller's configuration.

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use dmux_controller::model::RegistrationKey;
 use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 
-/// Number of a site in the cluster, from 0.
+/// Number of a site, from 0.
 pub type Site = usize;
 
 /// Registration address.
@@ -15,9 +15,20 @@ pub const ACCESS_PORT: u16 = 2;
 /// The access LAN's name.
 pub const ACCESS_LINK: &str = "a";
 
-/// Gateway id of a site.
+/// Number of sites of each cluster.
+pub const CLUSTER_SITES: usize = 3;
+
+/// Maximum number of clusters.
+pub const MAX_CLUSTERS: usize = 3;
+
+/// Number of a site's cluster, from 0.
+pub fn cluster(site: Site) -> usize {
+    site / CLUSTER_SITES
+}
+
+/// Gateway id of a site. All clusters have the same ids.
 pub fn gateway(site: Site) -> GatewayId {
-    GatewayId(u16::try_from(site + 1).unwrap_or(0))
+    GatewayId(u16::try_from(site % CLUSTER_SITES + 1).unwrap_or(0))
 }
 
 /// A gateway's unicast address.

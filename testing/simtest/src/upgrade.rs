@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller::model::{Command, Level};
+use dmux_controller::model::Level;
+use dmux_controller::model::peering::{ClusterId, PeeringChange};
 use dmux_raft_store::ProposeError;
-use dmux_wire::GatewayId;
 
 use crate::faults::Fault;
 use crate::router::Router;
@@ -81,7 +81,7 @@ fn has_level(run: &Run, level: Level) -> Result<(), String> {
 async fn refuses_what_is_new(run: &Run, through: Site) -> Result<(), String> {
     let store = run.nodes[through].store().ok_or("that controller is off")?;
     // A command of the newest format version.
-    let new = Command::DrainGateway { at: 0, gateway: GatewayId(1), draining: true };
+    let new = PeeringChange::Remove { peer: ClusterId(1) }.at(0);
     match store.propose(new, RISES_WITHIN).await {
         Err(ProposeError::NotYet(_)) => Ok(()),
         other => Err(format!("a command of the new release was accepted before the upgrade was complete: {other:?}")),

@@ -142,6 +142,7 @@ pub struct Authorities {
 #[derive(Debug, Clone)]
 struct Anchor {
     trust: TrustAnchor<'static>,
+    fingerprint: Fingerprint,
     not_after: u64,
 }
 
@@ -163,6 +164,8 @@ pub(crate) struct Identity {
     pub(crate) not_after: u64,
     /// The keys of the certificates in the path, the router's first.
     pub(crate) chain: Vec<Fingerprint>,
+    /// The key of the authority at which the path ends.
+    pub(crate) authority: Fingerprint,
 }
 
 impl Authorities {
@@ -189,20 +192,20 @@ impl Authorities {
             let not_after = seconds(parsed.validity().not_after.timestamp());
             let der = CertificateDer::from(der.as_slice());
             let trust = webpki::anchor_from_trusted_cert(&der).map_err(|e| bad(e.to_string()))?.to_owned();
-            Ok(Anchor { trust, not_after })
+            Ok(Anchor { trust, fingerprint: fingerprint(parsed.public_key().raw), not_after })
         };
         Ok(Self { anchors: certificates.iter().enumerate().map(anchor).collect::<Result<_, _>>()? })
     }
 
     /// Checks that the chain permits the claim.
     pub(crate) fn verify(&self, unix: Duration, chain: &[Vec<u8>], claim: Claim) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf: router, top: provider, not_after, keys } = self.verify_path(unix, chain)?;
+        let VerifiedPath { leaf: router, top: provider, not_after, keys, authority } = self.verify_path(unix, chain)?;
         if !router.addresses.contains(&claim.address) {
             return Err(ChainError::Address(claim.address));
         }
         provider.check_permission(claim.provider, claim.protocol)?;
         let public_key = router.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: router.name, not_after, chain: keys })
+        Ok(Identity { public_key, name: router.name, not_after, chain: keys, authority })
     }
 
     /// Checks that the chain belongs to a router of this provider and protocol, for clients. [`ProviderId::ANY`] accepts
@@ -227,7 +230,7 @@ impl Authorities {
         chain: &[Vec<u8>],
         mac: MacAddr,
     ) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf, not_after, keys, .. } = self.verify_path(unix, chain)?;
+        let VerifiedPath { leaf, not_after, keys, authority, .. } = self.verify_path(unix, chain)?;
         if keys.len() > 1 {
             return Err(ChainError::NotByAuthority);
         }
@@ -235,7 +238,7 @@ impl Authorities {
             return Err(ChainError::Endpoint(mac));
         }
         let public_key = leaf.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: leaf.name, not_after, chain: keys })
+        Ok(Identity { public_key, name: leaf.name, not_after, chain: keys, authority })
     }
 
     /// Checks that the chain permits a server at this address to serve the group.
@@ -246,7 +249,7 @@ impl Authorities {
         address: Ipv4Addr,
         group: GroupAddress,
     ) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf, not_after, keys, .. } = self.verify_path(unix, chain)?;
+        let VerifiedPath { leaf, not_after, keys, authority, .. } = self.verify_path(unix, chain)?;
         if keys.len() > 1 {
             return Err(ChainError::MemberNotByAuthority);
         }
@@ -257,7 +260,7 @@ impl Authorities {
             return Err(ChainError::Group(group));
         }
         let public_key = leaf.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: leaf.name, not_after, chain: keys })
+        Ok(Identity { public_key, name: leaf.name, not_after, chain: keys, authority })
     }
 
     /// Builds and verifies the path from the first certificate to an authority.
@@ -287,22 +290,22 @@ impl Authorities {
         let used: Vec<_> = path.intermediate_certificates().map(|cert| cert.der()).collect();
         // The certificate that the authority signed: the last below the anchor.
         let top = used.last().cloned().unwrap_or_else(|| leaf.clone());
-        let anchor_end = self
+        let anchor = self
             .anchors
             .iter()
             .find(|a| a.trust.subject_public_key_info == path.anchor().subject_public_key_info)
-            .map_or(0, |a| a.not_after);
+            .ok_or(ChainError::UnknownAuthority)?;
 
         let leaf = Certificate::read(&leaf, 1)?;
         let top = Certificate::read(&top, chain.len())?;
-        let mut not_after = anchor_end.min(leaf.not_after);
+        let mut not_after = anchor.not_after.min(leaf.not_after);
         let mut keys = vec![leaf.fingerprint];
         for (n, der) in used.iter().enumerate() {
             let issuer = Certificate::read(der, n + 2)?;
             not_after = not_after.min(issuer.not_after);
             keys.push(issuer.fingerprint);
         }
-        Ok(VerifiedPath { leaf, top, not_after, keys })
+        Ok(VerifiedPath { leaf, top, not_after, keys, authority: anchor.fingerprint })
     }
 }
 
@@ -315,6 +318,7 @@ struct VerifiedPath {
     not_after: u64,
     /// Fingerprint of the leaf's key, then of its issuers' keys.
     keys: Vec<Fingerprint>,
+    authority: Fingerprint,
 }
 
 /// The URI name of an endpoint: [`ENDPOINT_URN`] and its address as twelve hexadecimal digits.
@@ -354,7 +358,8 @@ fn invalid(error: &webpki::Error) -> ChainError {
     ChainError::Invalid(text)
 }
 
-fn fingerprint(spki: &[u8]) -> Fingerprint {
+/// The SHA-256 of a key, or of a secret.
+pub(crate) fn fingerprint(spki: &[u8]) -> Fingerprint {
     let mut bytes = [0; 32];
     bytes.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, spki).as_ref());
     Fingerprint(bytes)
@@ -431,7 +436,7 @@ impl Certificate {
 }
 
 /// Replaces characters that could manipulate a terminal or a log, and limits the length.
-fn printable(name: &str) -> String {
+pub(crate) fn printable(name: &str) -> String {
     let clean: String =
         name.chars().map(|c| if c.is_alphanumeric() || " .-_:@/+".contains(c) { c } else { '?' }).collect();
     truncate(&clean, MAX_ROUTER_NAME).to_owned()

@@ -83,6 +83,16 @@ impl ControllerConfig {
     }
 
     /// Checks that each of the controller's listeners has its own port.
+    /// The addresses at which the controller listens, with their keys.
+    pub(super) fn listeners(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+        let remote = self.api.remote.as_ref().map(|remote| ("api.remote.listen", remote.listen));
+        let metrics = self.metrics.as_ref().map(|metrics| ("metrics.listen", metrics.listen));
+        [("cluster.listen", self.cluster.listen), ("api.listen", self.api.listen)]
+            .into_iter()
+            .chain(remote)
+            .chain(metrics)
+    }
+
     fn check_listeners(&self) -> Result<(), String> {
         let cluster = self.cluster.listen;
         if self.cluster.tls.is_none() && !cluster.ip().is_loopback() {
@@ -91,13 +101,8 @@ impl ControllerConfig {
                  writes, or listen on 127.0.0.1"
             ));
         }
-        let remote = self.api.remote.as_ref().map(|remote| ("api.remote.listen", remote.listen));
-        let metrics = self.metrics.as_ref().map(|metrics| ("metrics.listen", metrics.listen));
         let mut seen: Vec<(&str, SocketAddr)> = Vec::new();
-        for (key, listen) in [Some(("cluster.listen", cluster)), Some(("api.listen", self.api.listen)), remote, metrics]
-            .into_iter()
-            .flatten()
-        {
+        for (key, listen) in self.listeners() {
             if let Some((other, _)) = seen.iter().find(|(_, other)| is_taken(listen, *other)) {
                 return Err(format!("{key}: {listen} is taken by {other}; give each a port of its own"));
             }
@@ -108,7 +113,7 @@ impl ControllerConfig {
 }
 
 /// Whether a listener at `other` prevents one at `address`.
-fn is_taken(address: SocketAddr, other: SocketAddr) -> bool {
+pub(super) fn is_taken(address: SocketAddr, other: SocketAddr) -> bool {
     let (ip, other_ip) = (address.ip(), other.ip());
     let overlap =
         ip == other_ip || (ip.is_ipv4() == other_ip.is_ipv4() && (ip.is_unspecified() || other_ip.is_unspecified()));

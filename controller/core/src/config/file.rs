@@ -12,8 +12,8 @@ use serde::Deserialize;
 
 use super::announce::AnnounceConfig;
 use super::{
-    ApiSection, ClusterConfig, ConfigError, ControllerConfig, DmuxConfig, GatewaySection, MetricsConfig, PortAddress,
-    SwitchSection, TimerConfig,
+    ApiSection, ClusterConfig, ConfigError, ControllerConfig, DmuxConfig, GatewaySection, MetricsConfig, PeeringConfig,
+    PeeringTls, PortAddress, SwitchSection, TimerConfig,
 };
 use crate::site::{AccessLan, NextHop, Port, PortRole, PuntRate, Route, SiteConfig, default_cpu_port};
 
@@ -41,11 +41,13 @@ pub struct RoutingConfig {
 pub struct ConfigFile {
     pub controller: ControllerConfig,
     pub routing: RoutingConfig,
+    /// `None`: peers cannot connect to this controller.
+    pub peering: Option<PeeringConfig>,
 }
 
 impl From<ControllerConfig> for ConfigFile {
     fn from(controller: ControllerConfig) -> Self {
-        Self { controller, routing: RoutingConfig::default() }
+        Self { controller, routing: RoutingConfig::default(), peering: None }
     }
 }
 
@@ -74,6 +76,9 @@ impl ConfigFile {
         if let Some(announce) = &mut file.routing.announce {
             announce.resolve_paths(base);
         }
+        if let Some(peering) = &mut file.peering {
+            peering.resolve_paths(base);
+        }
         file.controller.check(&file.routing.next_hop_addresses).map_err(invalid)?;
         file.check().map_err(invalid)?;
         Ok(file)
@@ -85,7 +90,15 @@ impl ConfigFile {
         on_link.max_by_key(|own| own.network.length()).map_or(self.gateway.address, |own| own.address)
     }
 
+    /// The files with which this controller proves to peers that it belongs to its cluster.
+    pub fn peering_tls(&self) -> Option<PeeringTls> {
+        self.peering.as_ref().and_then(|peering| peering.tls.clone()).or_else(|| PeeringTls::of_cluster(self))
+    }
+
     pub(super) fn check(&self) -> Result<(), String> {
+        if let Some(peering) = &self.peering {
+            peering.check(self).map_err(|why| format!("peering.{why}"))?;
+        }
         let gateway = self.gateway.address;
         if let Some(announce) = &self.routing.announce {
             announce.check(gateway).map_err(|why| format!("announce.{why}"))?;
@@ -160,6 +173,8 @@ struct Keys {
     site: SiteKeys,
     #[serde(default)]
     announce: Option<AnnounceConfig>,
+    #[serde(default)]
+    peering: Option<PeeringConfig>,
 }
 
 #[derive(Deserialize)]
@@ -215,7 +230,21 @@ impl NextHopKeys {
 
 impl Keys {
     fn into_file(self) -> Result<ConfigFile, String> {
-        let Self { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site, announce } = self;
+        let Self {
+            node,
+            data,
+            authority,
+            gateway,
+            switch,
+            cluster,
+            api,
+            metrics,
+            dmux,
+            timers,
+            site,
+            announce,
+            peering,
+        } = self;
         let SiteKeys { cpu_port, ports, next_hops: keys, routes, access_links, punt_rates } = site;
         let mut routing = RoutingConfig { announce, ..RoutingConfig::default() };
         routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
@@ -246,7 +275,7 @@ impl Keys {
         let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };
-        Ok(ConfigFile { controller, routing })
+        Ok(ConfigFile { controller, routing, peering })
     }
 }
 

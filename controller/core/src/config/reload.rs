@@ -30,6 +30,9 @@ impl Reload {
         if let (Some(remote), Some(new)) = (&mut controller.api.remote, &new.api.remote) {
             *remote = RemoteApiConfig { listen: remote.listen, ..new.clone() };
         }
+        if peering_listener(running) == peering_listener(new) {
+            file.peering.clone_from(&new.peering);
+        }
         file.routing.clone_from(&new.routing);
         if via(running) != via(new) {
             file.routing.announce.clone_from(&running.routing.announce);
@@ -42,6 +45,10 @@ impl Reload {
 
 fn tls_name(tls: &Option<TlsConfig>) -> Option<&str> {
     tls.as_ref().map(|tls| tls.name.as_str())
+}
+
+fn peering_listener(file: &ConfigFile) -> Option<std::net::SocketAddr> {
+    file.peering.as_ref().map(|peering| peering.listen)
 }
 
 fn via(file: &ConfigFile) -> Option<super::AnnounceVia> {
@@ -69,6 +76,7 @@ fn restart_keys(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
         ("api.listen", old.api.listen != new.api.listen),
         ("api.remote.listen", remote(old) != remote(new)),
         ("metrics.listen", metrics(old) != metrics(new)),
+        ("peering.listen", peering_listener(old) != peering_listener(new)),
         ("timers", old.timers != new.timers),
         ("site.cpu_port", old.site.cpu_port != new.site.cpu_port),
         ("announce", via(old).is_some() != via(new).is_some()),

@@ -19,7 +19,7 @@ pub use presence::{ClientSeen, Leaving, Presence};
 pub use walk::{Hop, Lookup, Outcome, Walk};
 
 use crate::model::{Destination, Fingerprint, Model, Policy, Registered, RegistrationKey, RevokedRouter};
-use crate::selection::{Choice, Distance, Distances, LocalState, Members, members};
+use crate::selection::{Choice, Distance, Distances, LocalState, Members, margin_us, members};
 
 #[doc(hidden)]
 pub use crate::compat::explain::*;
@@ -204,7 +204,10 @@ pub fn explain(
         .into_iter()
         .map(|registered| Rejected { registered: registered.clone(), reason: judge.reason(registered) })
         .collect();
-    let distance = choice.and_then(|choice| measured(distances.to(choice.gateway)));
+    let distance = choice.and_then(|choice| {
+        let margin = Duration::from_micros(margin_us(model, choice.gateway));
+        Some(measured(distances.to(choice.gateway))?.saturating_sub(margin))
+    });
     let gone = |key: &&RegistrationKey| key.protocol == destination.protocol && model.registration(key).is_none();
     let held_out = local.dampened.iter().filter(gone).take(MAX_REJECTED).copied().collect();
     let revoked = model.revoked_routers(destination.protocol).take(MAX_REJECTED);

@@ -105,7 +105,7 @@ impl Model {
         }
     }
 
-    pub(super) fn put_prefix(&mut self, wanted: &AnycastPrefix) -> Result<Reply, Refusal> {
+    pub(super) fn put_prefix(&mut self, at: u64, wanted: &AnycastPrefix) -> Result<Reply, Refusal> {
         wanted.check(self).map_err(Refusal::BadPrefix)?;
         let prefixes = &mut self.state.prefixes;
         if prefixes.len() >= MAX_PREFIXES && !prefixes.contains_key(&wanted.prefix) {
@@ -113,6 +113,7 @@ impl Model {
         }
         if prefixes.insert(wanted.prefix, wanted.clone()).as_ref() != Some(wanted) {
             self.note(Change::Config);
+            self.own_addresses_changed(at);
         }
         Ok(Reply::Done)
     }

@@ -17,19 +17,19 @@ impl Model {
     pub fn apply(&mut self, index: u64, command: &Command) -> Reply {
         self.state.applied = self.state.applied.max(index);
         let outcome = match command {
-            Command::PutGateway { gateway, .. } => self.put_gateway(gateway),
-            Command::RemoveGateway { gateway, .. } => self.remove_gateway(*gateway),
+            Command::PutGateway { at, gateway } => self.put_gateway(*at, gateway),
+            Command::RemoveGateway { at, gateway } => self.remove_gateway(*at, *gateway),
             Command::ClaimSwitch { gateway, node, claim, .. } => self.claim_switch(*gateway, *node, *claim),
             Command::Register { at, registration } => self.register(*at, registration),
             Command::Deregister { at, key, sequence } => self.deregister(*at, key, *sequence),
             Command::Expire { at, key, gateway, sequence } => self.expire(*at, key, *gateway, *sequence, false),
             Command::Adopt { at, key, gateway, sequence } => self.adopt(*at, key, *gateway, *sequence, false),
             Command::RecordLatencies { at, from, samples } => self.record_latencies(*at, *from, samples),
-            Command::PutConfig { config, .. } => self.put_config(config),
+            Command::PutConfig { at, config } => self.put_config(*at, config),
             Command::RecordRouterRtts { gateway, samples, .. } => self.record_router_rtts(*gateway, samples),
             Command::RecordCoordinate { from, coordinate, .. } => self.record_coordinate(*from, *coordinate),
             Command::Revoke { at, fingerprint, note } => self.revoke(*at, *fingerprint, note),
-            Command::Unrevoke { fingerprint, .. } => self.unrevoke(fingerprint),
+            Command::Unrevoke { at, fingerprint } => self.unrevoke(*at, fingerprint),
             Command::Drain { at, key, draining } => self.drain(*at, key, *draining),
             Command::PutMetanet { metanet, .. } => self.put_metanet(metanet),
             Command::RemoveMetanet { metanet, .. } => self.remove_metanet(*metanet),
@@ -55,11 +55,13 @@ impl Model {
             Command::RemoveGroup { group, .. } => self.remove_group(*group),
             Command::PutScope { group, clients, to, .. } => self.put_scope(*group, *clients, *to),
             Command::RemoveScope { group, clients, .. } => self.remove_scope(*group, *clients),
-            Command::PutPrefix { prefix, .. } => self.put_prefix(prefix),
+            Command::PutPrefix { at, prefix } => self.put_prefix(*at, prefix),
             Command::RemovePrefix { prefix, .. } => self.remove_prefix(*prefix),
             Command::DrainGateway { gateway, draining, .. } => self.drain_gateway(*gateway, *draining),
             Command::DrainMember { group, member, draining, .. } => self.drain_member(*group, *member, *draining),
             Command::SetMemberWeight { group, member, weight, .. } => self.set_member_weight(*group, *member, *weight),
+            Command::RegisterSigned { at, registration, signed } => self.register_signed(*at, registration, signed),
+            Command::Peering { at, change } => self.change_peering(*at, change),
         };
         outcome.unwrap_or_else(Reply::Refused)
     }
@@ -72,7 +74,7 @@ impl Model {
         self.state.gateways.get(&id).ok_or(Refusal::UnknownGateway(id))
     }
 
-    fn put_gateway(&mut self, gateway: &Gateway) -> Result<Reply, Refusal> {
+    fn put_gateway(&mut self, at: u64, gateway: &Gateway) -> Result<Reply, Refusal> {
         let id = gateway.id;
         if self.state.gateways.get(&id) == Some(gateway) {
             return Ok(Reply::Done);
@@ -91,8 +93,11 @@ impl Model {
         if self.state.gateways.len() >= MAX_GATEWAYS && !self.state.gateways.contains_key(&id) {
             return Err(Refusal::TooManyGateways(MAX_GATEWAYS));
         }
-        self.state.gateways.insert(id, gateway.clone());
+        self.make_way_for(at, gateway);
+        let old = self.state.gateways.insert(id, gateway.clone());
+        self.index.move_gateway(id, old.map(|old| old.unicast), Some(gateway.unicast));
         self.note(Change::Gateway(id));
+        self.settle_all(at);
         Ok(Reply::Done)
     }
 
@@ -117,7 +122,10 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    fn remove_gateway(&mut self, id: GatewayId) -> Result<Reply, Refusal> {
+    fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
+        if self.foreign_gateway(id).is_some() {
+            return Err(Refusal::UnknownGateway(id));
+        }
         let registrations = self.index.count_at(id);
         if registrations > 0 {
             return Err(Refusal::GatewayInUse { gateway: id, registrations });
@@ -126,7 +134,9 @@ impl Model {
         if links > 0 {
             return Err(Refusal::GatewayHasAccessLinks { gateway: id, links });
         }
-        if self.state.gateways.remove(&id).is_some() {
+        if let Some(removed) = self.state.gateways.remove(&id) {
+            self.index.move_gateway(id, Some(removed.unicast), None);
+            self.remove_listener(at, id);
             // Keep the switch's owner: if epochs restarted, a deposed controller could write again.
             self.state.latencies.retain(|&(from, to), _| from != id && to != id);
             self.state.coordinates.remove(&id);
@@ -196,7 +206,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    fn put_config(&mut self, config: &Config) -> Result<Reply, Refusal> {
+    fn put_config(&mut self, at: u64, config: &Config) -> Result<Reply, Refusal> {
         if self.state.config == *config {
             return Ok(Reply::Done);
         }
@@ -215,6 +225,7 @@ impl Model {
         self.check_prefixes(config)?;
         self.state.config = config.clone();
         self.note(Change::Config);
+        self.own_addresses_changed(at);
         Ok(Reply::Done)
     }
 }

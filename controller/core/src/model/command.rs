@@ -6,6 +6,7 @@ use dmux_wire::GatewayId;
 use serde::{Deserialize, Serialize};
 
 use super::format::encode;
+use super::peering::{PeeringChange, SignedRegistration};
 use super::{
     AccessLink, AnycastPrefix, Cell, Claim, Config, Destination, Fingerprint, Gateway, Group, GroupAddress, Ipv4Prefix,
     LatencySample, Level, LinkKey, MetalinkId, Metanet, Mli, NodeId, Refusal, Registration, RegistrationKey,
@@ -231,6 +232,19 @@ pub enum Command {
         /// At least 1. `None` restores the server's own weight.
         weight: Option<u16>,
     },
+    /// As [`Register`](Self::Register), with the router's signed request, which peers verify.
+    #[doc(hidden)]
+    RegisterSigned { at: u64, registration: Registration, signed: Box<SignedRegistration> },
+    /// Changes the peers or their imports.
+    #[doc(hidden)]
+    Peering { at: u64, change: Box<PeeringChange> },
+}
+
+impl PeeringChange {
+    /// The command with this change and time stamp.
+    pub fn at(self, at: u64) -> Command {
+        Command::Peering { at, change: Box::new(self) }
+    }
 }
 
 /// Maximum leases renewed by one command, so that it and its reply stay far below the maximum command size.

@@ -1,6 +1,7 @@
 //! Indexes derived from the state: not in snapshots, rebuilt on restore.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use dmux_wire::GatewayId;
 
@@ -18,6 +19,8 @@ pub(super) struct Index {
     drain_at: BTreeMap<Destination, BTreeMap<GatewayId, usize>>,
     /// Registrations whose round trip from their gateway is known, ordered by it, in µs.
     by_rtt: BTreeMap<Destination, BTreeMap<GatewayId, BTreeSet<(u32, RegistrationKey)>>>,
+    /// The gateways of this cluster and of its peers, by unicast address.
+    gateways: BTreeMap<Ipv4Addr, GatewayId>,
 }
 
 impl Default for Index {
@@ -29,6 +32,7 @@ impl Default for Index {
             draining: BTreeSet::new(),
             drain_at: BTreeMap::new(),
             by_rtt: BTreeMap::new(),
+            gateways: BTreeMap::new(),
         }
     }
 }
@@ -152,6 +156,23 @@ impl Index {
 
     pub(super) fn keys_at(&self, gateway: GatewayId) -> impl Iterator<Item = &RegistrationKey> {
         self.at.get(&gateway).into_iter().flatten()
+    }
+
+    /// The gateways with a registration.
+    pub(super) fn gateways(&self) -> impl Iterator<Item = GatewayId> {
+        self.at.keys().copied()
+    }
+
+    pub(super) fn gateway_at(&self, address: Ipv4Addr) -> Option<GatewayId> {
+        self.gateways.get(&address).copied()
+    }
+
+    /// Updates a gateway's address. An old one that another id has taken stays with that id.
+    pub(super) fn move_gateway(&mut self, id: GatewayId, old: Option<Ipv4Addr>, new: Option<Ipv4Addr>) {
+        if let Some(old) = old.filter(|old| self.gateway_at(*old) == Some(id)) {
+            self.gateways.remove(&old);
+        }
+        self.gateways.extend(new.map(|new| (new, id)));
     }
 
     pub(super) fn count_at(&self, gateway: GatewayId) -> usize {

@@ -28,6 +28,8 @@ mod member_settings;
 mod metalink;
 mod metanet;
 mod numbers;
+#[doc(hidden)]
+pub mod peering;
 mod refusal;
 mod register;
 mod registration;

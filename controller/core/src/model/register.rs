@@ -84,7 +84,9 @@ impl Model {
         if let Some(&revoked) = self.revoked(&new.chain) {
             return Err(Refusal::Revoked(revoked));
         }
-        let have = match old {
+        let was_imported = old.is_some_and(|old| self.is_imported(&old.registration));
+        // The sequence number of an import counts only if this router has signed it, because a peer could lock it out.
+        let have = match old.filter(|old| !was_imported || old.registration.public_key == new.public_key) {
             Some(old) => Some(old.registration.sequence),
             None => self.state.tombstones.sequence(&key, at),
         };
@@ -93,7 +95,12 @@ impl Model {
         }
         let kept = old.map(|old| old.router);
         let moved = old.is_some_and(|old| old.registration.gateway != new.gateway);
-        let says_the_same = old.is_none_or(|old| old.registration.has_same_attributes(new));
+        let says_the_same = match was_imported {
+            // As an adoption: only a further move within the hold time is a change.
+            true => !self.moved_recently(&key, at),
+            false => old.is_none_or(|old| old.registration.has_same_attributes(new)),
+        };
+        let has_same_chain = old.is_some_and(|old| old.registration.chain == new.chain);
         let needed = Destination::served_by(new).iter().filter(|d| !self.state.sets.contains_key(d)).count();
         if self.state.sets.len() + needed > MAX_DESTINATIONS {
             return Err(Refusal::TooManyDestinations(MAX_DESTINATIONS));
@@ -107,6 +114,7 @@ impl Model {
             None => self.allocate_router()?,
         };
         self.replace(key, Some(Registered { router, registration: new.clone() }));
+        self.outdate_signature(&key, has_same_chain);
         self.state.tombstones.forget(&key);
         if moved {
             self.state.moves.insert(key, at);
@@ -118,7 +126,7 @@ impl Model {
     }
 
     pub(super) fn deregister(&mut self, at: u64, key: &RegistrationKey, sequence: u64) -> Result<Reply, Refusal> {
-        let Some(old) = self.state.registrations.get(key) else {
+        let Some(old) = self.own_registration(key) else {
             return Ok(Reply::Done);
         };
         let have = old.registration.sequence;
@@ -138,7 +146,7 @@ impl Model {
         sequence: u64,
         excused: bool,
     ) -> Result<Reply, Refusal> {
-        let Some(old) = self.state.registrations.get(key) else {
+        let Some(old) = self.own_registration(key) else {
             return Ok(Reply::Done);
         };
         let (owner, have) = (old.registration.gateway, old.registration.sequence);
@@ -165,7 +173,7 @@ impl Model {
         excused: bool,
     ) -> Result<Reply, Refusal> {
         self.known_gateway(gateway)?;
-        let old = self.state.registrations.get(key).ok_or(Refusal::NoSuchRegistration)?;
+        let old = self.own_registration(key).ok_or(Refusal::NoSuchRegistration)?;
         let (owner, have) = (old.registration.gateway, old.registration.sequence);
         if owner == gateway && sequence == have {
             return Ok(Reply::Registered { router: old.router });
@@ -210,7 +218,10 @@ impl Model {
         } else {
             self.state.drains.remove(key);
         }
-        if since != wanted {
+        if self.is_imported(&changed.registration) {
+            // The peer's draining stays.
+            self.settle(at, *key);
+        } else if since != wanted {
             changed.registration.draining = wanted;
             self.replace(*key, Some(changed));
         }
@@ -244,8 +255,26 @@ impl Model {
 
     /// `sequence`: the registration's highest known number.
     pub(super) fn remove_registration(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
-        self.replace(key, None);
-        self.state.tombstones.record(at, key, sequence);
+        let is_own = self.own_registration(&key).is_some();
+        self.replace_by_offer(at, key);
+        if is_own {
+            self.state.tombstones.record(at, key, sequence);
+        }
+    }
+
+    /// Replaces a registration by an imported one with its round trip, or removes it.
+    pub(super) fn replace_import(&mut self, key: RegistrationKey, new: Option<(Registration, Option<u32>)>) {
+        let Some((registration, rtt_us)) = new else { return self.replace(key, None) };
+        let kept = self.registration(&key).map(|old| old.router);
+        // Imports leave indices free.
+        let Some(router) = kept.or_else(|| self.allocate_router().ok()) else { return };
+        let registered = Registered { router, registration };
+        self.replace(key, Some(registered.clone()));
+        let old = match rtt_us {
+            Some(rtt_us) => self.state.router_rtts.insert(key, rtt_us),
+            None => self.state.router_rtts.remove(&key),
+        };
+        self.index.measured(&registered, old, rtt_us);
     }
 
     /// Inserts or removes a registration, and updates the index, the sets and the journal.

@@ -84,8 +84,9 @@ impl Model {
     }
 
     /// Undoes a revocation. The routers have to register again.
-    pub(super) fn unrevoke(&mut self, fingerprint: &Fingerprint) -> Result<Reply, Refusal> {
+    pub(super) fn unrevoke(&mut self, at: u64, fingerprint: &Fingerprint) -> Result<Reply, Refusal> {
         self.state.revocations.remove(fingerprint);
+        self.settle_all(at);
         Ok(Reply::Done)
     }
 

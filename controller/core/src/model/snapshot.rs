@@ -101,7 +101,8 @@ fn index_of(state: &State) -> Result<Index, SnapshotError> {
         if registered.registration.key != *key {
             return inconsistent("a registration is stored under a wrong key");
         }
-        if !state.gateways.contains_key(&registered.registration.gateway) {
+        let gateway = &registered.registration.gateway;
+        if !state.gateways.contains_key(gateway) && !state.peering.foreign().contains_key(gateway) {
             return inconsistent("a registration is at a gateway that does not exist");
         }
         if !(1..=MAX_REGISTRATIONS as u32).contains(&registered.router.0) || !routers.insert(registered.router) {
@@ -134,6 +135,13 @@ fn index_of(state: &State) -> Result<Index, SnapshotError> {
     }
     if !state.tombstones.is_consistent() {
         return inconsistent("the records of removed registrations are inconsistent");
+    }
+    if !state.peering.is_consistent() || state.gateways.keys().any(|id| state.peering.foreign().contains_key(id)) {
+        return inconsistent("the gateways of peers are inconsistent");
+    }
+    let foreign = state.peering.foreign().iter().map(|(alias, gateway)| (*alias, gateway.unicast));
+    for (id, unicast) in state.gateways.values().map(|gateway| (gateway.id, gateway.unicast)).chain(foreign) {
+        index.move_gateway(id, None, Some(unicast));
     }
     Ok(index)
 }

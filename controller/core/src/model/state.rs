@@ -13,6 +13,7 @@ use super::capacity::CapacityTotals;
 use super::dampening::Flaps;
 use super::index::Index;
 use super::journal::Journal;
+use super::peering::PeeringState;
 use super::register::Tombstones;
 use super::revocation::Revocations;
 use super::{
@@ -123,6 +124,8 @@ pub(super) struct State {
     /// Operators' settings of group members.
     #[serde(default)]
     pub(super) members: BTreeMap<GroupAddress, BTreeMap<SocketAddrV4, MemberSettings>>,
+    #[serde(default)]
+    pub(super) peering: PeeringState,
 }
 
 /// The replicated state, its indexes, the capacity totals of its access links, and a journal of recent changes. Models
@@ -193,7 +196,7 @@ impl Model {
         self.state.owners.get(&gateway)
     }
 
-    /// The registrations, by key.
+    /// The registrations, by key. Routers that are imported from peers are among them.
     pub fn registrations(&self) -> impl ExactSizeIterator<Item = &Registered> {
         self.state.registrations.values()
     }

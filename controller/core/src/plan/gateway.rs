@@ -196,6 +196,7 @@ impl GatewayEntries {
         for peer in model.gateways().filter(|gateway| gateway.unicast != unicast) {
             self.put(entries::probe_peer(peer.unicast));
         }
+        self.extend(model.reflected_gateways(unicast).map(entries::probe_peer));
     }
 
     fn proxy_sources(&mut self, model: &Model, unicast: Ipv4Addr) {

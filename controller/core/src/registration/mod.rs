@@ -49,9 +49,11 @@
 //! | a suppressed, registered router changes its attributes | accepted; its keepalives continue, and the change is proposed at reuse, but the begin of draining at once (see [`changes`]) |
 //! | a key of its chain is revoked | the same command removes the registration on all gateways; the next keepalive and each registration are refused as revoked |
 //! | the gateway is dead and no other one adopts the router | the registration stays, suspect, until the gateway is back (full expiry time, then expiry) |
+//! | anycast moves the router to a peer with the same prefix | refused there as not registered; it registers as a guest, and the peer's export replaces the registration here (see [`exports`]) |
 //! | the controllers lose their state (wiped) | keepalives are refused as not registered; the router registers again by itself |
 
 mod changes;
+mod exports;
 mod foreign_keepalives;
 mod gateway_drains;
 mod grace;

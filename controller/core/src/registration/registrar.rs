@@ -10,6 +10,7 @@ use dmux_wire::control::{
 };
 
 use super::changes::POSTPONED_CHECK_INTERVAL;
+use super::exports::RENEWALS_PER_SECOND;
 use super::foreign_keepalives::ForeignKeepalives;
 use super::gateway_drains::GatewayDrains;
 use super::members::VerifiedServers;
@@ -21,7 +22,9 @@ use super::rtts::RttReports;
 use super::sessions::Sessions;
 use super::signature_quota::SignatureQuota;
 use super::{CallId, EXPIRE_RETRY, Effect, IgnoredMessage, Level, Now, RegistrationView, describe};
-use crate::admission::{AdmissionConfig, Authorities, Cookies, PROPOSAL_DEADLINE, ProposalFailed, Refused, Token};
+use crate::admission::{
+    AdmissionConfig, Authorities, Cookies, PROPOSAL_DEADLINE, ProposalFailed, RateLimiter, Refused, Token,
+};
 use crate::model::{self, Command, RegistrationKey, Reply};
 
 /// Refusal reasons after which a proven source gets no further signature verification for an interval.
@@ -59,6 +62,8 @@ pub struct Registrar {
     pub(super) gateway_drains: GatewayDrains,
     pub(super) has_provisional: bool,
     pub(super) peer_lists: PeerLists,
+    /// Limits the routers that are asked to register again.
+    pub(super) renewals: RateLimiter<RegistrationKey>,
 }
 
 impl Registrar {
@@ -80,6 +85,7 @@ impl Registrar {
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
             peer_lists: PeerLists::default(),
+            renewals: RateLimiter::new(1, RENEWALS_PER_SECOND),
         }
     }
 

@@ -8,13 +8,14 @@ use dmux_wire::control::{
 };
 
 use super::changes::recently_moved;
+use super::exports::signed_request;
 use super::pending::{Purpose, Requester, SlotStatus};
 use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
 use super::sessions::{Session, is_signed};
 use super::{Effect, MAX_CLOCK_LEAD, MIN_KEEPALIVE, Now, RegistrationView};
 use crate::admission::chain::{Claim, MAX_CHAIN};
 use crate::admission::{COOKIE_WINDOW, ChainError, Refused};
-use crate::model::{Command, Fingerprint, Registration, RegistrationKey, Timers};
+use crate::model::{Command, Destination, Fingerprint, Registration, RegistrationKey, Timers};
 
 impl Registrar {
     pub(super) fn register(
@@ -117,13 +118,15 @@ impl Registrar {
             return Err(Refused::busy());
         }
         let claim = Claim { address: *body.router.ip(), provider: body.provider, protocol: body.protocol };
-        let identity = self.authorities.verify(now.unix, &request.chain, claim)?;
+        let (identity, guest_of) = self.verify_chain(now, view, &request.chain, claim)?;
         if !is_signed(&identity.public_key, Domain::Register, &request.body, &request.signature) {
             return Err(bad_signature());
         }
         if let Some(key) = view.revoked(&identity.chain) {
             return Err(revoked_key(key));
         }
+        let destination = Destination { protocol: body.protocol, provider: body.provider };
+        let signed = signed_request(view, destination, request, &identity, guest_of);
         let at = now.unix_ms();
         let registration = Registration {
             key,
@@ -152,7 +155,8 @@ impl Registrar {
         // a higher sequence number overrides it, so propose again.
         let doubtful =
             self.sessions.get(&key).is_some_and(|session| session.outcome_unknown || session.last_message_at.is_none());
-        if (same || unchanged) && !doubtful && !self.sessions.silent().contains(&key) {
+        let is_signature_due = view.lacks_signature(&key) && view.suppressed_until(&key, at).is_none();
+        if (same || unchanged) && !doubtful && !is_signature_due && !self.sessions.silent().contains(&key) {
             // The router restarted with the same attributes: nothing to replicate.
             if unchanged {
                 self.sessions.postpone(&key, None);
@@ -172,7 +176,11 @@ impl Registrar {
             None => {
                 // An operator's draining is decided by the state to which the command is applied.
                 let draining = body.draining.then_some(at);
-                Command::Register { at, registration: Registration { draining, ..registration.clone() } }
+                let registration = Registration { draining, ..registration.clone() };
+                match signed {
+                    Some(signed) => Command::RegisterSigned { at, registration, signed },
+                    None => Command::Register { at, registration },
+                }
             }
         };
         let registration = Box::new(registration);
@@ -212,7 +220,9 @@ impl Registrar {
             let revived = self.sessions.record_message(now, &key, body.sequence, expire);
             self.rtts.record(view, key, body.rtt_us);
             let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into() };
-            let mut effects = reply_effects(asker, Kind::KeepaliveAck(ack), Proven::No);
+            // Programs that call the API may not register again by themselves.
+            let renewal = if asker.is_call() { None } else { self.renewal_request(now, view, &key) };
+            let mut effects = reply_effects(asker, renewal.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
             if revived {
                 effects.push(Effect::Liveness { key, alive: true });
             }

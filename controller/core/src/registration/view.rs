@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use dmux_wire::GatewayId;
 
+use crate::model::peering::ClusterId;
 use crate::model::{Change, Config, Destination, Fingerprint, Level, Model, Registration, RegistrationKey};
 
 /// The part of the replicated state that a [`Registrar`](super::Registrar) reads. It is this node's copy, which may
@@ -20,6 +21,7 @@ pub trait RegistrationView {
     /// Timers and the dmux-prefix.
     fn config(&self) -> &Config;
 
+    /// A registration at a gateway of this cluster.
     fn registration(&self, key: &RegistrationKey) -> Option<&Registration>;
 
     /// The replicated round trip in µs between a router and its gateway.
@@ -71,6 +73,24 @@ pub trait RegistrationView {
     fn excuses(&self) -> bool {
         false
     }
+
+    /// Whether peers get the routers of a destination, and so need their signed requests.
+    #[doc(hidden)]
+    fn is_exported(&self, _: Destination) -> bool {
+        false
+    }
+
+    /// Whether a router cannot be exported until it registers again.
+    #[doc(hidden)]
+    fn lacks_signature(&self, _: &RegistrationKey) -> bool {
+        false
+    }
+
+    /// The certificates of the peers' authorities whose routers of a destination may register here.
+    #[doc(hidden)]
+    fn guest_authorities(&self, _: Destination) -> Vec<(ClusterId, Vec<u8>)> {
+        Vec::new()
+    }
 }
 
 impl RegistrationView for Model {
@@ -88,7 +108,7 @@ impl RegistrationView for Model {
     }
 
     fn registration(&self, key: &RegistrationKey) -> Option<&Registration> {
-        Model::registration(self, key).map(|r| &r.registration)
+        self.own_registration(key).map(|r| &r.registration)
     }
 
     fn router_rtt(&self, key: &RegistrationKey) -> Option<u32> {
@@ -96,7 +116,7 @@ impl RegistrationView for Model {
     }
 
     fn owned_by(&self, gateway: GatewayId) -> Box<dyn Iterator<Item = &Registration> + '_> {
-        Box::new(self.registrations_at(gateway).map(|r| &r.registration))
+        Box::new(self.registrations_at(gateway).map(|r| &r.registration).filter(|r| !self.is_imported(r)))
     }
 
     fn suppressed_until(&self, key: &RegistrationKey, now: u64) -> Option<u64> {
@@ -139,5 +159,17 @@ impl RegistrationView for Model {
 
     fn excuses(&self) -> bool {
         self.level() >= Level::V16
+    }
+
+    fn is_exported(&self, destination: Destination) -> bool {
+        Model::is_exported(self, destination)
+    }
+
+    fn lacks_signature(&self, key: &RegistrationKey) -> bool {
+        Model::lacks_signature(self, key)
+    }
+
+    fn guest_authorities(&self, destination: Destination) -> Vec<(ClusterId, Vec<u8>)> {
+        Model::guest_authorities(self, destination).map(|(peer, certificate)| (peer, certificate.to_vec())).collect()
     }
 }

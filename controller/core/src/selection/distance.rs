@@ -18,7 +18,7 @@ pub const HYSTERESIS_FLOOR: Duration = Duration::from_millis(1);
 pub enum Distance {
     /// This gateway itself. Preferred without hysteresis, because it is not measured and has no jitter.
     Own,
-    /// Distance in µs: the round trip plus a penalty for packet loss ([`distance_us`]).
+    /// Distance in µs: the round trip plus a penalty for packet loss ([`distance_us`]), and a peer's margin.
     Measured(u64),
     /// Not measured yet.
     Unknown,
@@ -36,8 +36,11 @@ impl Distances {
     /// Uses this gateway's measurements. Without one, it uses the replicated state: the round trip in either direction,
     /// or network coordinates.
     pub fn new(model: &Model, local: &LocalState) -> Self {
-        let to = model.gateways().map(|gateway| (gateway.id, distance(model, local, gateway.id))).collect();
-        Self { to }
+        // Gateways of peers have no distances but this gateway's own measurements.
+        let probed = local.rtts.keys().chain(&local.unreachable).copied();
+        let foreign = probed.filter(|alias| model.foreign_gateway(*alias).is_some());
+        let all = model.gateways().map(|gateway| gateway.id).chain(foreign);
+        Self { to: all.map(|gateway| (gateway, distance(model, local, gateway))).collect() }
     }
 
     /// The gateways with different distances in `self` and `other`.
@@ -67,11 +70,17 @@ fn distance(model: &Model, local: &LocalState, to: GatewayId) -> Distance {
     // Without an own measurement, prefer the source that is kept up to date.
     let others = || if local.by_coordinates { reckoned().or_else(recorded) } else { recorded().or_else(reckoned) };
     let own = local.rtts.get(&to).map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX));
-    match (local.unreachable.contains(&to), own.or_else(others)) {
+    let distance = own.or_else(others).map(|rtt| rtt.saturating_add(margin_us(model, to)));
+    match (local.unreachable.contains(&to), distance) {
         (true, rtt) => Distance::Suspect(rtt.unwrap_or(u64::MAX)),
         (false, Some(rtt)) => Distance::Measured(rtt),
         (false, None) => Distance::Unknown,
     }
+}
+
+/// The margin within which own routers are preferred to those at a peer's gateway. 0 for a gateway of this cluster.
+pub(crate) fn margin_us(model: &Model, gateway: GatewayId) -> u64 {
+    model.peer_at(gateway).map_or(0, |peer| u64::from(peer.settings.margin_ms) * 1_000)
 }
 
 /// Minimum improvement in µs that justifies a change.

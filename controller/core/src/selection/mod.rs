@@ -34,6 +34,7 @@ mod tier;
 
 pub(crate) use client::client_and_router_hash;
 pub use client::{client_cell, client_hash, flow_hash};
+pub(crate) use distance::margin_us;
 pub use distance::{Distance, Distances, HYSTERESIS_FLOOR};
 pub use gateways::{Choice, choose_gateways};
 pub use members::{Member, Members};

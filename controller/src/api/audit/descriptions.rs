@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dmux_wire::units::exact_time;
+use dmux_wire::units::{date, exact_time};
 use dmux_wire::{GatewayId, Rate};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::api::names::GatewayNames;
+use crate::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
 use crate::model::{
     AnycastPrefix, Command, Destination, Endpoint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
 };
@@ -91,7 +92,27 @@ pub(in crate::api) fn describe(model: &Model, command: &Command) -> String {
             format!("member {member} of {group}: weight {} → {}", text(before), text(*weight))
         }
         Command::RemovePrefix { prefix, .. } => format!("prefix {prefix}: deleted"),
+        Command::Peering { change, .. } => peering(model, change),
         // Commands of controllers, which are not changes by an operator.
+        other => format!("{other:?}"),
+    }
+}
+
+fn peering(model: &Model, change: &PeeringChange) -> String {
+    let name = |peer: &ClusterId| model.peer(*peer).map_or("?", |peer| &peer.name);
+    let fields = |settings: &PeerSettings| {
+        let mut fields = serde_json::to_value(settings).unwrap_or_default();
+        fields["exports"] = settings.exports.iter().copied().map(destination_text).collect();
+        fields["imports"] = settings.imports.iter().map(ToString::to_string).collect();
+        fields
+    };
+    match change {
+        PeeringChange::Invite { expires_at, .. } => format!("token for a peer, valid until {}", date(*expires_at)),
+        PeeringChange::Remove { peer } => format!("peer {}: removed", name(peer)),
+        PeeringChange::Configure { peer, settings } => {
+            let before = model.peer(*peer).map(|peer| fields(&peer.settings));
+            format!("peer {}: {}", name(peer), changes(before.as_ref(), &fields(settings)))
+        }
         other => format!("{other:?}"),
     }
 }

@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use super::wanted::{Place, Wanted};
 use crate::api::audit::describe;
+use crate::model::peering::{PeerCluster, PeerSettings, PeeringChange};
 use crate::model::{Command, Config, Ipv4Prefix, Level, Model};
 
 /// Maximum number of changes that an answer describes.
@@ -59,6 +60,7 @@ impl Changes {
         }
         trial.step(objects(&trial.model, wanted, at))?;
         trial.step(parts_of_groups(&trial.model, wanted, prune, at))?;
+        trial.step(peers(&trial.model, wanted, prune, at))?;
         // Gateways that return come before those that are drained, so that clients always have one.
         for draining in [false, true] {
             trial.step(drains(&trial.model, wanted, prune, draining, at))?;
@@ -137,6 +139,19 @@ fn objects<'a>(model: &Model, wanted: &Wanted<'a>, at: u64) -> Vec<Placed<'a>> {
     let links = wanted.access_links.values().filter(|(_, link)| model.access_link(&link.key) != Some(link));
     let links = links.map(|(place, link)| (Some(*place), Command::PutAccessLink { at, link: link.clone() }));
     groups.chain(metanets).chain(links).collect()
+}
+
+/// Pruning resets the settings of a peer and keeps the peering, which only two operators can begin again.
+fn peers<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, at: u64) -> Vec<Placed<'a>> {
+    let change = |known: &PeerCluster| {
+        let peer = known.description.cluster;
+        let (place, settings) = match wanted.peers.get(&peer) {
+            Some((place, settings)) => (Some(*place), settings.clone()),
+            None => (None, prune.then(PeerSettings::default)?),
+        };
+        (settings != known.settings).then(|| (place, PeeringChange::Configure { peer, settings }.at(at)))
+    };
+    model.peers().filter_map(change).collect()
 }
 
 fn parts_of_groups<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, at: u64) -> Vec<Placed<'a>> {

@@ -6,9 +6,10 @@ use toml::Spanned;
 
 use super::file::{
     AccessLinkEntry, Flag, GatewayEntry, GroupEntry, Key, MemberEntry, MetanetEntry, MetanetId, Millis, Optional,
-    PrefixEntry, ProtocolEntry, RouterEntry, ScopeEntry, SettingsFile, Value,
+    PeerEntry, PrefixEntry, ProtocolEntry, RouterEntry, ScopeEntry, SettingsFile, Value,
 };
 use crate::api::names::GatewayNames;
+use crate::model::peering::{PeerCluster, PeerSettings};
 use crate::model::{AccessLink, Admission, Group, GroupPolicy, Metanet, Model, ProtocolConfig};
 
 fn key<T>(value: T) -> Key<T> {
@@ -58,8 +59,11 @@ pub(super) fn export(model: &Model) -> SettingsFile {
     });
     let gateways = model.gateways().filter(|gateway| model.is_gateway_drained(gateway.id));
     let routers = model.draining().map(|router| router.registration.key).filter(|router| model.is_drained(router));
+    let mut peers: Vec<_> = model.peers().collect();
+    peers.sort_by_key(|peer| &peer.name);
     let drained = Value(Flag(true));
     SettingsFile {
+        peers: peers.into_iter().map(peer).collect(),
         protocols: protocols.collect(),
         prefixes: prefixes.collect(),
         groups: model.groups_from(Bound::Unbounded).map(group).collect(),
@@ -84,6 +88,18 @@ fn group(Group { address, name, policy }: &Group) -> GroupEntry {
         within: policy.within_ms.map(Millis).map(Value),
         affinity: unless(default.affinity, policy.affinity, Flag),
         copies: unless(default.copies, policy.copies, same),
+    }
+}
+
+fn peer(PeerCluster { name, settings, .. }: &PeerCluster) -> PeerEntry {
+    let default = PeerSettings::default();
+    PeerEntry {
+        peer: key(name.clone()),
+        exports: settings.exports.iter().copied().map(MetanetId).map(Value).collect(),
+        imports: settings.imports.iter().copied().map(Value).collect(),
+        margin: unless(default.margin_ms, settings.margin_ms, Millis),
+        max_routers: unless(default.max_routers, settings.max_routers, same),
+        expire_after: unless(default.expire_after_ms, settings.expire_after_ms, Millis),
     }
 }
 

@@ -11,6 +11,7 @@ use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::Spanned;
 
+use crate::model::peering::Import;
 use crate::model::{Destination, GroupAddress, Ipv4Prefix, OutOfProfile, Policy};
 
 /// A value with the spellings of the command line. TOML may have it as a string, a number or a boolean.
@@ -144,6 +145,8 @@ pub(super) struct SettingsFile {
     pub gateways: Vec<GatewayEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routers: Vec<RouterEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<PeerEntry>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -233,4 +236,17 @@ pub(super) struct RouterEntry {
     pub router: Key<SocketAddrV4>,
     pub protocol: Value<u16>,
     pub drained: Value<Flag>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PeerEntry {
+    pub peer: Key<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exports: Vec<Value<MetanetId>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub imports: Vec<Value<Import>>,
+    pub margin: Optional<Millis>,
+    pub max_routers: Optional<u32>,
+    pub expire_after: Optional<Millis>,
 }

@@ -7,9 +7,10 @@ use std::ops::Bound;
 use dmux_api::v1;
 use dmux_wire::{GatewayId, ProtocolId};
 
-use super::file::{AccessLinkEntry, Flag, GroupEntry, Key, MetanetEntry, Optional, SettingsFile, Value};
+use super::file::{AccessLinkEntry, Flag, GroupEntry, Key, MetanetEntry, Optional, PeerEntry, SettingsFile, Value};
 use crate::api::group_messages::member;
 use crate::api::names::{GatewayNames, check_name};
+use crate::model::peering::{ClusterId, PeerSettings};
 use crate::model::{
     AccessLink, Admission, AnycastPrefix, Destination, Group, GroupAddress, GroupPolicy, Ipv4Prefix, LinkKey, Metanet,
     Model, ProtocolConfig, RegistrationKey,
@@ -54,6 +55,7 @@ pub(super) struct Wanted<'a> {
     /// Whether each is drained, as for `routers`.
     pub gateways: Objects<'a, GatewayId, bool>,
     pub routers: Objects<'a, RegistrationKey, bool>,
+    pub peers: Objects<'a, ClusterId, PeerSettings>,
 }
 
 fn insert<'a, K: Ord, T>(all: &mut Objects<'a, K, T>, place: Place<'a>, key: K, object: T) -> Result<(), String> {
@@ -156,6 +158,17 @@ impl<'a> Wanted<'a> {
             let key = RegistrationKey { protocol: ProtocolId(entry.protocol.0), router: entry.router.get_ref().0 };
             insert(&mut self.routers, Place::of(file, &entry.router), key, entry.drained.0.0)?;
         }
+        for entry in &entries.peers {
+            let place = Place::of(file, &entry.peer);
+            let name = &entry.peer.get_ref().0;
+            let unknown = || place.says(format_args!("there is no peer {name:?}; begin with `dmux peer invite`"));
+            insert(
+                &mut self.peers,
+                place,
+                model.peer_named(name).ok_or_else(unknown)?.description.cluster,
+                peer(entry),
+            )?;
+        }
         Ok(())
     }
 
@@ -207,6 +220,17 @@ fn group(entry: &GroupEntry) -> Group {
         copies: or(entry.copies, default.copies),
     };
     Group { address: entry.address.get_ref().0, name: entry.name.clone(), policy }
+}
+
+fn peer(entry: &PeerEntry) -> PeerSettings {
+    let default = PeerSettings::default();
+    PeerSettings {
+        exports: entry.exports.iter().map(|export| export.0.0).collect(),
+        imports: entry.imports.iter().map(|import| import.0).collect(),
+        margin_ms: entry.margin.map_or(default.margin_ms, |margin| margin.0.0),
+        max_routers: or(entry.max_routers, default.max_routers),
+        expire_after_ms: entry.expire_after.map_or(default.expire_after_ms, |time| time.0.0),
+    }
 }
 
 fn metanet(entry: &MetanetEntry) -> Metanet {

@@ -3,7 +3,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `own` | a controller, its switch, announcement, next hops and members |
-//! | `services` | routers and groups of the whole cluster |
+//! | `services` | routers, groups and peers of the whole cluster |
 //! | `findings` | the list |
 
 mod findings;
@@ -114,6 +114,7 @@ impl DmuxService {
                 recent.update(model, now_ms);
                 services::routers(&mut findings, model, &local, &recent, now_ms);
                 services::drained_members(&mut findings, model);
+                services::peers(&mut findings, model, now_ms);
             }
         });
         (findings, is_announcing)

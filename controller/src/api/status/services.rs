@@ -5,11 +5,16 @@ use std::ops::Bound;
 
 use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_wire::ProviderId;
+use dmux_wire::units::date;
 
 use super::findings::Findings;
 use crate::api::status_memory::RecentProtocols;
+use crate::model::peering::{Lost, PeerCluster, RefusalCount};
 use crate::model::{Destination, Group, Model, Registered, RegistrationKey};
 use crate::selection::LocalState;
+
+/// Time for which a refusal of a peer is a finding.
+const REFUSAL_SHOWN_MS: u64 = 600_000;
 
 /// Destinations without a router, and routers that are drained or suppressed.
 pub(super) fn routers(
@@ -44,7 +49,10 @@ pub(super) fn routers(
             (cause, format!("`dmux router clear-penalty {router}`, once it is stable"))
         });
     }
-    for Registered { registration, .. } in model.draining() {
+    // The draining of a peer's router is that cluster's business.
+    let is_own =
+        |known: &&Registered| !model.is_imported(&known.registration) || model.is_drained(&known.registration.key);
+    for Registered { registration, .. } in model.draining().filter(is_own) {
         findings.add(Severity::Warning, Kind::Drained, Some(registration.gateway), || {
             let RegistrationKey { protocol, router } = registration.key;
             let remedy = match model.is_drained(&registration.key) {
@@ -81,6 +89,32 @@ pub(super) fn groups(findings: &mut Findings, model: &Model, local: &LocalState,
                     format!("all members of group {name} ({address}) are drained or fail"),
                     format!("`dmux get members --group {address}` shows the state of each"),
                 ),
+            });
+        }
+    }
+}
+
+/// Peers whose exports do not arrive, or were refused recently.
+pub(super) fn peers(findings: &mut Findings, model: &Model, now_ms: u64) {
+    for peer @ PeerCluster { name, .. } in model.peers() {
+        if let Some(Lost { since, why }) = &peer.lost {
+            findings.add(Severity::Warning, Kind::PeerLost, None, || {
+                let expiry = date(since.saturating_add(peer.settings.expire_after_ms.into()));
+                let imports =
+                    if peer.has_imports() { format!("; its imports expire at {expiry}") } else { String::new() };
+                let remedy = format!(
+                    "check the path to {}, or `dmux peer remove {name}`",
+                    peer.description.addresses.join(", ")
+                );
+                (format!("peer {name} is not connected: {why}{imports}"), remedy)
+            });
+        }
+        let recent = peer.refusals.values().filter(|refusal| refusal.at.saturating_add(REFUSAL_SHOWN_MS) > now_ms);
+        let is_other = |refusal: &&RefusalCount| peer.lost.as_ref().is_none_or(|lost| lost.why != refusal.text);
+        if let Some(last) = recent.filter(is_other).max_by_key(|refusal| refusal.at) {
+            findings.add(Severity::Warning, Kind::PeerRefused, None, || {
+                let remedy = format!("ask its operator, or change the imports with `dmux peer set {name}`");
+                (format!("peer {name} was refused: {}", last.text), remedy)
             });
         }
     }

@@ -30,9 +30,10 @@ const COLUMNS = {
   members: ["MEMBER", (o) => o.member],
   flows: ["CLIENT", (o) => o.client],
   prefixes: ["PREFIX", (o) => o.prefix],
+  peers: ["NAME", (o) => o.name],
 };
-/** A gateway publishes its coordinates only after minutes, and no client of a group has a running flow. */
-const MAY_BE_EMPTY = ["coordinates", "flows"];
+/** A gateway publishes its coordinates only after minutes, no client of a group has a running flow, and the lab has no peer. */
+const MAY_BE_EMPTY = ["coordinates", "flows", "peers"];
 
 /** Each stage of a trace: its name, its key, and its values in the switch and in the plan. */
 function stagesOf(page) {

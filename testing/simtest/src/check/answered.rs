@@ -3,13 +3,14 @@
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use dmux_controller::model::Destination;
+use dmux_controller::model::peering::PeerCluster;
+use dmux_controller::model::{Destination, Model};
 use dmux_controller::plan::{Entry, Key};
 use dmux_tables::{RouterAction, RouterIndex, RouterKey};
 
 use super::TemporaryViolation;
 use super::plan_destinations::{PlanDestinations, new_clients};
-use crate::histories::AppliedStates;
+use crate::certs;
 use crate::node::Node;
 use crate::router::Router;
 use crate::topology::{self, Site};
@@ -23,7 +24,6 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(16);
 /// The destinations whose new clients get no answer at a site, each with a router that could answer them.
 pub(super) fn unanswered_clients(
     world: &World,
-    histories: &AppliedStates,
     site: Site,
     nodes: &[Node],
     routers: &[Router],
@@ -36,10 +36,11 @@ pub(super) fn unanswered_clients(
     let answers = |n: usize| routers[n].is_running() && port(n).is_some_and(|port| world.net.connects(site, port.home));
     let is_known = |n: usize| {
         let key = topology::key(n);
-        let chain = histories.chain(&key);
+        let chain = node.histories().chain(&key);
         let is_heard_here = port(n).is_some_and(|port| port.path == site) && !routers[n].may_be_refused;
         let known = node.known(|model| {
-            let may_register = is_heard_here && model.revoked(&chain).is_none();
+            let is_guest = world.setup().home_of(n) != topology::cluster(site);
+            let may_register = is_heard_here && model.revoked(&chain).is_none() && (!is_guest || hosts(model, n));
             model.is_held_by(topology::gateway(site), node.process().0)
                 && model.owner(topology::gateway(site)).is_some_and(|owner| owner.node == node.process().0)
                 && (may_register || model.registration(&key).is_some())
@@ -49,8 +50,14 @@ pub(super) fn unanswered_clients(
     let starts = |site: Site| (nodes[site].process(), nodes[site].has_announced(), world.switch(site).boot());
     // The text of a violation identifies it, so each change of these begins another one.
     let history = |n: usize| {
-        let owner = node.known(|model| model.registration(&topology::key(n)).map(|known| known.registration.gateway));
-        let owner = (0..nodes.len()).find(|other| Some(topology::gateway(*other)) == owner.flatten());
+        let owner = node.known(|model| {
+            let gateway = model.registration(&topology::key(n))?.registration.gateway;
+            model
+                .gateway(gateway)
+                .map(|own| own.unicast)
+                .or(model.foreign_gateway(gateway).map(|foreign| foreign.unicast))
+        });
+        let owner = (0..nodes.len()).find(|other| Some(topology::unicast(*other)) == owner.flatten());
         format!("router {n} (stopped at {:?}, starts of its gateway {:?})", routers[n].stopped(), owner.map(starts))
     };
     let mut violations = Vec::new();
@@ -72,6 +79,15 @@ pub(super) fn unanswered_clients(
         }
     }
     violations
+}
+
+/// Whether a router of a peer may register as a guest.
+fn hosts(model: &Model, n: usize) -> bool {
+    let destination = Destination { protocol: topology::protocol(n), provider: topology::provider(n) };
+    let is_revoked = |peer: &PeerCluster| {
+        !peer.revoked.is_empty() && certs::router_keys(n).iter().any(|key| peer.revoked.contains(key))
+    };
+    model.peers().all(|peer| model.hosts(peer, destination) && !is_revoked(peer))
 }
 
 /// The routers to which a switch tunnels new clients; `None` for one that it cannot reach, or whose answers it drops.

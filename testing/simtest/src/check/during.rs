@@ -13,10 +13,9 @@ use dmux_wire::GatewayId;
 use super::answered::unanswered_clients;
 use super::plan_destinations::PlanDestinations;
 use super::{MIN_REGISTRATION_LIFETIME, TemporaryViolation};
-use crate::histories::AppliedStates;
 use crate::node::Node;
 use crate::router::Router;
-use crate::topology::{self, Site, gateway};
+use crate::topology::{self, CLUSTER_SITES, Site, gateway};
 use crate::world::{Clock, World};
 
 /// Maximum reaction time of an actor, including the interval of the checks.
@@ -82,14 +81,8 @@ impl Checks {
     ///
     /// # Errors
     /// The first violation.
-    pub async fn during(
-        &mut self,
-        world: &World,
-        histories: &AppliedStates,
-        nodes: &[Node],
-        routers: &[Router],
-    ) -> Result<(), String> {
-        histories.broken()?;
+    pub async fn during(&mut self, world: &World, nodes: &[Node], routers: &[Router]) -> Result<(), String> {
+        nodes.chunks(CLUSTER_SITES).try_for_each(|cluster| cluster[0].histories().broken())?;
         for site in 0..world.sites() {
             if let Some(epoch) = world.switch(site).written_by_two() {
                 return Err(format!("two controllers wrote the switch of site {} in epoch {epoch}", site + 1));
@@ -98,7 +91,7 @@ impl Checks {
         let mut wrong = Vec::new();
         for (site, node) in nodes.iter().enumerate() {
             self.gateway(world, site, node, routers, &mut wrong).await;
-            wrong.extend(unanswered_clients(world, histories, site, nodes, routers));
+            wrong.extend(unanswered_clients(world, site, nodes, routers));
             if node.store().is_some_and(|store| !store.has_quorum()) {
                 self.lacked_quorum.insert(gateway(site), world.now());
             }
@@ -109,7 +102,12 @@ impl Checks {
         if !self.unexcused {
             only_flapping_routers_have_penalties(nodes, routers)?;
         }
-        acknowledged_registrations_exist(world, histories, nodes, routers, &self.lacked_quorum)
+        // A router does not know which cluster has accepted it.
+        for (n, router) in routers.iter().enumerate() {
+            let exists = |cluster| acknowledged_registration_exists(world, cluster, (n, router), &self.lacked_quorum);
+            nodes.chunks(CLUSTER_SITES).map(exists).reduce(Result::or).transpose()?;
+        }
+        Ok(())
     }
 
     /// Records provisional registrations of replaced controllers, which serve until their successors take the switch.
@@ -220,32 +218,30 @@ fn only_flapping_routers_have_penalties(nodes: &[Node], routers: &[Router]) -> R
 }
 
 /// A registration that was acknowledged must be in the newest state, unless it may have expired or is provisional.
-fn acknowledged_registrations_exist(
+fn acknowledged_registration_exists(
     world: &World,
-    histories: &AppliedStates,
     nodes: &[Node],
-    routers: &[Router],
+    (n, router): (usize, &Router),
     lacked_quorum: &BTreeMap<GatewayId, Duration>,
 ) -> Result<(), String> {
+    let histories = nodes[0].histories();
     let stores = nodes.iter().filter_map(Node::store);
     let Some(newest) = stores.max_by_key(|store| store.read(|r| r.applied())) else { return Ok(()) };
     if newest.read(|r| r.applied()) < histories.top() {
         // The node with the newest state is down.
         return Ok(());
     }
-    for (n, router) in routers.iter().enumerate() {
-        let Some((accepted, gateway)) = router.belief().accepted.filter(|_| router.is_running()) else { continue };
-        let recently = world.now().saturating_sub(accepted) < MIN_REGISTRATION_LIFETIME;
-        let key = topology::key(n);
-        let chain = histories.chain(&key);
-        let is_lost = histories.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
-        // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
-        let was_cut_off = lacked_quorum.get(&gateway).is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
-        let is_provisional = || is_lost || was_cut_off || nodes.iter().any(|node| node.provisional().contains(&key));
-        let is_missing = newest.read(|r| r.registration(&key).is_none() && r.revoked(&chain).is_none());
-        if recently && is_missing && !is_provisional() {
-            return Err(format!("the registration of router {n} was accepted at {accepted:?} and is missing"));
-        }
+    let Some((accepted, gateway)) = router.belief().accepted.filter(|_| router.is_running()) else { return Ok(()) };
+    let recently = world.now().saturating_sub(accepted) < MIN_REGISTRATION_LIFETIME;
+    let key = topology::key(n);
+    let chain = histories.chain(&key);
+    let is_lost = histories.lost_at(&key).is_some_and(|at| at + MAX_REACTION >= accepted);
+    // The gateway's replica may lag behind an expiry, which then ends a registration that it has not proposed.
+    let was_cut_off = lacked_quorum.get(&gateway).is_some_and(|at| *at + APPLY_GRACE + MAX_REACTION >= accepted);
+    let is_provisional = || is_lost || was_cut_off || nodes.iter().any(|node| node.provisional().contains(&key));
+    let is_missing = newest.read(|r| r.registration(&key).is_none() && r.revoked(&chain).is_none());
+    if recently && is_missing && !is_provisional() {
+        return Err(format!("the registration of router {n} was accepted at {accepted:?} and is missing"));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ mod settled;
 use std::time::Duration;
 
 pub use during::Checks;
-pub use plan_destinations::PlanDestinations;
+pub use plan_destinations::{PlanDestinations, new_clients};
 pub use settled::settled;
 
 /// A violation that is allowed for a limited time, and that time.

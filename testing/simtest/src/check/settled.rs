@@ -7,11 +7,11 @@ use dmux_controller::model::{Destination, Metalink, Model};
 use dmux_controller::plan::{Planner, State};
 
 use super::plan_destinations::new_clients;
+use crate::certs;
 use crate::endpoint::Endpoint;
-use crate::histories::AppliedStates;
 use crate::node::Node;
 use crate::router::Router;
-use crate::topology::{self, Site, gateway};
+use crate::topology::{self, CLUSTER_SITES, Site, gateway};
 use crate::world::{Clock, World};
 
 /// Maximum lifetime of a stopped router's registration: it expires, and the expiry may have to be repeated.
@@ -21,22 +21,35 @@ const MAX_STALE_REGISTRATION: Duration = Duration::from_secs(12);
 ///
 /// # Errors
 /// The first condition that does not hold yet.
-pub async fn settled(
-    world: &World,
-    histories: &AppliedStates,
-    nodes: &[Node],
-    routers: &[Router],
-    endpoints: &[Endpoint],
-) -> Result<(), String> {
+pub async fn settled(world: &World, nodes: &[Node], routers: &[Router], endpoints: &[Endpoint]) -> Result<(), String> {
+    let models = nodes.chunks(CLUSTER_SITES).map(common_state).collect::<Result<Vec<_>, _>>()?;
+    for (cluster, model) in nodes.chunks(CLUSTER_SITES).zip(&models) {
+        cluster_is_settled(world, cluster, model, &models, routers).await?;
+    }
+    for (site, endpoint) in endpoints.iter().enumerate() {
+        has_its_metalink(world, &models[topology::cluster(site)], site, endpoint)?;
+    }
+    for n in 0..routers.len() {
+        let owners = models.iter().filter(|model| model.own_registration(&topology::key(n)).is_some()).count();
+        if owners > 1 {
+            return Err(format!("router {n} is registered at {owners} clusters"));
+        }
+    }
+    Ok(())
+}
+
+/// The state on which all nodes of a cluster agree.
+fn common_state(nodes: &[Node]) -> Result<Model, String> {
     let mut models: Vec<Model> = Vec::new();
-    for (site, node) in nodes.iter().enumerate() {
+    for node in nodes {
+        let site = node.site();
         let store = node.store().ok_or(format!("node {} is off", site + 1))?;
         if !node.has_announced() {
             return Err(format!("node {} does not own its switch yet: {:?}", site + 1, store.status()));
         }
         models.push(store.read(|r| r.0.clone()));
     }
-    let Some(model) = models.first() else { return Ok(()) };
+    let model = models.first().ok_or("a cluster has no node")?;
     for (site, other) in models.iter().enumerate() {
         if other != model {
             return Err(format!(
@@ -47,6 +60,23 @@ pub async fn settled(
             ));
         }
     }
+    Ok(model.clone())
+}
+
+/// `all` has the state of each cluster.
+async fn cluster_is_settled(
+    world: &World,
+    nodes: &[Node],
+    model: &Model,
+    all: &[Model],
+    routers: &[Router],
+) -> Result<(), String> {
+    let histories = nodes[0].histories();
+    if let Some((name, lost)) = model.peers().find_map(|peer| Some((&peer.name, peer.lost.as_ref()?))) {
+        return Err(format!("peer {name} of site {} is lost: {}", nodes[0].site() + 1, lost.why));
+    }
+    let is_revoked =
+        |n: usize| all.iter().any(|any| any.revocations().len() > 0 && any.revoked(&certs::router_keys(n)).is_some());
     if model.config().version < histories.newest() {
         return Err(format!(
             "configuration {} was acknowledged and {} is in force",
@@ -61,8 +91,9 @@ pub async fn settled(
     for (n, router) in routers.iter().enumerate() {
         let key = topology::key(n);
         let registered = model.registration(&key);
-        if model.revoked(&histories.chain(&key)).is_some() {
-            // Revoked keys are checked during the run.
+        if is_revoked(n) && registered.is_some() {
+            return Err(format!("router {n} is revoked, and registered at site {}", nodes[0].site() + 1));
+        } else if is_revoked(n) {
             continue;
         }
         let unix_ms = u64::try_from(world.wall(Clock::Router(n)).as_millis()).unwrap_or(u64::MAX);
@@ -70,7 +101,9 @@ pub async fn settled(
             return Err(format!("router {n} is still suppressed for flapping"));
         }
         let drains = registered.is_some_and(|r| r.registration.draining.is_some());
-        if router.is_running() && registered.is_some() && drains != (router.drains() || model.is_drained(&key)) {
+        let is_drained = model.is_drained(&key)
+            || all.iter().any(|any| any.own_registration(&key).is_some() && any.is_drained(&key));
+        if router.is_running() && registered.is_some() && drains != (router.drains() || is_drained) {
             return Err(format!("router {n} wants to drain: {}; it counts as draining: {drains}", router.drains()));
         }
         if router.is_running() && registered.is_none() {
@@ -83,14 +116,11 @@ pub async fn settled(
             return Err(format!("router {n} stopped at {:?} and is still registered", router.stopped()));
         }
     }
-    for (site, endpoint) in endpoints.iter().enumerate() {
-        has_its_metalink(world, model, site, endpoint)?;
-    }
-    let alive = |n: &usize| routers[*n].is_running() && model.revoked(&histories.chain(&topology::key(*n))).is_none();
+    let alive = |n: &usize| routers[*n].is_running() && !is_revoked(*n);
     let alive: Vec<usize> = (0..routers.len()).filter(alive).collect();
     one_owner(model, nodes, &alive).await?;
-    for (site, node) in nodes.iter().enumerate() {
-        gateway_follows(world, site, node, model, &alive).await?;
+    for node in nodes {
+        gateway_follows(world, node.site(), node, model, &alive).await?;
     }
     Ok(())
 }
@@ -116,12 +146,12 @@ async fn one_owner(model: &Model, nodes: &[Node], alive: &[usize]) -> Result<(),
     for &n in alive {
         let key = topology::key(n);
         let mut heard = Vec::new();
-        for (site, node) in nodes.iter().enumerate() {
+        for node in nodes {
             if node.look(move |inside| inside.registrar.last_heard(&key).is_some()).await == Some(true) {
-                heard.push(gateway(site));
+                heard.push(gateway(node.site()));
             }
         }
-        let owner = model.registration(&key).map(|r| r.registration.gateway);
+        let owner = model.own_registration(&key).map(|r| r.registration.gateway);
         if heard != owner.into_iter().collect::<Vec<_>>() {
             return Err(format!("router {n} is owned by {owner:?} and has sessions with {heard:?}"));
         }

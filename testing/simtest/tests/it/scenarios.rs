@@ -6,9 +6,10 @@ use std::ops::Range;
 
 use dmux_simtest::{
     FailoverTimes, Failure, a_clock_is_set, a_cluster_is_upgraded, a_controller_is_wiped, a_cut_off_controller_returns,
-    a_gateway_id_is_copied, a_gateway_is_taken_back, a_group_outlives_its_parts, a_leader_cannot_be_called,
-    a_leader_hangs, a_leader_loses_its_majority, a_metalink_outlasts_the_quorum, a_replaced_controller_returns,
-    a_snapshot_is_interrupted, claims_are_exact, continents_agree, keys_are_revoked, leadership_is_handed_over,
+    a_gateway_id_is_copied, a_gateway_is_taken_back, a_group_outlives_its_parts, a_guest_is_revoked_by_its_operator,
+    a_leader_cannot_be_called, a_leader_hangs, a_leader_loses_its_majority, a_metalink_outlasts_the_quorum,
+    a_peering_breaks, a_replaced_controller_returns, a_site_of_a_peer_dies, a_snapshot_is_interrupted,
+    claims_are_exact, continents_agree, imports_outlast_the_quorum, keys_are_revoked, leadership_is_handed_over,
     outages_are_not_counted_as_flaps, restarts_change_no_decision, the_quorum_is_lost,
 };
 
@@ -154,4 +155,24 @@ fn clients_of_a_group_recover_quickly_from_failures() {
 #[test]
 fn restarts_of_controllers_and_members_change_no_decision_about_flows() {
     each(restarts_change_no_decision);
+}
+
+#[test]
+fn clients_leave_a_dead_site_of_a_peer_within_half_a_second() {
+    each(a_site_of_a_peer_dies);
+}
+
+#[test]
+fn imports_stay_in_use_while_the_peering_is_broken_until_they_expire() {
+    each_of(0..2, a_peering_breaks);
+}
+
+#[test]
+fn gateways_without_a_quorum_go_on_with_their_imports() {
+    each_of(0..2, imports_outlast_the_quorum);
+}
+
+#[test]
+fn a_router_moves_to_another_operator_and_its_revocation_follows_it() {
+    each_of(0..4, a_guest_is_revoked_by_its_operator);
 }

@@ -8,18 +8,27 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use dmux_simtest::{Failure, Report, run};
+use dmux_simtest::{Failure, Report, run, run_federation};
 use parking_lot::Mutex;
 
 const SEEDS: Range<u64> = 0..300;
+/// Fewer, because each has six or nine controllers.
+const FEDERATION_SEEDS: Range<u64> = 0..40;
 /// Number of runs that are repeated and compared. A third of them has endpoints.
 const REPEATED: u64 = 15;
 /// Maximum number of failures with a log.
 const MAX_REPORTED: usize = 3;
 
 fn one(seed: u64, aloud: bool) -> Result<Report, Failure> {
-    let panicked = || Err(Failure { seed, what: "it panicked".into(), story: Vec::new() });
-    common::simulated(seed, move || run(seed, aloud)).unwrap_or_else(panicked)
+    common::simulated(seed, move || run(seed, aloud)).unwrap_or_else(|| panicked(seed))
+}
+
+fn one_federation(seed: u64, aloud: bool) -> Result<Report, Failure> {
+    common::simulated(seed, move || run_federation(seed, aloud)).unwrap_or_else(|| panicked(seed))
+}
+
+fn panicked(seed: u64) -> Result<Report, Failure> {
+    Err(Failure { seed, what: "it panicked".into(), story: Vec::new() })
 }
 
 /// Rare orders of faults: a dead router in its grace period, two moves without a quorum, a replaced controller that
@@ -35,7 +44,15 @@ fn rare_seeds_pass() {
 
 #[test]
 fn clusters_recover_from_all_faults() {
-    let seeds = common::seeds(SEEDS);
+    all_pass(common::seeds(SEEDS), one);
+}
+
+#[test]
+fn peers_recover_from_all_faults() {
+    all_pass(common::seeds(FEDERATION_SEEDS), one_federation);
+}
+
+fn all_pass(seeds: Range<u64>, one: fn(u64, bool) -> Result<Report, Failure>) {
     let aloud = std::env::var("DMUX_SIM_SEED").is_ok();
     let began = Instant::now();
     let next = AtomicU64::new(seeds.start);
@@ -86,4 +103,5 @@ fn the_same_seed_is_the_same_run() {
         let first = one(seed, false).map_err(|f| f.what);
         assert_eq!(first, one(seed, false).map_err(|f| f.what), "seed {seed}");
     }
+    assert_eq!(one_federation(0, false).map_err(|f| f.what), one_federation(0, false).map_err(|f| f.what));
 }

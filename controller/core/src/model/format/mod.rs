@@ -55,10 +55,12 @@ impl Level {
     pub const V19: Self = Self(19);
     /// Adds draining of gateways and of group members, and operators' weights of members.
     pub const V20: Self = Self(20);
+    /// Adds peering with other clusters.
+    pub const V21: Self = Self(21);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V20;
+    pub const NEWEST: Self = Self::V21;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

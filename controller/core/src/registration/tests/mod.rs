@@ -5,6 +5,7 @@ mod authority;
 mod calls;
 mod changes;
 mod dampening;
+mod exports;
 mod hostile;
 mod members;
 mod outages;

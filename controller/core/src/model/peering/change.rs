@@ -1,0 +1,149 @@
+//! The commands of peering.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use dmux_wire::GatewayId;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ClusterId, Description, Listener, Lost, Offer, PeerCluster, PeerSettings, PeeringRefusal, Reason, RefusalCount,
+};
+use crate::model::{Change, Fingerprint, Model, Refusal, RegistrationKey, Reply};
+
+/// The content of [`Command::Peering`](crate::model::Command::Peering).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PeeringChange {
+    /// Publishes a controller's listener, or withdraws it. The first random `nonce` becomes the cluster's id.
+    PutListener {
+        gateway: GatewayId,
+        listener: Option<Listener>,
+        nonce: u64,
+    },
+    /// Records the SHA-256 of a token's secret.
+    Invite {
+        invitation: Fingerprint,
+        expires_at: u64,
+        name: Option<String>,
+    },
+    /// Adds the peer that presents this cluster's token, with a certificate of `authority`.
+    Redeem {
+        invitation: Fingerprint,
+        description: Description,
+        authority: Fingerprint,
+    },
+    /// Adds the peer whose token this cluster has presented.
+    Accept {
+        invitation: Fingerprint,
+        description: Description,
+        authority: Fingerprint,
+        name: Option<String>,
+    },
+    /// Removes a peer with its imports and guests.
+    Remove {
+        peer: ClusterId,
+    },
+    Configure {
+        peer: ClusterId,
+        settings: PeerSettings,
+    },
+    /// Records a peer's changed description.
+    Describe {
+        description: Description,
+    },
+    /// Records changes of a peer's exports, if its revision is still `revision`. `applied` is the peer's log index.
+    Import {
+        peer: ClusterId,
+        revision: u64,
+        applied: u64,
+        items: Vec<Item>,
+    },
+    /// Records why the peer's exports do not arrive, or that they do.
+    SetLost {
+        peer: ClusterId,
+        why: Option<String>,
+    },
+    /// Removes the imports and guests of a peer that stays.
+    Expire {
+        peer: ClusterId,
+    },
+    /// Raises the counts of refusals to these.
+    Count {
+        peer: ClusterId,
+        refusals: BTreeMap<String, RefusalCount>,
+    },
+}
+
+/// A change of a peer's exports. Gateways have the peer's ids.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Item {
+    Revocation { key: Fingerprint, is_revoked: bool },
+    Gateway { id: GatewayId, name: String, unicast: Ipv4Addr },
+    NoGateway { id: GatewayId },
+    Router { key: RegistrationKey, offer: Offer },
+    NoRouter { key: RegistrationKey },
+}
+
+impl Model {
+    pub(in crate::model) fn change_peering(&mut self, at: u64, change: &PeeringChange) -> Result<Reply, Refusal> {
+        match change {
+            PeeringChange::PutListener { gateway, listener, nonce } => {
+                self.known_gateway(*gateway)?;
+                match listener {
+                    Some(listener) => self.put_listener(*gateway, listener, *nonce)?,
+                    None => drop(self.state.peering.listeners.remove(gateway)),
+                }
+                self.settle_all(at);
+            }
+            PeeringChange::Invite { invitation, expires_at, name } => {
+                self.invite(at, *invitation, *expires_at, name)?
+            }
+            PeeringChange::Redeem { invitation, description, authority } => {
+                self.redeem(at, *invitation, description, *authority)?;
+            }
+            PeeringChange::Accept { invitation, description, authority, name } => {
+                self.add_peer(at, *invitation, description, *authority, name.as_deref())?;
+            }
+            PeeringChange::Remove { peer } => self.remove_peer(at, *peer),
+            PeeringChange::Configure { peer, settings } => self.configure_peer(at, *peer, settings)?,
+            PeeringChange::Describe { description } => self.describe_peer(at, description)?,
+            PeeringChange::Import { peer, revision, applied, items } => {
+                self.import(at, *peer, *revision, *applied, items)?;
+            }
+            PeeringChange::SetLost { peer, why } => {
+                let peer = self.peer_mut(*peer)?;
+                let since = peer.lost.as_ref().map_or(at, |lost| lost.since);
+                peer.lost = why.clone().map(|why| Lost { since, why });
+                peer.is_confirmed |= why.is_none();
+            }
+            PeeringChange::Expire { peer } => self.drop_imports(at, *peer),
+            PeeringChange::Count { peer, refusals } => {
+                let known = &mut self.peer_mut(*peer)?.refusals;
+                for (code, new) in refusals {
+                    if known.get(code).is_none_or(|old| old.count < new.count) {
+                        known.insert(code.clone(), new.clone());
+                    }
+                }
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn peer_mut(&mut self, id: ClusterId) -> Result<&mut PeerCluster, PeeringRefusal> {
+        let unknown = || Reason::NotPeer.because("there is no such peer; `dmux get peers` lists all");
+        self.state.peering.peers.get_mut(&id).ok_or_else(unknown)
+    }
+
+    fn configure_peer(&mut self, at: u64, id: ClusterId, settings: &PeerSettings) -> Result<(), Refusal> {
+        settings.check().map_err(Refusal::BadConfig)?;
+        let peer = self.peer_mut(id)?;
+        peer.settings = settings.clone();
+        // The margin is a part of the distances.
+        if let Some(alias) = peer.gateways.values().next().copied() {
+            self.note(Change::Gateway(alias));
+        }
+        self.settle_all(at);
+        self.drop_unused_signatures();
+        Ok(())
+    }
+}

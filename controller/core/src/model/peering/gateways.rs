@@ -1,0 +1,174 @@
+//! The gateways of peers: their aliases, and which of them exchange probes with this cluster's.
+
+use std::net::Ipv4Addr;
+
+use dmux_wire::GatewayId;
+use dmux_wire::splitmix::mix;
+
+use super::{ClusterId, ForeignGateway, MAX_PEERS, PeeringRefusal, Reason};
+use crate::model::{Change, Gateway, MAX_GATEWAY_NAME, MAX_GATEWAYS, Model, is_host};
+
+/// Number of foreign gateways up to which each switch answers the probes of all.
+pub const MAX_REFLECTED: usize = 2_048;
+
+/// The size of the switches' table `probe_peer`.
+const PROBE_PEERS: usize = 4_096;
+
+/// Entries for each peer beyond five quarters of its expected share, because the share is drawn by a hash.
+const SPARE_ENTRIES: usize = 8;
+
+const _: () = assert!(MAX_GATEWAYS + MAX_REFLECTED * 5 / 4 + MAX_PEERS * SPARE_ENTRIES <= PROBE_PEERS);
+
+/// Maximum number of foreign gateways that one gateway probes, so that peers do not slow its own probes down.
+const MAX_PROBED: usize = 128;
+
+/// Both clusters compute this, so it must never change.
+fn pair_hash(prober: Ipv4Addr, reflector: Ipv4Addr) -> u64 {
+    mix(u64::from(prober.to_bits()) << 32 | u64::from(reflector.to_bits()))
+}
+
+fn is_reflected(prober: Ipv4Addr, reflector: Ipv4Addr, stride: u32) -> bool {
+    pair_hash(prober, reflector).is_multiple_of(stride.into())
+}
+
+#[doc(hidden)]
+impl Model {
+    /// A power of two, so that a larger stride keeps a part of the pairs.
+    pub(super) fn probe_stride(&self) -> u32 {
+        self.state.peering.foreign.len().div_ceil(MAX_REFLECTED).next_power_of_two() as u32
+    }
+
+    /// The foreign gateways whose probes the switch at this address answers.
+    pub fn reflected_gateways(&self, own: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
+        let stride = self.probe_stride();
+        self.peers().flat_map(move |peer| {
+            let addresses = peer.gateways.values().filter_map(|alias| Some(self.foreign_gateway(*alias)?.unicast));
+            let share = peer.gateways.len() * 5 / 4 / stride as usize + SPARE_ENTRIES;
+            addresses.filter(move |prober| is_reflected(*prober, own, stride)).take(share)
+        })
+    }
+
+    /// The foreign gateways with imported routers, by alias.
+    pub fn foreign_sites(&self) -> impl Iterator<Item = (GatewayId, &ForeignGateway)> {
+        let with_peers = self.index.gateways().take_while(|_| !self.state.peering.foreign.is_empty());
+        with_peers.filter_map(|alias| Some((alias, self.foreign_gateway(alias)?)))
+    }
+
+    /// The foreign gateways that the gateway at this address probes. Peers have equal shares of the limit.
+    pub fn probed_gateways(&self, own: Ipv4Addr) -> Vec<(GatewayId, Ipv4Addr)> {
+        let answers = |gateway: &ForeignGateway| {
+            self.peer(gateway.peer)
+                .is_some_and(|peer| is_reflected(own, gateway.unicast, peer.description.probe_stride))
+        };
+        let sites = self.foreign_sites().filter(|(_, gateway)| answers(gateway));
+        let mut sites: Vec<_> =
+            sites.map(|(alias, at)| (at.peer, pair_hash(at.unicast, own), alias, at.unicast)).collect();
+        sites.sort_unstable();
+        let of_peers = sites.chunk_by(|a, b| a.0 == b.0);
+        let mut in_turns: Vec<_> = of_peers.flat_map(|of_peer| of_peer.iter().enumerate()).collect();
+        in_turns.sort_unstable();
+        in_turns.into_iter().take(MAX_PROBED).map(|(_, &(_, _, alias, unicast))| (alias, unicast)).collect()
+    }
+
+    /// Refuses an address of a peer's gateway or router that belongs to this cluster.
+    pub(super) fn check_foreign_address(&self, address: Ipv4Addr) -> Result<(), PeeringRefusal> {
+        let own = self.index.gateway_at(address).and_then(|id| self.gateway(id));
+        let why = if !is_host(address) {
+            "is not an address that a host can have".to_owned()
+        } else if self.config().dmux_prefix.contains(address) || self.anycast_prefix(address).is_some() {
+            "lies in an anycast prefix of this cluster".to_owned()
+        } else if let Some(own) = own {
+            format!("is the address of gateway {}", own.name)
+        } else {
+            return Ok(());
+        };
+        Err(Reason::Address.because(format!("{address} {why}")))
+    }
+
+    /// Checks a gateway that a peer exports. Addresses are unique, because they identify the replies to probes.
+    pub fn check_foreign_gateway(&self, gateway: &ForeignGateway) -> Result<(), PeeringRefusal> {
+        self.check_foreign_address(gateway.unicast)?;
+        let holder = self.index.gateway_at(gateway.unicast).and_then(|alias| self.foreign_gateway(alias));
+        if holder.is_some_and(|holder| (holder.peer, holder.id) != (gateway.peer, gateway.id)) {
+            return Err(Reason::Address.because(format!("{} is the address of another gateway", gateway.unicast)));
+        }
+        if gateway.name.len() > MAX_GATEWAY_NAME {
+            return Err(Reason::Malformed.because(format!("a gateway's name has more than {MAX_GATEWAY_NAME} bytes")));
+        }
+        Ok(())
+    }
+
+    /// Adds or changes a gateway. The caller settles the peer's offers.
+    pub(super) fn put_foreign_gateway(&mut self, gateway: ForeignGateway) {
+        let Some(peer) = self.peer(gateway.peer) else { return };
+        let known = peer.gateways.get(&gateway.id).copied();
+        if self.check_foreign_gateway(&gateway).is_err() || (known.is_none() && peer.gateways.len() >= MAX_GATEWAYS) {
+            return;
+        }
+        let alias = known.unwrap_or_else(|| self.free_alias());
+        self.insert_foreign(alias, gateway);
+    }
+
+    fn insert_foreign(&mut self, alias: GatewayId, gateway: ForeignGateway) {
+        let unicast = gateway.unicast;
+        if let Ok(peer) = self.peer_mut(gateway.peer) {
+            peer.gateways.insert(gateway.id, alias);
+        }
+        let old = self.state.peering.foreign.insert(alias, gateway);
+        self.index.move_gateway(alias, old.map(|old| old.unicast), Some(unicast));
+        self.note(Change::Gateway(alias));
+    }
+
+    pub(super) fn remove_foreign_gateway(&mut self, at: u64, peer: ClusterId, id: GatewayId) {
+        if let Some(alias) = self.peer_mut(peer).ok().and_then(|peer| peer.gateways.remove(&id)) {
+            self.release_alias(at, alias);
+        }
+    }
+
+    /// Releases an alias that its peer no longer has. The routers leave first, because they would count as own ones.
+    fn release_alias(&mut self, at: u64, alias: GatewayId) {
+        let keys: Vec<_> = self.index.keys_at(alias).copied().collect();
+        keys.into_iter().for_each(|key| self.settle(at, key));
+        let old = self.state.peering.foreign.remove(&alias);
+        self.index.move_gateway(alias, old.map(|old| old.unicast), None);
+        self.note(Change::Gateway(alias));
+    }
+
+    fn free_alias(&mut self) -> GatewayId {
+        loop {
+            let alias = GatewayId(self.state.peering.last_alias.wrapping_sub(1));
+            self.state.peering.last_alias = alias.0;
+            if alias.0 != 0 && self.gateway(alias).is_none() && self.foreign_gateway(alias).is_none() {
+                return alias;
+            }
+        }
+    }
+
+    /// Frees the id and the address of a gateway of this cluster, before it is added.
+    pub(in crate::model) fn make_way_for(&mut self, at: u64, own: &Gateway) {
+        let holder = self.index.gateway_at(own.unicast).and_then(|alias| self.foreign_gateway(alias));
+        if let Some(&ForeignGateway { peer, id, .. }) = holder {
+            self.remove_foreign_gateway(at, peer, id);
+        }
+        if let Some(foreign) = self.foreign_gateway(own.id).cloned() {
+            let alias = self.free_alias();
+            self.insert_foreign(alias, foreign);
+            self.release_alias(at, own.id);
+        }
+    }
+
+    /// Removes the foreign gateways whose addresses have become this cluster's, and settles all offers and guests.
+    pub(in crate::model) fn own_addresses_changed(&mut self, at: u64) {
+        let foreign = self.state.peering.foreign.values();
+        let lost = foreign.filter(|gateway| self.check_foreign_address(gateway.unicast).is_err());
+        let lost: Vec<_> = lost.map(|gateway| (gateway.peer, gateway.id)).collect();
+        lost.into_iter().for_each(|(peer, id)| self.remove_foreign_gateway(at, peer, id));
+        self.settle_all(at);
+    }
+
+    pub(in crate::model) fn remove_listener(&mut self, at: u64, gateway: GatewayId) {
+        if self.state.peering.listeners.remove(&gateway).is_some() {
+            self.settle_all(at);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Refusals of tokens, of peers and of their messages.
+
+use dmux_wire::text::escaped;
+use thiserror::Error;
+
+use crate::model::Refusal;
+
+/// Maximum length of a refusal's text, in bytes.
+const MAX_TEXT: usize = 400;
+
+/// The kind of a refusal, by which refusals are counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    TokenInvalid,
+    TokenUsed,
+    TokenExpired,
+    Oneself,
+    /// The name or the cluster id belongs to another peer.
+    Conflict,
+    NotPeer,
+    /// A controller's certificate.
+    Certificate,
+    LaterRelease,
+    Restored,
+    /// No connection, no answer, or no quorum.
+    Unavailable,
+    /// A gap or a repeat in the numbers of updates.
+    Numbering,
+    Malformed,
+    Quota,
+    /// A destination that is not imported from this peer.
+    NotImported,
+    /// A router's authority, chain or signature.
+    Untrusted,
+    Address,
+}
+
+impl Reason {
+    const CODES: [(Self, &str); 16] = [
+        (Self::TokenInvalid, "token-invalid"),
+        (Self::TokenUsed, "token-used"),
+        (Self::TokenExpired, "token-expired"),
+        (Self::Oneself, "oneself"),
+        (Self::Conflict, "conflict"),
+        (Self::NotPeer, "not-peer"),
+        (Self::Certificate, "certificate"),
+        (Self::LaterRelease, "later-release"),
+        (Self::Restored, "restored"),
+        (Self::Unavailable, "unavailable"),
+        (Self::Numbering, "numbering"),
+        (Self::Malformed, "malformed"),
+        (Self::Quota, "quota"),
+        (Self::NotImported, "not-imported"),
+        (Self::Untrusted, "untrusted"),
+        (Self::Address, "address"),
+    ];
+
+    /// The name in messages, metrics and the replicated state.
+    pub fn code(self) -> &'static str {
+        Self::CODES.iter().find(|(reason, _)| *reason == self).map_or("", |(_, code)| code)
+    }
+
+    /// The reason with this name. The reasons of later releases count as [`Unavailable`](Self::Unavailable).
+    pub fn from_code(code: &str) -> Self {
+        Self::CODES.iter().find(|(_, known)| *known == code).map_or(Self::Unavailable, |(reason, _)| *reason)
+    }
+
+    /// A refusal. The text may quote a peer, so it is escaped and cut.
+    pub fn because(self, text: impl AsRef<str>) -> PeeringRefusal {
+        let mut text = escaped(text.as_ref(), &[]).into_owned();
+        text.truncate(text.floor_char_boundary(MAX_TEXT));
+        PeeringRefusal { reason: self, text }
+    }
+}
+
+/// A refusal with its cause and remedy as text.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{text}")]
+pub struct PeeringRefusal {
+    pub reason: Reason,
+    pub text: String,
+}
+
+/// [`Refusal`] is exhaustive, so it can get no variant for peering.
+impl From<PeeringRefusal> for Refusal {
+    fn from(refusal: PeeringRefusal) -> Self {
+        Self::BadConfig(refusal.text)
+    }
+}

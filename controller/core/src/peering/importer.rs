@@ -1,0 +1,328 @@
+//! The receiving end of a connection: verifies a peer's exports, and makes the replica match them.
+//!
+//! A fault of the connection ends it before anything of the faulty change is used. A router or gateway that is not
+//! acceptable is left out alone. All work for one peer is paid from one [`Budget`], so a flood delays only that peer.
+
+mod budget;
+mod refusal_log;
+mod router;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dmux_wire::{GatewayId, Now};
+
+use self::budget::Budget;
+pub use self::refusal_log::RefusalLog;
+use self::router::ReceivedRouter;
+use super::wire::item::Kind;
+use super::{MAX_EXPORTED_DESTINATIONS, Subscription, handshake, messages, wire};
+use crate::admission::chain::printable;
+use crate::model::peering::{ClusterId, Description, ForeignGateway, Item, PeerCluster, PeeringChange};
+use crate::model::peering::{PeeringRefusal, Reason};
+use crate::model::{Destination, Fingerprint, MAX_GATEWAYS, MAX_REVOCATIONS, Model, RegistrationKey};
+
+/// Interval of complete comparisons with the replica, because trust, time and free room change without an update.
+const AUDIT_EVERY: Duration = Duration::from_secs(2);
+
+/// Maximum time for the updates of one change.
+const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Maximum number of items in a command, which keeps it below the log's limit.
+const MAX_ITEMS: usize = 128;
+
+/// Maximum number of verified routers in one step, because the replica is locked meanwhile.
+const MAX_VERIFICATIONS: u32 = 16;
+
+/// An export, in the order in which changes are made. Revocations are the most urgent, and removals make room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Export {
+    NotRevoked(Fingerprint),
+    Revoked(Fingerprint),
+    NoGateway(GatewayId),
+    Gateway(GatewayId),
+    NoRouter(RegistrationKey),
+    Router(RegistrationKey),
+}
+
+/// The caller's next action.
+#[derive(Debug)]
+pub enum Step {
+    /// Propose this change, and wait until the replica has it. After a failure call [`Importer::audit`].
+    Propose(Box<PeeringChange>),
+    /// Call again at this time, or after the next update.
+    Wait(Duration),
+}
+
+/// The imports from one peer on one connection.
+#[derive(Debug)]
+pub struct Importer {
+    subscription: Subscription,
+    description: Description,
+    number: u64,
+    applied: u64,
+    /// The begin of a change whose last update is missing.
+    incomplete_since: Option<Duration>,
+    revoked: BTreeSet<Fingerprint>,
+    /// Each with the reason of its last refusal.
+    gateways: BTreeMap<GatewayId, (ForeignGateway, Option<Reason>)>,
+    routers: BTreeMap<RegistrationKey, ReceivedRouter>,
+    /// Number of routers by destination.
+    destinations: BTreeMap<Destination, usize>,
+    /// Exports that may differ from the replica.
+    unchecked: BTreeSet<Export>,
+    next_audit: Duration,
+    budget: Budget,
+}
+
+impl Importer {
+    /// Begins after the peer's welcome, which has its description and log index.
+    pub fn new(
+        now: Now,
+        peer: &PeerCluster,
+        subscription: Subscription,
+        description: Description,
+        applied: u64,
+    ) -> Result<Self, PeeringRefusal> {
+        peer.check_history(&description, Some(applied))?;
+        Ok(Self {
+            subscription,
+            description,
+            number: 0,
+            applied,
+            incomplete_since: Some(now.mono),
+            revoked: BTreeSet::new(),
+            gateways: BTreeMap::new(),
+            routers: BTreeMap::new(),
+            destinations: BTreeMap::new(),
+            unchecked: BTreeSet::new(),
+            next_audit: Duration::ZERO,
+            budget: Budget::new(now.mono),
+        })
+    }
+
+    fn peer(&self) -> ClusterId {
+        self.description.cluster
+    }
+
+    /// The time from which the next message may be read.
+    pub fn reads_from(&self) -> Duration {
+        self.budget.available_at()
+    }
+
+    /// Makes the next step compare all exports with the replica.
+    pub fn audit(&mut self) {
+        self.next_audit = Duration::ZERO;
+    }
+
+    /// Takes a message. An error ends the connection.
+    pub fn receive(&mut self, now: Now, model: &Model, message: wire::Message) -> Result<(), PeeringRefusal> {
+        let update = match message.kind {
+            Some(wire::message::Kind::Update(update)) => update,
+            Some(wire::message::Kind::Refusal(refusal)) => {
+                return Err(handshake::refused_by(model, self.peer(), &refusal));
+            }
+            _ => return Err(messages::malformed("kind")),
+        };
+        self.budget.spend(now.mono, 1 + update.items.len() as u32);
+        if update.number != self.number + 1 {
+            return Err(Reason::Numbering.because(format!("update {} follows update {}", update.number, self.number)));
+        }
+        self.number = update.number;
+        self.applied = update.applied;
+        if update.cluster.is_some() {
+            let description = messages::description(update.cluster)?;
+            if (description.cluster, description.history) != (self.peer(), self.description.history) {
+                return Err(messages::malformed("cluster"));
+            }
+            self.budget.spend(now.mono, Budget::COMMAND);
+            self.description = description;
+        }
+        // Items of later releases are ignored.
+        for kind in update.items.into_iter().filter_map(|item| item.kind) {
+            self.take(kind)?;
+            self.check_quotas()?;
+        }
+        let since = self.incomplete_since.unwrap_or(now.mono);
+        self.incomplete_since = update.more.then_some(since);
+        if update.more && now.mono > since + CHANGE_WITHIN {
+            return Err(Reason::Quota.because(format!("a change takes more than {} s", CHANGE_WITHIN.as_secs())));
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, kind: Kind) -> Result<(), PeeringRefusal> {
+        // A removal cancels the check of its addition, so `unchecked` stays within the quotas and the replica's size.
+        match kind {
+            Kind::Revoked(key) => {
+                let key = messages::fingerprint(&key)?;
+                self.revoked.insert(key);
+                self.unchecked.insert(Export::Revoked(key));
+            }
+            Kind::NotRevoked(key) => {
+                let key = messages::fingerprint(&key)?;
+                self.unchecked.remove(&Export::Revoked(key));
+                self.unchecked.extend(self.revoked.remove(&key).then_some(Export::NotRevoked(key)));
+            }
+            Kind::Gateway(wire::Gateway { id, name, address }) => {
+                let id = messages::gateway_id(id)?;
+                let gateway = ForeignGateway { peer: self.peer(), id, name: printable(&name), unicast: address.into() };
+                self.gateways.insert(id, (gateway, None));
+                self.unchecked.insert(Export::Gateway(id));
+            }
+            Kind::NoGateway(id) => {
+                let id = messages::gateway_id(id)?;
+                self.unchecked.remove(&Export::Gateway(id));
+                self.unchecked.extend(self.gateways.remove(&id).map(|_| Export::NoGateway(id)));
+            }
+            Kind::Router(router) => {
+                let router = ReceivedRouter::new(router)?;
+                let key = router.key();
+                self.remove_router(&key);
+                *self.destinations.entry(router.destination()).or_default() += 1;
+                self.routers.insert(key, router);
+                self.unchecked.insert(Export::Router(key));
+            }
+            Kind::NoRouter(key) => {
+                let key = messages::router_key(&key)?;
+                self.unchecked.remove(&Export::Router(key));
+                if self.remove_router(&key) {
+                    self.unchecked.insert(Export::NoRouter(key));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_router(&mut self, key: &RegistrationKey) -> bool {
+        let Some(destination) = self.routers.remove(key).map(|old| old.destination()) else { return false };
+        match self.destinations.get_mut(&destination) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.destinations.remove(&destination)),
+        }
+        true
+    }
+
+    fn check_quotas(&self) -> Result<(), PeeringRefusal> {
+        let quotas = [
+            ("routers", self.routers.len(), self.subscription.max_routers as usize),
+            // A router that changes its provider is replaced after others have been added.
+            ("destinations", self.destinations.len(), 2 * MAX_EXPORTED_DESTINATIONS),
+            ("gateways", self.gateways.len(), MAX_GATEWAYS),
+            ("revocations", self.revoked.len(), MAX_REVOCATIONS),
+        ];
+        match quotas.into_iter().find(|(_, count, quota)| count > quota) {
+            Some((what, _, quota)) => {
+                Err(Reason::Quota.because(format!("it exports more than its quota of {quota} {what}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the connection still requests what the settings import.
+    pub fn is_current(&self, peer: &PeerCluster) -> bool {
+        self.subscription == Subscription::from(&peer.settings) && self.description.history == peer.description.history
+    }
+
+    /// The next change that makes the replica match the exports.
+    pub fn step(&mut self, now: Now, model: &Model, log: &mut RefusalLog) -> Step {
+        let Some(peer) = model.peer(self.peer()).filter(|_| self.incomplete_since.is_none()) else {
+            return Step::Wait(now.mono + AUDIT_EVERY);
+        };
+        // Reading stops before the budget is overdrawn this far, so a flood cannot starve the steps.
+        if now.mono < self.budget.credit_at() {
+            return Step::Wait(self.budget.credit_at());
+        }
+        let change = if peer.description != self.description {
+            self.budget.spend(now.mono, Budget::DESCRIPTION);
+            self.audit();
+            PeeringChange::Describe { description: self.description.clone() }
+        } else if let Some(change) = self.import(now, model, peer, log) {
+            change
+        } else if !self.unchecked.is_empty() {
+            return Step::Wait(now.mono);
+        } else if peer.lost.is_some() {
+            PeeringChange::SetLost { peer: self.peer(), why: None }
+        } else {
+            return Step::Wait(self.next_audit);
+        };
+        self.budget.spend(now.mono, Budget::COMMAND);
+        Step::Propose(Box::new(change))
+    }
+
+    fn import(&mut self, now: Now, model: &Model, peer: &PeerCluster, log: &mut RefusalLog) -> Option<PeeringChange> {
+        if now.mono >= self.next_audit {
+            self.next_audit = now.mono + AUDIT_EVERY;
+            self.uncheck_all(peer);
+        }
+        let mut items = Vec::new();
+        let mut verifications = 0;
+        while items.len() < MAX_ITEMS && verifications < MAX_VERIFICATIONS {
+            let Some(export) = self.unchecked.pop_first() else { break };
+            items.extend(self.difference(now, model, peer, export, &mut verifications, log));
+        }
+        // Revocations and gateways make each replica settle all offers of the peer.
+        let settles_all = items.iter().any(|item| matches!(item, Item::Revocation { .. } | Item::Gateway { .. }));
+        self.budget.spend(now.mono, verifications + items.len() as u32 + u32::from(settles_all) * Budget::SETTLEMENT);
+        let (revision, applied) = (peer.revision, self.applied);
+        (!items.is_empty()).then(|| PeeringChange::Import { peer: self.peer(), revision, applied, items })
+    }
+
+    fn uncheck_all(&mut self, peer: &PeerCluster) {
+        let unchecked = &mut self.unchecked;
+        unchecked.extend(peer.revoked.difference(&self.revoked).copied().map(Export::NotRevoked));
+        unchecked.extend(self.revoked.difference(&peer.revoked).copied().map(Export::Revoked));
+        unchecked
+            .extend(peer.gateways.keys().filter(|id| !self.gateways.contains_key(id)).copied().map(Export::NoGateway));
+        unchecked.extend(self.gateways.keys().copied().map(Export::Gateway));
+        unchecked
+            .extend(peer.offers.keys().filter(|key| !self.routers.contains_key(key)).copied().map(Export::NoRouter));
+        unchecked.extend(self.routers.keys().copied().map(Export::Router));
+    }
+
+    /// The item that makes the replica match one export, if they differ.
+    fn difference(
+        &mut self,
+        now: Now,
+        model: &Model,
+        peer: &PeerCluster,
+        export: Export,
+        verifications: &mut u32,
+        log: &mut RefusalLog,
+    ) -> Option<Item> {
+        match export {
+            Export::Revoked(key) | Export::NotRevoked(key) => {
+                let is_revoked = self.revoked.contains(&key);
+                (is_revoked != peer.revoked.contains(&key)).then_some(Item::Revocation { key, is_revoked })
+            }
+            Export::Gateway(id) | Export::NoGateway(id) => {
+                let known = peer.gateways.get(&id).and_then(|alias| model.foreign_gateway(*alias));
+                let wanted = self.gateways.get_mut(&id).and_then(|(gateway, refused)| {
+                    log.add_once(refused, model.check_foreign_gateway(gateway).map(|()| &*gateway))
+                });
+                match wanted {
+                    _ if wanted == known => None,
+                    Some(gateway) => Some(Item::Gateway { id, name: gateway.name.clone(), unicast: gateway.unicast }),
+                    None => Some(Item::NoGateway { id }),
+                }
+            }
+            Export::Router(key) | Export::NoRouter(key) => {
+                let wanted =
+                    self.routers.get_mut(&key).and_then(|router| router.offer(now, model, peer, verifications, log));
+                match wanted {
+                    _ if wanted == peer.offers.get(&key) && !model.has_waiting_offer(&key) => None,
+                    Some(offer) => Some(Item::Router { key, offer: offer.clone() }),
+                    None => peer.offers.contains_key(&key).then_some(Item::NoRouter { key }),
+                }
+            }
+        }
+    }
+}
+
+/// The removal of a peer's routers whose certificates have expired, while it cannot remove them itself.
+pub fn lapsed_offers(now: Now, peer: &PeerCluster) -> Option<PeeringChange> {
+    let lapsed = peer.offers.iter().filter(|(_, offer)| offer.not_after <= now.unix.as_secs());
+    let items: Vec<_> = lapsed.take(MAX_ITEMS).map(|(key, _)| Item::NoRouter { key: *key }).collect();
+    let PeerCluster { revision, applied, .. } = *peer;
+    (!items.is_empty()).then_some(PeeringChange::Import { peer: peer.description.cluster, revision, applied, items })
+}

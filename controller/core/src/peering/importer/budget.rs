@@ -1,0 +1,45 @@
+//! The rate of the work that one peer can cause: a token bucket.
+
+use std::time::Duration;
+
+/// The time that pays for one unit: a received item, a verified router, or a written item.
+const UNIT: Duration = Duration::from_micros(500);
+
+/// The work that may be done at once.
+const BURST: Duration = Duration::from_secs(2);
+
+/// The further work that steps may do when reading has stopped.
+const CREDIT: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct Budget {
+    /// The time at which all work so far is paid.
+    paid_at: Duration,
+}
+
+impl Budget {
+    /// Units of a command, so a peer causes at most 100 writes a second.
+    pub const COMMAND: u32 = 20;
+    /// Further units of a command that makes each replica visit all offers of the peer.
+    pub const SETTLEMENT: u32 = 200;
+    /// Further units of a changed description, which may be large, too.
+    pub const DESCRIPTION: u32 = 500;
+
+    pub fn new(now: Duration) -> Self {
+        Self { paid_at: now }
+    }
+
+    pub fn spend(&mut self, now: Duration, units: u32) {
+        self.paid_at = self.paid_at.max(now) + UNIT * units;
+    }
+
+    /// The time from which more may be read.
+    pub fn available_at(&self) -> Duration {
+        self.paid_at.saturating_sub(BURST)
+    }
+
+    /// The time from which the next step may be made.
+    pub fn credit_at(&self) -> Duration {
+        self.paid_at.saturating_sub(BURST + CREDIT)
+    }
+}

@@ -1,0 +1,104 @@
+//! One router that a peer exports, and its verification.
+
+use std::time::Duration;
+
+use dmux_wire::control::{Domain, RegisterBody};
+use dmux_wire::{GatewayId, Now};
+
+use super::RefusalLog;
+use crate::admission::Authorities;
+use crate::admission::chain::Claim;
+use crate::model::peering::{Offer, PeerCluster, PeeringRefusal, Reason, SignedRegistration};
+use crate::model::{Destination, Fingerprint, Model, RegistrationKey};
+use crate::peering::{messages, wire};
+use crate::registration::is_signed;
+
+/// Pause before a failed verification is repeated, because certificates become valid, and authorities are renewed.
+const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct ReceivedRouter {
+    message: wire::Router,
+    body: RegisterBody,
+    gateway: GatewayId,
+    authority: Fingerprint,
+    /// The outcome of the last verification, and its time.
+    verified: Option<(Result<Offer, PeeringRefusal>, Duration)>,
+    /// The reason of the last refusal.
+    refused: Option<Reason>,
+}
+
+impl ReceivedRouter {
+    pub fn new(message: wire::Router) -> Result<Self, PeeringRefusal> {
+        if prost::Message::encoded_len(&message) > 2 * SignedRegistration::MAX_BYTES {
+            return Err(messages::malformed("size of a router"));
+        }
+        Ok(Self {
+            body: RegisterBody::decode(&message.body)
+                .map_err(|error| messages::malformed(&format!("router: {error}")))?,
+            gateway: messages::gateway_id(message.gateway)?,
+            authority: messages::fingerprint(&message.authority)?,
+            message,
+            verified: None,
+            refused: None,
+        })
+    }
+
+    pub fn key(&self) -> RegistrationKey {
+        RegistrationKey { protocol: self.body.protocol, router: self.body.router }
+    }
+
+    pub fn destination(&self) -> Destination {
+        Destination { protocol: self.body.protocol, provider: self.body.provider }
+    }
+
+    /// The router as an offer, if it is acceptable now. Signatures are checked last, and once.
+    pub fn offer(
+        &mut self,
+        now: Now,
+        model: &Model,
+        peer: &PeerCluster,
+        verifications: &mut u32,
+        log: &mut RefusalLog,
+    ) -> Option<&Offer> {
+        let authority = match model.check_export(peer, &self.key(), self.destination(), &self.authority) {
+            Ok(authority) => authority,
+            Err(refusal) => return log.add_once(&mut self.refused, Err(refusal)),
+        };
+        let is_due = match &self.verified {
+            None => true,
+            Some((Ok(offer), _)) => offer.not_after < now.unix.as_secs(),
+            Some((Err(_), at)) => now.mono >= *at + VERIFY_AGAIN_AFTER,
+        };
+        if is_due {
+            *verifications += 1;
+            let untrusted = |why| Reason::Untrusted.because(format!("router {}: {why}", self.body.router));
+            self.verified = Some((self.verify(now, authority).map_err(untrusted), now.mono));
+        }
+        let (outcome, _) = self.verified.as_ref()?;
+        log.add_once(&mut self.refused, outcome.as_ref().map_err(Clone::clone))
+    }
+
+    fn verify(&self, now: Now, authority: &[u8]) -> Result<Offer, String> {
+        let RegisterBody { protocol, provider, router, weight, sequence, .. } = self.body;
+        let authority = Authorities::from_der(&[authority.to_vec()]).map_err(|error| error.to_string())?;
+        let claim = Claim { address: *router.ip(), provider, protocol };
+        let identity = authority.verify(now.unix, &self.message.chain, claim).map_err(|error| error.to_string())?;
+        if !is_signed(&identity.public_key, Domain::Register, &self.message.body, &self.message.signature) {
+            return Err("its registration is not signed with its certificate's key".into());
+        }
+        Ok(Offer {
+            provider,
+            weight,
+            gateway: self.gateway,
+            public_key: identity.public_key,
+            sequence,
+            name: identity.name,
+            not_after: identity.not_after,
+            draining: self.message.draining,
+            rtt_us: self.message.rtt_us,
+            chain: identity.chain,
+            authority: self.authority,
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! Conversions between the messages of peering and the model's types. Nothing in a message is trusted.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
+
+use dmux_wire::{GatewayId, ProtocolId, ProviderId};
+
+use super::wire;
+use crate::admission::chain::certificate_fingerprint;
+use crate::model::peering::{ClusterId, Description, PeeringRefusal, Reason};
+use crate::model::{Destination, Fingerprint, RegistrationKey};
+
+pub(super) fn malformed(what: &str) -> PeeringRefusal {
+    Reason::Malformed.because(format!("a message has an invalid {what}"))
+}
+
+pub(super) fn fingerprint(bytes: &[u8]) -> Result<Fingerprint, PeeringRefusal> {
+    bytes.try_into().map(Fingerprint).map_err(|_| malformed("fingerprint"))
+}
+
+pub(super) fn fingerprints(list: &[Vec<u8>]) -> Result<BTreeSet<Fingerprint>, PeeringRefusal> {
+    list.iter().map(|bytes| fingerprint(bytes)).collect()
+}
+
+pub(super) fn gateway_id(id: u32) -> Result<GatewayId, PeeringRefusal> {
+    id.try_into().map(GatewayId).map_err(|_| malformed("gateway id"))
+}
+
+fn protocol(number: u32) -> Result<ProtocolId, PeeringRefusal> {
+    number.try_into().map(ProtocolId).map_err(|_| malformed("protocol"))
+}
+
+pub(super) fn destinations(list: &[wire::Destination]) -> Result<BTreeSet<Destination>, PeeringRefusal> {
+    list.iter()
+        .map(|one| Ok(Destination { protocol: protocol(one.protocol)?, provider: ProviderId(one.provider) }))
+        .collect()
+}
+
+pub(super) fn to_destinations(list: &BTreeSet<Destination>) -> Vec<wire::Destination> {
+    list.iter().map(|one| wire::Destination { protocol: one.protocol.0.into(), provider: one.provider.0 }).collect()
+}
+
+pub(super) fn router_key(key: &wire::RouterKey) -> Result<RegistrationKey, PeeringRefusal> {
+    let port = key.port.try_into().map_err(|_| malformed("port"))?;
+    Ok(RegistrationKey { protocol: protocol(key.protocol)?, router: SocketAddrV4::new(key.address.into(), port) })
+}
+
+pub(super) fn to_router_key(RegistrationKey { protocol, router }: RegistrationKey) -> wire::RouterKey {
+    wire::RouterKey { protocol: protocol.0.into(), address: router.ip().to_bits(), port: router.port().into() }
+}
+
+pub(super) fn description(cluster: Option<wire::Cluster>) -> Result<Description, PeeringRefusal> {
+    let cluster = cluster.ok_or_else(|| malformed("description"))?;
+    let with_key = |der: Vec<u8>| match certificate_fingerprint(&der) {
+        Ok((key, _)) => Ok((key, der)),
+        Err(_) => Err(malformed("certificate")),
+    };
+    let description = Description {
+        cluster: ClusterId(cluster.id),
+        history: cluster.history,
+        name: cluster.name,
+        prefix: cluster.prefix.parse().map_err(|_| malformed("prefix"))?,
+        addresses: cluster.addresses,
+        controller_authorities: fingerprints(&cluster.controller_authorities)?,
+        router_authorities: cluster.router_authorities.into_iter().map(with_key).collect::<Result<_, _>>()?,
+        exports: destinations(&cluster.exports)?,
+        probe_stride: cluster.probe_stride,
+    };
+    description.check().map(|()| description)
+}
+
+pub(super) fn to_cluster(description: &Description) -> wire::Cluster {
+    wire::Cluster {
+        id: description.cluster.0,
+        history: description.history,
+        name: description.name.clone(),
+        prefix: description.prefix.to_string(),
+        addresses: description.addresses.clone(),
+        controller_authorities: description.controller_authorities.iter().map(|key| key.0.to_vec()).collect(),
+        router_authorities: description.router_authorities.values().cloned().collect(),
+        exports: to_destinations(&description.exports),
+        probe_stride: description.probe_stride,
+    }
+}

@@ -1,0 +1,190 @@
+//! The `Peering` service (proto/dmux/api/v1/peering.proto).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_api::v1::peering_server::Peering;
+use dmux_api::v1::{self, GetRequest};
+use dmux_wire::GatewayId;
+use tonic::{Code, Request, Response, Status};
+
+use super::proposal::propose;
+use super::services::DmuxService;
+use super::{audit, backend};
+use crate::messages::peer_state;
+use crate::model::peering::{
+    ClusterId, ForeignGateway, PeerCluster, PeerSettings, PeeringChange, PeeringRefusal, Reason,
+};
+use crate::model::peering::{destination_text, parse_destination};
+use crate::model::{Level, Model};
+use crate::peering::Token;
+
+/// Default and maximum time for which a token is valid.
+const VALID_FOR: Duration = Duration::from_hours(24);
+const MAX_VALID_FOR: Duration = Duration::from_hours(30 * 24);
+
+pub(super) struct PeersService(pub Arc<DmuxService>);
+
+fn status_of(PeeringRefusal { reason, text }: PeeringRefusal) -> Status {
+    Status::new(if reason == Reason::Unavailable { Code::Unavailable } else { Code::InvalidArgument }, text)
+}
+
+fn non_empty(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+impl PeersService {
+    fn within(&self) -> Duration {
+        Duration::from_millis(self.0.config.timers.propose_ms)
+    }
+
+    /// Waits for the latest state, and checks that the cluster can peer.
+    async fn ready(&self) -> Result<(), Status> {
+        backend::up_to_date(&self.0.store, self.within()).await?;
+        if self.0.store.read(|r| r.level()) < Level::V21 {
+            let why =
+                "a controller runs an older release, which has no peering; `dmux get nodes` shows which to upgrade";
+            return Err(Status::unavailable(why));
+        }
+        self.0.store.read(|r| r.description(None)).map(drop).map_err(|why| Status::failed_precondition(why.text))
+    }
+
+    async fn change(&self, change: PeeringChange) -> Result<(), Status> {
+        propose(&self.0.store, change.at(self.0.wall.unix_ms()), self.within()).await?;
+        backend::up_to_date(&self.0.store, self.within()).await
+    }
+
+    async fn named(&self, name: &str) -> Result<(ClusterId, PeerSettings), Status> {
+        backend::up_to_date(&self.0.store, self.within()).await?;
+        let found =
+            self.0.store.read(|r| r.peer_named(name).map(|peer| (peer.description.cluster, peer.settings.clone())));
+        found.ok_or_else(|| Status::not_found(format!("there is no peer {name:?}; `dmux get peers` lists all")))
+    }
+
+    fn answer(&self, id: ClusterId) -> Result<Response<v1::Peer>, Status> {
+        let peer = self.0.store.read(|r| r.peer(id).map(|peer| self.0.peer(r, peer)));
+        peer.map(Response::new).ok_or_else(|| Status::aborted("the peer was removed meanwhile"))
+    }
+}
+
+/// A list of the request, or the present one.
+fn list<T: Ord>(
+    given: Option<v1::DestinationList>,
+    present: BTreeSet<T>,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<BTreeSet<T>, Status> {
+    let Some(given) = given else { return Ok(present) };
+    let one = |text: &String| parse(text).map_err(|why| Status::invalid_argument(format!("{text:.80}: {why}")));
+    given.destinations.iter().map(one).collect()
+}
+
+#[tonic::async_trait]
+impl Peering for PeersService {
+    async fn invite_peer(&self, request: Request<v1::InvitePeerRequest>) -> Result<Response<v1::Invitation>, Status> {
+        let v1::InvitePeerRequest { name, valid_for_ms } = request.into_inner();
+        let valid_for = if valid_for_ms == 0 { VALID_FOR } else { Duration::from_millis(valid_for_ms.into()) };
+        if valid_for > MAX_VALID_FOR {
+            return Err(Status::invalid_argument("a token is valid for 30 days at most"));
+        }
+        self.ready().await?;
+        let (token, change) = self.0.peering.invite(valid_for, non_empty(name)).map_err(status_of)?;
+        self.change(change).await?;
+        Ok(Response::new(v1::Invitation { token: token.text(), expires_at_ms: token.expires_at }))
+    }
+
+    async fn accept_peer(&self, request: Request<v1::AcceptPeerRequest>) -> Result<Response<v1::Peer>, Status> {
+        let v1::AcceptPeerRequest { token, name } = request.into_inner();
+        let refuse = |refusal: PeeringRefusal| {
+            self.0.peering.count_refusal(&refusal);
+            status_of(refusal)
+        };
+        let token = Token::parse(&token).map_err(refuse)?;
+        audit::describe_change(&format!(
+            "peer {}: token accepted",
+            non_empty(name.clone()).as_ref().unwrap_or(&token.name)
+        ));
+        self.ready().await?;
+        let change = self.0.peering.accept(&token, non_empty(name)).await.map_err(refuse)?;
+        self.change(change).await?;
+        self.answer(token.cluster)
+    }
+
+    async fn put_peer(&self, request: Request<v1::PutPeerRequest>) -> Result<Response<v1::Peer>, Status> {
+        let request = request.into_inner();
+        let (peer, present) = self.named(&request.name).await?;
+        let settings = PeerSettings {
+            exports: list(request.exports, present.exports, parse_destination)?,
+            imports: list(request.imports, present.imports, str::parse)?,
+            margin_ms: request.margin_ms.unwrap_or(present.margin_ms),
+            max_routers: request.max_routers.unwrap_or(present.max_routers),
+            expire_after_ms: request.expire_after_ms.unwrap_or(present.expire_after_ms),
+        };
+        self.change(PeeringChange::Configure { peer, settings }).await?;
+        self.answer(peer)
+    }
+
+    async fn remove_peer(&self, request: Request<v1::PeerName>) -> Result<Response<v1::PeerName>, Status> {
+        let (peer, _) = self.named(&request.get_ref().name).await?;
+        self.change(PeeringChange::Remove { peer }).await?;
+        Ok(Response::new(request.into_inner()))
+    }
+
+    async fn get_peers(&self, _: Request<GetRequest>) -> Result<Response<v1::Peers>, Status> {
+        let mut peers: Vec<_> = self.0.store.read(|r| r.peers().map(|peer| self.0.peer(r, peer)).collect());
+        peers.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(Response::new(v1::Peers { peers }))
+    }
+}
+
+impl DmuxService {
+    fn peer(&self, model: &Model, peer: &PeerCluster) -> v1::Peer {
+        let PeerCluster { description, settings, .. } = peer;
+        let (state, detail) = peer_state(peer);
+        let refusals = peer.refusals.iter().map(|(reason, refusal)| v1::PeerRefusal {
+            reason: reason.clone(),
+            count: refusal.count,
+            last_at_ms: refusal.at,
+            last: refusal.text.clone(),
+        });
+        let sites = model.foreign_sites().filter(|(_, gateway)| gateway.peer == description.cluster);
+        v1::Peer {
+            name: peer.name.clone(),
+            state: state.into(),
+            detail,
+            lost_since_ms: peer.lost.as_ref().map(|lost| lost.since),
+            prefix: description.prefix.to_string(),
+            addresses: description.addresses.clone(),
+            exports: settings.exports.iter().copied().map(destination_text).collect(),
+            imports: settings.imports.iter().map(ToString::to_string).collect(),
+            offers: description.exports.iter().copied().map(destination_text).collect(),
+            margin_ms: settings.margin_ms,
+            max_routers: settings.max_routers,
+            expire_after_ms: settings.expire_after_ms,
+            gateways: peer.gateways.len() as u32,
+            routers: model.imported_count(peer) as u32,
+            guests: peer.guests.len() as u32,
+            authorities: description.router_authorities.keys().map(ToString::to_string).collect(),
+            refusals: refusals.collect(),
+            sites: sites.map(|(alias, gateway)| self.foreign_gateway(model, alias, gateway)).collect(),
+        }
+    }
+
+    pub(super) fn foreign_gateway(
+        &self,
+        model: &Model,
+        alias: GatewayId,
+        gateway: &ForeignGateway,
+    ) -> v1::ForeignGateway {
+        let probed = self.snapshot.borrow().peers.get(&alias).copied();
+        let peer = model.peer(gateway.peer).map_or("", |peer| &peer.name);
+        v1::ForeignGateway {
+            id: alias.0.into(),
+            name: format!("{peer}/{}", gateway.name),
+            address: gateway.unicast.to_string(),
+            probed_by: probed.map_or(0, |_| self.config.gateway.id.into()),
+            reachable: probed.is_some_and(|probed| probed.reachable),
+            rtt_us: probed.and_then(|probed| probed.rtt?.as_micros().try_into().ok()),
+        }
+    }
+}

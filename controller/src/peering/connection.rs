@@ -1,0 +1,86 @@
+//! Messages on a stream to a controller of another cluster.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use dmux_controller_core::peering::{MAX_MESSAGE, wire};
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::model::peering::{PeeringRefusal, Reason};
+
+/// Timeout of one message for a peer that does not read.
+const SEND_WITHIN: Duration = Duration::from_secs(30);
+
+/// Bytes that are read at a time.
+const READ_BYTES: usize = 16 << 10;
+
+/// A pending connection. The error is a message for the user.
+pub type Dialled = Pin<Box<dyn Future<Output = Result<Connection, String>> + Send>>;
+
+/// Opens connections to other clusters.
+pub trait Dial: Send + Sync {
+    /// Connects to `HOST:PORT`.
+    fn dial(&self, address: &str) -> Dialled;
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// A connection whose other side has the key of a certificate that is not verified yet.
+pub struct Connection {
+    stream: Box<dyn Stream>,
+    received: Vec<u8>,
+    /// The certificates that the other side has presented, in DER.
+    pub(super) chain: Vec<Vec<u8>>,
+    /// Counts the connections of one source address.
+    pub(super) permit: Option<std::sync::Arc<()>>,
+}
+
+pub(super) fn unavailable(why: impl std::fmt::Display) -> PeeringRefusal {
+    Reason::Unavailable.because(why.to_string())
+}
+
+impl Connection {
+    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, chain: Vec<Vec<u8>>) -> Self {
+        Self { stream: Box::new(stream), received: Vec::new(), chain, permit: None }
+    }
+
+    pub async fn send(&mut self, message: &wire::Message) -> Result<(), PeeringRefusal> {
+        let frame = [&(message.encoded_len() as u32).to_be_bytes()[..], &message.encode_to_vec()].concat();
+        let sent = async {
+            self.stream.write_all(&frame).await?;
+            self.stream.flush().await
+        };
+        tokio::time::timeout(SEND_WITHIN, sent).await.map_err(|_| unavailable("it does not read"))?.map_err(unavailable)
+    }
+
+    /// The next message. A call may be cancelled without a loss.
+    pub async fn receive(&mut self) -> Result<wire::Message, PeeringRefusal> {
+        let malformed = || Reason::Malformed.because("it does not speak the peering protocol");
+        loop {
+            if let Some((length, rest)) = self.received.split_first_chunk() {
+                let length = u32::from_be_bytes(*length) as usize;
+                if length > MAX_MESSAGE {
+                    return Err(malformed());
+                }
+                if let Some(bytes) = rest.get(..length) {
+                    let message = wire::Message::decode(bytes).map_err(|_| malformed());
+                    self.received.drain(..size_of::<u32>() + length);
+                    return message;
+                }
+            }
+            self.received.reserve(READ_BYTES);
+            match self.stream.read_buf(&mut self.received).await {
+                Ok(1..) => {}
+                Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => return Err(unavailable(error)),
+                _ => return Err(unavailable("it has closed the connection")),
+            }
+        }
+    }
+
+    pub async fn receive_within(&mut self, time: Duration) -> Result<wire::Message, PeeringRefusal> {
+        tokio::time::timeout(time, self.receive()).await.map_err(|_| unavailable("it does not answer"))?
+    }
+}

@@ -1,0 +1,108 @@
+//! The listener's side of a connection: a token, or the exports of one peer.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use dmux_controller_core::peering::{self, Exporter, Request, Side, Subscription};
+use tokio::sync::oneshot;
+use tokio::time::sleep_until;
+
+use super::connection::{Connection, unavailable};
+use super::service::{AUTHENTICATE_EVERY, CLUSTER_WITHIN, GREET_WITHIN, Peering};
+use crate::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal};
+
+/// Minimum time between the connections of one peer, because each begins with all exports.
+const BEGIN_EVERY: Duration = Duration::from_millis(250);
+
+/// Minimum time between two comparisons of the exports.
+const COMPARE_EVERY: Duration = Duration::from_millis(10);
+
+/// Time without a quorum after which the peer is sent to another listener. Longer than an election.
+const NO_QUORUM_FOR: Duration = Duration::from_secs(2);
+
+impl Peering {
+    /// Serves one connection to its end.
+    pub(super) async fn serve(self, mut connection: Connection) {
+        let Err(refusal) = self.answer(&mut connection).await else { return };
+        self.count_refusal(&refusal);
+        let message = self.store.read(|r| peering::refusal(r, &refusal));
+        // The connection may be the fault.
+        let _ = tokio::time::timeout(GREET_WITHIN, connection.send(&message)).await;
+    }
+
+    async fn answer(&self, connection: &mut Connection) -> Result<(), PeeringRefusal> {
+        let hello = connection.receive_within(GREET_WITHIN).await?;
+        match self.store.read(|r| peering::admit(r, self.clock.now(), &connection.chain, hello))? {
+            Request::Redeem(cluster, change) => {
+                self.propose(*change).await?;
+                connection.send(&self.store.read(|r| peering::welcome(r, cluster))?).await
+            }
+            Request::Subscribe(description, subscription) => {
+                let (holder, replaced) = oneshot::channel();
+                self.exports.lock().entry(description.cluster).or_default().holder = Some(holder);
+                tokio::select! {
+                    _ = replaced => Ok(()),
+                    Err(refusal) = self.export(connection, *description, subscription) => Err(refusal),
+                }
+            }
+        }
+    }
+
+    async fn export(
+        &self,
+        connection: &mut Connection,
+        description: Description,
+        subscription: Subscription,
+    ) -> Result<Infallible, PeeringRefusal> {
+        let peer = description.cluster;
+        self.await_turn(peer).await;
+        // A replica that lags would look like a restored one.
+        let no_quorum = || unavailable("this controller has no quorum");
+        self.store.linearizable(CLUSTER_WITHIN).await.map_err(|_| no_quorum())?;
+        self.follow_addresses(description).await?;
+        connection.send(&self.store.read(|r| peering::welcome(r, peer))?).await?;
+
+        let mut exporter = Exporter::new(peer, subscription);
+        let mut changed = self.store.changed();
+        let mut had_quorum = self.clock.mono();
+        let mut authenticated = self.clock.mono();
+        loop {
+            changed.mark_unchanged();
+            let now = self.clock.now();
+            if self.store.has_quorum() {
+                had_quorum = now.mono;
+            } else if now.mono > had_quorum + NO_QUORUM_FOR {
+                return Err(no_quorum());
+            }
+            if now.mono > authenticated + AUTHENTICATE_EVERY {
+                self.authenticate(connection, peer, Side::Client)?;
+                authenticated = now.mono;
+            }
+            for update in self.store.read(|r| exporter.poll(now, r))? {
+                connection.send(&update).await?;
+            }
+            sleep_until(self.clock.at(now.mono + COMPARE_EVERY)).await;
+            tokio::select! {
+                Ok(()) = changed.changed() => {}
+                () = sleep_until(self.clock.at(exporter.deadline())) => {}
+            }
+        }
+    }
+
+    async fn await_turn(&self, peer: ClusterId) {
+        let begin = self.exports.lock().entry(peer).or_default().next_begin;
+        sleep_until(self.clock.at(begin)).await;
+        self.exports.lock().entry(peer).or_default().next_begin = self.clock.mono() + BEGIN_EVERY;
+    }
+
+    /// Takes the addresses and authorities of a peer that this cluster cannot reach, because they may be the cause.
+    async fn follow_addresses(&self, new: Description) -> Result<(), PeeringRefusal> {
+        let Description { cluster, addresses, controller_authorities, .. } = new;
+        let lost = self
+            .store
+            .read(|r| r.peer(cluster).filter(|peer| peer.lost.is_some()).map(|peer| peer.description.clone()));
+        let Some(known) = lost else { return Ok(()) };
+        let description = Description { addresses, controller_authorities, ..known.clone() };
+        if description == known { Ok(()) } else { self.propose(PeeringChange::Describe { description }).await }
+    }
+}

@@ -1,0 +1,192 @@
+//! The leader's side of a connection: the imports from one peer, and what happens to them without a connection.
+
+use std::time::Duration;
+
+use dmux_controller_core::peering::{HEARTBEAT, Importer, RefusalLog, Side, Step, lapsed_offers};
+use tokio::time::{sleep, sleep_until};
+
+use super::connection::{Connection, unavailable};
+use super::service::{AUTHENTICATE_EVERY, Peering, Welcomed, at_address, more_informative};
+use crate::model::peering::{ClusterId, PeerCluster, PeeringChange, PeeringRefusal, Reason};
+
+/// Time without an update after which a connection is lost.
+const SILENT_AFTER: Duration = HEARTBEAT.saturating_mul(3);
+
+/// Pauses after all addresses have failed. They double.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// The imports from one peer.
+pub(super) struct Import {
+    peering: Peering,
+    peer: ClusterId,
+    log: RefusalLog,
+    /// Counts the failed attempts, to take the peer's addresses in turn.
+    failures: usize,
+    pause: Duration,
+}
+
+impl Import {
+    pub fn new(peering: Peering, peer: ClusterId) -> Self {
+        Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: MIN_PAUSE }
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&PeerCluster) -> T) -> Option<T> {
+        self.peering.store.read(|r| r.peer(self.peer).map(read))
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(mut self) {
+        loop {
+            if let Some(failure) = self.try_all_addresses().await {
+                self.set_lost(&failure).await;
+                self.expire(failure.reason == Reason::NotPeer).await;
+                self.count_refusals().await;
+            }
+            sleep(self.pause).await;
+            self.pause = MAX_PAUSE.min(2 * self.pause);
+        }
+    }
+
+    /// Imports until each address has failed once. `None`: the settings have changed, or a long connection has ended.
+    async fn try_all_addresses(&mut self) -> Option<PeeringRefusal> {
+        let description = self.read(|peer| peer.description.clone())?;
+        let mut failures = Vec::new();
+        for _ in &description.addresses {
+            let turn = self.failures % description.addresses.len();
+            let address = &description.addresses[turn];
+            let began = self.peering.clock.mono();
+            let welcomed = self.peering.greet(address, self.peer, &description.controller_authorities, None).await;
+            let was_open = welcomed.is_ok();
+            let outcome = match welcomed {
+                Ok(welcomed) => self.import(welcomed).await,
+                Err(refusal) => Err(refusal),
+            };
+            let Err(refusal) = outcome else {
+                self.pause = MIN_PAUSE;
+                return None;
+            };
+            self.failures += 1;
+            let refusal = at_address(address, &refusal);
+            if !matches!(refusal.reason, Reason::Unavailable | Reason::NotPeer) {
+                self.log.add(&refusal);
+            }
+            if was_open && self.read(|peer| peer.lost.is_none())? {
+                self.set_lost(&refusal).await;
+            }
+            if was_open && refusal.reason == Reason::Unavailable && self.peering.clock.mono() > began + 2 * MAX_PAUSE {
+                self.pause = MIN_PAUSE;
+                return None;
+            }
+            failures.push((turn, refusal));
+        }
+        // In the order of the addresses, so that each round has the same text and writes nothing.
+        failures.sort_by_key(|(turn, _)| *turn);
+        failures.into_iter().fold(None, |earlier, (_, later)| Some(more_informative(earlier, later)))
+    }
+
+    /// Follows the peer's updates. `Ok`: the connection no longer matches the settings.
+    async fn import(&mut self, welcomed: Welcomed) -> Result<(), PeeringRefusal> {
+        let Welcomed { mut connection, description, applied, subscription, .. } = welcomed;
+        let Peering { store, clock, .. } = self.peering.clone();
+        let importer = self.read(|peer| Importer::new(clock.now(), peer, subscription, description, applied));
+        let Some(mut importer) = importer.transpose()? else { return Ok(()) };
+        let mut changed = store.changed();
+        let mut heard = clock.mono();
+        let mut authenticated = clock.mono();
+        while self.read(|peer| importer.is_current(peer)) == Some(true) {
+            changed.mark_unchanged();
+            if clock.mono() > authenticated + AUTHENTICATE_EVERY {
+                self.peering.authenticate(&connection, self.peer, Side::Server)?;
+                authenticated = clock.mono();
+            }
+            let wake = self.step(&mut importer).await;
+            let reads_from = importer.reads_from();
+            let silent_at = heard.max(reads_from) + SILENT_AFTER;
+            tokio::select! {
+                biased;
+                message = receive_from(&mut connection, &self.peering, reads_from) => {
+                    let message = message?;
+                    store.read(|r| importer.receive(clock.now(), r, message))?;
+                    heard = clock.mono();
+                }
+                () = sleep_until(clock.at(silent_at)) => return Err(unavailable("it has fallen silent")),
+                () = sleep_until(clock.at(wake)) => {}
+                Ok(()) = changed.changed() => {}
+            }
+            // Verifications do not wait for anything, and must not keep the thread.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Makes one change of the replica, if one is due. Returns the time of the next call.
+    async fn step(&mut self, importer: &mut Importer) -> Duration {
+        let now = self.peering.clock.now();
+        let wake = match self.peering.store.read(|r| importer.step(now, r, &mut self.log)) {
+            Step::Wait(until) => until,
+            Step::Propose(change) => {
+                if matches!(*change, PeeringChange::SetLost { .. }) {
+                    tracing::info!(peer = self.read(|peer| peer.name.clone()), "a peer is connected");
+                }
+                if !self.propose(*change).await {
+                    importer.audit();
+                }
+                now.mono
+            }
+        };
+        self.count_refusals().await;
+        wake
+    }
+
+    /// Returns whether the change is made. A failed one is made again by the next comparison with the replica.
+    async fn propose(&self, change: PeeringChange) -> bool {
+        let Err(error) = self.peering.propose(change).await else { return true };
+        tracing::debug!(%error, "a change of the imports was not recorded");
+        // A stopped store refuses at once.
+        sleep(MIN_PAUSE).await;
+        false
+    }
+
+    async fn count_refusals(&mut self) {
+        let now = self.peering.clock.now();
+        if let Some(change) = self.peering.store.read(|r| self.log.take(now, r.peer(self.peer)?)) {
+            self.propose(change).await;
+        }
+    }
+
+    async fn set_lost(&self, why: &PeeringRefusal) {
+        let is_news = |peer: &PeerCluster| peer.lost.as_ref().is_none_or(|lost| lost.why != why.text);
+        if let Some(name) = self.read(|peer| is_news(peer).then(|| peer.name.clone())).flatten() {
+            tracing::warn!(peer = name, %why, "a peer's exports do not arrive");
+            self.propose(PeeringChange::SetLost { peer: self.peer, why: Some(why.text.clone()) }).await;
+        }
+    }
+
+    /// Removes the imports whose time is up. Only after a failed attempt, because a new leader may not have tried yet.
+    async fn expire(&self, is_removed: bool) {
+        let now = self.peering.clock.now();
+        let change = self.read(|peer| {
+            let lost_for = now.unix_ms().saturating_sub(peer.lost.as_ref()?.since);
+            if !is_removed && lost_for < u64::from(peer.settings.expire_after_ms) {
+                return lapsed_offers(now, peer);
+            }
+            peer.has_imports().then_some(PeeringChange::Expire { peer: self.peer })
+        });
+        if let Some(change) = change.flatten() {
+            self.propose(change).await;
+        }
+    }
+}
+
+/// The next message, but not before a time: TCP then slows the peer down.
+async fn receive_from(
+    connection: &mut Connection,
+    peering: &Peering,
+    from: Duration,
+) -> Result<dmux_controller_core::peering::wire::Message, PeeringRefusal> {
+    if from > peering.clock.mono() {
+        sleep_until(peering.clock.at(from)).await;
+    }
+    connection.receive().await
+}

@@ -1,0 +1,22 @@
+//! The connections between clusters that peer. The decisions are those of the pure module of the same name, which this
+//! one re-exports.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `tasks` | starts the other parts, and publishes this controller's listener |
+//! | `export` | the listener's side: tokens, and the exports of one peer |
+//! | `import` | the leader's side: the imports from one peer |
+//! | `invitation` | `dmux peer invite` and `accept` |
+//! | `connection`, `tls` | messages on a stream; TCP with mutual TLS, which simulated clusters replace |
+
+mod connection;
+mod export;
+mod import;
+mod invitation;
+mod service;
+mod tasks;
+pub(crate) mod tls;
+
+pub use connection::{Connection, Dial, Dialled};
+pub use dmux_controller_core::peering::*;
+pub use service::Peering;

@@ -1,0 +1,142 @@
+//! The state that the tasks of peering share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_controller_core::peering::{self, Side, Subscription, Token};
+use dmux_raft_store::Store;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::connection::{Connection, Dial, unavailable};
+use crate::actor::clock::{Clock, WallClock};
+use crate::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal, Reason};
+use crate::model::{Fingerprint, Refusal, Reply};
+use crate::replicated::Replicated;
+
+/// Timeout of a connection with its TLS handshake.
+const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+
+/// Deadline of a write or a linearizable read.
+pub(super) const CLUSTER_WITHIN: Duration = Duration::from_secs(3);
+
+/// Timeout of the first message of each side. The answer may wait for the other cluster.
+pub(super) const GREET_WITHIN: Duration = Duration::from_secs(7);
+
+/// Interval at which the certificate of an open connection is verified again, because it can expire or be revoked.
+pub(super) const AUTHENTICATE_EVERY: Duration = Duration::from_secs(10);
+
+/// The peering of one controller. A handle that is cheap to clone.
+#[derive(Clone)]
+pub struct Peering {
+    pub(super) store: Store<Replicated>,
+    pub(super) clock: Clock,
+    network: Arc<dyn Dial>,
+    pub(super) exports: Arc<Mutex<BTreeMap<ClusterId, ExportSlot>>>,
+    /// Refused connections and tokens. They are not replicated, because anybody can cause them.
+    refused: Arc<Mutex<BTreeMap<Reason, u64>>>,
+}
+
+/// The one connection on which a peer gets its exports from this controller.
+#[derive(Default)]
+pub(super) struct ExportSlot {
+    /// Dropped to end the connection.
+    pub holder: Option<oneshot::Sender<()>>,
+    /// The earliest begin of the next one.
+    pub next_begin: Duration,
+}
+
+/// A connection on which a request is granted.
+pub(super) struct Welcomed {
+    pub connection: Connection,
+    pub description: Description,
+    /// The other cluster's log index.
+    pub applied: u64,
+    /// The authority of the other controller.
+    pub authority: Fingerprint,
+    /// The requested exports.
+    pub subscription: Subscription,
+}
+
+impl Peering {
+    pub fn new(store: Store<Replicated>, wall: WallClock, network: Arc<dyn Dial>) -> Self {
+        Self { store, clock: Clock::start(wall), network, exports: Arc::default(), refused: Arc::default() }
+    }
+
+    /// The numbers of connections and tokens that this controller has refused.
+    pub fn refused_requests(&self) -> BTreeMap<Reason, u64> {
+        self.refused.lock().clone()
+    }
+
+    pub(crate) fn count_refusal(&self, refusal: &PeeringRefusal) {
+        if refusal.reason == Reason::Unavailable {
+            return;
+        }
+        let refused = *self.refused.lock().entry(refusal.reason).and_modify(|count| *count += 1).or_insert(1);
+        // Ever more rarely, because anybody can connect.
+        if refused.is_power_of_two() {
+            tracing::warn!(refused, why = %refusal, "a request for peering is refused");
+        }
+    }
+
+    /// Proposes a change, and waits until this replica has it.
+    pub(super) async fn propose(&self, change: PeeringChange) -> Result<(), PeeringRefusal> {
+        let proposed = self.store.propose(change.at(self.clock.unix_ms()), CLUSTER_WITHIN).await;
+        let (index, reply) = proposed.map_err(unavailable)?;
+        // After a timeout the next comparison with the replica repeats the change, which is harmless.
+        let _ = tokio::time::timeout(CLUSTER_WITHIN, self.store.changed().wait_for(|applied| *applied >= index)).await;
+        match reply {
+            Reply::Refused(Refusal::BadConfig(why)) => Err(Reason::Conflict.because(why)),
+            Reply::Refused(refusal) => Err(Reason::Conflict.because(refusal.to_string())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Verifies the certificate of a peer's controller.
+    pub(super) fn authenticate(
+        &self,
+        connection: &Connection,
+        peer: ClusterId,
+        side: Side,
+    ) -> Result<(), PeeringRefusal> {
+        self.store.read(|r| match r.peer(peer).map(|peer| &peer.description.controller_authorities) {
+            Some(authorities) => {
+                peering::authenticate(r, self.clock.now(), &connection.chain, side, authorities).map(drop)
+            }
+            None => Ok(()),
+        })
+    }
+
+    /// Connects to a cluster, and requests its exports or presents its token. Nothing is sent to another cluster.
+    pub(super) async fn greet(
+        &self,
+        address: &str,
+        cluster: ClusterId,
+        authorities: &BTreeSet<Fingerprint>,
+        token: Option<&Token>,
+    ) -> Result<Welcomed, PeeringRefusal> {
+        let dialled = tokio::time::timeout(CONNECT_WITHIN, self.network.dial(address)).await;
+        let mut connection = dialled.map_err(|_| unavailable("it does not answer"))?.map_err(unavailable)?;
+        let (authority, hello, subscription) = self.store.read(|r| {
+            let authority = peering::authenticate(r, self.clock.now(), &connection.chain, Side::Server, authorities)?;
+            Ok::<_, PeeringRefusal>((authority, peering::hello(r, cluster, token)?, Subscription::of(r, cluster)))
+        })?;
+        connection.send(&hello).await?;
+        let answer = connection.receive_within(GREET_WITHIN).await?;
+        let (description, applied) = self.store.read(|r| peering::welcomed(r, cluster, answer))?;
+        Ok(Welcomed { connection, description, applied, authority, subscription })
+    }
+}
+
+/// The more informative of the refusals at two addresses of one cluster.
+pub(super) fn more_informative(earlier: Option<PeeringRefusal>, later: PeeringRefusal) -> PeeringRefusal {
+    earlier
+        .filter(|earlier| earlier.reason != Reason::Unavailable || later.reason == Reason::Unavailable)
+        .unwrap_or(later)
+}
+
+/// A refusal that names the address at which it happened.
+pub(super) fn at_address(address: &str, refusal: &PeeringRefusal) -> PeeringRefusal {
+    refusal.reason.because(format!("{address}: {}", refusal.text))
+}

@@ -1,0 +1,96 @@
+//! The tasks of peering: the listener, its publication, and on the leader one import for each peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dmux_wire::GatewayId;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+
+use super::connection::Connection;
+use super::import::Import;
+use super::service::Peering;
+use crate::model::peering::{ClusterId, Listener, MAX_LISTENERS, PeeringChange};
+use crate::model::{Level, Model};
+use crate::random::random_u64;
+
+/// Interval at which a controller with peers checks whether it leads.
+const LEADERSHIP_EVERY: Duration = Duration::from_millis(500);
+
+/// Pause after a publication of the listener.
+const PUBLISH_EVERY: Duration = Duration::from_secs(1);
+
+impl Peering {
+    /// Runs until it is dropped. `incoming` has the connections of this controller's listener.
+    pub async fn run(
+        self,
+        gateway: GatewayId,
+        listener: watch::Receiver<Option<Listener>>,
+        incoming: mpsc::Receiver<Connection>,
+    ) {
+        tokio::join!(self.publish(gateway, listener), self.listen(incoming), self.import_while_leader());
+    }
+
+    async fn listen(&self, mut incoming: mpsc::Receiver<Connection>) {
+        let mut connections = JoinSet::new();
+        while let Some(connection) = incoming.recv().await {
+            while connections.try_join_next().is_some() {}
+            connections.spawn(self.clone().serve(connection));
+        }
+    }
+
+    /// Keeps this controller's listener in the replicated state, from which peers get it.
+    async fn publish(&self, gateway: GatewayId, mut own: watch::Receiver<Option<Listener>>) {
+        let mut changed = self.store.changed();
+        loop {
+            changed.mark_unchanged();
+            let listener = own.borrow_and_update().clone();
+            let is_due = |model: &Model| {
+                let published = model.listeners().get(&gateway);
+                let has_room = published.is_some() || model.listeners().len() < MAX_LISTENERS;
+                published != listener.as_ref() && has_room && model.is_held_by(gateway, self.store.id())
+            };
+            if self.store.read(|r| r.level() >= Level::V21 && is_due(r)) {
+                if let Err(error) =
+                    self.propose(PeeringChange::PutListener { gateway, listener, nonce: random_u64() }).await
+                {
+                    tracing::debug!(%error, "the listener for peers is not published yet");
+                }
+                sleep(PUBLISH_EVERY).await;
+                continue;
+            }
+            tokio::select! {
+                Ok(()) = changed.changed() => {}
+                Ok(()) = own.changed() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    async fn import_while_leader(&self) {
+        let mut changed = self.store.changed();
+        let mut tasks = JoinSet::new();
+        // With the token of each peering, so that a renewed one connects at once.
+        let mut imports: BTreeMap<(ClusterId, _), AbortHandle> = BTreeMap::new();
+        loop {
+            changed.mark_unchanged();
+            while tasks.try_join_next().is_some() {}
+            let mut peers: BTreeSet<_> =
+                self.store.read(|r| r.peers().map(|peer| (peer.description.cluster, peer.invitation)).collect());
+            let has_peers = !peers.is_empty();
+            if has_peers && !self.store.is_leader() {
+                peers.clear();
+            }
+            imports.extract_if(.., |peer, _| !peers.contains(peer)).for_each(|(_, task)| task.abort());
+            for peer in peers {
+                imports.entry(peer).or_insert_with(|| tasks.spawn(Import::new(self.clone(), peer.0).run()));
+            }
+            tokio::select! {
+                Ok(()) = changed.changed() => {}
+                () = sleep(LEADERSHIP_EVERY), if has_peers => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+}

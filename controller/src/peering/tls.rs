@@ -1,0 +1,195 @@
+//! TCP with mutual TLS between clusters.
+//!
+//! A handshake accepts any certificate whose key the other side has. The first message names the cluster, and
+//! [`authenticate`](dmux_controller_core::peering::authenticate) then verifies the chain against that cluster's
+//! authorities. So no authority of a peer is trusted anywhere else.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_tls::HANDSHAKE_TIMEOUT;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::connection::{Connection, Dial, Dialled};
+
+/// The application protocol (ALPN), so that a connection to another port of a controller fails in its handshake.
+const PROTOCOL: &[u8] = b"dmux-peering";
+
+/// Maximum number of connections from one address, and from all.
+const MAX_PER_SOURCE: usize = 64;
+const MAX_CONNECTIONS: usize = 512;
+
+/// Pause after a failed `accept`, such as for a lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// This controller's certificate, for both roles.
+#[derive(Clone)]
+pub(crate) struct Identity {
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+}
+
+impl Identity {
+    /// `chain` ends with the certificates of the authorities.
+    pub fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, Error> {
+        let provider = Arc::new(ring::default_provider());
+        let verifier = Arc::new(KeyHolder(provider.signature_verification_algorithms));
+        let versions = [&rustls::version::TLS13];
+        let mut client = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&versions)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_client_auth_cert(chain.clone(), key.clone_key())?;
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&versions)?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain, key)?;
+        client.alpn_protocols = vec![PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![PROTOCOL.to_vec()];
+        // A resumed session would present the certificates of an earlier one.
+        client.resumption = rustls::client::Resumption::disabled();
+        server.send_tls13_tickets = 0;
+        Ok(Self { client: Arc::new(client), server: Arc::new(server) })
+    }
+}
+
+/// The network of a real controller. It has no identity without certificates.
+#[derive(Clone)]
+pub(crate) struct Tls(pub watch::Receiver<Option<Identity>>);
+
+impl Dial for Tls {
+    fn dial(&self, address: &str) -> Dialled {
+        let identity = self.0.borrow().clone();
+        let address = address.to_owned();
+        Box::pin(async move {
+            let identity = identity.ok_or("the connecting controller has no certificate; give its file [peering]")?;
+            let connected = async {
+                let tcp = TcpStream::connect(address).await?;
+                tcp.set_nodelay(true)?;
+                TlsConnector::from(identity.client).connect(ServerName::from(tcp.peer_addr()?.ip()), tcp).await
+            };
+            let stream = connected.await.map_err(|error| error.to_string())?;
+            let chain = presented(stream.get_ref().1);
+            Ok(Connection::new(stream, chain))
+        })
+    }
+}
+
+impl Tls {
+    /// Passes on the connections of a listener after their handshakes. Runs for ever.
+    pub async fn listen(self, listener: TcpListener, accepted: mpsc::Sender<Connection>) {
+        let mut handshakes = JoinSet::new();
+        // Each connection holds a clone of its source's permit.
+        let mut permits = BTreeMap::<IpAddr, Arc<()>>::new();
+        loop {
+            let Ok((tcp, source)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            while handshakes.try_join_next().is_some() {}
+            permits.retain(|_, permit| Arc::strong_count(permit) > 1);
+            let open: usize = permits.values().map(|permit| Arc::strong_count(permit) - 1).sum();
+            let permit = permits.entry(source.ip()).or_default();
+            let has_room = open < MAX_CONNECTIONS && Arc::strong_count(permit) <= MAX_PER_SOURCE;
+            if let Some(identity) = self.0.borrow().clone().filter(|_| has_room) {
+                handshakes.spawn(accept(identity, tcp, permit.clone(), accepted.clone()));
+            }
+        }
+    }
+}
+
+async fn accept(identity: Identity, tcp: TcpStream, permit: Arc<()>, accepted: mpsc::Sender<Connection>) {
+    // Without this, updates are only slower.
+    let _ = tcp.set_nodelay(true);
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(identity.server).accept(tcp)).await {
+        Ok(Ok(stream)) => {
+            let chain = presented(stream.get_ref().1);
+            let mut connection = Connection::new(stream, chain);
+            connection.permit = Some(permit);
+            // Fails only when the controller stops.
+            let _ = accepted.send(connection).await;
+        }
+        // Debug level, because port scans and TCP health checks end here too.
+        Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake at the listener for peers failed"),
+        Err(_) => tracing::debug!("a TLS handshake at the listener for peers timed out"),
+    }
+}
+
+fn presented(state: &CommonState) -> Vec<Vec<u8>> {
+    state.peer_certificates().unwrap_or_default().iter().map(|certificate| certificate.to_vec()).collect()
+}
+
+/// Verifies the signatures of a handshake, and leaves the chain to the caller.
+#[derive(Debug)]
+struct KeyHolder(WebPkiSupportedAlgorithms);
+
+/// The methods that both verifier traits have.
+macro_rules! verify_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, certificate, signature, &self.0)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, certificate, signature, &self.0)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.0.supported_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for KeyHolder {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
+
+impl ClientCertVerifier for KeyHolder {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
