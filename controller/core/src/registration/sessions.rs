@@ -384,7 +384,7 @@ impl Sessions {
                 // The log is ordered: a state that has the revocation also has everything that was committed before it.
                 if let Some(fingerprint) = view.revoked(&session.registration.chain) {
                     self.revoke(key, fingerprint);
-                } else if !unconfirmed {
+                } else if !unconfirmed || view.imported_sequence(&key) > Some(session.registration.sequence) {
                     self.remove(&key);
                 }
             }

@@ -86,6 +86,12 @@ pub trait RegistrationView {
         false
     }
 
+    /// The sequence number of a router's registration at a peer.
+    #[doc(hidden)]
+    fn imported_sequence(&self, _: &RegistrationKey) -> Option<u64> {
+        None
+    }
+
     /// The certificates of the peers' authorities whose routers of a destination may register here.
     #[doc(hidden)]
     fn guest_authorities(&self, _: Destination) -> Vec<(ClusterId, Vec<u8>)> {
@@ -167,6 +173,11 @@ impl RegistrationView for Model {
 
     fn lacks_signature(&self, key: &RegistrationKey) -> bool {
         Model::lacks_signature(self, key)
+    }
+
+    fn imported_sequence(&self, key: &RegistrationKey) -> Option<u64> {
+        let known = &Model::registration(self, key)?.registration;
+        self.is_imported(known).then_some(known.sequence)
     }
 
     fn guest_authorities(&self, destination: Destination) -> Vec<(ClusterId, Vec<u8>)> {

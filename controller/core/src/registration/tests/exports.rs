@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::admission::chain::certificate_fingerprint;
-use crate::model::peering::{ClusterId, Description, Import, PeerSettings, PeeringChange};
+use crate::model::peering::{ClusterId, Description, Import, Item, Offer, PeerSettings, PeeringChange};
 use crate::model::{Destination, Fingerprint, Level as FormatLevel};
 
 const PEER: ClusterId = ClusterId(2);
@@ -62,4 +62,34 @@ fn a_router_of_a_peer_registers_as_a_guest() {
     let mut stranger = Router::new(&Ca::authority(12));
     stranger.body.sequence += 1;
     assert_eq!(refusal(&site.register(&mut stranger)).0, RefusalCode::UnknownAuthority);
+}
+
+#[test]
+fn a_router_that_returns_from_a_peer_right_after_its_registration_registers_again() {
+    let (mut site, mut router, _) = setup();
+    let authority = Ca::authority(11);
+    add_peer(&mut site, &authority);
+    site.register(&mut router);
+    let Registration { provider, public_key, sequence, not_after, .. } = *site.registered().unwrap();
+    let offer = Offer {
+        provider,
+        weight: 1,
+        gateway: GatewayId(1),
+        public_key,
+        sequence: sequence + 1,
+        name: String::new(),
+        not_after,
+        draining: false,
+        rtt_us: None,
+        chain: Vec::new(),
+        authority: certificate_fingerprint(&authority.der).unwrap().0,
+    };
+    let gateway = Item::Gateway { id: GatewayId(1), name: "paris".into(), unicast: Ipv4Addr::new(192, 0, 2, 9) };
+    let items = vec![gateway, Item::Router { key: key(), offer }];
+    site.apply(&PeeringChange::Import { peer: PEER, revision: 0, applied: 1, items }.at(0));
+    assert!(site.model.own_registration(&key()).is_none());
+
+    router.body.sequence += 1;
+    let [answer] = &site.send(&router.keepalive())[..] else { panic!("one answer") };
+    assert_eq!(refusal(answer).0, RefusalCode::NotRegistered);
 }
