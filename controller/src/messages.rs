@@ -32,10 +32,12 @@ pub(crate) fn to_considered(registered: &Registered) -> v1::Considered {
 }
 
 /// Whether a peer's exports arrive, and the reason if not.
-pub(crate) fn peer_state(peer: &PeerCluster) -> (PeerState, String) {
-    match &peer.lost {
+pub(crate) fn peer_state(peer: &PeerCluster, has_quorum: bool) -> (PeerState, String) {
+    // A cluster without a quorum imports nothing, and cannot record that.
+    let no_quorum = || (!has_quorum).then(|| "this controller has no quorum".to_owned());
+    match peer.lost.as_ref().map(|lost| lost.why.clone()).or_else(no_quorum) {
         None => (PeerState::Connected, String::new()),
-        Some(lost) if peer.has_imports() => (PeerState::Suspect, lost.why.clone()),
-        Some(lost) => (PeerState::Disconnected, lost.why.clone()),
+        Some(why) if peer.has_imports() => (PeerState::Suspect, why),
+        Some(why) => (PeerState::Disconnected, why),
     }
 }

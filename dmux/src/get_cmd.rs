@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::api_client::{ApiArgs, to_json};
 use crate::listing::{Filter, Listing, Resource};
-use crate::names::{GatewayRef, GroupRef, HostRef};
+use crate::names::{self, GatewayRef, GroupRef, HostRef};
 use crate::output::{error_text, print_line, print_warning};
 use crate::status_cmd;
 
@@ -124,6 +124,8 @@ async fn describe_gateway(gateway: &GatewayRef, GetArgs { api, output, local, ..
             anyhow::Ok(listing)
         })
     });
+    // The gateways of peers have names, and no rows among the cluster's own.
+    let is_named = names::gateways(api).await?.ids().any(|known| known == id);
     let mut findings = status_cmd::read(api).await.findings;
     findings.retain(|finding| finding.gateway == id);
     let mut document = json!({ "findings": findings });
@@ -139,7 +141,7 @@ async fn describe_gateway(gateway: &GatewayRef, GetArgs { api, output, local, ..
             }
         };
         ensure!(
-            resource != Resource::Gateways || !listing.is_empty(),
+            resource != Resource::Gateways || !listing.is_empty() || is_named,
             "there is no gateway {gateway}; `dmux get gateways` lists all"
         );
         document[resource.name()] = serde_json::from_str::<Value>(&listing.json()?)?;

@@ -33,13 +33,14 @@ pub(super) struct PeerStates(BTreeMap<String, PeerState>);
 
 impl PeerStates {
     pub fn follow(&mut self, model: &Model) -> Vec<What> {
-        let now = model.peers().map(|peer| (peer.name.clone(), peer_state(peer).0)).collect();
+        // The loss of the quorum has an event of its own.
+        let now = model.peers().map(|peer| (peer.name.clone(), peer_state(peer, true).0)).collect();
         let before = std::mem::replace(&mut self.0, now);
         let names: BTreeSet<_> =
             before.keys().chain(self.0.keys()).filter(|name| before.get(*name) != self.0.get(*name)).collect();
         let text = |state: Option<&PeerState>| state.map(ToString::to_string).unwrap_or_default();
         let event = |name: &String| {
-            let detail = model.peer_named(name).map(|peer| peer_state(peer).1).unwrap_or_default();
+            let detail = model.peer_named(name).map(|peer| peer_state(peer, true).1).unwrap_or_default();
             What::Peer(PeerEvent {
                 name: name.clone(),
                 before: text(before.get(name)),

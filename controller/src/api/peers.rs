@@ -140,7 +140,7 @@ impl Peering for PeersService {
 impl DmuxService {
     fn peer(&self, model: &Model, peer: &PeerCluster) -> v1::Peer {
         let PeerCluster { description, settings, .. } = peer;
-        let (state, detail) = peer_state(peer);
+        let (state, detail) = peer_state(peer, self.store.has_quorum());
         let refusals = peer.refusals.iter().map(|(reason, refusal)| v1::PeerRefusal {
             reason: reason.clone(),
             count: refusal.count,

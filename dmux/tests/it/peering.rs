@@ -152,6 +152,7 @@ fn the_manual_begins_and_ends_a_peering() {
     north.until_peer("connected", 1);
     south.until_peer("connected", 1);
     assert!(north.run("get routers").contains("south/site"));
+    assert!(north.run("get gateway south/site").contains(&host_address(2).to_string()));
     wait("the peer's router is chosen", || {
         let explanation = north.run("explain --client 198.18.1.1 --protocol 41 --provider 8");
         explanation.contains("imported from peer south").then_some(())
@@ -284,6 +285,33 @@ fn imports_outlast_a_hanging_peer_and_a_restart_until_they_expire() {
     north.controller.signal(libc::SIGCONT).unwrap();
     south.until_peer("connected", 1);
     Api::new(south.gateway.api).finds_no("peer-lost", "north");
+}
+
+#[test]
+fn imports_stay_without_a_quorum_and_catch_up_afterwards() {
+    let [north, south] = peers();
+    let router = north.start_router(7);
+    south.until_peer("connected", 1);
+    let mut second = south.gateway.clone();
+    second.id = 9;
+    let [raft, api, p4runtime] = free_addresses(3).try_into().unwrap();
+    second.configure(|config| config.listen(raft, api, p4runtime).without("peering.advertise").without("metrics"));
+    for (key, value) in [("gateway.name", "second"), ("gateway.address", "192.0.2.9"), ("data", "second")] {
+        second.set(key, value);
+    }
+    second.set("gateway.id", 9);
+    second.set("node", 9);
+    second.set("peering.listen", free_addresses(1)[0].to_string());
+    let joined = south.testbed.start_controller(&second, &["--join", &south.gateway.raft.to_string()]).unwrap();
+    wait("the second controller votes", || south.testbed.run(&["node", "promote", "9", "--api", &south.api]).ok());
+
+    joined.signal(libc::SIGSTOP).unwrap();
+    assert!(south.until_peer("suspect", 1)["detail"].to_string().contains("no quorum"));
+    north.until_peer("suspect", 0);
+    router.terminate().unwrap();
+    joined.signal(libc::SIGCONT).unwrap();
+    south.until_peer("connected", 0);
+    north.until_peer("connected", 0);
 }
 
 #[test]

@@ -12,7 +12,8 @@ use crate::replicated::Replicated;
 
 pub(crate) fn peers(store: &Store<Replicated>, peering: &Peering) -> String {
     let mut text = Text::default();
-    store.read(|r| of_peers(&mut text, r));
+    let has_quorum = store.has_quorum();
+    store.read(|r| of_peers(&mut text, r, has_quorum));
     let help = "Tokens and connections of other clusters that this controller has refused.";
     let mut refused = text.family("dmux_peering_requests_refused_total", help);
     for (reason, count) in peering.refused_requests() {
@@ -21,12 +22,13 @@ pub(crate) fn peers(store: &Store<Replicated>, peering: &Peering) -> String {
     text.finish()
 }
 
-fn of_peers(text: &mut Text, model: &Model) {
+fn of_peers(text: &mut Text, model: &Model, has_quorum: bool) {
+    let mut connected = text.family("dmux_peer_connected", "Whether the peer's exports arrive.");
+    for peer in model.peers() {
+        connected.sample(&[("peer", &peer.name)], u8::from(peer_state(peer, has_quorum).0 == PeerState::Connected));
+    }
     type Get = fn(&Model, &PeerCluster) -> usize;
-    let families: [(&str, &str, Get); 4] = [
-        ("dmux_peer_connected", "Whether the peer's exports arrive.", |_, peer| {
-            (peer_state(peer).0 == PeerState::Connected).into()
-        }),
+    let families: [(&str, &str, Get); 3] = [
         ("dmux_peer_gateways", "Gateways of the peer.", |_, peer| peer.gateways.len()),
         ("dmux_peer_routers", "Routers that are imported from the peer.", |model, peer| model.imported_count(peer)),
         ("dmux_peer_guests", "Routers with the peer's certificates that are registered here.", |_, peer| {
