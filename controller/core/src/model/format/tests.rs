@@ -11,8 +11,14 @@ use super::types::{OlderTypes, TYPES, older_types};
 use super::*;
 
 /// The released format versions, each with the CRC-32 of its lines in `types.txt` and of all lines before.
-const RELEASED: [(Level, u32); 4] =
-    [(Level::V15, 0xaa9993e1), (Level::V16, 0xe2caf0df), (Level::V17, 0x28651576), (Level::V18, 0x2ed5fb7a)];
+const RELEASED: [(Level, u32); 6] = [
+    (Level::V15, 0xaa9993e1),
+    (Level::V16, 0xe2caf0df),
+    (Level::V17, 0x28651576),
+    (Level::V18, 0x2ed5fb7a),
+    (Level::V19, 0x48d6e39d),
+    (Level::V20, 0x6abb99b5),
+];
 
 /// The lines of a type: version, name, type.
 type Lines = Vec<(Level, String, String)>;
