@@ -8,7 +8,7 @@ help:
 	@echo 'make check  formatting, lints, types, the browser, the package, and tests that need root or other programs'
 	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make bench  benchmarks, compared with BMv2, Open vSwitch and etcd if they are on PATH; rewrites docs/benchmarks.md'
-	@echo '            MAPS=DIR: also evaluate network coordinates and anycast groups on the Rocketfuel maps in DIR'
+	@echo '            MAPS=DIR: also evaluate path lengths, anycast groups and network coordinates on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
@@ -29,7 +29,7 @@ test-bmv2:
 bench:
 	cargo build --release --bin dmux --bin dmux-bench
 	cargo run --quiet --release --bin dmux-bench -- $(ARGS)
-	if [ -n "$(MAPS)" ]; then for what in rocketfuel anycast; do cargo run --quiet --release --bin dmux-bench -- $$what "$(MAPS)" || exit 1; done; fi
+	if [ -n "$(MAPS)" ]; then for what in stretch anycast rocketfuel; do cargo run --quiet --release --bin dmux-bench -- $$what "$(MAPS)" || exit 1; done; fi
 
 deb:
 	cargo build --release --bin dmux

@@ -12,6 +12,7 @@
 //!             writes        table writes over P4Runtime            beside BMv2
 //!             raft          durable replicated writes              beside etcd
 //!             registration  router accepted → all switches programmed
+//!             peering       the same, to the switches of another cluster
 //!             registrations 100,000 of them: memory, one more, planning, filling a switch
 //!             joining       a controller joins a cluster with 100,000 registrations
 //!             groups        a million flows to anycast groups, and joins of members
@@ -38,7 +39,7 @@
 //! | `netns` | a network namespace with veth pairs |
 //! | `churn`, `keepalives`, `flood`, `meters_live` | parts of the sections veth, registrations and meters |
 //! | `table`, `machine` | the results, and the conditions of a run |
-//! | `anycast`, `rocketfuel`, `learners`, `multicast`, `triggers` | research runs, with their results in docs/evaluation.md |
+//! | `stretch`, `federation`, `anycast`, `rocketfuel`, `learners`, `multicast`, `triggers` | research runs, with their results in docs/evaluation.md |
 //! | `flow_lifetime_tests` | tests of the lifetime of flows in the switch |
 //!
 //! No time makes a run fail: figures are medians with their spread, and ratios to a peer that was measured in the same
@@ -51,6 +52,7 @@ mod commands;
 mod dashboard;
 mod etcd;
 mod failover;
+mod federation;
 mod flood;
 mod flow_cache;
 #[cfg(test)]
@@ -71,6 +73,7 @@ mod meters_live;
 mod multicast;
 mod nat;
 mod netns;
+mod peering;
 mod pipeline;
 mod process;
 mod raft;
@@ -84,6 +87,7 @@ mod scale;
 mod search;
 mod services;
 mod sockets;
+mod stretch;
 mod switches;
 mod table;
 mod test_network;
@@ -155,6 +159,16 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         svg: Option<PathBuf>,
     },
+    /// Length of paths through dmux on the Rocketfuel maps: figures 10, 11 and 13 of the IPdmux paper
+    Stretch {
+        /// Folder with ASN.latencies files
+        maps: PathBuf,
+        /// Output folder for the drawings
+        #[arg(long, value_name = "DIR")]
+        drawings: Option<PathBuf>,
+    },
+    /// State and messages of a cluster with up to 19 peers and a million routers, in simulated time (needs 6 GB)
+    Federation,
     /// Cost of a change in a cluster with many learners, in simulated time
     Learners {
         /// Maximum number of learners
@@ -293,6 +307,8 @@ enum Name {
     Raft,
     /// Time from a router's registration until all switches are programmed
     Registration,
+    /// Time from a router's registration until the switches of another cluster are programmed
+    Peering,
     /// 100,000 registrations: memory, one more, planning, filling a switch
     Registrations,
     /// A controller joins a cluster that has 100,000 registrations
@@ -347,6 +363,8 @@ fn main() -> Result<()> {
         Some(Command::Internal(Internal::RaftNode { id, dir })) => raft_node::run(id, dir),
         Some(Command::Rocketfuel { maps }) => rocketfuel::run(&maps),
         Some(Command::Anycast { maps, svg }) => anycast::run(maps.as_deref(), svg.as_deref()),
+        Some(Command::Stretch { maps, drawings }) => stretch::run(&maps, drawings.as_deref()),
+        Some(Command::Federation) => federation::run(),
         Some(Command::Learners { most }) => learners::run(most),
         Some(Command::Multicast) => multicast::run(&cli.options.pipeline, cli.options.quick),
         Some(Command::Triggers) => triggers::run(),
@@ -418,6 +436,7 @@ fn bench(options: &Options) -> Result<()> {
             Name::Services => (services::TITLE, services::measure(options, dir.path())),
             Name::Commands => (commands::TITLE, commands::measure(options, dir.path())),
             Name::Dashboard => (dashboard::TITLE, dashboard::measure(options, &root, dir.path())),
+            Name::Peering => (peering::TITLE, peering::measure(options, dir.path())),
             Name::Registration => ("registration, three gateways", registration::measure(options, dir.path())),
         };
         // If a section fails, the others are still reported.

@@ -22,8 +22,8 @@ use dmux_host::credentials::Credentials;
 use dmux_host::link::{FrameLink, MAX_FRAME};
 use dmux_host::router::{Action, Event, Now, RetryPolicy, RouterConfig, RouterCore};
 use dmux_host::station::{Incoming, Station};
-use dmux_lab::DEVICE_ID;
 use dmux_lab::wait::until_async;
+use dmux_lab::{DEVICE_ID, Gateway, Processes};
 use dmux_p4rt::client::{Events, Session, Target};
 use dmux_p4rt::p4::v1::Entity;
 use dmux_tables::{AnyKey, DemuxKey, ReturnSourceKey};
@@ -55,41 +55,73 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     let site = TestNetwork::start(&options.pipeline, &dir.join("site"), 0)?;
     // The site's processes end with this thread, so the runtime must not move them to another one.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (count, revocations) =
-        if options.quick { (QUICK_REGISTRATIONS, QUICK_REVOCATIONS) } else { (REGISTRATIONS, REVOCATIONS) };
-    runtime.block_on(run(site, count, revocations))
+    runtime.block_on(run(options, site))
 }
 
-async fn run(mut site: TestNetwork, count: u16, revocations: u16) -> Result<Section> {
-    let watchers = watchers(&mut site).await?;
+/// The durations of all measured registrations and revocations, in ms.
+#[derive(Default)]
+pub struct Samples {
+    pub answered: Vec<f64>,
+    pub everywhere: Vec<f64>,
+    pub gone: Vec<f64>,
+    pub revoked: Vec<f64>,
+}
+
+/// Registers and revokes routers at the site's gateways in turn, with a pause before each, and watches these switches.
+pub async fn sample(
+    options: &Options,
+    site: &mut TestNetwork,
+    watchers: &[(Session, Events)],
+    pause: Duration,
+) -> Result<Samples> {
+    let (count, revocations) =
+        if options.quick { (QUICK_REGISTRATIONS, QUICK_REVOCATIONS) } else { (REGISTRATIONS, REVOCATIONS) };
     let mut hosts = BTreeMap::new();
     for gateway in 1..=GATEWAYS {
-        hosts.insert(gateway, Host::open(&site, gateway)?);
+        hosts.insert(gateway, Host::open(site, gateway)?);
     }
-    let (mut answered, mut everywhere, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+    let mut samples = Samples::default();
     for n in 0..WARM_UP + count {
+        tokio::time::sleep(pause).await;
         let gateway = 1 + n % GATEWAYS;
         let host = hosts.get_mut(&gateway).context("no host at the gateway")?;
-        let times = once(host, &watchers, FIRST_PORT + n).await;
+        let times = once(host, watchers, FIRST_PORT + n).await;
         site.processes.check()?;
         let times = times.with_context(|| format!("registration {n}, at gateway {gateway}"))?;
         if n >= WARM_UP {
-            answered.push(milliseconds(times.answered));
-            everywhere.push(milliseconds(times.everywhere));
-            gone.push(milliseconds(times.gone));
+            samples.answered.push(milliseconds(times.answered));
+            samples.everywhere.push(milliseconds(times.everywhere));
+            samples.gone.push(milliseconds(times.gone));
         }
     }
-    let mut revoked = Vec::new();
     for n in 0..revocations {
+        tokio::time::sleep(pause).await;
         let gateway = 1 + n % GATEWAYS;
         let host = hosts.get_mut(&gateway).context("no host at the gateway")?;
         // The call goes to another gateway than the router's.
         let asked = site.topology.cluster.gateway(1 + gateway % GATEWAYS).api;
-        let took = revoke(host, &watchers, FIRST_PORT + WARM_UP + count + n, asked).await;
+        let took = revoke(host, watchers, FIRST_PORT + WARM_UP + count + n, asked).await;
         site.processes.check()?;
-        revoked.push(milliseconds(took.with_context(|| format!("revocation {n}, of a router at gateway {gateway}"))?));
+        let took = took.with_context(|| format!("revocation {n}, of a router at gateway {gateway}"))?;
+        samples.revoked.push(milliseconds(took));
     }
+    Ok(samples)
+}
 
+/// The rows with the median and the 99th percentile of some durations.
+pub fn rows(what: &str, samples: &mut [f64]) -> Result<Vec<Row>> {
+    let row = |p: f64| {
+        let value = percentile(samples, p).context("no registrations")?;
+        Ok(Row::alone(format!("{what}, p{p}"), "ms", Better::Lower, Cell::samples(vec![value])))
+    };
+    [50.0, 99.0].into_iter().map(row).collect()
+}
+
+async fn run(options: &Options, mut site: TestNetwork) -> Result<Section> {
+    let watchers = watchers(&site.topology.cluster.gateways, &mut site.processes).await?;
+    let Samples { mut answered, mut everywhere, mut gone, mut revoked } =
+        sample(options, &mut site, &watchers, Duration::ZERO).await?;
+    let (count, revocations) = (answered.len(), revoked.len());
     let mut section = Section::new("registration, three gateways", "");
     let figures = [
         ("accepted → entries in all three switches", &mut everywhere),
@@ -98,10 +130,7 @@ async fn run(mut site: TestNetwork, count: u16, revocations: u16) -> Result<Sect
         ("key revoked by an operator → entries gone from all three switches", &mut revoked),
     ];
     for (what, samples) in figures {
-        for p in [50.0, 99.0] {
-            let value = percentile(samples, p).context("no registrations")?;
-            section.rows.push(Row::alone(format!("{what}, p{p}"), "ms", Better::Lower, Cell::samples(vec![value])));
-        }
+        section.rows.extend(rows(what, samples)?);
     }
     section.notes.push(format!(
         "{count} registrations, one after the other, at the three gateways in turn; each router deregisters before the \
@@ -125,12 +154,12 @@ fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Opens read-only sessions with all switches, once every controller has programmed its switch.
-async fn watchers(site: &mut TestNetwork) -> Result<Vec<(Session, Events)>> {
+pub async fn watchers(gateways: &[Gateway], processes: &mut Processes) -> Result<Vec<(Session, Events)>> {
     let mut sessions = Vec::new();
-    for gateway in &site.topology.cluster.gateways {
+    for gateway in gateways {
         let target = Target::new(format!("http://{}", gateway.switch.p4runtime), DEVICE_ID);
         let programmed = async || {
-            site.processes.check()?;
+            processes.check()?;
             let (session, events) = Session::connect(target.clone(), None).await?;
             Ok((!session.read_table(0).await?.is_empty()).then_some((session, events)))
         };

@@ -14,6 +14,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use dmux_host::link::LinkSpec;
+use dmux_host::loopback::free_address;
 use dmux_lab::{Cluster, Processes, Testbed, far_end, free_link};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 
@@ -100,8 +101,21 @@ pub struct TestNetwork {
 impl TestNetwork {
     /// Creates certificates and configurations in `dir` and starts everything, with `lan_ports` ports of an access LAN.
     pub fn start(pipeline: &Path, dir: &Path, lan_ports: u16) -> Result<Self> {
-        let topology = Topology::new(pipeline, lan_ports)?;
+        Self::start_as(Topology::new(pipeline, lan_ports)?, testbed(dir)?)
+    }
+
+    /// Starts a network without an access LAN, whose controllers listen for peers as the cluster `name`.
+    pub fn start_listening(pipeline: &Path, dir: &Path, name: &str) -> Result<Self> {
+        let mut topology = Topology::new(pipeline, 0)?;
+        for gateway in &mut topology.cluster.gateways {
+            gateway.listen_for_peers(name, free_address()?);
+        }
         let testbed = testbed(dir)?;
+        testbed.issue_peering_certificate()?;
+        Self::start_as(topology, testbed)
+    }
+
+    fn start_as(topology: Topology, testbed: Testbed) -> Result<Self> {
         testbed.create_authority()?;
         testbed.issue_provider(PROVIDER, &[PROTOCOL])?;
         let mut processes = Processes::default();
