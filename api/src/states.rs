@@ -105,7 +105,7 @@ states! {
     LatencySource { Measured = "measured", Probed = "probed", Estimated = "reckoned" }
     /// How routers or members are selected.
     SelectionPolicy { Closest = "closest", ClosestRouter = "closest-router", Weighted = "weighted" }
-    /// Why a router is not selected (docs/api.md).
+    /// Why a router is not selected (docs/reference/api.md).
     RejectionReason {
         OtherProvider = "other_provider", Dampened = "dampened", Silent = "silent", Suspect = "suspect",
         Draining = "draining", Farther = "farther", NotMarkedlyCloser = "not_markedly_closer", Unmeasured = "unmeasured",
@@ -143,7 +143,7 @@ states! {
     MetalinkChange { RolledBack = "given back", Violation = "violation" }
     /// The weight of a finding, in ascending order.
     Severity { Unknown = "unknown", Warning = "warning", Critical = "critical" }
-    /// A kind of problem, with a section of this name in docs/troubleshooting.md. Causes come before their effects.
+    /// A kind of problem, with a section of this name in docs/guide/troubleshooting.md. Causes come before their effects.
     FindingKind {
         NoQuorum = "no-quorum", ControllerSilent = "controller-silent", ControllerBehind = "controller-behind",
         Disk = "disk", Clock = "clock", Certificate = "certificate", SwitchDown = "switch-down",

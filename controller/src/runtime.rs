@@ -359,7 +359,7 @@ impl Controller {
         self.run_with_reloads(shutdown, mpsc::channel(1).1).await
     }
 
-    /// As [`run`](Self::run), and adopts each received file as far as that needs no restart (docs/configuration.md,
+    /// As [`run`](Self::run), and adopts each received file as far as that needs no restart (docs/reference/configuration.md,
     /// "Reloading"). The log has the outcome.
     pub async fn run_with_reloads(
         mut self,

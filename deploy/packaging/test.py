@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the Debian package on a new Debian in a container, and sets up a site by the commands of docs/sites.md.
+"""Installs the Debian package on a new Debian in a container, and sets up a site by the commands of docs/guide/sites.md.
 
 The package contains the program that the Rust tests have built. Requires root, cargo-deb, debootstrap and systemd-nspawn, and
 downloads Debian packages. The container's disk is in memory, and its only network is a veth pair within it.
@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # Packages of an interactive machine besides Debian's minimum.
 PACKAGES = "systemd,iproute2,man-db,bash-completion"
 
-# The addresses of docs/sites.md. The default router does not exist, but has a static neighbour entry.
+# The addresses of docs/guide/sites.md. The default router does not exist, but has a static neighbour entry.
 NETWORK = """
 ip link add eth0 type veth peer name router
 ip link set router up
@@ -114,8 +114,8 @@ find / -xdev -name '*dmux*' -not -path '/root/*' -not -path '/etc/dmux' -not -pa
 
 
 def page(place):
-    """The commands in docs/sites.md that are marked with a place."""
-    text = (ROOT / "docs" / "sites.md").read_text()
+    """The commands in docs/guide/sites.md that are marked with a place."""
+    text = (ROOT / "docs" / "guide" / "sites.md").read_text()
     return "".join(re.findall(rf"^```sh {place}\n(.*?)^```", text, re.DOTALL | re.MULTILINE))
 
 

@@ -70,10 +70,10 @@ pub struct ClientArgs {
     #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,
     /// Send events to the program of --socket when its path changes or no router answers. Each datagram to it then
-    /// begins with a byte for its kind (docs/protocols.md).
+    /// begins with a byte for its kind (docs/guide/protocols.md).
     #[arg(long, requires = "socket")]
     events: bool,
-    /// Tunnel multicast instead of IPv6: programs join and send to groups as on a LAN (docs/multicast.md).
+    /// Tunnel multicast instead of IPv6: programs join and send to groups as on a LAN (docs/guide/multicast.md).
     #[arg(long, conflicts_with_all = ["protocol", "socket", "address", "route", "only", "lan", "inbound", "open", "encrypt", "authority", "mtu", "no_offload"])]
     multicast: bool,
     /// With --multicast: tunnel this group whatever its scope and its TTL, such as 239.255.0.1. Repeat for more.
@@ -94,7 +94,7 @@ pub struct ClientArgs {
     #[arg(long, value_name = "PREFIX")]
     only: Vec<IpPrefix>,
     /// Also give this interface an address from the machine's prefix, so that the hosts of its LAN can have IPv6
-    /// (docs/home-routers.md).
+    /// (docs/guide/home-routers.md).
     #[arg(long, value_name = "NAME")]
     lan: Option<String>,
     /// Accept connections from outside. With "no", only answers to packets of this machine get in, as behind a home

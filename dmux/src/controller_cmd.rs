@@ -20,7 +20,7 @@ use crate::output::print_line;
 /// SIGHUP reloads the configuration file.
 #[derive(Debug, Args)]
 pub struct ControllerArgs {
-    /// Configuration file (docs/configuration.md). `dmux site new` writes one.
+    /// Configuration file (docs/reference/configuration.md). `dmux site new` writes one.
     #[arg(short, long, value_name = "FILE", required_unless_present = "check")]
     config: Option<PathBuf>,
     /// Check a configuration file and all files that it names, and whether the switch and the first controllers answer,

@@ -15,7 +15,7 @@ use crate::status_rows::{self, Rows, counts};
 /// The name of this command's status sockets.
 const KIND: &str = "frm";
 
-/// Run a multicast router, for hosts with `dmux client --multicast` (docs/multicast.md).
+/// Run a multicast router, for hosts with `dmux client --multicast` (docs/guide/multicast.md).
 ///
 /// It registers for protocol 256, as `dmux router` does, and exchanges routes and packets with other multicast routers
 /// at UDP port 51702.

@@ -19,7 +19,7 @@ use names::Folder;
 /// The name of the servers' status sockets.
 const KIND: &str = "i3";
 
-/// Reach a machine by its name, behind any NAT and wherever it moves (docs/i3.md). Needs no root.
+/// Reach a machine by its name, behind any NAT and wherever it moves (docs/guide/i3.md). Needs no root.
 #[derive(Debug, Args)]
 pub struct I3Args {
     #[command(subcommand)]

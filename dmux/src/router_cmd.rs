@@ -102,7 +102,7 @@ pub struct RouterArgs {
     #[arg(long, requires = "tun")]
     no_offload: bool,
     /// Exchange the clients' packets with a program on this machine, at this address and UDP port. The program can
-    /// implement any protocol (docs/protocols.md). The router is registered only while the program runs.
+    /// implement any protocol (docs/guide/protocols.md). The router is registered only while the program runs.
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["tun", "echo"])]
     #[arg(value_parser = crate::input::socket_address)]
     socket: Option<SocketAddr>,

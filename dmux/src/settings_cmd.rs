@@ -1,4 +1,4 @@
-//! `dmux apply` and `dmux export`: the cluster's settings as files (docs/settings.md).
+//! `dmux apply` and `dmux export`: the cluster's settings as files (docs/guide/settings.md).
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -1,6 +1,6 @@
 //! A new network protocol: its addresses are names, and its router keeps the latest message for each name.
 //!
-//! It needs a running dmux network (docs/sites.md). Protocol 253 is for experiments (RFC 3692). A provider certifies the
+//! It needs a running dmux network (docs/guide/sites.md). Protocol 253 is for experiments (RFC 3692). A provider certifies the
 //! router for it; the router's address must be one of the host that runs it:
 //!
 //! ```text

@@ -1,4 +1,4 @@
-/* Sockets of a metanet's protocol: see docs/sockets.md. Link with -ldmux_metanet.
+/* Sockets of a metanet's protocol: see docs/guide/sockets.md. Link with -ldmux_metanet.
  *
  * A socket is an ordinary descriptor: use poll, epoll, fcntl (O_NONBLOCK), dup and close on it. It has FD_CLOEXEC.
  * All calls are thread-safe. They return -1 on failure, and set errno and the text of metanet_error().

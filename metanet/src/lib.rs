@@ -1,4 +1,4 @@
-//! Sockets of a metanet's protocol, which work as those of UDP do. `docs/sockets.md` is the manual.
+//! Sockets of a metanet's protocol, which work as those of UDP do. `docs/guide/sockets.md` is the manual.
 //!
 //! ```no_run
 //! # fn main() -> std::io::Result<()> {

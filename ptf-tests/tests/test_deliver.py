@@ -6,7 +6,7 @@ from dmuxtest.gateway import CLIENT, CLIENT_PORT, CLIENT_SIDE, GATEWAY, PROTOCOL
 
 
 class WorkedBytesForward(GatewayTest):
-    """The example of docs/formats.md."""
+    """The example of docs/reference/formats.md."""
 
     def runTest(self):
         ipvn = bytes.fromhex("6000000000003b40")

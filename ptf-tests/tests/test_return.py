@@ -6,7 +6,7 @@ from dmuxtest.gateway import CLIENT, CLIENT_PORT, PROTOCOL, ROUTER, ROUTER_PORT,
 
 
 class WorkedBytesReturn(GatewayTest):
-    """The example of docs/formats.md."""
+    """The example of docs/reference/formats.md."""
 
     def runTest(self):
         reply = bytes.fromhex("60000000003a40")

@@ -186,7 +186,7 @@ def main() -> int:
     if "bmv2" not in options.tiers:
         run_tiers(report, options.tiers, options.only)
     elif tools.missing([BMV2]):
-        parser.error(f"{BMV2} is not on PATH: install the package p4lang-bmv2, or build it as docs/bmv2.md says")
+        parser.error(f"{BMV2} is not on PATH: install the package p4lang-bmv2, or build it as docs/guide/bmv2.md says")
     else:
         run_bmv2(report)
     if report.total == Counts():

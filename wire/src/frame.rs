@@ -112,7 +112,7 @@ mod tests {
     const A: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
     const B: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
 
-    /// The examples of docs/formats.md: client to service address, and gateway to router.
+    /// The examples of docs/reference/formats.md: client to service address, and gateway to router.
     #[test]
     fn worked_datagrams() {
         let data = Shim::new(ShimKind::Data, ProtocolId(41), ProviderId::ANY);

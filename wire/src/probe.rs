@@ -84,7 +84,7 @@ mod tests {
     use crate::{Shim, ShimKind};
     use proptest::prelude::*;
 
-    /// The example of docs/formats.md.
+    /// The example of docs/reference/formats.md.
     #[test]
     fn worked_bytes() {
         let bytes = [

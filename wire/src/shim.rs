@@ -172,7 +172,7 @@ mod tests {
 
     const PROTOCOL: ProtocolId = ProtocolId(41);
 
-    /// The examples of docs/formats.md.
+    /// The examples of docs/reference/formats.md.
     #[test]
     fn worked_bytes_of_the_shims() {
         let worked = [

@@ -1,4 +1,4 @@
-//! The controller's configuration file (TOML). Every key is documented in docs/configuration.md.
+//! The controller's configuration file (TOML). Every key is documented in docs/reference/configuration.md.
 
 mod announce;
 mod builder;

@@ -1,4 +1,4 @@
-//! Metrics for Prometheus (docs/metrics.md lists them), made from the controller's state. A scrape does not read the
+//! Metrics for Prometheus (docs/reference/metrics.md lists them), made from the controller's state. A scrape does not read the
 //! switch, and no series is per endpoint, metalink or router.
 
 mod groups;

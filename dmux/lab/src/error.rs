@@ -13,7 +13,7 @@ pub enum Error {
     Start { program: PathBuf, source: io::Error },
     #[error(
         "BMv2's `simple_switch_grpc` is not on PATH: install the package p4lang-bmv2, or build p4lang/behavioral-model \
-         with PI (docs/bmv2.md)"
+         with PI (docs/guide/bmv2.md)"
     )]
     NoBmv2,
     #[error("{0} is not installed")]

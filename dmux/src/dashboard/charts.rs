@@ -37,7 +37,7 @@ struct Chart {
     unit: &'static str,
     resource: Resource,
     values: fn(&Listing, &mut Counters, Instant) -> Values,
-    /// Title of the chart from Prometheus. It differs, because scrapes do not query the switches (docs/metrics.md).
+    /// Title of the chart from Prometheus. It differs, because scrapes do not query the switches (docs/reference/metrics.md).
     prometheus_title: &'static str,
     /// PromQL, with `WINDOW` for the window of rates. The labels of a result name its series.
     query: &'static str,

@@ -1,4 +1,4 @@
-//! `dmux dashboard`: a web server on the operator's machine that shows the cluster (docs/dashboard.md).
+//! `dmux dashboard`: a web server on the operator's machine that shows the cluster (docs/guide/dashboard.md).
 //!
 //! ```text
 //!   browser ─▶ server ─▶ guard ─▶ map, table ◀─ cache ◀─ listing ◀──┐

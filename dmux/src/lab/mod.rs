@@ -73,7 +73,7 @@ pub struct LabArgs {
     #[arg(long, requires = "hold", conflicts_with_all = ["hosts", "anycast", "internet", "metalinks"])]
     dashboard: bool,
     /// With --hold: start a network for your own programs of this protocol, with two routers and three hosts
-    /// (docs/protocols.md). Requires `ip` and `unshare`.
+    /// (docs/guide/protocols.md). Requires `ip` and `unshare`.
     #[arg(long, value_name = "ID", requires = "hold")]
     #[arg(conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "disaster", "metalinks"])]
     protocol: Option<ProtocolId>,

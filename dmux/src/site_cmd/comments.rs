@@ -1,7 +1,7 @@
 //! Comments for the configuration that `dmux site new` writes.
 
 const INTRODUCTION: &str = "\
-# The configuration of one gateway's controller. docs/configuration.md has all keys.
+# The configuration of one gateway's controller. docs/reference/configuration.md has all keys.
 # `dmux controller --check FILE` checks a change, and `systemctl reload dmux-controller` adopts it.
 ";
 
@@ -20,7 +20,10 @@ const COMMENTS: [(&str, &str); 14] = [
     ),
     ("[dmux.services]", "The addresses to which clients tunnel their packets."),
     ("[gateway]", "This gateway. Its address belongs to the switch: no kernel may have it."),
-    ("[site.next_hops.", "The next router. Add [announce] to announce the prefix to it by BGP (docs/routing.md)."),
+    (
+        "[site.next_hops.",
+        "The next router. Add [announce] to announce the prefix to it by BGP (docs/guide/routing.md).",
+    ),
     ("[[site.ports]]", "A port of the switch, with the switch's own MAC address."),
     ("[[site.routes]]", "Where the switch sends packets."),
     ("[switch]", "The P4Runtime server of this gateway's switch."),

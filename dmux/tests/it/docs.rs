@@ -14,14 +14,14 @@ fn toml_examples(page: &str) -> (PathBuf, Vec<String>) {
 
 #[test]
 fn the_examples_of_a_configuration_can_be_loaded() {
-    let (path, examples) = toml_examples("configuration.md");
+    let (path, examples) = toml_examples("reference/configuration.md");
     let [whole] = &examples[..] else { panic!("say here what the other one is") };
     let config = ConfigFile::parse(whole, &path).expect("the example");
     assert_eq!((config.gateway.name.as_str(), config.site.access_links.len()), ("berlin", 1));
 
     // All keys of the last section are in the other page, the optional ones as comments.
     let (before, _) = whole.split_once("[announce]").expect("a section");
-    let (_, examples) = toml_examples("routing.md");
+    let (_, examples) = toml_examples("guide/routing.md");
     let section = examples[0].replace("\n#", "\n").replace("via = \"kernel\"", "via = \"bgp\"");
     let config = ConfigFile::parse(&format!("{before}{section}"), &path).expect("the example of an announcement");
     assert_eq!(config.routing.announce.map(|announce| announce.standby), Some(true));

@@ -382,7 +382,7 @@ fn peers_find_each_other() {
         succeed(&["group", "create", NAMES, "--name", "peers", "--affinity", "no", "--api", &api]);
         let _members = [1, 2, 3].map(|port| join(&gateway, NAMES, port, &[]));
         let file = dir.join("peer.py");
-        std::fs::write(&file, program_on(include_str!("../../../docs/groups.md"), "peer.py")).expect("written");
+        std::fs::write(&file, program_on(include_str!("../../../docs/guide/groups.md"), "peer.py")).expect("written");
         let address = |port| SocketAddrV4::new(host_address(port), PORT).to_string();
         let peers: Vec<_> = (1..)
             .zip(&hosts)

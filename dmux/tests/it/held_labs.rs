@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
 
-const PROTOCOLS: &str = include_str!("../../../docs/protocols.md");
-const I3: &str = include_str!("../../../docs/i3.md");
-const MULTICAST: &str = include_str!("../../../docs/multicast.md");
-const SOCKETS: &str = include_str!("../../../docs/sockets.md");
+const PROTOCOLS: &str = include_str!("../../../docs/guide/protocols.md");
+const I3: &str = include_str!("../../../docs/guide/i3.md");
+const MULTICAST: &str = include_str!("../../../docs/guide/multicast.md");
+const SOCKETS: &str = include_str!("../../../docs/guide/sockets.md");
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// A named block of a page.

@@ -1,4 +1,4 @@
-//! Two clusters peer, by the commands of docs/peering.md.
+//! Two clusters peer, by the commands of docs/guide/peering.md.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -16,8 +16,8 @@ use crate::support::prometheus::{has, scrape};
 use crate::support::{Api, DMUX, PATIENCE, Process, free_addresses, get, host_address, host_mac, refused, run_at};
 use crate::support::{succeed, testbed, wait};
 
-const PAGE: &str = include_str!("../../../docs/peering.md");
-const SETTINGS: &str = include_str!("../../../docs/settings.md");
+const PAGE: &str = include_str!("../../../docs/guide/peering.md");
+const SETTINGS: &str = include_str!("../../../docs/guide/settings.md");
 
 /// The blocks of a page with their titles.
 fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {

@@ -1,4 +1,4 @@
-//! The program for peer discovery in docs/groups.md. The test plays the group.
+//! The program for peer discovery in docs/guide/groups.md. The test plays the group.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -16,7 +16,7 @@ fn socket() -> UdpSocket {
 /// Starts the program, which searches for one peer, and waits until it does so.
 fn search(dir: &Path, name: &str, group: &UdpSocket, own: SocketAddr) -> Process {
     let file = dir.join("peer.py");
-    std::fs::write(&file, program_on(include_str!("../../../docs/groups.md"), "peer.py")).expect("written");
+    std::fs::write(&file, program_on(include_str!("../../../docs/guide/groups.md"), "peer.py")).expect("written");
     let group_address = group.local_addr().expect("an address").to_string();
     // Shells start background jobs with SIGINT ignored, which all their children inherit.
     let mut command = Command::new("env");

@@ -104,7 +104,7 @@ fn machine(net: u8) -> NetNamespace {
 
 /// Starts BIRD with the example of the manual, which `edit` adapts.
 fn bird(machine: &NetNamespace, dir: &Path, name: &str, edit: impl FnOnce(&str) -> String) -> Process {
-    let (_, rest) = include_str!("../../../docs/routing.md").split_once("```bird\n").unwrap();
+    let (_, rest) = include_str!("../../../docs/guide/routing.md").split_once("```bird\n").unwrap();
     let (example, _) = rest.split_once("```").unwrap();
     let dir = dir.join(name);
     fs::create_dir(&dir).unwrap();

@@ -1,11 +1,11 @@
-//! `dmux apply` and `dmux export`, with the commands and the example of docs/settings.md.
+//! `dmux apply` and `dmux export`, with the commands and the example of docs/guide/settings.md.
 
 use std::fs;
 use std::process::Command;
 
 use crate::support::{Api, DMUX, Gateway, controllers, refused, run_at, testbed, wait};
 
-const PAGE: &str = include_str!("../../../docs/settings.md");
+const PAGE: &str = include_str!("../../../docs/guide/settings.md");
 
 /// The first block of the page with this start.
 fn block(start: &str) -> &'static str {

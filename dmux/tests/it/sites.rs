@@ -1,4 +1,4 @@
-//! Runs the commands of docs/sites.md and docs/outages.md in their order, in network namespaces. Their kernels forward
+//! Runs the commands of docs/guide/sites.md and docs/guide/outages.md in their order, in network namespaces. Their kernels forward
 //! packets, as kernels with Docker do.
 
 use std::collections::BTreeMap;
@@ -16,8 +16,8 @@ use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
 use crate::support::{DMUX, PATIENCE, Process, wait};
 
-const INSTALLATION: &str = include_str!("../../../docs/sites.md");
-const RECOVERY: &str = include_str!("../../../docs/outages.md");
+const INSTALLATION: &str = include_str!("../../../docs/guide/sites.md");
+const RECOVERY: &str = include_str!("../../../docs/guide/outages.md");
 /// The first three form the cluster.
 const SITES: [&str; 4] = ["berlin", "paris", "rome", "madrid"];
 const FIRST: usize = 3;

@@ -1,4 +1,4 @@
-//! The commands of docs/protocols.md for MDP: `dmux endpoint --sockets` on two hosts, with a gateway and a router.
+//! The commands of docs/guide/protocols.md for MDP: `dmux endpoint --sockets` on two hosts, with a gateway and a router.
 
 use std::path::Path;
 use std::process::Command;

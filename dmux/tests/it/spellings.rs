@@ -1,4 +1,4 @@
-//! Names in place of numbers, values as people type them, and names that must not reach a terminal (docs/cli.md).
+//! Names in place of numbers, values as people type them, and names that must not reach a terminal (docs/reference/cli.md).
 
 use std::process::Command;
 
@@ -62,7 +62,7 @@ fn the_commands_of_the_page_work() {
         let _router = gateway.named_router(2, "r1", 7);
         wait("the router is registered", || gateway.run("get routers").contains("r1").then_some(()));
 
-        let block = include_str!("../../../docs/cli.md").split("```\n").nth(1).expect("a block");
+        let block = include_str!("../../../docs/reference/cli.md").split("```\n").nth(1).expect("a block");
         let commands = block.replace("berlin", "g1").replace("web s1", "web s");
         let script = format!("dmux() {{ '{DMUX}' \"$@\"; }}\n{commands}complete -p dmux");
         let said = dmux_lab::run(Command::new("bash").args(["-ec", &script]).env("DMUX_API", &api)).unwrap();

@@ -207,7 +207,7 @@ fn a_bundle_has_all_lists_and_no_key() {
 #[test]
 fn each_finding_has_a_section_that_names_its_alert() {
     let read = |file: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)).unwrap();
-    let page = read("docs/troubleshooting.md");
+    let page = read("docs/guide/troubleshooting.md");
     let rules = read("deploy/monitoring/alerts.yml");
     for kind in FindingKind::ALL {
         let section = page

@@ -1,4 +1,4 @@
-//! What docs/bmv2.md says about each kind of switch.
+//! What docs/guide/bmv2.md says about each kind of switch.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use dmux_wire::{ProtocolId, ProviderId};
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, Gateway, Process, get, host_address, prometheus, wait};
 
-const PAGE: &str = include_str!("../../../docs/bmv2.md");
+const PAGE: &str = include_str!("../../../docs/guide/bmv2.md");
 const WEB: &str = "198.51.100.20:80/tcp";
 const SERVER: &str = "203.0.113.2:80";
 

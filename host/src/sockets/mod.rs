@@ -1,5 +1,5 @@
 //! Sockets of metanets' protocols for the programs of this host ("Network Access in a Diversified Internet", §4).
-//! `docs/sockets.md` is the manual, and the crate `dmux-metanet` the library of programs and control daemons.
+//! `docs/guide/sockets.md` is the manual, and the crate `dmux-metanet` the library of programs and control daemons.
 //!
 //! | module | content |
 //! | --- | --- |

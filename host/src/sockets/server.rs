@@ -131,7 +131,8 @@ impl Server {
                 drop(spawn_blocking(move || self.dispatch(client, request, descriptor, permit)))
             }
             Err(error) => {
-                let why = format!("the request is invalid ({}): see docs/sockets.md", printable(&error.to_string()));
+                let why =
+                    format!("the request is invalid ({}): see docs/guide/sockets.md", printable(&error.to_string()));
                 client.refuse(Refusal::new(RefusalCode::Invalid, why));
             }
         }

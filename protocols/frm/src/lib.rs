@@ -1,5 +1,5 @@
 //! Multicast over dmux, after FRM (Ratnasamy, Ermolinskiy, Shenker: "Revisiting IP Multicast", 2006). The manual is
-//! `docs/multicast.md`. The items of this crate are for `dmux` and its benchmarks, and may change.
+//! `docs/guide/multicast.md`. The items of this crate are for `dmux` and its benchmarks, and may change.
 //!
 //! ```text
 //!  programs ── kernel ── host ── dmux client ── gateway ── dmux router ── router ═══ other domains' routers

@@ -1,4 +1,4 @@
-//! i3 over dmux (Stoica et al., "Internet Indirection Infrastructure", 2002). The manual is `docs/i3.md`.
+//! i3 over dmux (Stoica et al., "Internet Indirection Infrastructure", 2002). The manual is `docs/guide/i3.md`.
 //!
 //! A receiver inserts a trigger for an [`Id`], and a sender sends to that identifier. Both use a [`Host`];
 //! `examples/private_triggers.rs` has a sender and a receiver.

@@ -1,4 +1,4 @@
-"""The library for the programs of a new protocol. docs/protocols.md is the manual.
+"""The library for the programs of a new protocol. docs/guide/protocols.md is the manual.
 
 A router's program uses `Router`, behind `dmux router --socket ADDRESS --events`. A host's program uses `Host`, behind
 `dmux client --socket ADDRESS --events`. Both can be iterated over, and passed to `select`.

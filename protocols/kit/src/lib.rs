@@ -1,4 +1,4 @@
-//! The library for the programs of a new protocol. `docs/protocols.md` is the manual.
+//! The library for the programs of a new protocol. `docs/guide/protocols.md` is the manual.
 //!
 //! ```text
 //!  host's program ── dmux client --socket ── gateway ── dmux router --socket ── router's program

@@ -26,7 +26,7 @@ use crate::{MAX_DATAGRAM, is_timeout};
 pub const PATH_LEN: usize = 22;
 /// The return path in front of events, which leads nowhere.
 const NO_PATH: [u8; PATH_LEN] = [0; PATH_LEN];
-/// Offsets of the shim's flags and of the origin header in a return path (docs/formats.md).
+/// Offsets of the shim's flags and of the origin header in a return path (docs/reference/formats.md).
 const FLAGS: usize = 7;
 const ORIGIN: usize = 14;
 const METALINK_FLAG: u8 = 1;

@@ -1,4 +1,4 @@
-//! MDP, a minimal datagram protocol: addresses, ports and a checksum. It is the example of `docs/protocols.md`.
+//! MDP, a minimal datagram protocol: addresses, ports and a checksum. It is the example of `docs/guide/protocols.md`.
 //!
 //! This file is the library for programs. `daemon.rs` is the control daemon, `main.rs` the command `mdp`.
 //!

@@ -1,4 +1,4 @@
-//! `dmux-conformance`: packet tests, the differential harness and the fuzzers. See docs/conformance.md.
+//! `dmux-conformance`: packet tests, the differential harness and the fuzzers. See docs/internals/conformance.md.
 
 use std::path::PathBuf;
 

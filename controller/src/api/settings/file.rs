@@ -1,4 +1,4 @@
-//! The format of settings in TOML (docs/settings.md).
+//! The format of settings in TOML (docs/guide/settings.md).
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};

@@ -24,7 +24,7 @@ fn empty() -> Model {
 
 /// The example of the manual, which has every key.
 fn example() -> &'static str {
-    let page = include_str!("../../../../docs/settings.md");
+    let page = include_str!("../../../../docs/guide/settings.md");
     page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example")
 }
 

@@ -1,4 +1,4 @@
-//! A LAN behind a home router that runs `dmux client` (docs/home-routers.md).
+//! A LAN behind a home router that runs `dmux client` (docs/guide/home-routers.md).
 
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 use std::thread;
@@ -112,7 +112,7 @@ fn dnsmasq_configures_the_hosts_of_a_lan() {
         let (network, lan) = home();
         let client = start_client(&network, &[]);
         let dir = network.gateway.dir.path();
-        let page = include_str!("../../../../docs/home-routers.md");
+        let page = include_str!("../../../../docs/guide/home-routers.md");
         let config = page.split("```conf dnsmasq\n").nth(1).and_then(|rest| rest.split("```").next());
         let file = dir.join("dnsmasq.conf");
         std::fs::write(&file, config.expect("the page has the configuration")).expect("written");

@@ -61,7 +61,7 @@ fn a_router_warns_unless_its_kernel_forwards_and_answers_pings() {
         let warnings = |network: &Network| network.router.log().matches("sysctl -w").count();
         assert_eq!(warnings(&network), 1, "{}", network.router.log());
 
-        // The settings of docs/hosts.md.
+        // The settings of docs/guide/hosts.md.
         set(&network.there, "conf/cable2/accept_ra", "2");
         set(&network.there, "conf/all/forwarding", "1");
         network.restart_router();

@@ -1,4 +1,4 @@
-//! The C program and the Python control daemon of docs/sockets.md, unchanged.
+//! The C program and the Python control daemon of docs/guide/sockets.md, unchanged.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,7 +7,8 @@ use crate::support::{FAST, Lab, PATIENCE, fail, succeed};
 
 /// Writes a program of the page to a file.
 fn program(lab: &Lab, language: &str, name: &str) -> PathBuf {
-    let (_, rest) = include_str!("../../../../docs/sockets.md").split_once(&format!("```{language} {name}\n")).unwrap();
+    let (_, rest) =
+        include_str!("../../../../docs/guide/sockets.md").split_once(&format!("```{language} {name}\n")).unwrap();
     let file = lab.dir.path().join(name);
     std::fs::write(&file, rest.split_once("```").unwrap().0).unwrap();
     file

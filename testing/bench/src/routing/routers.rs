@@ -1,4 +1,4 @@
-//! The site's routers: FRR and BIRD with the configuration of docs/routing.md, and GoBGP.
+//! The site's routers: FRR and BIRD with the configuration of docs/guide/routing.md, and GoBGP.
 
 use std::fs;
 use std::net::Ipv4Addr;

@@ -4,7 +4,7 @@
 //! Frames with new coverage are mutated to get further ones.
 //!
 //! Frames and entries that lead to an array index out of bounds are excluded, because BMv2 may crash
-//! (docs/bmv2-differences.md).
+//! (docs/reference/bmv2-differences.md).
 //!
 //! The search selects inputs only; it does not determine expected results.
 
