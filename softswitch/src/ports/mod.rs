@@ -5,6 +5,7 @@
 //! implement neither link emulation nor captures nor statistics: [`tx::TxPort`] does this for all sent frames, and the
 //! worker for all received ones.
 
+mod backlog;
 #[doc(hidden)]
 pub mod cable;
 pub mod carrier;

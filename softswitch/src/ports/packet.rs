@@ -16,6 +16,7 @@ use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN};
 
 use crate::pipeline::PREFETCH_DISTANCE;
 
+use super::backlog::{Backlog, is_syn};
 use super::carrier::InterfaceState;
 use super::offload::{Tag, deliver_wire_frames};
 use super::ring::{self, FrameLocation, Ring, SLOTS};
@@ -25,6 +26,8 @@ use super::{Deliver, PortError, Receive, RxErrors, Transmit, TxReport, fanout};
 
 /// Socket buffer, for received frames longer than a slot of the ring, and for sent frames in a queueing discipline.
 const SOCKET_BUFFER: libc::c_int = 8 << 20;
+/// The part of a turn's budget that a SYN takes beyond that of its frame (see [`super::backlog`]).
+const SYN_COST: usize = 7;
 /// Length of an Ethernet header.
 pub(super) const ETHERNET_LEN: usize = 14;
 
@@ -60,6 +63,9 @@ pub(crate) struct PacketReceive {
     /// Buffer for frames longer than a slot.
     long: Vec<u8>,
     losses: RxErrors,
+    backlog: Backlog,
+    /// Costly packets have used up the last turn's budget.
+    is_congested: bool,
 }
 
 impl PacketReceive {
@@ -94,7 +100,15 @@ impl PacketReceive {
         socket.set(packet, libc::PACKET_ADD_MEMBERSHIP, &membership, "PACKET_ADD_MEMBERSHIP")?;
         let ring = Ring::map(&socket.socket)
             .map_err(|e| PortError::io(format!("interface {interface}: the receive ring cannot be mapped"), e))?;
-        Ok(Self { socket: socket.bind()?, ring, next: 0, long: Vec::new(), losses: RxErrors::default() })
+        Ok(Self {
+            socket: socket.bind()?,
+            ring,
+            next: 0,
+            long: Vec::new(),
+            losses: RxErrors::default(),
+            backlog: Backlog::new(),
+            is_congested: false,
+        })
     }
 
     /// Receives a packet that exceeds its slot, from the socket's queue. Returns its number of frames.
@@ -125,22 +139,36 @@ impl PacketReceive {
             }
         }
     }
-}
 
-impl Receive for PacketReceive {
-    fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
-        // `shown`: number of announced slots from `next` on. `stamped`: how many of them had arrived at the last
-        // timestamp.
-        let (mut count, mut shown, mut stamped) = (0, 0, 0);
-        for _ in 0..budget {
-            if count >= budget {
-                break;
+    /// Delivers the packets that may overtake others. Returns their number of frames.
+    fn receive_sparse(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
+        let mut count = 0;
+        while count < budget && self.backlog.examined() < SLOTS {
+            let Some(slot) = self.ring.filled_slot((self.next + self.backlog.examined()) % SLOTS) else { break };
+            if self.backlog.overtakes(slot.frame(), slot.location != FrameLocation::Slot) {
+                deliver.arrived();
+                count += deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.losses);
             }
-            while shown < (PREFETCH_DISTANCE + 1).min(budget - count) {
+        }
+        count
+    }
+
+    /// Delivers the oldest packets. Returns their number of frames.
+    fn receive_in_order(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
+        let mut count = 0;
+        let mut packets = 0;
+        let mut spent = 0;
+        // Announced slots from `next` on, and how many of them had arrived at the last timestamp.
+        let mut shown = 0;
+        let mut stamped = 0;
+        while spent < budget {
+            while shown < (PREFETCH_DISTANCE + 1).min(budget - spent) {
                 let slot = (self.next + shown) % SLOTS;
                 self.ring.prefetch((slot + PREFETCH_DISTANCE) % SLOTS);
                 let Some(slot) = self.ring.filled_slot(slot) else { break };
-                deliver.prefetch(slot.bytes.get(OFFLOAD_LEN..).unwrap_or(&[]));
+                if !self.backlog.has_overtaken(shown) {
+                    deliver.prefetch(slot.frame());
+                }
                 shown += 1;
             }
             if stamped == 0 {
@@ -151,23 +179,39 @@ impl Receive for PacketReceive {
                 stamped = shown;
             }
             let Some(slot) = self.ring.filled_slot(self.next) else { break };
-            count += match slot.location {
-                FrameLocation::Slot => deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.losses),
-                FrameLocation::Queue => {
-                    let tag = slot.tag;
-                    self.receive_long(tag, deliver)
-                }
-                FrameLocation::Nowhere => {
-                    self.losses.overruns += 1;
-                    0
-                }
-            };
+            if !self.backlog.has_overtaken(0) {
+                spent += if is_syn(slot.frame()) { SYN_COST } else { 0 };
+                let frames = match slot.location {
+                    FrameLocation::Slot => deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.losses),
+                    FrameLocation::Queue => {
+                        let tag = slot.tag;
+                        self.receive_long(tag, deliver)
+                    }
+                    FrameLocation::Nowhere => {
+                        self.losses.overruns += 1;
+                        0
+                    }
+                };
+                count += frames;
+                packets += 1;
+                spent += frames.max(1);
+            }
             self.ring.release(self.next);
+            self.backlog.advance();
             self.next = (self.next + 1) % SLOTS;
             shown -= 1;
             stamped -= 1;
         }
+        self.is_congested = spent >= budget && spent > packets;
         count
+    }
+}
+
+impl Receive for PacketReceive {
+    fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
+        // Half of the budget stays for the oldest packets, so sparse flows cannot starve them.
+        let sparse = if self.is_congested { self.receive_sparse(budget / 2, deliver) } else { 0 };
+        sparse + self.receive_in_order(budget - sparse.min(budget / 2), deliver)
     }
 
     fn readiness(&self) -> Option<RawFd> {

@@ -57,6 +57,13 @@ pub(super) struct Slot<'a> {
     pub(super) tag: Option<Tag>,
 }
 
+impl Slot<'_> {
+    /// The frame, or the start of a longer one.
+    pub(super) fn frame(&self) -> &[u8] {
+        self.bytes.get(OFFLOAD_LEN..).unwrap_or(&[])
+    }
+}
+
 impl Ring {
     pub(super) fn map(socket: &OwnedFd) -> io::Result<Self> {
         // SAFETY: creates a shared mapping of the ring that was just set up on this socket.
