@@ -4,6 +4,7 @@
 use std::mem;
 use std::os::fd::RawFd;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use dmux_wire::ethernet;
 use xdp::slab::{HeapSlab, Slab};
@@ -21,6 +22,11 @@ use crate::ports::{Deliver, RECEIVE_BUDGET, Receive, RxErrors, Transmit, TxRepor
 /// Maximum frames that are sent together.
 const SEND_BATCH: usize = 64;
 const VLAN_TAG_LEN: usize = 4;
+/// Minimum interval of the polls of a busy port, like a card's interrupt moderation. Each poll takes the rings' cache
+/// lines from the processor that fills them, and each batch costs a system call.
+const MODERATION: Duration = Duration::from_micros(30);
+/// Polls in a row that have found frames, from which a port is busy.
+const BUSY_POLLS: u32 = 4;
 
 /// One worker's queues, and its share of the frames that pass to the kernel.
 pub(super) struct XdpReceive {
@@ -28,11 +34,20 @@ pub(super) struct XdpReceive {
     queues: Vec<usize>,
     passed: PacketReceive,
     buffers: Buffers,
+    busy_polls: u32,
+    next_poll: Option<Instant>,
 }
 
 impl XdpReceive {
     pub(super) fn new(port: Arc<XdpPort>, queues: Vec<usize>, passed: PacketReceive) -> Self {
-        Self { port, queues, passed, buffers: Buffers(HeapSlab::with_capacity(RECEIVE_BUDGET)) }
+        Self {
+            port,
+            queues,
+            passed,
+            buffers: Buffers(HeapSlab::with_capacity(RECEIVE_BUDGET)),
+            busy_polls: 0,
+            next_poll: None,
+        }
     }
 
     /// Delivers a batch of one queue's frames, and returns their number.
@@ -71,7 +86,13 @@ impl XdpReceive {
 
 impl Receive for XdpReceive {
     fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
+        while self.next_poll.is_some_and(|due| Instant::now() < due) {
+            std::hint::spin_loop();
+        }
+        let polled = (self.busy_polls >= BUSY_POLLS).then(Instant::now);
         let redirected: usize = (0..self.queues.len()).map(|n| self.receive_from(self.queues[n], deliver)).sum();
+        self.busy_polls = if redirected > 0 { self.busy_polls.saturating_add(1) } else { 0 };
+        self.next_poll = polled.filter(|_| (2..budget / 2).contains(&redirected)).map(|polled| polled + MODERATION);
         redirected + self.passed.receive(budget, deliver)
     }
 
