@@ -13,7 +13,7 @@ impl Sum {
         // Wider words in native byte order have the same sum, except for swapped bytes (RFC 1071 §2(B), (C)), and the
         // compiler vectorizes the loop.
         let (words, rest) = bytes.as_chunks::<4>();
-        let sum = words.iter().map(|word| u64::from(u32::from_ne_bytes(*word))).sum();
+        let sum = words.chunks(MAX_WORDS).map(sum_of_halves).sum();
         self.0 += u64::from(fold(sum).to_be());
         let (words, rest) = rest.as_chunks::<2>();
         for word in words {
@@ -48,6 +48,23 @@ impl Sum {
     pub fn finish(self) -> u16 {
         !fold(self.0)
     }
+}
+
+/// Maximum words whose halves can be summed in 32 bits.
+const MAX_WORDS: usize = 1 << 16;
+
+/// The sum of the words' 16-bit halves. Sums of 32 bits fill a vector register twice as well as those of 64.
+#[inline]
+fn sum_of_halves(words: &[[u8; 4]]) -> u64 {
+    let mut all = 0_u32;
+    let mut high = 0_u32;
+    for word in words {
+        let word = u32::from_ne_bytes(*word);
+        all = all.wrapping_add(word);
+        high = high.wrapping_add(word >> 16);
+    }
+    let low = all.wrapping_sub(high << 16);
+    u64::from(low) + u64::from(high)
 }
 
 /// Folds the sum to 16 bits. Zero only if the sum is zero.
@@ -93,6 +110,11 @@ mod tests {
     fn rfc_1071_example() {
         let sum = Sum::default().bytes(&[0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7]);
         assert_eq!(sum.finish(), !0xddf2);
+    }
+
+    #[test]
+    fn the_sum_of_a_megabyte_loses_no_carry() {
+        assert_eq!(Sum::default().bytes(&vec![0xff; 1 << 20]).word(5).finish(), !5);
     }
 
     #[test]
