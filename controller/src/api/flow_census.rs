@@ -1,6 +1,7 @@
 //! Periodically counts the flows of anycast group members, for `dmux get members` and the metrics.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dmux_p4rt::client::Session;
 use tokio::sync::{mpsc, watch};
@@ -10,11 +11,24 @@ use super::backend;
 use super::services::GroupsService;
 use crate::actor::inbox::Input;
 use crate::actor::membership::Membership;
-use crate::internal::census::{FlowCensus, FlowCounts, INTERVAL};
+use crate::internal::census::{FlowCensus, FlowCounts, INTERVAL, UsedCells};
 use crate::switch::flow_cells;
 
 /// Waits this number of intervals after a switch has refused to show its flows, as BMv2 does.
 const INTERVALS_AFTER_REFUSAL: u32 = 6;
+
+/// Maximum flows that are counted on the runtime's thread. More would delay the actor's probes.
+const MAX_INLINE_FLOWS: usize = 10_000;
+
+async fn count(census: &mut FlowCensus, now: Duration, clock_us: u64, used: UsedCells) -> Option<FlowCounts> {
+    if used.cells.len() <= MAX_INLINE_FLOWS {
+        return Some(census.count(now, clock_us, &used));
+    }
+    let mut moved = std::mem::take(census);
+    let (counts, moved) = tokio::task::spawn_blocking(move || (moved.count(now, clock_us, &used), moved)).await.ok()?;
+    *census = moved;
+    Some(counts)
+}
 
 /// The task that reads the switch's flow cells.
 pub(super) struct FlowCensusTask {
@@ -39,7 +53,7 @@ impl FlowCensusTask {
             let session = self.session.borrow().clone();
             let counts = match clock.zip(session) {
                 Some((clock, session)) => match flow_cells::read(&session, || clock.now_us()).await {
-                    Ok(cells) => Some(Arc::new(census.count(began.elapsed(), clock.now_us(), &cells))),
+                    Ok(used) => count(&mut census, began.elapsed(), clock.now_us(), used).await.map(Arc::new),
                     Err(why) => {
                         tracing::debug!(%why, "the switch does not show the flows of group members");
                         if why.is_lasting() {

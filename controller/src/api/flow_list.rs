@@ -110,7 +110,7 @@ impl GroupsService {
                 self.store.read(|r| r.gateway(self.gateway).map(|own| own.unicast)).ok_or("it is not registered")?
             }
         };
-        for (index, cell) in cells.iter().enumerate().filter(|(_, cell)| cell.is_running(clock_us)) {
+        for (index, cell) in cells.into_iter().filter(|(_, cell)| cell.is_running(clock_us)) {
             let mut candidates = by_end.get(&cell.member()).into_iter().flatten();
             let Some(listed) = candidates.find(|listed| cell.is_served_by(index, listed.group)) else { continue };
             let flow = cell.flow(index);
@@ -135,12 +135,12 @@ impl GroupsService {
     }
 
     /// The flow cells, and the switch's time after they were read. `None` if the switch can never show them.
-    async fn read_cells(&self) -> Result<Option<(Vec<Cell>, u64)>, String> {
+    async fn read_cells(&self) -> Result<Option<(Vec<(usize, Cell)>, u64)>, String> {
         let session = self.session.borrow().clone().ok_or("its switch is not connected")?;
         let clock = self.request_members(Membership::FlowClock).await.map_err(|status| status.message().to_owned())?;
         let clock = clock.ok_or("the clock of its switch is not known yet; try again")?;
         match tokio::time::timeout(READ_WITHIN, flow_cells::read(&session, || clock.now_us())).await {
-            Ok(Ok(cells)) => Ok(Some((cells, clock.now_us()))),
+            Ok(Ok(used)) => Ok(Some((used.cells, clock.now_us()))),
             Ok(Err(why)) if why.is_lasting() => Ok(None),
             Ok(Err(why)) => Err(format!("its switch cannot be read: {why}")),
             Err(_) => Err("its switch does not answer".to_owned()),

@@ -2,13 +2,14 @@
 
 use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
-use dmux_p4rt::p4::v1::{Entity, ExternEntry, Index, RegisterEntry, p4_data};
-use dmux_p4rt::register_cells::{self, REGISTER_CELLS};
+use dmux_p4rt::p4::v1::{Entity, Index, RegisterEntry, p4_data};
+use dmux_p4rt::register_cells::{self, Window};
 use dmux_tables::{Array, registers};
 use thiserror::Error;
 use tonic::Code;
 
 use crate::groups::Cell;
+use crate::internal::census::UsedCells;
 
 /// Maximum number of cells: TCP and UDP ports of 16 addresses.
 const MAX_CELLS: usize = (2 * 16) << 16;
@@ -18,8 +19,8 @@ const BATCH: usize = 4096;
 /// The way to read a whole register.
 #[derive(Debug, Clone, Copy)]
 enum Reading {
-    /// Only cells that are not 0, packed: the embedded switch.
-    UsedCells,
+    /// Only the cells of unexpired flows, packed: the embedded switch.
+    Unexpired(Window),
     /// A message for each cell, as P4Runtime specifies it.
     AllCells,
 }
@@ -27,10 +28,7 @@ enum Reading {
 impl Reading {
     fn request(self, array: &Array) -> Entity {
         match self {
-            Self::UsedCells => {
-                Kind::ExternEntry(ExternEntry { extern_type_id: REGISTER_CELLS, extern_id: array.id, entry: None })
-                    .into()
-            }
+            Self::Unexpired(window) => Kind::ExternEntry(window.request(array.id)).into(),
             Self::AllCells => request(array, None),
         }
     }
@@ -38,7 +36,7 @@ impl Reading {
     /// A request for one cell costs this many times as much as the same cell in the answer for the whole register.
     fn cost_of_one(self) -> usize {
         match self {
-            Self::UsedCells => 100,
+            Self::Unexpired(_) => 2000,
             Self::AllCells => 2,
         }
     }
@@ -76,37 +74,51 @@ fn flow_fields() -> [Field; 3] {
     ]
 }
 
-/// All cells, in order of their index. Only those with a flow at the switch's time are complete. They are read
-/// one register after the other, so a cell that changes meanwhile may mix two flows.
-pub(crate) async fn read(session: &Session, clock_us: impl Fn() -> u64) -> Result<Vec<Cell>, ReadError> {
-    let mut cells = Vec::new();
-    let until: Field = (&registers::FLOW_UNTIL, |cell, value| cell.until = value as u32);
-    let reading = match read_into(session, vec![Reading::UsedCells.request(until.0)], &[until], &mut cells).await {
-        Ok(()) if !cells.is_empty() => Reading::UsedCells,
+/// The cells with a flow at the switch's time. They are read one register after the other, so a cell that changes
+/// meanwhile may mix two flows.
+pub(crate) async fn read(session: &Session, clock_us: impl Fn() -> u64) -> Result<UsedCells, ReadError> {
+    let window = Cell::unexpired(clock_us());
+    let packed = Reading::Unexpired(window);
+    let (reading, mut used) = match read_expiries(session, packed, window).await {
+        Ok(used) if used.size > 0 => (packed, used),
         Err(error) if !error.is_lasting() => return Err(error),
         // Switches answer an unknown extern with different errors, or with nothing.
-        _ => {
-            read_into(session, vec![Reading::AllCells.request(until.0)], &[until], &mut cells).await?;
-            Reading::AllCells
+        _ => (Reading::AllCells, read_expiries(session, Reading::AllCells, window).await?),
+    };
+    let fields = flow_fields();
+    let is_dense = used.cells.len() > used.size / reading.cost_of_one();
+    let indexes: Vec<_> = used.cells.iter().map(|(index, _)| *index).collect();
+    let mut store = |register, index, value| {
+        let field = fields.iter().find(|(array, _)| array.id == register);
+        if let (Some((_, set)), Ok(place)) = (field, indexes.binary_search(&index)) {
+            set(&mut used.cells[place].1, value);
         }
     };
-    // The time is taken after the reading: a flow with a later packet would have more than the longest lifetime left,
-    // which means that it has expired.
-    let clock_us = clock_us();
-    let has_flow = |cell: &Cell| cell.until != 0 && cell.left(clock_us).is_some();
-    let used: Vec<usize> = (0..).zip(&cells).filter(|(_, cell)| has_flow(cell)).map(|(index, _)| index).collect();
-    let fields = flow_fields();
-    if used.len() > cells.len() / reading.cost_of_one() {
-        for field in fields {
-            read_into(session, vec![reading.request(field.0)], &[field], &mut cells).await?;
+    if is_dense {
+        for (array, _) in fields {
+            read_values(session, vec![reading.request(array)], &mut store).await?;
         }
     } else {
-        for batch in used.chunks(BATCH) {
+        for batch in indexes.chunks(BATCH) {
             let wanted = batch.iter().flat_map(|index| fields.map(|(array, _)| request(array, Some(*index))));
-            read_into(session, wanted.collect(), &fields, &mut cells).await?;
+            read_values(session, wanted.collect(), &mut store).await?;
         }
     }
-    Ok(cells)
+    Ok(used)
+}
+
+/// The cells that expire within the window, each with only `until`.
+async fn read_expiries(session: &Session, reading: Reading, window: Window) -> Result<UsedCells, ReadError> {
+    let mut cells = Vec::new();
+    let mut store = |_, index, until| {
+        if until != 0 && window.contains(until) && cells.len() < MAX_CELLS {
+            cells.push((index, Cell { until: until as u32, ..Cell::default() }));
+        }
+    };
+    let size = read_values(session, vec![reading.request(&registers::FLOW_UNTIL)], &mut store).await?;
+    // P4Runtime leaves the order to the switch.
+    cells.sort_unstable_by_key(|(index, _)| *index);
+    Ok(UsedCells { size, cells })
 }
 
 /// Requests one cell of a register, or all.
@@ -116,47 +128,40 @@ fn request(array: &Array, cell: Option<usize>) -> Entity {
     Kind::RegisterEntry(RegisterEntry { register_id: array.id, index, data: None }).into()
 }
 
-async fn read_into(
+/// Passes the register's id, the index and the value of each cell to `store`. Returns the size of the register, as far as
+/// the answer shows it.
+async fn read_values(
     session: &Session,
     wanted: Vec<Entity>,
-    fields: &[Field],
-    cells: &mut Vec<Cell>,
-) -> Result<(), ReadError> {
+    store: &mut impl FnMut(u32, usize, u64),
+) -> Result<usize, ReadError> {
+    let mut size = 0;
     let mut answer = session.read_stream(wanted).await?;
     while let Some(part) = answer.next().await? {
         for entity in &part {
-            store(entity, fields, cells)?;
+            size = size.max(decode(entity, store)?);
         }
         // Parts that have arrived are decoded without a wait, which would keep the actor from this thread.
         tokio::task::yield_now().await;
     }
-    Ok(())
+    Ok(size)
 }
 
-/// Copies the values of an entity into the cells.
-fn store(entity: &Entity, fields: &[Field], cells: &mut Vec<Cell>) -> Result<(), ReadError> {
-    let field = |register| fields.iter().find(|(array, _)| array.id == register);
-    if let Some(Kind::ExternEntry(entry)) = &entity.entity {
-        let Some(((_, set), used)) = field(entry.extern_id).zip(register_cells::decode(entry)) else { return Ok(()) };
-        grow(cells, used.size)?;
-        for (index, value) in used.indexes.into_iter().zip(used.values) {
-            if let Some(cell) = usize::try_from(index).ok().and_then(|index| cells.get_mut(index)) {
-                set(cell, value);
-            }
-        }
-    } else if let Some((register, index, value)) = cell_value(entity)
-        && let Some((_, set)) = field(register)
+/// As [`read_values`], for one entity.
+fn decode(entity: &Entity, store: &mut impl FnMut(u32, usize, u64)) -> Result<usize, ReadError> {
+    let mut size = 0;
+    if let Some(Kind::ExternEntry(entry)) = &entity.entity
+        && let Some(used) = register_cells::decode(entry)
     {
-        grow(cells, index as u64 + 1)?;
-        set(&mut cells[index], value);
+        size = used.size;
+        for (index, value) in used.indexes.into_iter().zip(used.values).filter(|(index, _)| *index < size) {
+            store(entry.extern_id, index as usize, value);
+        }
+    } else if let Some((register, index, value)) = cell_value(entity) {
+        size = index as u64 + 1;
+        store(register, index, value);
     }
-    Ok(())
-}
-
-fn grow(cells: &mut Vec<Cell>, size: u64) -> Result<(), ReadError> {
-    let size = usize::try_from(size).ok().filter(|size| *size <= MAX_CELLS).ok_or(ReadError::TooManyCells)?;
-    cells.resize(size.max(cells.len()), Cell::default());
-    Ok(())
+    usize::try_from(size).ok().filter(|size| *size <= MAX_CELLS).ok_or(ReadError::TooManyCells)
 }
 
 /// The register's id, the index and the value of a cell.
@@ -185,26 +190,19 @@ mod tests {
 
     #[test]
     fn both_kinds_of_answer_give_the_same_cells() {
-        let until: Field = (&registers::FLOW_UNTIL, |cell, value| cell.until = value as u32);
-        let packed = |size, indexes, values| -> Entity {
-            Kind::ExternEntry(register_cells::encode(
-                until.0.id,
-                &register_cells::RegisterCells { size, indexes, values },
-            ))
-            .into()
+        let decoded = |kind: Kind| {
+            let mut cells = Vec::new();
+            decode(&kind.into(), &mut |id, index, value| cells.push((id, index, value))).map(|size| (size, cells))
         };
-        let mut from_used = Vec::new();
-        store(&packed(3, vec![1, 3], vec![7, 9]), &[until], &mut from_used).unwrap();
-        let mut from_all = Vec::new();
-        for (index, value) in (0..).zip([0, 7, 0]) {
-            let data = Some(P4Data { data: Some(p4_data::Data::Bitstring(vec![value])) });
-            let entry = RegisterEntry { register_id: until.0.id, index: Some(Index { index }), data };
-            store(&Kind::RegisterEntry(entry).into(), &[until], &mut from_all).unwrap();
+        let packed = |size, indexes, values| {
+            Kind::ExternEntry(register_cells::encode(5, &register_cells::RegisterCells { size, indexes, values }))
+        };
+        let data = Some(P4Data { data: Some(p4_data::Data::Bitstring(vec![7])) });
+        let single = Kind::RegisterEntry(RegisterEntry { register_id: 5, index: Some(Index { index: 2 }), data });
+        for answer in [single, packed(3, vec![2, 3], vec![7, 9])] {
+            assert_eq!(decoded(answer).unwrap(), (3, vec![(5, 2, 7)]));
         }
-        assert_eq!(from_used, from_all);
-        assert_eq!(from_used.iter().map(|cell| cell.until).collect::<Vec<_>>(), [0, 7, 0]);
-        let huge = store(&packed(u64::MAX, vec![], vec![]), &[until], &mut from_used);
-        assert!(matches!(huge, Err(ReadError::TooManyCells)));
+        assert!(matches!(decoded(packed(u64::MAX, vec![], vec![])), Err(ReadError::TooManyCells)));
     }
 
     #[test]

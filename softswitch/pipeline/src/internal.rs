@@ -1,6 +1,7 @@
 //! Items that `dmux-softswitch` needs and does not re-export. None is a method, because programs could call that.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 
 use crate::{ActionCall, Dataplane, Program, TableIx};
 
@@ -31,9 +32,9 @@ pub fn port_states(dataplane: &Dataplane) -> BTreeMap<u16, bool> {
     dataplane.replication().ports()
 }
 
-/// Index and value of a register's cells that are not 0. `None` if it does not exist, or is wider than 64 bits.
-pub fn used_cells(dataplane: &Dataplane, register: usize) -> Option<impl Iterator<Item = (usize, u64)>> {
-    dataplane.registers.get(register)?.used_cells()
+/// A register's cells. `None` if it does not exist, or is wider than 64 bits.
+pub fn narrow_cells(dataplane: &Dataplane, register: usize) -> Option<&[AtomicU64]> {
+    dataplane.registers.get(register)?.narrow_cells()
 }
 
 /// The default action that the program gives a table.

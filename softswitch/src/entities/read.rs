@@ -73,7 +73,7 @@ pub(crate) fn read(
             }
         }
         Entity::ExternEntry(filter) if filter.extern_type_id == REGISTER_CELLS => {
-            read_used_cells(pipeline, filter.extern_id, &mut |e| add(Entity::ExternEntry(e)))?;
+            read_used_cells(pipeline, filter, &mut |e| add(Entity::ExternEntry(e)))?;
         }
         Entity::ExternEntry(e) => nothing(e.extern_type_id == 0, "externs")?,
         Entity::PacketReplicationEngineEntry(filter) => {

@@ -1,14 +1,16 @@
 //! Registers: specification 1.4, section 9.7. BMv2 answers these with UNIMPLEMENTED.
 
+use std::sync::atomic::Ordering;
+
 use dmux_p4rt::p4::v1;
-use dmux_p4rt::register_cells::{self, MAX_CELLS_PER_ENTRY, RegisterCells};
+use dmux_p4rt::register_cells::{self, MAX_CELLS_PER_ENTRY, RegisterCells, Window};
 use num_bigint::BigUint;
 
 use super::config::ForwardingPipeline;
 use super::error::Refused;
 use super::read::{arrays, index};
 use super::write::cells;
-use crate::pipeline::internal::used_cells;
+use crate::pipeline::internal::narrow_cells;
 
 /// Writes one cell, or all cells if the index is unset.
 pub(super) fn set_register(pipeline: &ForwardingPipeline, entry: &v1::RegisterEntry) -> Result<(), Refused> {
@@ -47,22 +49,35 @@ pub(super) fn read_registers(
 /// The cells of a register that are not 0 ([`register_cells`]).
 pub(super) fn read_used_cells(
     pipeline: &ForwardingPipeline,
-    register_id: u32,
+    request: &v1::ExternEntry,
     found: &mut dyn FnMut(v1::ExternEntry),
 ) -> Result<(), Refused> {
-    let register = pipeline.binding.register(register_id)?;
-    let too_wide =
-        || Refused::invalid(format!("register {} has more than 64 bits: read it by RegisterEntry", register.name));
-    let mut used = used_cells(&pipeline.dataplane, register.ix).ok_or_else(too_wide)?;
-    loop {
-        let part = used.by_ref().take(MAX_CELLS_PER_ENTRY).map(|(index, value)| (index as u64, value));
-        let (indexes, values) = part.unzip();
-        let cells = RegisterCells { size: register.size as u64, indexes, values };
-        found(register_cells::encode(register_id, &cells));
-        if cells.indexes.len() < MAX_CELLS_PER_ENTRY {
-            return Ok(());
+    let cells_of = |id| {
+        let register = pipeline.binding.register(id)?;
+        narrow_cells(&pipeline.dataplane, register.ix).ok_or_else(|| {
+            Refused::invalid(format!("register {} has more than 64 bits: read it by RegisterEntry", register.name))
+        })
+    };
+    let id = request.extern_id;
+    let window = Window::of(request).unwrap_or(Window { register_id: id, mask: 0, first: 0, length: 1 });
+    let cells = cells_of(id)?;
+    let mut part = RegisterCells { size: cells.len() as u64, ..RegisterCells::default() };
+    for (index, time) in cells_of(window.register_id)?.iter().enumerate() {
+        let time = time.load(Ordering::Relaxed);
+        if time == 0 || !window.contains(time) {
+            continue;
+        }
+        let Some(value @ 1..) = cells.get(index).map(|cell| cell.load(Ordering::Relaxed)) else { continue };
+        part.indexes.push(index as u64);
+        part.values.push(value);
+        if part.indexes.len() == MAX_CELLS_PER_ENTRY {
+            found(register_cells::encode(id, &part));
+            part.indexes.clear();
+            part.values.clear();
         }
     }
+    found(register_cells::encode(id, &part));
+    Ok(())
 }
 
 #[cfg(test)]
@@ -185,6 +200,18 @@ mod tests {
         assert_eq!(used(), (0..10_000).map(|index| (index, 7)).collect::<Vec<_>>());
         let too_wide = read::read(&pipeline(), &v1::Entity { entity: Some(wanted) }, &mut |_| ());
         assert_eq!(too_wide.map_err(|why| why.code), Err(Code::InvalidArgument));
+    }
+
+    #[test]
+    fn a_window_selects_cells_by_a_time_that_wraps_around() {
+        let p = pipeline_with_register(6, 64);
+        for (index, time) in (1..).zip([0xfd, 0xfe, 0, 1, 2]) {
+            assert_eq!(modify(&p, cell(Some(index), &[0x80, time])), Ok(()));
+        }
+        let window = register_cells::Window { register_id: 0x1600_0001, mask: 0xff, first: 0xfe, length: 4 };
+        let answer = read_all(&p, Entity::ExternEntry(window.request(0x1600_0001)));
+        let [Entity::ExternEntry(entry)] = &answer[..] else { panic!("{answer:?}") };
+        assert_eq!(register_cells::decode(entry).unwrap().indexes, [2, 3, 4]);
     }
 
     #[test]

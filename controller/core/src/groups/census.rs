@@ -62,33 +62,38 @@ impl FlowCounts {
     }
 }
 
+/// The cells of a switch that have a flow.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct UsedCells {
+    /// Number of all cells.
+    pub size: usize,
+    /// Each with its index, ascending.
+    pub cells: Vec<(usize, Cell)>,
+}
+
 /// State between two readings.
 #[derive(Debug, Default)]
 pub struct FlowCensus {
-    /// A hash of the flow in each cell; 0: none.
-    flows: Vec<u32>,
+    /// The index of each used cell, ascending, and a hash of its flow.
+    flows: Vec<(usize, u32)>,
     at: Option<Duration>,
 }
 
 impl FlowCensus {
-    /// Counts the flows in all cells, in order of their index. `clock_us` is the switch's time.
-    pub fn count(&mut self, now: Duration, clock_us: u64, cells: &[Cell]) -> FlowCounts {
+    /// Counts the flows. `clock_us` is the switch's time.
+    pub fn count(&mut self, now: Duration, clock_us: u64, used: &UsedCells) -> FlowCounts {
         let elapsed = self.at.replace(now).map_or(Duration::ZERO, |before| now.saturating_sub(before));
         let mut counts = FlowCounts { elapsed, ..FlowCounts::default() };
-        self.flows.resize(cells.len(), 0);
-        for ((index, cell), before) in cells.iter().enumerate().zip(&mut self.flows) {
-            if cell.until == 0 || cell.left(clock_us).is_none() {
-                *before = 0;
-                continue;
-            }
+        let mut before = std::mem::take(&mut self.flows).into_iter().peekable();
+        for &(index, cell) in used.cells.iter().filter(|(_, cell)| cell.left(clock_us).is_some()) {
+            while before.next_if(|(earlier, _)| *earlier < index).is_some() {}
             let group = cell.flow(index).group;
             let flows = counts.members.entry((group, cell.member())).or_default();
-            // Never 0.
-            let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32 | 1;
-            if *before != flow && !elapsed.is_zero() {
+            let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32;
+            if before.peek() != Some(&(index, flow)) && !elapsed.is_zero() {
                 flows.new += 1;
             }
-            *before = flow;
+            self.flows.push((index, flow));
             flows.running += u64::from(cell.is_running(clock_us));
             if !cell.has_ended() {
                 match group.transport {
@@ -97,7 +102,7 @@ impl FlowCensus {
                 }
             }
         }
-        let addresses = cells.len() as u64 / u64::from(2 * FLOWS);
+        let addresses = used.size as u64 / u64::from(2 * FLOWS);
         (counts.tcp.all, counts.udp.all) = (addresses * FLOWS_PER_ADDRESS, addresses * FLOWS_PER_ADDRESS);
         counts
     }
@@ -118,6 +123,13 @@ mod tests {
         Cell { client, group: 0xc633_6414, member: 0xcb00_7107_1f90, until }
     }
 
+    fn used(all: &[Cell]) -> UsedCells {
+        UsedCells {
+            size: all.len(),
+            cells: all.iter().copied().enumerate().filter(|(_, cell)| cell.until != 0).collect(),
+        }
+    }
+
     #[test]
     fn each_flow_counts_as_new_once() {
         let (group, member): (GroupAddress, _) = (WEB.parse().unwrap(), "203.0.113.7:8080".parse().unwrap());
@@ -125,7 +137,7 @@ mod tests {
         let tcp = FLOWS as usize + 2000;
         (cells[tcp], cells[tcp + 1]) = (cell(1, 1000), cell(2, 1000));
         let mut census = FlowCensus::default();
-        let first = census.count(Duration::from_secs(1), SECOND, &cells);
+        let first = census.count(Duration::from_secs(1), SECOND, &used(&cells));
         let running = |running, new| MemberFlows { running, new };
         assert_eq!(first.of(group, member), running(2, 0), "it is unknown when they began");
         assert_eq!((first.tcp, first.udp.used), (CellUse { used: 2, all: 64_504 }, 0));
@@ -133,10 +145,10 @@ mod tests {
         // One flow has expired, one has replaced another, and one is by UDP.
         (cells[tcp], cells[tcp + 1], cells[tcp + 2], cells[2000]) =
             (cell(3, 1000), cell(2, 1), cell(4, 900), cell(5, 900));
-        let second = census.count(Duration::from_secs(11), 11 * SECOND, &cells);
+        let second = census.count(Duration::from_secs(11), 11 * SECOND, &used(&cells));
         assert_eq!((second.of(group, member), second.udp.used), (running(2, 2), 1));
         assert_eq!(second.rate(second.of(group, member)), 1, "rounded up");
-        let third = census.count(Duration::from_secs(21), 21 * SECOND, &cells);
+        let third = census.count(Duration::from_secs(21), 21 * SECOND, &used(&cells));
         assert_eq!((third.of(group, member), third.rate(third.of(group, member))), (running(2, 0), 0));
         assert_eq!(third.of(group, "203.0.113.8:8080".parse().unwrap()), MemberFlows::default());
     }
@@ -145,9 +157,9 @@ mod tests {
     fn an_ended_flow_is_new_but_neither_runs_nor_uses_a_cell() {
         let mut cells = vec![Cell::default(); 2 * FLOWS as usize];
         let mut census = FlowCensus::default();
-        census.count(Duration::from_secs(1), SECOND, &cells);
+        census.count(Duration::from_secs(1), SECOND, &used(&cells));
         cells[FLOWS as usize + 2000] = cell(1, 1000 | super::super::flow::ENDED);
-        let counts = census.count(Duration::from_secs(11), 11 * SECOND, &cells);
+        let counts = census.count(Duration::from_secs(11), 11 * SECOND, &used(&cells));
         let flows = counts.of(WEB.parse().unwrap(), "203.0.113.7:8080".parse().unwrap());
         assert_eq!((flows, counts.tcp.used), (MemberFlows { running: 0, new: 1 }, 0));
     }

@@ -3,6 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
+use dmux_p4rt::register_cells::Window;
+use dmux_tables::registers;
 use dmux_wire::DMUX_PORT;
 
 use super::tunnel_number;
@@ -125,6 +127,17 @@ impl Cell {
         let left = self.until.wrapping_sub((now_us >> TICK_BITS) as u32) & ((1 << TIME_BITS) - 1);
         // The caller's clock is extrapolated, and may be a tick behind the switch's.
         (left <= MAX_LIFETIME + 1).then(|| Duration::from_micros(u64::from(left) << TICK_BITS))
+    }
+
+    /// The expiry times of the flows at the switch's time, and of those that packets extend while they are read.
+    #[doc(hidden)]
+    pub fn unexpired(now_us: u64) -> Window {
+        Window {
+            register_id: registers::FLOW_UNTIL.id,
+            mask: (1 << TIME_BITS) - 1,
+            first: now_us >> TICK_BITS,
+            length: (2 * MAX_LIFETIME).into(),
+        }
     }
 
     /// The flow is over, and keeps its cell for late packets until another flow needs it.

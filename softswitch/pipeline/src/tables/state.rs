@@ -254,10 +254,9 @@ impl Register {
         Some(BigUint::from_bytes_le(&bytes))
     }
 
-    /// Index and value of the cells that are not 0. `None` for cells of more than 64 bits.
-    pub(crate) fn used_cells(&self) -> Option<impl Iterator<Item = (usize, u64)>> {
-        let values = self.cells.iter().map(|cell| cell.load(Ordering::Relaxed));
-        (self.width <= 64).then(|| values.enumerate().filter(|(_, value)| *value != 0))
+    /// The cells, unless they have more than 64 bits.
+    pub(crate) fn narrow_cells(&self) -> Option<&[AtomicU64]> {
+        (self.width <= 64).then_some(&self.cells)
     }
 
     /// Sets a cell, truncating the value to its width. False if there is no such cell.
