@@ -39,6 +39,11 @@ impl Members {
         self.by_key.is_empty()
     }
 
+    /// Sum of the weights.
+    pub(crate) fn weight(&self) -> u64 {
+        self.weight
+    }
+
     /// The member with this key.
     pub fn get(&self, key: &RegistrationKey) -> Option<Member> {
         self.by_key.get(key).copied()

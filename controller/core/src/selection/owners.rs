@@ -34,6 +34,11 @@ impl BucketOwners {
         *self.0.get(bucket.checked_rem(self.0.len())?)?
     }
 
+    /// Gives an existing bucket to a member.
+    pub(crate) fn set(&mut self, bucket: usize, owner: RegistrationKey) {
+        self.0[bucket] = Some(owner);
+    }
+
     /// A copy with these buckets replaced.
     pub(crate) fn with_owners(&self, others: Vec<(&usize, &RegistrationKey)>) -> Self {
         let mut owners = self.0.clone();

@@ -2,7 +2,7 @@
 
 mod by_address;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
 use std::net::SocketAddrV4;
 
@@ -31,7 +31,7 @@ pub(super) struct BucketTarget {
     pub fallback: Option<(SocketAddrV4, ForwardingMethod)>,
 }
 
-/// Hash-bucket assignment of group members. Adding one is O(members). The assignment depends on the members' addresses
+/// Hash-bucket assignment of group members. The assignment depends on the members' addresses
 /// only; that of a group with more than [`MAX_STATELESS_MEMBERS`] also on earlier members.
 #[derive(Debug, Default)]
 pub(super) struct BucketAssignment {
@@ -40,6 +40,10 @@ pub(super) struct BucketAssignment {
     /// Members reached by a tunnel. All others are translated.
     ways: BTreeMap<SocketAddrV4, ForwardingMethod>,
     pub owners: BucketOwners,
+    /// The distinct weights of the members.
+    weights: BTreeSet<u16>,
+    /// One bucket of each member whose share is rounded up, for members that join. Only in a stateful assignment.
+    surplus: Vec<usize>,
 }
 
 /// The key of a member for [`Members`].
@@ -101,42 +105,106 @@ impl BucketAssignment {
             self.members.remove(&member_key(end));
             self.ways.remove(&end);
         }
-        for (end, FlowTarget { way, weight }) in come {
-            self.members.insert(member_key(end), Member { router: RouterIndex(0), weight });
-            if way != ForwardingMethod::Translated {
-                self.ways.insert(end, way);
-            }
-        }
+        come.into_iter().for_each(|(end, how)| self.insert(end, how));
         self.serving = serving;
-        let buckets = match self.members.len() {
-            several @ 2.. => {
-                let even = (several * BUCKETS_PER_MEMBER)
-                    .max(self.buckets_for_lightest())
-                    .next_power_of_two()
-                    .min(EVEN_GROUP_BUCKETS);
-                several.next_power_of_two().max(even).min(most)
-            }
-            few => few,
-        };
+        self.weights = self.serving.iter().map(|(_, how)| how.weight).collect();
+        let buckets = self.buckets_for(self.members.len(), self.members.weight(), most);
         self.owners = if self.serving.len() <= MAX_STATELESS_MEMBERS {
             let members = self.serving.iter().map(|&(end, how)| (end, how.weight));
             by_address::assign_buckets(members, buckets).into_iter().map(|owner| owner.map(member_key)).collect()
         } else {
             self.members.assign_buckets(&mem::take(&mut self.owners), buckets)
         };
+        self.surplus = if self.serving.len() > MAX_STATELESS_MEMBERS { self.find_surplus() } else { Vec::new() };
     }
 
-    /// The number of buckets of which the member with the lowest weight has one.
-    fn buckets_for_lightest(&self) -> usize {
-        let weights = self.serving.iter().map(|(_, how)| usize::from(how.weight));
-        weights.clone().sum::<usize>() / weights.min().unwrap_or(1).max(1)
+    /// The number of buckets for members with this sum of weights.
+    fn buckets_for(&self, members: usize, weight: u64, most: usize) -> usize {
+        if members < 2 {
+            return members;
+        }
+        // Of these, the member with the lowest weight has one.
+        let for_lightest = weight as usize / usize::from(self.weights.first().copied().unwrap_or(1).max(1));
+        let even = (members * BUCKETS_PER_MEMBER).max(for_lightest).next_power_of_two().min(EVEN_GROUP_BUCKETS);
+        members.next_power_of_two().max(even).min(most)
+    }
+
+    /// A member's share of the buckets, rounded down and up, if the weights have this sum.
+    fn quota(&self, weight: u16, sum: u64) -> [usize; 2] {
+        let exact = self.owners.buckets().len() as u64 * u64::from(weight);
+        [exact / sum.max(1), exact.div_ceil(sum.max(1))].map(|buckets| buckets as usize)
+    }
+
+    fn find_surplus(&self) -> Vec<usize> {
+        let mut held: HashMap<_, usize> = HashMap::with_capacity(self.owners.buckets().len());
+        let surplus = |(bucket, owner): (usize, &Option<RegistrationKey>)| {
+            let [least, _] = self.quota(self.members.get(owner.as_ref()?)?.weight, self.members.weight());
+            let count = held.entry(*owner).or_default();
+            *count += 1;
+            (*count > least).then_some(bucket)
+        };
+        self.owners.buckets().iter().enumerate().filter_map(surplus).collect()
+    }
+
+    /// Whether the share of each member is at least one bucket.
+    pub(super) fn has_buckets_for_all(&self) -> bool {
+        self.weights.first().is_some_and(|lightest| self.quota(*lightest, self.members.weight())[0] > 0)
+    }
+
+    /// Adds a member to a stateful assignment, and returns the buckets with new targets. `None`, and no change, if that
+    /// would change the rounded shares of the others, or if none of them has its weight.
+    pub(super) fn join(
+        &mut self,
+        end: SocketAddrV4,
+        how: FlowTarget,
+        most: usize,
+    ) -> Option<Vec<(usize, BucketTarget)>> {
+        let before = self.members.weight();
+        let sum = before + u64::from(how.weight);
+        let keeps_quotas = self.weights.iter().all(|&weight| self.quota(weight, before) == self.quota(weight, sum));
+        let keeps_size = self.buckets_for(self.members.len() + 1, sum, most) == self.owners.buckets().len();
+        let is_like_others = self.serving.len() > MAX_STATELESS_MEMBERS && self.weights.contains(&how.weight);
+        if !(keeps_quotas && keeps_size && is_like_others) {
+            return None;
+        }
+        let place = self.serving.binary_search_by_key(&end, |(end, _)| *end).err()?;
+        let [least, _] = self.quota(how.weight, sum);
+        let taken = self.surplus.split_off(self.surplus.len().checked_sub(least)?);
+        self.serving.insert(place, (end, how));
+        self.insert(end, how);
+        taken.iter().for_each(|&bucket| self.owners.set(bucket, member_key(end)));
+        // The run before a bucket has its owner as the alternative.
+        let count = self.owners.buckets().len();
+        let runs = taken.iter().flat_map(|&bucket| [bucket, (bucket + count - 1) % count]);
+        Some(runs.flat_map(|last| self.run_up_to(last)).collect())
+    }
+
+    fn insert(&mut self, end: SocketAddrV4, FlowTarget { way, weight }: FlowTarget) {
+        self.members.insert(member_key(end), Member { router: RouterIndex(0), weight });
+        if way != ForwardingMethod::Translated {
+            self.ways.insert(end, way);
+        }
+    }
+
+    fn with_way(&self, end: SocketAddrV4) -> (SocketAddrV4, ForwardingMethod) {
+        (end, self.ways.get(&end).copied().unwrap_or(ForwardingMethod::Translated))
+    }
+
+    /// The [targets](Self::targets) of a bucket, and of those directly before it whose owners have the same address.
+    fn run_up_to(&self, last: usize) -> Vec<(usize, BucketTarget)> {
+        let owners = self.owners.buckets();
+        let around = (1..=owners.len()).map(|step| (last + step) % owners.len());
+        let around = around.filter_map(|bucket| Some((bucket, self.with_way(owners[bucket]?.router))));
+        let is_same_host = |end: SocketAddrV4| owners[last].is_some_and(|owner| owner.router.ip() == end.ip());
+        let fallback = around.clone().map(|(_, to)| to).find(|to| !is_same_host(to.0));
+        let run = around.rev().take_while(|(_, to)| is_same_host(to.0));
+        run.map(|(bucket, to)| (bucket, BucketTarget { to, fallback })).collect()
     }
 
     /// The target of each bucket. `spare` gets the packets of a client that is the only member.
     pub(super) fn targets(&self, spare: Option<(SocketAddrV4, ForwardingMethod)>) -> Vec<BucketTarget> {
-        let way = |end: SocketAddrV4| (end, self.ways.get(&end).copied().unwrap_or(ForwardingMethod::Translated));
         // `deal` gives each bucket an owner.
-        let ends: Vec<_> = self.owners.buckets().iter().flatten().map(|owner| way(owner.router)).collect();
+        let ends: Vec<_> = self.owners.buckets().iter().flatten().map(|owner| self.with_way(owner.router)).collect();
         let mut or = spare;
         // The alternative is the owner of the next bucket with a different address. Two rounds, because the last bucket
         // is followed by the first.

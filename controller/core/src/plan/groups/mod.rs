@@ -2,6 +2,7 @@
 
 mod bucket_assignment;
 mod choice;
+mod joins;
 mod record_slots;
 
 use std::borrow::Cow;
@@ -56,6 +57,11 @@ impl Groups {
         }
     }
 
+    /// The number of a group in the entries of its members.
+    fn number_of(&self, group: GroupAddress) -> u16 {
+        if self.has_shared_members { 0 } else { Cell::group_number(group) }
+    }
+
     fn flags_of(&self, group: GroupAddress, member: &SocketAddrV4) -> MemberFlags {
         self.flags.get(&group).and_then(|flags| flags.get(member)).copied().unwrap_or_default()
     }
@@ -79,6 +85,8 @@ struct PlannedGroup {
     watched: Vec<GatewayId>,
     /// `None` without buckets.
     flow_distribution: Option<FlowDistribution>,
+    /// A further serving member changes only the owners of buckets ([`joins`]).
+    takes_joins: bool,
 }
 
 /// The members and gateways among which a group's targets are chosen.
@@ -109,6 +117,9 @@ impl Planner {
     /// Sets the flags of a group's members, which the next [`update_members`](Self::update_members) of the group plans.
     #[doc(hidden)]
     pub fn set_member_flags(&mut self, group: GroupAddress, flags: FlagsByMember) {
+        if let Some(planned) = self.groups.planned.get_mut(&group) {
+            planned.takes_joins &= self.groups.flags.get(&group).into_iter().flatten().eq(&flags);
+        }
         if flags.is_empty() {
             self.groups.flags.remove(&group);
         } else {
@@ -121,12 +132,10 @@ impl Planner {
         for (group, shares) in changes {
             // The planner holds the only reference between two observations, so this does not copy the map.
             let members = Arc::make_mut(&mut self.local.members);
-            if shares.is_empty() {
-                members.remove(&group);
-            } else {
-                members.insert(group, shares);
+            let old = if shares.is_empty() { members.remove(&group) } else { members.insert(group, shares) };
+            if !old.is_some_and(|old| self.plan_joins(group, old)) {
+                self.plan_group(model, group);
             }
-            self.plan_group(model, group);
         }
         std::mem::take(&mut self.delta)
     }
@@ -262,6 +271,7 @@ impl Planner {
         let Candidates { policy, shares, others } =
             group.map(|group| self.candidates(model, group)).unwrap_or_default();
         let affinity = policy.affinity;
+        let is_served_here = shares.values().any(|share| !share.silent && !share.backup);
         let mut members: FlowTargets = shares.iter().map(|member| choice::local_target(address, member)).collect();
         let was_translated = shares
             .iter()
@@ -277,7 +287,7 @@ impl Planner {
         let proxied_spare =
             choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
 
-        let group_number = if self.groups.has_shared_members { 0 } else { Cell::group_number(address) };
+        let group_number = self.groups.number_of(address);
         let (gone, come) = differences(&planned.members, &members);
         // If only a member's weight has changed, it is in both lists, so its entry stays.
         for (end, how) in come {
@@ -293,6 +303,7 @@ impl Planner {
         let wanted = group.map_or(1, |group| group.policy.copies);
         let copies = if self.local.scopes { bucket_assignment::copy_targets(&choice.clients, wanted) } else { None };
         let several = copies.is_some();
+        planned.takes_joins = is_served_here && !is_split && spare.is_none();
         planned.clients.deal(if several { FlowTargets::new() } else { choice.clients }, most);
         planned.proxied.deal(choice.proxied.unwrap_or_default(), most);
         let (copies, in_turn) = copies.unwrap_or_else(|| (1, planned.clients.targets(spare)));

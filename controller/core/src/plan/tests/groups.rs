@@ -384,3 +384,37 @@ fn a_path_with_a_lower_mtu_has_a_separate_route() {
     planner.observe(&log.model, LocalState { path_mtus: [].into(), ..planner.local().clone() });
     assert_eq!(mtu(&planner), None);
 }
+
+#[test]
+fn members_that_join_a_large_group_give_the_plan_from_scratch() {
+    let mut log = Log::new([1]);
+    log.must(Command::RaiseLevel { level: Level::NEWEST });
+    let address: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+    log.must(Command::PutGroup { at: 0, group: Group { address, name: "g".into(), policy: GroupPolicy::default() } });
+    // Shares fall below four buckets at 1,024 members, buckets double at 4,096, and some members have none above 65,536.
+    for (first, last, hosts, heavy) in
+        [(998, 1030, 2, 1), (1200, 1230, 9999, 3), (1100, 1103, 1, 1), (4092, 4100, 9999, 1), (66_000, 66_002, 9999, 2)]
+    {
+        let member = |n: u32| {
+            let share =
+                Share { weight: if n.is_multiple_of(5) { heavy } else { 1 }, backup: n == 1210, ..Share::EQUAL };
+            (SocketAddrV4::new((0x0a00_0001 + n % hosts).into(), (1 + n / hosts) as u16), share)
+        };
+        let local = LocalState { choices: true, ..LocalState::new(OWN) };
+        let mut planner = Planner::new(site(), &log.model, local, &Selection::default());
+        let mut old: Shares = (0..first).map(member).collect();
+        planner.update_members(&log.model, [(address, old.clone())].into());
+        let mut incremental = 0;
+        for count in first + 1..=last {
+            let new: Shares = (0..count).map(member).collect();
+            std::sync::Arc::make_mut(&mut planner.local.members).insert(address, new.clone());
+            match planner.plan_joins(address, old) {
+                true => incremental += 1,
+                false => planner.plan_group(&log.model, address),
+            }
+            assert!(planner.plan() == planner.from_scratch(&log.model).plan(), "{count} members");
+            old = new;
+        }
+        assert!(2 * incremental > last - first, "{incremental} of the joins after {first} are incremental");
+    }
+}
