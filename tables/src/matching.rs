@@ -70,29 +70,36 @@ impl<T: Value> fmt::Display for Prefix<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ternary<T> {
     value: T,
-    // u64 suffices for the widest field. A u128 would enlarge every `AnyKey`, because an enum is as large as its
-    // largest variant.
-    mask: u64,
+    mask: Mask<T>,
+}
+
+/// A mask in about the size of its value, because `AnyKey` is as large as its largest variant, and a controller has
+/// millions of them. The variants are in numerical order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Mask<T> {
+    /// Below 256. The masks of an enum are not among its values.
+    Narrow(u8),
+    Wide(T),
+    All,
 }
 
 impl<T: Value> Ternary<T> {
-    /// A mask of all bits of the type.
-    const ONES: u64 = {
-        assert!(T::BITS <= u64::BITS, "a ternary field has at most 64 bits");
-        u64::MAX >> (u64::BITS - T::BITS)
-    };
-
     /// Matches the bits of `value` that are set in `mask`. Clears the others. `None` if the mask has more bits than the
     /// type, or if the type has no such value.
     pub fn new(value: T, mask: u128) -> Option<Self> {
-        let mask = u64::try_from(mask).ok().filter(|mask| mask & !Self::ONES == 0)?;
-        let value = T::from_bits(value.to_bits() & u128::from(mask))?;
+        let value = T::from_bits(value.to_bits() & mask)?;
+        let mask = match u8::try_from(mask) {
+            _ if mask > ones::<T>() => return None,
+            _ if mask == ones::<T>() => Mask::All,
+            Ok(narrow) => Mask::Narrow(narrow),
+            Err(_) => Mask::Wide(T::from_bits(mask)?),
+        };
         Some(Self { value, mask })
     }
 
     /// Matches only `value`.
     pub fn exact(value: T) -> Self {
-        Self { value, mask: Self::ONES }
+        Self { value, mask: Mask::All }
     }
 
     /// The value. Bits outside the mask are 0.
@@ -102,7 +109,11 @@ impl<T: Value> Ternary<T> {
 
     /// The mask of the bits that must match.
     pub fn mask(self) -> u128 {
-        self.mask.into()
+        match self.mask {
+            Mask::Narrow(mask) => mask.into(),
+            Mask::Wide(mask) => mask.to_bits(),
+            Mask::All => ones::<T>(),
+        }
     }
 
     /// Whether `value` matches.
@@ -114,7 +125,7 @@ impl<T: Value> Ternary<T> {
 macro_rules! any {
     ($($type:ty),*) => {$(
         impl Ternary<$type> {
-            pub const ANY: Self = Self { value: <$type>::MIN, mask: 0 };
+            pub const ANY: Self = Self { value: <$type>::MIN, mask: Mask::Narrow(0) };
         }
     )*};
 }
@@ -122,17 +133,17 @@ macro_rules! any {
 any!(u8, u16, u32, u64);
 
 impl Ternary<std::net::Ipv4Addr> {
-    pub const ANY: Self = Self { value: std::net::Ipv4Addr::UNSPECIFIED, mask: 0 };
+    pub const ANY: Self = Self { value: std::net::Ipv4Addr::UNSPECIFIED, mask: Mask::Narrow(0) };
 }
 
 impl<T: Value> fmt::Display for Ternary<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.mask == 0 {
+        if self.mask() == 0 {
             f.write_str("*")
-        } else if self.mask == Self::ONES {
+        } else if self.mask == Mask::All {
             write!(f, "{}", self.value)
         } else {
-            write!(f, "{}&{:#x}", self.value, self.mask)
+            write!(f, "{}&{:#x}", self.value, self.mask())
         }
     }
 }

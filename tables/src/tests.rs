@@ -291,3 +291,17 @@ fn digests_are_read_by_position_in_whatever_form() {
     let wide = refused(&[&[1], &[0x10, 0], &[2], &[4]]);
     assert!(matches!(wide, DecodeError::BadBytes { field: "vid", .. }), "{wide}");
 }
+
+#[test]
+fn keys_and_entries_stay_small() {
+    let sizes = [size_of::<crate::AnyKey>(), size_of::<crate::AnyEntry>()];
+    assert!(sizes.iter().all(|size| *size <= 40), "{sizes:?}: a controller has four of each for a registration");
+}
+
+#[test]
+fn every_mask_is_kept_and_sorted_as_a_number() {
+    let all: Vec<_> = (0..=0xffff).map(|mask| Ternary::new(0_u16, mask).unwrap()).collect();
+    assert!(all.is_sorted() && all.iter().map(|ternary| ternary.mask()).eq(0..=0xffff));
+    assert_eq!(Ternary::new(0_u16, 0x1_0000), None);
+    assert_eq!(Ternary::new(dmux_wire::PuntReason::Arp, 0x7f).map(Ternary::mask), Some(0x7f));
+}

@@ -210,7 +210,7 @@ impl Model {
     }
 
     pub(super) fn drain(&mut self, at: u64, key: &RegistrationKey, draining: bool) -> Result<Reply, Refusal> {
-        let mut changed = self.state.registrations.get(key).ok_or(Refusal::NoSuchRegistration)?.clone();
+        let mut changed = self.registration(key).ok_or(Refusal::NoSuchRegistration)?.clone();
         let since = changed.registration.draining;
         let wanted = draining.then(|| since.unwrap_or(at));
         if draining {
@@ -279,7 +279,7 @@ impl Model {
 
     /// Inserts or removes a registration, and updates the index, the sets and the journal.
     fn replace(&mut self, key: RegistrationKey, new: Option<Registered>) {
-        let old = self.state.registrations.remove(&key);
+        let old = self.state.registrations.remove(&key).map(|old| *old);
         if let Some(old) = &old {
             self.index.remove(old, self.state.router_rtts.get(&key).copied());
         }
@@ -290,7 +290,7 @@ impl Model {
         }
         if let Some(new) = &new {
             self.index.insert(new, self.state.router_rtts.get(&key).copied());
-            self.state.registrations.insert(key, new.clone());
+            self.state.registrations.insert(key, Box::new(new.clone()));
         } else {
             self.state.drains.remove(&key);
             self.state.moves.remove(&key);

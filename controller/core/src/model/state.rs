@@ -92,7 +92,8 @@ pub(super) struct State {
     pub(super) config: Config,
     pub(super) gateways: BTreeMap<GatewayId, Gateway>,
     pub(super) owners: BTreeMap<GatewayId, SwitchOwner>,
-    pub(super) registrations: BTreeMap<RegistrationKey, Registered>,
+    /// Boxed, because up to half of a map's slots are empty.
+    pub(super) registrations: BTreeMap<RegistrationKey, Box<Registered>>,
     pub(super) sets: BTreeMap<Destination, SetId>,
     pub(super) latencies: BTreeMap<(GatewayId, GatewayId), Latency>,
     pub(super) tombstones: Tombstones,
@@ -198,21 +199,21 @@ impl Model {
 
     /// The registrations, by key. Routers that are imported from peers are among them.
     pub fn registrations(&self) -> impl ExactSizeIterator<Item = &Registered> {
-        self.state.registrations.values()
+        self.state.registrations.values().map(Box::as_ref)
     }
 
     /// The registrations in key order, from a bound on.
     pub fn registrations_from(&self, from: Bound<RegistrationKey>) -> impl Iterator<Item = &Registered> {
-        self.state.registrations.range((from, Bound::Unbounded)).map(|(_, registered)| registered)
+        self.state.registrations.range((from, Bound::Unbounded)).map(|(_, registered)| &**registered)
     }
 
     pub fn registration(&self, key: &RegistrationKey) -> Option<&Registered> {
-        self.state.registrations.get(key)
+        self.state.registrations.get(key).map(Box::as_ref)
     }
 
     /// The registrations that a gateway owns, by key.
     pub fn registrations_at(&self, gateway: GatewayId) -> impl Iterator<Item = &Registered> {
-        self.index.keys_at(gateway).filter_map(|key| self.state.registrations.get(key))
+        self.index.keys_at(gateway).filter_map(|key| self.registration(key))
     }
 
     /// Whether an operator drains the registration, regardless of its router's requests.
@@ -242,7 +243,7 @@ impl Model {
 
     /// The registrations at one gateway that serve the destination, by key.
     pub fn serving(&self, destination: Destination, gateway: GatewayId) -> impl Iterator<Item = &Registered> {
-        self.index.serving(destination, gateway).filter_map(|key| self.state.registrations.get(key))
+        self.index.serving(destination, gateway).filter_map(|key| self.registration(key))
     }
 
     /// The recorded round trip from one gateway's switch to another's.
@@ -252,7 +253,7 @@ impl Model {
 
     /// The draining registrations, by key: they keep their clients and get no new ones.
     pub fn draining(&self) -> impl Iterator<Item = &Registered> {
-        self.index.draining().filter_map(|key| self.state.registrations.get(key))
+        self.index.draining().filter_map(|key| self.registration(key))
     }
 
     /// Whether any registration that serves the destination drains.
@@ -269,7 +270,7 @@ impl Model {
     /// closest first.
     pub fn closest(&self, destination: Destination, gateway: GatewayId) -> impl Iterator<Item = (u32, &Registered)> {
         let closest = self.index.closest(destination, gateway);
-        closest.filter_map(|(rtt, key)| Some((*rtt, self.state.registrations.get(key)?)))
+        closest.filter_map(|(rtt, key)| Some((*rtt, self.registration(key)?)))
     }
 
     /// The recorded round trip in µs between a router and its gateway.

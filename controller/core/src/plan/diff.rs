@@ -74,7 +74,6 @@ impl fmt::Display for Difference {
 }
 
 /// Something in the switch that can differ from the plan.
-#[allow(clippy::large_enum_variant, reason = "nearly all items are entries, so boxing them saves nothing")]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     /// The `n`th foreign entry of the last read-back.
@@ -169,7 +168,7 @@ impl SwitchContents {
             .into_iter()
             .map(|(key, programmed)| (key, MeterState { written_rate: None, reported_rate: programmed }));
         Self {
-            entries: read.entries,
+            entries: compact(read.entries),
             meters: meters.collect(),
             counts,
             foreign,
@@ -388,6 +387,14 @@ pub(super) fn differing<'a, K: Ord, V: PartialEq>(
     other: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = &'a K> {
     differing_sorted(one.iter(), other.iter())
+}
+
+/// Rebuilds a map with full nodes. Insertions in key order leave them half empty.
+pub(super) fn compact<K: Ord, V>(mut map: BTreeMap<K, V>) -> BTreeMap<K, V> {
+    // Unlike `collect`, a merge needs no buffer for all elements.
+    let mut full: BTreeMap<_, _> = map.pop_first().into_iter().collect();
+    full.append(&mut map);
+    full
 }
 
 /// As [`differing`], for pairs of key and value that are sorted by key.

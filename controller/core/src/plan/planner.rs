@@ -18,7 +18,7 @@ use dmux_tables::PortId;
 use dmux_wire::PuntReason;
 
 use super::destinations::DestinationPlan;
-use super::diff::differing;
+use super::diff::{compact, differing};
 use super::endpoint_numbers::EndpointNumbers;
 use super::groups::Groups;
 use super::metalinks::Metalinks;
@@ -114,6 +114,8 @@ impl Planner {
         for (destination, _) in model.destinations() {
             planner.plan_destination(model, destination, &BTreeSet::new());
         }
+        planner.plan.entries = compact(planner.plan.entries);
+        planner.planned = compact(planner.planned);
         planner.records_delta = true;
         planner
     }
