@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the Debian package on a new Debian in a container, and sets up a site by the commands of docs/guide/sites.md.
+"""Installs the Debian package on a new Debian in a container, and sets up a site by docs/guide/sites.md.
 
 The package contains the program that the Rust tests have built. Requires root, cargo-deb, debootstrap and systemd-nspawn, and
 downloads Debian packages. The container's disk is in memory, and its only network is a veth pair within it.

@@ -1,4 +1,5 @@
--- Wireshark dissectors for the headers of dmux (docs/reference/formats.md): shim, origin, probe, substrate and control messages.
+-- Wireshark dissectors for the headers of dmux (docs/reference/formats.md): shim, origin, probe, substrate and
+-- control messages.
 --
 -- A dissector for a new protocol adds itself to the table "dmux.protocol":
 --     DissectorTable.get("dmux.protocol"):add(253, my_protocol)

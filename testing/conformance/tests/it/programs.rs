@@ -60,7 +60,7 @@ async fn the_embedded_switch_passes_all_packet_tests() {
     }
 }
 
-/// Indices out of bounds and failed assertions, which crash BMv2 (docs/bmv2-differences.md).
+/// Indices out of bounds and failed assertions, which crash BMv2 (docs/reference/bmv2-differences.md).
 #[tokio::test]
 async fn the_embedded_switch_survives_behaviour_that_bmv2_leaves_undefined() {
     let undefined = directory().join("undefined");
