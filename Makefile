@@ -7,7 +7,7 @@ help:
 	@echo 'make test   unit, property, simulation, PTF and system tests'
 	@echo 'make check  formatting, lints, types, the browser, the package, and tests that need root or other programs'
 	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
-	@echo 'make bench  benchmarks, compared with BMv2, Open vSwitch and etcd if they are on PATH; rewrites docs/benchmarks.md'
+	@echo 'make bench  benchmarks, beside the peers that docs/benchmarks.md lists; fills that page'
 	@echo '            MAPS=DIR: also evaluate path lengths, anycast groups and network coordinates on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'

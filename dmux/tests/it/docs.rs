@@ -4,9 +4,13 @@ use std::path::{Path, PathBuf};
 
 use dmux_controller::config::ConfigFile;
 
+const MANUAL: [&str; 4] = ["docs", "docs/guide", "docs/reference", "docs/internals"];
+const MAX_WORDS: usize = 40_000;
+const MAX_GUIDE_WORDS: usize = 1_500;
+
 /// The path of a page, and its examples in TOML.
 fn toml_examples(page: &str) -> (PathBuf, Vec<String>) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
+    let path = root().join("docs").join(page);
     let text = std::fs::read_to_string(&path).expect("the page");
     let examples = text.split("```toml\n").skip(1).filter_map(|rest| Some(rest.split("```").next()?.to_owned()));
     (path, examples.collect())
@@ -34,12 +38,38 @@ fn anchor(heading: &str) -> String {
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// The pages in these folders of the repository.
+fn pages(folders: &[&str]) -> Vec<PathBuf> {
+    let files = folders.iter().flat_map(|folder| std::fs::read_dir(root().join(folder)).expect("a folder"));
+    files
+        .map(|file| file.expect("a file").path())
+        .filter(|file| file.extension().is_some_and(|end| end == "md"))
+        .collect()
+}
+
+#[test]
+fn the_manual_is_short_and_its_index_has_every_page() {
+    let docs = root().join("docs");
+    let index = std::fs::read_to_string(docs.join("README.md")).expect("the index");
+    let mut all = 0;
+    for page in pages(&MANUAL) {
+        let name = page.strip_prefix(&docs).expect("in the manual").to_string_lossy();
+        assert!(name == "README.md" || index.contains(&format!("]({name})")), "the index lacks {name}");
+        let words = std::fs::read_to_string(&page).expect("a page").split_whitespace().count();
+        assert!(words <= MAX_GUIDE_WORDS || !name.starts_with("guide"), "{name} has {words} words");
+        all += words;
+    }
+    assert!(all <= MAX_WORDS, "the manual has {all} words");
+}
+
 #[test]
 fn links_between_pages_lead_to_a_file_and_a_heading() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let pages = std::fs::read_dir(root.join("docs")).expect("a folder").map(|file| file.expect("a file").path());
     let mut links = 0;
-    for page in pages.chain([root.join("README.md")]).filter(|page| page.extension().is_some_and(|end| end == "md")) {
+    for page in pages(&MANUAL).into_iter().chain(pages(&[".", "p4src", "raft-store"])) {
         let text = std::fs::read_to_string(&page).expect("a page");
         let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
         for target in targets.map(|(target, _)| target).filter(|target| !target.contains("://")) {

@@ -1,5 +1,6 @@
 //! A port without a pipeline, which connects a switch in another process to a lab's links. Not for direct use.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::RawFd;
@@ -16,7 +17,7 @@ use super::carrier::Carrier;
 use super::files::Replay;
 use super::observer::Observer;
 use super::tx::TxPort;
-use super::{Observe, PortError, PortSpec, RECEIVE_BUDGET, Receive};
+use super::{Device, Observe, PortError, PortSpec, RECEIVE_BUDGET, Receive};
 
 /// An open port, with its emulated link and its capture.
 pub struct Cable {
@@ -71,6 +72,23 @@ impl Cable {
         };
         self.receive.clear_error();
         while self.receive.receive(RECEIVE_BUDGET, &mut pass) > 0 {}
+    }
+}
+
+/// Forwards all frames of one device to another, as the baseline of benchmarks. It never sleeps.
+///
+/// # Errors
+/// A device cannot be opened.
+pub fn forward(from: &Device, to: &Device, on_open: impl FnOnce()) -> Result<Infallible, PortError> {
+    let mut from = super::open(from, &Replay::default(), 1, 1)?;
+    let mut to = super::open(to, &Replay::default(), 1, 1)?;
+    on_open();
+    loop {
+        for (receive, transmit) in from.receive.iter_mut().zip(&mut to.transmit) {
+            if receive.receive(RECEIVE_BUDGET, &mut |frame: &[u8]| transmit.transmit(frame)) > 0 {
+                transmit.flush();
+            }
+        }
     }
 }
 

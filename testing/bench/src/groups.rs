@@ -70,14 +70,14 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     section.rows.push(faster("servers joining with their certificates, on one core", first));
     section.rows.push(faster("keepalives of servers, on one core", again));
 
-    let (mut whole, mut one_more) = (Vec::new(), Vec::new());
-    for _ in 0..repetitions {
-        let [all, one] = large_group()?;
-        whole.push(all);
-        one_more.push(one);
-    }
-    section.rows.push(alone("complete plan of a group of 100 000 members", "ms", whole));
-    section.rows.push(alone("one more member of it", "ms", one_more));
+    let [full, half] =
+        [MANY, MANY / 2].map(|size| (0..repetitions).map(|_| large_group(size)).collect::<Result<Vec<_>>>());
+    let full = full?;
+    let column = |times: &[[f64; 3]], n: usize| times.iter().map(|times| times[n]).collect();
+    section.rows.push(alone("complete plan of a group of 100 000 members", "ms", column(&full, 0)));
+    section.rows.push(alone("one more member of it", "ms", column(&full, 1)));
+    section.rows.push(alone("one member less", "ms", column(&full, 2)));
+    section.rows.push(alone("one more member of a group of 50 000", "ms", column(&half?, 1)));
     section.rows.push(alone(
         "memory of a controller for 100 000 groups, 1 000 of them with members",
         "MB",
@@ -234,12 +234,15 @@ fn joins(dir: &Path, credentials: &Credentials) -> Result<[f64; 2]> {
     Ok([each()?, each()?])
 }
 
-/// Time to plan a large group, and to add one member to it, ms.
-fn large_group() -> Result<[f64; 2]> {
+/// Time to plan a large group, to add its last member, and to remove one, ms.
+fn large_group(size: u32) -> Result<[f64; 3]> {
     let model = model(1)?;
     let (mut members, mut planner) = (Members::default(), planner(&model)?);
     let member = |n: u32| SocketAddrV4::new(Ipv4Addr::from(0x0a00_0000 + n), 80);
-    let mut timed = |range: std::ops::Range<u32>| -> Result<f64> {
+    let mut timed = |range: std::ops::Range<u32>, leaving: Option<u32>| -> Result<f64> {
+        if let Some(n) = leaving {
+            members.leave(group(0), member(n));
+        }
         for n in range {
             members.join(Duration::ZERO, group(0), member(n), Share::EQUAL)?;
         }
@@ -248,8 +251,7 @@ fn large_group() -> Result<[f64; 2]> {
         planner.update_members(&model, changes);
         Ok(thread_cpu_time()?.saturating_sub(cpu).as_secs_f64() * 1e3)
     };
-    // [`MANY`] is the limit.
-    Ok([timed(0..MANY - 1)?, timed(MANY - 1..MANY)?])
+    Ok([timed(0..size - 1, None)?, timed(size - 1..size, None)?, timed(0..0, Some(0))?])
 }
 
 /// Memory in MB, and the number of entries in the switch.

@@ -31,7 +31,7 @@ use crate::process::testbed;
 use crate::table::{Better, Cell, Row, Section, percentile};
 
 pub const TITLE: &str = "dead routers and members";
-const REPETITIONS: usize = 20;
+const REPETITIONS: usize = 5;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Interval of the client's packets or connections.
 const EVERY: Duration = Duration::from_millis(5);
@@ -144,7 +144,7 @@ pub fn no_false_alarms(pipeline: &Path, dir: &Path, duration: Duration) -> Resul
 }
 
 fn percentiles(mut times: Result<Vec<f64>>) -> [(u8, Cell); 2] {
-    [50, 99].map(|p| match &mut times {
+    [50, 100].map(|p| match &mut times {
         Ok(times) => (p, Cell::samples(percentile(times, p.into()).into_iter().collect())),
         Err(error) => (p, Cell::Absent(format!("{error:#}"))),
     })

@@ -44,7 +44,7 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     let mut section = Section::new("a controller joins a cluster with 100 000 registrations", "");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let (mut took, mut before, mut meanwhile) = (Vec::new(), Vec::new(), Vec::new());
-    let repetitions = if options.quick { 1 } else { 5 };
+    let repetitions = if options.quick { 1 } else { 3 };
     for repetition in 0..repetitions {
         let joined = runtime.block_on(join(&dir.join(format!("joining{repetition}"))))?;
         took.push(joined.took.as_secs_f64());

@@ -29,7 +29,6 @@ pub fn describe(root: &Path) -> Vec<(String, String)> {
         ("CPU".to_owned(), format!("{cpus} × {}", cpu_model())),
         ("memory".to_owned(), memory()),
         ("kernel".to_owned(), first_line("/proc/sys/kernel/osrelease")),
-        ("load average before".to_owned(), load().map_or_else(String::new, number)),
     ];
     lines.retain(|(_, value)| !value.is_empty());
     lines
@@ -100,11 +99,7 @@ pub fn wait_until_calm() -> Option<String> {
             return None;
         }
         if Instant::now() >= deadline {
-            return Some(format!(
-                "The load average was {} on {} processors when this run began: other work disturbed it.",
-                number(load),
-                number(cpus)
-            ));
+            return Some(format!("disturbed by a load average of {} on {} processors", number(load), number(cpus)));
         }
         if !said {
             eprintln!("load average {}: waiting up to {} s for a calm machine", number(load), CALM_WAIT.as_secs());

@@ -1,31 +1,7 @@
 //! `make bench`: the speed of dmux, compared with similar programs, in one run on one machine.
 //!
-//! ```text
-//!   main ── sections in turn ──▶ one table on the terminal, docs/benchmarks.md
-//!             pipeline      the programs in memory, no IO          beside an earlier commit
-//!             flow-cache    the same with and without the flow cache
-//!             scale         tables of up to a million entries
-//!             meters        accepted bytes against the configured rate
-//!             veth          packets through a switch process, of the gateway and of a router: beside BMv2
-//!             capacity      the highest rate, by AF_PACKET and AF_XDP: beside BMv2 and Open vSwitch
-//!             nat           packets to a group's member            beside nftables
-//!             writes        table writes over P4Runtime            beside BMv2
-//!             raft          durable replicated writes              beside etcd
-//!             registration  router accepted → all switches programmed
-//!             peering       the same, to the switches of another cluster
-//!             registrations 100,000 of them: memory, one more, planning, filling a switch
-//!             joining       a controller joins a cluster with 100,000 registrations
-//!             groups        a million flows to anycast groups, and joins of members
-//!             metalinks     10,000 on one gateway: connecting, and renewing their leases
-//!             sockets       a metanet's sockets: CPU, queues, 10,000 of them: beside UDP
-//!             hosts         programs of two hosts, over dmux: beside wireguard-go
-//!             failover      connectivity after the failure of a site, a gateway, a router
-//!             health        clients leave a dead router or member: beside HAProxy
-//!             routing       routes of FRR and BIRD to a gateway that fails, restarts, is drained
-//!             services      nginx and a DNS server in anycast groups: beside nftables
-//!             commands      apply, export and status at a large cluster
-//!             dashboard     1,000 gateways and 100,000 routers in a browser
-//! ```
+//! The sections ([`Name`]) run in turn. All their rows go to the terminal, and those that users ask for to
+//! docs/benchmarks.md.
 //!
 //! Modules that sections share, and others:
 //!
@@ -38,7 +14,7 @@
 //! | `generator`, `load`, `search` | frames at a given rate; requests in a closed loop; the highest rate without loss |
 //! | `netns` | a network namespace with veth pairs |
 //! | `churn`, `keepalives`, `flood`, `meters_live` | parts of the sections veth, registrations and meters |
-//! | `table`, `machine` | the results, and the conditions of a run |
+//! | `table`, `page`, `machine` | the results, their page, and the conditions of a run |
 //! | `stretch`, `federation`, `anycast`, `rocketfuel`, `learners`, `multicast`, `triggers` | research runs, with their results in docs/evaluation.md |
 //! | `flow_lifetime_tests` | tests of the lifetime of flows in the switch |
 //!
@@ -73,6 +49,7 @@ mod meters_live;
 mod multicast;
 mod nat;
 mod netns;
+mod page;
 mod peering;
 mod pipeline;
 mod process;
@@ -87,6 +64,7 @@ mod scale;
 mod search;
 mod services;
 mod sockets;
+mod startup;
 mod stretch;
 mod switches;
 mod table;
@@ -96,11 +74,13 @@ mod veth;
 mod writes;
 
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::gateway::Pipeline;
+use crate::page::Run;
 use crate::table::Section;
 use crate::veth::{Subject, capacity};
 
@@ -120,32 +100,34 @@ struct Cli {
 /// Selection and duration of the measurements.
 #[derive(Debug, Clone, Args)]
 pub struct Options {
-    /// Measure only these sections; docs/benchmarks.md is then left alone unless --out is given
+    /// Measure only these sections; docs/benchmarks.md is then left alone
     #[arg(long, value_enum, value_name = "SECTION", value_delimiter = ',')]
     only: Vec<Name>,
-    /// Short runs, one repetition, to check that everything works; docs/benchmarks.md is left alone unless --out is
-    /// given
+    /// Short runs, one repetition, to check that everything works; docs/benchmarks.md is left alone
     #[arg(long)]
     quick: bool,
     /// The gateway program: path without .json and .p4info.txtpb [default: bmv2-configs/gateway]
     #[arg(long, value_name = "PREFIX", default_value_os_t = root().join("bmv2-configs/gateway"), hide_default_value = true)]
     pipeline: PathBuf,
-    /// Output file of the table; the section sockets draws sockets.svg beside it [default: docs/benchmarks.md]
+    /// Write all rows and their methods to this file, and leave docs/benchmarks.md alone; the section sockets draws
+    /// sockets.svg beside it
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// A checkout of an earlier commit, after `cargo build --release` in it: the peer of the section pipeline
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
-    /// Duration of the busy machine in the section routing
-    #[arg(long, value_name = "MINUTES", default_value_t = 10.0)]
+    /// Duration of the busy machine in the section routing; 0 leaves that part out
+    #[arg(long, value_name = "MINUTES", default_value_t = 0.0)]
     busy_minutes: f64,
-    /// Duration of each run with short connections in the section services
-    #[arg(long, value_name = "MINUTES", default_value_t = 5.0)]
+    /// Time for short connections on each path in the section services
+    #[arg(long, value_name = "MINUTES", default_value_t = 0.25)]
     service_minutes: f64,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Write docs/benchmarks.md again from the results of the last whole run
+    Publish,
     /// Error of network coordinates on the Rocketfuel maps
     Rocketfuel {
         /// Folder with ASN.latencies files
@@ -220,6 +202,10 @@ enum Internal {
         #[arg(long)]
         quick: bool,
     },
+    /// Forwards frames from one interface to another by AF_XDP, without a program.
+    Forward { from: String, to: String },
+    /// The memory of a controller in the section registrations.
+    RegistrationMemory { distribution: usize },
     /// The memory measurements of the section groups.
     Memory,
     /// The section hosts, inside a network namespace.
@@ -301,6 +287,8 @@ enum Name {
     CapacityRouter,
     /// Packets to a group's member over veth, through the switch and through the kernel's NAT
     Nat,
+    /// Loading the program, and an idle gateway
+    Startup,
     /// Table writes over P4Runtime
     Writes,
     /// Durable replicated writes
@@ -335,6 +323,16 @@ enum Name {
     Dashboard,
 }
 
+impl Name {
+    /// Whether a whole run has the section. The others are for work on their subject.
+    fn is_on_page(self) -> bool {
+        !matches!(
+            self,
+            Self::FlowCache | Self::Scale | Self::Meters | Self::VethRouter | Self::Capacity | Self::Dashboard
+        )
+    }
+}
+
 fn main() -> Result<()> {
     let mut cli = Cli::parse();
     // A controller takes a relative path from the folder of its configuration.
@@ -364,6 +362,14 @@ fn main() -> Result<()> {
         Some(Command::Rocketfuel { maps }) => rocketfuel::run(&maps),
         Some(Command::Anycast { maps, svg }) => anycast::run(maps.as_deref(), svg.as_deref()),
         Some(Command::Stretch { maps, drawings }) => stretch::run(&maps, drawings.as_deref()),
+        Some(Command::Publish) => {
+            let results = std::fs::read(last_results()?).context("there are no results: run `make bench` first")?;
+            serde_json::from_slice::<Run>(&results)?.publish(&root())
+        }
+        Some(Command::Internal(Internal::Forward { from, to })) => capacity::forward(&from, &to),
+        Some(Command::Internal(Internal::RegistrationMemory { distribution })) => {
+            registrations::print_memory(distribution)
+        }
         Some(Command::Federation) => federation::run(),
         Some(Command::Learners { most }) => learners::run(most),
         Some(Command::Multicast) => multicast::run(&cli.options.pipeline, cli.options.quick),
@@ -383,8 +389,10 @@ fn programs() -> PathBuf {
     root().join("softswitch/tests/programs")
 }
 
-/// The line of docs/benchmarks.md that separates the generated part from figures of other runs, which are kept.
-const KEPT: &str = "\n<!-- `make bench` replaces everything above this line and keeps everything below. -->\n";
+/// The file with the results of the last whole run.
+fn last_results() -> Result<PathBuf> {
+    Ok(std::env::current_exe().context("cannot find the path of this program")?.with_file_name("benchmarks.json"))
+}
 
 fn bench(options: &Options) -> Result<()> {
     let root = root();
@@ -398,12 +406,15 @@ fn bench(options: &Options) -> Result<()> {
     let is_whole = options.only.is_empty() && !options.quick;
     let out = options.out.clone().or_else(|| is_whole.then(|| root.join("docs/benchmarks.md")));
     let mut about = machine::describe(&root);
-    let disturbed = machine::wait_until_calm();
+    let began = Instant::now();
+    let disturbed = if options.quick { None } else { machine::wait_until_calm() };
     let mut sections = Vec::new();
     for name in Name::value_variants() {
-        if !options.only.is_empty() && !options.only.contains(name) {
+        let is_wanted = if options.only.is_empty() { name.is_on_page() } else { options.only.contains(name) };
+        if !is_wanted {
             continue;
         }
+        eprintln!("{:4} s  {name:?}", began.elapsed().as_secs());
         let veth = |subject, pipeline: &Path| veth::measure(options, subject, pipeline);
         let capacity =
             |subject, pipeline: &Path| (capacity::title(subject), capacity::measure(options, subject, pipeline));
@@ -417,6 +428,7 @@ fn bench(options: &Options) -> Result<()> {
             Name::Capacity => capacity(Subject::Gateway, &options.pipeline),
             Name::CapacityRouter => capacity(Subject::Router, &programs().join("router")),
             Name::Nat => ("packets over veth, anycast group", nat::measure(options)),
+            Name::Startup => (startup::TITLE, startup::measure(options, &pipeline, dir.path())),
             Name::Writes => ("table writes over P4Runtime", writes::measure(options, &pipeline, dir.path())),
             Name::Raft => ("durable Raft writes, three nodes", raft::measure(options, dir.path())),
             Name::Registrations => ("100 000 registrations", registrations::measure(options, &pipeline, dir.path())),
@@ -442,37 +454,17 @@ fn bench(options: &Options) -> Result<()> {
         // If a section fails, the others are still reported.
         sections.push(measured.unwrap_or_else(|error| Section::absent(title, format!("{error:#}"))));
     }
-    if let Some(load) = machine::load() {
-        about.push(("load average after".to_owned(), table::number(load)));
+    about.push(("duration".to_owned(), format!("{} minutes", began.elapsed().as_secs().div_ceil(60))));
+    let conditions: Vec<_> = about.iter().map(|(name, value)| format!("{name} {value}")).chain(disturbed).collect();
+    println!("{}\n{}", table::terminal(&sections), conditions.join("\n"));
+    if let Some(out) = &options.out {
+        let parts = [conditions.join(", "), table::markdown(&sections), table::methods(&sections)];
+        std::fs::write(out, parts.join("\n\n")).with_context(|| format!("{} cannot be written", out.display()))?;
+    } else if is_whole {
+        let run = Run { conditions, sections };
+        std::fs::write(last_results()?, serde_json::to_vec(&run)?).context("the results cannot be saved")?;
+        run.publish(&root)?;
+        println!("written to docs/benchmarks.md");
     }
-
-    println!("{}", table::terminal(&sections));
-    for (name, value) in &about {
-        println!("{name}: {value}");
-    }
-    if let Some(note) = &disturbed {
-        println!("{note}");
-    }
-    let Some(out) = out else { return Ok(()) };
-    let kept = std::fs::read_to_string(&out).ok().and_then(|old| old.find(KEPT).map(|at| old[at..].to_owned()));
-    let written = document(&about, disturbed.as_deref(), &sections) + kept.as_deref().unwrap_or_default();
-    std::fs::write(&out, written).with_context(|| format!("{} cannot be written", out.display()))?;
-    println!("written to {}", out.display());
     Ok(())
-}
-
-fn document(about: &[(String, String)], disturbed: Option<&str>, sections: &[Section]) -> String {
-    let run: Vec<_> = about.iter().map(|(name, value)| format!("{name} {value}")).collect();
-    let mut out = format!(
-        "# Benchmarks\n\n\
-         The speed of dmux beside other programs, measured by `make bench`: medians, with (lowest–highest) of the repetitions. Both sides of \
-         a ratio are measured in the same run; compare ratios, because the other figures depend on the machine.\n\n\
-         This run: {}.{}{}\n\n",
-        run.join(", "),
-        if disturbed.is_some() { " " } else { "" },
-        disturbed.unwrap_or_default(),
-    );
-    out += &table::markdown(sections);
-    out += "\n## Method\n\nCommon to all sections: [How benchmarks measure](design.md#how-benchmarks-measure).\n";
-    out + &table::methods(sections)
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use dmux_host::loopback::free_address;
 use dmux_lab::wait::until;
 use dmux_lab::{Gateway, Processes, Testbed, free_link};
@@ -12,7 +12,7 @@ use dmux_lab::{Gateway, Processes, Testbed, free_link};
 use crate::Options;
 use crate::process::testbed;
 use crate::registration::{Samples, rows, sample, watchers};
-use crate::table::Section;
+use crate::table::{Better, Cell, Row, Section};
 use crate::test_network::{GATEWAYS, PROTOCOL, TestNetwork, host_mac};
 
 pub const TITLE: &str = "peering, two clusters of three gateways";
@@ -40,6 +40,13 @@ fn start_peer(pipeline: &Path, testbed: &Testbed, processes: &mut Processes) -> 
     Ok(gateways)
 }
 
+/// The outage that `dmux lab --federation` measures, in ms.
+fn site_outage(testbed: &Testbed) -> Result<f64> {
+    let report: serde_json::Value = serde_json::from_str(&testbed.run(&["lab", "--federation", "--json"])?)?;
+    let mut steps = report["steps"].as_array().into_iter().flatten();
+    steps.find_map(|step| step["measured"]["outage_ms"].as_f64()).context("the lab reports no outage")
+}
+
 /// Measures the section.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     let mut site = TestNetwork::start_listening(&options.pipeline, &dir.join("exporting"), "exporting")?;
@@ -65,6 +72,14 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     section.rows.extend(rows("accepted → entries in all switches of the peer", &mut everywhere)?);
     section.rows.extend(rows("deregistration sent → entries gone from them", &mut gone)?);
     section.rows.extend(rows("key revoked by an operator → entries gone from them", &mut revoked)?);
+    drop(site);
+    let outages = (0..if options.quick { 1 } else { 3 }).map(|_| site_outage(&testbed)).collect::<Result<_>>()?;
+    section.rows.push(Row::alone(
+        "a peer's site dies → its clients have another router",
+        "ms",
+        Better::Lower,
+        Cell::samples(outages),
+    ));
     section.notes.push(format!(
         "As for the registration with three gateways, but the watched switches are those of a second cluster, which \
          imports the routers over TLS on loopback. {} ms pass before each registration. All twelve processes share the \

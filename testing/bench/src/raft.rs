@@ -44,8 +44,8 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
         Some(program) => Some(runtime.block_on(etcd::Cluster::start(program, dir))?),
         None => None,
     };
-    let length = Duration::from_secs_f64(if options.quick { 0.5 } else { 3.0 });
-    let repetitions = if options.quick { 1 } else { 5 };
+    let length = Duration::from_secs_f64(if options.quick { 0.5 } else { 1.0 });
+    let repetitions = if options.quick { 1 } else { 3 };
     let mut run = 0;
     for clients in CLIENTS {
         let mut samples = [const { Vec::new() }; 3];

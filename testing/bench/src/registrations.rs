@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use dmux_controller::config::ConfigBuilder;
 use dmux_controller::model::{Command, Config, Gateway, Model, Policy, ProtocolConfig, Registration, RegistrationKey};
 use dmux_controller::plan::{Action, Event, Planner, ReadBack, Reconciler, ReconcilerOptions, SiteConfig};
@@ -60,15 +60,13 @@ const CHANGES: [ProtocolDistribution; 2] = [
 /// Measures the section.
 pub fn measure(options: &Options, pipeline: &Pipeline, dir: &Path) -> Result<Section> {
     let mut section = Section::new("100 000 registrations", "");
-    let repetitions = if options.quick { 1 } else { 5 };
+    let repetitions = if options.quick { 1 } else { 3 };
     let alone = |what: String, unit: &str, samples| Row::alone(what, unit, Better::Lower, Cell::samples(samples));
-    for spread in SPREADS {
-        let before = resident()?;
-        let node = Node::new(spread, MANY_REGISTRATIONS)?;
-        let bytes = resident()?.saturating_sub(before);
-        let what = format!("memory of a controller, {}", spread.name);
-        section.rows.push(alone(what, "MB", vec![bytes as f64 / 1e6]));
-        drop(node);
+    for (n, spread) in SPREADS.into_iter().enumerate() {
+        let mut child = std::process::Command::new(std::env::current_exe()?);
+        let bytes: f64 =
+            dmux_lab::run(child.args(["internal", "registration-memory", &n.to_string()]))?.trim().parse()?;
+        section.rows.push(alone(format!("memory of a controller, {}", spread.name), "MB", vec![bytes / 1e6]));
 
         one_more_rows(spread, repetitions, &mut section)?;
 
@@ -123,6 +121,15 @@ pub fn measure(options: &Options, pipeline: &Pipeline, dir: &Path) -> Result<Sec
             .to_owned(),
     );
     Ok(section)
+}
+
+/// Entry point of a child process, which has no freed memory to reuse: prints the bytes of a node.
+pub fn print_memory(distribution: usize) -> Result<()> {
+    let spread = *SPREADS.get(distribution).context("no such distribution")?;
+    let before = resident()?;
+    let _node = Node::new(spread, MANY_REGISTRATIONS)?;
+    println!("{}", resident()?.saturating_sub(before));
+    Ok(())
 }
 
 fn one_more_rows(spread: ProtocolDistribution, repetitions: u32, section: &mut Section) -> Result<()> {

@@ -1,11 +1,11 @@
 //! The compared switches: dmux and BMv2, each a process that is controlled by P4Runtime.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_lab::wait::until_async;
-use dmux_lab::{DEVICE_ID, Process, SwitchKind, on_path};
+use dmux_lab::{DEVICE_ID, Process, SwitchKind, Testbed, on_path};
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::client::{Arbitration, Commit, Events, Session, Target, insert};
 use dmux_p4rt::p4::v1::forwarding_pipeline_config::Cookie;
@@ -53,6 +53,7 @@ pub struct Switch {
     /// Session for reads and writes.
     pub session: Session,
     pub process: Process,
+    pub program_sent: Instant,
     // Kept, because without a receiver each packet-in would count as lost.
     _events: Events,
 }
@@ -60,7 +61,7 @@ pub struct Switch {
 impl Switch {
     /// Starts a switch and loads `pipeline`. Its log goes to `dir`.
     pub async fn start(kind: Kind, ports: &[(u16, String)], pipeline: &Pipeline, dir: &Path) -> Result<Self> {
-        Self::start_with(kind, &[], ports, pipeline, dir).await.context(kind.title())
+        Self::start_with(kind, &[], ports, pipeline, &testbed(dir)?).await.context(kind.title())
     }
 
     /// As [`start`](Self::start), with further command-line options.
@@ -69,7 +70,7 @@ impl Switch {
         options: &[&str],
         ports: &[(u16, String)],
         pipeline: &Pipeline,
-        dir: &Path,
+        testbed: &Testbed,
     ) -> Result<Self> {
         let mut switch = dmux_lab::Switch::new()?;
         let name;
@@ -81,7 +82,7 @@ impl Switch {
         for (number, interface) in ports {
             switch.add_port(*number, interface);
         }
-        let mut process = testbed(dir)?.start_switch(name, &switch)?;
+        let mut process = testbed.start_switch(name, &switch)?;
         let mut target = Target::new(format!("http://{}", switch.p4runtime), DEVICE_ID);
         target.call_timeout = CALL_TIMEOUT;
         target.pipeline_timeout = CALL_TIMEOUT;
@@ -96,8 +97,9 @@ impl Switch {
             p4_device_config: pipeline.json.clone(),
             cookie: Some(Cookie { cookie: COOKIE }),
         };
+        let program_sent = Instant::now();
         session.set_pipeline(config, Commit::Replace).await.context("the switch refuses the program")?;
-        Ok(Self { kind, session, process, _events: events })
+        Ok(Self { kind, session, process, program_sent, _events: events })
     }
 
     /// Inserts entries, each of which must be accepted, and verifies their number.

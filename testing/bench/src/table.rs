@@ -1,4 +1,4 @@
-//! Results of the sections, and the table that is made of them: for the terminal and for `docs/benchmarks.md`.
+//! Results of the sections, and the table that is made of them: for the terminal and in Markdown.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,7 @@ impl Cell {
         }
     }
 
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         match self {
             Self::Samples(s) if s.len() > 1 => {
                 format!("{} ({}–{})", number(median(s)), number(s[0]), number(s[s.len() - 1]))
@@ -85,7 +85,7 @@ impl Row {
     }
 
     /// Factor by which dmux is better than the peer.
-    fn ratio(&self) -> Option<f64> {
+    pub fn ratio(&self) -> Option<f64> {
         let (ours, peer) = (self.ours.median()?, self.peer.median()?);
         let ratio = match self.better {
             Better::Higher => ours / peer,
@@ -125,85 +125,11 @@ impl Section {
     pub fn absent(title: &str, why: impl Into<String>) -> Self {
         let mut section = Self::new(title, "");
         section.rows.push(Row::alone("all figures", "", Better::Higher, Cell::Absent(why.into())));
-        // Other pages link to the section's heading, which only sections with notes have.
-        section.notes.push("Not measured in this run; the table has the reason.".to_owned());
         section
     }
 }
 
 const HEAD: [&str; 5] = ["measured", "unit", "dmux", "peer", "better by"];
-
-/// Rows of the summary, which begins the table: a section's title, the name of a row there, and its name in the
-/// summary.
-const SUMMARY: [(&str, &str, &str); 14] = [
-    ("packets over veth, gateway", "64 bytes, loss < 0.1 %", "client packets forwarded by a gateway, 64 bytes"),
-    ("highest rate over veth, router", "64 bytes, AF_XDP in both", "packets routed, AF_XDP in both, 64 bytes"),
-    ("highest rate over veth, router", "1400 bytes, AF_XDP in both", "packets routed, AF_XDP in both, 1400 bytes"),
-    (
-        "packets over veth, anycast group",
-        "128 bytes, loss < 0.1 %",
-        "packets load-balanced to group members, 128 bytes",
-    ),
-    ("services behind anycast groups", "short connections: requests", "short connections load-balanced to nginx"),
-    ("services behind anycast groups", "DNS: questions answered", "DNS questions load-balanced to a server"),
-    (
-        "services behind anycast groups",
-        "100 parallel downloads of 1 MB: time",
-        "100 parallel downloads load-balanced to nginx",
-    ),
-    ("two hosts over dmux", "unshaped: encrypted, TCP", "encrypted TCP between two hosts"),
-    ("table writes over P4Runtime", "inserts, batches of 1000", "table entries written, batches of 1000"),
-    ("durable Raft writes, three nodes", "writes, 64 clients, over gRPC", "replicated writes, 64 clients"),
-    (
-        "registration, three gateways",
-        "accepted → entries in all three switches, p50",
-        "router registered → entries in all three switches, p50",
-    ),
-    (
-        "failover, three sites",
-        "site killed → client at another gateway is served by another router, p50",
-        "site killed → its clients are served by another router, p50",
-    ),
-    (
-        "failover, three sites",
-        "router killed → its clients are served by another router, p50",
-        "router killed → its clients are served by another router, p50",
-    ),
-    (
-        "a controller joins a cluster with 100 000 registrations",
-        "from its start until its switch holds the plan",
-        "a controller joins a cluster with 100 000 registrations",
-    ),
-];
-
-/// The cells of the summary's rows: medians, with the peer's name beside its figure. Rows of sections that did not run
-/// are left out.
-fn summary(sections: &[Section]) -> Vec<[String; 5]> {
-    let mut rows = Vec::new();
-    for (title, what, name) in SUMMARY {
-        let Some(section) = sections.iter().find(|section| section.title == title) else { continue };
-        let Some(row) = section.rows.iter().find(|row| row.what == what) else {
-            rows.push([name, "", "not measured", "", ""].map(str::to_owned));
-            continue;
-        };
-        let [_, unit, _, _, ratio] = row.cells();
-        let peer = peer_name(&section.peer);
-        let peer = row.peer.median().map(|figure| format!("{} ({peer})", number(figure))).unwrap_or_default();
-        let ours = row.ours.median().map_or_else(|| row.ours.text(), number);
-        rows.push([name.to_owned(), unit, ours, peer, ratio]);
-    }
-    rows
-}
-
-/// The name at the start of a peer's description, without its version and settings.
-fn peer_name(description: &str) -> &str {
-    // The only name of two words.
-    const OPEN_VSWITCH: &str = "Open vSwitch";
-    if description.starts_with(OPEN_VSWITCH) {
-        return OPEN_VSWITCH;
-    }
-    description.split([' ', ',']).next().unwrap_or_default()
-}
 
 /// The table for a terminal.
 pub fn terminal(sections: &[Section]) -> String {
@@ -217,11 +143,6 @@ pub fn terminal(sections: &[Section]) -> String {
             table.add_row(row.cells());
         }
     }
-    // Last, because the end of a long output is what a terminal shows.
-    table.add_row(["SUMMARY", "", "", "", ""]);
-    for row in summary(sections) {
-        table.add_row(row);
-    }
     for column in [2, 3, 4] {
         if let Some(column) = table.column_mut(column) {
             column.set_cell_alignment(comfy_table::CellAlignment::Right);
@@ -230,12 +151,10 @@ pub fn terminal(sections: &[Section]) -> String {
     table.to_string()
 }
 
-/// The table for `docs/benchmarks.md`, the summary first.
+/// The table in Markdown.
 pub fn markdown(sections: &[Section]) -> String {
     let mut out = format!("| {} |\n| --- | --- | ---: | ---: | ---: |\n", HEAD.join(" | "));
     let line = |cells: [String; 5]| format!("| {} |\n", cells.map(|cell| escape(&cell)).join(" | "));
-    out += "| **summary (medians)** | | | | |\n";
-    out.extend(summary(sections).into_iter().map(line));
     for section in sections {
         let peer = if section.peer.is_empty() { String::new() } else { format!("*{}*", escape(&section.peer)) };
         out += &format!("| **{}** | | | {peer} | |\n", escape(&section.title));
@@ -244,7 +163,7 @@ pub fn markdown(sections: &[Section]) -> String {
     out
 }
 
-/// Measurement method of each section, for `docs/benchmarks.md`.
+/// Measurement method of each section.
 pub fn methods(sections: &[Section]) -> String {
     let mut out = String::new();
     for section in sections.iter().filter(|section| !section.notes.is_empty()) {
@@ -256,7 +175,7 @@ pub fn methods(sections: &[Section]) -> String {
     out
 }
 
-fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }
 
@@ -346,23 +265,5 @@ mod tests {
         let text = markdown(&[section]);
         assert!(text.contains("| **a\\|b** | | |  | |"), "{text}");
         assert!(text.contains("| x y\\|z | u | 1 |  |  |"), "{text}");
-    }
-
-    #[test]
-    fn the_summary_comes_first_and_names_the_peer() {
-        assert_eq!(peer_name("Open vSwitch 3.1.0"), "Open vSwitch");
-        let (title, what, name) = SUMMARY[0];
-        let mut section = Section::new(title, "BMv2 1.15, slow");
-        let text = markdown(std::slice::from_ref(&section));
-        assert!(text.contains(&format!("| {name} |  | not measured |  |  |")), "{text}");
-        section.rows.push(Row {
-            what: what.to_owned(),
-            unit: "1/s".to_owned(),
-            better: Better::Higher,
-            ours: Cell::samples(vec![30.0, 10.0, 20.0]),
-            peer: Cell::samples(vec![5.0]),
-        });
-        let text = markdown(&[section]);
-        assert_eq!(text.lines().nth(3), Some(format!("| {name} | 1/s | 20 | 5 (BMv2) | 4 × |").as_str()));
     }
 }

@@ -62,8 +62,6 @@ pub struct Topology {
 impl Topology {
     fn new(pipeline: &Path, lan_ports: u16) -> Result<Self> {
         let mut cluster = Cluster::new(&["gateway1", "gateway2", "gateway3"], &std::path::absolute(pipeline)?)?;
-        // The default would only delay the start.
-        cluster.set("timers.probe_ms", 200);
         let mut hosts = Vec::new();
         for id in 1..=GATEWAYS {
             let link = free_link()?;

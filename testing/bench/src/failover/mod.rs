@@ -26,7 +26,7 @@ use self::world::{SITES, World, provider, router_ipv6};
 use crate::Options;
 use crate::table::{Better, Cell, Row, Section, percentile};
 
-const REPETITIONS: usize = 40;
+const REPETITIONS: usize = 5;
 const QUICK_REPETITIONS: usize = 3;
 /// Timeout of each wait.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -85,7 +85,7 @@ fn section(
         ("… packets lost by a client that has no other router", "packets", lost_beside),
         ("router killed → its clients are served by another router", "ms", expired),
     ] {
-        for p in [50.0, 99.0, 100.0] {
+        for p in [50.0, 100.0] {
             let value = percentile(samples, p).unwrap_or(f64::NAN);
             let cell = Cell::samples(vec![value]);
             section.rows.push(Row::alone(format!("{what}, p{p}"), unit, Better::Lower, cell));

@@ -69,7 +69,7 @@ pub fn run(pipeline: &Path, dir: &Path, quick: bool) -> Result<()> {
         for _ in 0..if quick { 1 } else { REPETITIONS } {
             for (way, server) in ways.iter_mut().zip([DIRECT, CAPTURED, TUNNELLED, ENCRYPTED, WIREGUARD]) {
                 if server != WIREGUARD || world.no_wireguard.is_none() {
-                    way.measure(&world, server, if quick { 1 } else { 4 })?;
+                    way.measure(&world, server, 1)?;
                 }
             }
         }

@@ -54,7 +54,7 @@ pub fn measure(options: &Options) -> Result<Section> {
         bail!("neither FRR nor BIRD nor GoBGP is installed");
     }
     let mut section = Section::new(TITLE, "limit");
-    for part in Part::value_variants() {
+    for part in Part::value_variants().iter().filter(|part| **part != Part::Busy || options.busy_minutes > 0.0) {
         match in_child(options, *part) {
             Ok(results) => {
                 section.rows.extend(results.rows);

@@ -18,14 +18,14 @@ use super::{PATIENCE, PartResults};
 use crate::machine;
 use crate::table::{Better, Cell, Row, number};
 
-const REPETITIONS: u32 = 20;
+const REPETITIONS: u32 = 5;
 const QUICK_REPETITIONS: u32 = 2;
 /// Time for which a killed controller is absent, as under systemd.
 const ABSENCE: Duration = Duration::from_secs(1);
 /// Time after a restart in which a router could still remove its route as stale.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// Drained gateways, and pings during each draining.
-const DRAININGS: u32 = 10;
+const DRAININGS: u32 = 2;
 const PINGS: u16 = 12_000;
 const PINGS_BEFORE: Duration = Duration::from_millis(500);
 /// Spinning threads.
@@ -150,7 +150,7 @@ pub fn draining(pipeline: &Path, quick: bool) -> Result<PartResults> {
     let kinds = installed(&[(Software::Frr, Bfd::Off), (Software::Bird, Bfd::Off)]);
     let site = Site::start(pipeline, &[1, 2], &kinds)?;
     let mut lost = vec![0_usize; kinds.len()];
-    let drainings = if quick { 2 } else { DRAININGS };
+    let drainings = if quick { 1 } else { DRAININGS };
     // In turn, because pings of a router use one of the gateways.
     for (gateway, _) in site.gateways.iter().cycle().zip(0..drainings) {
         site.until_announced()?;
@@ -163,8 +163,8 @@ pub fn draining(pipeline: &Path, quick: bool) -> Result<PartResults> {
         thread::sleep(PINGS_BEFORE);
         site.drain(gateway, false)?;
         site.until_announced()?;
+        ensure!(pings.iter().all(Pings::is_running), "{PINGS} pings took less time than the draining");
         for (pings, lost) in pings.into_iter().zip(&mut lost) {
-            ensure!(pings.is_running(), "{PINGS} pings took less time than the draining");
             *lost += pings.lost()?;
         }
     }

@@ -13,9 +13,9 @@ use crate::table::Better;
 
 const PORT: u16 = 53;
 const GROUP_PORT: &str = "53/udp";
-const QUESTIONS: u64 = 10_000_000;
+const QUESTIONS: u64 = 900_000;
 const QUICK_QUESTIONS: u64 = 20_000;
-const REPETITIONS: usize = 4;
+const REPETITIONS: usize = 3;
 /// Programs at each client address, which ask at the same time from different ports.
 pub const PROGRAMS: u8 = 4;
 
@@ -32,7 +32,7 @@ pub fn measure(network: &mut Network, plan: Plan) -> Result<Measured> {
     let questions = questions(plan) / plan.repetitions(REPETITIONS) as u64;
     let paths = [Via::Group, Via::Kernel, Via::Direct];
     Ok(compare(network, "DNS", &paths, plan.repetitions(REPETITIONS), quantities, |network, via| {
-        let (before, questions) = (network.switch_time()?, via.share_of(questions));
+        let before = network.switch_time()?;
         let Outcome { answered, lost, strayed, took } = ask(network, via, questions)?;
         let switch = (network.switch_time()? - before).as_secs_f64() * 1e6 / questions as f64;
         Ok([answered as f64 / took.as_secs_f64(), lost as f64, strayed as f64, switch])

@@ -25,12 +25,14 @@ use crate::table::{Better, Cell, Row, Section, number};
 
 pub const TITLE: &str = "services behind anycast groups";
 const QUICK_SECONDS: f64 = 3.0;
+/// Turns of each path. They are short and equal, because the speed of a shared machine drifts within minutes.
+const TURNS: usize = 5;
 
 /// Duration of the measurements.
 #[derive(Debug, Clone, Copy)]
 struct Plan {
     quick: bool,
-    /// Duration of each run with short connections.
+    /// Time for short connections on each path.
     minutes: f64,
 }
 
@@ -39,7 +41,8 @@ impl Plan {
         if self.quick { 1 } else { full }
     }
 
-    fn seconds(self, full: f64) -> u64 {
+    fn turn_seconds(self) -> u64 {
+        let full = self.minutes * 60.0 / TURNS as f64;
         if self.quick { full.min(QUICK_SECONDS) as u64 } else { full as u64 }.max(1)
     }
 }
@@ -87,9 +90,10 @@ pub fn run(pipeline: &Path, dir: &Path, minutes: f64, quick: bool) -> Result<()>
     let mut network = Network::start(pipeline, &dir)?;
     let plan = Plan { quick, minutes };
     let mut measured = Measured { rows: Vec::new(), notes: notes(plan) };
-    let jobs: [(&str, Job); 4] = [
+    let jobs: [(&str, Job); 5] = [
         ("short connections", web::connections),
         ("downloads", web::downloads),
+        ("one TCP stream", web::stream),
         ("short connections, server at another gateway", web::remote_connections),
         ("DNS", dns::measure),
     ];
@@ -174,16 +178,15 @@ fn notes(plan: Plan) -> Vec<String> {
             "Client, servers, two gateways (`dmux switch`, `dmux controller`) and a kernel with nftables in network \
              namespaces, connected by veth pairs with default offloads; all share the processors. Each server is the \
              only member of its group, with health checks as by default. Both sides translate both addresses. The \
-             paths are measured in turn: group, nftables, and the server itself, which gets a tenth of the time or \
-             questions. TCP congestion control: {}.",
+             paths are measured in turn: group, nftables, and the server itself. TCP congestion control: {}.",
             congestion_control.trim(),
         ),
         format!(
             "Short connections: `ab -c 50` and nginx with one process, a new TCP connection for each request of 6 \
-             bytes, one run of {} s without a pause. To a server at another gateway: {} s, through two switches, but one hop with \
+             bytes, {} turns of {} s. To a server at another gateway: through two switches, but one hop with \
              nftables. Failed: `ab` counts refused and reset connections.",
-            plan.seconds(plan.minutes * 60.0),
-            plan.seconds(30.0),
+            plan.repetitions(TURNS),
+            plan.turn_seconds(),
         ),
         format!(
             "DNS: {} clients with {} programs each, which have {} open questions and use a new port after {}, and Knot \
@@ -225,7 +228,7 @@ mod tests {
     #[test]
     fn a_quick_run_is_short_and_not_repeated() {
         let (quick, full) = (Plan { quick: true, minutes: 5.0 }, Plan { quick: false, minutes: 5.0 });
-        assert_eq!((quick.seconds(300.0), quick.repetitions(3)), (3, 1));
-        assert_eq!((full.seconds(300.0), full.repetitions(3)), (300, 3));
+        assert_eq!((quick.turn_seconds(), quick.repetitions(3)), (3, 1));
+        assert_eq!((full.turn_seconds(), full.repetitions(3)), (60, 3));
     }
 }

@@ -37,13 +37,6 @@ pub enum Via {
     Direct,
 }
 
-impl Via {
-    /// The part of a long run that this path gets. The server itself has no table of flows that could fill up.
-    pub fn share_of(self, amount: u64) -> u64 {
-        if self == Self::Direct { amount.div_ceil(10) } else { amount }
-    }
-}
-
 /// A server, by the gateway that it is a member at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Server {

@@ -2,14 +2,15 @@
 //! server is nginx, the client is `ab` (ApacheBench).
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dmux_lab::wait::until;
 
 use super::network::{Network, Server, Via};
-use super::{Measured, Plan, Quantity, compare, ensure_installed};
+use super::{Measured, Plan, Quantity, TURNS, compare, ensure_installed};
 use crate::table::Better;
 
 const PROGRAMS: [&str; 2] = ["nginx", "ab"];
@@ -21,6 +22,10 @@ const PARALLEL_DOWNLOADS: &str = "100";
 const CONNECTIONS: &str = "50";
 /// `ab` reserves memory for this number of requests, which no run reaches.
 const MAX_REQUESTS: &str = "10000000";
+const STREAM_PORT: u16 = 5201;
+const STREAM_TIME: Duration = Duration::from_secs(1);
+/// Bytes of each read and write, as in iperf3.
+const STREAM_BLOCK: usize = 128 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Short connections to a server at the client's gateway.
@@ -32,9 +37,9 @@ pub fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
         ("p99", "ms", Better::Lower),
         ("CPU time of the switch", "µs/request", Better::Lower),
     ];
-    let (seconds, paths) = (plan.seconds(plan.minutes * 60.0), [Via::Group, Via::Kernel, Via::Direct]);
-    Ok(compare(network, "short connections", &paths, 1, quantities, |network, via| {
-        request_repeatedly(network, Server::Near, via, via.share_of(seconds))
+    let paths = [Via::Group, Via::Kernel, Via::Direct];
+    Ok(compare(network, "short connections", &paths, plan.repetitions(TURNS), quantities, |network, via| {
+        request_repeatedly(network, Server::Near, via, plan.turn_seconds())
     }))
 }
 
@@ -47,9 +52,9 @@ pub fn remote_connections(network: &mut Network, plan: Plan) -> Result<Measured>
         ("p99", "ms", Better::Lower),
         ("CPU time of both switches", "µs/request", Better::Lower),
     ];
-    let (name, seconds) = ("short connections, server at another gateway", plan.seconds(30.0));
-    Ok(compare(network, name, &[Via::Group, Via::Kernel], plan.repetitions(3), quantities, |network, via| {
-        request_repeatedly(network, Server::Far, via, seconds)
+    let name = "short connections, server at another gateway";
+    Ok(compare(network, name, &[Via::Group, Via::Kernel], plan.repetitions(TURNS), quantities, |network, via| {
+        request_repeatedly(network, Server::Far, via, plan.turn_seconds())
     }))
 }
 
@@ -66,6 +71,48 @@ pub fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
         let switch = (network.switch_time()? - before).as_secs_f64() * 1e3;
         Ok([figure(&report, "Time taken for tests:")? * 1e3, failures(&report)?, switch])
     }))
+}
+
+/// One connection, on which the server sends from memory.
+pub fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
+    let listener = network.machine(Server::Near).run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)))??;
+    std::thread::spawn(move || {
+        for mut connection in listener.incoming().flatten() {
+            // Health checks send nothing, and get nothing.
+            std::thread::spawn(move || -> std::io::Result<()> {
+                connection.read_exact(&mut [0])?;
+                let block = vec![1; STREAM_BLOCK];
+                loop {
+                    connection.write_all(&block)?;
+                }
+            });
+        }
+    });
+    let connect = |network: &Network, via| -> Result<TcpStream> {
+        let address = SocketAddr::from((Server::Near.address(via), STREAM_PORT));
+        Ok(network.client.run(move || TcpStream::connect_timeout(&address, CONNECT_TIMEOUT))??)
+    };
+    network.join(Server::Near, &format!("{STREAM_PORT}/tcp"), |network| connect(network, Via::Group).is_ok())?;
+    let quantities = [("rate", "Mbit/s", Better::Higher)];
+    Ok(compare(
+        network,
+        "one TCP stream",
+        &[Via::Group, Via::Kernel],
+        plan.repetitions(TURNS),
+        quantities,
+        |network, via| {
+            let mut connection = connect(network, via)?;
+            connection.set_read_timeout(Some(STREAM_TIME))?;
+            connection.write_all(&[0])?;
+            let mut block = vec![0; STREAM_BLOCK];
+            let mut bytes = 0;
+            let began = Instant::now();
+            while began.elapsed() < STREAM_TIME {
+                bytes += connection.read(&mut block)?;
+            }
+            Ok([bytes as f64 * 8e-6 / began.elapsed().as_secs_f64()])
+        },
+    ))
 }
 
 fn request_repeatedly(network: &Network, server: Server, via: Via, seconds: u64) -> Result<[f64; 4]> {

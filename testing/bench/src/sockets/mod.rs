@@ -92,7 +92,8 @@ impl Hosts {
 pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
     // SAFETY: takes no arguments.
     ensure!(unsafe { libc::geteuid() } == 0, "needs root");
-    let (repetitions, time) = if options.quick { (1, Duration::from_secs(1)) } else { (3, Duration::from_secs(3)) };
+    let repetitions = if options.quick { 1 } else { 3 };
+    let time = Duration::from_secs(1);
     let mut section = Section::new(TITLE, "UDP sockets");
     for rate in RATES.into_iter().chain([UNLIMITED]) {
         section.rows.extend(cpu_at(rate, Calls::Single, repetitions, time)?);
@@ -102,7 +103,7 @@ pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
     }
     section.rows.push(through_tunnel(repetitions, time)?);
     section.rows.extend(many_sockets(repetitions * 3, time / 6)?);
-    let interval = Duration::from_secs(if options.quick { 1 } else { 10 });
+    let interval = Duration::from_secs(if options.quick { 1 } else { 3 });
     section.rows.extend(isolation::measure(interval, svg)?);
     section.notes = vec![
         format!(
@@ -122,7 +123,7 @@ pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
              is that of both hosts."
         ),
         format!(
-            "Isolation (figure 3a, [drawing](sockets.md#queues)): metalinks of 15 and 30 Mbit/s and a UDP flow start \
+            "Isolation (figure 3a, sockets.svg): metalinks of 15 and 30 Mbit/s and a UDP flow start \
              {interval:?} apart on a link of 100 Mbit/s, and send without a limit for three intervals each. Rates are \
              measured at the receiver, in the last four fifths of each interval."
         ),

@@ -34,11 +34,11 @@ pub fn trial_of(ask: TrialRequest, quick: bool) -> (Rate, Duration) {
 }
 
 const fn short(quick: bool) -> Duration {
-    Duration::from_millis(if quick { 200 } else { 500 })
+    Duration::from_millis(if quick { 200 } else { 300 })
 }
 
 pub const fn long(quick: bool) -> Duration {
-    Duration::from_millis(if quick { 500 } else { 2000 })
+    Duration::from_millis(if quick { 500 } else { 1000 })
 }
 
 /// The process of a measured switch.

@@ -3,9 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
+use dmux_lab::Process;
+use dmux_lab::wait::until;
+use dmux_softswitch::ports::{Device, cable};
 use tokio::runtime::Runtime;
 
 use super::bench::{Bench, Cables, FLOWS, Forwarder, exchanges, long};
@@ -14,7 +18,7 @@ use super::{Subject, as_child, in_child, repetitions};
 use crate::Options;
 use crate::gateway::Pipeline;
 use crate::generator::Rate;
-use crate::process::cpu_time;
+use crate::process::testbed;
 use crate::search::Trial;
 use crate::switches::{Kind, Switch};
 use crate::table::{Better, Cell, Row, Section, number};
@@ -24,15 +28,23 @@ const SIZES: [usize; 2] = [64, 1400];
 const WARM_UP: Duration = Duration::from_millis(300);
 /// Rate of a second trial, as a multiple of what a flood delivers.
 const PACED_SURPLUS: f64 = 2.0;
-/// Time for which the idle switch is observed, as a multiple of a trial's.
-const IDLE_TRIALS: u32 = 5;
+const READY_WITHIN: Duration = Duration::from_secs(10);
+/// The output of [`forward`] once its ports are open.
+const FORWARDING: &str = "forwarding";
 
 /// A switch with its settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Contender {
-    Dmux { has_xdp: bool, workers: u8 },
+    Dmux {
+        has_xdp: bool,
+        workers: u8,
+    },
+    /// The AF_XDP ports of dmux without a pipeline: the limit of any program.
+    NoProgram,
     Bmv2,
-    Ovs { has_xdp: bool },
+    Ovs {
+        has_xdp: bool,
+    },
 }
 
 const PACKET: Contender = Contender::Dmux { has_xdp: false, workers: 1 };
@@ -47,7 +59,7 @@ fn pairs(subject: Subject) -> [(&'static str, Contender, Contender); 3] {
             ("AF_PACKET, 2 workers", Contender::Dmux { has_xdp: false, workers: 2 }, Contender::Bmv2),
         ],
         Subject::Router => [
-            ("AF_XDP", XDP, Contender::Ovs { has_xdp: false }),
+            ("AF_XDP, beside no program", XDP, Contender::NoProgram),
             ("AF_PACKET", PACKET, Contender::Ovs { has_xdp: false }),
             ("AF_XDP in both", XDP, Contender::Ovs { has_xdp: true }),
         ],
@@ -71,6 +83,22 @@ pub fn run(subject: Subject, pipeline: &Path, quick: bool) -> Result<()> {
     as_child(|| measure_here(subject, &Pipeline::load(pipeline)?, quick))
 }
 
+/// Entry point of the child process of [`Contender::NoProgram`].
+pub fn forward(from: &str, to: &str) -> Result<()> {
+    let [from, to] = [from, to].map(|name| Device::Interface(format!("xdp:{name}")));
+    match cable::forward(&from, &to, || eprintln!("{FORWARDING}"))? {}
+}
+
+impl Forwarder for Process {
+    fn title(&self) -> String {
+        "the forwarder without a program".to_owned()
+    }
+
+    fn process(&mut self) -> &mut Process {
+        self
+    }
+}
+
 impl Contender {
     /// Starts it on the veth pairs with the number `n`.
     fn start(
@@ -83,13 +111,21 @@ impl Contender {
     ) -> Result<Bench<dyn Forwarder>> {
         let cables = Cables::create(n)?;
         let p4 = |kind, options: &[&str], prefix| -> Result<Box<dyn Forwarder>> {
-            let switch = runtime.block_on(Switch::start_with(kind, options, &cables.ports(prefix), pipeline, dir))?;
+            let switch =
+                runtime.block_on(Switch::start_with(kind, options, &cables.ports(prefix), pipeline, &testbed(dir)?))?;
             runtime.block_on(switch.install(&subject.entries(pipeline)?))?;
             Ok(Box::new(switch))
         };
         let switch = match self {
             Self::Dmux { has_xdp, workers } => {
                 p4(Kind::Dmux, &["--workers", &workers.to_string()], if has_xdp { "xdp:" } else { "packet:" })?
+            }
+            Self::NoProgram => {
+                let mut command = Command::new(std::env::current_exe()?);
+                command.args(["internal", "forward"]).args(cables.ports("").map(|(_, name)| name));
+                let process = Process::spawn(dir, "forwarder", &command)?;
+                until(READY_WITHIN, "the forwarder runs", || process.log().contains(FORWARDING).then_some(()))?;
+                Box::new(process)
             }
             Self::Bmv2 => p4(Kind::Bmv2, &[], "")?,
             Self::Ovs { has_xdp } => Box::new(Ovs::start(if has_xdp { "afxdp" } else { "system" }, &cables, dir)?),
@@ -99,8 +135,17 @@ impl Contender {
 }
 
 /// The trial that delivers most.
-fn best_trial(bench: &mut Bench<dyn Forwarder>, subject: Subject, bytes: usize, quick: bool) -> Result<Trial> {
-    let exchanges = exchanges(subject, bytes)?;
+fn best_trial(
+    bench: &mut Bench<dyn Forwarder>,
+    contender: Contender,
+    subject: Subject,
+    bytes: usize,
+    quick: bool,
+) -> Result<Trial> {
+    let mut exchanges = exchanges(subject, bytes)?;
+    if contender == Contender::NoProgram {
+        exchanges.iter_mut().for_each(|exchange| exchange.expected = Some(exchange.sent.clone()));
+    }
     let frames: Vec<_> = exchanges.iter().map(|exchange| exchange.sent.clone()).collect();
     bench.verify(&exchanges)?;
     bench.trial(&frames, Rate::Flood, WARM_UP)?;
@@ -115,13 +160,6 @@ fn best_trial(bench: &mut Bench<dyn Forwarder>, subject: Subject, bytes: usize, 
     Ok(best)
 }
 
-/// CPU time of a switch without traffic, per cent of a core.
-fn idle(pid: u32, quick: bool) -> Result<f64> {
-    let (before, time) = (cpu_time(pid)?, long(quick) * IDLE_TRIALS);
-    std::thread::sleep(time);
-    Ok(100.0 * cpu_time(pid)?.saturating_sub(before).as_secs_f64() / time.as_secs_f64())
-}
-
 /// The trials of a contender for each repetition and size, or the reason why it has none.
 type Trials = Result<Vec<Vec<Trial>>, String>;
 
@@ -129,19 +167,15 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Se
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let contenders = pairs(subject).into_iter().flat_map(|(_, ours, peer)| [ours, peer]);
     let mut results: BTreeMap<Contender, Trials> = contenders.map(|contender| (contender, Ok(Vec::new()))).collect();
-    let (mut started, mut idle_time) = (0, Vec::new());
+    let mut started = 0;
     for _ in 0..repetitions(quick) {
         for (contender, result) in &mut results {
             let Ok(trials) = result else { continue };
             started += 1;
-            let mut measure = || -> Result<Vec<Trial>> {
+            let measure = || -> Result<Vec<Trial>> {
                 let dir = tempfile::tempdir()?;
                 let mut bench = contender.start(started, subject, pipeline, &runtime, dir.path())?;
-                let trials = SIZES.iter().map(|bytes| best_trial(&mut bench, subject, *bytes, quick)).collect();
-                if (subject, *contender) == (Subject::Gateway, XDP) && idle_time.is_empty() {
-                    idle_time.push(idle(bench.switch.process().pid(), quick)?);
-                }
-                trials
+                SIZES.iter().map(|bytes| best_trial(&mut bench, *contender, subject, *bytes, quick)).collect()
             };
             match measure() {
                 Ok(new) => trials.push(new),
@@ -164,14 +198,6 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Se
             section.rows.push(row("", "packets/s", Better::Higher, |trial| trial.delivered));
             section.rows.push(row(": CPU of the switch", "ns/packet", Better::Lower, |trial| trial.cpu_ns));
         }
-    }
-    if !idle_time.is_empty() {
-        section.rows.push(Row::alone(
-            "idle: CPU of the switch",
-            "% of a core",
-            Better::Lower,
-            Cell::samples(idle_time),
-        ));
     }
     let ours = results.iter().filter(|(contender, _)| matches!(contender, Contender::Dmux { .. }));
     let surplus =

@@ -32,9 +32,9 @@ use crate::search::{SearchResult, TOLERATED_LOSS};
 use crate::switches::{Kind, Switch};
 use crate::table::{Better, Cell, Figure, Row, Section, number};
 
-const SIZES: [usize; 3] = [64, 128, 1400];
+const SIZES: [usize; 2] = [64, 1400];
 /// Size of the frames during table writes; one of [`SIZES`].
-const CHURN_BYTES: usize = 128;
+const CHURN_BYTES: usize = 64;
 
 /// The measured program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
