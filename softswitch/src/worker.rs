@@ -15,17 +15,20 @@
 //! capture, a file). Such a port has a home worker, which gets the frames of the other workers in order. So a frame
 //! never overtakes another one of its flow.
 
+mod batch;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Duration;
 
+use self::batch::{BatchContext, FrameReceiver};
 use crate::entities::config::ForwardingPipeline;
 use crate::pipeline;
 use crate::ports::handoff::HandoffFrame;
 use crate::ports::tx::{PortCounters, TxPort};
 use crate::ports::wake::Waker;
-use crate::ports::{Deliver, PortId, RECEIVE_BUDGET, Receive, Transmit};
+use crate::ports::{PortId, RECEIVE_BUDGET, Receive, Transmit};
 use crate::shared::Shared;
 
 /// Maximum packet-outs per round, so that the control plane does not starve the ports.
@@ -37,6 +40,9 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 /// Number of rounds without a frame before the worker sleeps, because a wake-up costs more than a few polls of the
 /// rings.
 const IDLE_ROUNDS: u32 = 4;
+
+/// A wait after which the worker sleeps again without such rounds, because the next frame is probably as far away.
+const LONG_WAIT: Duration = Duration::from_millis(1);
 
 /// Maximum frames sent for other workers per round.
 const HANDOFF_BUDGET: usize = 256;
@@ -180,13 +186,10 @@ impl PacketWorker {
 
     pub(crate) fn run(mut self) {
         let mut idle = 0;
+        let mut is_quiet = false;
         while !self.shared.stopping.load(Ordering::Acquire) {
-            if self.round() > 0 {
-                idle = 0;
-                continue;
-            }
-            idle += 1;
-            if idle < IDLE_ROUNDS {
+            idle = if self.round() > 0 { 0 } else { idle + 1 };
+            if idle < IDLE_ROUNDS && !is_quiet {
                 std::hint::spin_loop();
                 continue;
             }
@@ -197,9 +200,11 @@ impl PacketWorker {
             self.waker.fall_asleep();
             // Polls once more, because frames that arrived before `fall_asleep` do not wake the worker.
             if self.round() == 0 && !self.shared.stopping.load(Ordering::Acquire) {
-                self.wait();
+                is_quiet = self.wait() >= LONG_WAIT;
+            } else {
+                is_quiet = false;
+                self.waker.woke_up_without_event();
             }
-            self.waker.woke_up();
         }
         for port in &mut self.ports.tx {
             port.idle();
@@ -360,8 +365,9 @@ impl PacketWorker {
         }
     }
 
-    /// Waits for a port, the waker, or the next deadline of an emulated link, a digest or an egress queue.
-    fn wait(&mut self) {
+    /// Waits for a port, the waker, or the next deadline of an emulated link, a digest or an egress queue. Returns the
+    /// time that it took.
+    fn wait(&mut self) -> Duration {
         let now = self.shared.now();
         let digests = self.current.as_ref().and_then(|(pipeline, _)| pipeline.dataplane.digests().due());
         let queues = self.shared.queues.due().filter(|_| self.injected.is_some());
@@ -369,13 +375,15 @@ impl PacketWorker {
         let wait = deadline.map_or(MAX_WAIT, |d| Duration::from_nanos(d.saturating_sub(now)).min(MAX_WAIT));
         let timeout =
             libc::timespec { tv_sec: wait.as_secs() as libc::time_t, tv_nsec: libc::c_long::from(wait.subsec_nanos()) };
-        let ports = self.poll.len();
         self.poll.push(libc::pollfd { fd: self.waker.readiness(), events: libc::POLLIN, revents: 0 });
         // SAFETY: a live array of its own length, a live timeout, and no signal mask.
         unsafe {
             libc::ppoll(self.poll.as_mut_ptr(), self.poll.len() as libc::nfds_t, &timeout, std::ptr::null());
         }
-        self.poll.truncate(ports);
+        match self.poll.pop() {
+            Some(event) if event.revents != 0 => self.waker.woke_up(),
+            _ => self.waker.woke_up_without_event(),
+        }
         for poll in &self.poll {
             if poll.revents & (libc::POLLERR | libc::POLLNVAL) == 0 {
                 continue;
@@ -384,109 +392,7 @@ impl PacketWorker {
                 port.device.clear_error();
             }
         }
-    }
-}
-
-/// The consumer of a port's received frames.
-struct FrameReceiver<'a> {
-    forward: BatchContext<'a>,
-    port: PortId,
-    /// The port's index in `Ports::tx`.
-    index: usize,
-    bytes: u64,
-    /// Whether the device marks frames with a common timestamp.
-    is_stamped: bool,
-}
-
-impl Deliver for FrameReceiver<'_> {
-    #[inline]
-    fn deliver(&mut self, frame: &[u8]) {
-        if !self.is_stamped {
-            self.forward.now = self.forward.shared.now();
-        }
-        self.bytes += frame.len() as u64;
-        if let Some(observer) = self.forward.ports.tx.get_mut(self.index).and_then(|tx| tx.observer.as_mut()) {
-            observer.received(frame);
-        }
-        self.forward.process(self.port, frame);
-    }
-
-    fn arrived(&mut self) {
-        self.is_stamped = true;
-        self.forward.now = self.forward.shared.now();
-    }
-
-    #[inline]
-    fn prefetch(&mut self, frame: &[u8]) {
-        if let Some((_, batch)) = &mut self.forward.pipeline {
-            batch.prefetch(frame);
-        }
-    }
-}
-
-/// The context for processing a batch of frames.
-struct BatchContext<'a> {
-    shared: &'a Shared,
-    ports: &'a mut Ports,
-    /// The pipeline, with its tables locked for the batch.
-    pipeline: Option<(&'a ForwardingPipeline, pipeline::Batch<'a, 'a>)>,
-    /// Timestamp of the frames. It is read after they have arrived: a worker may be preempted for milliseconds at any
-    /// point, and an earlier timestamp would make round trips and emulated delays too short.
-    now: u64,
-}
-
-impl<'a> BatchContext<'a> {
-    fn new(
-        shared: &'a Shared,
-        ports: &'a mut Ports,
-        current: &'a mut Option<(Arc<ForwardingPipeline>, pipeline::Worker)>,
-    ) -> Self {
-        let pipeline = current.as_mut().map(|(pipeline, machine)| (&**pipeline, machine.batch(&pipeline.dataplane)));
-        Self { shared, ports, pipeline, now: 0 }
-    }
-
-    /// Runs a frame through the pipeline, and sends the results.
-    #[inline]
-    fn process(&mut self, ingress: PortId, frame: &[u8]) {
-        let Some((pipeline, batch)) = &mut self.pipeline else {
-            self.shared.counters.no_pipeline.fetch_add(1, Ordering::Relaxed);
-            return;
-        };
-        let microseconds = self.now / 1000;
-        let mut out = |egress: u16, frame: &[u8]| send(self.shared, self.ports, pipeline, self.now, egress, frame);
-        if let Some(tracer) = &self.shared.tracer {
-            let mut tracer = tracer.lock();
-            if tracer.should_trace(ingress, self.now) {
-                tracer.write(&batch.process_traced(ingress, frame, microseconds, &mut out));
-                return;
-            }
-        }
-        batch.process(ingress, frame, microseconds, &mut out);
-    }
-
-    /// Runs packets that are due in egress queues.
-    fn serve_queues(&mut self) {
-        // Without a pipeline, no queued packet can run.
-        let Some((pipeline, batch)) = &mut self.pipeline else { return };
-        let mut out = |egress: u16, frame: &[u8]| send(self.shared, self.ports, pipeline, self.now, egress, frame);
-        let mut told = |text: String| {
-            if let Some(tracer) = &self.shared.tracer {
-                tracer.lock().write(&text);
-            }
-        };
-        batch.serve_queues(self.now, &mut out, &mut told);
-    }
-}
-
-/// Sends a frame of the pipeline to its egress port or to the controller.
-#[inline]
-fn send(shared: &Shared, ports: &mut Ports, pipeline: &ForwardingPipeline, now: u64, egress: PortId, frame: &[u8]) {
-    if let Some(port) = ports.get(egress) {
-        port.send(now, frame);
-    } else if egress == shared.cpu_port {
-        shared.packet_in(pipeline, frame);
-    } else {
-        shared.counters.no_such_port.fetch_add(1, Ordering::Relaxed);
+        Duration::from_nanos(self.shared.now() - now)
     }
 }
 

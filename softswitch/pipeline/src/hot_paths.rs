@@ -15,9 +15,14 @@ use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Maximum hot paths of a program. A further one replaces the oldest, which returns if it is still hot.
 const MAX_PATHS: usize = 32;
+/// Number of paths from which compilations are [`COMPILE_PAUSE`] apart. Each translates all paths again, which would
+/// take a processor from the packets for seconds while their paths are found one by one.
+const MANY_PATHS: usize = 8;
+const COMPILE_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum instructions of a path.
 pub(crate) const MAX_PATH_LENGTH: usize = 4096;
 /// Maximum paths that were seen once. All are forgotten then.
@@ -122,6 +127,9 @@ impl Program {
             let code = parking_lot::MutexGuard::unlocked(&mut state, || super::native::hot_code(self, &paths));
             state.code = code.map(Arc::new);
             self.hot_paths.version.fetch_add(1, Ordering::Release);
+            if paths.len() >= MANY_PATHS {
+                parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(COMPILE_PAUSE));
+            }
         }
         state.is_compiling = false;
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use crate::{ActionCall, Dataplane, Program, TableIx};
 
+pub use crate::exec::train::process_train;
 pub use crate::numbers::cut_number;
 pub use crate::prefetch::{CACHE_LINE, prefetch, prefetch_address};
 

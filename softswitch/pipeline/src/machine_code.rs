@@ -1,5 +1,6 @@
 //! The machine code of a program and the memory that holds it. [`native`](super::native) generates it.
 
+use super::hot_paths::Path;
 use cranelift_jit::JITModule;
 use parking_lot::Mutex;
 use std::ffi::c_void;
@@ -37,6 +38,7 @@ pub(super) type RunHot = unsafe extern "C" fn(*mut c_void, *mut u64, *const u8, 
 #[derive(Debug)]
 pub(crate) struct HotCode {
     pub(super) run: RunHot,
+    pub(crate) paths: Box<[Path]>,
     /// Maximum bytes that `run` writes.
     pub(super) header_bytes: usize,
     pub(super) _memory: CodeMemory,

@@ -35,6 +35,7 @@ use std::os::fd::RawFd;
 
 use carrier::Carrier;
 use dmux_wire::WireError;
+use dmux_wire::offload::Train;
 use files::Replay;
 use packet::PacketReceive;
 use spec::SocketKind;
@@ -65,6 +66,12 @@ pub const MAX_FRAME: usize = 65_535;
 pub trait Deliver {
     /// Processes a frame.
     fn deliver(&mut self, frame: &[u8]);
+
+    /// Processes all frames of a train at once. False if it has processed none.
+    #[doc(hidden)]
+    fn deliver_train(&mut self, _train: &Train<'_>) -> bool {
+        false
+    }
 
     /// Marks all frames delivered until the next call as already received, so that they share one timestamp. Without
     /// this call, each frame costs a clock reading.
@@ -131,6 +138,12 @@ pub struct RxErrors {
 pub trait Transmit: Send {
     /// Sends one frame of at most [`MAX_FRAME`] bytes. It may be buffered until [`Transmit::flush`].
     fn transmit(&mut self, frame: &[u8]);
+
+    /// Sends the frames of a train.
+    #[doc(hidden)]
+    fn transmit_train(&mut self, train: &Train<'_>) {
+        train.for_each_frame(|frame| self.transmit(frame));
+    }
 
     /// Sends all buffered frames. Returns the number of frames that could not be sent since the last flush.
     fn flush(&mut self) -> u64;

@@ -2,7 +2,7 @@
 //! and splits coalesced packets into segments.
 
 use dmux_wire::checksum::Sum;
-use dmux_wire::offload::{OFFLOAD_LEN, Offload, PartialChecksum};
+use dmux_wire::offload::{OFFLOAD_LEN, Offload, PartialChecksum, Train};
 use dmux_wire::{WireError, ethernet};
 
 use super::{Deliver, RxErrors};
@@ -22,7 +22,7 @@ pub(super) fn deliver_wire_frames(
     deliver: &mut dyn Deliver,
     losses: &mut RxErrors,
 ) -> usize {
-    wire_frames(bytes, tag, |frame| deliver.deliver(frame)).unwrap_or_else(|error| {
+    wire_frames(bytes, tag, deliver).unwrap_or_else(|error| {
         losses.unusable += 1;
         losses.why = Some(error);
         0
@@ -30,9 +30,16 @@ pub(super) fn deliver_wire_frames(
 }
 
 #[inline]
-fn wire_frames(bytes: &mut [u8], tag: Option<Tag>, each: impl FnMut(&[u8])) -> Result<usize, WireError> {
+fn wire_frames(bytes: &mut [u8], tag: Option<Tag>, deliver: &mut dyn Deliver) -> Result<usize, WireError> {
+    let each = |frame: &[u8], train: Option<&Train<'_>>| {
+        let is_taken = train.is_some_and(|train| deliver.deliver_train(train));
+        if !is_taken {
+            deliver.deliver(frame);
+        }
+        is_taken
+    };
     let (mut offload, frame) = Offload::split(bytes)?;
-    let Some(tag) = tag else { return offload.wire_frames(frame, each) };
+    let Some(tag) = tag else { return offload.wire_trains(frame, each) };
     if frame.len() < MAC_ADDRESSES {
         return Err(WireError::Truncated { what: "Ethernet header", need: MAC_ADDRESSES, have: frame.len() });
     }
@@ -43,7 +50,7 @@ fn wire_frames(bytes: &mut [u8], tag: Option<Tag>, each: impl FnMut(&[u8])) -> R
     if let Some(checksum) = &mut offload.checksum {
         checksum.start += tag.len();
     }
-    offload.wire_frames(&mut bytes[start..], each)
+    offload.wire_trains(&mut bytes[start..], each)
 }
 
 /// Completes the checksum of an untagged TCP or UDP frame that has no offload metadata, if its field has the sum of the

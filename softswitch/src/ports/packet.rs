@@ -12,7 +12,7 @@ use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use dmux_wire::WireError;
-use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN};
+use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Train};
 
 use crate::pipeline::PREFETCH_DISTANCE;
 
@@ -28,6 +28,8 @@ use super::{Deliver, PortError, Receive, RxErrors, Transmit, TxReport, fanout};
 const SOCKET_BUFFER: libc::c_int = 8 << 20;
 /// The part of a turn's budget that a SYN takes beyond that of its frame (see [`super::backlog`]).
 const SYN_COST: usize = 7;
+/// Segments of a large packet that take as much of the budget as one frame, because they share the system calls.
+const SEGMENTS_PER_FRAME: usize = 4;
 /// Length of an Ethernet header.
 pub(super) const ETHERNET_LEN: usize = 14;
 
@@ -194,7 +196,7 @@ impl PacketReceive {
                 };
                 count += frames;
                 packets += 1;
-                spent += frames.max(1);
+                spent += frames.div_ceil(SEGMENTS_PER_FRAME).max(1);
             }
             self.ring.release(self.next);
             self.backlog.advance();
@@ -262,6 +264,11 @@ impl PacketTransmit {
         Ok(Self { socket: socket.bind()?, waiting, outlet, sent: TxReport::default() })
     }
 
+    /// Longer frames than the interface allows stay alone, because the kernel does not check the length of segments.
+    fn may_coalesce(&self, frame: &[u8]) -> bool {
+        frame.len() <= ETHERNET_LEN + self.outlet.longest()
+    }
+
     fn send_batch(&mut self) {
         let (socket, sent) = (self.socket.as_raw_fd(), &mut self.sent);
         let pieces: Vec<_> = self.waiting.pieces().collect();
@@ -283,13 +290,20 @@ impl PacketTransmit {
 
 impl Transmit for PacketTransmit {
     fn transmit(&mut self, frame: &[u8]) {
-        // Longer frames are not coalesced, because the kernel does not check the length of segments.
-        if frame.len() <= ETHERNET_LEN + self.outlet.longest() {
+        if self.may_coalesce(frame) {
             self.waiting.push(frame);
         } else {
             self.waiting.push_alone(frame);
         }
         if self.waiting.len() == SEND_BATCH {
+            self.send_batch();
+        }
+    }
+
+    fn transmit_train(&mut self, train: &Train<'_>) {
+        if !(self.may_coalesce(train.first()) && self.waiting.push_train(train)) {
+            train.for_each_frame(|frame| self.transmit(frame));
+        } else if self.waiting.len() == SEND_BATCH {
             self.send_batch();
         }
     }

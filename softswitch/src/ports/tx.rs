@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dmux_wire::offload::Train;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::link::{Link, LinkConfig, Verdict};
@@ -179,6 +180,15 @@ impl TxPort {
                 self.counters.sent(sent);
             }
         }
+    }
+
+    /// As [`send`](Self::send), for each frame of a train.
+    pub(crate) fn send_train(&mut self, now: u64, train: &Train<'_>) {
+        if self.observer.is_some() || self.link.is_some() {
+            return train.for_each_frame(|frame| self.send(now, frame));
+        }
+        self.counters.sending.store(true, Ordering::Relaxed);
+        self.device.transmit_train(train);
     }
 
     /// Sends frames that are due on the emulated link, and flushes the device.

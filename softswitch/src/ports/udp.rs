@@ -5,7 +5,7 @@
 //! send failures.
 
 use std::io;
-use std::mem;
+use std::mem::{self, MaybeUninit};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
@@ -154,14 +154,14 @@ pub(super) fn send_all<'a>(
     datagrams: impl Iterator<Item = &'a [u8]>,
     mut outcome: impl FnMut(usize, bool),
 ) {
-    // SAFETY: both are plain C structures for which all-zero bytes are valid.
-    let mut iovecs: [libc::iovec; SEND_BATCH] = unsafe { mem::zeroed() };
-    // SAFETY: as above.
-    let mut messages: [libc::mmsghdr; SEND_BATCH] = unsafe { mem::zeroed() };
+    // Uninitialised, because most batches have one datagram.
+    let mut iovecs = [MaybeUninit::<libc::iovec>::uninit(); SEND_BATCH];
+    let mut messages = [MaybeUninit::<libc::mmsghdr>::uninit(); SEND_BATCH];
     let mut count = 0;
     for ((datagram, message), iovec) in datagrams.zip(&mut messages).zip(&mut iovecs) {
-        iovec.iov_base = datagram.as_ptr().cast_mut().cast();
-        iovec.iov_len = datagram.len();
+        let iovec = iovec.write(libc::iovec { iov_base: datagram.as_ptr().cast_mut().cast(), iov_len: datagram.len() });
+        // SAFETY: a plain C structure for which all-zero bytes are valid.
+        let message = message.write(unsafe { mem::zeroed() });
         message.msg_hdr.msg_iov = iovec;
         message.msg_hdr.msg_iovlen = 1;
         count += 1;
@@ -169,9 +169,14 @@ pub(super) fn send_all<'a>(
     let mut done = 0;
     let mut retried = false;
     while done < count {
-        // SAFETY: the remaining headers point at live datagrams, which the call only reads.
+        // SAFETY: the headers before `count` are initialised and point at live datagrams, which the call only reads.
         let sent = unsafe {
-            libc::sendmmsg(socket, messages[done..].as_mut_ptr(), (count - done) as libc::c_uint, libc::MSG_DONTWAIT)
+            libc::sendmmsg(
+                socket,
+                messages[done..].as_mut_ptr().cast(),
+                (count - done) as libc::c_uint,
+                libc::MSG_DONTWAIT,
+            )
         };
         if let Ok(sent @ 1..) = usize::try_from(sent) {
             (done..done + sent).for_each(|n| outcome(n, true));

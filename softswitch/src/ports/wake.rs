@@ -45,13 +45,17 @@ impl Waker {
         std::sync::atomic::fence(Ordering::SeqCst);
     }
 
-    /// Ends the wait and clears the event. The event is always read, because a concurrent `wake` may write it only now,
-    /// and an unread event would end every later wait at once.
+    /// Ends the wait and clears the event.
     pub fn woke_up(&self) {
         self.asleep.store(false, Ordering::SeqCst);
         let mut counter = [0u8; 8];
         // SAFETY: reads at most 8 bytes into a live array; the descriptor does not block.
         unsafe { libc::read(self.event.as_raw_fd(), counter.as_mut_ptr().cast(), counter.len()) };
+    }
+
+    /// Ends a wait without a system call. An event that is left ends the next wait at once.
+    pub(crate) fn woke_up_without_event(&self) {
+        self.asleep.store(false, Ordering::SeqCst);
     }
 
     /// The descriptor that becomes readable on a wake.

@@ -32,6 +32,7 @@ mod pipeline_support;
 mod pipeline_tables;
 mod pipeline_tiering;
 mod pipeline_trace;
+mod pipeline_trains;
 mod pipeline_wide;
 mod ports_files;
 mod ports_hosts;

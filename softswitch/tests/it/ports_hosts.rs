@@ -192,10 +192,12 @@ fn every_frame_is_one_of_the_wire() {
     let (a, b) = (Host::behind(&switch, 1, &format!(",pcap={}", path.display())), Host::behind(&switch, 2, ""));
     stream(&a, &b, false);
     stream(&a, &b, true);
+    // Trains pass only in this direction, and are cut for the capture.
+    stream(&b, &a, false);
     datagrams(&a, &b);
     // The capture is complete after the switch is dropped.
     drop(switch);
-    assert!(check_capture(&path) > 2 * STREAM / LONGEST_FRAME);
+    assert!(check_capture(&path) > 3 * STREAM / LONGEST_FRAME);
 }
 
 /// Checks length and checksum of each frame, and returns how many there are.

@@ -11,7 +11,7 @@
 use std::ops::Range;
 
 use super::headers::{put, word};
-use super::{GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, IP_ROOM, NEEDS_CSUM, OFFLOAD_LEN, Offload, cut_packet};
+use super::{GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, IP_ROOM, NEEDS_CSUM, OFFLOAD_LEN, Offload, Train, cut_packet};
 use crate::checksum::Sum;
 use crate::ethernet::{IPV4, IPV6};
 use crate::ipv4::{IPV4_LEN, UDP};
@@ -121,6 +121,33 @@ impl Coalescer {
         self.run = segment.filter(|segment| !segment.is_last).map(|segment| OpenPacket::new(at, frame, segment));
     }
 
+    /// Adds a train with correct checksums, as one packet or at the end of the last one. False if it is too long for
+    /// that, and nothing was added.
+    #[doc(hidden)]
+    pub fn push_train(&mut self, train: &Train<'_>) -> bool {
+        let first = train.first();
+        let frames = train.frames();
+        let fits = |joined, packet| joined + frames <= MAX_JOINED && packet + frames * train.size() <= MAX_PACKET;
+        if self.layer != Layer::Ethernet || !fits(0, train.header_len() - train.segment.ip) {
+            return false;
+        }
+        if self.run.is_some_and(|run| run.size != train.size() || !fits(run.frames, run.packet)) {
+            self.close();
+        }
+        self.push(first);
+        // The first frame leaves its packet open, because it has neither FIN nor PSH, and a full payload.
+        if let (Some(run), Some(ends)) = (&mut self.run, self.pieces.last_mut()) {
+            self.bytes.extend_from_slice(train.following);
+            ends.at = self.bytes.len();
+            ends.frames += frames - 1;
+            ends.frame_bytes += (frames - 1) * first.len();
+            for _ in 1..frames {
+                run.add(first, train.segment);
+            }
+        }
+        true
+    }
+
     /// Adds a frame as its own packet, which is never coalesced.
     pub fn push_alone(&mut self, frame: &[u8]) {
         self.close();
@@ -155,21 +182,21 @@ impl Coalescer {
 
 /// A frame that can be coalesced with others.
 #[derive(Debug, Clone, Copy)]
-struct Segment {
-    is_v6: bool,
-    is_tcp: bool,
+pub(super) struct Segment {
+    pub is_v6: bool,
+    pub is_tcp: bool,
     /// Offsets of the IP header, the transport header and the payload.
-    ip: usize,
-    transport: usize,
-    payload: usize,
+    pub ip: usize,
+    pub transport: usize,
+    pub payload: usize,
     /// The frame has the TCP flag FIN or PSH, so it ends a packet.
-    is_last: bool,
+    pub is_last: bool,
 }
 
 impl Segment {
     /// Returns `None` for all frames that cannot be coalesced: with IP options, fragments, TCP SYN or RST, padding, or
     /// without payload.
-    fn find(frame: &[u8], layer: Layer) -> Option<Self> {
+    pub fn find(frame: &[u8], layer: Layer) -> Option<Self> {
         let ip = match layer {
             Layer::Ethernet => 14,
             Layer::Ip => 0,
@@ -229,21 +256,21 @@ impl Segment {
         [a, b, c, at..at + 4, d, e, f]
     }
 
-    fn sequence(&self, frame: &[u8]) -> u32 {
+    pub fn sequence(&self, frame: &[u8]) -> u32 {
         let at = self.transport + 4;
         if self.is_tcp { u32::from(word(frame, at)) << 16 | u32::from(word(frame, at + 2)) } else { 0 }
     }
 
-    fn identification(&self, frame: &[u8]) -> u16 {
+    pub fn identification(&self, frame: &[u8]) -> u16 {
         if self.is_v6 { 0 } else { word(frame, self.ip + 4) }
     }
 
-    fn checksum(&self) -> usize {
+    pub fn checksum(&self) -> usize {
         self.transport + if self.is_tcp { 16 } else { 6 }
     }
 
     /// The sum over the transport's pseudo-header.
-    fn pseudo(&self, frame: &[u8]) -> Sum {
+    pub fn pseudo(&self, frame: &[u8]) -> Sum {
         let addresses = if self.is_v6 { self.ip + 8..self.ip + 40 } else { self.ip + 12..self.ip + 20 };
         let protocol = if self.is_tcp { TCP } else { UDP };
         // The IP length field limits the frame, so this fits.
@@ -252,7 +279,7 @@ impl Segment {
     }
 
     /// Whether the checksums are present and correct. Coalescing recomputes them, so it would hide a damaged frame.
-    fn has_valid_checksums(&self, frame: &[u8]) -> bool {
+    pub fn has_valid_checksums(&self, frame: &[u8]) -> bool {
         let header = &frame[self.ip..self.transport];
         let is_header_right = self.is_v6 || word(header, 10) != 0xffff && Sum::default().bytes(header).finish() == 0;
         is_header_right

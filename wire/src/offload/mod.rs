@@ -10,6 +10,7 @@ mod headers;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod train;
 
 use crate::WireError;
 use crate::checksum::{Sum, crc32c};
@@ -17,6 +18,8 @@ use crate::error::split;
 use crate::ethernet::{IPV4, IPV6};
 
 pub use coalesce::{Coalescer, Layer, Piece};
+#[doc(hidden)]
+pub use train::{Train, TrainField};
 
 #[doc(hidden)]
 pub use crate::compat::offload::*;
@@ -110,13 +113,27 @@ impl Offload {
     /// # Errors
     /// The header does not match the frame, or the frame cannot be segmented. `each` was not called.
     pub fn wire_frames(&self, frame: &mut [u8], mut each: impl FnMut(&[u8])) -> Result<usize, WireError> {
+        self.wire_trains(frame, |frame, _| {
+            each(frame);
+            false
+        })
+    }
+
+    /// As [`wire_frames`](Self::wire_frames), but the second frame comes with the train from it to the last but one.
+    /// `each` returns whether it has taken the whole train.
+    #[doc(hidden)]
+    pub fn wire_trains(
+        &self,
+        frame: &mut [u8],
+        mut each: impl FnMut(&[u8], Option<&Train<'_>>) -> bool,
+    ) -> Result<usize, WireError> {
         if let Some(gso) = self.gso {
             return segment::segment_frame(frame, self.checksum, gso, each);
         }
         if let Some(checksum) = &self.checksum {
             checksum.complete(frame)?;
         }
-        each(frame);
+        each(frame, None);
         Ok(1)
     }
 }

@@ -11,7 +11,7 @@
 //! inner IP header (VXLAN, Geneve, …) are copied unchanged.
 
 use super::headers::{IpHeaders, check_length, put, remove_jumbo, word};
-use super::{Gso, PartialChecksum, Segmented, nonzero_checksum};
+use super::{Gso, PartialChecksum, Segmented, Train, nonzero_checksum};
 use crate::WireError;
 use crate::checksum::Sum;
 use crate::ipv4::UDP;
@@ -28,7 +28,7 @@ pub(super) fn segment_frame(
     frame: &mut [u8],
     checksum: Option<PartialChecksum>,
     gso: Gso,
-    mut each: impl FnMut(&[u8]),
+    mut each: impl FnMut(&[u8], Option<&Train<'_>>) -> bool,
 ) -> Result<usize, WireError> {
     let removed = remove_jumbo(frame)?;
     let frame = &mut frame[removed..];
@@ -44,13 +44,21 @@ pub(super) fn segment_frame(
         let end = frame.len().min(at + headers.len + size);
         let is_last = end == frame.len();
         headers.finish(&mut frame[at..end], count == 0, is_last);
-        each(&frame[at..end]);
-        count += 1;
+        let following = if count == 1 { (frame.len() - end).saturating_sub(1) / size } else { 0 };
+        let begins_train = following > 0;
+        let train = begins_train.then(|| Train::new(&frame[at..end], &frame[end..][..following * size])).flatten();
+        let is_taken = each(&frame[at..end], train.as_ref());
+        let mut done = 1;
+        if let Some(Train { segment, .. }) = train.filter(|_| is_taken) {
+            segment.advance(&mut frame[at..end], following);
+            done += following;
+        }
+        count += done;
         if is_last {
             return Ok(count);
         }
-        frame.copy_within(at..at + headers.len, at + size);
-        at += size;
+        frame.copy_within(at..at + headers.len, at + done * size);
+        at += done * size;
     }
 }
 

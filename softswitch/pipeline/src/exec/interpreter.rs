@@ -10,6 +10,7 @@ use super::flow_cache::FlowCache;
 use super::scratch::Scratch;
 use super::slots::Slots;
 use super::trace::Trace;
+use super::train::TrainReport;
 use super::{ASSERT_FAILED, MAX_PARSER_STATES, Packet, Verdict, mask, wide_mask};
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,6 +37,8 @@ pub(crate) struct Machine<'a, 'f> {
     pub registers: *const usize,
     /// This worker's misses and hits of each table.
     pub tallies: *const [AtomicU64; 2],
+    /// Null, unless the packet is the first segment of a train.
+    pub train: *mut TrainReport,
 }
 
 /// The result of [`Machine::interpret`] at the end of a packet.

@@ -25,6 +25,7 @@ pub(crate) mod slots;
 mod slow;
 mod stats;
 mod trace;
+pub(crate) mod train;
 mod tree;
 
 use super::program::Program;
@@ -42,6 +43,7 @@ use slots::Slots;
 use std::ops::Range;
 use std::sync::Arc;
 use trace::Trace;
+use train::Trains;
 
 pub use stats::WorkerStats;
 pub use trace::MAX_TRACE_BYTES;
@@ -70,6 +72,7 @@ pub struct Worker {
     cache: FlowCache,
     caching: FlowCaching,
     sampler: Sampler,
+    trains: Box<Trains>,
     /// The slots to clear before each packet. Machine code clears the others if it needs them.
     cleared: Range<usize>,
     tallies: WorkerTallies,
@@ -146,6 +149,7 @@ impl Worker {
             cache: FlowCache::new(program.steps.record_words),
             caching: FlowCaching::On,
             sampler: Sampler::new(&program, tier.code(), FlowCaching::On),
+            trains: Trains::new(),
             cleared: cleared_slots(&program, &tier),
             tallies: dp.tallies.for_worker(),
             program,

@@ -6,15 +6,17 @@ use super::deparse::{append_payload, deparse};
 use super::interpreter::Machine;
 use super::sampling::Sampler;
 use super::slots::Slots;
+use super::train::Trains;
 use super::{Batch, Packet, RunResult, Verdict};
 use std::sync::Arc;
 
 /// The parts of a worker that its [`Machine`] does not borrow.
-struct WorkerParts<'a> {
+pub(super) struct WorkerParts<'a> {
     program: &'a Arc<Program>,
     native: Option<&'a MachineCode>,
-    sampler: &'a mut Sampler,
-    out: &'a mut [u8],
+    pub(super) sampler: &'a mut Sampler,
+    pub(super) trains: &'a mut Trains,
+    pub(super) out: &'a mut [u8],
 }
 
 /// Machine code and the interpreter index the data plane's arrays without checks. So runs are methods of a batch, in
@@ -31,7 +33,7 @@ impl Batch<'_, '_> {
         }
         let predicts = w.ahead.should_update();
         let pkt = Packet { flags, ..Packet::new(frame, port, now_us) };
-        let (mut m, WorkerParts { program, native, sampler, out }) = self.machine(pkt);
+        let (mut m, WorkerParts { program, native, sampler, out, .. }) = self.machine(pkt);
         // The prefetcher reads the positions of headers from the slots, which hot paths do not write.
         if flags == 0 && !predicts {
             // SAFETY: the code is that of the worker's program, and the record is this packet's.
@@ -62,7 +64,7 @@ impl Batch<'_, '_> {
     }
 
     #[inline(always)]
-    fn machine<'f>(&mut self, pkt: Packet<'f>) -> (Machine<'_, 'f>, WorkerParts<'_>) {
+    pub(super) fn machine<'f>(&mut self, pkt: Packet<'f>) -> (Machine<'_, 'f>, WorkerParts<'_>) {
         let w = &mut *self.worker;
         let m = Machine {
             p: &w.program,
@@ -81,9 +83,15 @@ impl Batch<'_, '_> {
             stamps: self.side.stamps().as_ptr(),
             registers: self.dp.register_cells.as_ptr(),
             tallies: w.tallies.counts().as_ptr(),
+            train: std::ptr::null_mut(),
         };
-        let parts =
-            WorkerParts { program: &w.program, native: w.tier.code(), sampler: &mut w.sampler, out: &mut w.out };
+        let parts = WorkerParts {
+            program: &w.program,
+            native: w.tier.code(),
+            sampler: &mut w.sampler,
+            trains: &mut w.trains,
+            out: &mut w.out,
+        };
         (m, parts)
     }
 }

@@ -71,7 +71,7 @@ impl Sampler {
     #[cold]
     fn sample(&mut self, program: &Arc<Program>, m: &mut Machine<'_, '_>) -> bool {
         self.skipped = 0;
-        let may_be_hot = self.caching != FlowCaching::Off && m.dry_run(&mut self.path);
+        let may_be_hot = self.caching != FlowCaching::Off && m.dry_run(&mut self.path, |_, _| true);
         if may_be_hot && self.caching == FlowCaching::Forced {
             self.force_path(program);
             return true;
@@ -104,8 +104,9 @@ impl Machine<'_, '_> {
         s.set_field(std.ingress_ts, self.pkt.now_us);
     }
 
-    /// Finds the path of a received packet, without its effects. False if it cannot be a hot path.
-    fn dry_run(&mut self, path: &mut Vec<u32>) -> bool {
+    /// Finds the path of a received packet, without its effects. False if it cannot be a hot path, or if `accept`
+    /// refuses the next instruction.
+    pub(super) fn dry_run(&mut self, path: &mut Vec<u32>, mut accept: impl FnMut(&Op, &Self) -> bool) -> bool {
         let p = self.p;
         (0..p.field_slots).for_each(|slot| self.s.set(slot as u16, 0));
         self.restart();
@@ -113,7 +114,8 @@ impl Machine<'_, '_> {
         let mut pc = p.start;
         while pc != STOP {
             let op = &p.code[pc as usize];
-            if !p.may_be_hot(op) || path.len() == MAX_PATH_LENGTH {
+            let may_be_hot = p.may_be_hot(op) && path.len() < MAX_PATH_LENGTH;
+            if !may_be_hot || !accept(op, self) {
                 return false;
             }
             path.push(pc);

@@ -37,8 +37,8 @@ impl Gen<'_, '_> {
                 self.effect(Effect::RegisterWrite { reg, cell, beyond, value });
             }
             Op::Count { counter, index } => {
-                let (argument, condition) = (self.get(index), self.number(1));
-                self.effect(Effect::Call { function: calls::count, index: counter, argument, condition });
+                let index = self.get(index);
+                self.effect(Effect::Count { counter, index });
             }
             Op::Hash { ix } => self.hash(ix)?,
             Op::Mark { ix } if self.p.target.marking == Marking::Tables => {
@@ -69,10 +69,11 @@ impl Gen<'_, '_> {
                     self.b.ins().atomic_rmw(types::I64, own_memory(), AtomicRmwOp::Add, count, n);
                 }
             }
-            Effect::Call { function, index, argument, condition } => {
+            Effect::Hit { table, cell, condition } => {
                 skip_if_zero(self, condition);
-                self.call(function, index.into(), argument);
+                self.call(calls::count_hit, table.into(), cell);
             }
+            Effect::Count { counter, index } => _ = self.call(calls::count, counter.into(), index),
             Effect::Tally(at) => {
                 let tallies = self.machine(types::I64, fields::TALLIES);
                 let count = self.word(tallies, at);

@@ -29,6 +29,7 @@ pub(super) const STAMPS: i32 = machine!(stamps);
 pub(super) const REGISTERS: i32 = machine!(registers);
 pub(super) const TALLIES: i32 = machine!(tallies);
 pub(super) const HAS_TURN: i32 = machine!(has_turn);
+pub(super) const TRAIN: i32 = machine!(train);
 pub(super) const CACHE: i32 = machine!(cache);
 /// Offset in `FlowCache`.
 pub(super) const CACHE_KEY: i32 = offset_of!(FlowCache, key) as i32;

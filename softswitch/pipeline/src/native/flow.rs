@@ -293,6 +293,7 @@ impl<'a, 'f> Gen<'a, 'f> {
     /// Ends the run of a packet.
     pub(super) fn stop(&mut self) {
         if self.tree.is_some() {
+            self.miss_train();
             return self.finish(0);
         }
         self.b.ins().return_(&[]);

@@ -71,7 +71,12 @@ pub(crate) fn hot_code(p: &Program, paths: &[Path]) -> Option<HotCode> {
         module.finalize_definitions()?;
         // SAFETY: the function was compiled with these parameters and this result, for this system's calling convention.
         let run = unsafe { std::mem::transmute::<*const u8, RunHot>(module.get_finalized_function(run)) };
-        Ok(HotCode { run, header_bytes: p.max_header_bytes(), _memory: CodeMemory(Mutex::new(Some(module))) })
+        Ok(HotCode {
+            run,
+            paths: paths.into(),
+            header_bytes: p.max_header_bytes(),
+            _memory: CodeMemory(Mutex::new(Some(module))),
+        })
     });
     debug_assert!(made.is_ok(), "{made:?}");
     made.inspect_err(

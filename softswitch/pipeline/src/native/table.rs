@@ -76,7 +76,7 @@ impl Gen<'_, '_> {
             let (state, condition) = (self.word(address, step.state_at()), self.b.ins().band_imm_u(found, 1));
             self.effect(match step.state {
                 EntryState::Counter => Effect::DirectCounter(state),
-                _ => Effect::Call { function: calls::count_hit, index: t, argument: state, condition },
+                _ => Effect::Hit { table: t, cell: state, condition },
             });
         }
         (self.b.ins().iadd_imm_u(address, 8 * step.result_at() as i64), found)

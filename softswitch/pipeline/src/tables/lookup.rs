@@ -40,19 +40,26 @@ impl Dataplane {
     /// default entry has none of these, because BMv2 counts, meters and times hits only.
     #[inline]
     pub(crate) fn count_hit(&self, t: usize, cell: u32, frame_len: u64, now_us: u64) -> Option<u64> {
+        self.count_hits(t, cell, 1, frame_len, now_us);
+        let shared = &self.shared[t];
+        let unit = shared.unit?;
+        shared.meters.get(cell).first().map(|m| m.execute(unit, frame_len, now_us))
+    }
+
+    /// Updates the counter and the idle time of an entry, for frames of one length.
+    #[inline]
+    pub(crate) fn count_hits(&self, t: usize, cell: u32, frames: u64, frame_len: u64, now_us: u64) {
         let shared = &self.shared[t];
         if shared.counted
             && let Some(c) = shared.counters.get(cell).first()
         {
-            c.count(frame_len);
+            c.count_many(frames, frame_len);
         }
         if let Some(last_hits) = &shared.last_hits
             && let Some(last) = last_hits.get(cell).first()
         {
             last.hit(now_us);
         }
-        let unit = shared.unit?;
-        shared.meters.get(cell).first().map(|m| m.execute(unit, frame_len, now_us))
     }
 
     /// The address of the direct counter with this cell, valid as long as the data plane; 0 if there is none.

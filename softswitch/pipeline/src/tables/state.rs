@@ -15,8 +15,14 @@ pub(crate) struct Counter {
 impl Counter {
     #[inline]
     pub(crate) fn count(&self, bytes: u64) {
-        self.packets.fetch_add(1, Ordering::Relaxed);
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.count_many(1, bytes);
+    }
+
+    /// Counts packets of `bytes` each.
+    #[inline]
+    pub(crate) fn count_many(&self, packets: u64, bytes: u64) {
+        self.packets.fetch_add(packets, Ordering::Relaxed);
+        self.bytes.fetch_add(packets * bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn read(&self) -> CounterValue {

@@ -77,6 +77,7 @@ impl Gen<'_, '_> {
         }
         let parsed = self.parsed();
         self.set_machine(fields::PARSED, parsed);
+        self.finish_train(at);
         self.finish(at);
         Some(())
     }

@@ -5,6 +5,7 @@
 //! counters and registers are written only at the end of a path.
 
 mod headers;
+mod train;
 
 use super::super::folding::{BranchPrediction, fold, implied_value, predict_branch};
 use super::super::hot_paths::Path;
@@ -12,15 +13,17 @@ use super::super::layout::Slot;
 use super::super::machine_code::MISSED;
 use super::super::ops::Op;
 use super::super::program::Program;
+use super::fields;
 use super::flow::{Gen, NONE};
 use super::values::Known;
-use super::{calls, fields};
 use cranelift_codegen::ir::{Block, InstBuilder, Value, types};
 use cranelift_frontend::FunctionBuilder;
 
 /// An instruction of the tree.
 struct Node {
     pc: u32,
+    /// Index of the first path that leads here.
+    path: usize,
     children: Vec<usize>,
 }
 
@@ -41,8 +44,10 @@ pub(super) struct Tree {
 pub(super) enum Effect {
     /// A packet for the direct counter at this address, unless it is 0.
     DirectCounter(Value),
-    /// A call with an index and an argument, if the condition is not 0.
-    Call { function: calls::Call<u64>, index: u16, argument: Value, condition: Value },
+    /// A packet for the state of a table's entry, if the condition is not 0.
+    Hit { table: u16, cell: Value, condition: Value },
+    /// A packet for a cell of an indexed counter.
+    Count { counter: u16, index: Value },
     /// A hit or a miss, by its index in the worker's counts.
     Tally(usize),
     /// A value for the cell at an address, unless `beyond` is not 0.
@@ -50,13 +55,13 @@ pub(super) enum Effect {
 }
 
 fn nodes(p: &Program, paths: &[Path]) -> Vec<Node> {
-    let mut nodes = vec![Node { pc: p.start, children: Vec::new() }];
-    for path in paths {
+    let mut nodes = vec![Node { pc: p.start, path: 0, children: Vec::new() }];
+    for (index, path) in paths.iter().enumerate() {
         let mut at = 0;
         for pc in path.iter().skip(1) {
             at = nodes[at].children.iter().copied().find(|child| nodes[*child].pc == *pc).unwrap_or_else(|| {
                 let new = nodes.len();
-                nodes.push(Node { pc: *pc, children: Vec::new() });
+                nodes.push(Node { pc: *pc, path: index, children: Vec::new() });
                 nodes[at].children.push(new);
                 new
             });
