@@ -37,6 +37,9 @@ pub(super) async fn run(
 ) {
     let Some(mut peer) = Peer::of(&config.borrow_and_update(), address) else { return };
     let mut connected = ConnectedSession::to(&peer, announcement.borrow_and_update().clone());
+    if peer.neighbour.bfd_ms.is_some() {
+        connected.session.await_path(connected.now());
+    }
     let mut status = SessionStatus::new(&peer);
     // The BFD session may have its state already.
     bfd_states.mark_changed();

@@ -18,6 +18,8 @@ use dmux_wire::splitmix;
 
 /// Time for the TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum wait for BFD before the first attempt. Some neighbours begin BFD only with a BGP session.
+const PATH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for OPEN and KEEPALIVE, however slowly their bytes arrive.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the next attempt.
@@ -254,6 +256,17 @@ impl Session {
     pub fn deconfigure(mut self) -> Vec<u8> {
         Notification::peer_deconfigured().append(&mut self.output);
         self.output
+    }
+
+    /// Delays the first attempt until [`path_up`](Self::path_up), for a short time at most. The neighbour may still have
+    /// the BFD session of the previous process. Its end would end a new BGP session, too, and remove the routes.
+    #[doc(hidden)]
+    pub fn await_path(&mut self, now: Duration) {
+        // The neighbour keeps the routes only for the restart time.
+        let patience = PATH_TIMEOUT.min(Duration::from_secs(self.config.restart_s.into()) / 4);
+        if self.state == State::Idle {
+            self.expires = self.expires.map(|_| now + patience);
+        }
     }
 
     /// BFD lost the neighbour.

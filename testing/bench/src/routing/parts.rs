@@ -20,8 +20,8 @@ use crate::table::{Better, Cell, Row, number};
 
 const REPETITIONS: u32 = 5;
 const QUICK_REPETITIONS: u32 = 2;
-/// Time for which a killed controller is absent, as under systemd.
-const ABSENCE: Duration = Duration::from_secs(1);
+/// Times for which a killed controller is absent: in `systemctl restart`, and after a crash under systemd.
+const ABSENCES: [Duration; 2] = [Duration::ZERO, Duration::from_secs(1)];
 /// Time after a restart in which a router could still remove its route as stale.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// Drained gateways, and pings during each draining.
@@ -119,11 +119,11 @@ pub fn restarts(pipeline: &Path, quick: bool) -> Result<PartResults> {
     let kinds = installed(&[(Software::Frr, Bfd::Fast), (Software::Bird, Bfd::Off), (Software::GoBgp, Bfd::Off)]);
     let mut site = Site::start(pipeline, &[1], &kinds)?;
     let mut changes = vec![Vec::new(); kinds.len()];
-    for _ in 0..repetitions(quick) {
+    for (absence, _) in ABSENCES.into_iter().cycle().zip(0..repetitions(quick)) {
         site.until_announced()?;
         let gateway = site.gateways.first_mut().context("a site without a gateway")?;
         let event = gateway.kill_controller()?;
-        thread::sleep(ABSENCE);
+        thread::sleep(absence);
         gateway.restart_controller()?;
         site.until_announced()?;
         thread::sleep(AFTERMATH);
@@ -138,9 +138,9 @@ pub fn restarts(pipeline: &Path, quick: bool) -> Result<PartResults> {
     };
     let rows = kinds.iter().zip(changes).map(row).collect();
     let notes = vec![format!(
-        "Controller killed {} times by SIGKILL, and started again after {} s.",
+        "Controller killed {} times by SIGKILL, and started again at once or after {} s.",
         repetitions(quick),
-        ABSENCE.as_secs()
+        ABSENCES[1].as_secs()
     )];
     Ok(PartResults { rows, notes })
 }
