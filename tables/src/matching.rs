@@ -1,6 +1,7 @@
 //! Match fields for sets of values (prefix, ternary), and the priority of entries with such fields.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 use crate::Value;
 
@@ -74,13 +75,26 @@ pub struct Ternary<T> {
 }
 
 /// A mask in about the size of its value, because `AnyKey` is as large as its largest variant, and a controller has
-/// millions of them. The variants are in numerical order.
+/// millions of them. For the types of this crate, the variants are in numerical order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Mask<T> {
     /// Below 256. The masks of an enum are not among its values.
     Narrow(u8),
     Wide(T),
+    /// A wide mask that is no value of `T`, by its index in [`LISTED_MASKS`].
+    Listed(u8),
     All,
+}
+
+/// Only a program's own [`Value`] types have such masks.
+static LISTED_MASKS: [OnceLock<u128>; MAX_LISTED_MASKS] = [const { OnceLock::new() }; MAX_LISTED_MASKS];
+const MAX_LISTED_MASKS: usize = 1 << u8::BITS;
+
+impl<T> Mask<T> {
+    fn listed(mask: u128) -> Option<Self> {
+        let index = LISTED_MASKS.iter().position(|listed| *listed.get_or_init(|| mask) == mask)?;
+        index.try_into().ok().map(Self::Listed)
+    }
 }
 
 impl<T: Value> Ternary<T> {
@@ -92,7 +106,7 @@ impl<T: Value> Ternary<T> {
             _ if mask > ones::<T>() => return None,
             _ if mask == ones::<T>() => Mask::All,
             Ok(narrow) => Mask::Narrow(narrow),
-            Err(_) => Mask::Wide(T::from_bits(mask)?),
+            Err(_) => T::from_bits(mask).map(Mask::Wide).or_else(|| Mask::listed(mask))?,
         };
         Some(Self { value, mask })
     }
@@ -112,6 +126,7 @@ impl<T: Value> Ternary<T> {
         match self.mask {
             Mask::Narrow(mask) => mask.into(),
             Mask::Wide(mask) => mask.to_bits(),
+            Mask::Listed(index) => LISTED_MASKS[usize::from(index)].get().copied().unwrap_or_default(),
             Mask::All => ones::<T>(),
         }
     }

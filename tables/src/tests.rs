@@ -305,3 +305,27 @@ fn every_mask_is_kept_and_sorted_as_a_number() {
     assert_eq!(Ternary::new(0_u16, 0x1_0000), None);
     assert_eq!(Ternary::new(dmux_wire::PuntReason::Arp, 0x7f).map(Ternary::mask), Some(0x7f));
 }
+
+#[test]
+fn a_mask_need_not_be_a_value_of_its_type() {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    struct Ipv4Only;
+    impl std::fmt::Display for Ipv4Only {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("IPv4")
+        }
+    }
+    impl crate::Value for Ipv4Only {
+        const BITS: u32 = 16;
+        fn to_bits(self) -> u128 {
+            0x0800
+        }
+        fn from_bits(bits: u128) -> Option<Self> {
+            (bits == 0x0800).then_some(Self)
+        }
+    }
+    let masks = [0xff00, 0x0f00, 0xff00];
+    let all = masks.map(|mask| Ternary::new(Ipv4Only, mask).unwrap());
+    assert_eq!(all.map(Ternary::mask), masks);
+    assert_eq!(all[0], all[2]);
+}
