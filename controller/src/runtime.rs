@@ -54,6 +54,8 @@ use crate::speaker;
 use crate::switch::links::{self, ActorSwitch};
 use crate::switch::session::SwitchTask;
 
+#[doc(hidden)]
+pub use self::peering::check as check_peering;
 pub use self::preflight::{check, preflight_check};
 pub use self::recovery::{RecoveryError, backup_of_directory, force_new_cluster, restore};
 pub use crate::actor::clock::WallClock;

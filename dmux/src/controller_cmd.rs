@@ -100,6 +100,7 @@ async fn check(file: &Path, config: &ConfigFile, start: &Start, conflicts: Confl
     let Conflicts { errors, warnings, .. } = conflicts;
     ensure!(errors.is_empty(), "{}: {}", file.display(), errors.join("\n"));
     let mut odd = runtime::check(config)?;
+    runtime::check_peering(config)?;
     odd.extend(warnings);
     odd.extend(speaker::off_link_warnings(config));
     odd.extend(speaker::check_passwords(config).await.err());

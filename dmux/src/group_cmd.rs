@@ -179,10 +179,9 @@ pub async fn group(args: GroupArgs) -> anyhow::Result<()> {
 
 /// Changes the given options of a group, or creates it if `creates` allows that.
 async fn set(SetArgs { group, name, policy, api }: SetArgs, creates: bool) -> anyhow::Result<()> {
-    ensure!(
-        name.is_some() || !policy.is_empty(),
-        "nothing to change: give --name, --policy, --margin-ms, --within-ms, --affinity or --copies"
-    );
+    let has_options = name.is_some() || !policy.is_empty();
+    ensure!(has_options || !creates, "a new group needs a name: give --name");
+    ensure!(has_options, "nothing to change: give --name, --policy, --margin-ms, --within-ms, --affinity or --copies");
     let group = group.address(&api).await?;
     let mut client = api.groups().await?;
     let before = known(&mut client, group).await?;

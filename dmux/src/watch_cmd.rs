@@ -163,7 +163,7 @@ fn node(event: &NodeEvent, gateways: &GatewayNames) -> String {
         NodeChange::Silent => "does not answer",
         NodeChange::Answers => "answers again",
         NodeChange::Leads => "is the leader",
-        NodeChange::QuorumLost => "has lost the quorum: gateways go on serving, and changes wait",
+        NodeChange::QuorumLost => "has lost the quorum: gateways go on serving, and changes fail",
         NodeChange::QuorumRegained => "has a quorum again",
         _ => &event.kind,
     };

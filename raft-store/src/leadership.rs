@@ -68,7 +68,7 @@ pub(crate) async fn watch_followers(raft: Raft, peers: &Peers, members: Members,
         if contacts.set_lacks_majority(!has_majority) {
             match has_majority {
                 true => tracing::info!("a majority of the voters answers again"),
-                false => tracing::warn!("no quorum: a majority of the voters does not answer, so changes wait"),
+                false => tracing::warn!("no quorum: a majority of the voters does not answer, so changes fail"),
             }
         }
         let voters: BTreeSet<u64> = seen.membership_config.voter_ids().collect();

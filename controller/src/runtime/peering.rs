@@ -89,7 +89,7 @@ fn watch_files(file: &ConfigFile) -> FileWatch {
 }
 
 /// Checks the files without using them.
-pub(super) fn check(file: &ConfigFile) -> Result<(), ControllerError> {
+pub fn check(file: &ConfigFile) -> Result<(), ControllerError> {
     load(file).map(drop)
 }
 

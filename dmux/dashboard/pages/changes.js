@@ -24,13 +24,10 @@ export function gatewayActions(id, isDrained) {
  * @returns {Action[]}
  */
 function routerActions({ protocol, address, draining_since_ms, penalty }) {
-  /** @type {(...flags: string[]) => () => Partial<Change>} */
-  const parts =
-    (...flags) =>
-    () => ({ operands: [address], options: [option("protocol", `${protocol}`), ...flags.map((flag) => option(flag))] });
-  const drain = { label: "Drain the router", command: "drain", parts: parts() };
-  const undrain = { label: "End the draining", command: "drain", parts: parts("undo") };
-  const clear = { label: "Clear the penalty", command: "clear-penalty", parts: parts() };
+  const parts = () => ({ operands: [address], options: [option("protocol", `${protocol}`)] });
+  const drain = { label: "Drain the router", command: "router drain", parts };
+  const undrain = { label: "End the draining", command: "router undrain", parts };
+  const clear = { label: "Clear the penalty", command: "router clear-penalty", parts };
   return [draining_since_ms === null ? drain : undrain, ...(penalty ? [clear] : [])];
 }
 

@@ -31,7 +31,7 @@ const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// Interval of pings during a call, so that a stream of events ends when its controller is gone.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-const NO_QUORUM: &str = "no quorum: the controller answers from its own copy of the state, and changes wait; `dmux get nodes` shows which nodes are missing";
+const NO_QUORUM: &str = "no quorum: the controller answers from its own copy of the state, and changes fail; `dmux get nodes` shows which nodes are missing";
 
 /// The address with the default port, unless it has one.
 pub(super) fn with_port(address: &str, has_tls: bool) -> String {

@@ -32,9 +32,10 @@ struct Permitted {
     options: &'static [&'static str],
 }
 
-const PERMITTED: [Permitted; 9] = [
-    Permitted { command: "drain", call: "Drain", options: &["protocol", "undo"] },
-    Permitted { command: "clear-penalty", call: "ClearPenalty", options: &["protocol"] },
+const PERMITTED: [Permitted; 10] = [
+    Permitted { command: "router drain", call: "Drain", options: &["protocol"] },
+    Permitted { command: "router undrain", call: "Drain", options: &["protocol"] },
+    Permitted { command: "router clear-penalty", call: "ClearPenalty", options: &["protocol"] },
     Permitted { command: "gateway drain", call: "DrainGateway", options: &[] },
     Permitted { command: "gateway undrain", call: "DrainGateway", options: &[] },
     Permitted { command: "member drain", call: "DrainMember", options: &[] },
@@ -168,7 +169,7 @@ mod tests {
         for refused in [
             change("node remove", json!([]), &["1"]),
             change("gateway", json!([]), &["remove", "1"]),
-            change("drain", json!([["api", "elsewhere:1"]]), &[]),
+            change("router drain", json!([["api", "elsewhere:1"]]), &[]),
             change("gateway drain", json!([]), &["1", "--"]),
         ] {
             assert!(refused.arguments(&[]).is_err(), "{refused:?}");

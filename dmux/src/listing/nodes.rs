@@ -11,7 +11,7 @@ use crate::input::unix_now;
 pub fn warnings(list: &NodeList) -> Vec<String> {
     let mut all = Vec::new();
     if !list.quorum {
-        all.push("no quorum: this controller reaches no leader with a majority of the voters. Gateways go on serving, and changes wait".to_owned());
+        all.push("no quorum: this controller reaches no leader with a majority of the voters. Gateways go on serving, and changes fail".to_owned());
     }
     for node in &list.nodes {
         let clock = node.clock.iter().map(|clock| &clock.warning);

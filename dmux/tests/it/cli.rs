@@ -157,6 +157,18 @@ fn flow_addresses_need_no_program_of_their_own() {
 }
 
 #[test]
+fn a_check_reads_the_certificates_for_peers() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("c.toml");
+    assert!(dmux(&["ca", "init", "--out", dir.path().join("ca").to_str().unwrap()]).status.success());
+    fs::copy(dir.path().join("ca/ca.crt"), dir.path().join("authority.crt")).unwrap();
+    let peering = "[peering]\nname = 'north'\nlisten = '127.0.0.1:1'\n\
+        [peering.tls]\ncert = 'none.crt'\nkey = 'none.key'\nca = 'authority.crt'\n";
+    fs::write(&path, CONFIG.replace("pipeline = \"gateway\"\n", "") + peering).unwrap();
+    refused(&["controller", "--check", path.to_str().unwrap()], &["peering.tls.cert", "none.crt"]);
+}
+
+#[test]
 fn invalid_arguments_are_refused_with_a_hint() {
     refused(&["get", "gateways", "--api", "127.0.0.1:1"], &["no controller answers", "--api"]);
     refused(&["switch", "--p4runtime", "here"], &["--p4runtime"]);

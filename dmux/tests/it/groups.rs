@@ -303,6 +303,7 @@ fn a_policy_determines_the_members_for_new_flows() {
         succeed(&[&scope[..], &["--delete"]].concat());
         refused(&[&scope[..], &["--to", WEB]].concat(), &["give another group"]);
 
+        refused(&["group", "create", NAMES, "--api", &api], &["needs a name"]);
         refused(&["group", "set", WEB, "--copies", "2", "--api", &api], &["need udp"]);
         refused(&["group", "set", WEB, "--policy", "closest-router", "--api", &api], &["do not support the policy"]);
         refused(&["group", "set", WEB, "--api", &api], &["nothing to change"]);

@@ -299,8 +299,9 @@ impl ClientMonitor {
                     ProviderId::ANY => String::new(),
                     provider => format!(" and provider {provider}"),
                 };
-                let lacks_encryption = self.encryption.as_ref().is_some_and(|state| state.required && !state.active);
-                let encryption = if lacks_encryption { " with the encryption that this client requires" } else { "" };
+                // The keys may be those of a router that has restarted without encryption.
+                let needs_encryption = self.encryption.as_ref().is_some_and(|state| state.required);
+                let encryption = if needs_encryption { " with the encryption that this client requires" } else { "" };
                 format!(
                     "a gateway answers, but no router of protocol {protocol}{provider}{encryption}; the network's operator \
                      sees the routers in `dmux get routers`"

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dmux_api::states::{AnnouncementState, BgpState, FindingKind as Kind, NextHopState, Severity};
+use dmux_api::states::{AnnouncementState, BfdState, BgpState, FindingKind as Kind, NextHopState, Severity};
 use dmux_api::v1;
 use dmux_wire::units::counted;
 
@@ -19,6 +19,15 @@ const MAX_LAG: u64 = 1000;
 /// Use above which a table, and the flow cells, count as nearly full. deploy/monitoring/alerts.yml has the same.
 const TABLE_PERCENT: u64 = 80;
 const FLOW_CELLS_PERCENT: u64 = 60;
+
+/// Age of a BGP session from which BFD should be up. Its first packets are a second apart.
+const BFD_WITHIN_MS: u64 = 5000;
+
+/// Whether a BGP session is established without the BFD that is configured for it.
+fn lacks_bfd(session: &v1::RoutingSession, now_ms: u64) -> bool {
+    let is_settled = session.state() == BgpState::Established && now_ms >= session.since_ms + BFD_WITHIN_MS;
+    is_settled && matches!(session.bfd(), BfdState::AdminDown | BfdState::Down | BfdState::Init)
+}
 
 /// The gateway's own findings. Each cause begins with the gateway's name.
 pub(super) struct OwnChecks<'a> {
@@ -55,7 +64,7 @@ impl OwnChecks<'_> {
         if !store.has_quorum() {
             self.warn(
                 Kind::NoQuorum,
-                "its controller reaches no majority of the voters; gateways go on serving, and changes wait",
+                "its controller reaches no majority of the voters; gateways go on serving, and changes fail",
                 "start the missing controllers; if most are lost for good, `dmux node force-new-cluster`",
             );
         }
@@ -98,6 +107,13 @@ impl OwnChecks<'_> {
                 Kind::BgpSession,
                 &format!("the BGP session with {} is down: {error}", session.address),
                 "compare addresses, AS numbers and passwords with the router's; `dmux get announcements -o wide`",
+            );
+        }
+        for session in own.sessions.iter().filter(|session| lacks_bfd(session, wall.unix_ms())) {
+            self.warn(
+                Kind::BgpSession,
+                &format!("BFD with {} is {}, so a failure takes the hold time of BGP", session.address, session.bfd),
+                "enable single-hop BFD on the router and open UDP port 3784, or delete bfd_ms",
             );
         }
         !is_withdrawn
@@ -193,6 +209,23 @@ impl OwnChecks<'_> {
                     self.name
                 ),
             );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bfd_is_missed_only_if_it_is_configured_and_has_had_its_time() {
+        let lacks = |state: &str, bfd: &str, now_ms| {
+            lacks_bfd(&v1::RoutingSession { state: state.into(), bfd: bfd.into(), ..Default::default() }, now_ms)
+        };
+        assert!(lacks("established", "down", BFD_WITHIN_MS));
+        assert!(!lacks("established", "down", BFD_WITHIN_MS - 1));
+        for (state, bfd) in [("established", "up"), ("established", ""), ("idle", "down")] {
+            assert!(!lacks(state, bfd, BFD_WITHIN_MS), "{state}, {bfd}");
         }
     }
 }
