@@ -161,7 +161,7 @@ impl Sink {
 }
 
 /// A raw socket on an interface; `protocol` 0 receives nothing.
-fn open_socket(interface: &str, protocol: u16) -> Result<OwnedFd> {
+pub fn open_socket(interface: &str, protocol: u16) -> Result<OwnedFd> {
     let name = CString::new(interface)?;
     // SAFETY: `name` is a live, terminated string.
     let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
@@ -187,7 +187,7 @@ fn open_socket(interface: &str, protocol: u16) -> Result<OwnedFd> {
     Ok(socket)
 }
 
-fn set<T>(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, value: &T, name: &str) -> Result<()> {
+pub fn set<T>(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, value: &T, name: &str) -> Result<()> {
     let size = mem::size_of::<T>() as libc::socklen_t;
     // SAFETY: `value` is live and its size is given; the kernel only reads it.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, std::ptr::from_ref(value).cast(), size) };

@@ -6,6 +6,8 @@
 //!                               └─ host 3: a router, and a backup server
 //! ```
 
+mod flow_counts;
+
 use std::fs;
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, SocketAddrV4, TcpListener};
@@ -99,7 +101,7 @@ pub fn run(pipeline: &Path, dir: &Path, quick: bool, is_bmv2: bool) -> Result<()
     let mut site = Site::start(pipeline, &std::path::absolute(dir)?, is_bmv2)?;
     let repetitions = if quick { 1 } else { REPETITIONS };
     let on = if is_bmv2 { " on BMv2" } else { "" };
-    let mut rows = Vec::new();
+    let mut rows = if is_bmv2 { Vec::new() } else { site.count_flows(quick)? };
     for (fault, name) in [(Fault::Killed, "killed, host alive"), (Fault::Silent, "on a silent host")] {
         let cells = percentiles(site.fail_routers(fault, repetitions));
         rows.extend(cells.map(|(p, cell)| Row::alone(format!("router {name}{on}, p{p}"), "ms", Better::Lower, cell)));
@@ -176,6 +178,10 @@ impl Site {
         cluster.set("dmux.dampening.suppress", 0);
         let hosts = [NetNamespace::new()?, NetNamespace::new()?, NetNamespace::new()?];
         let gateway = cluster.gateway_mut(1);
+        // BMv2 cannot show its flows, and would need a gigabyte for them.
+        if !is_bmv2 {
+            gateway.set("gateway.flow_addresses", flow_counts::FLOW_ADDRESSES);
+        }
         for (number, machine) in (CLIENT..).zip(&hosts) {
             let name = format!("host{number}");
             let mac = MacAddr([2, 0, 0, 0, 1, number]);

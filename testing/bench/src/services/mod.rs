@@ -3,10 +3,12 @@
 //! | module | content |
 //! | --- | --- |
 //! | `network` | client, servers, gateways and the kernel that translates |
+//! | `forwarder` | the limit of any switch on AF_PACKET |
 //! | `web` | short connections and downloads: nginx, `ab` |
 //! | `dns`, `questions` | DNS: Knot DNS, and a load generator that checks each answer |
 
 mod dns;
+mod forwarder;
 mod network;
 mod questions;
 mod web;
@@ -152,6 +154,10 @@ fn summarise<const N: usize>(name: &str, quantities: [Quantity; N], results: &[(
         let (what, ours) = (format!("{name}: {what}"), cell(Via::Group, &figure));
         let relative_to = format!("{what}, relative to the server itself");
         measured.rows.push(Row { what, unit: unit.to_owned(), better, ours, peer });
+        if index == 0 && samples(Via::Forwarders).is_some() {
+            let row = Row::alone(format!("no program, {name}"), unit, better, cell(Via::Group, &figure));
+            measured.rows.push(Row { peer: cell(Via::Forwarders, &figure), ..row });
+        }
         if let (0, Some(Ok(direct))) = (index, samples(Via::Direct)) {
             let relative = |n: usize, figures: &[f64; N]| direct.get(n).map_or(f64::NAN, |own| figures[0] / own[0]);
             let (ours, peer) = (cell(Via::Group, &relative), cell(Via::Kernel, &relative));

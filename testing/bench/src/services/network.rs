@@ -1,9 +1,11 @@
-//! A client and two servers, connected by gateways, by a kernel with nftables, and directly.
+//! A client and two servers, connected by gateways, by a kernel with nftables, by forwarders, and directly.
 //!
 //! ```text
 //!            ┌─ gateway 1 ──────── near server
 //!            │      └─ gateway 2 ─ far server
 //!   client ──┼─ nftables ───────── near server, far server
+//!            ├─ forwarder ──────── near server
+//!            ├─ two forwarders ─── far server
 //!            └──────────────────── near server
 //! ```
 //!
@@ -20,6 +22,7 @@ use dmux_lab::wait::until;
 use dmux_lab::{Cluster, Process, Processes, Testbed, on_path, run};
 use dmux_wire::MacAddr;
 
+use super::forwarder;
 use crate::process::{cpu_time, testbed};
 
 /// Addresses of the client. Each is a client of the measured services.
@@ -33,6 +36,8 @@ pub enum Via {
     Group,
     /// DNAT and masquerading in the kernel.
     Kernel,
+    /// A forwarder without a program in the place of each switch.
+    Forwarders,
     /// A cable.
     Direct,
 }
@@ -76,6 +81,7 @@ impl Server {
         match via {
             Via::Group => Ipv4Addr::new(198, 51, 100, 20 + self.host().port),
             Via::Kernel => Ipv4Addr::new(198, 18, 0, self.host().port),
+            Via::Forwarders => Ipv4Addr::new(10, 1, self.host().port, 2),
             Via::Direct => Ipv4Addr::new(10, 0, 4, self.host().port),
         }
     }
@@ -112,6 +118,7 @@ impl Network {
         };
         network.connect_gateways()?;
         network.connect_kernel()?;
+        network.connect_forwarders()?;
         network.client.cable_to("direct", &network.near, "direct")?;
         network.near.ip(&format!("address add {}/24 dev direct", Server::Near.address(Via::Direct)))?;
         for via in [Via::Group, Via::Kernel, Via::Direct] {
@@ -140,6 +147,7 @@ impl Network {
         let first = match via {
             Via::Group => CLIENT.address,
             Via::Kernel => Ipv4Addr::new(10, 0, CLIENT.port, 32),
+            Via::Forwarders => Ipv4Addr::new(10, 1, NEAR.port, 32),
             Via::Direct => Ipv4Addr::new(10, 0, 4, 32),
         };
         Ipv4Addr::from_bits(first.to_bits() + u32::from(number))
@@ -206,10 +214,26 @@ impl Network {
         Ok(())
     }
 
+    fn connect_forwarders(&self) -> Result<()> {
+        for server in [Server::Near, Server::Far] {
+            let Host { name, port, .. } = server.host();
+            self.client.cable(&format!("client-{name}"), name)?;
+            self.client.ip(&format!("address add 10.1.{port}.32/24 dev {name}"))?;
+            self.machine(server).cable(&format!("server-{name}"), "forwarder")?;
+            self.machine(server).ip(&format!("address add {}/24 dev forwarder", server.address(Via::Forwarders)))?;
+        }
+        namespace::ip("link add hop1 up type veth peer name hop2")?;
+        namespace::ip("link set hop2 up")?;
+        forwarder::start("client-near", "server-near")?;
+        forwarder::start("client-far", "hop1")?;
+        forwarder::start("hop2", "server-far")
+    }
+
     fn add_client_addresses(&self, via: Via) -> Result<()> {
         let (device, length) = match via {
             Via::Group => ("wan", 32),
             Via::Kernel => ("kernel", 24),
+            Via::Forwarders => (NEAR.name, 24),
             Via::Direct => ("direct", 24),
         };
         for number in 0..CLIENTS {

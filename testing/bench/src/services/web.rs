@@ -53,9 +53,14 @@ pub fn remote_connections(network: &mut Network, plan: Plan) -> Result<Measured>
         ("CPU time of both switches", "µs/request", Better::Lower),
     ];
     let name = "short connections, server at another gateway";
-    Ok(compare(network, name, &[Via::Group, Via::Kernel], plan.repetitions(TURNS), quantities, |network, via| {
-        request_repeatedly(network, Server::Far, via, plan.turn_seconds())
-    }))
+    Ok(compare(
+        network,
+        name,
+        &[Via::Group, Via::Kernel, Via::Forwarders],
+        plan.repetitions(TURNS),
+        quantities,
+        |network, via| request_repeatedly(network, Server::Far, via, plan.turn_seconds()),
+    ))
 }
 
 /// Parallel downloads from the server of [`connections`].
@@ -63,7 +68,7 @@ pub fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
     ensure_installed(&PROGRAMS)?;
     let quantities: [Quantity; 3] =
         [("time", "ms", Better::Lower), ("failed", "", Better::Lower), ("CPU time of the switch", "ms", Better::Lower)];
-    let (name, paths) = ("100 parallel downloads of 1 MB", [Via::Group, Via::Kernel, Via::Direct]);
+    let (name, paths) = ("100 parallel downloads of 1 MB", [Via::Group, Via::Kernel, Via::Forwarders, Via::Direct]);
     Ok(compare(network, name, &paths, plan.repetitions(15), quantities, |network, via| {
         let before = network.switch_time()?;
         let count = PARALLEL_DOWNLOADS;
@@ -97,7 +102,7 @@ pub fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
     Ok(compare(
         network,
         "one TCP stream",
-        &[Via::Group, Via::Kernel],
+        &[Via::Group, Via::Kernel, Via::Forwarders],
         plan.repetitions(TURNS),
         quantities,
         |network, via| {
