@@ -256,6 +256,11 @@ impl Segment {
         [a, b, c, at..at + 4, d, e, f]
     }
 
+    /// The TCP flags that must be equal in all frames of a packet.
+    fn common_flags(&self, frame: &[u8]) -> u8 {
+        if self.is_tcp { frame[self.transport + 13] & !ENDS } else { 0 }
+    }
+
     pub fn sequence(&self, frame: &[u8]) -> u32 {
         let at = self.transport + 4;
         if self.is_tcp { u32::from(word(frame, at)) << 16 | u32::from(word(frame, at + 2)) } else { 0 }
@@ -331,6 +336,7 @@ impl OpenPacket {
             && self.frames < MAX_JOINED
             && segment.sequence(frame) == self.sequence
             && segment.identification(frame) == self.identification
+            && segment.common_flags(frame) == first.common_flags(whole)
             && first.invariant_ranges().into_iter().all(|range| whole[range.clone()] == frame[range])
             && (self.frames > 1 || first.has_valid_checksums(whole))
             && segment.has_valid_checksums(frame)

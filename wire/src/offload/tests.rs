@@ -333,6 +333,14 @@ fn frames_of_a_tcp_or_udp_flow_are_coalesced() {
 }
 
 /// A plain packet with this payload length, which the tests below modify.
+#[test]
+fn an_echo_of_congestion_is_neither_lost_nor_added() {
+    let [without, with] = [0x10, 0x50].map(|flags| Packet { flags, ..plain(4000) }.segments(1000, false));
+    for frames in [[&without[..2], &with[2..]].concat(), [&with[..2], &without[2..]].concat()] {
+        assert_eq!(joined(Layer::Ethernet, &frames), (frames, 2));
+    }
+}
+
 fn plain(payload: usize) -> Packet {
     Packet {
         tags: vec![],
