@@ -56,7 +56,7 @@ pub use crate::compat::ports::*;
 pub type PortId = u16;
 
 /// Maximum frames that a worker takes from one port before it polls the next one: small enough that a flooded port does
-/// not starve the other ports, large enough to amortise a round of polls.
+/// not starve the other ports, large enough to amortise a round of polls. Segments of large packets count less.
 pub const RECEIVE_BUDGET: usize = 64;
 
 /// Maximum frame length of all kinds of ports.

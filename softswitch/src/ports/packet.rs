@@ -204,7 +204,7 @@ impl PacketReceive {
             shown -= 1;
             stamped -= 1;
         }
-        self.is_congested = spent >= budget && spent > packets;
+        self.is_congested = spent >= budget && spent.max(count) > packets;
         count
     }
 }

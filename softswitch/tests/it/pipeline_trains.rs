@@ -8,7 +8,7 @@ use dmux_wire::offload::{Coalescer, Gso, Layer, OFFLOAD_LEN, Offload, Segmented}
 use dmux_wire::splitmix::{self, mix};
 use serde_json::{Value, json};
 
-use crate::pipeline_support::v1model::{INGRESS, V1Model, eq, h, meta, num, op, set, std};
+use crate::pipeline_support::v1model::{INGRESS, V1Model, eq, f, h, meta, num, op, set, std};
 use crate::pipeline_support::{Still, dataplane};
 
 const ETHERNET: [(&str, u32); 3] = [("dst_mac", 48), ("src_mac", 48), ("type", 16)];
@@ -219,6 +219,19 @@ fn a_bridge_passes_trains_of_both_ip_versions_unchanged() {
         assert_eq!((count, runs), (Ok(31), 3));
         assert_eq!(frames, expected);
     }
+}
+
+#[test]
+fn a_checksum_over_a_header_with_computed_validity_passes_no_train() {
+    let valid = set(f("g", "$valid$"), expression("&", h("id"), num(1)));
+    let mut program = always(&[set(f("g", "x"), num(1)), valid]);
+    let mut add = |list: &str, item| program[list].as_array_mut().unwrap().push(item);
+    add("headers", json!({"name": "g", "id": 3, "header_type": "meta_t", "metadata": false}));
+    add("calculations", json!({"name": "g", "id": 2, "algo": "csum16", "input": [f("g", "x")]}));
+    let checksum = json!({"name": "g", "id": 2, "target": ["h", "src_mac"], "type": "generic", "calculation": "g",
+        "verify": false, "update": true, "if_cond": null});
+    add("checksums", checksum);
+    assert!(!compare(&program, 100, 3050));
 }
 
 #[test]

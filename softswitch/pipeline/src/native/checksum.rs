@@ -1,6 +1,6 @@
 //! Translation of Internet checksums over fields.
 
-use super::super::calc::InternetChecksum;
+use super::super::calc::{Input, InternetChecksum};
 use super::super::layout::Field;
 use super::super::ops::Op;
 use super::flow::{Gen, NONE};
@@ -20,6 +20,11 @@ impl Gen<'_, '_> {
         let p = self.p;
         let c = &p.checksums[usize::from(ix)];
         let calc = &p.calcs[usize::from(c.calc)];
+        // The analysis of a train is kept for its path, so the path must decide which inputs are left out.
+        let has_computed_validity = |input: &Input| matches!(input, Input::Field(Field { valid: Some(valid), .. }) if self.constant_in(*valid).is_none());
+        if self.tree.is_some() && calc.inputs.iter().any(has_computed_validity) {
+            self.miss_train();
+        }
         let fast = calc.fast().filter(|_| !calc.payload && !c.target.wide() && !c.target.signed)?;
         if self.tree.is_some() {
             return self.hot_checksum(fast, c.target, verify);

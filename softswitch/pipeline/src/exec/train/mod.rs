@@ -90,6 +90,10 @@ impl Trains {
         let mut variations = Variations::new(received, m.p.slots);
         let mut taken = Vec::new();
         let is_followed = m.dry_run(&mut taken, |op, m| variations.follow(op, m).is_some());
+        // A register has changed since the hot path ran, so the result would be that of another path.
+        if !path.starts_with(&taken) {
+            return false;
+        }
         let is_uniform = is_followed && *taken == **path && variations.are_those_of(sent, m);
         if self.analyses.len() == MAX_ANALYSES {
             self.analyses.clear();
