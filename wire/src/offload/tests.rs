@@ -332,7 +332,6 @@ fn frames_of_a_tcp_or_udp_flow_are_coalesced() {
     }
 }
 
-/// A plain packet with this payload length, which the tests below modify.
 #[test]
 fn an_echo_of_congestion_is_neither_lost_nor_added() {
     let [without, with] = [0x10, 0x50].map(|flags| Packet { flags, ..plain(4000) }.segments(1000, false));
@@ -341,6 +340,7 @@ fn an_echo_of_congestion_is_neither_lost_nor_added() {
     }
 }
 
+/// A plain packet with this payload length, which the tests below modify.
 fn plain(payload: usize) -> Packet {
     Packet {
         tags: vec![],
