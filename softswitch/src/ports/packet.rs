@@ -24,8 +24,11 @@ use super::socket::{Unbound, clear_error, interface_index};
 use super::udp::{SEND_BATCH, send_all};
 use super::{Deliver, PortError, Receive, RxErrors, Transmit, TxReport, fanout};
 
-/// Socket buffer, for received frames longer than a slot of the ring, and for sent frames in a queueing discipline.
-const SOCKET_BUFFER: libc::c_int = 8 << 20;
+/// Socket buffer for packets longer than a slot of the ring. Linux doubles it, which holds the windows of 100
+/// connections in slow start.
+const RECEIVE_BUFFER: libc::c_int = 16 << 20;
+/// Socket buffer for frames in a queueing discipline.
+const SEND_BUFFER: libc::c_int = 8 << 20;
 /// The part of a turn's budget that a SYN takes beyond that of its frame (see [`super::backlog`]).
 const SYN_COST: usize = 7;
 /// Segments of a large packet that take as much of the budget as one frame, because they share the system calls.
@@ -91,7 +94,7 @@ impl PacketReceive {
         socket.set(packet, libc::PACKET_COPY_THRESH, &on, "PACKET_COPY_THRESH")?;
         // Otherwise the switch would receive the frames that it sends.
         socket.set(packet, PACKET_IGNORE_OUTGOING, &on, "PACKET_IGNORE_OUTGOING")?;
-        socket.set_buffer([libc::SO_RCVBUFFORCE, libc::SO_RCVBUF], SOCKET_BUFFER, "SO_RCVBUF")?;
+        socket.set_buffer([libc::SO_RCVBUFFORCE, libc::SO_RCVBUF], RECEIVE_BUFFER, "SO_RCVBUF")?;
         socket.set(packet, libc::PACKET_RX_RING, &ring::REQUEST, "PACKET_RX_RING")?;
         let membership = libc::packet_mreq {
             mr_ifindex: index,
@@ -259,7 +262,7 @@ impl PacketTransmit {
         let socket = Unbound::open(interface, index, 0)?;
         let on: libc::c_int = 1;
         socket.set(libc::SOL_PACKET, libc::PACKET_VNET_HDR, &on, "PACKET_VNET_HDR")?;
-        socket.set_buffer([libc::SO_SNDBUFFORCE, libc::SO_SNDBUF], SOCKET_BUFFER, "SO_SNDBUF")?;
+        socket.set_buffer([libc::SO_SNDBUFFORCE, libc::SO_SNDBUF], SEND_BUFFER, "SO_SNDBUF")?;
         let (waiting, outlet) = (Coalescer::new(Layer::Ethernet), outlet.clone());
         Ok(Self { socket: socket.bind()?, waiting, outlet, sent: TxReport::default() })
     }
@@ -319,5 +322,40 @@ impl Transmit for PacketTransmit {
             return TxReport { failures: sent.failures + sent.frames, ..TxReport::default() };
         }
         sent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use dmux_lab::testing::{inside_as_root, ip};
+
+    use super::*;
+
+    struct Discard;
+
+    impl Deliver for Discard {
+        fn deliver(&mut self, _frame: &[u8]) {}
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_burst_of_large_packets_waits_for_the_worker_and_the_excess_is_counted() {
+        inside_as_root(|| {
+            ip("link set lo up");
+            let mut port = PacketReceive::open("lo", interface_index("lo").unwrap(), false).unwrap();
+            let host = UdpSocket::bind("127.0.0.1:0").unwrap();
+            let mut burst = |packets| {
+                for _ in 0..packets {
+                    host.send_to(&[1; 60_000], host.local_addr().unwrap()).unwrap();
+                }
+                (port.receive(SLOTS, &mut Discard), port.take_losses().overruns as usize)
+            };
+            assert_eq!(burst(400), (400, 0));
+            let (received, lost) = burst(1000);
+            assert!(lost > 0);
+            assert_eq!(received + lost, 1000);
+        });
     }
 }
