@@ -11,7 +11,8 @@ use crate::generator::{open_socket, set};
 const BATCH: usize = 32;
 /// Room for a packet of 64 KiB with its headers.
 const BUFFER_BYTES: usize = 66 << 10;
-const SOCKET_BUFFER: libc::c_int = 8 << 20;
+/// The size of the switch's receive buffer.
+const SOCKET_BUFFER: libc::c_int = 16 << 20;
 
 /// Connects two interfaces until this process ends.
 pub fn start(one: &str, other: &str) -> Result<()> {

@@ -69,7 +69,8 @@ type Samples<const N: usize> = Result<Vec<[f64; N]>, String>;
 
 /// Measures the section in a child process, inside a network namespace.
 pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
-    let mut command = namespace::reexecute(Privileges::UserNamespace)?;
+    // A user namespace would deny the switches the socket buffers that they get under their systemd unit.
+    let mut command = namespace::reexecute(Privileges::highest())?;
     command.args(["internal", "services", "--pipeline"]).arg(&options.pipeline).arg("--dir").arg(dir.join("services"));
     command.args(["--minutes", &options.service_minutes.to_string()]);
     if options.quick {
