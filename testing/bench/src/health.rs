@@ -181,6 +181,8 @@ impl Site {
         // BMv2 cannot show its flows, and would need a gigabyte for them.
         if !is_bmv2 {
             gateway.set("gateway.flow_addresses", flow_counts::FLOW_ADDRESSES);
+            // The built-in program has cells for all of them, and the files for one.
+            gateway.config = std::mem::take(&mut gateway.config).without("switch.pipeline");
         }
         for (number, machine) in (CLIENT..).zip(&hosts) {
             let name = format!("host{number}");
