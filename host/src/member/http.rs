@@ -1,5 +1,7 @@
 //! Health checks by HTTP and HTTPS.
 
+mod tolerant;
+
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use self::tolerant::{ResponseStart, TolerantStream};
 use super::check::HttpRequest;
 use super::probe::{Failure, contains};
 
@@ -65,17 +68,30 @@ async fn exchange(
         .header(CONNECTION, "close")
         .body(String::new())
         .map_err(|error| Failure::unhealthy(format!("GET {path} cannot be sent ({error})")))?;
+
     // Small servers of health pages are often careless with headers.
     let mut options = http1::Builder::new();
     options.title_case_headers(true).ignore_invalid_headers_in_responses(true);
+    let start = ResponseStart::default();
+    let stream = TolerantStream::new(stream, start.clone());
     let (mut sender, connection) = options.handshake(TokioIo::new(stream)).await.map_err(failure)?;
     // The task ends when the response is dropped.
     tokio::spawn(connection);
-    let response = sender.send_request(message).await.map_err(failure)?;
-    let status = response.status().as_u16();
+
+    let response = match sender.send_request(message).await {
+        Ok(response) => response,
+        Err(error) => {
+            return match start.status() {
+                Some(status) if expected.is_empty() => check_status(request, status),
+                _ => Err(failure(error)),
+            };
+        }
+    };
+
+    let status = check_status(request, response.status().as_u16());
     let mut body = response.into_body();
-    let verdict = if !request.expect.iter().any(|range| range.contains(&status)) {
-        Err(Failure::unhealthy(format!("it answers GET {path} with status {status}")))
+    let verdict = if status.is_err() {
+        status
     } else if read_until(&mut body, |read| contains(read, expected)).await.map_err(failure)? {
         Ok(())
     } else {
@@ -83,6 +99,13 @@ async fn exchange(
     };
     tokio::spawn(timeout(LINGER, async move { read_until(&mut body, |_| false).await }));
     verdict
+}
+
+fn check_status(request: &HttpRequest, status: u16) -> Result<(), Failure> {
+    if request.expect.iter().any(|range| range.contains(&status)) {
+        return Ok(());
+    }
+    Err(Failure::unhealthy(format!("it answers GET {} with status {status}", request.path)))
 }
 
 /// Reads a body until a condition holds. Returns whether it did.
@@ -155,5 +178,47 @@ impl ServerCertVerifier for AnyCertificate {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::{SocketAddr, TcpListener};
+
+    use super::*;
+
+    /// Checks a server that has answered and closed the connection before the request.
+    async fn check(response: &str, body: &str) -> Result<(), String> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let SocketAddr::V4(server) = listener.local_addr().unwrap() else { panic!("no IPv4") };
+        let stream = TcpStream::connect(server).await.unwrap();
+        listener.accept().unwrap().0.write_all(response.as_bytes()).unwrap();
+        stream.readable().await.unwrap();
+
+        let Ok(crate::member::check::Check::Http(request)) = crate::member::check::Check::parse("http:/", None, None)
+        else {
+            panic!("no HTTP check");
+        };
+        exchange(stream, server, &request, body.as_bytes()).await.map_err(|failure| failure.why)
+    }
+
+    #[tokio::test]
+    async fn a_server_may_answer_before_it_reads() {
+        assert_eq!(check("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok\n", "ok").await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn the_status_line_decides_without_valid_headers() {
+        for healthy in
+            ["HTTP/1.1 200 OK\r\n", "HTTP/1.0 200\n", "HTTP/1.1 200", "HTTP/1.1 200 OK\nContent-Length: x\n\n"]
+        {
+            assert_eq!(check(healthy, "").await, Ok(()), "{healthy:?}");
+            assert!(check(healthy, "OK").await.is_err(), "{healthy:?} has no body");
+        }
+        assert_eq!(check("HTTP/1.1 503 Busy\r\n", "").await.unwrap_err(), "it answers GET / with status 503");
+        for other in ["", "HTTP/1.1 20", "HTTP/1.1 2000", "RTSP/1.0 200 OK\r\n"] {
+            assert!(check(other, "").await.is_err(), "{other:?}");
+        }
     }
 }
