@@ -3,4 +3,5 @@
 //! This crate is not for direct use: its items may change in any release.
 
 pub mod bpf;
+pub mod link;
 pub mod netlink;

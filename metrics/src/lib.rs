@@ -2,6 +2,7 @@
 //!
 //! There is no authentication: use a loopback address, or a proxy in front.
 
+pub mod build_info;
 mod text;
 
 use std::convert::Infallible;

@@ -15,6 +15,7 @@ pub fn render(switch: &Switch) -> String {
     queues(&mut text, switch);
     tables(&mut text, switch);
     totals(&mut text, switch);
+    dmux_metrics::build_info::write(&mut text);
     text.finish()
 }
 
@@ -46,6 +47,12 @@ fn ports(text: &mut Text, switch: &Switch) {
     let mut family = text.family("dmux_port_receive_errors_total", help);
     for (port, count) in &errors {
         family.sample(&[("port", port)], *count);
+    }
+
+    let help = "Times that the port was reopened, because it received nothing although frames arrived.";
+    let mut family = text.family("dmux_port_stalls_total", help);
+    for (port, faults) in &switch.port_faults() {
+        family.sample(&[("port", port)], faults.stalls);
     }
 }
 

@@ -28,6 +28,7 @@ use crate::pipeline;
 use crate::ports::handoff::HandoffFrame;
 use crate::ports::tx::{PortCounters, TxPort};
 use crate::ports::wake::Waker;
+use crate::ports::watchdog::DropWatch;
 use crate::ports::{PortId, RECEIVE_BUDGET, Receive, Transmit};
 use crate::shared::Shared;
 
@@ -76,6 +77,7 @@ struct RxPort {
     index: usize,
     device: Box<dyn Receive>,
     counters: Arc<PortCounters>,
+    watch: DropWatch,
 }
 
 const NO_PORT: u16 = u16::MAX;
@@ -119,7 +121,13 @@ impl Ports {
             self.index[number] = self.tx.len() as u16;
             let counters = Arc::clone(&port.transmit.counters);
             if let Some(device) = port.receive {
-                self.arrived.push(RxPort { number: port.number, index: self.tx.len(), device, counters });
+                self.arrived.push(RxPort {
+                    number: port.number,
+                    index: self.tx.len(),
+                    device,
+                    counters,
+                    watch: DropWatch::default(),
+                });
             }
             self.tx.push(port.transmit);
         }
@@ -235,6 +243,9 @@ impl PacketWorker {
                 port.counters.received(count as u64, intake.bytes);
                 frames += count;
             }
+            if port.watch.on_poll(count) {
+                port.counters.is_stalled.store(true, Ordering::Relaxed);
+            }
         }
         let now = self.shared.now();
         frames += self.poll_egress_queues(now);
@@ -261,6 +272,7 @@ impl PacketWorker {
         for port in &mut self.rx {
             let losses = port.device.take_losses();
             port.counters.lost(&losses);
+            port.watch.on_losses(&losses);
             if let Some(why) = losses.why {
                 tracing::warn!(port = port.number, frames = losses.unusable, %why, "received frames are unusable");
             }
@@ -326,8 +338,15 @@ impl PacketWorker {
                 tx.counters.lost(&device.take_losses());
             }
             if let Some(device) = halves.receive {
-                self.rx.push(RxPort { number, index, device, counters: Arc::clone(&tx.counters) });
+                self.rx.push(RxPort {
+                    number,
+                    index,
+                    device,
+                    counters: Arc::clone(&tx.counters),
+                    watch: DropWatch::default(),
+                });
             }
+            tx.counters.is_stalled.store(false, Ordering::Relaxed);
             self.update_poll_set();
             // The receiver may have been dropped.
             let _ = retired.send(Halves { receive, transmit });

@@ -36,6 +36,8 @@ pub(crate) struct AttachedPort {
     pub(crate) number: PortId,
     /// Each worker's counters.
     pub(crate) counters: Vec<Arc<PortCounters>>,
+    /// Those of the workers that receive from the port.
+    pub(crate) receivers: Vec<Arc<PortCounters>>,
     /// The workers in the order in which they get halves: the home worker first.
     workers: Vec<(SyncSender<Replacement>, Arc<Waker>)>,
     /// Numbers of the halves that the workers use.
@@ -130,6 +132,7 @@ impl Workers {
         let receive_halves = receive.len();
         let transmit_halves = if everywhere { workers } else { 1 };
         let mut channels = Vec::new();
+        let mut receivers = Vec::new();
         let (mut receive, mut transmit) = (receive.into_iter(), transmit.into_iter());
         let counters: Vec<_> = (0..workers).map(|_| Arc::new(PortCounters::default())).collect();
         // The home worker first, because it must have the port before other workers hand frames to it.
@@ -138,6 +141,9 @@ impl Workers {
             let receive = if at_home || dealt_out { receive.next() } else { None };
             let half = if at_home || everywhere { transmit.next() } else { None };
             let counters = Arc::clone(&counters[worker]);
+            if receive.is_some() {
+                receivers.push(Arc::clone(&counters));
+            }
             let transmit = match half {
                 Some(half) => TxPort::new(half, link, observer.take(), counters),
                 None => {
@@ -151,7 +157,7 @@ impl Workers {
             waker.wake();
             channels.push((replacements.clone(), Arc::clone(waker)));
         }
-        Ok(AttachedPort { number, counters, workers: channels, receive_halves, transmit_halves })
+        Ok(AttachedPort { number, counters, receivers, workers: channels, receive_halves, transmit_halves })
     }
 
     /// Waits for the end of all workers. `stopping` must be set.

@@ -13,6 +13,7 @@ use crate::p4::v1::{
     digest_entry,
 };
 use crate::port_counts::{self, PortCounts};
+use crate::port_faults::{self, PortFaults};
 use crate::port_state;
 use crate::status::{self, UpdateResult};
 
@@ -115,6 +116,11 @@ impl Session {
     /// Frame and byte counters of the ports ([`port_counts`]). `None` if the switch does not report them.
     pub async fn read_port_counts(&self) -> Result<Option<BTreeMap<u32, PortCounts>>, SessionError> {
         self.read_ports(port_counts::PORT_COUNTS, port_counts::decode).await
+    }
+
+    /// Faults of the ports ([`port_faults`]). `None` if the switch does not report them.
+    pub async fn read_port_faults(&self) -> Result<Option<BTreeMap<u32, PortFaults>>, SessionError> {
+        self.read_ports(port_faults::PORT_FAULTS, port_faults::decode).await
     }
 
     async fn read_ports<T>(

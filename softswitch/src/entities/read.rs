@@ -3,6 +3,7 @@
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;
 use dmux_p4rt::port_counts::{self, PORT_COUNTS, PortCounts};
+use dmux_p4rt::port_faults::{self, PORT_FAULTS};
 use dmux_p4rt::port_state::{self, PORT_STATE};
 use dmux_p4rt::register_cells::REGISTER_CELLS;
 
@@ -70,6 +71,13 @@ pub(crate) fn read(
                     send_errors: carried.link_losses + carried.queue_drops + carried.send_failures,
                 };
                 add(Entity::ExternEntry(port_counts::encode(port.into(), &counts)));
+            }
+        }
+        Entity::ExternEntry(filter) if filter.extern_type_id == PORT_FAULTS => {
+            for (port, faults) in pipeline.carried.get().map(|carried| carried.faults()).unwrap_or_default() {
+                if [0, port.into()].contains(&filter.extern_id) {
+                    add(Entity::ExternEntry(port_faults::encode(port.into(), &faults)));
+                }
             }
         }
         Entity::ExternEntry(filter) if filter.extern_type_id == REGISTER_CELLS => {

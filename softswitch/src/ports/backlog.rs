@@ -74,6 +74,10 @@ impl Backlog {
     }
 }
 
+pub(super) fn is_udp(frame: &[u8]) -> bool {
+    split_ip(frame).is_some_and(|(_, protocol, _)| protocol == UDP)
+}
+
 /// The addresses, protocol and payload of an IP packet that is no fragment and has no options.
 #[inline]
 fn split_ip(frame: &[u8]) -> Option<(&[u8], u8, &[u8])> {

@@ -11,11 +11,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use dmux_kernel::link;
+use dmux_kernel::netlink::Netlink;
 use tokio::sync::watch;
 
 use super::interface::Interface;
 use super::kernel_share::LocalAddressFilter;
-use super::socket::bound_index;
+use super::socket::{Unbound, bound_index};
 use super::xdp::XdpPort;
 use super::{Device, PortId, tap};
 
@@ -71,7 +73,7 @@ impl Carrier {
     /// Makes these receiving sockets leave packets for the interface's own addresses to the kernel.
     pub(super) fn exclude_local_packets(&mut self, sockets: Vec<OwnedFd>) -> io::Result<()> {
         self.kernel = LocalAddressFilter::new(sockets);
-        self.follow_addresses()
+        self.follow_addresses().map(drop)
     }
 
     /// Makes the XDP program of this port leave frames for the interface's own Ethernet address to the kernel.
@@ -89,29 +91,56 @@ impl Carrier {
         if let Some(file) = &self.tap {
             return tap::is_attached(file);
         }
-        let Ok(index) = self.interface.index() else { return false };
+        let index = match self.interface.index() {
+            Ok(index) => index,
+            Err(error) => return !is_missing(&error),
+        };
         // The sockets of a port lose their interface together, also those of AF_XDP.
-        self.kernel.sockets().first().is_some_and(|socket| bound_index(socket).is_ok_and(|bound| bound == index))
+        let bound = self.kernel.sockets().first().and_then(|socket| bound_index(socket).ok());
+        bound.is_none_or(|bound| bound == index)
     }
 
-    /// Updates the filters to the interface's current addresses.
-    pub(crate) fn follow_addresses(&mut self) -> io::Result<()> {
+    /// The interface's own count of received frames. `None` for a TAP port, because that counts the port's reads.
+    pub(super) fn received_frames(&self) -> Option<u64> {
+        let index = bound_index(self.kernel.sockets().first()?).ok()?;
+        link::received_frames(&Netlink::open(libc::NETLINK_ROUTE).ok()?, index.cast_unsigned())
+    }
+
+    /// A new socket for the frames that the port's AF_PACKET sockets should get.
+    pub(super) fn second_socket(&self) -> Option<OwnedFd> {
+        let socket = Unbound::open(&self.interface.name, self.interface.index().ok()?, libc::ETH_P_ALL as u16).ok()?;
+        self.kernel.copy_to(&socket.socket).ok()?;
+        socket.bind().ok()
+    }
+
+    /// Updates the filters to the interface's current addresses. Returns whether its IPv4 addresses have changed.
+    pub(crate) fn follow_addresses(&mut self) -> io::Result<bool> {
         if let Some(xdp) = &self.xdp {
+            xdp.keep_vlan_tags();
             xdp.program.set_own_address(self.interface.address()?)?;
         }
         self.kernel.refresh(&self.interface.socket, &self.interface.name)
     }
 
-    /// Polls the interface. A missing interface is down.
+    /// Polls the interface. A missing interface is down, and other errors leave the last state.
     pub(crate) fn is_up(&self) -> bool {
         let last = &self.outlet.0;
-        last.mtu.store(self.interface.mtu().unwrap_or(0), Ordering::Relaxed);
+        if let Ok(mtu) = self.interface.mtu() {
+            last.mtu.store(mtu, Ordering::Relaxed);
+        }
         last.has_gso.store(self.interface.has_gso(), Ordering::Relaxed);
         let wanted = libc::IFF_UP | libc::IFF_RUNNING;
-        let is_up = self.interface.flags().is_ok_and(|flags| flags & wanted == wanted);
+        let is_up = match self.interface.flags() {
+            Ok(flags) => flags & wanted == wanted,
+            Err(error) => !is_missing(&error) && !self.outlet.is_down(),
+        };
         last.down.store(!is_up, Ordering::Relaxed);
         is_up
     }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::ENODEV)
 }
 
 /// Whether the interface of a closed port is back, in the network namespace of the calling thread.

@@ -114,7 +114,7 @@ fn address_hash_program() -> Vec<libc::sock_filter> {
 }
 
 /// Makes one fanout group of bound sockets, then lets them accept frames.
-pub(super) fn join(interface: &str, sockets: &[&OwnedFd]) -> Result<(), PortError> {
+pub(super) fn join(interface: &str, sockets: &[OwnedFd]) -> Result<(), PortError> {
     let fail = |source| {
         PortError::io(format!("interface {interface}: its frames cannot be distributed over several workers"), source)
     };

@@ -119,10 +119,10 @@ impl Interface {
         self.ethtool(Ethtool::GetGso, 0).is_ok_and(|[is_on, ..]| is_on != 0)
     }
 
-    /// Whether the interface is an end of a veth pair.
-    pub(super) fn is_veth(&self) -> bool {
-        let driver = self.ethtool(Ethtool::GetDriver, 0).map(|words| words.map(u32::to_ne_bytes));
-        driver.is_ok_and(|driver| CStr::from_bytes_until_nul(driver.as_flattened()) == Ok(c"veth"))
+    /// The name of the driver, as in `ethtool -i`.
+    pub(super) fn driver(&self) -> Option<String> {
+        let words = self.ethtool(Ethtool::GetDriver, 0).ok()?.map(u32::to_ne_bytes);
+        Some(CStr::from_bytes_until_nul(words.as_flattened()).ok()?.to_string_lossy().into_owned())
     }
 
     /// Number of receive queues, and how many of them have a transmit queue. A driver that does not report them has

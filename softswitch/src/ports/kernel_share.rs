@@ -30,17 +30,24 @@ impl LocalAddressFilter {
         &self.sockets
     }
 
+    /// Gives another socket the same filter, once.
+    pub(super) fn copy_to(&self, socket: &OwnedFd) -> io::Result<()> {
+        fanout::accept_incoming(socket, &self.addresses)
+    }
+
     /// Updates the filters to the interface's current addresses. `control` is a socket of its network namespace.
-    pub(super) fn refresh(&mut self, control: &OwnedFd, interface: &str) -> io::Result<()> {
+    /// Returns whether they have changed.
+    pub(super) fn refresh(&mut self, control: &OwnedFd, interface: &str) -> io::Result<bool> {
         if self.sockets.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let addresses = addresses(control, interface)?;
-        if addresses != self.addresses {
+        let have_changed = addresses != self.addresses;
+        if have_changed {
             self.sockets.iter().try_for_each(|socket| fanout::accept_incoming(socket, &addresses))?;
             self.addresses = addresses;
         }
-        Ok(())
+        Ok(have_changed)
     }
 }
 

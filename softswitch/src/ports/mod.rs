@@ -23,21 +23,25 @@ pub mod packet;
 pub mod pcap;
 mod ring;
 mod socket;
+mod socket_queue;
 pub mod spec;
 pub mod tap;
 pub mod tx;
 pub mod udp;
 pub mod wake;
+pub(crate) mod watchdog;
 mod xdp;
 
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 
 use carrier::Carrier;
+use dmux_kernel::link::Link;
+use dmux_kernel::netlink::Netlink;
 use dmux_wire::WireError;
 use dmux_wire::offload::Train;
 use files::Replay;
-use packet::PacketReceive;
+use packet::{PacketTransmit, ReceivePath, Receivers};
 use spec::SocketKind;
 use xdp::XdpPort;
 
@@ -134,6 +138,13 @@ pub struct RxErrors {
     pub why: Option<WireError>,
 }
 
+impl RxErrors {
+    fn count_unusable(&mut self, why: WireError) {
+        self.unusable += 1;
+        self.why = Some(why);
+    }
+}
+
 /// The transmitting half of a port.
 pub trait Transmit: Send {
     /// Sends one frame of at most [`MAX_FRAME`] bytes. It may be buffered until [`Transmit::flush`].
@@ -219,10 +230,6 @@ pub(crate) struct Opened {
     pub(crate) carrier: Option<Carrier>,
 }
 
-fn receiving<T: Receive + 'static>(halves: Vec<T>) -> Vec<Box<dyn Receive>> {
-    halves.into_iter().map(|half| Box::new(half) as Box<dyn Receive>).collect()
-}
-
 pub(crate) fn transmitting<T: Transmit + 'static>(halves: Vec<T>) -> Vec<Box<dyn Transmit>> {
     halves.into_iter().map(|half| Box::new(half) as Box<dyn Transmit>).collect()
 }
@@ -230,39 +237,8 @@ pub(crate) fn transmitting<T: Transmit + 'static>(halves: Vec<T>) -> Vec<Box<dyn
 /// Opens a device with the requested numbers of halves, or fewer if it does not support them. Interfaces are looked up
 /// in the network namespace of the calling thread.
 pub(crate) fn open(device: &Device, replay: &Replay, receive: usize, transmit: usize) -> Result<Opened, PortError> {
-    let carrier = |name: &str| {
-        let carrier = Carrier::of(name)
-            .map_err(|e| PortError::io(format!("interface {name}: its link state cannot be read"), e))?;
-        if !carrier.is_up() {
-            tracing::warn!("interface {name} is down or has no link: nothing passes until `ip link set {name} up`");
-        }
-        Ok(carrier)
-    };
     Ok(match device {
-        Device::Interface(text) => {
-            let (kind, name) = SocketKind::split(text);
-            let mut carrier = carrier(name)?;
-            let (receive, transmit) = packet::open(name, receive, transmit, &carrier.outlet())?;
-            let sockets = receive.iter().map(PacketReceive::socket).collect::<Result<_, _>>();
-            sockets.and_then(|sockets| carrier.exclude_local_packets(sockets)).map_err(|e| {
-                PortError::io(format!("interface {name}: the filter for packets to its own addresses cannot be set"), e)
-            })?;
-            let xdp = match kind {
-                SocketKind::Packet => None,
-                SocketKind::Xdp | SocketKind::XdpZeroCopy => {
-                    Some(XdpPort::open(name, kind == SocketKind::XdpZeroCopy)?)
-                }
-            };
-            let (receive, transmit) = match xdp {
-                None => (receiving(receive), transmitting(transmit)),
-                Some(xdp) => {
-                    let halves = (xdp.receiving(receive), xdp.transmitting(transmit, &carrier.outlet()));
-                    carrier.exclude_local_frames(xdp);
-                    halves
-                }
-            };
-            Opened { receive, transmit, address: None, carrier: Some(carrier) }
-        }
+        Device::Interface(text) => open_interface(text, receive, transmit, ReceivePath::Ring)?,
         Device::Tap(name) => {
             let (receive, half) = tap::open(name)?;
             let mut carrier = carrier(name)?;
@@ -293,4 +269,50 @@ pub(crate) fn open(device: &Device, replay: &Replay, receive: usize, transmit: u
             }
         }
     })
+}
+
+/// Opens the AF_PACKET or AF_XDP port of a [`Device::Interface`].
+pub(crate) fn open_interface(
+    text: &str,
+    receive: usize,
+    transmit: usize,
+    path: ReceivePath,
+) -> Result<Opened, PortError> {
+    let (kind, name) = SocketKind::split(text);
+    let index = socket::interface_index(name)?;
+    let mut carrier = carrier(name)?;
+    let outlet = carrier.outlet();
+    let link = Netlink::open(libc::NETLINK_ROUTE).and_then(|socket| Link::read(&socket, index.cast_unsigned()));
+    let link = link.inspect_err(|error| tracing::warn!(%error, "interface {name}: its kind is unknown")).ok();
+
+    let path = if link.as_ref().is_some_and(Link::loses_udp_gso) { ReceivePath::Queue } else { path };
+    let Receivers { halves: receive, sockets } = Receivers::open(name, index, receive, path)?;
+    let transmit = (0..transmit).map(|_| PacketTransmit::open(name, index, &outlet)).collect::<Result<_, _>>()?;
+    carrier.exclude_local_packets(sockets).map_err(|e| {
+        PortError::io(format!("interface {name}: the filter for packets to its own addresses cannot be set"), e)
+    })?;
+
+    let link_kind = link.and_then(|link| link.kind);
+    let xdp = match kind {
+        SocketKind::Packet => None,
+        SocketKind::Xdp | SocketKind::XdpZeroCopy => {
+            XdpPort::open(name, link_kind.as_deref(), kind == SocketKind::XdpZeroCopy)?
+        }
+    };
+    let Some(xdp) = xdp else {
+        return Ok(Opened { receive, transmit: transmitting(transmit), address: None, carrier: Some(carrier) });
+    };
+    let receive = xdp.receiving(receive);
+    let transmit = xdp.transmitting(transmit, &outlet);
+    carrier.exclude_local_frames(xdp);
+    Ok(Opened { receive, transmit, address: None, carrier: Some(carrier) })
+}
+
+fn carrier(name: &str) -> Result<Carrier, PortError> {
+    let carrier =
+        Carrier::of(name).map_err(|e| PortError::io(format!("interface {name}: its link state cannot be read"), e))?;
+    if !carrier.is_up() {
+        tracing::warn!("interface {name} is down or has no link: nothing passes until `ip link set {name} up`");
+    }
+    Ok(carrier)
 }

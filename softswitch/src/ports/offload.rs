@@ -1,7 +1,6 @@
 //! Undoes the kernel's receive offloads, so that frames are as on the wire: inserts the VLAN tag, completes checksums,
 //! and splits coalesced packets into segments.
 
-use dmux_wire::checksum::Sum;
 use dmux_wire::offload::{OFFLOAD_LEN, Offload, PartialChecksum, Train};
 use dmux_wire::{WireError, ethernet};
 
@@ -13,6 +12,16 @@ const MAC_ADDRESSES: usize = 12;
 /// A VLAN tag: Ethertype and control information.
 pub(super) type Tag = [u8; 4];
 
+/// The tag that the kernel has removed from a frame, by the fields that `tpacket2_hdr` and `tpacket_auxdata` share.
+#[inline]
+pub(super) fn removed_tag(status: u32, tpid: u16, tci: u16) -> Option<Tag> {
+    if status & libc::TP_STATUS_VLAN_VALID == 0 {
+        return None;
+    }
+    let tpid = if status & libc::TP_STATUS_VLAN_TPID_VALID != 0 { tpid } else { ethernet::VLAN };
+    Some((u32::from(tpid) << 16 | u32::from(tci)).to_be_bytes())
+}
+
 /// Restores the frames of a packet with a virtio header, inserts the VLAN tag that the kernel has removed, and passes
 /// them to `deliver`. Returns their number. An invalid packet is dropped and counted in `losses`.
 #[inline]
@@ -23,8 +32,7 @@ pub(super) fn deliver_wire_frames(
     losses: &mut RxErrors,
 ) -> usize {
     wire_frames(bytes, tag, deliver).unwrap_or_else(|error| {
-        losses.unusable += 1;
-        losses.why = Some(error);
+        losses.count_unusable(error);
         0
     })
 }
@@ -53,37 +61,16 @@ fn wire_frames(bytes: &mut [u8], tag: Option<Tag>, deliver: &mut dyn Deliver) ->
     offload.wire_trains(&mut bytes[start..], each)
 }
 
-/// Completes the checksum of an untagged TCP or UDP frame that has no offload metadata, if its field has the sum of the
-/// pseudo-header, as Linux leaves it to an interface.
+/// Completes the checksum of an untagged TCP or UDP frame that has no offload metadata.
 #[inline]
 pub(super) fn complete_partial_checksum(frame: &mut [u8]) {
-    if let Some(checksum) = partial_checksum(frame) {
-        // The field has been read, so it is within the frame.
-        let _ = checksum.complete(frame);
+    if let Some(([.., high, low], packet)) = frame.split_first_chunk_mut::<{ MAC_ADDRESSES + 2 }>()
+        && matches!(u16::from_be_bytes([*high, *low]), ethernet::IPV4 | ethernet::IPV6)
+        && let Some(checksum) = PartialChecksum::detect(packet)
+    {
+        // The field has been read, so it is within the packet.
+        let _ = checksum.complete(packet);
     }
-}
-
-#[inline]
-fn partial_checksum(frame: &[u8]) -> Option<PartialChecksum> {
-    let word = |at: usize| Some(u16::from_be_bytes(*frame.get(at..)?.first_chunk()?));
-    let (addresses, protocol, start) = match word(MAC_ADDRESSES)? {
-        // Fragments have complete checksums.
-        ethernet::IPV4 if word(20)? & 0x3fff == 0 => {
-            (frame.get(26..34)?, frame[23], 14 + 4 * usize::from(frame[14] & 0xf))
-        }
-        ethernet::IPV6 => (frame.get(22..54)?, frame[20], 54),
-        _ => return None,
-    };
-    let offset = match protocol.into() {
-        libc::IPPROTO_TCP => 16,
-        libc::IPPROTO_UDP => 6,
-        _ => return None,
-    };
-    let covered = frame.get(start..)?;
-    let pseudo = Sum::default().bytes(addresses).word(protocol.into()).word(u16::try_from(covered.len()).ok()?);
-    // A complete checksum may equal that sum by chance.
-    let is_partial = word(start + offset)? == !pseudo.finish() && pseudo.bytes(covered).finish() != 0;
-    is_partial.then_some(PartialChecksum { start, offset })
 }
 
 #[cfg(test)]

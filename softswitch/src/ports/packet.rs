@@ -11,16 +11,17 @@
 use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use dmux_wire::WireError;
-use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Train};
+use dmux_kernel::link::packet_sockets_have_udp_gso;
+use dmux_wire::offload::{Coalescer, Layer, OFFLOAD_LEN, Piece, Train};
 
 use crate::pipeline::PREFETCH_DISTANCE;
 
-use super::backlog::{Backlog, is_syn};
+use super::backlog::{Backlog, is_syn, is_udp};
 use super::carrier::InterfaceState;
-use super::offload::{Tag, deliver_wire_frames};
+use super::offload::deliver_wire_frames;
 use super::ring::{self, FrameLocation, Ring, SLOTS};
-use super::socket::{Unbound, clear_error, interface_index};
+use super::socket::Unbound;
+use super::socket_queue::SocketQueue;
 use super::udp::{SEND_BATCH, send_all};
 use super::{Deliver, PortError, Receive, RxErrors, Transmit, TxReport, fanout};
 
@@ -38,111 +39,95 @@ pub(super) const ETHERNET_LEN: usize = 14;
 
 /// `PACKET_IGNORE_OUTGOING` of linux/if_packet.h. The libc crate does not have it for every target.
 const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
+const ON: libc::c_int = 1;
 
-/// Opens an interface with `receive` receiving halves, which share the frames (see [`super::fanout`]), and `transmit`
-/// transmitting ones.
-pub(crate) fn open(
-    interface: &str,
-    receive: usize,
-    transmit: usize,
-    outlet: &InterfaceState,
-) -> Result<(Vec<PacketReceive>, Vec<PacketTransmit>), PortError> {
-    let index = interface_index(interface)?;
-    let shared = receive > 1;
-    let receive: Vec<_> =
-        (0..receive).map(|_| PacketReceive::open(interface, index, shared)).collect::<Result<_, _>>()?;
-    if shared {
-        let sockets: Vec<&OwnedFd> = receive.iter().map(|half| &half.socket).collect();
-        fanout::join(interface, &sockets)?;
-    }
-    let transmit = (0..transmit).map(|_| PacketTransmit::open(interface, index, outlet)).collect::<Result<_, _>>()?;
-    Ok((receive, transmit))
+/// The way on which a socket's frames reach the worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReceivePath {
+    Ring,
+    /// See [`super::socket_queue`].
+    Queue,
 }
 
-/// The receiving half: a ring shared with the kernel.
-pub(crate) struct PacketReceive {
-    socket: OwnedFd,
+/// Receiving halves that share an interface's frames (see [`super::fanout`]).
+#[derive(Default)]
+pub(super) struct Receivers {
+    pub(super) halves: Vec<Box<dyn Receive>>,
+    /// Duplicates of their sockets, to update the filters.
+    pub(super) sockets: Vec<OwnedFd>,
+}
+
+impl Receivers {
+    pub(super) fn open(
+        interface: &str,
+        index: libc::c_int,
+        count: usize,
+        path: ReceivePath,
+    ) -> Result<Self, PortError> {
+        let mut all = Self::default();
+        for _ in 0..count {
+            let socket = receiving_socket(interface, index, count > 1)?;
+            let duplicate = socket.socket.try_clone();
+            all.sockets.push(duplicate.map_err(|e| PortError::io(format!("interface {interface}: no descriptor"), e))?);
+            all.halves.push(match path {
+                ReceivePath::Ring => Box::new(RingReceive::open(interface, socket)?),
+                ReceivePath::Queue => Box::new(SocketQueue::new(socket.bind()?)),
+            });
+        }
+
+        if count > 1 {
+            fanout::join(interface, &all.sockets)?;
+        }
+        Ok(all)
+    }
+}
+
+/// A socket for all frames of an interface. A `shared` one drops them until it joins a fanout group.
+fn receiving_socket(interface: &str, index: libc::c_int, shared: bool) -> Result<Unbound, PortError> {
+    let socket = Unbound::open(interface, index, libc::ETH_P_ALL as u16)?;
+    if shared {
+        fanout::close(&socket.socket)
+            .map_err(|e| PortError::io(format!("interface {interface}: a filter cannot be set"), e))?;
+    }
+
+    socket.set(libc::SOL_PACKET, libc::PACKET_VNET_HDR, &ON, "PACKET_VNET_HDR")?;
+    socket.set(libc::SOL_PACKET, libc::PACKET_AUXDATA, &ON, "PACKET_AUXDATA")?;
+    // Otherwise the switch would receive the frames that it sends.
+    socket.set(libc::SOL_PACKET, PACKET_IGNORE_OUTGOING, &ON, "PACKET_IGNORE_OUTGOING")?;
+    socket.set_buffer([libc::SO_RCVBUFFORCE, libc::SO_RCVBUF], RECEIVE_BUFFER, "SO_RCVBUF")?;
+
+    let membership = libc::packet_mreq {
+        mr_ifindex: index,
+        mr_type: libc::PACKET_MR_PROMISC as u16,
+        mr_alen: 0,
+        mr_address: [0; 8],
+    };
+    socket.set(libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &membership, "PACKET_ADD_MEMBERSHIP")?;
+    Ok(socket)
+}
+
+/// A receiving half with a ring that it shares with the kernel.
+struct RingReceive {
+    /// Packets longer than a slot, in the order of their slots.
+    queue: SocketQueue,
     ring: Ring,
     /// The next slot that the kernel fills.
     next: usize,
-    /// Buffer for frames longer than a slot.
-    long: Vec<u8>,
-    losses: RxErrors,
     backlog: Backlog,
     /// Costly packets have used up the last turn's budget.
     is_congested: bool,
 }
 
-impl PacketReceive {
-    /// A duplicate of the socket, to update its filter.
-    pub(super) fn socket(&self) -> std::io::Result<OwnedFd> {
-        self.socket.try_clone()
-    }
-
-    /// Opens a receiving half. A `shared` one drops all frames until it joins a fanout group.
-    fn open(interface: &str, index: libc::c_int, shared: bool) -> Result<Self, PortError> {
-        let socket = Unbound::open(interface, index, libc::ETH_P_ALL as u16)?;
-        if shared {
-            fanout::close(&socket.socket)
-                .map_err(|e| PortError::io(format!("interface {interface}: a filter cannot be set"), e))?;
-        }
-        let on: libc::c_int = 1;
-        let packet = libc::SOL_PACKET;
+impl RingReceive {
+    fn open(interface: &str, socket: Unbound) -> Result<Self, PortError> {
         let version = libc::tpacket_versions::TPACKET_V2 as libc::c_int;
-        socket.set(packet, libc::PACKET_VERSION, &version, "PACKET_VERSION")?;
-        socket.set(packet, libc::PACKET_VNET_HDR, &on, "PACKET_VNET_HDR")?;
-        socket.set(packet, libc::PACKET_COPY_THRESH, &on, "PACKET_COPY_THRESH")?;
-        // Otherwise the switch would receive the frames that it sends.
-        socket.set(packet, PACKET_IGNORE_OUTGOING, &on, "PACKET_IGNORE_OUTGOING")?;
-        socket.set_buffer([libc::SO_RCVBUFFORCE, libc::SO_RCVBUF], RECEIVE_BUFFER, "SO_RCVBUF")?;
-        socket.set(packet, libc::PACKET_RX_RING, &ring::REQUEST, "PACKET_RX_RING")?;
-        let membership = libc::packet_mreq {
-            mr_ifindex: index,
-            mr_type: libc::PACKET_MR_PROMISC as u16,
-            mr_alen: 0,
-            mr_address: [0; 8],
-        };
-        socket.set(packet, libc::PACKET_ADD_MEMBERSHIP, &membership, "PACKET_ADD_MEMBERSHIP")?;
+        socket.set(libc::SOL_PACKET, libc::PACKET_VERSION, &version, "PACKET_VERSION")?;
+        socket.set(libc::SOL_PACKET, libc::PACKET_COPY_THRESH, &ON, "PACKET_COPY_THRESH")?;
+        socket.set(libc::SOL_PACKET, libc::PACKET_RX_RING, &ring::REQUEST, "PACKET_RX_RING")?;
         let ring = Ring::map(&socket.socket)
             .map_err(|e| PortError::io(format!("interface {interface}: the receive ring cannot be mapped"), e))?;
-        Ok(Self {
-            socket: socket.bind()?,
-            ring,
-            next: 0,
-            long: Vec::new(),
-            losses: RxErrors::default(),
-            backlog: Backlog::new(),
-            is_congested: false,
-        })
-    }
-
-    /// Receives a packet that exceeds its slot, from the socket's queue. Returns its number of frames.
-    fn receive_long(&mut self, tag: Option<Tag>, deliver: &mut dyn Deliver) -> usize {
-        if self.long.is_empty() {
-            self.long = vec![0; OFFLOAD_LEN + MAX_GSO_SIZE];
-        }
-        // With MSG_TRUNC the result is the whole length, even if it exceeds the buffer.
-        // SAFETY: at most the buffer's length is written to it.
-        let got = unsafe {
-            libc::recv(
-                self.socket.as_raw_fd(),
-                self.long.as_mut_ptr().cast(),
-                self.long.len(),
-                libc::MSG_DONTWAIT | libc::MSG_TRUNC,
-            )
-        };
-        let Ok(got) = usize::try_from(got) else {
-            self.losses.overruns += 1;
-            return 0;
-        };
-        match self.long.get_mut(..got) {
-            Some(bytes) => deliver_wire_frames(bytes, tag, deliver, &mut self.losses),
-            None => {
-                self.losses.unusable += 1;
-                self.losses.why = Some(WireError::TooLong { what: "port", length: got - OFFLOAD_LEN });
-                0
-            }
-        }
+        let queue = SocketQueue::new(socket.bind()?);
+        Ok(Self { queue, ring, next: 0, backlog: Backlog::new(), is_congested: false })
     }
 
     /// Delivers the packets that may overtake others. Returns their number of frames.
@@ -152,7 +137,7 @@ impl PacketReceive {
             let Some(slot) = self.ring.filled_slot((self.next + self.backlog.examined()) % SLOTS) else { break };
             if self.backlog.overtakes(slot.frame(), slot.location != FrameLocation::Slot) {
                 deliver.arrived();
-                count += deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.losses);
+                count += deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.queue.losses);
             }
         }
         count
@@ -187,13 +172,15 @@ impl PacketReceive {
             if !self.backlog.has_overtaken(0) {
                 spent += if is_syn(slot.frame()) { SYN_COST } else { 0 };
                 let frames = match slot.location {
-                    FrameLocation::Slot => deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.losses),
-                    FrameLocation::Queue => {
-                        let tag = slot.tag;
-                        self.receive_long(tag, deliver)
-                    }
+                    FrameLocation::Slot => deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.queue.losses),
+                    FrameLocation::Queue => match self.queue.receive_one(deliver) {
+                        Ok(frames) => frames,
+                        // The packet is still queued, as after the pending error of a link that went down. Its slot
+                        // stays for the next turn, because otherwise each later slot would get an earlier packet.
+                        Err(_) => break,
+                    },
                     FrameLocation::Nowhere => {
-                        self.losses.overruns += 1;
+                        self.queue.losses.overruns += 1;
                         0
                     }
                 };
@@ -212,7 +199,7 @@ impl PacketReceive {
     }
 }
 
-impl Receive for PacketReceive {
+impl Receive for RingReceive {
     fn receive(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
         // Half of the budget stays for the oldest packets, so sparse flows cannot starve them.
         let sparse = if self.is_congested { self.receive_sparse(budget / 2, deliver) } else { 0 };
@@ -220,31 +207,15 @@ impl Receive for PacketReceive {
     }
 
     fn readiness(&self) -> Option<RawFd> {
-        Some(self.socket.as_raw_fd())
+        self.queue.readiness()
     }
 
     fn clear_error(&mut self) {
-        clear_error(self.socket.as_raw_fd());
+        self.queue.clear_error();
     }
 
     fn take_losses(&mut self) -> RxErrors {
-        let mut stats = libc::tpacket_stats { tp_packets: 0, tp_drops: 0 };
-        let mut length = mem::size_of::<libc::tpacket_stats>() as libc::socklen_t;
-        // SAFETY: both point at live values of the lengths given. The kernel resets its counts when they are read.
-        let result = unsafe {
-            libc::getsockopt(
-                self.socket.as_raw_fd(),
-                libc::SOL_PACKET,
-                libc::PACKET_STATISTICS,
-                (&raw mut stats).cast(),
-                &raw mut length,
-            )
-        };
-        let mut losses = mem::take(&mut self.losses);
-        if result == 0 {
-            losses.overruns += u64::from(stats.tp_drops);
-        }
-        losses
+        self.queue.take_losses()
     }
 }
 
@@ -258,10 +229,9 @@ pub(crate) struct PacketTransmit {
 }
 
 impl PacketTransmit {
-    fn open(interface: &str, index: libc::c_int, outlet: &InterfaceState) -> Result<Self, PortError> {
+    pub(super) fn open(interface: &str, index: libc::c_int, outlet: &InterfaceState) -> Result<Self, PortError> {
         let socket = Unbound::open(interface, index, 0)?;
-        let on: libc::c_int = 1;
-        socket.set(libc::SOL_PACKET, libc::PACKET_VNET_HDR, &on, "PACKET_VNET_HDR")?;
+        socket.set(libc::SOL_PACKET, libc::PACKET_VNET_HDR, &ON, "PACKET_VNET_HDR")?;
         socket.set_buffer([libc::SO_SNDBUFFORCE, libc::SO_SNDBUF], SEND_BUFFER, "SO_SNDBUF")?;
         let (waiting, outlet) = (Coalescer::new(Layer::Ethernet), outlet.clone());
         Ok(Self { socket: socket.bind()?, waiting, outlet, sent: TxReport::default() })
@@ -269,26 +239,24 @@ impl PacketTransmit {
 
     /// Longer frames than the interface allows stay alone, because the kernel does not check the length of segments.
     fn may_coalesce(&self, frame: &[u8]) -> bool {
-        frame.len() <= ETHERNET_LEN + self.outlet.longest()
+        frame.len() <= ETHERNET_LEN + self.outlet.longest() && (packet_sockets_have_udp_gso() || !is_udp(frame))
     }
 
     fn send_batch(&mut self) {
         let (socket, sent) = (self.socket.as_raw_fd(), &mut self.sent);
         let pieces: Vec<_> = self.waiting.pieces().collect();
-        let mut refused = Vec::new();
         send_all(socket, pieces.iter().map(|piece| piece.bytes), |n, was_sent| match pieces[n] {
-            piece if piece.frames > 1 && !was_sent => refused.push(piece),
+            piece if piece.frames > 1 && !was_sent => send_singly(socket, piece, sent),
             piece => sent.note_many(piece.frames, piece.frame_bytes, was_sent),
         });
-        for piece in refused {
-            let frames = piece.split();
-            // A coalesced packet has at most `SEND_BATCH` frames.
-            send_all(socket, frames.iter().map(Vec::as_slice), |n, was_sent| {
-                sent.note(&frames[n][OFFLOAD_LEN..], was_sent);
-            });
-        }
         self.waiting.clear();
     }
+}
+
+/// Sends the frames of a coalesced packet that the kernel has refused. There are at most [`SEND_BATCH`].
+fn send_singly(socket: RawFd, piece: Piece<'_>, sent: &mut TxReport) {
+    let frames = piece.split();
+    send_all(socket, frames.iter().map(Vec::as_slice), |n, was_sent| sent.note(&frames[n][OFFLOAD_LEN..], was_sent));
 }
 
 impl Transmit for PacketTransmit {
@@ -332,6 +300,7 @@ mod tests {
     use dmux_lab::testing::{inside_as_root, ip};
 
     use super::*;
+    use crate::ports::socket::interface_index;
 
     struct Discard;
 
@@ -344,7 +313,8 @@ mod tests {
     fn a_burst_of_large_packets_waits_for_the_worker_and_the_excess_is_counted() {
         inside_as_root(|| {
             ip("link set lo up");
-            let mut port = PacketReceive::open("lo", interface_index("lo").unwrap(), false).unwrap();
+            let mut port =
+                Receivers::open("lo", interface_index("lo").unwrap(), 1, ReceivePath::Ring).unwrap().halves.remove(0);
             let host = UdpSocket::bind("127.0.0.1:0").unwrap();
             let mut burst = |packets| {
                 for _ in 0..packets {

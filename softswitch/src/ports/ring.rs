@@ -5,12 +5,11 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use dmux_wire::ethernet;
 use dmux_wire::offload::OFFLOAD_LEN;
 
 use crate::pipeline::internal::{CACHE_LINE, prefetch_address};
 
-use super::offload::Tag;
+use super::offload::{Tag, removed_tag};
 
 /// Length of a slot: an Ethernet frame of 1500 bytes with tags and encapsulation, after the kernel's headers. Longer
 /// frames are received through the socket's queue.
@@ -120,11 +119,7 @@ impl Ring {
         let end = (mac + captured).clamp(start, SLOT_BYTES);
         // SAFETY: within the slot, which belongs to the worker. The borrow of the ring prevents its release meanwhile.
         let bytes = unsafe { std::slice::from_raw_parts_mut(header.cast::<u8>().add(start), end - start) };
-        let tag = (status & libc::TP_STATUS_VLAN_VALID != 0).then(|| {
-            let tpid = if status & libc::TP_STATUS_VLAN_TPID_VALID != 0 { tpid } else { ethernet::VLAN };
-            let ([a, b], [c, d]) = (tpid.to_be_bytes(), tci.to_be_bytes());
-            [a, b, c, d]
-        });
+        let tag = removed_tag(status, tpid, tci);
         let location = match status & libc::TP_STATUS_COPY {
             0 if captured == length => FrameLocation::Slot,
             0 => FrameLocation::Nowhere,

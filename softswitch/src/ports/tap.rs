@@ -79,7 +79,9 @@ impl TapReceive {
 pub(super) fn is_attached(file: &File) -> bool {
     let mut request = interface_request("");
     // SAFETY: the request is live. The call writes its name and its flags.
-    unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNGETIFF, &raw mut request) >= 0 }
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNGETIFF, &raw mut request) };
+    // Other errors prove nothing, and closing the file would delete the interface.
+    result >= 0 || io::Error::last_os_error().raw_os_error() != Some(libc::EBADFD)
 }
 
 impl Receive for TapReceive {

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dmux_p4rt::port_faults::PortFaults;
 use dmux_wire::offload::Train;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::link::{Link, LinkConfig, Verdict};
 use super::observer::Observer;
+use super::watchdog::Progress;
 use super::{PortId, RxErrors, Transmit, TxReport};
 
 /// Maximum time that a read of statistics waits for frames that are being sent. The limit is needed because a busy
@@ -71,14 +73,38 @@ impl AllPortCounters {
 
     /// For each port, received frames with invalid offload metadata.
     pub(crate) fn receive_errors(&self) -> BTreeMap<PortId, u64> {
-        let sum = |counters: &Vec<Arc<PortCounters>>| {
-            counters.iter().map(|worker| worker.receive_errors.load(Ordering::Relaxed)).sum()
-        };
-        self.ports().iter().map(|(number, counters)| (*number, sum(counters))).collect()
+        self.faults().into_iter().map(|(number, faults)| (number, faults.unusable)).collect()
+    }
+
+    /// The faults of each port.
+    pub(crate) fn faults(&self) -> BTreeMap<PortId, PortFaults> {
+        self.ports().iter().map(|(number, workers)| (*number, faults(workers))).collect()
     }
 }
 
-/// One worker's counters for [`PortStatistics`]. Only that worker writes them.
+fn faults(workers: &[Arc<PortCounters>]) -> PortFaults {
+    let ms_ago = |at: Instant| at.elapsed().as_millis() as u64;
+    let mut faults = PortFaults::default();
+    faults.stalls = workers.iter().map(|worker| worker.stalls.load(Ordering::Relaxed)).sum();
+    faults.last_stall_ms = workers.iter().filter_map(|worker| *worker.last_stall.lock()).max().map(ms_ago);
+    faults.unusable = workers.iter().map(|worker| worker.receive_errors.load(Ordering::Relaxed)).sum();
+    faults.last_unusable_ms = workers.iter().filter_map(|worker| *worker.last_unusable.lock()).max().map(ms_ago);
+    faults
+}
+
+/// The progress of these workers at a port.
+pub(crate) fn progress(workers: &[Arc<PortCounters>]) -> Progress {
+    let mut progress = Progress::default();
+    for worker in workers {
+        // Acquire: the frames of all polls before that reading are counted.
+        progress.readings.push(worker.loss_readings.load(Ordering::Acquire));
+        progress.frames +=
+            worker.received_frames.load(Ordering::Relaxed) + worker.receive_errors.load(Ordering::Relaxed);
+    }
+    progress
+}
+
+/// One worker's counters for [`PortStatistics`]. Only that worker writes them, except for the stalls.
 #[derive(Debug, Default)]
 pub(crate) struct PortCounters {
     received_frames: AtomicU64,
@@ -92,6 +118,12 @@ pub(crate) struct PortCounters {
     link_losses: AtomicU64,
     queue_drops: AtomicU64,
     send_failures: AtomicU64,
+    loss_readings: AtomicU64,
+    last_unusable: Mutex<Option<Instant>>,
+    /// The worker's request to reopen the port.
+    pub(crate) is_stalled: AtomicBool,
+    stalls: AtomicU64,
+    last_stall: Mutex<Option<Instant>>,
 }
 
 /// A load and a store suffice instead of an atomic addition, because only one thread writes.
@@ -108,6 +140,16 @@ impl PortCounters {
     pub(crate) fn lost(&self, losses: &RxErrors) {
         add(&self.receive_drops, losses.overruns);
         add(&self.receive_errors, losses.unusable);
+        if losses.unusable > 0 {
+            *self.last_unusable.lock() = Some(Instant::now());
+        }
+        self.loss_readings.fetch_add(1, Ordering::Release);
+    }
+
+    /// Counts a stall of the port. Returns the time of the one before.
+    pub(crate) fn stalled(&self) -> Option<Instant> {
+        self.stalls.fetch_add(1, Ordering::Relaxed);
+        self.last_stall.lock().replace(Instant::now())
     }
 
     fn sent(&self, sent: TxReport) {

@@ -148,7 +148,7 @@ impl UdpTransmit {
 pub(super) const SEND_BATCH: usize = 64;
 
 /// Sends at most [`SEND_BATCH`] datagrams in order. `outcome` gets the index of each, and whether it was sent. A
-/// datagram that the socket rejects is skipped.
+/// datagram that the socket rejects is skipped, and `outcome` gets it before the next one is sent.
 pub(super) fn send_all<'a>(
     socket: RawFd,
     datagrams: impl Iterator<Item = &'a [u8]>,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   open ── the interface is deleted ──▶ closed, down ── an interface of that name is back ──▶ open
+//!   open ── the port has stalled ──────▶ closed ───────────────────────────────────────────────▶ open
 //! ```
 //!
 //! Each interface has its own thread, which inherits the network namespace that the port was opened in. Opening a port
@@ -17,14 +18,26 @@ use parking_lot::Mutex;
 
 use crate::ports::carrier::{Carrier, LINK_POLL, can_reopen};
 use crate::ports::files::Replay;
+use crate::ports::packet::ReceivePath;
+use crate::ports::tx::progress;
+use crate::ports::watchdog::SilenceWatch;
 use crate::ports::{self, Device};
 use crate::shared::Shared;
 use crate::workers::AttachedPort;
 
-/// Link polls for each poll of the interface's addresses.
+/// Link polls for each poll of the interface's addresses and of its count of frames.
 const POLLS_PER_ADDRESS_POLL: u32 = 20;
 /// Interval of the attempts to open an interface that is back but cannot be opened.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
+/// Time within which a second stall makes a port give up its ring, because the packets that stop it keep coming.
+const REPEATED_STALL: Duration = Duration::from_secs(600);
+
+/// The reason why polling ends.
+enum PollEnd {
+    Stopping,
+    InterfaceGone,
+    Stalled,
+}
 
 /// The polling threads of a switch. Dropping this waits for their end, so `stopping` must be set.
 #[derive(Default)]
@@ -69,15 +82,30 @@ impl LinkPoller {
     fn run(self, mut carrier: Carrier) {
         let port = self.port.number;
         let interface = self.device.interface();
+        let mut path = ReceivePath::Ring;
         loop {
-            self.poll_while_attached(carrier);
-            if self.is_stopping() {
-                return;
+            match self.poll(carrier) {
+                PollEnd::Stopping => return,
+                PollEnd::InterfaceGone => {
+                    tracing::warn!(port, interface, "the interface is gone: the port is down until it is back");
+                }
+                PollEnd::Stalled => {
+                    let previous = self.port.counters.first().and_then(|counters| counters.stalled());
+                    if previous.is_some_and(|at| at.elapsed() < REPEATED_STALL) {
+                        path = ReceivePath::Queue;
+                    }
+                    tracing::warn!(
+                        port,
+                        interface,
+                        ?path,
+                        "the port receives nothing although frames arrive: reopening it"
+                    );
+                }
             }
-            tracing::warn!(port, interface, "the interface is gone: the port is down until it is back");
+
             self.port.close();
-            let Some(reopened) = self.reopen() else { return };
-            tracing::info!(port, interface, "the interface is back, and the port is open again");
+            let Some(reopened) = self.reopen(path) else { return };
+            tracing::info!(port, interface, "the port is open again");
             carrier = reopened;
         }
     }
@@ -86,11 +114,12 @@ impl LinkPoller {
         self.shared.stopping.load(Ordering::Acquire)
     }
 
-    /// Updates the port's state until its interface is gone, which leaves it down, or until the switch stops.
-    fn poll_while_attached(&self, mut carrier: Carrier) {
+    /// Updates the port's state as long as the port works. An interface that is gone leaves it down.
+    fn poll(&self, mut carrier: Carrier) -> PollEnd {
         let port = self.port.number;
         let interface = self.device.interface();
         let mut polls = 0u32;
+        let mut silence = SilenceWatch::default();
         while !self.is_stopping() {
             // The state is read by name and may be that of a new interface, so the attachment is checked after it.
             let has_link = carrier.is_up();
@@ -100,35 +129,52 @@ impl LinkPoller {
                 tracing::info!(port, interface, up, "link");
             }
             if !is_attached {
-                return;
+                return PollEnd::InterfaceGone;
             }
+            if self.port.receivers.iter().any(|worker| worker.is_stalled.load(Ordering::Relaxed)) {
+                return PollEnd::Stalled;
+            }
+
             polls = polls.wrapping_add(1);
-            if polls.is_multiple_of(POLLS_PER_ADDRESS_POLL)
-                && let Err(error) = carrier.follow_addresses()
-            {
-                tracing::debug!(port, interface, %error, "the interface's addresses cannot be read");
+            if polls.is_multiple_of(POLLS_PER_ADDRESS_POLL) {
+                match carrier.follow_addresses() {
+                    // The second socket of the watch has the previous filter.
+                    Ok(true) => silence = SilenceWatch::default(),
+                    Ok(false) => {}
+                    Err(error) => tracing::debug!(port, interface, %error, "the interface's addresses cannot be read"),
+                }
+                if silence.poll(&carrier, || progress(&self.port.receivers)) {
+                    return PollEnd::Stalled;
+                }
             }
             std::thread::park_timeout(LINK_POLL);
         }
+        PollEnd::Stopping
     }
 
-    /// Waits for the interface, and gives the workers its halves. `None` if the switch stops before.
-    fn reopen(&self) -> Option<Carrier> {
+    /// Waits for the interface, and gives the workers its halves. `None` if the switch stops before. A stalled port
+    /// stays up if the first attempt succeeds, so that its routes are not withdrawn.
+    fn reopen(&self, path: ReceivePath) -> Option<Carrier> {
         let port = &self.port;
         let mut logged = String::new();
         while !self.is_stopping() {
-            self.shared.port_states.set(port.number, false);
             if !can_reopen(&self.device) {
+                self.shared.port_states.set(port.number, false);
                 std::thread::park_timeout(LINK_POLL);
                 continue;
             }
-            // Only ports of capture files use the replay.
-            match ports::open(&self.device, &Replay::default(), port.receive_halves, port.transmit_halves) {
+            let opened = match &self.device {
+                Device::Interface(text) => ports::open_interface(text, port.receive_halves, port.transmit_halves, path),
+                // Only ports of capture files use the replay.
+                other => ports::open(other, &Replay::default(), port.receive_halves, port.transmit_halves),
+            };
+            match opened {
                 Ok(opened) => {
                     port.replace(opened.receive, opened.transmit);
                     return opened.carrier;
                 }
                 Err(error) => {
+                    self.shared.port_states.set(port.number, false);
                     let error = error.to_string();
                     if error != logged {
                         tracing::warn!(port = port.number, error, "the port stays down until it can be opened");

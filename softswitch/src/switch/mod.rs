@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use dmux_p4rt::p4::config::v1::P4Info;
 use dmux_p4rt::p4::v1;
+use dmux_p4rt::port_faults::PortFaults;
 use dmux_tls::{Acceptor, Refusals};
 use parking_lot::MutexGuard;
 use tokio::net::TcpListener;
@@ -177,6 +178,12 @@ impl Switch {
     #[must_use]
     pub fn port_receive_errors(&self) -> BTreeMap<PortId, u64> {
         self.shared.carried.receive_errors()
+    }
+
+    /// Stalls and unusable frames of each port.
+    #[must_use]
+    pub fn port_faults(&self) -> BTreeMap<PortId, PortFaults> {
+        self.shared.carried.faults()
     }
 
     /// The pipeline's packet counters, over all workers and all programs since the start.

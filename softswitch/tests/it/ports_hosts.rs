@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use dmux_kernel::link::packet_sockets_have_udp_gso;
 use dmux_lab::testing::{inside, inside_as_root, ip};
 use dmux_softswitch::ports::files::PcapReader;
 use dmux_softswitch::{PortSpec, Switch};
@@ -156,6 +157,12 @@ fn datagrams(from: &Host, to: &Host) {
     sender.send_to(&vec![7; DATAGRAMS.iter().sum()], receiver.local_addr().unwrap()).unwrap();
     receiver.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut buffer = [0; 2000];
+    if !packet_sockets_have_udp_gso() {
+        // Such a kernel drops the packet at an AF_PACKET port, which must still take the next one.
+        sender.send_to(&[7], receiver.local_addr().unwrap()).unwrap();
+        while receiver.recv(&mut buffer).unwrap() != 1 {}
+        return;
+    }
     assert_eq!(DATAGRAMS.map(|_| receiver.recv(&mut buffer).unwrap()), DATAGRAMS);
 }
 
@@ -173,7 +180,12 @@ fn check_statistics(switch: &Switch) {
         let longest = statistics.received_frames * LONGEST_FRAME as u64;
         assert!(statistics.received_bytes <= longest, "port {port}: {statistics:?}");
     }
-    assert!(switch.port_receive_errors().values().all(|errors| *errors == 0), "{:?}", switch.port_receive_errors());
+    let lost_batches = u64::from(!packet_sockets_have_udp_gso());
+    assert!(
+        switch.port_receive_errors().values().all(|errors| *errors <= lost_batches),
+        "{:?}",
+        switch.port_receive_errors()
+    );
 }
 
 fn streams_pass_several_workers() {

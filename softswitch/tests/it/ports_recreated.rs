@@ -8,8 +8,8 @@ use crate::p4runtime_support::*;
 use crate::veth::{Wire, tagged, until};
 
 /// The port under test, and the port in memory that it is wired to.
-const TESTED: u16 = 1;
-const OTHER: u16 = 2;
+pub const TESTED: u16 = 1;
+pub const OTHER: u16 = 2;
 /// Flows of a check, enough to reach every socket of a fanout group.
 const FLOWS: u8 = 32;
 
@@ -69,7 +69,7 @@ fn a_tap_port_is_down_until_its_interface_is_a_tap_again() {
     });
 }
 
-fn switch_with(device: &str, workers: usize) -> (Switch, MemoryPort) {
+pub fn switch_with(device: &str, workers: usize) -> (Switch, MemoryPort) {
     // The kernel would send packets such as router solicitations.
     let _ = std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1");
     let switch = portal_switch_of(workers);
@@ -113,7 +113,7 @@ fn frames_count_as_failures(switch: &Switch, other: &MemoryPort) {
 }
 
 /// Sends a frame of each flow in both directions.
-fn frames_cross(far: &Wire, other: &MemoryPort) {
+pub fn frames_cross(far: &Wire, other: &MemoryPort) {
     for flow in 0..FLOWS {
         let header = [0x45, 0, 0, 20, 0, 0, 0, 0, 64, 253, 0, 0, 192, 0, 2, flow, 198, 51, 100, 1];
         let sent = frame(0x0200_0000_0001, 0x0800, &header);

@@ -6,6 +6,7 @@
 //! opposite direction is generic receive offload (GRO): consecutive frames of a flow become one packet.
 
 mod coalesce;
+mod detect;
 mod headers;
 mod segment;
 #[cfg(test)]

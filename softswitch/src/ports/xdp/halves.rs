@@ -15,7 +15,7 @@ use crate::pipeline::PREFETCH_DISTANCE;
 use crate::pipeline::internal::{CACHE_LINE, prefetch};
 use crate::ports::carrier::InterfaceState;
 use crate::ports::offload::complete_partial_checksum;
-use crate::ports::packet::{ETHERNET_LEN, PacketReceive};
+use crate::ports::packet::ETHERNET_LEN;
 use crate::ports::socket::clear_error;
 use crate::ports::{Deliver, RECEIVE_BUDGET, Receive, RxErrors, Transmit, TxReport};
 
@@ -32,14 +32,14 @@ const BUSY_POLLS: u32 = 4;
 pub(super) struct XdpReceive {
     port: Arc<XdpPort>,
     queues: Vec<usize>,
-    passed: PacketReceive,
+    passed: Box<dyn Receive>,
     buffers: Buffers,
     busy_polls: u32,
     next_poll: Option<Instant>,
 }
 
 impl XdpReceive {
-    pub(super) fn new(port: Arc<XdpPort>, queues: Vec<usize>, passed: PacketReceive) -> Self {
+    pub(super) fn new(port: Arc<XdpPort>, queues: Vec<usize>, passed: Box<dyn Receive>) -> Self {
         Self {
             port,
             queues,
@@ -72,7 +72,7 @@ impl XdpReceive {
                 deliver.prefetch(later);
             }
             let Some(mut frame) = frames[n].take() else { continue };
-            if self.port.is_veth {
+            if self.port.has_partial_checksums {
                 complete_partial_checksum(&mut frame);
             }
             deliver.deliver(&frame);
@@ -109,6 +109,11 @@ impl Receive for XdpReceive {
     }
 
     fn take_losses(&mut self) -> RxErrors {
+        // The worker calls this at intervals even while it is idle, so no frame waits for the next one to be sent.
+        for queue in &self.queues {
+            self.port.queues[*queue].lock().resume_sending();
+        }
+
         let mut losses = self.passed.take_losses();
         losses.overruns += self.queues.iter().map(|queue| self.port.queues[*queue].lock().take_drops()).sum::<u64>();
         losses

@@ -20,7 +20,7 @@ use xdp::umem::FrameSize;
 
 use super::carrier::InterfaceState;
 use super::interface::Interface;
-use super::packet::{ETHERNET_LEN, PacketReceive, PacketTransmit};
+use super::packet::{ETHERNET_LEN, PacketTransmit};
 use super::socket::interface_index;
 use super::{PortError, Receive, Transmit};
 use halves::{XdpReceive, XdpTransmit};
@@ -40,6 +40,12 @@ const RECEIVE_BUFFERS: u32 = super::ring::SLOTS as u32;
 /// Minimum of these for one queue.
 const MIN_QUEUE_BUFFERS: u32 = 2048;
 
+/// Kinds of virtual interfaces that receive frames themselves. All others get them from lower interfaces: coalesced, or
+/// on queues that no socket of the upper one can be bound to.
+const RECEIVING_KINDS: [&str; 2] = ["veth", "tun"];
+/// Drivers whose far end passes coalesced packets and partial checksums, unless XDP in the driver turns that off.
+const OFFLOADING_DRIVERS: [&str; 5] = ["veth", "tun", "virtio_net", "vif", "vmxnet3"];
+
 /// The sockets of an interface, and its program.
 pub(super) struct XdpPort {
     /// First, so that the kernel gets the frames again before the sockets are closed.
@@ -48,9 +54,9 @@ pub(super) struct XdpPort {
     /// Number of the queues that can send.
     transmit_queues: usize,
     max_frame: usize,
-    /// The far end of a veth pair leaves checksums to the interface, and AF_XDP has no metadata about that.
-    is_veth: bool,
-    _vlan_tags: KeptVlanTags,
+    /// The far end may leave checksums to the interface, and AF_XDP has no metadata about that.
+    has_partial_checksums: bool,
+    vlan_tags: KeptVlanTags,
 }
 
 /// Keeps an interface from removing the VLAN tags of received frames, because AF_XDP does not report them.
@@ -83,12 +89,23 @@ fn receive_buffers(queues: u32, card_ring: u32) -> u32 {
 }
 
 impl XdpPort {
-    pub(super) fn open(name: &str, zero_copy: bool) -> Result<Arc<Self>, PortError> {
+    /// `kind` is that of a virtual interface. `None`, with the cause in the log: AF_XDP would lose or reorder frames on
+    /// this interface, so the port keeps to AF_PACKET.
+    pub(super) fn open(name: &str, kind: Option<&str>, zero_copy: bool) -> Result<Option<Arc<Self>>, PortError> {
+        if let Some(kind) = kind.filter(|kind| !RECEIVING_KINDS.contains(kind)) {
+            let cause = format!("interface {name} is a {kind}, and AF_XDP works only on the cards below it");
+            if zero_copy {
+                return Err(PortError::io(format!("{cause} (use packet:{name})"), io::ErrorKind::Unsupported.into()));
+            }
+            tracing::warn!("{cause}: the port uses AF_PACKET");
+            return Ok(None);
+        }
+
         let index = interface_index(name)?.unsigned_abs();
         Self::open_with(name, index, zero_copy).map_err(|error| explained(name, zero_copy, error))
     }
 
-    fn open_with(name: &str, index: u32, zero_copy: bool) -> io::Result<Arc<Self>> {
+    fn open_with(name: &str, index: u32, zero_copy: bool) -> io::Result<Option<Arc<Self>>> {
         let interface = Interface::new(name)?;
         let mtu = interface.mtu()?;
         let (buffer, bytes) = buffer_for(mtu, zero_copy).ok_or_else(|| io::Error::from_raw_os_error(libc::ERANGE))?;
@@ -97,29 +114,55 @@ impl XdpPort {
         let settings = QueueSettings { index, buffer, receive_buffers, zero_copy };
         // The sockets come first: systemd refuses them with an error, but ends a process that calls `bpf`.
         let queues = (0..count).map(|queue| Queue::open(settings, queue)).collect::<io::Result<Vec<_>>>()?;
-        let (address, is_veth, max_frame) = (interface.address()?, interface.is_veth(), bytes - HEADROOM);
+
+        let address = interface.address()?;
+        let is_offloading = interface.driver().is_none_or(|driver| OFFLOADING_DRIVERS.contains(&driver.as_str()));
+        let max_frame = bytes - HEADROOM;
         let was_stripping = interface.set_vlan_stripping(false).unwrap_or_else(|error| {
             tracing::warn!(%error, "interface {name} cannot turn `rxvlan` off, so frames may lose their VLAN tags");
             false
         });
-        let _vlan_tags = KeptVlanTags { interface, index, was_stripping };
+        let vlan_tags = KeptVlanTags { interface, index, was_stripping };
+
         let sockets: Vec<_> = queues.iter().map(Queue::descriptor).collect();
         let attach = |hook| Program::attach(index, hook, address, &sockets, max_frame);
         let (program, mode) = match attach(Hook::Xdp) {
             Ok(program) => (program, if zero_copy { "zero copy" } else { "copy" }),
             // Drivers refuse for their own limits, as ENA's does with more than half of its queues in use.
             Err(error) if !zero_copy && matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
+                if is_offloading {
+                    tracing::warn!(
+                        "interface {name}: its driver refuses XDP (`dmesg` has the reason), and in generic mode small \
+                         frames would overtake coalesced ones: the port uses AF_PACKET"
+                    );
+                    return Ok(None);
+                }
                 (attach(Hook::GenericXdp)?, "generic, because the driver refuses XDP")
             }
             Err(error) => return Err(error),
         };
         tracing::info!(interface = name, queues = count, mode, "AF_XDP");
         let (queues, transmit_queues) = (queues.into_iter().map(Mutex::new).collect(), transmit_queues as usize);
-        Ok(Arc::new(Self { program, queues, transmit_queues, max_frame, is_veth, _vlan_tags }))
+        Ok(Some(Arc::new(Self {
+            program,
+            queues,
+            transmit_queues,
+            max_frame,
+            has_partial_checksums: is_offloading,
+            vlan_tags,
+        })))
+    }
+
+    /// Turns `rxvlan` off again if another program has turned it on.
+    pub(super) fn keep_vlan_tags(&self) {
+        let interface = &self.vlan_tags.interface;
+        if interface.set_vlan_stripping(false).is_ok_and(|has_changed| has_changed) {
+            tracing::info!(interface = interface.name, "`rxvlan` was turned on, and is off again");
+        }
     }
 
     /// Adds the queues to the receiving halves of the interface's AF_PACKET port.
-    pub(super) fn receiving(self: &Arc<Self>, halves: Vec<PacketReceive>) -> Vec<Box<dyn Receive>> {
+    pub(super) fn receiving(self: &Arc<Self>, halves: Vec<Box<dyn Receive>>) -> Vec<Box<dyn Receive>> {
         let count = halves.len();
         let half = |(n, passed)| -> Box<dyn Receive> {
             Box::new(XdpReceive::new(Arc::clone(self), (n..self.queues.len()).step_by(count).collect(), passed))

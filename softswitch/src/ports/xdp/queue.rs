@@ -43,6 +43,8 @@ pub(super) struct Queue {
     unfilled: usize,
     /// Frames that the kernel has dropped, as of the last reading.
     dropped: u64,
+    /// A failed call may have left frames in the transmit ring.
+    has_unsent: bool,
 }
 
 // SAFETY: the rings and buffers are mappings that the queue owns, and that are not tied to a thread.
@@ -80,7 +82,8 @@ impl Queue {
             flags.force_copy();
         }
         let socket = socket.bind(NicIndex::new(index), queue, flags).map_err(cause)?;
-        let mut queue = Self { socket, rings, zero_copy, umem, unfilled: receive_buffers as usize, dropped: 0 };
+        let mut queue =
+            Self { socket, rings, zero_copy, umem, unfilled: receive_buffers as usize, dropped: 0, has_unsent: false };
         queue.fill();
         Ok(queue)
     }
@@ -145,13 +148,27 @@ impl Queue {
         // SAFETY: guaranteed by the caller.
         let queued =
             self.rings.tx_ring.as_mut().and_then(|ring| unsafe { ring.send(&mut frames.0, false) }.ok()).unwrap_or(0);
-        let mut dropped = count - queued;
         // SAFETY: as above.
         unsafe { self.release(frames) };
+        (count - queued + self.start_sending(count)).min(count)
+    }
+
+    /// Sends the frames that a failed call has left in the ring.
+    pub(super) fn resume_sending(&mut self) {
+        if self.has_unsent {
+            self.start_sending(SEND_BUFFERS as usize);
+        }
+    }
+
+    /// Makes the kernel send up to `count` frames of the ring. Returns the number that the driver has dropped.
+    fn start_sending(&mut self, count: usize) -> usize {
+        let mut dropped = 0;
+        self.has_unsent = true;
         // In copy mode, a call sends at most 32 frames, and ends after a frame that the driver has dropped.
         for _ in 0..=count {
             // SAFETY: no pointers.
             if unsafe { libc::send(self.descriptor(), std::ptr::null(), 0, libc::MSG_DONTWAIT) } >= 0 {
+                self.has_unsent = false;
                 break;
             }
             match io::Error::last_os_error().raw_os_error() {
@@ -160,7 +177,7 @@ impl Queue {
                 _ => break,
             }
         }
-        dropped.min(count)
+        dropped
     }
 
     /// Received frames that the kernel has dropped since the last call.

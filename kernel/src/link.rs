@@ -1,0 +1,165 @@
+//! Network interfaces, as rtnetlink(7) describes them. Requires no privileges.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::LazyLock;
+
+use netlink_packet_core::NlasIterator;
+use netlink_packet_route::link::{LinkFlags, LinkMessage, LinkMessageBuffer};
+use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMessageBuffer};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use crate::netlink::{self, Netlink};
+
+/// The first release whose virtio header has `VIRTIO_NET_HDR_GSO_UDP_L4`.
+const UDP_GSO_HEADER_SINCE: (u32, u32) = (6, 2);
+/// Kinds of interfaces that pass packets between the programs of one machine without segmenting them.
+const LOCAL_KINDS: [&str; 5] = ["veth", "bridge", "macvlan", "ipvlan", "openvswitch"];
+
+/// A network interface.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    pub name: String,
+    /// The type of `ip link add`, such as "veth" or "bond". `None` for a card.
+    pub kind: Option<String>,
+    /// The Ethernet address.
+    pub address: Option<[u8; 6]>,
+    /// Whether it is administratively up.
+    pub is_up: bool,
+    /// Whether it is operationally up: it has a cable, or is associated with an access point.
+    pub has_carrier: bool,
+    pub mtu: Option<u32>,
+    /// The kind of its root queueing discipline.
+    pub qdisc: Option<String>,
+}
+
+impl Link {
+    /// The interface with this index; `None` if there is none.
+    pub fn get(socket: &Netlink, index: u32) -> Option<Self> {
+        Self::read(socket, index).ok()
+    }
+
+    /// As [`get`](Self::get), with the kernel's error.
+    pub fn read(socket: &Netlink, index: u32) -> io::Result<Self> {
+        Self::parse(&socket.get(&query(index))?)
+    }
+
+    /// All interfaces.
+    pub fn all(socket: &Netlink) -> io::Result<Vec<Self>> {
+        let mut links = Vec::new();
+        socket.dump(&query(0), |payload| links.extend(Self::parse(payload)))?;
+        Ok(links)
+    }
+
+    fn parse(payload: &[u8]) -> io::Result<Self> {
+        let flags = netlink::link_header(payload)?.flags;
+        Ok(Self {
+            name: attribute(payload, libc::IFLA_IFNAME, text).unwrap_or_default(),
+            kind: attribute(payload, libc::IFLA_LINKINFO, kind),
+            address: attribute(payload, libc::IFLA_ADDRESS, |value| value.try_into().ok()),
+            is_up: flags.contains(LinkFlags::Up),
+            has_carrier: flags.contains(LinkFlags::Running | LinkFlags::LowerUp),
+            mtu: attribute(payload, libc::IFLA_MTU, word).map(u32::from_ne_bytes),
+            qdisc: attribute(payload, libc::IFLA_QDISC, text),
+        })
+    }
+
+    /// Whether packets of `UDP_SEGMENT` cross this interface whole, although no packet socket can receive them.
+    pub fn loses_udp_gso(&self) -> bool {
+        !packet_sockets_have_udp_gso() && self.kind.as_deref().is_some_and(|kind| LOCAL_KINDS.contains(&kind))
+    }
+}
+
+/// The first hop of this host's packets to an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Uplink {
+    pub link: Link,
+    source: Option<Ipv4Addr>,
+    next_hop: Option<Ipv4Addr>,
+}
+
+impl Uplink {
+    /// As `ip route get`; `None` without a route.
+    pub fn to(socket: &Netlink, address: Ipv4Addr) -> Option<Self> {
+        let mut query = RouteMessage::default();
+        query.header.address_family = AddressFamily::Inet;
+        query.header.destination_prefix_length = Ipv4Addr::BITS as u8;
+        query.attributes = vec![RouteAttribute::Destination(address.into())];
+        let answer = socket.get(&RouteNetlinkMessage::GetRoute(query)).ok()?;
+        let route = RouteMessageBuffer::new_checked(&answer[..]).ok()?;
+        let find = |kind| {
+            let attribute = route.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
+            word(attribute.value())
+        };
+        Some(Self {
+            link: Link::get(socket, u32::from_ne_bytes(find(libc::RTA_OIF)?))?,
+            source: find(libc::RTA_PREFSRC).map(Ipv4Addr::from),
+            next_hop: find(libc::RTA_GATEWAY).map(Ipv4Addr::from),
+        })
+    }
+}
+
+fn word(value: &[u8]) -> Option<[u8; 4]> {
+    value.try_into().ok()
+}
+
+/// Number of frames that an interface has received.
+pub fn received_frames(socket: &Netlink, index: u32) -> Option<u64> {
+    let payload = socket.get(&query(index)).ok()?;
+    // `rx_packets` is the first member of `struct rtnl_link_stats64`.
+    attribute(&payload, libc::IFLA_STATS64, |value| value.first_chunk().copied()).map(u64::from_ne_bytes)
+}
+
+/// Whether packet sockets exchange several UDP datagrams as one packet.
+pub fn packet_sockets_have_udp_gso() -> bool {
+    static RELEASE: LazyLock<Option<(u32, u32)>> =
+        LazyLock::new(|| parse_release(&std::fs::read_to_string("/proc/sys/kernel/osrelease").ok()?));
+    RELEASE.is_none_or(|release| release >= UDP_GSO_HEADER_SINCE)
+}
+
+fn parse_release(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+fn query(index: u32) -> RouteNetlinkMessage {
+    let mut query = LinkMessage::default();
+    query.header.index = index;
+    RouteNetlinkMessage::GetLink(query)
+}
+
+fn attribute<T>(payload: &[u8], kind: u16, parse: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+    let link = LinkMessageBuffer::new_checked(payload).ok()?;
+    let found = link.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
+    parse(found.value())
+}
+
+fn kind(link_info: &[u8]) -> Option<String> {
+    let mut attributes = NlasIterator::new(link_info).map_while(Result::ok);
+    text(attributes.find(|attribute| attribute.kind() == libc::IFLA_INFO_KIND)?.value())
+}
+
+fn text(value: &[u8]) -> Option<String> {
+    Some(String::from_utf8_lossy(value.strip_suffix(&[0])?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_uplink_to_a_loopback_address_is_the_loopback_interface() {
+        let socket = Netlink::open(libc::NETLINK_ROUTE).unwrap();
+        let Uplink { link, source, next_hop } = Uplink::to(&socket, Ipv4Addr::LOCALHOST).unwrap();
+        assert_eq!((source, next_hop), (Some(Ipv4Addr::LOCALHOST), None));
+        assert!(link.name == "lo" && link.is_up && link.has_carrier && link.mtu.is_some(), "{link:?}");
+        assert_eq!(Link::get(&socket, i32::MAX.cast_unsigned()), None);
+    }
+
+    #[test]
+    fn the_releases_of_distributions_are_parsed() {
+        assert_eq!(parse_release("6.1.0-41-amd64\n"), Some((6, 1)));
+        assert_eq!(parse_release("6.12+unreleased-amd64"), Some((6, 12)));
+        assert_eq!(parse_release("unknown"), None);
+    }
+}
