@@ -8,16 +8,19 @@
 mod fragment;
 mod mss_clamp;
 pub(crate) mod packet_too_big;
+mod settings;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use dmux_kernel::netlink::Netlink;
 use dmux_wire::offload::{Coalescer, IP_ROOM, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, cut_packet};
+use tokio::task::JoinSet;
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
+pub(crate) use self::settings::{Settings, Sysctl};
 use crate::interface::index_of;
 
 /// Minimum MTU of an IPv6 link (RFC 8200 §5). Below it, the kernel disables IPv6 on the device.
@@ -52,21 +55,18 @@ pub(crate) struct Device {
     identification: u32,
     buffer: Vec<u8>,
     joined: Coalescer,
+    /// The task that keeps the settings. It ends with the device.
+    upkeep: JoinSet<()>,
 }
 
 impl Device {
     /// Creates the device, which stays down until [`up`](Self::up). Requires CAP_NET_ADMIN. An existing device is an
     /// error even if it could be shared, because it belongs to another process. Must be called within a tokio runtime.
-    pub(crate) fn create(config: &DeviceConfig, address: Option<(IpAddr, u8)>) -> io::Result<Self> {
+    pub(crate) fn create(config: &DeviceConfig) -> io::Result<Self> {
         if index_of(&config.name).is_some() {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "an interface with this name exists already"));
         }
         let builder = DeviceBuilder::new().name(&config.name).mtu(config.mtu).enable(false);
-        let builder = match address {
-            Some((IpAddr::V6(address), length)) => builder.ipv6(address, length),
-            Some((IpAddr::V4(address), length)) => builder.ipv4(address, length, None),
-            None => builder,
-        };
         let device = builder.with(|builder| _ = builder.offload(config.offload)).build_async()?;
         let buffer = vec![0; IP_ROOM + MAX_GSO_SIZE];
         Ok(Self {
@@ -79,12 +79,21 @@ impl Device {
             identification: rand::random(),
             buffer,
             joined: Coalescer::new(Layer::Ip),
+            upkeep: JoinSet::new(),
         })
     }
 
-    /// Sets the device up.
-    pub(crate) fn up(&self) -> io::Result<()> {
-        self.device.enabled(true)
+    /// Sets the device up, and keeps these settings against other programs.
+    pub(crate) fn up(&mut self, settings: Settings) -> io::Result<()> {
+        // The task reports an error. It is not fatal, because /proc/sys is read-only in containers.
+        let _ = settings.set_sysctls(&self.config.name);
+        self.device.enabled(true)?;
+
+        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let index = self.device.if_index()?;
+        settings.add_missing(&socket, index)?;
+        self.upkeep.spawn(settings.keep(socket, index));
+        Ok(())
     }
 
     /// Waits until the kernel sends something out of the device and passes each packet to `each`: one, or many of a

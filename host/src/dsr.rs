@@ -1,17 +1,16 @@
 //! Direct server return (DSR): a server that has the address of its anycast group itself. The gateway tunnels clients'
 //! packets to it unchanged (IPv4 in IPv4), and its kernel answers them from the group's address.
 
-use std::fs;
-use std::io;
-use std::mem::MaybeUninit;
+use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::path::Path;
 
+use dmux_wire::ipv4::UDP;
+use dmux_wire::offload::PartialChecksum;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::device::{Device, DeviceConfig};
+use crate::device::{Device, DeviceConfig, Settings, Sysctl};
 
 #[doc(hidden)]
 pub use crate::compat::dsr::*;
@@ -21,6 +20,8 @@ const IPV4: i32 = 4;
 const ICMP: u8 = 1;
 /// Maximum length of an IPv4 packet.
 const MAX_PACKET: usize = 65_535;
+/// Requested size of the socket's buffer. The default holds only three coalesced packets.
+const SOCKET_BUFFER: usize = 4 << 20;
 /// MTU of the TUN device. It limits no answers, because those leave by other interfaces.
 const MTU: u16 = 1500;
 
@@ -39,31 +40,44 @@ impl DsrInterface {
     /// called within a tokio runtime.
     pub fn open(name: &str, group: SocketAddrV4, transport: u8, member: Ipv4Addr) -> io::Result<Self> {
         let socket = Socket::new_raw(Domain::IPV4, Type::RAW.nonblocking().cloexec(), Some(Protocol::from(IPV4)))?;
+        socket.set_recv_buffer_size(SOCKET_BUFFER)?;
         socket.bind(&SocketAddr::from((member, 0)).into())?;
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let tunnels = unsafe { AsyncFd::register(socket) }.map_err(|e| io::Error::other(e.to_string()))?;
         let config = DeviceConfig { name: name.to_owned(), mtu: MTU, offload: false };
-        let device = Device::create(&config, Some((IpAddr::V4(*group.ip()), 32)))?;
+        let mut device = Device::create(&config)?;
         // Answers leave by another interface, so strict reverse path filtering would drop the packets (RFC 3704).
-        let filter = Path::new("/proc/sys/net/ipv4/conf").join(name).join("rp_filter");
-        if let Err(error) = fs::write(filter, "2") {
-            tracing::debug!(%error, "cannot relax the kernel's reverse path filter (rp_filter), which may drop packets");
-        }
-        device.up()?;
+        let sysctls = vec![Sysctl::LOOSE_RP_FILTER];
+        device.up(Settings { sysctls, address: Some((IpAddr::V4(*group.ip()), 32)), routes: Vec::new() })?;
         Ok(Self { group, transport, tunnels, device })
     }
 
     /// Runs until the machine's network fails.
     pub async fn run(mut self) -> io::Result<()> {
-        let mut buffer = vec![MaybeUninit::uninit(); MAX_PACKET];
+        let mut buffer = vec![0; MAX_PACKET];
+        let mut has_warned = false;
         loop {
-            let length = self.tunnels.async_io(Interest::READABLE, |socket| socket.recv(&mut buffer)).await?;
-            // SAFETY: the kernel has written `length` bytes.
-            let packet: Vec<u8> = buffer[..length].iter().map(|byte| unsafe { byte.assume_init() }).collect();
-            if let Some(inner) = inner(&packet, self.group, self.transport) {
-                self.device.send(inner);
-                self.device.flush();
+            let length = self.tunnels.async_io(Interest::READABLE, |mut socket| socket.read(&mut buffer)).await?;
+            let Some(inner) = inner(&buffer[..length], self.group, self.transport).map(<[u8]>::len) else { continue };
+            let packet = &mut buffer[length - inner..length];
+
+            // Gateways send complete checksums, so the kernel has verified and coalesced (GRO) a packet with another.
+            if let Some(checksum) = PartialChecksum::detect(packet) {
+                if self.transport == UDP {
+                    if !has_warned {
+                        tracing::warn!(
+                            "datagrams are lost, because the kernel merges them inside the tunnel for a server with \
+                             UDP_GRO: turn that off in the server, or run `ethtool -K INTERFACE gro off`"
+                        );
+                    }
+                    has_warned = true;
+                    continue;
+                }
+                // The field has been read, so it is within the packet.
+                let _ = checksum.complete(packet);
             }
+            self.device.send(packet);
+            self.device.flush();
         }
     }
 }

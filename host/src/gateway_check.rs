@@ -14,9 +14,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
+use dmux_kernel::link::Uplink;
 use dmux_kernel::netlink::Netlink;
-
-use crate::rtnetlink::Uplink;
 
 /// A port that no gateway serves: discard (RFC 863).
 const CLOSED_PORT: u16 = 9;

@@ -6,13 +6,14 @@ use std::mem::{self, MaybeUninit};
 use std::os::fd::AsRawFd;
 use std::ptr;
 
+use dmux_kernel::link::Link;
 use dmux_kernel::netlink::Netlink;
 use dmux_wire::offload::{OFFLOAD_LEN, Offload};
 use dmux_wire::{MLI_DISCOVERY, MLI_MAX, MacAddr, PROVISIONED_MLI_MAX, ethernet};
 use socket2::{Domain, MaybeUninitSlice, MsgHdrMut, SockAddr, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
-use crate::rtnetlink::{Link, Notifications};
+use crate::rtnetlink::Notifications;
 
 /// Length of the destination and source addresses: the VLAN tag follows them.
 const ADDRESSES: usize = 12;

@@ -1,6 +1,8 @@
 //! Batched UDP sockets: datagrams of one length to one address are sent with one system call (UDP_SEGMENT), and all
 //! waiting ones are received with one (recvmmsg, UDP_GRO).
 
+mod gso_routes;
+
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
@@ -13,6 +15,7 @@ use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
+use self::gso_routes::GsoRoutes;
 use crate::secure::OVERHEAD;
 use crate::transport::Transport;
 
@@ -36,6 +39,7 @@ pub struct UdpTransport {
     max_segments: usize,
     /// End of the pause after a refused batch.
     batches_from: Mutex<Option<Instant>>,
+    routes: Mutex<GsoRoutes>,
     /// Whether the kernel sends datagrams that may be fragmented now. `None`: never.
     fragments: Option<Mutex<bool>>,
     /// Lengths of those datagrams.
@@ -71,6 +75,7 @@ impl UdpTransport {
             state,
             max_segments,
             batches_from: Mutex::default(),
+            routes: Mutex::default(),
             fragments: None,
             fragmentable: FRAGMENTABLE,
             arrived: Mutex::default(),
@@ -167,8 +172,9 @@ impl Transport for UdpTransport {
 
     async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
         let (mut rest, mut longest) = (payloads, None);
+        let is_batch = payloads.len() > length && self.routes.lock().takes_batches(*to.ip());
         loop {
-            let most = self.max_batch(length);
+            let most = if is_batch { self.max_batch(length) } else { 1 };
             let (now, later) = rest.split_at(rest.len().min(most * length));
             if let Err(error) = self.transmit(to, now, length).await {
                 match Refusal::of(&error, now.len(), length, || path_mtu(to)) {

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::Duration;
 
+use dmux_kernel::link::Link;
 use dmux_kernel::netlink::{self, Netlink};
 use dmux_metanet::Queue;
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
@@ -105,6 +106,13 @@ impl Queues {
         // Without this kernel module, the class keeps its FIFO.
         let _ = device.request(&NewQueueDiscipline(fair), NLM_F_CREATE);
         Ok(Self { device: Some(device), ..Self::default() })
+    }
+
+    /// The name of the interface, if another program has replaced its queueing discipline.
+    pub(super) fn replaced_on(&self) -> Option<String> {
+        let device = self.device.as_ref()?;
+        let link = Link::get(&device.netlink, device.interface.cast_unsigned())?;
+        (link.qdisc? != "htb").then_some(link.name)
     }
 
     /// Adds the classes of a metalink, which has no rate yet.

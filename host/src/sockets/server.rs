@@ -1,6 +1,7 @@
 //! The endpoint's Unix socket: checks permissions, passes requests to their protocols, and registers new ones.
 
 use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -36,6 +37,7 @@ const MAX_REQUESTS_PER_USER: usize = 128;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed `accept`, for example because the process has too many open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Numbers in the names of devices, which have at most 15 characters.
 const DEVICE_NUMBERS: u32 = 100_000;
 
@@ -86,8 +88,10 @@ impl Server {
 
     /// Serves connections until the service stops.
     pub(super) async fn run(self: Arc<Self>, listener: AsyncFd<Socket>) {
+        let mut queue_watch = std::pin::pin!(self.watch_queues());
         loop {
             let accepted = tokio::select! {
+                never = &mut queue_watch => match never {},
                 accepted = listener.async_io(Interest::READABLE, Socket::accept) => accepted,
                 () = self.stopped() => return,
             };
@@ -102,6 +106,21 @@ impl Server {
                 }
             }
         }
+    }
+
+    /// Reports the loss of the queues. They are not installed again, because that would remove an administrator's.
+    async fn watch_queues(&self) -> Infallible {
+        let interface = loop {
+            sleep(QUEUE_CHECK_INTERVAL).await;
+            if let Some(interface) = self.uplinks.queues.lock().replaced_on() {
+                break interface;
+            }
+        };
+        tracing::warn!(
+            "another program has replaced the queueing discipline of {interface}, so metalinks are not shaped and new \
+             sockets fail: stop it from doing so, and restart the endpoint"
+        );
+        std::future::pending().await
     }
 
     async fn stopped(&self) {

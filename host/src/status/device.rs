@@ -3,10 +3,10 @@
 use std::fs;
 use std::net::Ipv6Addr;
 
+use dmux_kernel::link::Link;
 use dmux_kernel::netlink::Netlink;
 
 use crate::interface::index_of;
-use crate::rtnetlink::Link;
 
 /// Scope of addresses beyond the link, as in /proc/net/if_inet6.
 const GLOBAL: &str = "00";
@@ -33,6 +33,19 @@ pub(super) fn is_up(interface: &str) -> Option<bool> {
 /// Whether IPv6 is disabled on a device, or in the whole kernel.
 pub(super) fn is_ipv6_disabled(device: &str) -> bool {
     setting(device, "disable_ipv6").is_none_or(|setting| setting != "0")
+}
+
+/// The reason why the kernel does not route the IPv6 packets of a device, with its remedy.
+pub(super) fn routing_warning(device: &str) -> Option<String> {
+    if !is_up(device)? {
+        Some(format!("the device is down until `ip link set {device} up`"))
+    } else if is_ipv6_disabled(device) {
+        Some(format!("IPv6 is disabled on the device; `sysctl -w net/ipv6/conf/{device}/disable_ipv6=0` enables it"))
+    } else if setting("all", "forwarding")? == "0" {
+        Some("clients reach only this machine; set net.ipv6.conf.all.forwarding=1 in /etc/sysctl.d".to_owned())
+    } else {
+        None
+    }
 }
 
 /// An IPv6 setting in /proc/sys, which shows the process's own network namespace.

@@ -20,6 +20,8 @@ pub struct RouterStatus {
     pub address: Option<Ipv6Addr>,
     /// IPv6 MTU of the device.
     pub mtu: Option<u32>,
+    /// A setting of the kernel that keeps packets of the device from being routed, with its remedy.
+    pub kernel_warning: Option<String>,
     /// Number of packets from clients.
     pub delivered: u64,
     /// Number of packets to clients.
@@ -107,6 +109,7 @@ impl RouterMonitor {
             device: self.device.clone(),
             address: name.and_then(device::address),
             mtu: name.and_then(device::mtu),
+            kernel_warning: name.and_then(device::routing_warning),
             delivered,
             returned,
             encryption,

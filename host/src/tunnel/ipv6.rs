@@ -14,7 +14,7 @@ use super::reachability::Reachability;
 use super::router_advertisements::{self, RouterMessage, solicitation};
 use super::routes::IpPrefix;
 use super::stable_address::{device_secret, stable_address};
-use crate::device::{Device, DeviceConfig};
+use crate::device::{Device, DeviceConfig, Settings, Sysctl};
 use crate::interface::index_of;
 
 /// Any address of the link-local prefix.
@@ -37,11 +37,21 @@ pub(super) struct Ipv6Client {
 
 impl Ipv6Client {
     /// Sets the device up for IPv6. `prefixes` are routed to it in addition to the default route.
-    pub(super) fn start(device: &Device, config: &DeviceConfig, prefixes: &[IpPrefix]) -> io::Result<Self> {
-        let prefixes = prefixes.iter().map(ipv6_prefix).collect::<io::Result<_>>()?;
+    pub(super) fn start(
+        device: &mut Device,
+        config: &DeviceConfig,
+        address: Option<(IpAddr, u8)>,
+        prefixes: Vec<(Ipv6Addr, u8)>,
+    ) -> io::Result<Self> {
         let secret = device_secret(&config.name);
         kernel_config::prepare(&config.name, secret)?;
-        device.up()?;
+        // Advertisements are the client's, not the kernel's.
+        device.up(Settings {
+            sysctls: vec![Sysctl::NO_ADVERTISEMENTS, Sysctl::IPV6_ON],
+            address,
+            routes: Vec::new(),
+        })?;
+
         let index =
             index_of(&config.name).and_then(|index| u32::try_from(index).ok()).ok_or(io::ErrorKind::NotFound)?;
         // Both are the same address, unless the kernel refuses the secret.
@@ -163,7 +173,7 @@ impl Ipv6Client {
 }
 
 /// A configured prefix, with host bits of 0, as the kernel requires.
-fn ipv6_prefix(prefix: &IpPrefix) -> io::Result<(Ipv6Addr, u8)> {
+pub(super) fn ipv6_prefix(prefix: &IpPrefix) -> io::Result<(Ipv6Addr, u8)> {
     let IpAddr::V6(address) = prefix.address else {
         let why = format!("{prefix}: routes are for IPv6 prefixes");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::net::Ipv6Addr;
 
+use dmux_kernel::link::Link;
 use dmux_kernel::netlink::Netlink;
 use netlink_packet_route::address::AddressFlags;
 use netlink_packet_route::route::RouteProtocol;
@@ -12,7 +13,6 @@ use socket2::{Domain, Socket, Type};
 use super::autoconf::{CLIENT_PREFIX, Change, Route};
 use super::lan::Lan;
 use super::requests;
-use crate::rtnetlink::Link;
 
 /// Flags of the device's addresses:
 /// - No duplicate address detection, because the client is alone on its link.
@@ -34,11 +34,9 @@ pub(super) fn check_ipv6() -> io::Result<()> {
 }
 
 /// Prepares a device that is down: IPv6 is on whatever the host's defaults are, and the kernel derives the link-local
-/// address from `secret`. Advertisements are the client's, not the kernel's.
+/// address from `secret`.
 pub(super) fn prepare(device: &str, secret: Ipv6Addr) -> io::Result<()> {
-    for (name, value) in
-        [("stable_secret", secret.to_string()), ("accept_ra", "0".into()), ("disable_ipv6", "0".into())]
-    {
+    for (name, value) in [("stable_secret", secret.to_string()), ("disable_ipv6", "0".into())] {
         if let Err(error) = fs::write(setting(device, name), value) {
             tracing::debug!(%error, name, "cannot change the kernel's IPv6 settings of the device");
         }

@@ -8,13 +8,13 @@
 
 use std::net::Ipv6Addr;
 
+use dmux_kernel::link::Link;
 use dmux_kernel::netlink::Netlink;
 use netlink_packet_route::address::AddressFlags;
 
 use super::autoconf::{CLIENT_PREFIX, Change};
 use super::requests::{self, Address};
 use crate::interface::index_of;
-use crate::rtnetlink::Link;
 
 /// The interface of the LAN.
 #[derive(Debug)]

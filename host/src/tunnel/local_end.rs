@@ -1,17 +1,15 @@
 //! The local end of a client's tunnel: a TUN device, or a UDP socket for a program.
 
-use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use dmux_wire::ProtocolId;
 
-use super::ipv6::Ipv6Client;
+use super::ipv6::{Ipv6Client, ipv6_prefix};
 use super::program::ProgramSocket;
-use super::routes::{IpPrefix, add_route};
+use super::routes::IpPrefix;
 use super::{IPV6, kernel_config};
-use crate::device::{Device, DeviceConfig};
-use crate::interface::index_of;
+use crate::device::{Device, DeviceConfig, Settings, Sysctl};
 
 /// The local users of a tunnel.
 #[derive(Debug, Clone)]
@@ -44,25 +42,18 @@ impl Local {
         if protocol == IPV6 {
             kernel_config::check_ipv6()?;
         }
-        let device = Device::create(config, address.map(|own| (own.address, own.length)))?;
+
+        let mut device = Device::create(config)?;
+        let address = address.map(|own| (own.address, own.length));
+        let routes = routes.iter().map(ipv6_prefix).collect::<io::Result<_>>()?;
         if protocol == IPV6 {
-            let ipv6 = Ipv6Client::start(&device, config, routes)?;
+            let ipv6 = Ipv6Client::start(&mut device, config, address, routes)?;
             return Ok((Self::Device(device), Some(ipv6)));
         }
-        if address.is_some_and(|own| own.address.is_ipv4()) {
-            // Otherwise the kernel would send IPv6 router solicitations, which are packets of another protocol.
-            let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{}/disable_ipv6", config.name), "1");
-        }
-        device.up()?;
-        let named = |what: &IpPrefix, error: io::Error| io::Error::new(error.kind(), format!("{what}: {error}"));
-        let interface = index_of(&config.name).unwrap_or_default();
-        for route in routes {
-            let IpAddr::V6(prefix) = route.address else {
-                let why = io::Error::new(io::ErrorKind::InvalidInput, "routes are for IPv6 prefixes");
-                return Err(named(route, why));
-            };
-            add_route(prefix, route.length, interface).map_err(|error| named(route, error))?;
-        }
+
+        // With IPv6 the kernel would send router solicitations, which are packets of another protocol.
+        let ipv6 = address.map(|(own, _)| if own.is_ipv4() { Sysctl::IPV6_OFF } else { Sysctl::IPV6_ON });
+        device.up(Settings { sysctls: ipv6.into_iter().collect(), address, routes })?;
         Ok((Self::Device(device), None))
     }
 

@@ -5,10 +5,11 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_kernel::link::Uplink;
 use dmux_kernel::netlink::Netlink;
 use tokio::time::{Instant, sleep_until};
 
-use crate::rtnetlink::{Notifications, Uplink};
+use crate::rtnetlink::Notifications;
 
 const GROUPS: libc::c_int = libc::RTMGRP_LINK
     | libc::RTMGRP_IPV4_IFADDR

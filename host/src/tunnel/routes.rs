@@ -1,19 +1,8 @@
-//! Addresses and routes of a device, which end with it.
+//! Addresses and routes of a device, as users write them.
 
-use std::ffi::c_int;
 use std::fmt;
-use std::io;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::str::FromStr;
-
-use dmux_kernel::netlink::Netlink;
-use netlink_packet_route::route::RouteProtocol;
-
-use super::autoconf::Route;
-use super::requests;
-
-/// Metric of configured routes: preferred to those from router advertisements (1024).
-const METRIC: u32 = 512;
 
 /// An IP address with a prefix length: an interface address with its network, or a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,15 +42,6 @@ impl fmt::Display for IpPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.address, self.length)
     }
-}
-
-/// Adds a route for an IPv6 prefix through an interface.
-pub(super) fn add_route(prefix: Ipv6Addr, length: u8, interface: c_int) -> io::Result<()> {
-    // Host bits must be 0, or the kernel refuses the route.
-    let prefix = prefix.to_bits() & u128::MAX.checked_shl(128 - u32::from(length)).unwrap_or(0);
-    let route = Route { destination: (Ipv6Addr::from_bits(prefix), length), source: None, metric: METRIC };
-    let request = requests::add_route(&route, RouteProtocol::Boot, interface.cast_unsigned());
-    Netlink::open(libc::NETLINK_ROUTE)?.request(&request)
 }
 
 #[cfg(test)]

@@ -111,10 +111,10 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let config = DeviceConfig { name: "stable0".into(), mtu: 1400, offload: false };
-                let device = Device::create(&config, None).unwrap();
+                let mut device = Device::create(&config).unwrap();
                 let secret = secret("stable0", "0123456789abcdef0123456789abcdef", 0).unwrap();
                 fs::write("/proc/sys/net/ipv6/conf/stable0/stable_secret", secret.to_string()).unwrap();
-                device.up().unwrap();
+                device.up(Default::default()).unwrap();
                 let own = stable_address(secret, Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0));
                 let addresses = fs::read_to_string("/proc/net/if_inet6").unwrap();
                 assert!(addresses.contains(&format!("{:032x} ", own.to_bits())), "{own} is not in:\n{addresses}");

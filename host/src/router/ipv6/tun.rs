@@ -10,7 +10,7 @@ use dmux_wire::{Ipv6, ORIGIN_LEN, SHIM_LEN};
 
 use super::peers::PeerMessage;
 use super::{FirstHop, Peers, RouterPrefix};
-use crate::device::{Device, DeviceConfig, MIN_MTU, MIN_PROBE, packet_too_big};
+use crate::device::{Device, DeviceConfig, MIN_MTU, MIN_PROBE, Settings, Sysctl, packet_too_big};
 use crate::router::{Delivery, Outgoing, ReturnPath, Sink};
 use path_mtus::PathMtus;
 
@@ -33,8 +33,9 @@ impl TunSink {
     /// Creates the device, and assigns the router's address and the route to its clients to it. Requires CAP_NET_ADMIN.
     /// Must be called within a tokio runtime.
     pub fn open(config: &DeviceConfig, prefix: RouterPrefix) -> io::Result<Self> {
-        let device = Device::create(config, Some((prefix.own().into(), prefix.length())))?;
-        device.up()?;
+        let mut device = Device::create(config)?;
+        let address = Some((prefix.own().into(), prefix.length()));
+        device.up(Settings { sysctls: vec![Sysctl::IPV6_ON], address, routes: Vec::new() })?;
         Ok(Self {
             device,
             first_hop: FirstHop::new(prefix, config.mtu),

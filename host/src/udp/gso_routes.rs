@@ -1,0 +1,37 @@
+//! Routes on which datagrams are sent one by one, because a switch on this machine would lose a batch.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use dmux_kernel::link::{Uplink, packet_sockets_have_udp_gso};
+use dmux_kernel::netlink::Netlink;
+
+/// Time after which routes are looked up again. It also bounds their number.
+const LIFETIME: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct GsoRoutes {
+    takes_batches: HashMap<Ipv4Addr, bool>,
+    expires: Option<Instant>,
+}
+
+impl GsoRoutes {
+    pub(super) fn takes_batches(&mut self, to: Ipv4Addr) -> bool {
+        if packet_sockets_have_udp_gso() {
+            return true;
+        }
+
+        let now = Instant::now();
+        if self.expires.is_none_or(|expires| expires <= now) {
+            self.takes_batches.clear();
+            self.expires = Some(now + LIFETIME);
+        }
+        *self.takes_batches.entry(to).or_insert_with(|| look_up(to))
+    }
+}
+
+fn look_up(to: Ipv4Addr) -> bool {
+    let uplink = Netlink::open(libc::NETLINK_ROUTE).ok().and_then(|socket| Uplink::to(&socket, to));
+    uplink.is_some_and(|uplink| !uplink.link.loses_udp_gso())
+}
