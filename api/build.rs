@@ -3,11 +3,12 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 10] = [
+const LATER_METHODS: [&str; 11] = [
     "clear_penalty",
     "close_flows",
     "drain_gateway",
     "get_announcements",
+    "get_build",
     "get_clock",
     "get_disk",
     "get_next_hops",

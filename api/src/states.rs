@@ -151,7 +151,8 @@ states! {
         NotAnnounced = "not-announced", GatewayUnreachable = "gateway-unreachable", NoGateway = "no-gateway",
         NoRouter = "no-router", NoMember = "no-member", MemberFailing = "member-failing",
         RouterSuppressed = "router-suppressed", Drained = "drained", AccessLinkMissing = "access-link-missing",
-        Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused",
+        Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused", Port = "port",
+        KernelForwards = "kernel-forwards",
     }
 }
 

@@ -44,6 +44,7 @@ mod calls;
 pub mod certificates;
 mod compat;
 mod disk;
+mod kernel_rules;
 mod known_state;
 mod local_drain;
 mod messages;

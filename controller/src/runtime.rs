@@ -46,6 +46,7 @@ use crate::calls::PeerServices;
 use crate::certificates::{self, CertificateError, Endings};
 use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig};
 use crate::disk::DiskWatch;
+use crate::kernel_rules;
 use crate::local_drain::LocalDrain;
 use crate::peering::Peering;
 use crate::random::random_bytes;
@@ -320,6 +321,8 @@ impl Controller {
         tasks.spawn(named("switch session", switch.run()));
         tasks.spawn(named("links' task", links::follow(sessions, current.subscribe(), cut_off, inputs.clone())));
         tasks.spawn(named("actor", actor.run(input_rx)));
+        let missing_rule = service.status.missing_rule.clone();
+        tasks.spawn(named("rules' task", kernel_rules::keep(current.subscribe(), store.clone(), missing_rule)));
         if via.is_some() {
             tasks.spawn(named("BGP speaker", speaker::run(current.subscribe(), announced, session_states)));
         }

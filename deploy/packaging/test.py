@@ -71,7 +71,7 @@ test "$controller" = "$(systemctl show --property MainPID dmux-controller)"
 # The switch retries while other checks run.
 LATE = """
 sed -i 's/"$/ --port 2@late0 --port 3@tap:tap0"/' /etc/default/dmux-switch
-systemctl restart dmux-switch
+systemctl restart --no-block dmux-switch
 date +%s > started
 """
 

@@ -259,6 +259,9 @@ pub fn status_error(status: tonic::Status) -> anyhow::Error {
         return DryRunResult(status.message().to_owned()).into();
     }
     match status.code() {
+        tonic::Code::Unimplemented if status.message().is_empty() => anyhow::anyhow!(
+            "the controller runs an older release, which lacks this command; upgrade and restart it, and the leader"
+        ),
         tonic::Code::Unimplemented => anyhow::anyhow!("the controller runs an older release: {}", status.message()),
         tonic::Code::Cancelled if !connection::is_timeout(&status) => {
             anyhow::anyhow!("the controller has closed the connection; it may be restarting")

@@ -254,6 +254,7 @@ pub async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
     }
     privileges::keep_net_admin().context("privileges cannot be dropped")?;
     tracing::info!(%service, %protocol, %provider, "tunnelling");
+    crate::systemd::notify_ready();
     let tell = |now, event: &Event| match event {
         Event::Renewed(_) | Event::Found(_) => tracing::debug!("{}", endpoint_cmd::text(now, event)),
         _ => tracing::info!("{}", endpoint_cmd::text(now, event)),

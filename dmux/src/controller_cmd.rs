@@ -62,7 +62,9 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
     tracing::info!(api = %controller.api(), gateway = controller.name(), "controller started");
     let (sender, files) = mpsc::channel(1);
     tokio::spawn(read_at_hangups(file, hangups, sender));
-    controller.run_with_reloads(crate::signals::terminated()?, files).await?;
+    let stop = crate::signals::terminated()?;
+    crate::systemd::notify_ready();
+    controller.run_with_reloads(stop, files).await?;
     Ok(())
 }
 
@@ -97,11 +99,12 @@ fn first_members(config: &ControllerConfig, file: &Path) -> anyhow::Result<BTree
 
 /// Prints the problems that a controller would have with this file.
 async fn check(file: &Path, config: &ConfigFile, start: &Start, conflicts: Conflicts) -> anyhow::Result<()> {
-    let Conflicts { errors, warnings, .. } = conflicts;
+    let Conflicts { errors, warnings, forwarding } = conflicts;
     ensure!(errors.is_empty(), "{}: {}", file.display(), errors.join("\n"));
     let mut odd = runtime::check(config)?;
     runtime::check_peering(config)?;
     odd.extend(warnings);
+    odd.extend(forwarding);
     odd.extend(speaker::off_link_warnings(config));
     odd.extend(speaker::check_passwords(config).await.err());
     odd.extend(runtime::preflight_check(config).await?);

@@ -246,6 +246,7 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
         monitor.set_silent(metanet, is_silent);
         say(&silence_line(metanet, is_silent, args.output));
     };
+    crate::systemd::notify_ready();
     let carried = daemon.run_reporting_silence(stop, on_event, on_silence).await;
     let carried = carried.context("the access LAN failed; start the endpoint again");
     if let Some(sockets) = sockets {

@@ -196,6 +196,7 @@ fn router_rows(status: &RouterStatus) -> Rows {
         let mtu = status.mtu.map(|mtu| format!(", MTU {mtu} bytes")).unwrap_or_default();
         rows.push(("device", format!("{device}{address}{mtu}")));
     }
+    rows.extend(status.kernel_warning.clone().map(|warning| ("warning", warning)));
     rows.extend(status.encryption.as_ref().map(|state| ("encryption", router_encryption(state))));
     rows.push(("packets", format!("{} from clients, {} to clients", status.delivered, status.returned)));
     rows

@@ -40,8 +40,8 @@ pub struct Conflicts {
     /// Conflicts with which no gateway works.
     pub errors: Vec<String>,
     pub warnings: Vec<String>,
-    /// `ip rule` commands that keep the kernel from forwarding the gateway's packets.
-    pub rules: Vec<String>,
+    /// Warnings that the kernel forwards the gateway's packets. A running controller mends or reports that itself.
+    pub forwarding: Vec<String>,
 }
 
 impl Conflicts {
@@ -111,25 +111,14 @@ fn judge(config: &ConfigFile, kernel: &Kernel) -> Conflicts {
         // A bridge or a VLAN interface shares the MAC address of the interface below it.
         let forwards = kernel.interfaces.iter().find(|interface| interface.mac == port.mac && interface.forwards);
         if let Some(Interface { name, mac, .. }) = forwards {
-            found.rules = rules(name, config);
-            found.warnings.push(format!(
+            found.forwarding.push(format!(
                 "site.ports[{at}].mac: {mac} is {name}'s own, and this machine's kernel forwards packets of the gateway as well, so they \
-                 arrive more than once; write mac = \"{}\", or, if the network drops frames from other addresses, run `{}`",
+                 arrive more than once; write mac = \"{}\", or start the controller with CAP_NET_ADMIN, so that it prevents this",
                 switch_mac(*mac),
-                found.rules.join(" && ")
             ));
         }
     }
     found
-}
-
-fn rules(interface: &str, config: &ConfigFile) -> Vec<String> {
-    let gateway = format!("{}/32", config.gateway.address);
-    let flows = config.gateway.flow_addresses.map(|flows| flows.to_string());
-    let prefixes = [Some(gateway), flows, Some(config.dmux.prefix.to_string())];
-    let of_ports = config.routing.port_addresses.values().filter(|own| own.address != config.gateway.address);
-    let prefixes = prefixes.into_iter().flatten().chain(of_ports.map(|own| format!("{}/32", own.address)));
-    prefixes.map(|to| format!("ip rule add iif {interface} to {to} blackhole")).collect()
 }
 
 #[cfg(test)]
@@ -173,14 +162,12 @@ mod tests {
 
     #[test]
     fn each_conflict_is_reported_with_what_to_change() {
-        let Conflicts { errors, warnings, .. } = found(OWN, [eth0()], &[]);
+        let Conflicts { errors, forwarding: warnings, .. } = found(OWN, [eth0()], &[]);
         let [text] = &warnings[..] else { panic!("{warnings:?}") };
         assert!(errors.is_empty(), "{errors:?}");
-        for part in [
-            "site.ports[0].mac: 52:54:00:12:34:56 is eth0's own",
-            "write mac = \"02:64:00:12:34:56\"",
-            "ip rule add iif eth0 to 10.0.1.1/32 blackhole && ip rule add iif eth0 to 198.51.100.0/24 blackhole",
-        ] {
+        for part in
+            ["site.ports[0].mac: 52:54:00:12:34:56 is eth0's own", "write mac = \"02:64:00:12:34:56\"", "CAP_NET_ADMIN"]
+        {
             assert!(text.contains(part), "{text}");
         }
         let mac = switch_mac(OWN);

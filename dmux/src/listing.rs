@@ -242,7 +242,7 @@ impl Listing {
                 let answer = api.connect().await?.get_gateways(request).await.map_err(status_error)?.into_inner();
                 let warning = (!answer.held_back_by.is_empty()).then(|| {
                     format!(
-                        "the cluster's format stays at version {} until nodes {:?} run the leader's release or are removed",
+                        "the cluster's format stays at version {} until nodes {:?} are up and run the leader's release, or are removed",
                         answer.level, answer.held_back_by
                     )
                 });

@@ -48,6 +48,7 @@ mod site_cmd;
 mod status_cmd;
 mod status_rows;
 mod switch_cmd;
+mod systemd;
 mod watch_cmd;
 
 use std::io::IsTerminal;
@@ -59,6 +60,8 @@ use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::debug_fn;
 
 use output::{ClosedPipe, ExitStatus, error_text, print_warning};
+
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("DMUX_BUILT_COMMIT"), ")");
 
 /// Terms in the commands' help.
 const TERMS: &str = "\
@@ -84,7 +87,7 @@ Start with `dmux lab`, which runs a whole network on this machine, or with `dmux
 /// Clients tunnel packets of the new protocol to an anycast address. The nearest gateway's P4 switch forwards them to
 /// the closest registered router of that protocol.
 #[derive(Debug, Parser)]
-#[command(name = "dmux", version, about, long_about, after_long_help = TERMS)]
+#[command(name = "dmux", version = VERSION, about, long_about, after_long_help = TERMS)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -141,6 +144,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const DAEMON_LEVEL: &str = "info,openraft=off,cranelift_jit=warn,cranelift_codegen=warn";
 
 fn main() -> ExitCode {
+    dmux_metrics::build_info::set_commit(env!("DMUX_BUILT_COMMIT"));
     completion_cmd::answer_shell(Cli::command);
     let arguments = switch_cmd::spaced_pcap(switch_cmd::from_bmv2(std::env::args_os().collect()));
     let matches = command_line::parse(Cli::command(), arguments);
@@ -240,7 +244,7 @@ fn main() -> ExitCode {
         },
         Err(error) => {
             print_warning(format_args!("dmux: {}", error_text(&error)));
-            ExitCode::FAILURE
+            if error.is::<systemd::Unsupported>() { ExitCode::from(systemd::EX_CONFIG) } else { ExitCode::FAILURE }
         }
     }
 }

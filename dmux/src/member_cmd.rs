@@ -139,6 +139,7 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
         Some(dir) => Nearest::at_each(&args, dir).await?.into_iter().map(|at| Gateway::Nearest(Box::new(at))).collect(),
         None => vec![Gateway::Api(api.groups().await?)],
     };
+    crate::systemd::notify_ready();
     let health = HealthMonitor::start(probe);
     let (stop, stopped) = watch::channel(Termination::Interrupt);
     let is_one = gateways.len() == 1;

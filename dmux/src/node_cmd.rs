@@ -59,12 +59,26 @@ struct Name {
     api: ApiArgs,
 }
 
+/// Whether the leader or its successor lacks the call. Released leaders report the successor's lack only as text.
+fn lacks_hand_over(status: &tonic::Status) -> bool {
+    status.code() == tonic::Code::Unimplemented || status.message().ends_with("it runs an earlier release")
+}
+
 /// Runs `dmux node`.
 pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
         NodeCommand::HandOver { to, api } => {
             let request = HandOverLeadershipRequest { to: to.unwrap_or(NodeRef::Id(0)).node(&api).await? };
-            let reply = api.nodes().await?.hand_over_leadership(request).await.map_err(status_error)?.into_inner();
+            let reply = match api.nodes().await?.hand_over_leadership(request).await {
+                // No failure, because this is the first step of the upgrade from such a release.
+                Err(status) if lacks_hand_over(&status) => {
+                    return print_line(
+                        "the leader stays, because it or its successor runs a release without hand-over. Go on: when its \
+                         controller stops, the others elect a new one",
+                    );
+                }
+                reply => reply.map_err(status_error)?.into_inner(),
+            };
             match reply.from == reply.to {
                 true => print_line(format_args!("node {} is the leader already", reply.to)),
                 false => print_line(format_args!("node {} is the leader; before, node {}", reply.to, reply.from)),

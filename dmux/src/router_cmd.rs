@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use crate::credentials::Files;
 use crate::encryption::{Encrypt, of_router};
 use crate::input::network_address;
-use crate::signals;
+use crate::{signals, systemd};
 pub use built_in::{BuiltInRouter, RegistrationArgs, neighbour_rows};
 
 /// Run a router of a new protocol: register at the nearest gateway and forward the clients' packets.
@@ -264,9 +264,7 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -
             sink.share(if is_auto { peers.discovering(own.peers.subscribe(), args.provider) } else { peers });
         }
         privileges::keep_net_admin().context("privileges cannot be dropped")?;
-        if let Some(warning) = forwarding::warning(name) {
-            tracing::warn!("{warning}");
-        }
+        tokio::spawn(forwarding::watch(name.clone()));
         until_stopped(own, transport, sink).await?
     } else if let Some(program) = args.socket {
         let sink = SocketSink::open(program).await.with_context(|| format!("--socket {program}: cannot be reached"))?;
@@ -294,6 +292,7 @@ async fn until_stopped(own: RouterState, transport: impl Transport, sink: impl S
     let daemon = RouterDaemon::new(own.cores, transport, sink).renewed_by(own.renewed).monitored_by(own.monitor);
     let daemon = if own.peers.is_closed() { daemon } else { daemon.listing_peers(own.peers) };
     let log = |protocol, event: &Event| log(protocol, event, own.routed_to);
+    systemd::notify_ready();
     daemon.run(stop, drain, log).await.context("the network failed; start the router again")
 }
 

@@ -1,6 +1,7 @@
 //! `dmux site new`: writes a controller's configuration from the network configuration of this machine's kernel.
 
 mod comments;
+mod package;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -194,7 +195,7 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
     // Report errors before anything is written.
     let config = ConfigFile::parse(&text, &path)?;
     config.first_members().map_err(anyhow::Error::msg)?;
-    let Conflicts { errors, rules, .. } = conflicts(&config);
+    let Conflicts { errors, .. } = conflicts(&config);
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
     let authority = args.authority(join.is_none() && listed.len() == 1)?;
     fs::create_dir_all(&args.out).with_context(|| format!("{}: cannot be created", args.out.display()))?;
@@ -208,17 +209,17 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
         ))?;
     }
     let first = join.as_ref().map_or("--bootstrap".into(), |join| format!("--join {}", quoted(join)));
-    if let Some(join) = join.filter(|_| args.out == Path::new(ETC)) {
-        // The package's default is --bootstrap, with which this node would form a cluster of its own.
-        print_line(format_args!(
-            "For the package's unit, set OPTIONS=\"--join {join}\" in /etc/default/dmux-controller"
-        ))?;
-    }
-    let mut start = rules;
+    let mut start = Vec::new();
     let port = quoted(&format!("1@{}", args.interface));
     start.push(format!("dmux switch --p4runtime {} --device-id 1 --port {port}", here(P4RUNTIME_PORT)));
     start.push(format!("dmux controller --config {} {first}", quoted(&path.display().to_string())));
-    print_line(format_args!("{} is written. Start\n  {}", path.display(), start.join("\n  ")))
+    print_line(format_args!("{} is written. Start\n  {}", path.display(), start.join("\n  ")))?;
+
+    if args.out == Path::new(ETC) && package::is_installed() {
+        print_line("or, as units: systemctl enable --now dmux-switch dmux-controller")?;
+        package::configure(&args.interface, join.as_deref(), is_shared)?;
+    }
+    Ok(())
 }
 
 /// The source of a site's certificate of the CA that certifies router providers.

@@ -127,6 +127,7 @@ async fn write_bundle(api: &ApiArgs, report: &StatusReport, file: &Path) -> anyh
     }));
     let bundle = json!({
         "version": env!("CARGO_PKG_VERSION"),
+        "commit": dmux_metrics::build_info::commit(),
         "time": date(unix_now().as_millis() as u64),
         "status": report,
         "parts": reads.join_all().await.into_iter().collect::<BTreeMap<_, _>>(),

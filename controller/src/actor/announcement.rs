@@ -208,7 +208,7 @@ impl PrefixAnnouncement {
 }
 
 /// The dmux-prefix, and the anycast prefixes that are assigned to the gateway.
-fn served_prefixes(model: &Model, gateway: GatewayId) -> BTreeSet<Ipv4Prefix> {
+pub(crate) fn served_prefixes(model: &Model, gateway: GatewayId) -> BTreeSet<Ipv4Prefix> {
     let assigned = model.anycast_prefixes().filter(|known| known.gateways.contains(&gateway));
     assigned.map(|known| known.prefix).chain([model.config().dmux_prefix]).collect()
 }

@@ -8,6 +8,7 @@ use dmux_wire::GatewayId;
 use tonic::{Code, Status};
 
 use super::audit;
+use super::backend::require_format;
 use super::names::gateway_name;
 use super::proposal::propose;
 use super::services::DmuxService;
@@ -39,18 +40,14 @@ impl DmuxService {
     pub(crate) async fn set_draining(&self, request: v1::DrainGatewayRequest) -> Result<v1::DrainGatewayReply, Status> {
         let v1::DrainGatewayRequest { gateway: id, draining } = request;
         let gateway = u16::try_from(id).map(GatewayId).ok();
-        let (gateway, was_draining, level) = self.store.read(|r| {
+        require_format(&self.store, Level::V20).await?;
+        let (gateway, was_draining) = self.store.read(|r| {
             let known = gateway.filter(|gateway| r.gateway(*gateway).is_some());
-            (known, known.is_some_and(|gateway| r.is_gateway_drained(gateway)), r.level())
+            (known, known.is_some_and(|gateway| r.is_gateway_drained(gateway)))
         });
         let Some(gateway) = gateway else {
             return Err(Status::not_found(format!("there is no gateway {id}; `dmux get gateways` lists all")));
         };
-        if level < Level::V20 {
-            return Err(Status::failed_precondition(
-                "a controller runs an older release, which does not support this; upgrade all controllers first",
-            ));
-        }
         let within = Duration::from_millis(self.config.timers.propose_ms);
         let command = Command::DrainGateway { at: self.wall.unix_ms(), gateway, draining };
         let is_own = gateway == self.config.gateway_id() && audit::dry_run().is_none();

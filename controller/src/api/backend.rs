@@ -7,10 +7,15 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::actor::inbox::Input;
+use crate::model::Level;
 use crate::replicated::Replicated;
 
 /// Time that an election takes at most. Below the timeout of `dmux`, so that the operator gets the answer.
 const ELECTION_TIME: Duration = Duration::from_secs(3);
+
+/// The refusal of a command that the cluster's format version lacks.
+pub(super) const FORMAT_TOO_OLD: &str = "the cluster's format lacks this while a controller is down or runs an older \
+    release; `dmux get nodes` shows which to start or upgrade";
 
 /// Waits until this replica has all changes that any controller has acknowledged before.
 pub(crate) async fn up_to_date(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {
@@ -29,6 +34,16 @@ pub(crate) async fn wait_for_quorum(store: &Store<Replicated>, within: Duration)
     Err(Status::unavailable(format!(
         "{why}, so nothing is changed, now or later; `dmux get nodes` shows which nodes are missing"
     )))
+}
+
+/// Waits for a format version. A new cluster has the first one until its leader has heard from all nodes.
+pub(crate) async fn require_format(store: &Store<Replicated>, needed: Level) -> Result<(), Status> {
+    if store.read(|r| r.level()) >= needed
+        || store.wait_for(ELECTION_TIME, |status| status.level >= needed.0).await.is_some()
+    {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(FORMAT_TOO_OLD))
 }
 
 /// Sends a request to the actor, which answers at once.

@@ -8,6 +8,7 @@ use dmux_wire::GatewayId;
 use tonic::Status;
 
 use super::audit::describe_command;
+use super::backend::require_format;
 use super::proposal::propose;
 use crate::actor::clock::WallClock;
 use crate::model::{Command, Level, Model, NodeId};
@@ -31,20 +32,10 @@ pub(crate) async fn hand_over(
         )));
     }
     if from != to {
-        require_format_v16(store)?;
+        require_format(store, Level::V16).await?;
         propose(store, command, within).await?;
     }
     Ok(v1::HandOverReply { from })
-}
-
-/// Fails while a controller of the cluster does not support commands of format version 16.
-pub(crate) fn require_format_v16(store: &Store<Replicated>) -> Result<(), Status> {
-    match store.read(|r| r.level()) {
-        level if level >= Level::V16 => Ok(()),
-        _ => Err(Status::failed_precondition(
-            "a controller runs an older release, which does not support this; upgrade all controllers first",
-        )),
-    }
 }
 
 /// The gateway and its owner, if `to` may take it over.

@@ -202,13 +202,8 @@ impl GroupsService {
         member: SocketAddrV4,
         command: Command,
     ) -> Result<MemberSettings, Status> {
-        let (before, level) =
-            self.store.read(|r| (r.member_settings(group).get(&member).copied().unwrap_or_default(), r.level()));
-        if level < Level::V20 {
-            return Err(Status::failed_precondition(
-                "a controller runs an older release, which does not support this; upgrade all controllers first",
-            ));
-        }
+        backend::require_format(&self.store, Level::V20).await?;
+        let before = self.store.read(|r| r.member_settings(group).get(&member).copied().unwrap_or_default());
         propose(&self.store, command, self.within).await?;
         Ok(before)
     }

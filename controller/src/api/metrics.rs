@@ -140,6 +140,7 @@ fn render(own: GatewayId, site: &SiteConfig, model: &Model, status: &Status, sna
     endpoints(&mut text, snapshot);
     groups::groups(&mut text, &snapshot.groups);
     access_links(&mut text, own, site, model, &snapshot.violations);
+    dmux_metrics::build_info::write(&mut text);
     text.finish()
 }
 

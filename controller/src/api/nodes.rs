@@ -9,12 +9,13 @@ use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::nodes_server::Nodes;
 use dmux_api::v1::{self, GetRequest};
+use dmux_metrics::build_info;
 use dmux_raft_store::{MemberError, Role, Store};
 use dmux_wire::GatewayId;
 use dmux_wire::units::counted;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::audit::{describe_change, describe_command};
 use super::backend::{up_to_date, wait_for_quorum};
@@ -37,6 +38,8 @@ const MAX_CONCURRENT_COMMANDS: usize = 64;
 const BACKUP_PART: usize = 256 << 10;
 /// Maximum wait of a backup for a quorum, and for its confirmation. Twice this is below the timeout of `dmux`.
 const MAX_BACKUP_WAIT: Duration = Duration::from_secs(2);
+/// The version of all releases without `GetBuild`.
+const FIRST_VERSION: &str = "0.1.0";
 
 #[derive(Clone)]
 pub(crate) struct NodesService {
@@ -64,6 +67,27 @@ impl NodesService {
         let status = self.store.status();
         let leader = status.leader.filter(|leader| *leader != status.id)?;
         Some(NodesClient::new(PeerChannel::at(&self.store, leader, within)))
+    }
+
+    async fn leaders_view(&self, request: GetRequest) -> v1::NodeList {
+        // A leader that hangs remains the leader until the next election, so the deadline is short.
+        if !request.local
+            && let Some(mut leader) = self.leader(2 * ANSWER_WITHIN)
+            && let Ok(answer) = leader.get_nodes(GetRequest { local: true, ..request }).await
+        {
+            return answer.into_inner();
+        }
+        self.own_view().await
+    }
+
+    async fn builds(&self) -> BTreeMap<NodeId, Option<v1::Build>> {
+        let status = self.store.status();
+        let mut calls = JoinSet::new();
+        for &id in status.voters.keys().chain(status.learners.keys()).filter(|id| **id != status.id) {
+            let peer = PeerChannel::at(&self.store, id, ANSWER_WITHIN);
+            calls.spawn(async move { (id, build_of(peer).await) });
+        }
+        calls.join_all().await.into_iter().chain([(status.id, Some(own_build()))]).collect()
     }
 
     async fn own_view(&self) -> v1::NodeList {
@@ -158,6 +182,20 @@ impl NodesService {
     }
 }
 
+fn own_build() -> v1::Build {
+    v1::Build { version: build_info::VERSION.into(), commit: build_info::commit().into() }
+}
+
+async fn build_of(peer: PeerChannel) -> Option<v1::Build> {
+    match NodesClient::new(peer).get_build(v1::GetBuildRequest {}).await {
+        Ok(build) => Some(build.into_inner()),
+        Err(status) if status.code() == Code::Unimplemented => {
+            Some(v1::Build { version: FIRST_VERSION.into(), commit: "unknown".into() })
+        }
+        Err(_) => None,
+    }
+}
+
 fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<NodeId>) -> v1::NodeList {
     let votes = |id: &NodeId| status.voters.contains_key(id);
     let is_there = |id: &NodeId| *id == status.id || answering.contains(id);
@@ -184,6 +222,7 @@ fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<N
             certificates: Vec::new(),
             clock: None,
             disk: None,
+            build: None,
         }
     });
     let mut nodes: Vec<_> = told.collect();
@@ -205,14 +244,16 @@ fn status_of(error: MemberError) -> Status {
 #[tonic::async_trait]
 impl Nodes for NodesService {
     async fn get_nodes(&self, request: Request<GetRequest>) -> Result<Response<v1::NodeList>, Status> {
-        let request = request.into_inner();
-        // A leader that hangs remains the leader until the next election, so the deadline is short.
-        if let Some(mut leader) = self.leader(2 * ANSWER_WITHIN).filter(|_| !request.local)
-            && let Ok(answer) = leader.get_nodes(GetRequest { local: true, ..request }).await
-        {
-            return Ok(answer);
+        // The builds are not left to the leader, because during an upgrade it may not report them.
+        let (mut list, mut builds) = tokio::join!(self.leaders_view(request.into_inner()), self.builds());
+        for node in &mut list.nodes {
+            node.build = builds.remove(&node.id).flatten().or(node.build.take());
         }
-        Ok(Response::new(self.own_view().await))
+        Ok(Response::new(list))
+    }
+
+    async fn get_build(&self, _: Request<v1::GetBuildRequest>) -> Result<Response<v1::Build>, Status> {
+        Ok(Response::new(own_build()))
     }
 
     async fn get_certificates(

@@ -42,11 +42,9 @@ impl PeersService {
     /// Waits for the latest state, and checks that the cluster can peer.
     async fn ready(&self) -> Result<(), Status> {
         backend::up_to_date(&self.0.store, self.within()).await?;
-        if self.0.store.read(|r| r.level()) < Level::V21 {
-            let why =
-                "a controller runs an older release, which has no peering; `dmux get nodes` shows which to upgrade";
-            return Err(Status::unavailable(why));
-        }
+        backend::require_format(&self.0.store, Level::V21)
+            .await
+            .map_err(|status| Status::unavailable(status.message()))?;
         self.0.store.read(|r| r.description(None)).map(drop).map_err(|why| Status::failed_precondition(why.text))
     }
 

@@ -15,13 +15,13 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
+use super::backend::require_format;
 use super::backend::stopping;
-use super::hand_over::require_format_v16;
 use super::proposal::propose;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::config::ControllerConfig;
-use crate::model::{Command, Fingerprint, Model, RegistrationKey, Reply};
+use crate::model::{Command, Fingerprint, Level, Model, RegistrationKey, Reply};
 use crate::registration::chain::certificate_fingerprint;
 use crate::replicated::Replicated;
 
@@ -117,7 +117,7 @@ impl Registry for RegistryService {
         request: Request<v1::ClearPenaltyRequest>,
     ) -> Result<Response<v1::ClearPenaltyReply>, Status> {
         let key = key_of(request.into_inner().registration.as_ref())?;
-        require_format_v16(&self.store)?;
+        require_format(&self.store, Level::V16).await?;
         let at = self.wall.unix_ms();
         let penalty = self.store.read(|r| r.penalty(&key, at)).map_or(0, |penalty| penalty.penalty);
         self.propose(Command::ClearPenalty { at, key }).await?;

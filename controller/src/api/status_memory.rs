@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use dmux_api::states::FindingKind;
 use dmux_wire::ProviderId;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
+use crate::kernel_rules::MissingRule;
 use crate::model::{Destination, Model};
 
 /// Time for which a protocol is missed after its last router, ms. deploy/monitoring/alerts.yml has the same.
@@ -16,6 +18,7 @@ pub(crate) struct StatusMemory {
     pub(super) protocols: Mutex<RecentProtocols>,
     /// The number of findings of each kind that need no other controller.
     pub(super) counts: Mutex<BTreeMap<FindingKind, u64>>,
+    pub(crate) missing_rule: watch::Sender<Option<MissingRule>>,
 }
 
 /// The protocols that have had routers lately, with the last such time.

@@ -1,7 +1,9 @@
 //! The ways back from a disaster, for a controller that does not run: a backup of its directory, a new cluster from a
 //! backup, and a new cluster from the directory of a survivor.
 
-use std::os::unix::fs::MetadataExt;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use crate::config::ControllerConfig;
 use crate::model::NodeId;
 use crate::replicated::Replicated;
 
+const ROOT: u32 = 0;
 /// Timeout for another voter's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -37,11 +40,35 @@ pub enum RecoveryError {
 }
 
 /// Creates the data directory of the first controller of a new cluster, with a backup's state. Returns the address for
-/// members that join.
+/// members that join. Files that root writes get the owner of the directory, or else of the one that it is created in.
 pub fn restore(config: &ControllerConfig, backup: &[u8]) -> Result<String, ControllerError> {
     let address = own_address(config).unwrap_or_else(|| config.cluster.listen.to_string());
-    Store::<Replicated>::restore(&config.data, config.node, &address, backup)?;
+    let dir = &config.data;
+    let owner = dir.ancestors().find_map(|existing| fs::metadata(existing).ok());
+    Store::<Replicated>::restore(dir, config.node, &address, backup)?;
+
+    if let Some(owner) = owner.filter(|owner| user() == ROOT && owner.uid() != ROOT) {
+        give_to(&owner, &dir.join(".")).map_err(|source| ControllerError::File {
+            key: "data",
+            path: dir.clone(),
+            source,
+        })?;
+    }
     Ok(address)
+}
+
+/// Changes the owner of root's files in a tree, without following links.
+fn give_to(owner: &Metadata, path: &Path) -> io::Result<()> {
+    let file = fs::symlink_metadata(path)?;
+    if file.is_dir() {
+        for entry in fs::read_dir(path)? {
+            give_to(owner, &entry?.path())?;
+        }
+    }
+    if file.uid() == ROOT {
+        lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    Ok(())
 }
 
 /// A backup of the data directory of a controller that does not run. The directory is only read.
@@ -53,9 +80,7 @@ pub fn backup_of_directory(dir: &Path) -> Result<Vec<u8>, ControllerError> {
 /// the other voters of the old cluster.
 pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec<NodeId>), RecoveryError> {
     let dir = &config.data;
-    // SAFETY: the call has no arguments, and cannot fail.
-    let user = unsafe { libc::geteuid() };
-    if let Some(owner) = std::fs::metadata(dir).ok().map(|known| known.uid()).filter(|owner| *owner != user) {
+    if let Some(owner) = fs::metadata(dir).ok().map(|known| known.uid()).filter(|owner| *owner != user()) {
         return Err(RecoveryError::OtherUser { dir: dir.clone(), owner });
     }
     let node = StoppedNode::open(dir)?;
@@ -85,4 +110,9 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
 fn own_address(config: &ControllerConfig) -> Option<String> {
     let listen = Some(config.cluster.listen).filter(|listen| !listen.ip().is_unspecified());
     config.cluster.members.get(&config.node.to_string()).cloned().or(listen.map(|listen| listen.to_string()))
+}
+
+fn user() -> u32 {
+    // SAFETY: the call has no arguments, and cannot fail.
+    unsafe { libc::geteuid() }
 }

@@ -1,6 +1,7 @@
 //! The end of the process. Neighbours keep the announced routes while the controller restarts (RFC 4724), because the
 //! switch goes on forwarding. If the machine shuts down, the switch ends as well, so the routes are withdrawn.
 
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::process::Command;
@@ -9,9 +10,19 @@ use tokio::process::Command;
 pub(super) const WITHDRAW_TIME: Duration = Duration::from_millis(300);
 /// Timeout of systemd's answer.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
+/// The variable that names a file which exists during a shutdown (deploy/systemd/dmux-shutdown.service).
+const SHUTDOWN_FILE: &str = "DMUX_SHUTDOWN_FILE";
 
-/// Whether systemd stops this machine. False without systemd.
+/// Whether this machine is stopping.
 pub(super) async fn machine_shuts_down() -> bool {
+    match std::env::var_os(SHUTDOWN_FILE) {
+        Some(file) => Path::new(&file).exists(),
+        None => systemd_is_stopping().await,
+    }
+}
+
+/// The way for units without the variable. It works for root; other users need D-Bus, which may have stopped already.
+async fn systemd_is_stopping() -> bool {
     let state = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
     match tokio::time::timeout(SYSTEMD_TIMEOUT, state).await {
         Ok(Ok(output)) => output.stdout.starts_with(b"stopping"),

@@ -1,6 +1,7 @@
 //! `dmux endpoint --sockets`: sockets of metanets' protocols for the programs of this host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -8,7 +9,7 @@ use clap::Args;
 use dmux_host::endpoint::{AccessPort, Event, shown};
 use dmux_host::sockets::{
     AccessLan, CONTROL_PRIORITY, DEFAULT_DAEMON_GROUP, Metalink, MetalinkTracker, PacketCounters, SocketService,
-    SocketsConfig, SocketsEvent,
+    SocketsConfig, SocketsError, SocketsEvent,
 };
 use dmux_wire::metalink::MetanetId;
 use dmux_wire::{MacAddr, Rate};
@@ -17,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::{EndpointArgs, EndpointMonitor, say};
 use crate::api_client::Format;
-use crate::signals;
+use crate::{signals, systemd};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Sockets")]
@@ -89,7 +90,7 @@ impl Sockets {
         (config.daemon_group, config.socket_group) =
             (args.sockets.daemon_group.clone(), args.sockets.socket_group.clone());
         let (path, format) = (config.path.display().to_string(), args.output);
-        let (service, mut events) = SocketService::start(config).context("--sockets")?;
+        let (service, mut events) = SocketService::start(config).map_err(start_error)?;
         say(&match format {
             Format::Table => format!("listening for programs and control daemons at {path}"),
             Format::Json => json!({ "event": "listening", "path": path }).to_string(),
@@ -139,12 +140,23 @@ impl Sockets {
     }
 }
 
+fn start_error(error: SocketsError) -> anyhow::Error {
+    match &error {
+        // EINVAL is the answer of a kernel without tcx.
+        SocketsError::Kernel(cause) if matches!(cause.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
+            anyhow::Error::new(error).context(systemd::Unsupported("--sockets"))
+        }
+        _ => anyhow::Error::new(error).context("--sockets"),
+    }
+}
+
 /// Runs the service without an access LAN, until SIGTERM or SIGINT.
 pub(super) async fn run_through_tunnel(args: &EndpointArgs, monitor: &EndpointMonitor) -> anyhow::Result<()> {
     ensure!(args.interface.is_none(), "--sockets: give --connect for each metanet on this --interface");
     ensure!(args.tunnel.is_some(), "--sockets: give --interface and --connect for metalinks, or --tunnel, or both");
     let terminated = signals::terminated().context("signals cannot be waited for")?;
     let sockets = Sockets::start(args, None, monitor.clone())?;
+    systemd::notify_ready();
     terminated.await;
     sockets.stop().await;
     Ok(())

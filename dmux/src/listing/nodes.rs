@@ -52,7 +52,7 @@ pub fn certificates(list: &[NodeCertificate]) -> Columns {
 }
 
 pub fn nodes(list: &[Node]) -> Columns {
-    let header = ["NODE", "ROLE", "VOTES", "GATEWAY", "BEHIND"];
+    let header = ["NODE", "ROLE", "VOTES", "GATEWAY", "BEHIND", "VERSION"];
     let mut t = Columns::new(&header, &["ADDRESS", "CERTIFICATES", "CLOCK"]);
     for n in list {
         let gateway = if n.gateway == 0 { "-".into() } else { n.gateway.to_string() };
@@ -64,6 +64,7 @@ pub fn nodes(list: &[Node]) -> Columns {
             if n.votes { "yes" } else { "no" }.into(),
             gateway,
             behind,
+            n.build.as_ref().map_or_else(|| "?".into(), |build| format!("{} ({})", build.version, build.commit)),
             n.address.clone(),
             end.map_or_else(|| "-".into(), |end| validity_left(end, unix_now().as_millis() as u64)),
             n.clock.as_ref().map_or_else(|| "?".into(), |clock| format!("{:+.1} s", clock.offset_ms as f64 / 1000.0)),

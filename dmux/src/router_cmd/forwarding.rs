@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// IPv6 settings, by interface.
 const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 const ROUTES: &str = "/proc/net/ipv6_route";
@@ -36,13 +38,32 @@ impl Route {
     }
 }
 
+/// Logs the warning at the start, and whenever another program turns forwarding on or off. The setting is only
+/// reported, because it changes the whole machine.
+pub(super) async fn watch(tun: String) {
+    let mut before = None;
+    loop {
+        let now = setting("all", "forwarding");
+        if now != before
+            && let Some(warning) = warning(&tun)
+        {
+            tracing::warn!("{warning}");
+        }
+        before = now;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn setting(interface: &str, name: &str) -> Option<String> {
+    fs::read_to_string(Path::new(SETTINGS).join(interface).join(name)).ok()
+}
+
 /// A warning with its remedy if the kernel does not forward packets between `tun` and other networks.
-pub(super) fn warning(tun: &str) -> Option<String> {
-    let setting = |interface: &str, name| fs::read_to_string(Path::new(SETTINGS).join(interface).join(name));
-    let forwards = setting("all", "forwarding").ok()?.trim() != "0";
+fn warning(tun: &str) -> Option<String> {
+    let forwards = setting("all", "forwarding")?.trim() != "0";
     let mut routes = parse_routes(&fs::read_to_string(ROUTES).ok()?);
     routes.retain(|route| route.interface != "lo" && route.interface != tun);
-    let is_host_only = |name: &str| setting(name, "accept_ra").is_ok_and(|value| value.trim() == "1");
+    let is_host_only = |name: &str| setting(name, "accept_ra").is_some_and(|value| value.trim() == "1");
     let interfaces = routes.iter().map(|route| &route.interface);
     let host_only = interfaces.filter(|name| is_host_only(name)).cloned().collect();
     judge(&Kernel { forwards, routes, host_only })

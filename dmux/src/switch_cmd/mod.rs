@@ -195,6 +195,7 @@ pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         pipeline = has_program,
         "switch started"
     );
+    crate::systemd::notify_ready();
     match tls {
         Some(acceptor) => tokio::select! {
             served = switch.serve_by(acceptor.clone(), listener, stop) => served?,

@@ -1,8 +1,7 @@
 //! Routes of a BGP neighbour while the gateway's controller restarts, and when its machine shuts down.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -39,19 +38,16 @@ fn a_neighbour_keeps_the_routes_of_a_restarting_controller_but_not_of_a_machine_
         assert!(!routes.has_changed().expect("a router"), "a restart changes no route");
     }
 
-    // systemd's answer while a machine shuts down.
-    let programs = gateway.dir.path().join("bin");
-    fs::create_dir(&programs).expect("a folder");
-    let systemctl = programs.join("systemctl");
-    fs::write(&systemctl, "#!/bin/sh\necho stopping\nexit 1\n").expect("a program");
-    fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).expect("a program");
+    // `make test-machines` has the unit that writes this file.
+    let shutdown = gateway.dir.path().join("shutdown");
     gateway.controller.kill();
     let mut controller = Command::new(DMUX);
-    controller.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
+    controller.env("DMUX_SHUTDOWN_FILE", &shutdown);
     controller.args(["controller", "--config"]).arg(&file);
     let mut controller = Process::spawn(gateway.dir.path(), "controller-again", &controller).unwrap();
     gateway.api.synced();
     assert!(has_route(&routes.borrow_and_update()));
+    fs::write(shutdown, "").expect("a file");
     controller.terminate().unwrap();
     wait("the prefix is withdrawn", || (!has_route(&routes.borrow_and_update())).then_some(()));
     wait("the controller ends", || controller.succeeds().unwrap().then_some(()));

@@ -1,6 +1,8 @@
 //! Runs the commands of docs/guide/sites.md and docs/guide/outages.md in their order, in network namespaces. Their kernels forward
 //! packets, as kernels with Docker do.
 
+mod firewall;
+
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::FromRawFd;
@@ -285,14 +287,9 @@ fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
         let said = run(dmux(), dir, &words(new));
         let mut running = Vec::new();
         for command in said.lines().filter_map(|line| line.strip_prefix("  ")) {
-            match command.split_once(' ').expect("a command") {
-                ("ip", arguments) => drop(berlin.ip(arguments).expect("a rule")),
-                (_, arguments) => {
-                    let mut daemon = dmux();
-                    daemon.args(words(arguments)).current_dir(dir);
-                    running.push(Process::spawn(dir, &format!("daemon{}", running.len()), &daemon).unwrap());
-                }
-            }
+            let mut daemon = dmux();
+            daemon.args(&words(command)[1..]).current_dir(dir);
+            running.push(Process::spawn(dir, &format!("daemon{}", running.len()), &daemon).unwrap());
         }
         assert_eq!(running.len(), 2, "{said}");
         ip("route add 198.51.100.0/24 via 10.0.1.1");
@@ -306,10 +303,29 @@ fn a_switch_that_shares_the_interface_s_address_repeats_nothing() {
         let check = |file: &str| run(dmux(), dir, &words(&format!("controller --check {file}")));
         let checked = check("site/controller.toml");
         assert!(!checked.contains("warning"), "{checked}");
+
+        let has_rule = |to: &str| berlin.ip("rule").expect("a list").contains(&format!("to {to} iif eth0 blackhole"));
         berlin.ip("rule del iif eth0 to 10.0.1.1/32 blackhole").expect("the rule");
+        wait("the rule is back", || has_rule("10.0.1.1").then_some(()));
+        run(dmux(), dir, &words("prefix create 192.0.2.0/24 --gateways berlin --registration 192.0.2.2"));
+        wait("a new prefix has a rule", || has_rule("192.0.2.0/24").then_some(()));
+        run(dmux(), dir, &words("prefix remove 192.0.2.0/24"));
+        wait("a removed prefix has no rule", || (!has_rule("192.0.2.0/24")).then_some(()));
+
+        drop(running.pop());
+        berlin.ip("rule del iif eth0 to 10.0.1.1/32 blackhole").expect("the rule outlasts the controller");
         let checked = check("site/controller.toml");
         assert!(checked.contains("site.ports[0].mac") && checked.contains("is eth0's own"), "{checked}");
-        assert!(checked.contains("ip rule add iif eth0 to 10.0.1.1/32 blackhole"), "{checked}");
+        let mut unprivileged = berlin.command("setpriv");
+        unprivileged.args(["--bounding-set=-net_admin", DMUX, "controller", "--config", "site/controller.toml"]);
+        let _controller = Process::spawn(dir, "unprivileged", unprivileged.current_dir(dir)).unwrap();
+        let is_reported = || {
+            let status = dmux().arg("status").output().expect("dmux").stdout;
+            String::from_utf8_lossy(&status).contains("[kernel-forwards] berlin")
+        };
+        wait("the status has the missing rule", || is_reported().then_some(()));
+        berlin.ip("rule add iif eth0 to 10.0.1.1/32 blackhole").expect("a rule");
+        wait("an administrator's rule counts", || (!is_reported()).then_some(()));
     });
 }
 
@@ -328,4 +344,21 @@ fn packages_get_a_manual_page_for_each_command_and_completions() {
         assert!(text.contains(option), "{file}: {text}");
     }
     assert!(!out.join("dmux-site-help.1").exists());
+}
+
+#[test]
+fn a_new_cluster_takes_the_newest_commands_at_once_and_names_its_version() {
+    inside(|| {
+        let mut sites = Sites::new();
+        sites.follow(INSTALLATION.split_once("## 3. The routers").expect("a heading").0);
+        wait("berlin is known", || sites.read(0, &["get", "gateways"]).contains("berlin").then_some(()));
+        sites.run_at(0, "dmux gateway undrain berlin");
+
+        let version = sites.read(0, &["--version"]);
+        let build = version.trim().strip_prefix("dmux ").expect("the program's name");
+        assert!(build.starts_with(concat!(env!("CARGO_PKG_VERSION"), " (")), "{version}");
+        wait("all nodes name their build", || {
+            (sites.read(1, &["get", "nodes"]).matches(build).count() == FIRST).then_some(())
+        });
+    });
 }

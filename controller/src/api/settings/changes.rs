@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use super::wanted::{Place, Wanted};
 use crate::api::audit::describe;
+use crate::api::backend::FORMAT_TOO_OLD;
 use crate::model::peering::{PeerCluster, PeerSettings, PeeringChange};
 use crate::model::{Command, Config, Ipv4Prefix, Level, Model};
 
@@ -85,7 +86,7 @@ impl Trial {
                 Command::DrainGateway { .. } | Command::DrainMember { .. } | Command::SetMemberWeight { .. }
             );
             let refusal = if is_new && self.model.level() < Level::V20 {
-                Some("a controller runs an older release, which does not support this; upgrade it first".to_owned())
+                Some(FORMAT_TOO_OLD.to_owned())
             } else {
                 self.model.apply(self.model.applied() + 1, &command).refusal().map(ToString::to_string)
             };

@@ -25,7 +25,7 @@ use self::wanted::Wanted;
 use super::proposal::propose;
 use super::services::GroupsService;
 use super::{audit, backend};
-use crate::model::{Command, Model};
+use crate::model::{Command, Level, Model};
 
 /// Maximum size of the files of one call, in bytes: several times that of the largest cluster's settings.
 pub(super) const MAX_FILES: usize = 64 << 20;
@@ -94,6 +94,8 @@ impl Settings for SettingsService {
         let v1::ApplyRequest { files, prune } = request.into_inner();
         let _turn = self.turn.lock().await;
         backend::up_to_date(&self.groups.store, self.groups.within).await?;
+        // Only some settings need this version, and their refusal names the line.
+        let _ = backend::require_format(&self.groups.store, Level::V20).await;
         let at = self.groups.wall.unix_ms();
         let changes = self.with_copy(move |model| {
             let wanted = Wanted::read(&files, &model)?;

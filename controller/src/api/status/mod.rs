@@ -18,6 +18,7 @@ use std::time::Duration;
 use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{GetRequest, StatusReport};
+use dmux_p4rt::port_faults::PortFaults;
 use dmux_wire::GatewayId;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -35,6 +36,8 @@ use crate::model::NodeId;
 /// Deadline for the other controllers, and for this one's actor. `dmux status` ends within 2 s.
 const PEER_DEADLINE: Duration = Duration::from_millis(1100);
 const ACTOR_DEADLINE: Duration = Duration::from_millis(700);
+/// Deadline for the switch. It is short, so that a hung one does not make its controller count as silent.
+const SWITCH_DEADLINE: Duration = Duration::from_millis(300);
 /// Interval at which protocols are remembered, and findings are counted for the metrics.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -90,6 +93,7 @@ impl DmuxService {
         let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
         own.controller();
         own.access_links();
+        own.kernel_rules();
         let is_announcing = own.announcement();
         let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
         own.switch(outage);
@@ -100,7 +104,9 @@ impl DmuxService {
                 backend::actor(&self.inputs, Input::Local),
             )
         };
-        let Ok(Ok((hops, members, local))) = tokio::time::timeout(ACTOR_DEADLINE, observed).await else {
+        let (observed, ports) = tokio::join!(tokio::time::timeout(ACTOR_DEADLINE, observed), self.port_faults());
+        own.ports(&ports.unwrap_or_default());
+        let Ok(Ok((hops, members, local))) = observed else {
             own.unanswered(ACTOR_DEADLINE);
             return (findings, is_announcing);
         };
@@ -118,6 +124,11 @@ impl DmuxService {
             }
         });
         (findings, is_announcing)
+    }
+
+    /// `None` if the switch does not report them in time.
+    async fn port_faults(&self) -> Option<BTreeMap<u32, PortFaults>> {
+        tokio::time::timeout(SWITCH_DEADLINE, self.session()?.read_port_faults()).await.ok()?.ok()?
     }
 
     /// The reports of all other nodes, and of the gateways' nodes that have left the cluster.

@@ -1,9 +1,11 @@
-//! The findings that only a gateway's own controller can make. They need no answer from the switch.
+//! The findings that only a gateway's own controller can make.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dmux_api::states::{AnnouncementState, BfdState, BgpState, FindingKind as Kind, NextHopState, Severity};
 use dmux_api::v1;
+use dmux_p4rt::port_faults::PortFaults;
 use dmux_wire::units::counted;
 
 use super::findings::Findings;
@@ -12,6 +14,7 @@ use crate::api::services::DmuxService;
 use crate::disk;
 use crate::groups::MemberState;
 use crate::internal::statistics::ListedMember;
+use crate::kernel_rules::MissingRule;
 use crate::plan::State;
 
 /// Number of missing log entries above which a controller counts as behind.
@@ -19,6 +22,9 @@ const MAX_LAG: u64 = 1000;
 /// Use above which a table, and the flow cells, count as nearly full. deploy/monitoring/alerts.yml has the same.
 const TABLE_PERCENT: u64 = 80;
 const FLOW_CELLS_PERCENT: u64 = 60;
+
+/// Time for which the fault of a port is reported.
+const PORT_FAULT_MS: u64 = 600_000;
 
 /// Age of a BGP session from which BFD should be up. Its first packets are a second apart.
 const BFD_WITHIN_MS: u64 = 5000;
@@ -161,6 +167,33 @@ impl OwnChecks<'_> {
                 let cause = format!("{protocol} flows of groups use {} of {} ports", cells.used, cells.all);
                 self.warn(Kind::TableFull, &cause, "give the gateway more `flow_addresses`");
             }
+        }
+    }
+
+    pub fn ports(&mut self, ports: &BTreeMap<u32, PortFaults>) {
+        let is_recent = |age_ms: Option<u64>| age_ms.is_some_and(|ms| ms < PORT_FAULT_MS);
+        for (port, faults) in ports {
+            if is_recent(faults.last_stall_ms) {
+                let times = counted(faults.stalls, "time");
+                let cause = format!("port {port} received nothing although frames arrived, and was reopened {times}");
+                self.warn(Kind::Port, &cause, "if it recurs, read `journalctl -u dmux-switch`, and upgrade the kernel");
+            }
+            if is_recent(faults.last_unusable_ms) {
+                let packets = counted(faults.unusable, "packet");
+                self.warn(
+                    Kind::Port,
+                    &format!("port {port} has dropped {packets} with an offload that it cannot undo"),
+                    "before Linux 6.2, run `ethtool -K INTERFACE tx-udp-segmentation off` for senders on its machine; \
+                     `journalctl -u dmux-switch` has other reasons",
+                );
+            }
+        }
+    }
+
+    pub fn kernel_rules(&mut self) {
+        let missing = self.service.status.missing_rule.borrow().clone();
+        if let Some(missing) = missing {
+            self.warn(Kind::KernelForwards, &missing.to_string(), MissingRule::REMEDY);
         }
     }
 

@@ -34,11 +34,7 @@ fn removed_addresses_and_routes_are_restored() {
             network.wait_for_problem("`ip link set dmux0 up`");
             here.ip("link set dmux0 up");
         });
-        is_repaired_after("IPv6 was disabled", &|| {
-            set(here, "conf/dmux0/disable_ipv6", "1");
-            network.wait_for_problem("IPv6 is disabled");
-            set(here, "conf/dmux0/disable_ipv6", "0");
-        });
+        is_repaired_after("IPv6 was disabled", &|| drop(set(here, "conf/dmux0/disable_ipv6", "1")));
     });
 }
 

@@ -1,0 +1,186 @@
+//! Routing rules for ports that share the Ethernet address of an interface. A kernel that forwards would otherwise send
+//! the gateway's packets back to the router, and each would arrive many times.
+//!
+//! The rules outlast the controller, because the switch does.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_kernel::link::{Link, Uplink};
+use dmux_kernel::netlink::{self, Netlink};
+use dmux_raft_store::Store;
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE};
+use netlink_packet_route::route::RouteProtocol;
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RuleMessageBuffer};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use tokio::sync::watch;
+
+use crate::actor::announcement::served_prefixes;
+use crate::config::ConfigFile;
+use crate::model::Ipv4Prefix;
+use crate::replicated::Replicated;
+
+/// Intervals of the checks with and without a shared interface.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Attributes of linux/fib_rules.h.
+const FRA_DST: u16 = 1;
+const FRA_IIFNAME: u16 = 3;
+
+/// `iif INTERFACE to ADDRESS/LENGTH blackhole`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Rule {
+    interface: String,
+    address: Ipv4Addr,
+    length: u8,
+}
+
+impl Rule {
+    fn message(&self) -> RuleMessage {
+        let mut message = ipv4_rule();
+        message.header.dst_len = self.length;
+        message.header.action = RuleAction::Blackhole;
+        message.attributes = vec![
+            RuleAttribute::Destination(self.address.into()),
+            RuleAttribute::Iifname(self.interface.clone()),
+            // systemd-networkd deletes the rules of all other protocols when it starts.
+            RuleAttribute::Protocol(RouteProtocol::Kernel),
+        ];
+        message
+    }
+
+    fn parse(payload: &[u8]) -> Option<Self> {
+        let rule = RuleMessageBuffer::new_checked(payload).ok()?;
+        if RuleAction::from(rule.action()) != RuleAction::Blackhole {
+            return None;
+        }
+
+        let find = |kind| rule.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind);
+        let address = <[u8; 4]>::try_from(find(FRA_DST)?.value()).ok()?.into();
+        let interface = String::from_utf8_lossy(find(FRA_IIFNAME)?.value()).replace('\0', "");
+        Some(Self { interface, address, length: rule.dst_len() })
+    }
+}
+
+fn ipv4_rule() -> RuleMessage {
+    let mut message = RuleMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message
+}
+
+/// A rule that the kernel lacks and refuses.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "its machine's kernel also forwards the packets that {} gets for {}/{}, so they arrive many times, and the \
+     controller cannot add a rule against that ({refusal})",
+    rule.interface, rule.address, rule.length
+)]
+pub(crate) struct MissingRule {
+    rule: Rule,
+    refusal: io::ErrorKind,
+}
+
+impl MissingRule {
+    pub(crate) const REMEDY: &str = "add AmbientCapabilities=CAP_NET_ADMIN and CapabilityBoundingSet=CAP_NET_ADMIN by \
+        `systemctl edit dmux-controller`, and restart it";
+}
+
+/// Keeps the rules until the controller stops, and publishes the first one that is missing.
+pub(crate) async fn keep(
+    config: watch::Receiver<Arc<ConfigFile>>,
+    store: Store<Replicated>,
+    missing: watch::Sender<Option<MissingRule>>,
+) {
+    let mut kept = KeptRules::default();
+    loop {
+        let config = config.borrow().clone();
+        let prefixes = store.read(|r| served_prefixes(r, config.gateway_id()));
+        // The kernel may let requests wait while a daemon changes many routes.
+        let update = tokio::task::spawn_blocking(move || (kept.update(&config, prefixes), kept));
+        let Ok((outcome, updated)) = update.await else { return };
+        kept = updated;
+
+        match outcome {
+            Ok(now) => {
+                let before = missing.send_replace(now.clone());
+                if let (None, Some(now)) = (before, now) {
+                    tracing::warn!("gateway: {now}; {}", MissingRule::REMEDY);
+                }
+            }
+            Err(error) => tracing::debug!(%error, "the kernel's interfaces or rules cannot be read"),
+        }
+        tokio::time::sleep(if kept.shares_interface { CHECK_INTERVAL } else { IDLE_INTERVAL }).await;
+    }
+}
+
+#[derive(Default)]
+struct KeptRules {
+    rules: BTreeSet<Rule>,
+    shares_interface: bool,
+}
+
+impl KeptRules {
+    fn update(&mut self, config: &ConfigFile, served: BTreeSet<Ipv4Prefix>) -> io::Result<Option<MissingRule>> {
+        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let mut interfaces = shared_interfaces(&socket, config)?;
+        self.shares_interface = !interfaces.is_empty();
+        interfaces.retain(|interface| forwards(interface));
+        let wanted = wanted_rules(&interfaces, config, served);
+
+        for rule in self.rules.difference(&wanted) {
+            // An error means that the rule is gone, or is an administrator's.
+            let _ = socket.request(&netlink::encode(&RouteNetlinkMessage::DelRule(rule.message()), NLM_F_ACK));
+        }
+        self.rules = wanted;
+        if self.rules.is_empty() {
+            return Ok(None);
+        }
+
+        let mut existing = BTreeSet::new();
+        socket.dump(&RouteNetlinkMessage::GetRule(ipv4_rule()), |payload| existing.extend(Rule::parse(payload)))?;
+        for rule in self.rules.difference(&existing) {
+            let request = netlink::encode(&RouteNetlinkMessage::NewRule(rule.message()), NLM_F_ACK | NLM_F_CREATE);
+            if let Err(error) = socket.request(&request) {
+                return Ok(Some(MissingRule { rule: rule.clone(), refusal: error.kind() }));
+            }
+            tracing::info!("rule added: iif {} to {}/{} blackhole", rule.interface, rule.address, rule.length);
+        }
+        Ok(None)
+    }
+}
+
+fn wanted_rules(interfaces: &[String], config: &ConfigFile, served: BTreeSet<Ipv4Prefix>) -> BTreeSet<Rule> {
+    let prefixes = served.into_iter().chain([config.dmux.prefix]).chain(config.gateway.flow_addresses);
+    let prefixes = prefixes.map(|prefix| (prefix.address(), prefix.length()));
+    let addresses = config.routing.port_addresses.values().map(|own| own.address).chain([config.gateway.address]);
+
+    let mut rules = BTreeSet::new();
+    for (address, length) in prefixes.chain(addresses.map(|address| (address, 32))) {
+        rules.extend(interfaces.iter().map(|interface| Rule { interface: interface.clone(), address, length }));
+    }
+    rules
+}
+
+/// The names of the interfaces whose Ethernet address a port has.
+fn shared_interfaces(socket: &Netlink, config: &ConfigFile) -> io::Result<Vec<String>> {
+    let links = Link::all(socket)?;
+    let mut names = Vec::new();
+    for port in &config.site.ports {
+        let own = config.routing.port_addresses.get(&port.number).map_or(config.gateway.address, |own| own.address);
+        let is_shared = |link: &&Link| link.address == Some(port.mac.0);
+        // All VLANs of a card have its address, but the kernel must go on routing those without the port.
+        match Uplink::to(socket, own).map(|uplink| uplink.link).as_ref().filter(is_shared) {
+            Some(link) => names.push(link.name.clone()),
+            None => names.extend(links.iter().filter(is_shared).map(|link| link.name.clone())),
+        }
+    }
+    Ok(names)
+}
+
+fn forwards(interface: &str) -> bool {
+    fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{interface}/forwarding")).is_ok_and(|value| value.trim() != "0")
+}
