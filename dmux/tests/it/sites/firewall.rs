@@ -43,7 +43,7 @@ fn rules() -> String {
                 &format!("ip daddr {} ip saddr {from} meta l4proto {{ {protocols} }} {ports} accept\n", addresses(to));
         }
     }
-    format!("table ip firewall {{ chain all {{ type filter hook prerouting priority 0; policy drop\n{rules} }}\n}}")
+    format!("table ip firewall {{ chain listed {{ type filter hook prerouting priority 0; policy drop\n{rules} }}\n}}")
 }
 
 /// Makes a cable carry single frames with complete checksums, which the machine collects for a millisecond.
