@@ -60,6 +60,13 @@ fn wire_anew(switch: &Switch, from: u16, to: u16) {
     wire(switch, from, to);
 }
 
+/// A worker counts a batch after it has sent it, so its receiver may be first.
+fn until_counted(switch: &Switch, port: u16, frames: u64) {
+    dmux_lab::testing::wait("the frames are counted", || {
+        (switch.port_statistics()[&port].sent_frames == frames).then_some(())
+    });
+}
+
 #[test]
 fn a_flow_stays_in_order_through_every_kind_of_port() {
     let switch = portal_switch_of(WORKERS);
@@ -73,9 +80,9 @@ fn a_flow_stays_in_order_through_every_kind_of_port() {
     check_order(&switch, &sources, &delayed);
 
     let all = u64::from(FRAMES) * u64::from(SOURCES);
-    let statistics = switch.port_statistics();
     for port in [100, 101] {
-        let port = statistics[&port];
+        until_counted(&switch, port, all);
+        let port = switch.port_statistics()[&port];
         assert_eq!((port.sent_frames, port.send_failures, port.queue_drops), (all, 0, 0));
     }
     assert_eq!(switch.worker_received().len(), WORKERS);
@@ -95,7 +102,7 @@ fn a_flow_stays_in_order_through_egress_queues() {
     check_order(&switch, &sources, &queued);
 
     let all = u64::from(FRAMES) * u64::from(SOURCES);
-    assert_eq!(switch.port_statistics()[&100].sent_frames, all);
+    until_counted(&switch, 100, all);
     assert_eq!(switch.egress_queues()[&100], [QueueStatistics { depth: 0, queued: all, dropped: 0 }]);
 }
 
