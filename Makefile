@@ -1,12 +1,13 @@
 # Shortcuts for developers. `make lab` and `make test` need only Rust, make and Python 3.
 
-.PHONY: help lab test check test-bmv2 run-tests bench deb p4 fuzz conformance compat clean
+.PHONY: help lab test check test-bmv2 test-machines run-tests bench deb p4 fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
 	@echo 'make test   unit, property, simulation, PTF and system tests'
 	@echo 'make check  formatting, lints, types, the browser, the package, and tests that need root or other programs'
 	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
+	@echo 'make test-machines  the package and the guides in Debian guests, with two kernels (needs root, QEMU 8 and cargo-deb)'
 	@echo 'make bench  benchmarks, beside the peers that docs/benchmarks.md lists; fills that page'
 	@echo '            MAPS=DIR: also evaluate path lengths, anycast groups and network coordinates on the Rocketfuel maps in DIR'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
@@ -26,6 +27,9 @@ run-tests:
 test-bmv2:
 	@python3 testing/runner bmv2
 
+test-machines:
+	@python3 testing/machines $(ARGS)
+
 bench:
 	cargo build --release --bin dmux --bin dmux-bench
 	cargo run --quiet --release --bin dmux-bench -- $(ARGS)
@@ -35,7 +39,7 @@ deb:
 	cargo build --release --bin dmux
 	rm -rf "$${CARGO_TARGET_DIR:-target}/release/manual"
 	cargo run --quiet --release --bin dmux -- manual --out "$${CARGO_TARGET_DIR:-target}/release/manual"
-	cargo deb --no-build --strip -p dmux
+	cargo deb --no-build --strip -p dmux $(DEB_OPTIONS)
 
 p4:
 	p4src/compile.sh

@@ -1,0 +1,285 @@
+"""The cases of `make test-machines`, in order. Each finds the site of the guides running, and leaves it so."""
+
+from contextlib import contextmanager
+from pathlib import Path
+
+import berlin
+from network import EDGE, LAPTOP, SERVER, blocks, line
+from shell import sh, until
+
+UNITS = "dmux-switch dmux-controller"
+
+
+def expect(part, text):
+    assert part in text, f"{part!r} is not in:\n{text}"
+
+
+@contextmanager
+def undone_by(guest, commands):
+    try:
+        yield
+    finally:
+        guest.sh(commands)
+
+
+def use_port(guest, device):
+    """Restarts the gateway with this as port 1. A new controller has no hold-down from earlier restarts."""
+    guest.set_clock()
+    guest.sh(f"sed -i 's/1@[^ ]*/1@{device}/' /etc/default/dmux-switch; systemctl restart {UNITS}")
+
+
+@contextmanager
+def other_ports(guest, undo="true"):
+    guest.write("/etc/systemd/system/dmux-switch.service.d/xdp.conf", blocks("reference/switch.md", "ini")[0])
+    # The cards share a LAN, on which each would answer for the kernel's address.
+    guest.sh("systemctl daemon-reload; sysctl -w net.ipv4.conf.all.arp_ignore=1")
+    # QEMU's igb sends a batch of datagrams as a single one, from any program.
+    guest.sh("ethtool -K igb tx-udp-segmentation off")
+    try:
+        yield
+    finally:
+        guest.sh(f"{undo}; for card in e1000e igb fixed; do ip link set $card down; done")
+        guest.sh("systemctl revert dmux-switch")
+        use_port(guest, "virtio")
+
+
+def check_port(guest, device, logged="switch started"):
+    use_port(guest, device)
+    berlin.check_uplink()
+    berlin.check_order()
+    log = berlin.journal(guest, "dmux-switch")
+    expect(logged, log)
+    assert "reopening" not in log and "unusable" not in log, log
+
+
+def test_the_site_serves_ipv6_a_group_and_a_metalink(guest):
+    berlin.check_services()
+    berlin.check_order()
+    expect("20 Mbit/s", guest.sh("dmux get metalinks"))
+    expect(sh("dmux --version").removeprefix("dmux ").strip(), guest.sh("dmux get nodes"))
+    until("all is well", lambda: "all is well" in guest.sh("dmux status"))
+    assert guest.sh(f"systemctl show -P NRestarts {UNITS}").split() == ["0", "0"]
+
+
+def test_cards_with_their_default_offloads(guest):
+    with other_ports(guest):
+        for card in ("e1000e", "igb"):
+            guest.sh(f"ip link set {card} up")
+            check_port(guest, card)
+            check_port(guest, f"xdp:{card}", "AF_XDP")
+            guest.sh(f"ip link set {card} down")
+        check_port(guest, "xdp:virtio", 'mode="copy"')
+        guest.sh("ip link set fixed up")
+        check_port(guest, "xdp:fixed", "its driver refuses XDP")
+
+
+def test_a_bond_and_its_failover(guest):
+    guest.sh("ip link add bond1 up type bond mode active-backup miimon 100")
+    with other_ports(guest, "ip link del bond1"):
+        guest.sh("ip link set igb master bond1; ip link set e1000e master bond1")
+        check_port(guest, "xdp:bond1", "bond1 is a bond")
+        guest.sh("ip link set $(cat /sys/class/net/bond1/bonding/active_slave) down")
+        berlin.check_uplink()
+
+
+def test_a_vlan(guest):
+    # The host's kernel may lack VLANs, so the guest is the Ethernet switch at the other end of the trunk, too.
+    sh("ip link add trunk up type bridge; ip link set igb master trunk; ip link set fixed master trunk")
+    guest.sh("""for card in igb fixed; do ip link set $card up; ip link add $card.7 up link $card type vlan id 7; done
+        ip link add untag up type bridge; ip link set fixed.7 master untag; ip link set e1000e up master untag""")
+    try:
+        with other_ports(guest, "ip link del untag; ip link del igb.7; ip link del fixed.7"):
+            check_port(guest, "xdp:igb.7", "igb.7 is a vlan")
+    finally:
+        sh("ip link set igb master site; ip link set fixed master site; ip link del trunk")
+
+
+def test_a_port_outlives_a_batch_of_datagrams(guest):
+    guest.sh("""ip link add br0 up type bridge; ip link set fixed up master br0; ip address add 10.0.1.11 dev br0
+        ip route add 10.0.1.1 dev br0; ip link add cable up master br0 type veth peer name port; ip link set port up""")
+    with other_ports(guest, "ip link del br0; ip link del port"):
+        check_port(guest, "port")
+        # SOL_UDP, UDP_SEGMENT, and the length of a datagram.
+        guest.sh("head -c 3000 /dev/zero | socat -u - udp:10.0.1.1:51700,setsockopt-int=17:103:1000")
+        expect(" 0% packet loss", LAPTOP.sh("ping -c 5 -i 0.2 -W 10 10.0.1.1"))
+        if guest.kernel == "stable":
+            until("the status has the lost packet", lambda: "port 1 has dropped 1 packet" in berlin.status(guest))
+
+
+def test_a_port_outlives_datagrams_that_its_card_coalesces(guest):
+    berlin.check_uplink()
+    guest.sh("ethtool -K virtio rx-udp-gro-forwarding on; echo 5000000 >/sys/class/net/virtio/gro_flush_timeout")
+    with other_ports(guest):
+        with undone_by(
+            guest, "ethtool -K virtio rx-udp-gro-forwarding off; echo 0 >/sys/class/net/virtio/gro_flush_timeout"
+        ):
+            if guest.kernel == "stable":
+                burst = "head -c 30000 /dev/zero | socat -u -b 1000 - udp-sendto:10.0.1.1:51700"
+                until("the status names the port", lambda: "[port]" in LAPTOP.sh(burst) + berlin.status(guest))
+            else:
+                berlin.check_order()
+        berlin.check_uplink()
+
+
+def transfer(guest, host, address):
+    """Sends TCP in both directions. A wrong checksum only slows that down, so their count is checked."""
+    for direction in ("", "--reverse"):
+        command = f"timeout 60 iperf3 --client {address} --port 80 --bytes 2M --connect-timeout 3000 {direction}"
+        until(f"{host.name} reaches {address}", lambda command=command: host.sh(command))
+    for machine in (guest, host):
+        assert machine.sh("nstat -asz TcpInCsumErrors").split()[2] == "0"
+
+
+def test_daemons_behind_gro_and_against_the_sysctls_of_udev(guest):
+    direct = "198.51.100.21"
+    sh(f"""dmux ca provider --ca authority --id 8 --protocol 41 --name second --out provider8
+        dmux ca router --ca provider8 --address 10.0.1.10 --name r2 --out r2
+        dmux ca member --ca authority --group {direct}:80/tcp --address 10.0.1.10 --name s2 --out s2""")
+    guest.copy("r2", "s2")
+    guest.set_clock()
+    guest.write("/etc/sysctl.d/strict.conf", "net.ipv4.conf.*.rp_filter=1\nnet.ipv6.conf.*.disable_ipv6=1\n")
+    guest.sh(f"""ip route add 10.0.1.1 via 10.0.1.254; echo 200000 >/sys/class/net/virtio/gro_flush_timeout
+        systemd-run --unit iperf iperf3 --server --port 80; dmux group create {direct}:80/tcp --name direct""")
+    undo = f"""systemctl stop iperf dmux-client dmux-router member || true; rm /etc/sysctl.d/strict.conf
+        dmux group remove {direct}:80/tcp; echo 0 >/sys/class/net/virtio/gro_flush_timeout"""
+
+    with undone_by(guest, undo):
+        member = f"dmux member --group {direct}:80/tcp --server 10.0.1.10:80 --credentials /root/s2 --direct"
+        guest.sh(f"systemd-run --unit member --service-type notify {member}; udevadm settle")
+        transfer(guest, LAPTOP, direct)
+        assert "SNAT" not in berlin.journal(guest, "member")
+
+        guest.write("/etc/default/dmux-client", 'OPTIONS="--provider 7 --inbound no --open 80/tcp"\n')
+        guest.sh("systemctl start dmux-client; udevadm settle")
+        until("the client reaches its router", lambda: guest.sh("ping -c 1 -W 2 2001:db8:7::1"))
+        transfer(guest, SERVER, guest.sh("ip -6 -br address show dmux0 scope global").split()[2].partition("/")[0])
+
+        router = "--protocol 41 --provider 8 --address 10.0.1.10 --tun v6 --prefix 2001:db8:8::/48"
+        guest.write("/etc/default/dmux-router", f'OPTIONS="{router}"\n')
+        guest.sh("sysctl -w net.ipv6.conf.all.forwarding=1")
+        guest.sh("cp -r r2 /etc/dmux/router; systemctl start dmux-router; udevadm settle")
+        client = EDGE.start("client", "dmux client --provider 8")
+        transfer(guest, EDGE, "2001:db8:8::1")
+
+        guest.sh("systemctl restart systemd-networkd; ip route replace 10.0.1.1 via 10.0.1.254")
+        until("the router answers", lambda: EDGE.sh("ping -c 1 -W 2 2001:db8:8::1"))
+        until("the client reaches its router", lambda: guest.sh("ping -c 1 -W 2 2001:db8:7::1"))
+        client.terminate()
+
+        guest.sh("sysctl -w net.ipv6.conf.all.forwarding=0")
+        until("the router warns", lambda: "does not forward" in berlin.journal(guest, "dmux-router"))
+
+
+def test_the_endpoint_runs_or_ends_for_good(guest):
+    guest.write("/etc/default/dmux-endpoint", 'OPTIONS="--tunnel 198.51.100.1"\n')
+    with undone_by(guest, "systemctl stop dmux-endpoint; systemctl reset-failed"):
+        state = guest.sh("systemctl start dmux-endpoint || true; systemctl show -p SubState dmux-endpoint")
+        if guest.kernel == "stable":
+            expect("SubState=failed", state)
+            expect("Linux 6.6", guest.sh("journalctl --sync; journalctl -u dmux-endpoint"))
+        else:
+            expect("SubState=running", state)
+
+
+def route_events(since):
+    lines = Path("bird.log").read_text()[since:].splitlines()
+    return [text for text in lines if "removed" in text or "session closed" in text]
+
+
+def test_an_upgrade_and_a_restart_of_the_controller_keep_the_route(guest):
+    berlin.check_uplink()
+    since = len(Path("bird.log").read_text())
+    before = guest.sh(f"cat /etc/default/dmux-switch; systemctl show -P MainPID {UNITS}")
+    guest.copy("later.deb")
+    expect("1 upgraded", guest.sh(line("guide/upgrades.md", "apt install").replace("dmux_*", "later")))
+    assert guest.sh(f"cat /etc/default/dmux-switch; systemctl show -P MainPID {UNITS}") == before
+
+    guest.sh(line("guide/upgrades.md", "systemctl restart dmux-controller"))
+    until("the session is back", lambda: "announced" in guest.sh("dmux get announcements"))
+    berlin.check_services()
+    events = route_events(since)
+    assert events and not any("removed" in event for event in events), events
+
+    guest.sh(line("guide/upgrades.md", "dmux gateway drain"))
+    until("the prefix is withdrawn", lambda: not berlin.is_announced())
+    guest.sh(line("guide/upgrades.md", "systemctl restart dmux-switch"))
+    guest.sh(line("guide/upgrades.md", "dmux gateway undrain"))
+    berlin.check_services()
+    until("all is well", lambda: "all is well" in guest.sh(line("guide/upgrades.md", "dmux status")))
+
+
+def test_a_backup_that_root_restores(guest):
+    guest.sh("dmux backup dmux.backup; systemctl stop dmux-controller; rm -r /var/lib/dmux/*")
+    guest.sh("dmux restore dmux.backup --config /etc/dmux/controller.toml")
+    foreign = guest.sh("find /var/lib/dmux -not -user dmux")
+    guest.sh("systemctl start dmux-controller")
+    assert not foreign, foreign
+    guest.sh("dmux group create web --margin-ms 5")
+    berlin.check_services()
+
+
+def test_a_power_cut(guest):
+    guest.sh("sync; dmux metanet create 42 --name last --admit-up-to 1M")
+    guest.cut_power()
+    guest.boot()
+    berlin.check_services()
+    expect("last", guest.sh("dmux get metanets"))
+
+
+def check_withdrawal(guest, verb):
+    until("the prefix is announced", berlin.is_announced)
+    since = len(Path("bird.log").read_text())
+    guest.stop(verb)
+    events = route_events(since)
+    guest.boot()
+    assert events and "removed" in events[0], events
+
+
+def check_single_answers():
+    berlin.check_uplink()
+    for address in ("10.0.1.1", "198.51.100.1"):
+        pings = LAPTOP.sh(f"ping -c 4 -i 0.5 -W 10 {address}")
+        assert "DUP" not in pings and "exceeded" not in pings, pings
+
+
+def test_a_shared_mac_across_networkd_and_a_reboot(guest):
+    guest.write("/etc/sysctl.d/forward.conf", "net.ipv4.ip_forward=1\n")
+    guest.sh(f"sysctl -p /etc/sysctl.d/forward.conf; systemctl stop {UNITS}; rm /etc/dmux/controller.toml")
+    berlin.configure(guest, "--shared-mac")
+    check_single_answers()
+    guest.sh("systemctl restart systemd-networkd")
+    check_single_answers()
+    check_withdrawal(guest, "reboot")
+    check_single_answers()
+    berlin.check_services()
+
+
+def test_a_shutdown_without_dbus_withdraws_the_prefix(guest):
+    guest.sh("systemctl stop dbus.socket dbus.service")
+    check_withdrawal(guest, "poweroff")
+    berlin.check_services()
+
+
+@contextmanager
+def without_the_site(guest):
+    guest.sh(f"systemctl stop {UNITS}")
+    with undone_by(guest, f"systemctl start {UNITS}"):
+        yield
+
+
+def test_the_tests_of_ports(guest):
+    guest.copy("port-tests")
+    with without_the_site(guest):
+        # The tests of failed openings try some hundred ports, which does not depend on the kernel.
+        results = guest.sh("./port-tests --include-ignored --test-threads 2 --skip opening")
+        assert " 0 passed" not in results, results
+
+
+def test_the_plain_lab(guest):
+    with without_the_site(guest):
+        guest.sh("dmux lab")
+
+
+def test_the_lab_of_hosts(guest):
+    with without_the_site(guest):
+        guest.sh("dmux lab --hosts")
