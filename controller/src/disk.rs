@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
 use tokio::time::Instant;
 
 /// Free space below which operators are warned.
@@ -16,9 +17,8 @@ const SPACE_TO_START: u64 = 32 << 20;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of the test writes after a failure.
 const WRITE_TEST_INTERVAL: Duration = Duration::from_secs(2);
-/// First and longest pause between two restarts of the store. A disk may pass the test write and fail the store's.
-const MIN_RESTART_PAUSE: Duration = Duration::from_secs(5);
-const MAX_RESTART_PAUSE: Duration = Duration::from_secs(600);
+/// Pause between two restarts of the store. A disk may pass the test write and fail the store's.
+const RESTART_PAUSE: Backoff = Backoff { min: Duration::from_secs(5), max: Duration::from_secs(600) };
 const TEST_FILE: &str = "write-test.tmp";
 
 /// Bytes that an unprivileged process may write to the file system of a directory, which need not exist yet.
@@ -76,7 +76,7 @@ impl DiskWatch {
             next_space_check: Instant::now(),
             is_low: false,
             next_write_test: None,
-            restart_pause: MIN_RESTART_PAUSE,
+            restart_pause: RESTART_PAUSE.min,
             last_restart: None,
         }
     }
@@ -99,9 +99,9 @@ impl DiskWatch {
         let now = Instant::now();
         let Some(due) = self.next_write_test else {
             tracing::error!("{}", unwritable_warning(error));
-            let has_failed_again = self.last_restart.is_some_and(|at| now < at + MAX_RESTART_PAUSE);
+            let has_failed_again = self.last_restart.is_some_and(|at| now < at + RESTART_PAUSE.max);
             self.restart_pause =
-                if has_failed_again { MAX_RESTART_PAUSE.min(self.restart_pause * 2) } else { MIN_RESTART_PAUSE };
+                if has_failed_again { RESTART_PAUSE.after(self.restart_pause) } else { RESTART_PAUSE.min };
             self.next_write_test = Some(now + self.restart_pause);
             return false;
         };

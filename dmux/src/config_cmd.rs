@@ -7,13 +7,14 @@ use dmux_api::TRIED_KEY;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Config, GetRequest, ProtocolConfig};
 use dmux_controller::model::{Policy, ProtocolConfig as Defaults};
+use dmux_mechanisms::Backoff;
 use tonic::{Code, Response, Status};
 
 use crate::api_client::{ApiArgs, Connection, DEADLINE, Format, LINEARIZABLE_READ, status_error, to_json};
 use crate::output::{print_line, table};
 
-/// First and longest pause between attempts, when other operators change the configuration at the same time.
-const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(500)];
+/// Pause between attempts, when other operators change the configuration at the same time.
+const RETRY_PAUSE: Backoff = Backoff { min: Duration::from_millis(10), max: Duration::from_millis(500) };
 
 /// Show or change the configuration that all gateways share: how the routers of a protocol are selected.
 #[derive(Debug, Args)]
@@ -81,14 +82,15 @@ pub async fn run(args: ConfigArgs) -> anyhow::Result<()> {
 /// Applies the given options. If another change came first, the controller refuses this one, and it is repeated on top
 /// of the other.
 async fn set(mut client: DmuxClient<Connection>, wanted: &SetArgs) -> anyhow::Result<Config> {
-    let (began, [mut pause, longest]) = (Instant::now(), RETRY_PAUSES);
+    let began = Instant::now();
+    let mut pause = RETRY_PAUSE.min;
     loop {
         let current = client.get_config(LINEARIZABLE_READ).await.map_err(status_error)?.into_inner();
         match client.put_config(changed(current, wanted)).await {
             Err(status) if is_outdated(&status) && began.elapsed() < DEADLINE => {
                 // Random, so that commands that were refused together do not collide again.
                 tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
-                pause = longest.min(2 * pause);
+                pause = RETRY_PAUSE.after(pause);
             }
             done => return done.map(Response::into_inner).map_err(status_error),
         }

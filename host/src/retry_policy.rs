@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
+
 /// Retry intervals and timeouts of a router or an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
@@ -28,7 +30,7 @@ impl Default for RetryPolicy {
 
 /// Interval before repetition number `n` of a request, without jitter: doubled with each.
 pub(crate) fn backed_off(timers: &RetryPolicy, n: u32) -> Duration {
-    timers.first_retry.saturating_mul(1 << n.min(16)).min(timers.max_retry)
+    Backoff { min: timers.first_retry, max: timers.max_retry }.nth(n)
 }
 
 /// Maximum length of a displayed text from the network, characters.

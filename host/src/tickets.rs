@@ -13,6 +13,7 @@ use std::time::Duration;
 use dmux_kit::host::Event;
 use dmux_kit::router::{PATH_LEN, ReturnPath};
 use ring::hmac;
+use subtle::ConstantTimeEq;
 
 const MARKER: &[u8; 15] = b"\0dmux keepalive";
 const REQUEST: u8 = 1;
@@ -88,11 +89,10 @@ impl TicketIssuer {
     /// The path for which this router has recently issued the ticket.
     pub fn path_of(&self, now: Duration, ticket: &Ticket) -> Option<ReturnPath> {
         let (signed, tag) = ticket.split_at(SIGNED_LEN);
-        // No short-circuit: timing must not reveal how much of the tag is right.
-        let difference = tag.iter().zip(self.tag(signed).as_ref()).fold(0, |sum, (a, b)| sum | (a ^ b));
+        let is_authentic = bool::from(tag.ct_eq(&self.tag(signed).as_ref()[..TAG_LEN]));
         let (identity, issued) = signed.split_last_chunk()?;
         let age = seconds(now).wrapping_sub(u32::from_be_bytes(*issued));
-        let is_valid = difference == 0 && age <= seconds(TICKET_LIFETIME);
+        let is_valid = is_authentic && age <= seconds(TICKET_LIFETIME);
         identity.last_chunk().filter(|_| is_valid).copied().map(ReturnPath)
     }
 

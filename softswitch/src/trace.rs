@@ -3,6 +3,9 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::time::Duration;
+
+use dmux_mechanisms::RateLimiter;
 
 use crate::ports::PortId;
 
@@ -24,9 +27,7 @@ pub struct TraceConfig {
 pub(crate) struct Tracer {
     config: TraceConfig,
     file: Option<File>,
-    /// The second to which `used` applies.
-    second: u64,
-    used: u32,
+    limiter: RateLimiter,
     skipped: u64,
     number: u64,
 }
@@ -34,7 +35,7 @@ pub(crate) struct Tracer {
 impl Tracer {
     pub(crate) fn new(config: TraceConfig) -> io::Result<Self> {
         let file = config.file.as_ref().map(File::create).transpose()?;
-        Ok(Self { config, file, second: 0, used: 0, skipped: 0, number: 0 })
+        Ok(Self { config, file, limiter: RateLimiter::default(), skipped: 0, number: 0 })
     }
 
     /// Whether to trace a packet received on `port`. `now` is in nanoseconds.
@@ -42,15 +43,10 @@ impl Tracer {
         if !self.config.ports.is_empty() && !self.config.ports.contains(&port) {
             return false;
         }
-        let second = now / 1_000_000_000;
-        if second != self.second {
-            (self.second, self.used) = (second, 0);
-        }
-        if self.used >= self.config.per_second {
+        if !self.limiter.admits_one(Duration::from_nanos(now), self.config.per_second) {
             self.skipped += 1;
             return false;
         }
-        self.used += 1;
         true
     }
 

@@ -3,8 +3,10 @@
 
 mod compat;
 mod files;
+mod handshakes;
 mod refusal_reason;
 mod refusals;
+mod verifier;
 
 use std::io;
 use std::net::IpAddr;
@@ -30,6 +32,13 @@ pub use refusals::Refusals;
 
 #[doc(hidden)]
 pub use compat::*;
+
+/// Items that only other crates of dmux need.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::handshakes::handshakes;
+    pub use crate::verifier::{Trust, Verifier};
+}
 
 /// Timeout of a handshake. Allows for some round trips on the longest path, and for a busy machine.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,30 +112,13 @@ impl Acceptor {
     where
         C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let state = (Box::pin(incoming), JoinSet::new(), self);
-        stream::unfold(state, move |(mut incoming, mut handshakes, acceptor)| async move {
-            loop {
-                let next = tokio::select! {
-                    Some(finished) = handshakes.join_next() => match finished {
-                        Ok(Some(connection)) => Some(Ok(connection)),
-                        Ok(None) | Err(_) => continue,
-                    },
-                    next = incoming.next() => match next {
-                        Some(Ok(connection)) if handshakes.len() < MAX_HANDSHAKES => {
-                            let source = source(&connection);
-                            handshakes.spawn(acceptor.clone().admit(connection, source));
-                            continue;
-                        }
-                        Some(Ok(connection)) => {
-                            acceptor.log_refusal(source(&connection), "there are too many concurrent TLS handshakes");
-                            continue;
-                        }
-                        Some(Err(error)) => Some(Err(error)),
-                        None => None,
-                    },
-                };
-                return next.map(|next| (next, (incoming, handshakes, acceptor)));
+        handshakes::handshakes(incoming, move |connection, running| {
+            let source = source(&connection);
+            if running >= MAX_HANDSHAKES {
+                self.log_refusal(source, "there are too many concurrent TLS handshakes");
+                return None;
             }
+            Some(self.clone().admit(connection, source))
         })
     }
 

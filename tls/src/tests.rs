@@ -1,6 +1,7 @@
 //! Handshakes of one server with valid and invalid clients.
 #![allow(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
+use futures_util::{StreamExt, stream};
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::ClientConfig;
 use rustls::time_provider::TimeProvider;

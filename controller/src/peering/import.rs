@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dmux_controller_core::peering::{HEARTBEAT, Importer, RefusalLog, Side, Step, lapsed_offers};
+use dmux_mechanisms::Backoff;
 use tokio::time::{sleep, sleep_until};
 
 use super::connection::{Connection, unavailable};
@@ -12,9 +13,8 @@ use crate::model::peering::{ClusterId, PeerCluster, PeeringChange, PeeringRefusa
 /// Time without an update after which a connection is lost.
 const SILENT_AFTER: Duration = HEARTBEAT.saturating_mul(3);
 
-/// Pauses after all addresses have failed. They double.
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// Pause after all addresses have failed.
+const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// The imports from one peer.
 pub(super) struct Import {
@@ -28,7 +28,7 @@ pub(super) struct Import {
 
 impl Import {
     pub fn new(peering: Peering, peer: ClusterId) -> Self {
-        Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: MIN_PAUSE }
+        Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: PAUSE.min }
     }
 
     fn read<T>(&self, read: impl FnOnce(&PeerCluster) -> T) -> Option<T> {
@@ -44,7 +44,7 @@ impl Import {
                 self.count_refusals().await;
             }
             sleep(self.pause).await;
-            self.pause = MAX_PAUSE.min(2 * self.pause);
+            self.pause = PAUSE.after(self.pause);
         }
     }
 
@@ -63,7 +63,7 @@ impl Import {
                 Err(refusal) => Err(refusal),
             };
             let Err(refusal) = outcome else {
-                self.pause = MIN_PAUSE;
+                self.pause = PAUSE.min;
                 return None;
             };
             self.failures += 1;
@@ -74,8 +74,8 @@ impl Import {
             if was_open && self.read(|peer| peer.lost.is_none())? {
                 self.set_lost(&refusal).await;
             }
-            if was_open && refusal.reason == Reason::Unavailable && self.peering.clock.mono() > began + 2 * MAX_PAUSE {
-                self.pause = MIN_PAUSE;
+            if was_open && refusal.reason == Reason::Unavailable && self.peering.clock.mono() > began + 2 * PAUSE.max {
+                self.pause = PAUSE.min;
                 return None;
             }
             failures.push((turn, refusal));
@@ -144,7 +144,7 @@ impl Import {
         let Err(error) = self.peering.propose(change).await else { return true };
         tracing::debug!(%error, "a change of the imports was not recorded");
         // A stopped store refuses at once.
-        sleep(MIN_PAUSE).await;
+        sleep(PAUSE.min).await;
         false
     }
 

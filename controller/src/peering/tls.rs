@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tls::HANDSHAKE_TIMEOUT;
+use dmux_tls::internal::{Trust, Verifier, handshakes};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -21,6 +23,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::TcpListenerStream;
 
 use super::connection::{Connection, Dial, Dialled};
 
@@ -45,7 +49,7 @@ impl Identity {
     /// `chain` ends with the certificates of the authorities.
     pub fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, Error> {
         let provider = Arc::new(ring::default_provider());
-        let verifier = Arc::new(KeyHolder(provider.signature_verification_algorithms));
+        let verifier = Arc::new(Verifier(KeyHolder));
         let versions = [&rustls::version::TLS13];
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions)?
@@ -90,27 +94,36 @@ impl Dial for Tls {
 impl Tls {
     /// Passes on the connections of a listener after their handshakes. Runs for ever.
     pub async fn listen(self, listener: TcpListener, accepted: mpsc::Sender<Connection>) {
-        let mut handshakes = JoinSet::new();
-        // Each connection holds a clone of its source's permit.
-        let mut permits = BTreeMap::<IpAddr, Arc<()>>::new();
-        loop {
-            let Ok((tcp, source)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            while handshakes.try_join_next().is_some() {}
-            permits.retain(|_, permit| Arc::strong_count(permit) > 1);
-            let open: usize = permits.values().map(|permit| Arc::strong_count(permit) - 1).sum();
-            let permit = permits.entry(source.ip()).or_default();
-            let has_room = open < MAX_CONNECTIONS && Arc::strong_count(permit) <= MAX_PER_SOURCE;
-            if let Some(identity) = self.0.borrow().clone().filter(|_| has_room) {
-                handshakes.spawn(accept(identity, tcp, permit.clone(), accepted.clone()));
+        let mut permits = Permits::default();
+        let mut connections = pin!(handshakes(TcpListenerStream::new(listener), |tcp, _| {
+            let identity = self.0.borrow().clone()?;
+            let permit = permits.take(tcp.peer_addr().ok()?.ip())?;
+            Some(accept(identity, tcp, permit))
+        }));
+        while let Some(next) = connections.next().await {
+            match next {
+                // Fails only when the controller stops.
+                Ok(connection) => drop(accepted.send(connection).await),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             }
         }
     }
 }
 
-async fn accept(identity: Identity, tcp: TcpStream, permit: Arc<()>, accepted: mpsc::Sender<Connection>) {
+/// Each connection holds a clone of its source's permit.
+#[derive(Default)]
+struct Permits(BTreeMap<IpAddr, Arc<()>>);
+
+impl Permits {
+    fn take(&mut self, source: IpAddr) -> Option<Arc<()>> {
+        self.0.retain(|_, permit| Arc::strong_count(permit) > 1);
+        let open: usize = self.0.values().map(|permit| Arc::strong_count(permit) - 1).sum();
+        let permit = self.0.entry(source).or_default();
+        if open < MAX_CONNECTIONS && Arc::strong_count(permit) <= MAX_PER_SOURCE { Some(permit.clone()) } else { None }
+    }
+}
+
+async fn accept(identity: Identity, tcp: TcpStream, permit: Arc<()>) -> Option<Connection> {
     // Without this, updates are only slower.
     let _ = tcp.set_nodelay(true);
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(identity.server).accept(tcp)).await {
@@ -118,13 +131,13 @@ async fn accept(identity: Identity, tcp: TcpStream, permit: Arc<()>, accepted: m
             let chain = presented(stream.get_ref().1);
             let mut connection = Connection::new(stream, chain);
             connection.permit = Some(permit);
-            // Fails only when the controller stops.
-            let _ = accepted.send(connection).await;
+            return Some(connection);
         }
         // Debug level, because port scans and TCP health checks end here too.
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake at the listener for peers failed"),
         Err(_) => tracing::debug!("a TLS handshake at the listener for peers timed out"),
     }
+    None
 }
 
 fn presented(state: &CommonState) -> Vec<Vec<u8>> {
@@ -132,64 +145,10 @@ fn presented(state: &CommonState) -> Vec<Vec<u8>> {
 }
 
 /// Verifies the signatures of a handshake, and leaves the chain to the caller.
-#[derive(Debug)]
-struct KeyHolder(WebPkiSupportedAlgorithms);
+struct KeyHolder;
 
-/// The methods that both verifier traits have.
-macro_rules! verify_signatures {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signature, &self.0)
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signature, &self.0)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.0.supported_schemes()
-        }
-    };
-}
-
-impl ServerCertVerifier for KeyHolder {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
+impl Trust for KeyHolder {
+    fn verify_chain(&self, _: &[u8], _: &[CertificateDer<'_>], _: UnixTime) -> Result<(), Error> {
+        Ok(())
     }
-
-    verify_signatures!();
-}
-
-impl ClientCertVerifier for KeyHolder {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    verify_signatures!();
 }

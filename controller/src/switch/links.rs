@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
 use dmux_p4rt::client::Session;
 use dmux_p4rt::p4::v1::PacketOut;
 use tokio::sync::{mpsc, watch};
@@ -129,7 +130,8 @@ pub(crate) async fn follow<I: From<PortsDown>>(
                         return;
                     }
                 }
-                if ports.is_some() { POLL_INTERVAL } else { (pause * 2).min(UNSUPPORTED_POLL_INTERVAL) }
+                let unsupported = Backoff { min: POLL_INTERVAL, max: UNSUPPORTED_POLL_INTERVAL };
+                if ports.is_some() { POLL_INTERVAL } else { unsupported.after(pause) }
             }
             Err(_) => POLL_INTERVAL,
         };

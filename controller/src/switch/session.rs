@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::client::{Arbitration, Commit, Event, Events, Session, SessionError, Target};
 use dmux_p4rt::p4::v1::{DigestList, IdleTimeoutNotification, PacketIn, PacketOut};
@@ -15,10 +16,8 @@ use super::pipeline::Pipeline;
 use super::{clone_session, io};
 use crate::plan::{self, Action};
 
-/// First pause before a reconnect; doubles up to [`RECONNECT_MAX`].
-const RECONNECT_MIN: Duration = Duration::from_millis(50);
-/// Maximum pause before a reconnect, and so the maximum wait of a restarted switch.
-const RECONNECT_MAX: Duration = Duration::from_secs(1);
+/// Pause before a reconnect, and so the longest wait of a restarted switch.
+const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 /// Timeout of reads for the operator API. Below the 5 s timeout of `dmux`, because an answer needs more than the
 /// switch's part.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
@@ -111,7 +110,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
     /// Runs until the actor's channel is closed.
     pub async fn run(mut self) {
         let mut generation = 0;
-        let mut pause = RECONNECT_MIN;
+        let mut pause = RECONNECT.min;
         loop {
             let Ok(epoch) = self.epoch.wait_for(Option::is_some).await.map(|e| *e) else { return };
             let election_id = epoch.map(|epoch| ElectionId::of_epoch(epoch, self.node));
@@ -119,7 +118,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
             let target = self.target.borrow().clone();
             let why = match Session::connect(target, election_id).await {
                 Ok((session, events)) => {
-                    pause = RECONNECT_MIN;
+                    pause = RECONNECT.min;
                     if let Some(arrays) = MeterArrays::of(self.pipeline.p4info()) {
                         session.keep_meters_in(arrays.cells());
                     }
@@ -138,7 +137,7 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
                 () = tokio::time::sleep(pause) => {}
                 () = self.inputs.closed() => return,
             }
-            pause = (pause * 2).min(RECONNECT_MAX);
+            pause = RECONNECT.after(pause);
         }
     }
 

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Each crate with the workspace crates that it may use. `dmux` and `dmux-bench` may use all.
+/// Each crate with the workspace crates that it may use. `dmux` and `dmux-bench` may use all, and all may
+/// use `dmux-mechanisms`.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-wire", &[]),
     ("dmux-raft-store", &["dmux-tls"]),
@@ -14,6 +15,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-metrics", &[]),
     ("dmux-tls", &[]),
     ("dmux-kernel", &[]),
+    ("dmux-mechanisms", &[]),
     ("dmux-api", &[]),
     ("dmux-tables", &["dmux-p4rt", "dmux-wire"]),
     ("dmux-softswitch-pipeline", &["dmux-wire"]),
@@ -41,8 +43,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-kit", &[]),
     ("dmux-overlay", &["dmux-kit"]),
     ("dmux-frm", &["dmux-kernel", "dmux-kit", "dmux-overlay", "dmux-wire"]),
-    ("dmux-i3", &["dmux-kit", "dmux-overlay"]),
-    ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
+    ("dmux-i3", &["dmux-kit", "dmux-overlay", "dmux-tls", "dmux-wire"]),
+    ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-tls", "dmux-wire"]),
     ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
     ("dmux-mdp", &["dmux-host", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
@@ -51,8 +53,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
 const FREE: &[&str] = &["dmux", "dmux-bench"];
 
 /// Crates without IO, and libraries that would give them some.
-const PURE: &[&str] = &["dmux-controller-core", "dmux-controller-routing", "dmux-wire"];
-const WITH_IO: &[&str] = &["libc", "rand", "socket2", "tokio", "tonic"];
+const PURE: &[&str] = &["dmux-controller-core", "dmux-controller-routing", "dmux-mechanisms", "dmux-wire"];
+const WITH_IO: &[&str] = &["libc", "rand", "rustix", "socket2", "tokio", "tonic"];
 
 /// The crates of the workspace, as `cargo metadata` describes them.
 fn packages() -> Vec<Value> {
@@ -83,7 +85,7 @@ fn crates_have_only_allowed_dependencies() {
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             let on = dependency["name"].as_str().expect("name");
             assert!(!(PURE.contains(&name) && WITH_IO.contains(&on)), "{name} has no IO, and depends on {on}");
-            if ours.contains(on) {
+            if ours.contains(on) && on != "dmux-mechanisms" {
                 assert!(may.contains(&on), "{name} depends on {on}; it may depend on {may:?} only");
                 seen += 1;
             }

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-/// Silence before the metalink is checked at the gateway; doubled after each check, ...
-const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(300);
-/// ... up to this.
-const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+use dmux_mechanisms::Backoff;
+
+/// Silence before the metalink is checked at the gateway.
+const CHECK_INTERVAL: Backoff = Backoff { min: Duration::from_millis(300), max: Duration::from_secs(20) };
 
 /// Detects that sent packets stay without an answer. Pure.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub(super) struct AnswerTimeout {
 
 impl Default for AnswerTimeout {
     fn default() -> Self {
-        Self { received: Duration::ZERO, checked: Duration::ZERO, since: None, interval: MIN_CHECK_INTERVAL }
+        Self { received: Duration::ZERO, checked: Duration::ZERO, since: None, interval: CHECK_INTERVAL.min }
     }
 }
 
@@ -35,7 +35,7 @@ impl AnswerTimeout {
 
     /// Schedules a check at the longest interval, for packets that the endpoint does not see.
     pub(super) fn may_have_sent(&mut self, now: Duration) {
-        self.interval = MAX_CHECK_INTERVAL;
+        self.interval = CHECK_INTERVAL.max;
         self.sent(now);
     }
 
@@ -52,7 +52,7 @@ impl AnswerTimeout {
     pub(super) fn checked(&mut self, now: Duration) {
         self.checked = now;
         self.since = None;
-        self.interval = MAX_CHECK_INTERVAL.min(2 * self.interval);
+        self.interval = CHECK_INTERVAL.after(self.interval);
     }
 
     /// Whether the metalink is silent, although a request to the gateway is unanswered since `requested`. Packets show

@@ -18,6 +18,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
 use rustls::ClientConfig;
 
 use super::Protected;
@@ -36,16 +37,16 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The same without a session: then no packet causes a router to answer, if either side requires encryption.
 const MAX_INTERVAL_WITHOUT_SESSION: Duration = Duration::from_secs(4);
-/// Interval after a router has answered in the clear only. Doubled after each handshake, up to the maximum.
-const CLEAR_INTERVALS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
+/// Interval after a router has answered in the clear only.
+const CLEAR_INTERVALS: Backoff = Backoff { min: Duration::from_secs(10), max: Duration::from_secs(600) };
 /// Maximum time of an answer. Routers with encryption also return probes in the clear, so only lost answers show that the
 /// router is another one.
 const MAX_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Interval of new keys. Later theft of a key does not reveal earlier packets.
 const REKEY_INTERVAL: Duration = Duration::from_secs(600);
 /// Time without an answer to a packet after which the router may be another one that does not support encryption.
-/// Doubled after each handshake for this reason, up to [`MAX_INTERVAL`], because a stream may be unidirectional.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// It grows with each handshake for this reason, because a stream may be unidirectional.
+const ANSWER_TIMEOUT: Backoff = Backoff { min: Duration::from_secs(3), max: MAX_INTERVAL };
 
 /// Reason for a failure if a router answers in the clear, and ignores handshakes.
 const UNSUPPORTED: &str =
@@ -160,7 +161,7 @@ impl ClientEncryption {
             not_before: Duration::ZERO,
             interval: Duration::ZERO,
             is_silent: false,
-            answer_timeout: ANSWER_TIMEOUT,
+            answer_timeout: ANSWER_TIMEOUT.min,
             change: None,
             has_new_keys: false,
             failure: None,
@@ -230,7 +231,7 @@ impl ClientEncryption {
             let unanswered = self.current.as_ref().and_then(|current| current.unanswered);
             let is_unanswered = unanswered.is_some_and(|since| now >= since + self.answer_timeout);
             self.answer_timeout =
-                if is_unanswered { MAX_INTERVAL.min(2 * self.answer_timeout) } else { ANSWER_TIMEOUT };
+                if is_unanswered { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
             match Initiator::start(self.tls.clone()) {
                 Ok((initiator, client_hello)) => {
                     let step = Step::Hello { initiator, client_hello, cookie: NO_COOKIE, answer: Answer::default() };
@@ -408,14 +409,14 @@ impl ClientEncryption {
             tracing::warn!("no encryption with this router: {error}");
         }
         self.failure = error;
-        let (min, max) = if is_answered_in_clear && !self.is_required {
+        let backoff = if is_answered_in_clear && !self.is_required {
             CLEAR_INTERVALS
         } else if self.failure.is_none() && self.current.is_none() {
-            (MIN_INTERVAL, MAX_INTERVAL_WITHOUT_SESSION)
+            Backoff { min: MIN_INTERVAL, max: MAX_INTERVAL_WITHOUT_SESSION }
         } else {
-            (MIN_INTERVAL, MAX_INTERVAL)
+            Backoff { min: MIN_INTERVAL, max: MAX_INTERVAL }
         };
-        self.interval = (2 * self.interval).clamp(min, max);
+        self.interval = backoff.after(self.interval);
         self.not_before = now + self.interval;
         self.is_silent = !is_answered_in_clear;
         let unanswered = self.current.as_ref().and_then(|current| current.unanswered);

@@ -15,7 +15,6 @@
 //! | --- | --- |
 //! | `message` | format of the messages |
 //! | `tls` | the handshake's cryptography |
-//! | `replay` | replay window |
 //! | `session` | protection of packets with the keys of a handshake |
 //! | `session_table` | a router's sessions, and their limits |
 //! | `client`, `router` | state machines of both sides (pure) |
@@ -27,7 +26,6 @@
 
 mod client;
 mod message;
-mod replay;
 mod requirement;
 mod router;
 mod session;

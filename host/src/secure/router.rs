@@ -16,6 +16,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_mechanisms::{Cookies, RateLimiter, SourceLimiter};
 use dmux_wire::{GatewayId, Origin};
 use rustls::ServerConfig;
 
@@ -33,14 +34,10 @@ const MAX_UNVERIFIED: u32 = 200;
 const MAX_HANDSHAKES: u32 = 1000;
 /// Maximum number of handshakes per second from one IPv4 address, so that one host cannot keep the others from theirs.
 const MAX_PER_SOURCE: u32 = 250;
-/// Number of counters for this. Addresses with the same hash share one.
-const SOURCES: usize = 32;
 /// Maximum number of incomplete handshakes. Each takes some kilobytes.
 const MAX_PENDING: usize = 4096;
 /// Lifetime of an incomplete handshake: longer than all transmissions of a message.
 pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Validity of a cookie: between one and two of these.
-const COOKIE_PERIOD_S: u64 = 60;
 /// The gateway in the origins of sessions. No gateway has this id.
 const NO_GATEWAY: GatewayId = GatewayId(0);
 
@@ -77,7 +74,8 @@ pub(crate) enum Received<'a> {
 pub struct RouterEncryption {
     tls: Arc<ServerConfig>,
     is_required: bool,
-    /// Key of cookies and session identifiers.
+    cookies: Cookies<8>,
+    /// Key of session identifiers.
     secret: RandomState,
     sessions: SessionTable,
     pending: HashMap<(Origin, u64), Pending>,
@@ -85,10 +83,8 @@ pub struct RouterEncryption {
     order: VecDeque<(Duration, (Origin, u64))>,
     /// Number of started handshakes.
     started: u32,
-    unverified: PerSecond,
-    handshakes: PerSecond,
-    /// Handshakes by the hash of their IPv4 address.
-    by_source: [PerSecond; SOURCES],
+    unverified: RateLimiter,
+    handshakes: SourceLimiter<Source>,
     /// Number of data messages that failed authentication, with all keys.
     failed_decryptions: u64,
     /// Number of packets that were dropped because they were in the clear.
@@ -103,34 +99,20 @@ enum Pending {
     Complete(u32),
 }
 
-/// Number of events in the current second.
-#[derive(Debug, Default)]
-struct PerSecond(u64, u32);
-
-impl PerSecond {
-    fn allows(&mut self, now: Duration, max: u32) -> bool {
-        if self.0 != now.as_secs() {
-            *self = Self(now.as_secs(), 0);
-        }
-        self.1 = self.1.saturating_add(1);
-        self.1 <= max
-    }
-}
-
 impl RouterEncryption {
     /// Packets in the clear are accepted, unless encryption `is_required`. `secret` must be random.
     pub fn new(is_required: bool, credentials: &Credentials, secret: RandomState) -> Result<Self, HandshakeError> {
         Ok(Self {
             tls: server_config(credentials)?,
             is_required,
+            cookies: Cookies::new(&rand::random()),
             secret,
             sessions: SessionTable::default(),
             pending: HashMap::new(),
             order: VecDeque::new(),
             started: 0,
-            unverified: PerSecond::default(),
-            handshakes: PerSecond::default(),
-            by_source: Default::default(),
+            unverified: RateLimiter::default(),
+            handshakes: SourceLimiter::new(MAX_PER_SOURCE, MAX_HANDSHAKES),
             failed_decryptions: 0,
             refused_in_clear: 0,
             packet: Vec::new(),
@@ -252,16 +234,16 @@ impl RouterEncryption {
     ) -> Option<Vec<u8>> {
         let key = (from, handshake);
         if !self.pending.contains_key(&key) {
-            let period = now.as_secs() / COOKIE_PERIOD_S;
-            let cookies = [period, period.saturating_sub(1)].map(|period| self.secret.hash_one((from, period)));
-            if !cookies.contains(&cookie) && !self.unverified.allows(now, MAX_UNVERIFIED) {
-                return Some(Message::Retry { handshake, cookie: cookies[0] }.to_vec());
+            let mut origin = vec![u8::from(matches!(from, Origin::Metalink { .. }))];
+            from.emit(&mut origin);
+            let is_proven = self.cookies.check(now, &origin, &cookie.to_be_bytes());
+            if !is_proven && !self.unverified.admits_one(now, MAX_UNVERIFIED) {
+                let cookie = u64::from_be_bytes(self.cookies.make(now, &origin));
+                return Some(Message::Retry { handshake, cookie }.to_vec());
             }
+
             let source = Source::from(from);
-            if !self.sessions.has_room(source)
-                || !self.by_source[self.secret.hash_one(source) as usize % SOURCES].allows(now, MAX_PER_SOURCE)
-                || !self.handshakes.allows(now, MAX_HANDSHAKES)
-            {
+            if !self.sessions.has_room(source) || !self.handshakes.admit(now, source, 1) {
                 return None;
             }
             let id = self.free_id()?;

@@ -11,10 +11,10 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
+use dmux_mechanisms::ReplayWindow;
 use rustls::quic::{Keys, PacketKey};
 
 use super::message::{DATA_HEADER_LEN, data_header, session_and_counter};
-use super::replay::ReplayWindow;
 
 const TAG_LEN: usize = 16;
 /// Bytes that encryption adds to a packet.

@@ -8,15 +8,15 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_tls::internal::{Trust, Verifier};
 use parking_lot::Mutex;
 use rustls::client::Resumption;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
 use rustls::crypto::ring::{default_provider, kx_group};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::quic::{ClientConnection, Connection, KeyChange, Keys, ServerConnection, Version};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, Error, ServerConfig, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use thiserror::Error as ThisError;
 
@@ -92,7 +92,7 @@ pub(super) fn client_config(
     name: CheckedName,
 ) -> Result<Arc<ClientConfig>, HandshakeError> {
     let provider = provider();
-    let verifier = RouterVerifier { check, name, algorithms: provider.signature_verification_algorithms };
+    let verifier = Verifier(RouterVerifier { check, name });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
@@ -212,51 +212,20 @@ impl fmt::Debug for Responder {
 struct RouterVerifier {
     check: Option<Arc<CheckChain>>,
     name: CheckedName,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl fmt::Debug for RouterVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RouterVerifier").field("is_authenticated", &self.check.is_some()).finish_non_exhaustive()
-    }
-}
-
-impl ServerCertVerifier for RouterVerifier {
-    fn verify_server_cert(
-        &self,
-        router: &CertificateDer<'_>,
-        issuers: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+impl Trust for RouterVerifier {
+    fn verify_chain(&self, router: &[u8], issuers: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         if let Some(check) = &self.check {
-            let chain: Vec<_> = std::iter::once(router).chain(issuers).map(|der| der.to_vec()).collect();
+            let chain: Vec<_> =
+                std::iter::once(router.to_vec()).chain(issuers.iter().map(|der| der.to_vec())).collect();
             let name = check(Duration::from_secs(now.as_secs()), &chain).map_err(Error::General)?;
             *self.name.lock() = Some(name);
         }
-        Ok(ServerCertVerified::assertion())
+        Ok(())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not supported".into()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+    fn schemes() -> Vec<SignatureScheme> {
         vec![SignatureScheme::ED25519]
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dmux_mechanisms::smoothed_rtt;
 use serde::{Deserialize, Serialize};
 
 /// Time after which a probe counts as lost, unless the path is slow.
@@ -198,7 +199,7 @@ impl PathStatistics {
         self.smoothed = Some(match self.smoothed {
             None => (sample, sample / 2),
             Some((smoothed, variation)) => {
-                ((smoothed * 7 + sample) / 8, (variation * 3 + smoothed.abs_diff(sample)) / 4)
+                (smoothed_rtt(smoothed, sample), (variation * 3 + smoothed.abs_diff(sample)) / 4)
             }
         });
     }

@@ -40,6 +40,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::pin::pin;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
 use dmux_wire::{ProtocolId, ProviderId, SHIM_LEN, Shim, ShimKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -77,9 +78,8 @@ pub const DEFAULT_MTU: u16 = 1500 - 20 - 8 - 8 - 8;
 pub const IPV6: ProtocolId = ProtocolId(41);
 /// Interval of keepalives on an idle tunnel. NAT mappings expire, some after 30 s.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Interval before the first keepalive while no packet has come back, because the router may have just started. Doubled
-/// after each.
-const FIRST_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval of keepalives while no packet has come back, because the router may have just started.
+const EARLY_KEEPALIVES: Backoff = Backoff { min: Duration::from_millis(100), max: KEEPALIVE_INTERVAL };
 
 /// Configuration of a tunnel.
 #[derive(Debug, Clone)]
@@ -247,7 +247,7 @@ impl Tunnel {
         let mut shim = Vec::with_capacity(SHIM_LEN);
         self.shim.emit(&mut shim);
         let (mut out, mut back) = (Vec::new(), vec![0; MAX_FRAME]);
-        let (mut quiet_since, mut patience) = (Instant::now(), FIRST_KEEPALIVE_INTERVAL);
+        let (mut quiet_since, mut patience) = (Instant::now(), EARLY_KEEPALIVES.min);
         let mut silence = Silence::new(self.started.elapsed());
         let mut has_moved = false;
         if let Some(metalink) = &mut self.metalink {
@@ -270,7 +270,7 @@ impl Tunnel {
             };
             // Send a keepalive at once: the router learns the client's return path from it.
             if changes {
-                patience = FIRST_KEEPALIVE_INTERVAL;
+                patience = EARLY_KEEPALIVES.min;
                 self.monitor.path_changed();
                 let now = self.started.elapsed();
                 if let Some(path) = &mut self.path {
@@ -329,7 +329,7 @@ impl Tunnel {
                         }
                         continue;
                     }
-                    () = sleep_until(quiet_since + patience) => patience = KEEPALIVE_INTERVAL.min(2 * patience),
+                    () = sleep_until(quiet_since + patience) => patience = EARLY_KEEPALIVES.after(patience),
                     () = until(self.started, self.path.as_ref().map(PathMtuDiscovery::due)) => {
                         self.send_mtu_probes(&shim, &mut tell).await?;
                         continue;

@@ -13,6 +13,8 @@
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
+
 use crate::device::packet_too_big::{self, ROUTER};
 use crate::device::{MIN_MTU, MIN_PROBE};
 
@@ -27,10 +29,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const ACTIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The same after a packet that a narrower path would drop: its stream stalls until the next round.
 const STREAM_INTERVAL: Duration = Duration::from_secs(3);
-/// Interval before the next round if no probe has returned, because the network may have just started. Doubled after
-/// each, up to the maximum.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// Interval before the next round if no probe has returned, because the network may have just started.
+const RETRY_INTERVAL: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(300) };
 
 /// State of the discovery. Pure.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl PathMtuDiscovery {
             round_trip: Duration::ZERO,
             passed: 0,
             known: None,
-            retry_interval: MIN_RETRY_INTERVAL,
+            retry_interval: RETRY_INTERVAL.min,
             is_reported: false,
         }
     }
@@ -117,8 +117,8 @@ impl PathMtuDiscovery {
             self.restart(now + interval.unwrap_or(ROUND_INTERVAL));
             self.known = Some(passed);
         } else {
-            self.restart(now + retry_interval.min(interval.unwrap_or(MAX_RETRY_INTERVAL)));
-            (self.known, self.retry_interval) = (known, MAX_RETRY_INTERVAL.min(2 * retry_interval));
+            self.restart(now + retry_interval.min(interval.unwrap_or(RETRY_INTERVAL.max)));
+            (self.known, self.retry_interval) = (known, RETRY_INTERVAL.after(retry_interval));
         }
     }
 
@@ -232,9 +232,9 @@ mod tests {
         assert_eq!(round(&mut path, &mut now, 1430, false), (vec![1420], vec![1456, 1448, 1420]));
         assert_eq!(round(&mut path, &mut now, 1500, false).0, [1456]);
         assert_eq!(round(&mut path, &mut now, 0, false).0, [0_u16; 0], "nothing returns, so nothing is known");
-        assert_eq!(path.due(), now + MIN_RETRY_INTERVAL);
+        assert_eq!(path.due(), now + RETRY_INTERVAL.min);
         round(&mut path, &mut now, 0, false);
-        assert_eq!(path.due(), now + 2 * MIN_RETRY_INTERVAL);
+        assert_eq!(path.due(), now + 2 * RETRY_INTERVAL.min);
         path.returned(1457);
         assert_eq!(path.passes(now), None, "it was never sent");
     }

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-/// Time for which the router is unreachable before the first change. Doubled after each, ...
-const MIN_INTERVAL: Duration = Duration::from_secs(3);
-/// ... up to this. Each port leaves an entry in the NAT, for 30 s to some minutes.
-const MAX_INTERVAL: Duration = Duration::from_secs(15);
+use dmux_mechanisms::Backoff;
+
+/// Time for which the router is unreachable before a change. Each port stays in the NAT for 30 s to some minutes.
+const INTERVAL: Backoff = Backoff { min: Duration::from_secs(3), max: Duration::from_secs(15) };
 
 /// The schedule of changes since the last datagram from the service address. Pure.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,10 +20,10 @@ pub(super) struct PortChanges {
 impl PortChanges {
     /// Whether to change the port now. Called at each solicitation of an unreachable router.
     pub(super) fn is_due(&mut self, now: Duration) -> bool {
-        let (since, interval) = *self.interval.get_or_insert((now, MIN_INTERVAL));
+        let (since, interval) = *self.interval.get_or_insert((now, INTERVAL.min));
         let is_due = now >= since + interval;
         if is_due {
-            self.interval = Some((now, MAX_INTERVAL.min(2 * interval)));
+            self.interval = Some((now, INTERVAL.after(interval)));
         }
         is_due
     }

@@ -9,10 +9,11 @@
 
 use std::time::Duration;
 
-/// Time without a packet after a sent one, before the first solicitation.
-const MIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same while only solicitations are answered, because a stream may be unidirectional: doubled up to this.
-const MAX_ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+use dmux_mechanisms::Backoff;
+
+/// Time without a packet after a sent one, before the first solicitation. It grows while only solicitations are
+/// answered, because a stream may be unidirectional.
+const ANSWER_TIMEOUT: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(20) };
 /// Timeouts of the successive solicitations. With the one above, their sum is longer than a controller needs to fail
 /// over.
 const SOLICITATION_TIMEOUTS: [Duration; 3] =
@@ -40,7 +41,7 @@ pub(super) struct Reachability {
 impl Reachability {
     /// Unreachable until the first packet.
     pub(super) fn new(now: Duration) -> Self {
-        Self { is_reachable: false, received: now, due: now, unanswered: 0, answer_timeout: MIN_ANSWER_TIMEOUT }
+        Self { is_reachable: false, received: now, due: now, unanswered: 0, answer_timeout: ANSWER_TIMEOUT.min }
     }
 
     pub(super) fn is_reachable(&self) -> bool {
@@ -67,8 +68,7 @@ impl Reachability {
     /// Handles a packet from the network. `by_router`: from the router itself, not from a host behind it. Returns
     /// whether the router was unreachable.
     pub(super) fn received(&mut self, now: Duration, by_router: bool) -> bool {
-        let answer_timeout =
-            if by_router { MAX_ANSWER_TIMEOUT.min(2 * self.answer_timeout) } else { MIN_ANSWER_TIMEOUT };
+        let answer_timeout = if by_router { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
         let was_reachable = self.is_reachable;
         *self = Self { is_reachable: true, received: now, due: now + IDLE_TIMEOUT, unanswered: 0, answer_timeout };
         !was_reachable
@@ -116,7 +116,7 @@ mod tests {
         let mut router = Reachability::new(Duration::ZERO);
         assert!(router.received(SECOND, false));
         router.sent(10 * SECOND);
-        router.sent(10 * SECOND + MIN_ANSWER_TIMEOUT / 2);
+        router.sent(10 * SECOND + ANSWER_TIMEOUT.min / 2);
         let times = solicitations(&mut router, 14 * SECOND);
         let expected =
             [(10_500, true), (11_000, true), (12_000, true), (13_000, false), (13_250, false), (13_500, false)];

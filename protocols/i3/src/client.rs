@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
 use dmux_overlay::encoding::{decode, encode, padded};
 use ed25519_dalek::SigningKey;
 
@@ -162,7 +163,7 @@ impl Client {
             (ToHost::Inserted { cookie, id, result }, _) if self.cookies.contains(&cookie) => {
                 let lease = self.leases.get_mut(&id)?;
                 lease.send_at = now + lease.interval;
-                lease.interval = RENEWAL_INTERVAL.min(2 * lease.interval);
+                lease.interval = Backoff { min: RETRY_INTERVAL, max: RENEWAL_INTERVAL }.after(lease.interval);
                 let is_renewal = std::mem::replace(&mut lease.is_confirmed, true);
                 match result {
                     Err(error) if is_renewal => tracing::warn!(?id, "a trigger is not renewed: {error}"),

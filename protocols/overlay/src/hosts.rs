@@ -8,9 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::ReturnPath;
-use ring::hmac;
-
-use crate::rate::RateLimiter;
+use dmux_mechanisms::{Cookies, RateLimiter};
 
 /// Maximum number of hosts, and of those behind one NAT.
 const MAX_HOSTS: usize = 1 << 16;
@@ -19,8 +17,6 @@ pub const MAX_HOSTS_PER_ADDRESS: usize = 256;
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which silent hosts are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A cookie is valid in the period in which it was made, and in the next one.
-const COOKIE_PERIOD_S: u64 = 30;
 /// 100 attachments a second for each address, and their burst.
 const ATTACHMENT_COST: Duration = Duration::from_millis(10);
 const ATTACHMENT_BURST: Duration = Duration::from_secs(4);
@@ -69,14 +65,14 @@ pub struct Attachments<State> {
     hosts: HashMap<ReturnPath, Attachment<State>>,
     /// Hosts on metalinks have no address.
     addresses: HashMap<Option<Ipv4Addr>, Address>,
-    secret: hmac::Key,
+    cookies: Cookies<8>,
     expire_at: Duration,
 }
 
 impl<State> Attachments<State> {
     pub fn new(secret: [u8; 32]) -> Self {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret);
-        Self { hosts: HashMap::new(), addresses: HashMap::new(), secret, expire_at: Duration::ZERO }
+        let cookies = Cookies::new(&secret);
+        Self { hosts: HashMap::new(), addresses: HashMap::new(), cookies, expire_at: Duration::ZERO }
     }
 
     pub fn count(&self) -> usize {
@@ -85,17 +81,11 @@ impl<State> Attachments<State> {
 
     /// The current cookie of a path.
     pub fn cookie(&self, now: Duration, path: ReturnPath) -> u64 {
-        self.cookie_of(now.as_secs() / COOKIE_PERIOD_S, path)
-    }
-
-    fn cookie_of(&self, period: u64, path: ReturnPath) -> u64 {
-        let tag = hmac::sign(&self.secret, &[&period.to_be_bytes()[..], &path.0].concat());
-        tag.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+        u64::from_be_bytes(self.cookies.make(now, &path.0))
     }
 
     pub fn is_valid(&self, now: Duration, path: ReturnPath, cookie: u64) -> bool {
-        let period = now.as_secs() / COOKIE_PERIOD_S;
-        [period, period.wrapping_sub(1)].map(|period| self.cookie_of(period, path)).contains(&cookie)
+        self.cookies.check(now, &path.0, &cookie.to_be_bytes())
     }
 
     /// The host at a path, if the cookie is its own.

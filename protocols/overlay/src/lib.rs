@@ -13,7 +13,6 @@ pub mod encoding;
 pub mod hosts;
 mod link;
 pub mod mesh;
-pub mod rate;
 pub mod socket;
 
 use std::collections::BTreeMap;
@@ -23,11 +22,4 @@ pub fn count<Reason: Ord>(drops: &mut BTreeMap<Reason, u64>, result: Result<(), 
     if let Err(reason) = result {
         *drops.entry(reason).or_default() += 1;
     }
-}
-
-/// A bijection that spreads each bit over all others: the finalizer of SplitMix64.
-pub fn mix(value: u64) -> u64 {
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
 }

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_mechanisms::ReplayWindow;
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use ring::aead::{self, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce};
 use ring::{hkdf, hmac};
@@ -96,9 +97,7 @@ struct Session<Update> {
     sealing: LessSafeKey,
     opening: LessSafeKey,
     sent: u64,
-    /// The highest received counter, and a bit for it and each one below (RFC 4303 §3.4.3).
-    highest: u64,
-    window: u128,
+    received: ReplayWindow,
     /// Sequence number of the next updates from the neighbour, and of the first unacknowledged ones to it.
     expected: u64,
     acknowledged: u64,
@@ -189,8 +188,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
                     sealing: key(self.own, [self.nonce, nonce])?,
                     opening: key(self.neighbour, [nonce, self.nonce])?,
                     sent: 0,
-                    highest: 0,
-                    window: 0,
+                    received: ReplayWindow::default(),
                     expected: 0,
                     acknowledged: 0,
                     unacknowledged: VecDeque::new(),
@@ -281,14 +279,12 @@ impl<Update> Session<Update> {
             return None;
         };
         let counter = u64::from_be_bytes(*counter);
+        if !self.received.is_new(counter) {
+            return None;
+        }
         let body = self.opening.open_in_place(nonce(counter), Aad::empty(), body).ok()?;
-        let shifted = |bits: u128, by: u64| bits.unbounded_shl(by.try_into().unwrap_or(u32::MAX));
-        self.window = shifted(self.window, counter.saturating_sub(self.highest));
-        self.highest = self.highest.max(counter);
-        let bit = shifted(1, self.highest - counter);
-        let is_new = bit & !self.window != 0;
-        self.window |= bit;
-        is_new.then_some(body)
+        self.received.receive(counter);
+        Some(body)
     }
 }
 
@@ -365,7 +361,7 @@ mod tests {
         let mut a = link(1, 1, 2, 10);
         let mut b = link(2, 2, 1, 20);
         handshake(&mut a, &mut b);
-        let sealed: Vec<_> = (0..200).map(|_| a.seal_packet(&(), b"news").unwrap()).collect();
+        let sealed: Vec<_> = (0..2000).map(|_| a.seal_packet(&(), b"news").unwrap()).collect();
         let mut accepts =
             |datagram: &[u8]| matches!(b.receive(NOW, &mut datagram.to_vec()), Ok(Received::Packet(b"news")));
         for at in 0..sealed[0].len() {
@@ -373,7 +369,7 @@ mod tests {
             changed[at] ^= 1;
             assert!(!accepts(&changed) && !accepts(&sealed[0][..at]));
         }
-        let accepted = [5, 0, 5, 0, 199, 100, 100, 6].map(|n| accepts(&sealed[n]));
+        let accepted = [5, 0, 5, 0, 1999, 100, 100, 6].map(|n| accepts(&sealed[n]));
         assert_eq!(accepted, [true, true, false, false, true, true, false, false]);
     }
 

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::Peer;
+use dmux_mechanisms::RateLimiter;
 use ed25519_dalek::SigningKey;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::link::{Link, Received};
 pub use crate::link::{Protocol, Rejection};
-use crate::rate::RateLimiter;
 
 /// Time for which a router counts as certified after its registration has ended, as it does when its gateway fails.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(30);

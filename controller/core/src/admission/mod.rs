@@ -4,9 +4,7 @@
 //! all state about senders is bounded.
 
 pub mod chain;
-mod cookies;
 mod pending;
-mod rate_limiter;
 mod refusal;
 
 use std::time::Duration;
@@ -15,9 +13,7 @@ use dmux_wire::GatewayId;
 use thiserror::Error;
 
 pub use chain::{Authorities, AuthorityError, ChainError};
-pub(crate) use cookies::{COOKIE_WINDOW, Cookies};
 pub(crate) use pending::PendingRequests;
-pub(crate) use rate_limiter::RateLimiter;
 pub use refusal::Refused;
 pub(crate) use refusal::{MAX_TEXT, truncate};
 
@@ -25,6 +21,9 @@ pub(crate) use refusal::{MAX_TEXT, truncate};
 pub const PROPOSAL_DEADLINE: Duration = Duration::from_secs(30);
 /// Retry time in refusals for temporary reasons.
 pub const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// Guessing one of a gateway's cookies takes 2¹²⁷ attempts on average.
+pub(crate) type Cookies = dmux_mechanisms::Cookies<16>;
 
 /// Identifier that connects an effect with its outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

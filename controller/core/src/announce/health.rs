@@ -20,6 +20,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
+
 use self::test_frames::TestFrames;
 use super::Announcement;
 use crate::model::Ipv4Prefix;
@@ -30,10 +32,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which the prefixes are announced with a low preference before they are withdrawn, so that routers use other
 /// gateways before this one's routes are gone.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// Health that is required after the first fault before the prefixes are announced again. Doubles with each further
-/// fault, up to [`MAX_HOLD_DOWN`].
-const MIN_HOLD_DOWN: Duration = Duration::from_secs(3);
-const MAX_HOLD_DOWN: Duration = Duration::from_secs(60);
+/// Health that is required after a fault before the prefixes are announced again.
+const HOLD_DOWN: Backoff = Backoff { min: Duration::from_secs(3), max: Duration::from_secs(60) };
 /// Health after which a fault counts as the first one again.
 const STABLE_AFTER: Duration = Duration::from_secs(300);
 
@@ -258,13 +258,13 @@ impl Health {
                 Availability::Starting { fault, until }
             }
             (Availability::Starting { .. }, Some(fault)) => {
-                self.hold_down = MIN_HOLD_DOWN;
+                self.hold_down = HOLD_DOWN.min;
                 Availability::Down { fault, healthy_since: None }
             }
             (up @ Availability::Up { .. }, None) => up,
             (Availability::Up { since }, Some(fault)) => {
                 let is_first = self.hold_down.is_zero() || now.saturating_sub(since) >= STABLE_AFTER;
-                self.hold_down = if is_first { MIN_HOLD_DOWN } else { (self.hold_down * 2).min(MAX_HOLD_DOWN) };
+                self.hold_down = if is_first { HOLD_DOWN.min } else { HOLD_DOWN.after(self.hold_down) };
                 Availability::Down { fault, healthy_since: None }
             }
             (Availability::Down { .. }, Some(fault)) => Availability::Down { fault, healthy_since: None },

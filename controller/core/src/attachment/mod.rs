@@ -54,13 +54,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_mechanisms::SourceLimiter;
 use dmux_tables::PortId;
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::{Kind, MetalinkError};
 use dmux_wire::{GatewayId, MacAddr, Now, PuntReason, WireError};
 use thiserror::Error;
 
-use crate::admission::{AdmissionConfig, Authorities, Cookies, RateLimiter, Refused};
+use crate::admission::{AdmissionConfig, Authorities, Cookies, Refused};
 use crate::arp_icmp::Outgoing;
 use crate::lending::Loans;
 use crate::model::{Command, Endpoint, LinkKey, Metalink, MetalinkId, Model, Reply};
@@ -226,10 +227,10 @@ pub struct Attachments {
     wishes: ApprovalRequests,
     notified: NotifiedMetalinks,
     loans: Arc<Loans>,
-    discoveries: RateLimiter<u16>,
-    attachments: RateLimiter<u16>,
-    verifications: RateLimiter<u16>,
-    requests: RateLimiter<Endpoint>,
+    discoveries: SourceLimiter<u16>,
+    attachments: SourceLimiter<u16>,
+    verifications: SourceLimiter<u16>,
+    requests: SourceLimiter<Endpoint>,
     counts: Counts,
     has_quorum: bool,
     /// End of the last lease that this gateway has extended without a quorum, ms since the Unix epoch.
@@ -249,10 +250,10 @@ impl Attachments {
             wishes: ApprovalRequests::default(),
             notified: NotifiedMetalinks::default(),
             loans: Arc::default(),
-            discoveries: RateLimiter::new(DISCOVERIES_PER_PORT, DISCOVERIES_PER_SECOND),
-            attachments: RateLimiter::new(ATTACHMENTS_PER_PORT, ATTACHMENTS_PER_SECOND),
-            verifications: RateLimiter::new(VERIFICATIONS_PER_PORT, VERIFICATIONS_PER_SECOND),
-            requests: RateLimiter::new(REQUESTS_PER_ENDPOINT, REQUESTS_PER_SECOND),
+            discoveries: SourceLimiter::new(DISCOVERIES_PER_PORT, DISCOVERIES_PER_SECOND),
+            attachments: SourceLimiter::new(ATTACHMENTS_PER_PORT, ATTACHMENTS_PER_SECOND),
+            verifications: SourceLimiter::new(VERIFICATIONS_PER_PORT, VERIFICATIONS_PER_SECOND),
+            requests: SourceLimiter::new(REQUESTS_PER_ENDPOINT, REQUESTS_PER_SECOND),
             counts: Counts::default(),
             has_quorum: true,
             extended_until: 0,

@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
 use dmux_tables::{AccessLinkIndex, AnyEntry, LanForwardAction, LanForwardKey, LanSourceKey, PortId, VlanId};
 use dmux_wire::MacAddr;
 use thiserror::Error;
@@ -80,12 +81,8 @@ struct LinkTable {
     provisioned: Option<VlanId>,
     /// Addresses of the link, by their last digest.
     by_age: BTreeSet<((Duration, u64), LanMac)>,
-    /// Tokens of the rate limit in millionths of a change, and the time of the last update.
-    tokens: u64,
-    counted: Duration,
+    changes: RateLimiter,
 }
-
-const TOKEN: u64 = 1_000_000;
 
 /// The MAC address table of the access LANs.
 #[derive(Debug)]
@@ -106,8 +103,7 @@ impl MacTable {
             ports: link.port_ids().collect(),
             provisioned: link.provisioned(),
             by_age: BTreeSet::new(),
-            tokens: u64::MAX,
-            counted: Duration::ZERO,
+            changes: RateLimiter::default(),
         };
         Self {
             links: site.links().map(|(index, described)| (index, link(described))).collect(),
@@ -229,17 +225,8 @@ impl MacTable {
 impl LinkTable {
     /// Whether the rate limit allows one more change. Each of `links` has an equal share.
     fn take_token(&mut self, now: Duration, links: usize) -> bool {
-        let links = links.max(1) as u64;
-        let burst = (u64::from(LEARN_BURST) * TOKEN / links).max(TOKEN);
-        let since = now.saturating_sub(self.counted).as_micros();
-        let gained = u64::try_from(since).unwrap_or(u64::MAX).saturating_mul(LEARN_PER_SECOND.into()) / links;
-        self.counted = self.counted.max(now);
-        self.tokens = self.tokens.saturating_add(gained).min(burst);
-        let enough = self.tokens >= TOKEN;
-        if enough {
-            self.tokens -= TOKEN;
-        }
-        enough
+        let interval = Duration::from_secs(1) / LEARN_PER_SECOND;
+        self.changes.admits(now, interval * links.max(1) as u32, interval * LEARN_BURST)
     }
 }
 

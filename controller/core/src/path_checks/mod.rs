@@ -25,6 +25,7 @@ pub mod traffic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
 use dmux_wire::splitmix::mix;
 
 /// Unanswered checks after which a target has failed.
@@ -139,8 +140,7 @@ pub struct PathChecks<K> {
     targets: BTreeMap<K, Target>,
     by_nonce: BTreeMap<u32, K>,
     queues: [BTreeSet<(Duration, K)>; 2],
-    /// The time up to which each queue has used its rate.
-    used_until: [Duration; 2],
+    limiters: [RateLimiter; 2],
     failed: BTreeSet<K>,
     /// Targets that have failed or returned since [`Self::take_changes`].
     changed: BTreeSet<K>,
@@ -156,7 +156,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             targets: BTreeMap::new(),
             by_nonce: BTreeMap::new(),
             queues: Default::default(),
-            used_until: [Duration::ZERO; 2],
+            limiters: Default::default(),
             failed: BTreeSet::new(),
             changed: BTreeSet::new(),
             seed,
@@ -279,24 +279,28 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
+    /// The time from which the rate limit of a queue allows a check.
+    fn available_at(&self, queue: usize) -> Duration {
+        self.limiters[queue].available_at(SPACING[queue] * BURST)
+    }
+
     /// The frames to send now, and the time of the next call.
     pub fn tick(&mut self, now: Duration) -> (Vec<Outbound<K>>, Option<Duration>) {
         let mut frames = Vec::new();
         let mut self_test = None;
         for (queue, spacing) in SPACING.into_iter().enumerate().rev() {
-            self.used_until[queue] = self.used_until[queue].max(now.saturating_sub(spacing * BURST));
             while let Some(&(due, key)) = self.queues[queue].first()
-                && due.max(self.used_until[queue]) <= now
+                && due.max(self.available_at(queue)) <= now
             {
                 if let Some(nonce) = self.step(now, key, &mut self_test) {
-                    self.used_until[queue] += spacing;
+                    self.limiters[queue].spend(now, spacing);
                     frames.push(Outbound::Check(key, nonce));
                 }
             }
         }
         frames.extend(self_test.map(Outbound::SelfTest));
-        let next = |(queue, used): (&BTreeSet<(Duration, K)>, Duration)| queue.first().map(|(due, _)| used.max(*due));
-        (frames, self.queues.iter().zip(self.used_until).filter_map(next).min())
+        let next = |queue: usize| self.queues[queue].first().map(|(due, _)| self.available_at(queue).max(*due));
+        (frames, [SERIES, ROUTINE].into_iter().filter_map(next).min())
     }
 
     /// Advances a target that is due. Returns the nonce if it gets a check.

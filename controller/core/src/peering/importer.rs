@@ -97,7 +97,7 @@ impl Importer {
             destinations: BTreeMap::new(),
             unchecked: BTreeSet::new(),
             next_audit: Duration::ZERO,
-            budget: Budget::new(now.mono),
+            budget: Budget::default(),
         })
     }
 

@@ -19,6 +19,8 @@ mod types;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dmux_mechanisms::Backoff;
+
 use super::diff::{Item, Phase, SwitchContents, Update};
 use super::{Delta, Key, Plan};
 
@@ -362,7 +364,7 @@ impl Reconciler {
     }
 
     fn failure(&self, now: Duration, attempts: u32, why: String) -> Failure {
-        let wait = self.options.retry_min.saturating_mul(1 << attempts.min(20)).min(self.options.retry_max);
+        let wait = Backoff { min: self.options.retry_min, max: self.options.retry_max }.nth(attempts);
         Failure { attempts: attempts.saturating_add(1), retry_at: now + wait, why, permanent: false }
     }
 

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_mechanisms::smoothed_rtt;
+
 use super::loss::{Loss, distance_us};
 use super::{
     ISOLATION_TIMEOUT, MAX_ALLOWANCE, MAX_FALSE_ALARM_PROBABILITY, MAX_MISSES, MAX_OUTSTANDING, MIN_ALLOWANCE,
     PeerView, RECOVERY_REPLIES,
 };
 
-/// Weight of a new sample in the smoothed round trip: 1/8, as in TCP (RFC 6298 §2).
-const SMOOTHING: u64 = 8;
 /// Minimum samples before a round trip is used.
 const MIN_SAMPLES: u32 = 3;
 /// Selection gets a new distance only if it differs from the last one by more than a twentieth and by more than this,
@@ -81,9 +81,9 @@ pub(super) struct Peer {
     outstanding: VecDeque<OutstandingProbe>,
     answers: ResponseTime,
     /// Minimum round trip of the current window, and the end of the window.
-    window: Option<u64>,
+    window: Option<Duration>,
     window_ends: Duration,
-    smoothed_ns: u64,
+    smoothed: Duration,
     samples: u32,
     loss: Loss,
     /// Consecutive probes lost while other peers answered.
@@ -110,7 +110,7 @@ impl Peer {
             answers: ResponseTime::default(),
             window: None,
             window_ends: Duration::ZERO,
-            smoothed_ns: 0,
+            smoothed: Duration::ZERO,
             samples: 0,
             loss: Loss::default(),
             missed: 0,
@@ -133,13 +133,13 @@ impl Peer {
 
     /// Smoothed round trip in µs and loss, once there are enough samples.
     pub fn measured(&self) -> Option<(u32, u16)> {
-        let rtt = u32::try_from(self.smoothed_ns / 1000).unwrap_or(u32::MAX);
+        let rtt = u32::try_from(self.smoothed.as_micros()).unwrap_or(u32::MAX);
         (self.samples >= MIN_SAMPLES).then(|| (rtt, self.loss.permille()))
     }
 
     pub fn view(&self) -> PeerView {
         PeerView {
-            rtt: (self.samples >= MIN_SAMPLES).then(|| Duration::from_nanos(self.smoothed_ns)),
+            rtt: (self.samples >= MIN_SAMPLES).then_some(self.smoothed),
             loss_permille: self.loss.permille(),
             distance: self.distance_us.map(Duration::from_micros),
             reachable: self.reachable,
@@ -285,16 +285,15 @@ impl Peer {
     /// Smooths the minimum of each window, because queues only ever increase a round trip. The window also gives
     /// frequently probed peers the same smoothing time as all others.
     fn smooth(&mut self, now: Duration, sample: Duration, window: Duration) {
-        let ns = u64::try_from(sample.as_nanos()).unwrap_or(u64::MAX);
-        let least = self.window.map_or(ns, |least| least.min(ns));
+        let least = self.window.map_or(sample, |least| least.min(sample));
         self.samples = self.samples.saturating_add(1);
         if self.samples <= MIN_SAMPLES {
             // The minimum of the first samples, which include start-up delays.
-            self.smoothed_ns = least;
+            self.smoothed = least;
             self.window = (self.samples < MIN_SAMPLES).then_some(least);
             self.window_ends = now + window;
         } else if now >= self.window_ends {
-            self.smoothed_ns = self.smoothed_ns - self.smoothed_ns / SMOOTHING + least / SMOOTHING;
+            self.smoothed = smoothed_rtt(self.smoothed, least);
             self.window = None;
             self.window_ends = now + window;
         } else {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
 use dmux_wire::GatewayId;
 use dmux_wire::splitmix;
 
@@ -22,8 +23,7 @@ pub struct Prober {
     next_report: Duration,
     /// Time of the next call of `tick`.
     due: Option<Duration>,
-    /// Time at which the rate limit allows the next probe.
-    room_at: Duration,
+    limiter: RateLimiter,
     /// Factor by which all intervals are stretched to respect the rate limit, in thousandths; at least 1000.
     stretch: u32,
     /// Counts changes of the data for selection.
@@ -40,7 +40,7 @@ impl Prober {
             sequence: seed,
             next_report: Duration::ZERO,
             due: None,
-            room_at: Duration::ZERO,
+            limiter: RateLimiter::default(),
             stretch: 1000,
             version: 0,
         }
@@ -94,11 +94,11 @@ impl Prober {
         let mut due = Vec::new();
         let [slow, fast] = [self.pace(false), self.pace(true)];
         for (.., to) in waiting {
-            if self.room_at > now + BURST {
+            if now < self.limiter.available_at(BURST) {
                 break;
             }
             let Some(peer) = self.peers.get_mut(&to) else { continue };
-            self.room_at = self.room_at.max(now) + Duration::from_secs(1) / self.timers.per_second.max(1);
+            self.limiter.spend(now, Duration::from_secs(1) / self.timers.per_second.max(1));
             // A secret seed makes the numbers unpredictable enough, because an attacker does not see the path.
             self.sequence = splitmix::mix(self.sequence);
             let sequence = (self.sequence >> 32) as u32;
@@ -256,7 +256,7 @@ impl Prober {
 
     fn earliest(&self) -> Option<Duration> {
         let probe = self.peers.values().map(|peer| peer.next_probe).min();
-        let probe = probe.map(|at| at.max(self.room_at.saturating_sub(BURST)));
+        let probe = probe.map(|at| at.max(self.limiter.available_at(BURST)));
         self.peers.values().filter_map(Peer::next_deadline).chain(probe).min()
     }
 

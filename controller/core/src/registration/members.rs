@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use dmux_mechanisms::COOKIE_WINDOW;
 use dmux_wire::control::{Domain, Join, Joined, Kind, MemberBody, RefusalCode};
 use dmux_wire::failed_checks::FailedChecks;
 
@@ -13,7 +14,7 @@ use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
 use super::requests::{bad_body, check_sequence, revoked_key};
 use super::sessions::is_signed;
 use super::{Effect, Now, RegistrationView};
-use crate::admission::{COOKIE_WINDOW, Refused};
+use crate::admission::Refused;
 use crate::groups::member_state::ServerReport;
 use crate::groups::{MAX_MEMBERS, Share};
 use crate::model::{Fingerprint, GroupAddress, Transport};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
+use dmux_mechanisms::SourceLimiter;
 use dmux_wire::control::{Kind, ListPeers, ListPeersBody, Peer, PeerPage, RefusalCode};
 use dmux_wire::splitmix::mix;
 use dmux_wire::{GatewayId, ProtocolId};
@@ -13,7 +14,7 @@ use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
 use super::requests::{address_mismatch, bad_body, bad_signature};
 use super::sessions::verifies;
 use super::{Effect, Now, RegistrationView};
-use crate::admission::{RateLimiter, Refused};
+use crate::admission::Refused;
 use crate::model::{Registration, RegistrationKey};
 
 /// Peers that fit into a control message.
@@ -27,7 +28,7 @@ pub(super) const DIGEST_LIFETIME: Duration = Duration::from_millis(500);
 /// The state for answers to [`ListPeers`].
 #[derive(Debug)]
 pub(super) struct PeerLists {
-    pages: RateLimiter<SocketAddrV4>,
+    pages: SourceLimiter<SocketAddrV4>,
     /// Digests with the ends of their lifetimes.
     digests: BTreeMap<ProtocolId, (u64, Duration)>,
     /// Measured distances to other gateways.
@@ -36,7 +37,7 @@ pub(super) struct PeerLists {
 
 impl Default for PeerLists {
     fn default() -> Self {
-        let pages = RateLimiter::new(PAGES_PER_ROUTER, PAGES_PER_SECOND);
+        let pages = SourceLimiter::new(PAGES_PER_ROUTER, PAGES_PER_SECOND);
         Self { pages, digests: BTreeMap::new(), distances: BTreeMap::new() }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
 use dmux_wire::control::{self, Kind, RefusalCode};
 
 use super::{Effect, Level};
@@ -15,7 +16,7 @@ pub const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 pub const MAX_REFUSED_SOURCES: usize = 4096;
 /// Minimum time between log lines with the same reason for the same source, unless the source was accepted since.
 pub const REMIND_EVERY: Duration = Duration::from_secs(600);
-/// Maximum log lines per interval that messages from the network can cause.
+/// Maximum log lines per second that messages from the network can cause.
 pub const MAX_LOG_LINES: u32 = 16;
 /// Pseudo reason code of a source that failed a costly check.
 const PROBATION: i32 = -1;
@@ -56,8 +57,7 @@ pub(crate) struct Throttle {
     serial: u64,
     /// The last logged refusal of each source.
     logged: HashMap<SocketAddrV4, (Duration, i32)>,
-    window_start: Duration,
-    lines: u32,
+    lines: RateLimiter,
     suppressed: u64,
 }
 
@@ -127,17 +127,12 @@ impl Throttle {
         self.logged.remove(&source);
     }
 
-    /// A log line, or `None` above the limit of this interval. The next line reports how many were omitted.
+    /// A log line, or `None` above the limit. The next line reports how many were omitted.
     pub(crate) fn log(&mut self, now: Duration, level: Level, text: String) -> Option<Effect> {
-        if now.saturating_sub(self.window_start) >= REFUSAL_INTERVAL {
-            self.window_start = now;
-            self.lines = 0;
-        }
-        if self.lines >= MAX_LOG_LINES {
+        if !self.lines.admits_one(now, MAX_LOG_LINES) {
             self.suppressed = self.suppressed.saturating_add(1);
             return None;
         }
-        self.lines += 1;
         let text = match std::mem::take(&mut self.suppressed) {
             0 => text,
             n => format!("{text} ({n} more messages like this were left out before)"),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use dmux_mechanisms::SourceLimiter;
 use dmux_wire::GatewayId;
 use dmux_wire::control::{
     self, Accepted, Challenge, DeregisterAck, KeepaliveAck, Kind, RefusalCode, RegisterBody, SessionBody,
@@ -22,9 +23,7 @@ use super::rtts::RttReports;
 use super::sessions::Sessions;
 use super::signature_quota::SignatureQuota;
 use super::{CallId, EXPIRE_RETRY, Effect, IgnoredMessage, Level, Now, RegistrationView, describe};
-use crate::admission::{
-    AdmissionConfig, Authorities, Cookies, PROPOSAL_DEADLINE, ProposalFailed, RateLimiter, Refused, Token,
-};
+use crate::admission::{AdmissionConfig, Authorities, Cookies, PROPOSAL_DEADLINE, ProposalFailed, Refused, Token};
 use crate::model::{self, Command, RegistrationKey, Reply};
 
 /// Refusal reasons after which a proven source gets no further signature verification for an interval.
@@ -63,7 +62,7 @@ pub struct Registrar {
     pub(super) has_provisional: bool,
     pub(super) peer_lists: PeerLists,
     /// Limits the routers that are asked to register again.
-    pub(super) renewals: RateLimiter<RegistrationKey>,
+    pub(super) renewals: SourceLimiter<RegistrationKey>,
 }
 
 impl Registrar {
@@ -85,7 +84,7 @@ impl Registrar {
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
             peer_lists: PeerLists::default(),
-            renewals: RateLimiter::new(1, RENEWALS_PER_SECOND),
+            renewals: SourceLimiter::new(1, RENEWALS_PER_SECOND),
         }
     }
 

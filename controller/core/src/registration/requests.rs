@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dmux_mechanisms::COOKIE_WINDOW;
 use dmux_wire::control::{
     Accepted, BodyError, Deregister, DeregisterAck, Domain, Keepalive, KeepaliveAck, Kind, RefusalCode, Register,
     RegisterBody, SessionBody,
@@ -14,7 +15,7 @@ use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
 use super::sessions::{Session, is_signed};
 use super::{Effect, MAX_CLOCK_LEAD, MIN_KEEPALIVE, Now, RegistrationView};
 use crate::admission::chain::{Claim, MAX_CHAIN};
-use crate::admission::{COOKIE_WINDOW, ChainError, Refused};
+use crate::admission::{ChainError, Refused};
 use crate::model::{Command, Destination, Fingerprint, Registration, RegistrationKey, Timers};
 
 impl Registrar {

@@ -5,7 +5,7 @@
 //! | a proven source that registers, or whose router has no live session here | [`VERIFICATIONS_PER_SOURCE`], and [`VERIFICATIONS_PER_SECOND`] in total |
 //! | a live router, with a cookie | [`VERIFICATIONS_PER_SOURCE`] |
 //! | a live router, source unproven | none while its signatures verify; after a failure its keepalives need a cookie for [`SUSPICION`] |
-//! | all live routers | after [`FORGERIES_PER_SECOND`] failures, all keepalives need a cookie for the rest of the second |
+//! | all live routers | while failures exceed [`FORGERIES_PER_SECOND`], all keepalives need a cookie |
 //!
 //! So a flood of registrations does not delay the keepalives of live routers. A flood of forged keepalives costs the
 //! named router one round trip, because an attacker who forges a source address does not receive the cookie.
@@ -13,7 +13,7 @@
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use crate::admission::RateLimiter;
+use dmux_mechanisms::{RateLimiter, SourceLimiter};
 
 /// Signature verifications per second for sources that are not live routers. Further requests are refused as busy.
 pub const VERIFICATIONS_PER_SECOND: u32 = 4_000;
@@ -24,19 +24,19 @@ pub const FORGERIES_PER_SECOND: u32 = 500;
 /// Time for which a router's messages need a cookie after an invalid signature.
 pub const SUSPICION: Duration = Duration::from_secs(10);
 
-/// Verifications and failures of the current second, and the total.
+/// Recent verifications and failures, and the total.
 #[derive(Debug)]
 pub(crate) struct SignatureQuota {
-    verifications: RateLimiter<SocketAddrV4>,
-    forgeries: RateLimiter<()>,
+    verifications: SourceLimiter<SocketAddrV4>,
+    forgeries: RateLimiter,
     total: u64,
 }
 
 impl Default for SignatureQuota {
     fn default() -> Self {
         Self {
-            verifications: RateLimiter::new(VERIFICATIONS_PER_SOURCE, VERIFICATIONS_PER_SECOND),
-            forgeries: RateLimiter::new(FORGERIES_PER_SECOND, FORGERIES_PER_SECOND),
+            verifications: SourceLimiter::new(VERIFICATIONS_PER_SOURCE, VERIFICATIONS_PER_SECOND),
+            forgeries: RateLimiter::default(),
             total: 0,
         }
     }
@@ -65,12 +65,12 @@ impl SignatureQuota {
 
     /// Counts an invalid signature on a message with a live router's address.
     pub(crate) fn forged(&mut self, now: Duration) {
-        self.forgeries.admit(now, (), 1);
+        self.forgeries.admits_one(now, FORGERIES_PER_SECOND);
     }
 
     /// Whether live routers' signatures may be verified without a cookie.
-    pub(crate) fn is_calm(&mut self, now: Duration) -> bool {
-        self.forgeries.has_room(now)
+    pub(crate) fn is_calm(&self, now: Duration) -> bool {
+        self.forgeries.has_room(now, FORGERIES_PER_SECOND)
     }
 
     /// Verifications since the start.
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_verifications_require_cookies_for_the_rest_of_the_second() {
+    fn too_many_failed_verifications_require_cookies() {
         let mut work = SignatureQuota::default();
         let at = Duration::from_millis;
         for _ in 0..FORGERIES_PER_SECOND {

@@ -13,6 +13,7 @@ use super::message::{self, MessageType};
 use super::open::{GracefulRestart, IPV4_UNICAST, Open};
 use super::{Notification, PathConfig, ReceivedRoute, SessionError};
 use crate::Announcement;
+use dmux_mechanisms::Backoff;
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::splitmix;
 
@@ -322,7 +323,7 @@ impl Session {
         let count = if error.is_rejection() { &mut self.rejections } else { &mut self.unanswered };
         let earlier = std::mem::replace(count, count.saturating_add(1));
         match error.is_rejection() {
-            true => RETRY.saturating_mul(1 << earlier.min(16)).min(MAX_REJECTED_RETRY),
+            true => Backoff { min: RETRY, max: MAX_REJECTED_RETRY }.nth(earlier),
             false if earlier < QUICK_ATTEMPTS => RETRY,
             false => SLOW_RETRY,
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dmux_mechanisms::smoothed_rtt;
 use dmux_wire::GatewayId;
 
 #[derive(Debug, Clone, Copy)]
@@ -32,8 +33,7 @@ impl Session {
         let sample = self.sent.take().map(|sent| now.saturating_sub(sent));
         self.rtt = match (self.rtt, sample) {
             _ if moved => None,
-            // RFC 6298 §2.
-            (Some(rtt), Some(sample)) => Some((rtt * 7 + sample) / 8),
+            (Some(rtt), Some(sample)) => Some(smoothed_rtt(rtt, sample)),
             (rtt, sample) => rtt.or(sample),
         };
     }

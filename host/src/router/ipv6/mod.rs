@@ -20,6 +20,7 @@ mod waiting;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
 use dmux_wire::Ipv6;
 use dmux_wire::ipv6::{IPV6_LEN, echo_answer};
 use dmux_wire::ndp::{self, Advertisement, Prefix};
@@ -101,8 +102,8 @@ pub struct FirstHop {
     news: Vec<u64>,
     dropped: Dropped,
     duplicates: DuplicateReports,
-    /// The current second, and its number of answers that are longer than the request.
-    longer: (u64, u32),
+    /// The limit of answers that are longer than the request.
+    longer: RateLimiter,
 }
 
 impl FirstHop {
@@ -117,7 +118,7 @@ impl FirstHop {
             news: Vec::new(),
             dropped: Dropped::default(),
             duplicates: DuplicateReports::default(),
-            longer: (0, 0),
+            longer: RateLimiter::default(),
         }
     }
 
@@ -305,7 +306,7 @@ impl FirstHop {
         }
         let replaced = assigned.filter(|assigned| *assigned != subnet).map(|assigned| self.prefix.address(assigned, 0));
         let advertisement = self.advertisement(subnet, header.src, replaced.or(before))?;
-        if advertisement.len() > IPV6_LEN + payload.len() && !self.may_answer_longer(now) {
+        if advertisement.len() > IPV6_LEN + payload.len() && !self.longer.admits_one(now, MAX_LONGER_ANSWERS) {
             return None;
         }
         self.clients.get_mut(subnet)?.advertised = Some(now);
@@ -325,7 +326,7 @@ impl FirstHop {
     /// Requests the identity of the client at a packet's origin.
     fn identify(&mut self, now: Duration, packet: &[u8]) -> Option<Vec<u8>> {
         let request = identification::request(&[])?;
-        (request.len() <= packet.len() || self.may_answer_longer(now)).then_some(request)
+        (request.len() <= packet.len() || self.longer.admits_one(now, MAX_LONGER_ANSWERS)).then_some(request)
     }
 
     /// As [`identify`](Self::identify), for a packet with the address `src`, which the answer repeats. Every second
@@ -334,7 +335,7 @@ impl FirstHop {
         let [data @ .., _, _, _, _, _, _, _, _] = src.octets();
         let by_option = attempt > 0 && attempt.is_multiple_of(2);
         let request = if by_option { identification::request_by_option(data) } else { identification::request(&data) }?;
-        (request.len() <= packet.len() || self.may_answer_longer(now)).then_some(request)
+        (request.len() <= packet.len() || self.longer.admits_one(now, MAX_LONGER_ANSWERS)).then_some(request)
     }
 
     /// Requests the identity of a client to determine whether it answers at all.
@@ -345,14 +346,6 @@ impl FirstHop {
         }
         client.test_requests += 1;
         self.identify(now, packet)
-    }
-
-    fn may_answer_longer(&mut self, now: Duration) -> bool {
-        if self.longer.0 != now.as_secs() {
-            self.longer = (now.as_secs(), 0);
-        }
-        self.longer.1 += 1;
-        self.longer.1 <= MAX_LONGER_ANSWERS
     }
 
     /// A router advertisement. `before`: the client's address from another prefix, which is deprecated unless it is in

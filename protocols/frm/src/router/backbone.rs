@@ -108,7 +108,7 @@ impl Backbone {
             trees.clear();
         }
         let trees = trees.entry((source, group)).or_insert_with(|| {
-            self.salt = dmux_overlay::mix(self.salt);
+            self.salt = dmux_wire::splitmix::finalise(self.salt);
             tree::encode(
                 routes.paths_to_members([None, Some(source)].map(|source| Key::new(group, source))),
                 !self.salt,

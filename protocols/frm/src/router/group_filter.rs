@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dmux_overlay::mix;
+use dmux_wire::splitmix::finalise;
 
 /// 2,048 bits.
 pub type Page = [u64; 32];
@@ -32,7 +32,7 @@ impl Key {
             IpAddr::V6(address) => address.to_bits(),
         };
         let halves = [group].into_iter().chain(source).map(bits).flat_map(|bits| [(bits >> 64) as u64, bits as u64]);
-        Self(halves.fold(1, |hash, half| mix(hash ^ half)))
+        Self(halves.fold(1, |hash, half| finalise(hash ^ half)))
     }
 }
 
@@ -108,7 +108,7 @@ impl GroupFilter {
     }
 
     fn hash(&self, key: Key) -> u64 {
-        mix(key.0 ^ self.salt)
+        finalise(key.0 ^ self.salt)
     }
 
     /// The highest bits of a hash select its page.
@@ -123,7 +123,9 @@ pub fn is_overfull(page: &Page) -> bool {
 
 /// The words and bits of a hash in its page.
 fn bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
-    (0..HASHES).map(move |n| mix(hash.wrapping_add(n)) % PAGE_BITS).map(|bit| ((bit / 64) as usize, 1 << (bit % 64)))
+    (0..HASHES)
+        .map(move |n| finalise(hash.wrapping_add(n)) % PAGE_BITS)
+        .map(|bit| ((bit / 64) as usize, 1 << (bit % 64)))
 }
 
 /// The filter of this domain, with the keys from which it is made.

@@ -5,9 +5,9 @@ use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use dmux_kit::router::ReturnPath;
+use dmux_mechanisms::RateLimiter;
 use dmux_overlay::encoding::{decode, encode, padded};
 use dmux_overlay::hosts::{Attachments, Messages, Refusal};
-use dmux_overlay::rate::RateLimiter;
 
 use super::members::Members;
 use crate::DropReason;

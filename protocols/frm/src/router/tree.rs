@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use dmux_overlay::mix;
+use dmux_wire::splitmix::finalise;
 use serde::{Deserialize, Serialize};
 
 use super::routes::{Domain, MAX_PATH};
@@ -47,7 +47,7 @@ impl Tree {
 
     /// Whether the packet is for the hosts of the domain that has it.
     pub fn reaches_hosts(&self) -> bool {
-        self.contains(mix(self.trail ^ TO_HOSTS))
+        self.contains(finalise(self.trail ^ TO_HOSTS))
     }
 
     /// The header for a neighbour, if the edge to it is in the tree.
@@ -74,12 +74,14 @@ impl Tree {
     /// Whether a false positive makes a transit domain pass the packet to its hosts. They may get it from another tree.
     fn has_duplicates(&self, paths: &[&[Domain]]) -> bool {
         let mut transit = paths.iter().flat_map(|path| (0..path.len()).map(|length| &path[..length]));
-        transit.any(|path| self.contains(mix(path.iter().fold(self.trail, step) ^ TO_HOSTS)) && !paths.contains(&path))
+        transit.any(|path| {
+            self.contains(finalise(path.iter().fold(self.trail, step) ^ TO_HOSTS)) && !paths.contains(&path)
+        })
     }
 }
 
 fn step(trail: u64, next: &Domain) -> u64 {
-    mix(trail ^ u64::from(next.to_bits()))
+    finalise(trail ^ u64::from(next.to_bits()))
 }
 
 /// The hashes of a path's edges, with that to the hosts at its end.
@@ -89,13 +91,13 @@ fn edges(mut trail: u64, path: &[Domain]) -> Vec<u64> {
         trail = step(trail, next);
         edges.push(trail);
     }
-    edges.push(mix(trail ^ TO_HOSTS));
+    edges.push(finalise(trail ^ TO_HOSTS));
     edges
 }
 
 fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
     (0..HASHES)
-        .map(move |n| mix(edge.wrapping_add(n)) % (8 * bytes as u64))
+        .map(move |n| finalise(edge.wrapping_add(n)) % (8 * bytes as u64))
         .map(|bit| (bit as usize / 8, 1 << (bit % 8)))
 }
 
@@ -120,7 +122,7 @@ pub fn encode(mut paths: Vec<&[Domain]>, mut salt: u64) -> Vec<(Domain, Tree)> {
         parts.push((*first, rest.len() + 1, vec![rest]));
     }
     let mut tree = |part: &[&[Domain]]| loop {
-        salt = mix(salt.wrapping_add(1));
+        salt = finalise(salt.wrapping_add(1));
         let tree = Tree::of(part, salt);
         if !tree.has_duplicates(part) {
             return tree;
@@ -180,7 +182,8 @@ mod tests {
     fn the_fullest_filters_cause_no_storm_and_fuller_ones_are_refused() {
         let neighbours = |_| (0..64).map(Domain::from_bits).collect();
         let copies = |n| {
-            flood(neighbours, Domain::UNSPECIFIED, Tree { trail: mix(n), hops: 1, filter: vec![0x55; MAX_FILTER] }).1
+            flood(neighbours, Domain::UNSPECIFIED, Tree { trail: finalise(n), hops: 1, filter: vec![0x55; MAX_FILTER] })
+                .1
         };
         let all: usize = (0..1000).map(copies).sum();
         assert!((1100..1500).contains(&all), "{all}: a quarter of the copies have a successor");

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use dmux_tls::internal::{Trust, Verifier};
 use ed25519_dalek::{Signature, SigningKey, VerifyingKey};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -35,7 +36,7 @@ pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
         rustls::ServerConfig::builder_with_provider(default_provider().into()).with_protocol_versions(&[&TLS13]);
     let mut config = builder
         .map_err(io::Error::other)?
-        .with_client_cert_verifier(Arc::new(Verifier(None)))
+        .with_client_cert_verifier(Arc::new(Verifier(Expected(None))))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(key)?)));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.send_tls13_tickets = 0;
@@ -49,7 +50,7 @@ pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> 
     let mut config = builder
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier(Some(listener))))
+        .with_custom_certificate_verifier(Arc::new(Verifier(Expected(Some(listener)))))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(key)?)));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
@@ -66,76 +67,28 @@ fn public_key(der: &[u8]) -> Result<&[u8; 32], Error> {
     der.strip_prefix(&PUBLIC_KEY_PREFIX).and_then(|key| key.try_into().ok()).ok_or(CertificateError::BadEncoding.into())
 }
 
-fn verify(message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
-    let key = VerifyingKey::from_bytes(public_key(der)?);
-    let verified = key.and_then(|key| key.verify_strict(message, &Signature::from_slice(signed.signature())?));
-    verified.map(|()| HandshakeSignatureValid::assertion()).map_err(|_| CertificateError::BadSignature.into())
-}
+/// The name of the expected listener, or `None` for any dialler.
+struct Expected(Option<Name>);
 
-/// The verifier of a listener's name, or of any dialler.
-#[derive(Debug)]
-struct Verifier(Option<Name>);
+impl Trust for Expected {
+    const HAS_RAW_KEYS: bool = true;
 
-/// The methods that both of rustls's traits have.
-macro_rules! signatures {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Err(rustls::PeerIncompatible::Tls12NotOffered.into())
+    fn verify_chain(&self, key: &[u8], _: &[CertificateDer<'_>], _: UnixTime) -> Result<(), Error> {
+        let name = Name::of(public_key(key)?);
+        if self.0.is_none_or(|expected| expected == name) {
+            Ok(())
+        } else {
+            Err(CertificateError::NotValidForName.into())
         }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            key: &CertificateDer<'_>,
-            signed: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            verify(message, key, signed)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            vec![SignatureScheme::ED25519]
-        }
-
-        fn requires_raw_public_keys(&self) -> bool {
-            true
-        }
-    };
-}
-
-impl ServerCertVerifier for Verifier {
-    signatures!();
-
-    fn verify_server_cert(
-        &self,
-        key: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let is_expected = Some(Name::of(public_key(key)?)) == self.0;
-        is_expected.then(ServerCertVerified::assertion).ok_or(CertificateError::NotValidForName.into())
-    }
-}
-
-impl ClientCertVerifier for Verifier {
-    signatures!();
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
     }
 
-    fn verify_client_cert(
-        &self,
-        key: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        public_key(key).map(|_| ClientCertVerified::assertion())
+    fn verify_signature(message: &[u8], key: &[u8], signed: &DigitallySignedStruct) -> Result<(), Error> {
+        VerifyingKey::from_bytes(public_key(key)?)
+            .and_then(|key| key.verify_strict(message, &Signature::from_slice(signed.signature())?))
+            .map_err(|_| CertificateError::BadSignature.into())
+    }
+
+    fn schemes() -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
     }
 }

@@ -11,10 +11,10 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::{PATH_LEN, Peer, ReturnPath};
+use dmux_mechanisms::RateLimiter;
 use dmux_overlay::encoding::{decode, encode};
 use dmux_overlay::hosts::{Attachments, Messages};
 use dmux_overlay::mesh::{Content, Datagrams, Mesh, NeighbourStatus, Protocol};
-use dmux_overlay::rate::RateLimiter;
 use dmux_overlay::{count, daemon};
 use ed25519_dalek::SigningKey;
 use rand::rngs::StdRng;

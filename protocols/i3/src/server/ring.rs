@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use dmux_overlay::mesh::Listener;
-use dmux_overlay::mix;
+use dmux_wire::splitmix::finalise;
 
 /// This server, and those with which it has a session.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Ring {
 
     fn best(&self, locator: u32, except: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let servers = self.servers.iter().copied().filter(|server| Some(*server) != except);
-        servers.max_by_key(|server| mix(u64::from(locator) << u32::BITS | u64::from(server.to_bits())))
+        servers.max_by_key(|server| finalise(u64::from(locator) << u32::BITS | u64::from(server.to_bits())))
     }
 }
 

@@ -1,7 +1,10 @@
 //! A worker's state that programs cannot see: buffers, the random number generator, and the rate limit of log messages.
 
-use dmux_wire::splitmix;
 use std::hash::{BuildHasher, Hasher};
+use std::time::Duration;
+
+use dmux_mechanisms::RateLimiter;
+use dmux_wire::splitmix;
 
 /// Maximum `log_msg` messages of one worker per second.
 const MESSAGES_PER_SECOND: u32 = 1000;
@@ -12,8 +15,7 @@ pub(crate) struct Scratch {
     random: u64,
     /// Bitmap of the tables looked up in this batch; see [`table_bit`].
     pub(super) applied: u64,
-    /// The current second, and its number of messages.
-    log: (u64, u32),
+    log: RateLimiter,
 }
 
 /// The table's bit in a bitmap of 64 bits. Tables beyond the 64th share bits, because prefetching tolerates errors.
@@ -25,7 +27,7 @@ pub(super) fn table_bit(t: usize) -> u64 {
 impl Scratch {
     pub(super) fn new() -> Self {
         let seed = std::collections::hash_map::RandomState::new().build_hasher().finish();
-        Self { calc: Vec::with_capacity(256), random: seed, applied: 0, log: (0, 0) }
+        Self { calc: Vec::with_capacity(256), random: seed, applied: 0, log: RateLimiter::default() }
     }
 
     pub(super) fn seed(&mut self, seed: u64) {
@@ -39,13 +41,8 @@ impl Scratch {
         low + ((u128::from(z) * span) >> 64) as u64
     }
 
-    /// Counts a message. False if the limit for this second is exceeded.
+    /// Counts a message. False if the limit is exceeded.
     pub(super) fn may_log(&mut self, now_us: u64) -> bool {
-        let second = now_us / 1_000_000;
-        if self.log.0 != second {
-            self.log = (second, 0);
-        }
-        self.log.1 += 1;
-        self.log.1 <= MESSAGES_PER_SECOND
+        self.log.admits_one(Duration::from_micros(now_us), MESSAGES_PER_SECOND)
     }
 }

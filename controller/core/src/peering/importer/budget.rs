@@ -1,6 +1,8 @@
-//! The rate of the work that one peer can cause: a token bucket.
+//! The rate of the work that one peer can cause.
 
 use std::time::Duration;
+
+use dmux_mechanisms::RateLimiter;
 
 /// The time that pays for one unit: a received item, a verified router, or a written item.
 const UNIT: Duration = Duration::from_micros(500);
@@ -11,11 +13,8 @@ const BURST: Duration = Duration::from_secs(2);
 /// The further work that steps may do when reading has stopped.
 const CREDIT: Duration = Duration::from_millis(100);
 
-#[derive(Debug)]
-pub(super) struct Budget {
-    /// The time at which all work so far is paid.
-    paid_at: Duration,
-}
+#[derive(Debug, Default)]
+pub(super) struct Budget(RateLimiter);
 
 impl Budget {
     /// Units of a command, so a peer causes at most 100 writes a second.
@@ -25,21 +24,17 @@ impl Budget {
     /// Further units of a changed description, which may be large, too.
     pub const DESCRIPTION: u32 = 500;
 
-    pub fn new(now: Duration) -> Self {
-        Self { paid_at: now }
-    }
-
     pub fn spend(&mut self, now: Duration, units: u32) {
-        self.paid_at = self.paid_at.max(now) + UNIT * units;
+        self.0.spend(now, UNIT * units);
     }
 
     /// The time from which more may be read.
     pub fn available_at(&self) -> Duration {
-        self.paid_at.saturating_sub(BURST)
+        self.0.available_at(BURST)
     }
 
     /// The time from which the next step may be made.
     pub fn credit_at(&self) -> Duration {
-        self.paid_at.saturating_sub(BURST + CREDIT)
+        self.0.available_at(BURST + CREDIT)
     }
 }

@@ -8,6 +8,8 @@ use std::hash::Hash;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
+
 use crate::device::MIN_MTU;
 
 /// Lifetime of a path MTU (RFC 8201 §4). Clients repeat their reports every minute.
@@ -22,8 +24,7 @@ pub(super) struct PathMtus {
     clients: Reported<u64>,
     /// From this router to each gateway.
     gateways: Reported<SocketAddrV4>,
-    /// The current second, and its number of errors.
-    errors: (u64, u32),
+    errors: RateLimiter,
 }
 
 impl PathMtus {
@@ -45,11 +46,7 @@ impl PathMtus {
 
     /// Whether another error may be sent now.
     pub(super) fn may_send_error(&mut self, now: Duration) -> bool {
-        if self.errors.0 != now.as_secs() {
-            self.errors = (now.as_secs(), 0);
-        }
-        self.errors.1 += 1;
-        self.errors.1 <= MAX_ERRORS
+        self.errors.admits_one(now, MAX_ERRORS)
     }
 }
 

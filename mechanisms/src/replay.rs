@@ -9,7 +9,7 @@ const CYCLE: u64 = 1 << 32;
 
 /// Received counters of a session.
 #[derive(Debug, Default)]
-pub(super) struct ReplayWindow {
+pub struct ReplayWindow {
     /// The highest received counter, plus one.
     next: u64,
     /// A bit for each counter, in a ring.
@@ -18,12 +18,14 @@ pub(super) struct ReplayWindow {
 
 impl ReplayWindow {
     /// The highest received counter, plus one.
-    pub(super) fn next(&self) -> u64 {
+    #[inline]
+    pub fn next(&self) -> u64 {
         self.next
     }
 
     /// The counter with these lower 32 bits that is nearest to the expected one (RFC 9000 §A.3).
-    pub(super) fn expand(&self, low: u32) -> u64 {
+    #[inline]
+    pub fn expand(&self, low: u32) -> u64 {
         let counter = self.next & !(CYCLE - 1) | u64::from(low);
         if counter + CYCLE / 2 <= self.next {
             counter + CYCLE
@@ -35,20 +37,22 @@ impl ReplayWindow {
     }
 
     /// Whether a counter was not received before. Counters before the window count as received.
-    pub(super) fn is_new(&self, counter: u64) -> bool {
+    #[inline]
+    pub fn is_new(&self, counter: u64) -> bool {
         let (word, bit) = position(counter);
         counter >= self.next || (self.next - counter <= WINDOW && self.received[word] & bit == 0)
     }
 
     /// Records an authenticated counter.
-    pub(super) fn receive(&mut self, counter: u64) {
+    #[inline]
+    pub fn receive(&mut self, counter: u64) {
         if counter >= self.next {
             let last = self.next.saturating_sub(1) / 64;
             let words = (counter / 64 - last).min(WORDS as u64);
             for word in last + 1..=last + words {
                 self.received[position(word * 64).0] = 0;
             }
-            self.next = counter + 1;
+            self.next = counter.saturating_add(1);
         }
         let (word, bit) = position(counter);
         self.received[word] |= bit;
