@@ -1,6 +1,5 @@
 //! Free space of the data directory's file system, and whether the directory can be written again after a failure.
 
-use std::ffi::CString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -24,15 +23,8 @@ const TEST_FILE: &str = "write-test.tmp";
 /// Bytes that an unprivileged process may write to the file system of a directory, which need not exist yet.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
     let existing = dir.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("."));
-    let path = CString::new(existing.as_os_str().as_bytes()).ok()?;
-    let mut status = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `path` ends with a zero byte, and `status` has room for the answer.
-    if unsafe { libc::statvfs(path.as_ptr(), status.as_mut_ptr()) } != 0 {
-        return None;
-    }
-    // SAFETY: the call has succeeded, so it has filled `status`.
-    let status = unsafe { status.assume_init() };
-    u64::try_from(u128::from(status.f_bavail) * u128::from(status.f_frsize)).ok()
+    let status = rustix::fs::statvfs(existing).ok()?;
+    status.f_bavail.checked_mul(status.f_frsize)
 }
 
 /// A warning if the file system of the data directory is nearly full.

@@ -15,13 +15,13 @@ use std::fmt;
 use std::io;
 use std::time::{Duration, Instant};
 
+use dmux_kernel::link::index_of;
 use dmux_kernel::netlink::Netlink;
 use dmux_wire::offload::{Coalescer, IP_ROOM, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, cut_packet};
 use tokio::task::JoinSet;
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 pub(crate) use self::settings::{Settings, Sysctl};
-use crate::interface::index_of;
 
 /// Minimum MTU of an IPv6 link (RFC 8200 §5). Below it, the kernel disables IPv6 on the device.
 pub(crate) const MIN_MTU: u16 = 1280;

@@ -1,16 +1,16 @@
 //! A network interface for substrate frames (AF_PACKET), as endpoints use it on an access LAN.
 
-use std::ffi::{CString, c_int};
+use std::ffi::c_int;
 use std::io::{self, IoSlice};
 use std::mem::{self, MaybeUninit};
-use std::os::fd::AsRawFd;
 use std::ptr;
 
-use dmux_kernel::link::Link;
+use dmux_kernel::link::{Link, index_of};
 use dmux_kernel::netlink::Netlink;
+use dmux_kernel::socket::{bind_to_interface, bound_interface, set_option};
 use dmux_wire::offload::{OFFLOAD_LEN, Offload};
 use dmux_wire::{MLI_DISCOVERY, MLI_MAX, MacAddr, PROVISIONED_MLI_MAX, ethernet};
-use socket2::{Domain, MaybeUninitSlice, MsgHdrMut, SockAddr, SockFilter, Socket, Type};
+use socket2::{Domain, MaybeUninitSlice, MsgHdrMut, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use crate::rtnetlink::Notifications;
@@ -45,7 +45,7 @@ impl Interface {
             let is_denied = e.kind() == io::ErrorKind::PermissionDenied;
             fail(if is_denied { "a raw socket requires root or CAP_NET_RAW" } else { "cannot open a packet socket" }, e)
         })?;
-        let set = |option, what| set_packet_option(&socket, option, &1).map_err(|e| fail(what, e));
+        let set = |option, what| set_option(&socket, libc::SOL_PACKET, option, &1).map_err(|e| fail(what, e));
         // The kernel strips VLAN tags from frames and reports them in a control message.
         set(libc::PACKET_AUXDATA, "cannot enable VLAN tags (PACKET_AUXDATA)")?;
         // The kernel leaves some checksums to hardware. Those are marked in a header before the frame.
@@ -60,10 +60,10 @@ impl Interface {
             mr_alen: 0,
             mr_address: [0; 8],
         };
-        set_packet_option(&socket, libc::PACKET_ADD_MEMBERSHIP, &promiscuous)
+        set_option(&socket, libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &promiscuous)
             .map_err(|e| fail("cannot enable promiscuous mode", e))?;
         // All protocols, because VLAN tags are reported only to such sockets.
-        socket.bind(&packet_address(index, libc::ETH_P_ALL as u16)?).map_err(|e| fail("cannot bind the socket", e))?;
+        bind_to_interface(&socket, index, libc::ETH_P_ALL as u16).map_err(|e| fail("cannot bind the socket", e))?;
         let mac = hardware_address(&socket)?.ok_or_else(|| fail("not Ethernet", io::ErrorKind::Unsupported.into()))?;
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
@@ -116,14 +116,6 @@ impl Interface {
             }
         }
     }
-}
-
-/// The index of the interface with this name.
-pub(crate) fn index_of(name: &str) -> Option<c_int> {
-    let name = CString::new(name).ok()?;
-    // SAFETY: a live, terminated string.
-    let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
-    c_int::try_from(index).ok().filter(|&index| index > 0)
 }
 
 /// Whether an error is temporary: the interface is down or has no buffer space.
@@ -215,38 +207,9 @@ fn jump(code: u32, k: u32, yes: u8, no: u8) -> SockFilter {
     SockFilter::new(code as u16, yes, no, k)
 }
 
-/// `T` is the option's type; for most options a `c_int`.
-fn set_packet_option<T>(socket: &Socket, option: c_int, value: &T) -> io::Result<()> {
-    let length = mem::size_of::<T>() as libc::socklen_t;
-    // SAFETY: `value` is live, and its size is given.
-    let result =
-        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_PACKET, option, ptr::from_ref(value).cast(), length) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
-/// The address of a packet socket: an interface and an EtherType.
-pub(crate) fn packet_address(index: c_int, ether_type: u16) -> io::Result<SockAddr> {
-    let init = |storage: *mut socket2::SockAddrStorage, length: *mut libc::socklen_t| {
-        let address = storage.cast::<libc::sockaddr_ll>();
-        // SAFETY: the storage is zeroed, and large enough and aligned for every kind of address.
-        unsafe {
-            (*address).sll_family = libc::AF_PACKET as u16;
-            (*address).sll_protocol = ether_type.to_be();
-            (*address).sll_ifindex = index;
-            *length = mem::size_of::<libc::sockaddr_ll>() as libc::socklen_t;
-        }
-        Ok(())
-    };
-    // SAFETY: `init` writes a whole address of its family, and its length.
-    let ((), address) = unsafe { SockAddr::try_init(init) }?;
-    Ok(address)
-}
-
 /// The Ethernet address of the interface that a socket is bound to.
 fn hardware_address(socket: &Socket) -> io::Result<Option<MacAddr>> {
-    let address = socket.local_addr()?;
-    // SAFETY: a packet socket's own address, in storage that is larger than this structure and aligned for all of them.
-    let address = unsafe { *address.as_ptr().cast::<libc::sockaddr_ll>() };
+    let address = bound_interface(socket)?;
     let [a, b, c, d, e, f, ..] = address.sll_addr;
     Ok((address.sll_halen == 6).then_some(MacAddr([a, b, c, d, e, f])))
 }

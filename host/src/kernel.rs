@@ -8,12 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use dmux_kernel::link::index_of;
 use dmux_kernel::netlink::{self, Netlink};
 use dmux_wire::MacAddr;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-
-use crate::interface::index_of;
 
 /// An arbitrary port, because nothing is sent.
 const DISCARD: u16 = 9;

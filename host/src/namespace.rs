@@ -3,11 +3,13 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 #[doc(hidden)]
 pub use crate::compat::namespace::*;
@@ -101,9 +103,8 @@ impl NetNamespace {
     pub fn run<T: Send + 'static>(&self, body: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let namespace = File::open(self.namespace())?;
         let thread = thread::spawn(move || {
-            // SAFETY: takes no pointers; the descriptor lives until the end of this function.
-            let result = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
-            if result == 0 { Ok(body()) } else { Err(io::Error::last_os_error()) }
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+            Ok(body())
         });
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }

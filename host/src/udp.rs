@@ -7,9 +7,9 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
 use std::ops::{Range, RangeInclusive};
-use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
+use dmux_kernel::socket::set_option;
 use parking_lot::{Mutex, MutexGuard};
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
@@ -67,7 +67,7 @@ impl UdpTransport {
         let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER);
         let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER);
         // Datagrams that exceed the path MTU fail with EMSGSIZE instead of being fragmented.
-        set_ip_option(&socket, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DO)?;
+        set_option(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DO)?;
         // The state's own value stays 1 after any refused batch, also if the path MTU was the reason.
         let max_segments = state.max_gso_segments();
         Ok(Self {
@@ -139,7 +139,7 @@ impl UdpTransport {
         let allow = self.fragmentable.contains(&length);
         if length >= *self.fragmentable.start() && allow != *are_allowed {
             let value = if allow { libc::IP_PMTUDISC_DONT } else { libc::IP_PMTUDISC_DO };
-            match set_ip_option(&self.socket, libc::IP_MTU_DISCOVER, value) {
+            match set_option(&self.socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &value) {
                 Ok(()) => *are_allowed = allow,
                 Err(error) => tracing::debug!(%error, "cannot change whether datagrams may be fragmented"),
             }
@@ -313,26 +313,12 @@ fn is_undeliverable(error: &io::Error) -> bool {
 fn path_mtu(to: SocketAddrV4) -> io::Result<usize> {
     let probe = StdSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     probe.connect(to)?;
-    let mut mtu: libc::c_int = 0;
-    let mut length = size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: both point at live integers of the lengths given.
-    let result = unsafe {
-        libc::getsockopt(probe.as_raw_fd(), libc::IPPROTO_IP, libc::IP_MTU, (&raw mut mtu).cast(), &raw mut length)
-    };
-    if result < 0 { Err(io::Error::last_os_error()) } else { usize::try_from(mtu).map_err(io::Error::other) }
+    Ok(rustix::net::sockopt::ip_mtu(probe)? as usize)
 }
 
 /// Requests room for bursts. A refusal is no error, because the room only reduces loss under load.
 pub(crate) fn enlarge_receive_buffer(socket: &UdpSocket) {
     let _ = socket2::SockRef::from(socket).set_recv_buffer_size(SOCKET_BUFFER);
-}
-
-fn set_ip_option(socket: &UdpSocket, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
-    let length = size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: the call reads a live integer of the length given.
-    let result =
-        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IP, option, (&raw const value).cast(), length) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::os::unix::net::UnixDatagram;
 use std::sync::LazyLock;
 
 use netlink_packet_core::NlasIterator;
@@ -101,6 +102,12 @@ impl Uplink {
 
 fn word(value: &[u8]) -> Option<[u8; 4]> {
     value.try_into().ok()
+}
+
+/// The index of the interface with this name, in this thread's network namespace.
+pub fn index_of(name: &str) -> Option<i32> {
+    let socket = UnixDatagram::unbound().ok()?;
+    rustix::net::netdevice::name_to_index(socket, name).ok()?.try_into().ok()
 }
 
 /// Number of frames that an interface has received.

@@ -15,7 +15,8 @@ use netlink_packet_core::{
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkHeader, LinkMessageBuffer};
 use netlink_packet_route::route::{RouteHeader, RouteMessageBuffer};
-use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
+use rustix::net::netlink::SocketAddrNetlink;
+use socket2::{Domain, Protocol, Socket, Type};
 
 /// Maximum time for one datagram of the kernel, which is queued by the time the previous call returns.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -78,15 +79,8 @@ impl Netlink {
 /// A socket that receives a subsystem's notifications in this thread's network namespace. `groups` has a bit for each
 /// multicast group, such as `RTMGRP_IPV4_ROUTE`.
 pub fn subscribe(subsystem: c_int, groups: u32) -> io::Result<Socket> {
-    let mut storage = SockAddrStorage::zeroed();
-    // SAFETY: `sockaddr_nl` is a socket address of this platform.
-    let address = unsafe { storage.view_as::<libc::sockaddr_nl>() };
-    address.nl_family = libc::AF_NETLINK as libc::sa_family_t;
-    address.nl_groups = groups;
-    // SAFETY: the storage holds an address of this family and length.
-    let address = unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_nl>() as libc::socklen_t) };
     let socket = socket(subsystem)?;
-    socket.bind(&address)?;
+    rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
     Ok(socket)
 }
 

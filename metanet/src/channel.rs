@@ -1,68 +1,56 @@
 //! Messages on a Unix socket of type `SOCK_SEQPACKET`: one JSON object each, and at most one descriptor (`SCM_RIGHTS`).
 
-use std::io;
-use std::mem;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd};
 
+use rustix::cmsg_space;
+use rustix::io::retry_on_intr;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, sendmsg,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Maximum length of a message, which leaves room for the longest filter.
 pub const MAX_MESSAGE: usize = 64 * 1024;
 
-/// A control message with descriptors. Its alignment leaves room for two, and the kernel uses all room that there is.
-#[repr(C)]
-struct Rights {
-    header: libc::cmsghdr,
-    descriptors: [RawFd; 2],
-}
-
 /// Sends a message.
 pub fn send(socket: BorrowedFd<'_>, message: &impl Serialize, descriptor: Option<BorrowedFd<'_>>) -> io::Result<()> {
-    let mut text = serde_json::to_vec(message)?;
+    let text = serde_json::to_vec(message)?;
     if text.len() > MAX_MESSAGE {
         return Err(too_long());
     }
-    let mut part = libc::iovec { iov_base: text.as_mut_ptr().cast(), iov_len: text.len() };
-    // SAFETY: both structures consist of integers and pointers, for which zero is valid.
-    let (mut header, mut rights): (libc::msghdr, Rights) = unsafe { mem::zeroed() };
-    (header.msg_iov, header.msg_iovlen) = (&raw mut part, 1);
-    if let Some(descriptor) = descriptor {
-        (rights.header.cmsg_level, rights.header.cmsg_type) = (libc::SOL_SOCKET, libc::SCM_RIGHTS);
-        rights.header.cmsg_len = (size_of::<libc::cmsghdr>() + size_of::<RawFd>()) as _;
-        rights.descriptors[0] = descriptor.as_raw_fd();
-        (header.msg_control, header.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights>() as _);
+
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    if descriptor.is_some() {
+        control.push(SendAncillaryMessage::ScmRights(descriptor.as_slice()));
     }
-    // SAFETY: the header points to live buffers of the given lengths.
-    uninterrupted(|| unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const header, libc::MSG_NOSIGNAL) }).map(drop)
+    retry_on_intr(|| sendmsg(socket, &[IoSlice::new(&text)], &mut control, SendFlags::NOSIGNAL))?;
+    Ok(())
 }
 
 /// Receives a message. Fails with [`io::ErrorKind::UnexpectedEof`] at the end of the connection, and with
 /// [`io::ErrorKind::InvalidData`] for an invalid message.
 pub fn receive<T: DeserializeOwned>(socket: BorrowedFd<'_>) -> io::Result<(T, Option<OwnedFd>)> {
-    let mut text = Vec::<u8>::with_capacity(MAX_MESSAGE);
-    let mut part = libc::iovec { iov_base: text.as_mut_ptr().cast(), iov_len: MAX_MESSAGE };
-    // SAFETY: both structures consist of integers and pointers, for which zero is valid.
-    let (mut header, mut rights): (libc::msghdr, Rights) = unsafe { mem::zeroed() };
-    (header.msg_iov, header.msg_iovlen) = (&raw mut part, 1);
-    (header.msg_control, header.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights>() as _);
-    // SAFETY: the header points to live buffers of the given lengths.
-    let length =
-        uninterrupted(|| unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut header, libc::MSG_CMSG_CLOEXEC) })?;
-    // SAFETY: the kernel has written this many bytes, and never more than the buffer holds.
-    unsafe { text.set_len(length) };
+    let mut text = vec![0; MAX_MESSAGE];
+    let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let received =
+        retry_on_intr(|| recvmsg(socket, &mut [IoSliceMut::new(&mut text)], &mut control, RecvFlags::CMSG_CLOEXEC))?;
+    text.truncate(received.bytes);
 
-    let has_rights = (rights.header.cmsg_level, rights.header.cmsg_type) == (libc::SOL_SOCKET, libc::SCM_RIGHTS);
-    let bytes: usize = if has_rights { rights.header.cmsg_len as _ } else { 0 };
-    let count = bytes.saturating_sub(size_of::<libc::cmsghdr>()) / size_of::<RawFd>();
-    // SAFETY: the kernel has opened these descriptors for this process, and nothing else owns them.
-    let owned = rights.descriptors.iter().take(count).map(|&raw| unsafe { OwnedFd::from_raw_fd(raw) });
-    // All but the last one are closed.
-    let descriptor = owned.fold(None, |_, last| Some(last));
-    if header.msg_flags & libc::MSG_CTRUNC != 0 && descriptor.is_none() {
+    // All but the first one are closed.
+    let descriptor = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(mut descriptors)) => descriptors.next(),
+        _ => None,
+    };
+    if received.flags.contains(ReturnFlags::CTRUNC) && descriptor.is_none() {
         return Err(io::Error::from_raw_os_error(libc::EMFILE));
     }
-    if header.msg_flags & libc::MSG_TRUNC != 0 {
+    if received.flags.contains(ReturnFlags::TRUNC) {
         return Err(too_long());
     }
     if text.is_empty() {
@@ -74,16 +62,6 @@ pub fn receive<T: DeserializeOwned>(socket: BorrowedFd<'_>) -> io::Result<(T, Op
 
 fn too_long() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("a message has at most {MAX_MESSAGE} bytes"))
-}
-
-/// Repeats a system call that a signal has interrupted.
-fn uninterrupted(mut call: impl FnMut() -> isize) -> io::Result<usize> {
-    loop {
-        match usize::try_from(call()).map_err(|_| io::Error::last_os_error()) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            result => return result,
-        }
-    }
 }
 
 #[cfg(test)]

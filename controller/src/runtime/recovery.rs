@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dmux_raft_store::{StoppedNode, Store, StoreError, who_listens};
+use rustix::process::geteuid;
 use thiserror::Error;
 
 use super::ControllerError;
@@ -47,7 +48,7 @@ pub fn restore(config: &ControllerConfig, backup: &[u8]) -> Result<String, Contr
     let owner = dir.ancestors().find_map(|existing| fs::metadata(existing).ok());
     Store::<Replicated>::restore(dir, config.node, &address, backup)?;
 
-    if let Some(owner) = owner.filter(|owner| user() == ROOT && owner.uid() != ROOT) {
+    if let Some(owner) = owner.filter(|owner| geteuid().as_raw() == ROOT && owner.uid() != ROOT) {
         give_to(&owner, &dir.join(".")).map_err(|source| ControllerError::File {
             key: "data",
             path: dir.clone(),
@@ -80,7 +81,7 @@ pub fn backup_of_directory(dir: &Path) -> Result<Vec<u8>, ControllerError> {
 /// the other voters of the old cluster.
 pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec<NodeId>), RecoveryError> {
     let dir = &config.data;
-    if let Some(owner) = fs::metadata(dir).ok().map(|known| known.uid()).filter(|owner| *owner != user()) {
+    if let Some(owner) = fs::metadata(dir).ok().map(|known| known.uid()).filter(|owner| *owner != geteuid().as_raw()) {
         return Err(RecoveryError::OtherUser { dir: dir.clone(), owner });
     }
     let node = StoppedNode::open(dir)?;
@@ -110,9 +111,4 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
 fn own_address(config: &ControllerConfig) -> Option<String> {
     let listen = Some(config.cluster.listen).filter(|listen| !listen.ip().is_unspecified());
     config.cluster.members.get(&config.node.to_string()).cloned().or(listen.map(|listen| listen.to_string()))
-}
-
-fn user() -> u32 {
-    // SAFETY: the call has no arguments, and cannot fail.
-    unsafe { libc::geteuid() }
 }

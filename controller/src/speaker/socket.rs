@@ -2,9 +2,10 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use dmux_kernel::socket::{PlainOption, set_option};
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::io::AsyncReadExt;
@@ -95,6 +96,9 @@ struct Md5Key {
     key: [u8; MAX_PASSWORD],
 }
 
+// SAFETY: its fields are integers, without gaps.
+unsafe impl PlainOption for Md5Key {}
+
 impl Md5Key {
     /// `password` has at most [`MAX_PASSWORD`] bytes.
     fn new(address: Ipv4Addr, password: &[u8]) -> Self {
@@ -116,12 +120,4 @@ impl Md5Key {
             key,
         }
     }
-}
-
-fn set_option<T>(socket: &impl AsRawFd, level: libc::c_int, option: libc::c_int, value: &T) -> io::Result<()> {
-    let length = size_of::<T>() as libc::socklen_t;
-    // SAFETY: the call reads a live value of the length given. Neither type used here has padding.
-    let result =
-        unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, std::ptr::from_ref(value).cast(), length) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

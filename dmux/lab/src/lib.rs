@@ -7,6 +7,7 @@
 
 pub mod bgp_routers;
 mod error;
+mod icmp;
 pub mod namespace;
 mod process;
 #[cfg(feature = "topology")]
@@ -19,6 +20,7 @@ mod topology;
 pub mod wait;
 
 pub use error::{Error, Result};
+pub use icmp::icmp_socket;
 pub use process::{Process, Processes, ending_with_parent, on_path, run};
 #[cfg(feature = "topology")]
 pub use {

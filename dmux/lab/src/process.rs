@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+
 use crate::wait::until;
 use crate::{Error, Result};
 
@@ -21,13 +23,8 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// Has the kernel kill the command's process when the thread that starts it ends.
 pub fn ending_with_parent(command: &mut Command) -> &mut Command {
-    // SAFETY: prctl is async-signal-safe, and gets no pointers.
-    unsafe {
-        command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
-        })
-    }
+    // SAFETY: prctl is async-signal-safe.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) }
 }
 
 /// A child process with its output in a log file. It is killed when dropped, and when the *thread* that started it ends.
@@ -113,25 +110,22 @@ impl Process {
     }
 
     /// Sends a signal, and does not wait for its effect.
-    pub fn signal(&self, signal: libc::c_int) -> Result<()> {
+    pub fn signal(&self, signal: Signal) -> Result<()> {
         if let Some(status) = self.exit_status {
             return Err(self.exited(status));
         }
-        // SAFETY: no pointers. The child has not been waited for, so the id is still its own.
-        match unsafe { libc::kill(self.pid().cast_signed(), signal) } {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error().into()),
-        }
+        // The child has not been waited for, so the id is still its own.
+        Ok(kill_process(Pid::from_child(&self.child), signal).map_err(io::Error::from)?)
     }
 
     /// Sends SIGTERM, and does not wait for its effect.
     pub fn terminate(&self) -> Result<()> {
-        self.signal(libc::SIGTERM)
+        self.signal(Signal::TERM)
     }
 
     /// Sends SIGINT, and does not wait for its effect.
     pub fn interrupt(&self) -> Result<()> {
-        self.signal(libc::SIGINT)
+        self.signal(Signal::INT)
     }
 
     /// Sends SIGKILL if the process is running, and waits for its end.
@@ -207,7 +201,7 @@ impl Processes {
     /// Sends SIGKILL to all of these processes, then waits for their ends and removes them.
     pub fn kill(&mut self, names: &[&str]) -> Result<()> {
         for name in names {
-            self.get(name)?.signal(libc::SIGKILL)?;
+            self.get(name)?.signal(Signal::KILL)?;
         }
         self.0.retain(|name, _| !names.contains(&name.as_str()));
         Ok(())

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use dmux_api::v1::event::What;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::bgp::start_router;
@@ -114,12 +115,12 @@ fn a_switch_that_hangs_or_ends_is_withdrawn_within_a_second() {
     wait("test frames come back", || gateway.api.switch().filter(|switch| switch.packet_ins > frames + 1));
 
     let stopped = now();
-    gateway.switch.signal(libc::SIGSTOP).unwrap();
+    gateway.switch.signal(Signal::STOP).unwrap();
     let hangs = is("withdrawn", "the switch hangs");
     let after = since(&hangs).saturating_sub(stopped);
     eprintln!("the switch hung: withdrawn after {after} ms");
     assert!(after < 1_000, "{after} ms");
-    gateway.switch.signal(libc::SIGCONT).unwrap();
+    gateway.switch.signal(Signal::CONT).unwrap();
     is("announced", "");
 
     let killed = now();

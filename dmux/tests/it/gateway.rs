@@ -12,6 +12,7 @@ use dmux_wire::frame::{Datagram, UdpFrame, udp_frame};
 use dmux_wire::icmpv4::{Icmpv4Error, Icmpv4Message};
 use dmux_wire::ipv6::Echo;
 use dmux_wire::{Arp, DMUX_PORT, Ethernet, Ipv4, ProtocolId, ProviderId, Shim, ShimKind, ethernet, ipv4};
+use rustix::process::Signal;
 
 const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 1), DMUX_PORT);
 
@@ -158,16 +159,16 @@ fn members_of_groups_outlive_a_controller_that_is_held_up() {
     let members = || succeed(&["get", "members", "-o", "json", "--api", &api]).matches("203.0.113.1:8080").count();
     wait("it is a member", || (members() == 1).then_some(()));
     // The member is stopped, too, because it would join again at once.
-    member.signal(libc::SIGSTOP).unwrap();
-    gateway.controller.signal(libc::SIGSTOP).unwrap();
+    member.signal(Signal::STOP).unwrap();
+    gateway.controller.signal(Signal::STOP).unwrap();
     // Longer than the lease of a silent member.
     std::thread::sleep(Duration::from_secs(11));
-    gateway.controller.signal(libc::SIGCONT).unwrap();
+    gateway.controller.signal(Signal::CONT).unwrap();
     for _ in 0..5 {
         assert_eq!(members(), 1);
         std::thread::sleep(Duration::from_millis(100));
     }
-    member.signal(libc::SIGCONT).unwrap();
+    member.signal(Signal::CONT).unwrap();
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Diagnosis while a controller or a switch hangs: its connections stay open, and no call is answered.
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::{Gateway, get, prometheus, succeed, wait};
@@ -33,7 +34,7 @@ fn a_switch_that_hangs_is_reported_and_blocks_no_answer() {
     let gateway = Gateway::start_cluster_access();
     let (own, other) = (gateway.api.address().to_string(), gateway.others[0].1.address().to_string());
     let mut events = gateway.api.watch();
-    gateway.switch.signal(libc::SIGSTOP).unwrap();
+    gateway.switch.signal(Signal::STOP).unwrap();
     // Before and after the keepalive timeout.
     for resource in ALL {
         succeed(&["get", resource, "--api", &own]);
@@ -57,7 +58,7 @@ fn a_switch_that_hangs_is_reported_and_blocks_no_answer() {
     let metrics = prometheus::scrape(gateway.metrics).expect("the controller's metrics");
     prometheus::has(&metrics, &["dmux_switch_state{state=\"no answer\"} 1"]);
 
-    gateway.switch.signal(libc::SIGCONT).unwrap();
+    gateway.switch.signal(Signal::CONT).unwrap();
     gateway.api.synced();
     assert_eq!(get(&other, "gateways")[0]["switch"], "reachable", "as its own controller reports");
 }
@@ -70,7 +71,7 @@ fn a_controller_that_hangs_is_named_in_answers() {
     wait("there is a leader", || get(&api, "nodes").as_array()?.iter().any(leads).then_some(()));
     // The leader, unless it is the queried controller.
     let stopped = usize::from(leads(&get(&api, "nodes")[2]));
-    gateway.others[stopped].0.signal(libc::SIGSTOP).unwrap();
+    gateway.others[stopped].0.signal(Signal::STOP).unwrap();
     let id = stopped + 2;
     for resource in ALL {
         succeed(&["get", resource, "--api", &api]);
@@ -86,6 +87,6 @@ fn a_controller_that_hangs_is_named_in_answers() {
         let row = &list[stopped + 1];
         assert!(row[key] == state && row["silent_ms"].is_u64(), "{row}");
     }
-    gateway.others[stopped].0.signal(libc::SIGCONT).unwrap();
+    gateway.others[stopped].0.signal(Signal::CONT).unwrap();
     wait("it answers again", || (get(&api, "gateways")[stopped + 1]["role"] != "silent").then_some(()));
 }

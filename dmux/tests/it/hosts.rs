@@ -17,6 +17,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use dmux_api::v1::ExplainRequest;
+use rustix::process::Signal;
 
 use crate::support::namespace::{Host, inside, ip};
 use crate::support::{DMUX, GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, wait};
@@ -205,7 +206,7 @@ fn hand_a_client_over(encrypt: &str, peer: Option<&str>) {
     let has_peer = |router: &Process| peer.is_none() || router.log().contains("is a peer now");
     wait("they know each other", || (has_peer(&first_router) && has_peer(&second_router)).then_some(()));
     // New clients get the second router, and with another address the client counts as new.
-    first_router.signal(libc::SIGUSR1).unwrap();
+    first_router.signal(Signal::USR1).unwrap();
     let moved = ExplainRequest { client: client_address(1, 9).to_string(), protocol: 41, ..ExplainRequest::default() };
     wait("the second router gets the client", || {
         let explained = gateway.api.explain(moved.clone()).ok()?;

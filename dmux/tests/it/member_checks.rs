@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use std::time::Duration;
 
 use dmux_tls::{Acceptor, Refusals, TlsIdentity};
 use rcgen::{CertificateParams, KeyPair};
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_stream::StreamExt;
@@ -80,9 +80,7 @@ impl Echo {
 
     /// Refuses new connections, and goes on with those that it has.
     fn stop_listening(self) {
-        // SAFETY: shutdown takes no pointers, and the socket is open.
-        let result = unsafe { libc::shutdown(self.0.as_raw_fd(), libc::SHUT_RDWR) };
-        assert_eq!(result, 0, "shutdown");
+        rustix::net::shutdown(&self.0, rustix::net::Shutdown::Both).expect("shutdown");
     }
 }
 
@@ -280,7 +278,7 @@ fn nginx_finishes_its_downloads_when_it_quits() {
         let _other = Echo::start(&second, 3);
         let staying = member(&gateway, &second, 3, WEB, &[]);
         wait_for_line(&staying, 1, "is a member of");
-        nginx.signal(libc::SIGQUIT).unwrap();
+        nginx.signal(Signal::QUIT).unwrap();
         wait_for_line(&leaving, 2, "keeps its connections, because nothing listens on");
         let mut rest = Vec::new();
         download.read_to_end(&mut rest).expect("the rest");

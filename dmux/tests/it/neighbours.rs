@@ -17,12 +17,7 @@ const IPV4_HEADER: usize = 20;
 
 /// Pings an address of the gateway through the kernel until it answers.
 fn ping(address: Ipv4Addr) {
-    // SAFETY: takes no pointers.
-    let raw = unsafe { libc::socket(libc::AF_INET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::IPPROTO_ICMP) };
-    assert!(raw >= 0, "a raw socket: {}", std::io::Error::last_os_error());
-    // SAFETY: the descriptor is open and has no other owner. `UdpSocket` uses only calls that are valid for any
-    // datagram socket.
-    let socket = unsafe { UdpSocket::from_raw_fd(raw) };
+    let socket = dmux_lab::icmp_socket(address).expect("a route");
     socket.set_read_timeout(Some(std::time::Duration::from_millis(100))).expect("a timeout");
     let mut request = [0; ECHO_HEADER + 32];
     request[0] = ECHO_REQUEST;

@@ -1,8 +1,7 @@
 //! Next hops given by address: the gateway resolves them by ARP, also after a router was replaced, and stops using a
 //! router that no longer answers.
 
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
-use std::os::fd::FromRawFd;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use dmux_wire::checksum::Sum;
@@ -16,13 +15,7 @@ const ECHO_REQUEST: u8 = 8;
 
 /// A socket of the kernel's ICMP for echo requests to an address.
 pub fn pinger(to: Ipv4Addr) -> UdpSocket {
-    // SAFETY: no pointers; a non-negative result is a descriptor without another owner.
-    let socket = unsafe {
-        let socket = libc::socket(libc::AF_INET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::IPPROTO_ICMP);
-        assert!(socket >= 0, "a raw socket: {}", std::io::Error::last_os_error());
-        UdpSocket::from_raw_fd(socket)
-    };
-    socket.connect(SocketAddrV4::new(to, 0)).expect("a route");
+    let socket = dmux_lab::icmp_socket(to).expect("a route");
     socket.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
     socket
 }

@@ -135,8 +135,7 @@ fn small_disk(dir: &std::path::Path) -> (Process, PathBuf) {
     std::fs::create_dir(&disk).unwrap();
     let script = "mount -t tmpfs -o size=100m none \"$0\" && echo mounted && exec sleep 600";
     let mut command = Command::new("unshare");
-    // SAFETY: the call has no arguments, and cannot fail.
-    let user = if unsafe { libc::geteuid() } == 0 { None } else { Some("--map-root-user") };
+    let user = if rustix::process::geteuid().is_root() { None } else { Some("--map-root-user") };
     command.args(user).args(["--mount", "sh", "-c", script]).arg(&disk);
     let holder = Process::spawn(dir, "disk", &command).unwrap();
     wait("the disk is mounted", || holder.log().contains("mounted").then_some(()));

@@ -9,6 +9,7 @@ use std::process::Command;
 use dmux_host::link::LinkSpec;
 use dmux_lab::{Router, Testbed, far_end, free_link};
 use dmux_wire::{ProtocolId, ProviderId};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -273,7 +274,7 @@ fn imports_outlast_a_hanging_peer_and_a_restart_until_they_expire() {
     let [north, mut south] = peers();
     let _router = north.start_router(7);
     south.until_peer("connected", 1);
-    north.controller.signal(libc::SIGSTOP).unwrap();
+    north.controller.signal(Signal::STOP).unwrap();
     south.until_peer("suspect", 1);
     south.finds("peer-lost", "north");
     south.controller.restart().unwrap();
@@ -282,7 +283,7 @@ fn imports_outlast_a_hanging_peer_and_a_restart_until_they_expire() {
     south.run("peer set north --expire-after 1s");
     south.until_peer("disconnected", 0);
 
-    north.controller.signal(libc::SIGCONT).unwrap();
+    north.controller.signal(Signal::CONT).unwrap();
     south.until_peer("connected", 1);
     Api::new(south.gateway.api).finds_no("peer-lost", "north");
 }
@@ -305,11 +306,11 @@ fn imports_stay_without_a_quorum_and_catch_up_afterwards() {
     let joined = south.testbed.start_controller(&second, &["--join", &south.gateway.raft.to_string()]).unwrap();
     wait("the second controller votes", || south.testbed.run(&["node", "promote", "9", "--api", &south.api]).ok());
 
-    joined.signal(libc::SIGSTOP).unwrap();
+    joined.signal(Signal::STOP).unwrap();
     assert!(south.until_peer("suspect", 1)["detail"].to_string().contains("no quorum"));
     north.until_peer("suspect", 0);
     router.terminate().unwrap();
-    joined.signal(libc::SIGCONT).unwrap();
+    joined.signal(Signal::CONT).unwrap();
     south.until_peer("connected", 0);
     north.until_peer("connected", 0);
 }

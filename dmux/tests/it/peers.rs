@@ -4,6 +4,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use crate::protocols::program_on;
 use crate::support::{PATIENCE, Process, free_addresses, wait};
 
@@ -45,10 +47,10 @@ fn a_peer_answers_after_its_search_and_ends_with_an_interrupt() {
         Some(answer[..length].to_vec())
     });
     assert_eq!(answer, addresses[0].to_string().into_bytes());
-    peer.signal(libc::SIGINT).unwrap();
+    peer.signal(Signal::INT).unwrap();
     assert!(!peer.succeeds().unwrap(), "interrupted");
 
     let mut searching = search(dir.path(), "searching", &socket(), addresses[1]);
-    searching.signal(libc::SIGINT).unwrap();
+    searching.signal(Signal::INT).unwrap();
     assert!(!searching.succeeds().unwrap(), "interrupted");
 }

@@ -9,6 +9,7 @@ use dmux_host::credentials::Credentials;
 use dmux_wire::control::{Domain, RegisterBody, SessionBody};
 use dmux_wire::{ProtocolId, ProviderId};
 use ed25519_dalek::Signer;
+use rustix::process::Signal;
 use tonic::Code;
 
 /// A router that registers through the API instead of datagrams.
@@ -107,9 +108,9 @@ fn a_router_at_the_unicast_address_and_one_by_grpc_are_drained_and_revoked() {
     assert_eq!(state(&gateway, "203.0.113.1:4001"), None);
 
     // Drained by SIGUSR1, and by a command.
-    daemon.signal(libc::SIGUSR1).unwrap();
+    daemon.signal(Signal::USR1).unwrap();
     wait("the router drains", || state(&gateway, &router).filter(|s| s == "draining"));
-    daemon.signal(libc::SIGUSR1).unwrap();
+    daemon.signal(Signal::USR1).unwrap();
     wait("the router takes clients again", || state(&gateway, &router).filter(|s| s == "live"));
     let drain = ["drain", "--router", &router, "--protocol", "41", "--api", &api];
     assert!(succeed(&drain).contains("no new ones"));

@@ -11,6 +11,7 @@ use dmux_lab::Switch;
 use dmux_lab::bgp_routers::start_bird;
 use dmux_lab::namespace::NetNamespace;
 use dmux_wire::checksum::Sum;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::next_hops::{answered, pinger};
@@ -84,7 +85,7 @@ fn reload(controller: &Process, file: &Path, text: &str) -> String {
     };
     let earlier = outcomes().len();
     fs::write(file, text).unwrap();
-    controller.signal(libc::SIGHUP).unwrap();
+    controller.signal(Signal::HUP).unwrap();
     wait("the reload has an outcome", || outcomes().get(earlier).cloned())
 }
 

@@ -84,13 +84,7 @@ fn packet_rate(interface: &str) -> f64 {
 /// Number of answers to a machine's pings.
 fn answers(machine: &NetNamespace, to: Ipv4Addr) -> usize {
     let ping = move || {
-        // SAFETY: no pointers; a non-negative result is a descriptor without another owner.
-        let socket = unsafe {
-            let socket = libc::socket(libc::AF_INET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::IPPROTO_ICMP);
-            assert!(socket >= 0, "a raw socket");
-            UdpSocket::from_raw_fd(socket)
-        };
-        socket.connect((to, 0)).expect("a route");
+        let socket = dmux_lab::icmp_socket(to).expect("a route");
         socket.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
         for n in 1..=PINGS as u16 {
             // The 16-bit words of an echo request and their checksum add up to 0xffff.

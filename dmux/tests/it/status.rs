@@ -7,6 +7,7 @@ use std::process::Command;
 
 use dmux_api::states::FindingKind;
 use dmux_lab::{Cluster, far_end, free_link};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::nodes::ends_in;
@@ -61,7 +62,7 @@ fn faults_of_controllers_and_switches_come_and_go() {
     run_at(&at_berlin, "gateway undrain oslo");
     is_well();
 
-    paris[0].signal(libc::SIGSTOP).unwrap();
+    paris[0].signal(Signal::STOP).unwrap();
     api.finds("switch-down", "hangs");
     assert_eq!(status(&at_berlin, &[]).0, Some(2), "nothing withdraws its prefixes");
     paris.iter_mut().for_each(Process::kill);
@@ -82,14 +83,14 @@ fn faults_of_controllers_and_switches_come_and_go() {
     event("is the leader");
 
     // A controller that hangs is unknown by itself, and skipped among several.
-    paris[1].signal(libc::SIGSTOP).unwrap();
+    paris[1].signal(Signal::STOP).unwrap();
     let (code, text) = status(&at_paris, &[]);
     assert!(code == Some(3) && text.contains("[unchecked]"), "{text}");
     let both = format!("{at_paris},{at_berlin}");
     wait("the next one answers", || {
         status(&both, &[]).1.contains("paris: its controller does not answer").then_some(())
     });
-    paris[1].signal(libc::SIGCONT).unwrap();
+    paris[1].signal(Signal::CONT).unwrap();
     is_well();
 }
 

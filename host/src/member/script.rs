@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -51,9 +52,9 @@ struct RunningScript(Child);
 
 impl Drop for RunningScript {
     fn drop(&mut self) {
-        if let Some(group) = self.0.id().and_then(|id| i32::try_from(id).ok()) {
-            // SAFETY: kill takes no pointers. The child has not been waited for, so the id is still its group's.
-            unsafe { libc::kill(-group, libc::SIGKILL) };
+        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            // The child has not been waited for, so the id is still its group's.
+            let _ = kill_process_group(group, Signal::KILL);
         }
     }
 }

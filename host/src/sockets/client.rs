@@ -4,6 +4,7 @@ use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
+use dmux_kernel::socket::get_option;
 use dmux_metanet::messages::{Addresses, Answer};
 use dmux_metanet::{Refusal, RefusalCode, User, channel};
 use serde::Serialize;
@@ -11,8 +12,6 @@ use serde::de::DeserializeOwned;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-
-use super::system::get_option;
 
 const SO_PEERGROUPS: libc::c_int = 59;
 /// The kernel's maximum number of supplementary groups.
@@ -31,8 +30,7 @@ impl Client {
     pub(super) fn new(connection: Socket) -> io::Result<Self> {
         connection.set_nonblocking(true)?;
         let mut peer = [libc::ucred { pid: 0, uid: 0, gid: 0 }];
-        // SAFETY: the structure consists of integers.
-        unsafe { get_option(connection.as_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, &mut peer) }?;
+        get_option(connection.as_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, &mut peer)?;
         let [libc::ucred { pid, uid, gid }] = peer;
         Ok(Self { connection, user: User { uid, gid, pid } })
     }
@@ -52,8 +50,7 @@ impl Client {
     /// each time, so a new group needs no restart. May block.
     pub(super) fn require_group(&self, group: &str, purpose: &str) -> Result<(), Refusal> {
         let uid = self.user.uid;
-        // SAFETY: takes no arguments.
-        if uid == 0 || uid == unsafe { libc::geteuid() } {
+        if uid == 0 || uid == rustix::process::geteuid().as_raw() {
             return Ok(());
         }
         let remedy = match group_id(group) {
@@ -70,8 +67,7 @@ impl Client {
 
     fn groups(&self) -> Vec<libc::gid_t> {
         let mut groups = vec![0; MAX_GROUPS];
-        // SAFETY: the groups are integers.
-        let count = unsafe { get_option(self.connection.as_fd(), libc::SOL_SOCKET, SO_PEERGROUPS, &mut groups) };
+        let count = get_option(self.connection.as_fd(), libc::SOL_SOCKET, SO_PEERGROUPS, &mut groups);
         groups.truncate(count.unwrap_or(0));
         groups
     }

@@ -4,11 +4,12 @@
 use std::io::{self, Read};
 
 use dmux_kernel::netlink;
+use dmux_kernel::socket::set_option;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::system::{polled, set_option};
+use super::system::polled;
 
 /// The multicast group of the reports (linux/sock_diag.h).
 const SKNLGRP_INET_UDP_DESTROY: u32 = 2;
@@ -36,7 +37,7 @@ impl CloseMonitor {
     /// Subscribes in this thread's network namespace.
     pub(super) fn open() -> io::Result<Self> {
         let socket = netlink::subscribe(libc::NETLINK_SOCK_DIAG, 1 << (SKNLGRP_INET_UDP_DESTROY - 1))?;
-        set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, BUFFER)?;
+        set_option(&socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &BUFFER)?;
         polled(socket).map(Self)
     }
 

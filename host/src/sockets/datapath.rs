@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use dmux_kernel::bpf::{Hook, Link, Map};
+use dmux_kernel::socket::set_option;
 use dmux_metanet::{Address, MAX_ADDRESS};
 use dmux_wire::checksum::Sum;
 use dmux_wire::frame::udp_frame;
@@ -20,7 +21,6 @@ use super::programs::{self, COUNTER_BYTES, Counter, ENTRY, INNER_MAC, LOCAL, Map
 use super::protocol::{Protocol, key};
 use super::queues::{MetalinkClasses, Queues};
 use super::relay::Relay;
-use super::system::set_option;
 use super::table::{Entry, MAX_SOCKETS};
 
 /// Counters of a protocol, in packets.
@@ -137,7 +137,7 @@ impl Datapath {
     pub(super) fn lock_filter(protocol: &Protocol, socket: BorrowedFd<'_>, local: &Address) -> io::Result<()> {
         let socket = SockRef::from(&socket);
         socket.attach_filter(&programs::socket_filter(&protocol.destination, &local.bytes))?;
-        set_option(&socket, libc::SOL_SOCKET, libc::SO_LOCK_FILTER, 1)
+        set_option(&*socket, libc::SOL_SOCKET, libc::SO_LOCK_FILTER, &1)
     }
 
     /// Makes the kernel treat a socket as `new` instead of `old`. Unbound sockets have no state there.

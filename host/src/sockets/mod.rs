@@ -37,11 +37,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use dmux_kernel::link::index_of;
 use dmux_metanet::User;
 use dmux_wire::MacAddr;
 use dmux_wire::checksum::crc32c;
 use dmux_wire::metalink::MetanetId;
 use parking_lot::Mutex;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, SockAddr, Socket, Type};
 use thiserror::Error;
 use tokio::io::unix::AsyncFd;
@@ -57,7 +59,6 @@ use self::queues::Queues;
 use self::server::Server;
 use self::system::polled;
 pub use self::table::{MAX_SOCKETS, MAX_SOCKETS_PER_USER};
-use crate::interface::index_of;
 
 /// The group whose members may register protocols, unless another is configured.
 pub const DEFAULT_DAEMON_GROUP: &str = "dmux-metanet";
@@ -207,12 +208,7 @@ fn listen(path: &Path) -> io::Result<AsyncFd<Socket>> {
 
 /// The usual soft limit of 1024 open files is too low for all protocols and requests.
 fn raise_file_limit() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the limit is live.
-    unsafe {
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
-        }
-    }
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // With the old limit, only fewer sockets fit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }

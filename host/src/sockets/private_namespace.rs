@@ -7,19 +7,20 @@ use std::ffi::{CStr, c_int};
 use std::fs::File;
 use std::io;
 use std::net::SocketAddrV4;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
+use dmux_kernel::link::index_of;
 use dmux_kernel::netlink::{self, Netlink};
+use dmux_kernel::socket::{get_option, set_option};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 use socket2::{Domain, Socket, Type};
 
 use super::programs::{INNER_MAC, LOCAL, PEER};
-use super::system::{check, get_option, set_option};
-use crate::interface::index_of;
 
 const INNER: &str = "inner";
 /// MTU of the veth pair. It is above all packets, so that the programs refuse long ones, and not IPv4.
@@ -27,7 +28,6 @@ const MTU: u32 = 9216;
 /// Timeout and interval of the wait for the veth pair's carrier.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 const CARRIER_INTERVAL: Duration = Duration::from_millis(1);
-const SO_COOKIE: c_int = 57;
 const SO_NETNS_COOKIE: c_int = 71;
 
 /// A network namespace without processes.
@@ -42,8 +42,8 @@ impl PrivateNamespace {
     pub(super) fn new() -> io::Result<Self> {
         let current = || File::open("/proc/thread-self/ns/net");
         let host = current()?;
-        // SAFETY: takes no pointers.
-        check(unsafe { libc::unshare(libc::CLONE_NEWNET) })?;
+        // SAFETY: the table of descriptors stays shared.
+        unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
         let own = current();
         switch_to(&host)?;
         Ok(Self { own: own?, host })
@@ -66,9 +66,9 @@ impl PrivateNamespace {
         let socket = self.socket()?;
         socket.bind(&SocketAddrV4::new(LOCAL, port).into())?;
         socket.connect(&PEER.into())?;
-        set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)?;
+        set_option(&socket, libc::SOL_SOCKET, libc::SO_NO_CHECK, &1)?;
         // Only with this option does `send` report that a program has dropped the packet.
-        set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, 1)?;
+        set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVERR, &1)?;
         Ok(socket)
     }
 
@@ -155,18 +155,13 @@ impl Drop for VethPair {
 
 /// The kernel's number of a socket, which it never reuses.
 pub(super) fn cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
-    option(socket, SO_COOKIE)
+    Ok(rustix::net::sockopt::socket_cookie(socket)?)
 }
 
 /// The kernel's number of a socket's network namespace.
 pub(super) fn namespace_cookie(socket: BorrowedFd<'_>) -> io::Result<u64> {
-    option(socket, SO_NETNS_COOKIE)
-}
-
-fn option(socket: BorrowedFd<'_>, name: c_int) -> io::Result<u64> {
-    let mut value = [0];
-    // SAFETY: the value is an integer.
-    unsafe { get_option(socket, libc::SOL_SOCKET, name, &mut value) }.map(|_| value[0])
+    let mut cookie = [0];
+    get_option(socket, libc::SOL_SOCKET, SO_NETNS_COOKIE, &mut cookie).map(|_| cookie[0])
 }
 
 fn set_up(name: &str, index: i32) -> io::Result<()> {
@@ -204,6 +199,5 @@ fn request(message: &RouteNetlinkMessage, flags: u16) -> io::Result<()> {
 }
 
 fn switch_to(namespace: &File) -> io::Result<()> {
-    // SAFETY: takes no pointers.
-    check(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) })
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
 }

@@ -3,11 +3,11 @@
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use dmux_kernel::socket::{bind_to_interface, take_drops};
 use dmux_metanet::MAX_PACKET;
 use dmux_wire::frame::Datagram;
 use dmux_wire::metalink::MetanetId;
@@ -19,8 +19,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 use super::programs::{CLASS, FRAME_HEADERS, frame_headers};
-use super::system::{get_option, polled};
-use crate::interface::packet_address;
+use super::system::polled;
 
 /// Buffers for outgoing packets, which are served in turn. A program's class selects one, so a flood fills only that.
 const BUFFERS: u32 = 8;
@@ -88,13 +87,7 @@ impl Relay {
     /// Numbers of outgoing packets that were tunnelled, and dropped.
     pub(super) fn counters(&self) -> (u64, u64) {
         for buffer in &self.buffers {
-            // `struct tpacket_stats`: received and dropped frames. Reading resets them.
-            let mut statistics = [0_u32; 2];
-            let socket = buffer.get_ref().as_fd();
-            // SAFETY: the statistics are integers.
-            if unsafe { get_option(socket, libc::SOL_PACKET, libc::PACKET_STATISTICS, &mut statistics) }.is_ok() {
-                self.shared.dropped.fetch_add(statistics[1].into(), Relaxed);
-            }
+            self.shared.dropped.fetch_add(take_drops(buffer).unwrap_or(0), Relaxed);
         }
         (self.shared.tunnelled.load(Relaxed), self.shared.dropped.load(Relaxed))
     }
@@ -157,7 +150,7 @@ fn open_tunnel() -> io::Result<UdpSocket> {
 fn frame_socket(device: i32, filter: &[SockFilter]) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
     socket.attach_filter(filter)?;
-    socket.bind(&packet_address(device, ethernet::SUBSTRATE)?)?;
+    bind_to_interface(&socket, device, ethernet::SUBSTRATE)?;
     Ok(socket)
 }
 

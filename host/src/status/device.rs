@@ -3,10 +3,8 @@
 use std::fs;
 use std::net::Ipv6Addr;
 
-use dmux_kernel::link::Link;
+use dmux_kernel::link::{Link, index_of};
 use dmux_kernel::netlink::Netlink;
-
-use crate::interface::index_of;
 
 /// Scope of addresses beyond the link, as in /proc/net/if_inet6.
 const GLOBAL: &str = "00";

@@ -16,6 +16,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use rustix::process::geteuid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -182,7 +183,7 @@ pub async fn query<T: DeserializeOwned>(daemon: Daemon, name: &str) -> Result<T,
     };
     let answer = timeout(ANSWER_TIMEOUT, read(&socket_path(daemon, name))).await;
     let (user, document) = answer.map_err(|_| StatusError::Silent { daemon, name: own_name() })?.map_err(failed)?;
-    if !is_trusted(user, own_user()) {
+    if !is_trusted(user, geteuid().as_raw()) {
         return Err(StatusError::OtherUser { name: own_name(), user });
     }
     if document.is_empty() {
@@ -195,7 +196,7 @@ pub async fn query<T: DeserializeOwned>(daemon: Daemon, name: &str) -> Result<T,
 pub async fn query_all<T: DeserializeOwned>(daemon: &str) -> io::Result<Vec<(String, io::Result<T>)>> {
     let query = async |name: &str| {
         let (user, document) = timeout(ANSWER_TIMEOUT, read(&socket_path(daemon, name))).await??;
-        if !is_trusted(user, own_user()) {
+        if !is_trusted(user, geteuid().as_raw()) {
             return Err(io::Error::other(format!("it is a process of user {user}; run this command as that user")));
         }
         Ok(serde_json::from_slice(&document)?)
@@ -213,15 +214,10 @@ async fn read(path: &str) -> io::Result<(u32, Vec<u8>)> {
     let stream = UnixStream::connect(path).await?;
     let user = stream.peer_cred()?.uid();
     let mut document = Vec::new();
-    if is_trusted(user, own_user()) {
+    if is_trusted(user, geteuid().as_raw()) {
         stream.take(MAX_ANSWER).read_to_end(&mut document).await?;
     }
     Ok((user, document))
-}
-
-fn own_user() -> u32 {
-    // SAFETY: the call has no arguments and always succeeds.
-    unsafe { libc::geteuid() }
 }
 
 fn is_trusted(user: u32, own: u32) -> bool {

@@ -7,6 +7,8 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
+use dmux_kernel::link::index_of;
+
 use super::autoconf::Autoconfiguration;
 use super::handshakes::PendingHandshakes;
 use super::kernel_config::{self, KernelConfig};
@@ -15,7 +17,6 @@ use super::router_advertisements::{self, RouterMessage, solicitation};
 use super::routes::IpPrefix;
 use super::stable_address::{device_secret, stable_address};
 use crate::device::{Device, DeviceConfig, Settings, Sysctl};
-use crate::interface::index_of;
 
 /// Any address of the link-local prefix.
 const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);

@@ -8,13 +8,12 @@
 
 use std::net::Ipv6Addr;
 
-use dmux_kernel::link::Link;
+use dmux_kernel::link::{Link, index_of};
 use dmux_kernel::netlink::Netlink;
 use netlink_packet_route::address::AddressFlags;
 
 use super::autoconf::{CLIENT_PREFIX, Change};
 use super::requests::{self, Address};
-use crate::interface::index_of;
 
 /// The interface of the LAN.
 #[derive(Debug)]

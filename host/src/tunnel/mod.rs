@@ -40,6 +40,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::pin::pin;
 use std::time::Duration;
 
+use dmux_kernel::link::index_of;
 use dmux_mechanisms::Backoff;
 use dmux_wire::{ProtocolId, ProviderId, SHIM_LEN, Shim, ShimKind};
 use tokio::sync::watch;
@@ -49,7 +50,6 @@ use crate::credentials::Credentials;
 pub use crate::device::DeviceConfig;
 use crate::device::MIN_PROBE;
 use crate::endpoint::{AccessPort, EndpointCore, Event, WakeReason};
-use crate::interface::index_of;
 use crate::link::MAX_FRAME;
 use crate::secure::{ClientEncryption, RequirementQuery};
 use crate::silence_reports::Silence;

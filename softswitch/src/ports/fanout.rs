@@ -7,8 +7,9 @@ use std::mem;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use dmux_kernel::socket::{set_option, set_raw_option};
+
 use super::PortError;
-use super::socket::{set_option, set_raw_option};
 
 // From linux/if_packet.h, linux/filter.h and linux/if_ether.h. The libc crate does not have all of them.
 const PACKET_FANOUT: libc::c_int = 18;

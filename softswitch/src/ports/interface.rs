@@ -3,7 +3,9 @@
 use std::ffi::CStr;
 use std::io;
 use std::mem;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use socket2::{Domain, Socket, Type};
 
 /// Commands of linux/ethtool.h. Their structures have a fixed length of less than 256 bytes.
 #[derive(Clone, Copy)]
@@ -46,13 +48,7 @@ pub(super) struct Interface {
 
 impl Interface {
     pub(super) fn new(name: &str) -> io::Result<Self> {
-        // SAFETY: no pointers.
-        let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: just opened, and nothing else owns it.
-        Ok(Self { socket: unsafe { OwnedFd::from_raw_fd(fd) }, name: name.to_owned() })
+        Ok(Self { socket: Socket::new(Domain::IPV4, Type::DGRAM, None)?.into(), name: name.to_owned() })
     }
 
     /// Runs an ioctl with the request that `fill` completes, and returns the answer.
@@ -80,8 +76,7 @@ impl Interface {
     }
 
     pub(super) fn index(&self) -> io::Result<libc::c_int> {
-        // SAFETY: the command has no pointer, and writes this member of the union.
-        unsafe { Ok(self.ioctl(libc::SIOCGIFINDEX, |_| {})?.ifr_ifru.ifru_ifindex) }
+        Ok(rustix::net::netdevice::name_to_index(&self.socket, &self.name)?.cast_signed())
     }
 
     pub(super) fn flags(&self) -> io::Result<libc::c_int> {

@@ -8,11 +8,11 @@ use std::io;
 use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
+use dmux_kernel::socket::take_drops;
 use dmux_wire::WireError;
 use dmux_wire::offload::{MAX_GSO_SIZE, OFFLOAD_LEN};
 
 use super::offload::{Tag, deliver_wire_frames, removed_tag};
-use super::socket::clear_error;
 use super::{Deliver, Receive, RxErrors};
 
 /// The error of a packet that the kernel has dropped for that reason.
@@ -95,26 +95,12 @@ impl Receive for SocketQueue {
     }
 
     fn clear_error(&mut self) {
-        clear_error(self.socket.as_raw_fd());
+        // Reading the error clears it.
+        let _ = rustix::net::sockopt::socket_error(&self.socket);
     }
 
     fn take_losses(&mut self) -> RxErrors {
-        let mut stats = libc::tpacket_stats { tp_packets: 0, tp_drops: 0 };
-        let mut length = mem::size_of::<libc::tpacket_stats>() as libc::socklen_t;
-        // SAFETY: both point at live values of the lengths given. The kernel resets its counts when they are read.
-        let result = unsafe {
-            libc::getsockopt(
-                self.socket.as_raw_fd(),
-                libc::SOL_PACKET,
-                libc::PACKET_STATISTICS,
-                (&raw mut stats).cast(),
-                &raw mut length,
-            )
-        };
-        let mut losses = mem::take(&mut self.losses);
-        if result == 0 {
-            losses.overruns += u64::from(stats.tp_drops);
-        }
-        losses
+        self.losses.overruns += take_drops(&self.socket).unwrap_or(0);
+        mem::take(&mut self.losses)
     }
 }

@@ -1,8 +1,10 @@
 //! Waking a worker that waits for its ports.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::event::{EventfdFlags, eventfd};
 
 /// Wakes one worker from `poll`. Costs one atomic operation if the worker is awake.
 #[derive(Debug)]
@@ -17,14 +19,7 @@ impl Waker {
     /// # Errors
     /// The process has no file descriptors left.
     pub fn new() -> io::Result<Self> {
-        // SAFETY: eventfd takes no pointers; a non-negative result is a descriptor that nothing else owns.
-        let event = unsafe {
-            let fd = libc::eventfd(0, libc::EFD_NONBLOCK | libc::EFD_CLOEXEC);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
+        let event = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         Ok(Self { event, asleep: AtomicBool::new(false) })
     }
 
@@ -33,9 +28,8 @@ impl Waker {
         // Sequentially consistent on both sides: either the worker sees the work after it has set `asleep`, or this
         // call sees `asleep`.
         if self.asleep.swap(false, Ordering::SeqCst) {
-            let one = 1u64.to_ne_bytes();
-            // SAFETY: writes 8 bytes from a live array. A full counter also wakes, so the result is not needed.
-            unsafe { libc::write(self.event.as_raw_fd(), one.as_ptr().cast(), one.len()) };
+            // A full counter also wakes.
+            let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
         }
     }
 
@@ -48,9 +42,8 @@ impl Waker {
     /// Ends the wait and clears the event.
     pub fn woke_up(&self) {
         self.asleep.store(false, Ordering::SeqCst);
-        let mut counter = [0u8; 8];
-        // SAFETY: reads at most 8 bytes into a live array; the descriptor does not block.
-        unsafe { libc::read(self.event.as_raw_fd(), counter.as_mut_ptr().cast(), counter.len()) };
+        // Fails if there is no event.
+        let _ = rustix::io::read(&self.event, &mut [0; 8]);
     }
 
     /// Ends a wait without a system call. An event that is left ends the next wait at once.

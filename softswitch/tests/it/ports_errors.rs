@@ -10,6 +10,7 @@ use dmux_lab::testing::{inside, inside_as_root, ip, wait};
 use dmux_softswitch::ports::{LinkConfig, MemoryPort};
 use dmux_softswitch::{PortSpec, Switch};
 use dmux_wire::checksum::Sum;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 
 use crate::p4runtime_support::*;
@@ -60,8 +61,7 @@ impl Injector {
 
     /// Returns the calls that have got an error.
     fn detach(mut self) -> String {
-        // SAFETY: no pointers, and the child has not been waited for.
-        unsafe { libc::kill(self.strace.id().cast_signed(), libc::SIGTERM) };
+        let _ = kill_process(Pid::from_child(&self.strace), Signal::TERM);
         self.strace.wait().unwrap();
         fs::read_to_string(self.log).unwrap().lines().filter(|line| line.contains("INJECTED")).collect()
     }
@@ -249,8 +249,7 @@ fn no_packet_waits_for_the_next_after_a_link_has_flapped() {
 
 /// Opens a port although one call fails, or else at the second attempt. Returns whether there was such a call.
 fn opens_despite(switch: &Switch, port: &PortSpec, call: &str, nth: u32) -> bool {
-    // SAFETY: the call has no arguments.
-    let thread = unsafe { libc::gettid() };
+    let thread = rustix::thread::gettid().as_raw_pid();
     let (start, started) = std::sync::mpsc::channel();
     let (end, ended) = std::sync::mpsc::channel();
     // Another thread, because the injector's own calls must not fail.

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -13,6 +13,7 @@ use dmux_lab::testing::{inside, inside_as_root, ip};
 use dmux_softswitch::ports::files::PcapReader;
 use dmux_softswitch::{PortSpec, Switch};
 use dmux_wire::checksum::Sum;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::p4runtime_support::*;
 
@@ -102,9 +103,7 @@ impl Host {
     /// Runs `f` in the host's namespace. Sockets opened by `f` stay there.
     fn inside<T: Send>(&self, f: impl FnOnce() -> T + Send) -> T {
         let enter = || {
-            // SAFETY: a live descriptor. Only the calling thread changes its namespace.
-            let entered = unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWNET) };
-            assert_eq!(entered, 0, "{}", std::io::Error::last_os_error());
+            move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
             f()
         };
         std::thread::scope(|scope| scope.spawn(enter).join().unwrap())
@@ -151,9 +150,7 @@ fn datagrams(from: &Host, to: &Host) {
     const UDP_SEGMENT: libc::c_int = 103;
     let [sender, receiver] = [from, to].map(|host| host.inside(|| UdpSocket::bind(host.address(false)).unwrap()));
     let size = DATAGRAMS[0] as libc::c_int;
-    // SAFETY: reads a live integer of the length given.
-    let set = unsafe { libc::setsockopt(sender.as_raw_fd(), libc::SOL_UDP, UDP_SEGMENT, (&raw const size).cast(), 4) };
-    assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
+    dmux_kernel::socket::set_option(&sender, libc::SOL_UDP, UDP_SEGMENT, &size).unwrap();
     sender.send_to(&vec![7; DATAGRAMS.iter().sum()], receiver.local_addr().unwrap()).unwrap();
     receiver.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut buffer = [0; 2000];

@@ -1,6 +1,5 @@
 //! AF_PACKET ports on veth pairs, and TAP ports, tested frame by frame.
 
-use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -158,8 +157,7 @@ fn an_interface_that_goes_down_comes_back() {
     let deadline = Instant::now() + PATIENCE;
     loop {
         // The carrier may take a moment to come up, and frames are lost until then.
-        // SAFETY: reads a live slice of the length given.
-        unsafe { libc::send(a.socket.as_raw_fd(), sent.as_ptr().cast(), sent.len(), 0) };
+        let _ = rustix::io::write(&a.socket, &sent);
         std::thread::sleep(Duration::from_millis(1));
         if switch.port_statistics()[&2].sent_frames > 0 {
             break;
@@ -274,8 +272,7 @@ fn a_tap_port_is_made_and_carries_what_the_host_sends() {
     assert_eq!((&buffer[..length], from.to_string()), (&b"question"[..], "198.51.100.2:7".to_owned()));
     // The interface is deleted with the switch.
     drop(switch);
-    // SAFETY: a live, terminated name.
-    assert_eq!(unsafe { libc::if_nametoindex(c"tap1".as_ptr()) }, 0);
+    assert_eq!(dmux_kernel::link::index_of("tap1"), None);
 }
 
 /// The numbers of the flow and of the frame in it, from the end of the frame.

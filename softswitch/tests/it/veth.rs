@@ -1,12 +1,14 @@
 //! Veth pairs between a switch's ports and the test.
 
-use std::io;
 use std::mem;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use dmux_kernel::link::index_of;
+use dmux_kernel::socket::{bind_to_interface, set_option};
 use dmux_lab::testing::ip;
 use dmux_softswitch::{PortSpec, Switch};
+use socket2::{Domain, Socket, Type};
 
 use crate::p4runtime_support::{PATIENCE, frame};
 
@@ -47,34 +49,15 @@ impl Wire {
 
     /// A raw socket on any interface.
     pub fn on(interface: &str) -> Self {
-        let name = std::ffi::CString::new(interface).unwrap();
-        // SAFETY: a live, terminated name; a fresh descriptor; a zeroed C structure filled in below.
-        unsafe {
-            let fd = libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, 0);
-            assert!(fd >= 0, "{}", io::Error::last_os_error());
-            let socket = OwnedFd::from_raw_fd(fd);
-            let on: libc::c_int = 1;
-            let size = mem::size_of::<libc::c_int>() as u32;
-            let set = libc::setsockopt(fd, libc::SOL_PACKET, libc::PACKET_AUXDATA, (&raw const on).cast(), size);
-            assert_eq!(set, 0);
-            let timeout = libc::timeval { tv_sec: 0, tv_usec: 100_000 };
-            let size = mem::size_of::<libc::timeval>() as u32;
-            let set = libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, (&raw const timeout).cast(), size);
-            assert_eq!(set, 0);
-            let mut address: libc::sockaddr_ll = mem::zeroed();
-            address.sll_family = libc::AF_PACKET as u16;
-            address.sll_protocol = (libc::ETH_P_ALL as u16).to_be();
-            address.sll_ifindex = libc::if_nametoindex(name.as_ptr()) as i32;
-            let size = mem::size_of::<libc::sockaddr_ll>() as u32;
-            assert_eq!(libc::bind(fd, (&raw const address).cast(), size), 0, "{}", io::Error::last_os_error());
-            Self { socket }
-        }
+        let socket = Socket::new(Domain::PACKET, Type::RAW, None).unwrap();
+        set_option(&socket, libc::SOL_PACKET, libc::PACKET_AUXDATA, &1).unwrap();
+        socket.set_read_timeout(Some(std::time::Duration::from_millis(100))).unwrap();
+        bind_to_interface(&socket, index_of(interface).unwrap(), libc::ETH_P_ALL as u16).unwrap();
+        Self { socket: socket.into() }
     }
 
     pub fn send(&self, frame: &[u8]) {
-        // SAFETY: reads a live slice of the length given.
-        let sent = unsafe { libc::send(self.socket.as_raw_fd(), frame.as_ptr().cast(), frame.len(), 0) };
-        assert_eq!(sent, frame.len() as isize, "{}", io::Error::last_os_error());
+        assert_eq!(rustix::io::write(&self.socket, frame), Ok(frame.len()));
     }
 
     /// The next received frame, with the tag that the kernel has removed from it (TPID, TCI).

@@ -1,12 +1,18 @@
 //! Sends frames to an interface at a given rate, and receives frames from one (AF_PACKET).
 
-use std::ffi::CString;
 use std::io;
 use std::mem;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::num::NonZero;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use dmux_kernel::link::index_of;
+use dmux_kernel::socket::{bind_to_interface, set_option};
+use rustix::buffer::spare_capacity;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use socket2::{Domain, SockRef, Socket, Type};
 
 /// Maximum frames per `sendmmsg`.
 const MAX_BURST: usize = 64;
@@ -51,12 +57,7 @@ impl Generator {
 
     /// Sends one frame.
     pub fn send_one(&self, frame: &[u8]) -> Result<()> {
-        // SAFETY: `frame` is live and its length is given.
-        let sent = unsafe { libc::send(self.socket.as_raw_fd(), frame.as_ptr().cast(), frame.len(), 0) };
-        if sent < 0 {
-            return Err(io::Error::last_os_error()).context("a frame cannot be sent");
-        }
-        Ok(())
+        send(&self.socket, frame, SendFlags::empty()).map(drop).context("a frame cannot be sent")
     }
 
     /// Sends `frames` repeatedly for `length`.
@@ -123,8 +124,8 @@ fn message(vector: &libc::iovec) -> libc::mmsghdr {
 
 /// Sets the timer slack of this thread to 1 ns; by default, sleeps end up to 50 µs late.
 fn set_timer_slack() {
-    // SAFETY: no pointers. A failure would only make bursts less even.
-    unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1_usize) };
+    // A failure would only make bursts less even.
+    let _ = rustix::thread::set_current_timer_slack(NonZero::new(1));
 }
 
 /// Receives frames from one interface, for checks of their content. Not fast enough for counting.
@@ -136,63 +137,31 @@ impl Sink {
     /// Opens the interface.
     pub fn open(interface: &str) -> Result<Self> {
         let socket = open_socket(interface, libc::ETH_P_ALL as u16)?;
-        let timeout = libc::timeval { tv_sec: 0, tv_usec: libc::suseconds_t::from(RECEIVE_TIMEOUT.subsec_micros()) };
-        set(&socket, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &timeout, "SO_RCVTIMEO")?;
+        SockRef::from(&socket).set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         Ok(Self { socket })
     }
 
     /// The next frame; `None` after a timeout.
     pub fn receive(&self) -> Result<Option<Vec<u8>>> {
-        let mut frame = vec![0; MAX_FRAME];
-        // SAFETY: at most the buffer's length is written to it.
-        let got = unsafe { libc::recv(self.socket.as_raw_fd(), frame.as_mut_ptr().cast(), frame.len(), 0) };
-        if let Ok(got) = usize::try_from(got) {
-            frame.truncate(got);
-            return Ok(Some(frame));
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            Some(libc::EAGAIN) => Ok(None),
-            // A socket with a timeout does not restart by itself, as after the SIGCHLD of a switch that continues.
-            Some(libc::EINTR) => self.receive(),
-            _ => Err(error).context("no frames can be received"),
+        let mut frame = Vec::with_capacity(MAX_FRAME);
+        // A socket with a timeout does not restart by itself, as after the SIGCHLD of a switch that continues.
+        match retry_on_intr(|| recv(&self.socket, spare_capacity(&mut frame), RecvFlags::empty())) {
+            Ok(_) => Ok(Some(frame)),
+            Err(Errno::AGAIN) => Ok(None),
+            Err(error) => Err(error).context("no frames can be received"),
         }
     }
 }
 
 /// A raw socket on an interface; `protocol` 0 receives nothing.
 pub fn open_socket(interface: &str, protocol: u16) -> Result<OwnedFd> {
-    let name = CString::new(interface)?;
-    // SAFETY: `name` is a live, terminated string.
-    let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
-    let Some(index) = i32::try_from(index).ok().filter(|i| *i > 0) else { bail!("there is no interface {interface}") };
-    // SAFETY: no pointers; a non-negative result is a descriptor without another owner.
-    let fd = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, 0) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error()).context("a raw socket cannot be opened");
-    }
-    // SAFETY: just opened, without another owner.
-    let socket = unsafe { OwnedFd::from_raw_fd(fd) };
-    // SAFETY: a plain C structure for which all-zero bytes are valid.
-    let mut address: libc::sockaddr_ll = unsafe { mem::zeroed() };
-    address.sll_family = libc::AF_PACKET as u16;
-    address.sll_protocol = protocol.to_be();
-    address.sll_ifindex = index;
-    let size = mem::size_of::<libc::sockaddr_ll>() as libc::socklen_t;
-    // SAFETY: `address` is live and its size is given.
-    if unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size) } != 0 {
-        return Err(io::Error::last_os_error())
-            .with_context(|| format!("the raw socket cannot be bound to {interface}"));
-    }
-    Ok(socket)
+    let index = index_of(interface).with_context(|| format!("there is no interface {interface}"))?;
+    let socket = Socket::new(Domain::PACKET, Type::RAW, None).context("a raw socket cannot be opened")?;
+    bind_to_interface(&socket, index, protocol)
+        .with_context(|| format!("the raw socket cannot be bound to {interface}"))?;
+    Ok(socket.into())
 }
 
-pub fn set<T>(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, value: &T, name: &str) -> Result<()> {
-    let size = mem::size_of::<T>() as libc::socklen_t;
-    // SAFETY: `value` is live and its size is given; the kernel only reads it.
-    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, std::ptr::from_ref(value).cast(), size) };
-    if result != 0 {
-        return Err(io::Error::last_os_error()).with_context(|| format!("the socket option {name} cannot be set"));
-    }
-    Ok(())
+pub fn set(socket: &OwnedFd, level: libc::c_int, option: libc::c_int, value: &libc::c_int, name: &str) -> Result<()> {
+    set_option(socket, level, option, value).with_context(|| format!("the socket option {name} cannot be set"))
 }

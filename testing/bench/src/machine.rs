@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -118,10 +117,7 @@ pub fn disk_sync(dir: &Path) -> Result<(f64, f64)> {
     for _ in 0..DISK_PROBES {
         let began = Instant::now();
         file.write_all(&block)?;
-        // SAFETY: a plain system call on a descriptor that is open.
-        if unsafe { libc::fdatasync(file.as_raw_fd()) } != 0 {
-            return Err(std::io::Error::last_os_error()).context("fdatasync");
-        }
+        file.sync_data().context("fdatasync")?;
         times.push(began.elapsed().as_secs_f64() * 1e6);
     }
     fs::remove_file(&path)?;

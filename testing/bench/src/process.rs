@@ -1,12 +1,12 @@
 //! The measured processes: their programs, versions and CPU time.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use dmux_lab::Testbed;
+use rustix::time::{ClockId, clock_gettime};
 
 /// The first line that `program --version` prints.
 pub fn version(program: &Path) -> String {
@@ -40,20 +40,13 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("process {pid} is gone: its CPU time cannot be read"))?;
     let ticks = stat_ticks(&stat).context("/proc/PID/stat is not as expected")?;
-    // SAFETY: no pointers.
-    let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    let per_second = u64::try_from(per_second).ok().filter(|n| *n > 0).context("no clock tick rate")?;
+    let per_second = rustix::param::clock_ticks_per_second();
     Ok(Duration::from_nanos(ticks * 1_000_000_000 / per_second))
 }
 
 /// CPU time of the calling thread. Unlike wall-clock time, it excludes time in which other threads run.
 pub fn thread_cpu_time() -> Result<Duration> {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is live; the kernel writes it.
-    if unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) } != 0 {
-        return Err(io::Error::last_os_error()).context("the thread's CPU time cannot be read");
-    }
-    Ok(Duration::new(u64::try_from(time.tv_sec)?, u32::try_from(time.tv_nsec)?))
+    Ok(clock_gettime(ClockId::ThreadCPUTime).try_into()?)
 }
 
 /// `utime + stime`: fields 14 and 15. They are counted from the closing bracket, because the name in field 2 may

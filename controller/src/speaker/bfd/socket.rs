@@ -6,6 +6,9 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use dmux_kernel::socket::set_option;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 use socket2::SockRef;
 
 use crate::announce::bfd::{PORT, TTL};
@@ -28,18 +31,8 @@ pub(super) fn receiver() -> io::Result<UdpSocket> {
 pub(super) fn receiver_at(port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
     socket.set_nonblocking(true)?;
-    let on: libc::c_int = 1;
-    // SAFETY: the option's value is a live integer of the given length.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_IP,
-            libc::IP_RECVTTL,
-            (&raw const on).cast(),
-            mem::size_of_val(&on) as libc::socklen_t,
-        )
-    };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(socket) }
+    set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVTTL, &1)?;
+    Ok(socket)
 }
 
 /// The socket for packets to one neighbour.
@@ -60,18 +53,10 @@ pub(super) fn transmitter(source: Ipv4Addr) -> io::Result<UdpSocket> {
 
 /// Waits for a packet. Read timeouts of sockets are too coarse: their unit is the kernel's tick of up to 10 ms.
 pub(super) fn wait(socket: &UdpSocket, timeout: Duration) -> io::Result<()> {
-    let mut event = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: a plain C structure for which all-zero bytes are valid.
-    let mut time: libc::timespec = unsafe { mem::zeroed() };
-    time.tv_sec = timeout.as_secs() as _;
-    time.tv_nsec = timeout.subsec_nanos() as _;
-    // SAFETY: one live `pollfd` and a live time; without a signal mask.
-    if unsafe { libc::ppoll(&raw mut event, 1, &raw const time, std::ptr::null()) } >= 0 {
-        return Ok(());
-    }
-    match io::Error::last_os_error() {
-        error if error.kind() == io::ErrorKind::Interrupted => Ok(()),
-        error => Err(error),
+    let timeout = timeout.try_into().map_err(io::Error::other)?;
+    match poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&timeout)) {
+        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -105,8 +90,8 @@ pub(super) fn receive(socket: &UdpSocket, payload: &mut [u8]) -> io::Result<(usi
 
 /// Raises the priority of this thread, so that its packets are punctual on a busy machine.
 pub(super) fn raise_priority() -> io::Result<()> {
-    // SAFETY: no pointers. On Linux, 0 is the calling thread.
-    if unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) } < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    // On Linux each thread has its own priority.
+    Ok(rustix::process::setpriority_process(None, NICE)?)
 }
 
 #[cfg(test)]

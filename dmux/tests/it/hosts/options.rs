@@ -1,8 +1,7 @@
 //! Options of `dmux client` that limit what is reachable.
 
 use std::io::ErrorKind;
-use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::FromRawFd;
+use std::net::{Ipv6Addr, SocketAddr};
 
 use serde_json::json;
 
@@ -42,12 +41,7 @@ fn users_choose_what_is_reachable() {
 /// Sends an ICMPv6 echo reply that answers nothing. The kernel computes its checksum.
 fn send_echo_reply(host: &Host, to: Ipv6Addr) {
     host.run(move || {
-        // SAFETY: the call takes no pointers.
-        let descriptor = unsafe { libc::socket(libc::AF_INET6, libc::SOCK_RAW, libc::IPPROTO_ICMPV6) };
-        assert!(descriptor >= 0, "{}", std::io::Error::last_os_error());
-        // SAFETY: the descriptor is open, and nothing else owns it.
-        let socket = unsafe { UdpSocket::from_raw_fd(descriptor) };
-        socket.send_to(&[129, 0, 0, 0, 0, 1, 0, 1], (to, 0)).expect("sent");
+        dmux_lab::icmp_socket(to).expect("a route").send(&[129, 0, 0, 0, 0, 1, 0, 1]).expect("sent");
     });
 }
 

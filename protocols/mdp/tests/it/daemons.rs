@@ -9,6 +9,7 @@ use dmux_mdp::daemon::{Ports, registration};
 use dmux_mdp::{MAX_DATA, NAME};
 use dmux_metanet::messages::{Addresses, Answer};
 use dmux_metanet::{ControlDaemon, Instruction, RefusalCode, Registration, channel};
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::support::{FAST, Lab, PATIENCE, PROTOCOL, assert_refused, fail, receive, succeed, wait};
@@ -64,18 +65,13 @@ fn a_daemon_that_hangs_stops_only_calls_of_its_protocol_as_root() {
     lab.serve(1, registration("other", 254), Ports::new(1));
     lab.serve(2, registration(NAME, PROTOCOL), Ports::new(2));
     let (client, server) = (lab.bind(1, 0), lab.bind(2, 7));
-    let (pid, mut status) = (daemon.pid().cast_signed(), 0);
-    // SAFETY: the status is live. The child has not ended, so the pid is still its own.
-    assert_eq!(
-        unsafe { (libc::kill(pid, libc::SIGSTOP), libc::waitpid(pid, &raw mut status, libc::WUNTRACED)) },
-        (0, pid)
-    );
+    daemon.signal(Signal::STOP).unwrap();
+    waitpid(Pid::from_raw(daemon.pid().cast_signed()), WaitOptions::UNTRACED).unwrap();
     assert_refused(lab.open(1, NAME), RefusalCode::Timeout, "of mdp has not answered within 2s: restart it");
     lab.open(1, "other").unwrap();
     client.send_to(b"hello", server.local).unwrap();
     assert_eq!(receive(&server).0, "hello");
-    // SAFETY: as above.
-    assert_eq!(unsafe { libc::kill(pid, libc::SIGCONT) }, 0);
+    daemon.signal(Signal::CONT).unwrap();
     wait("the daemon answers again", || lab.open(1, NAME).ok());
 }
 

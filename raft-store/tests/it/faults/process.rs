@@ -13,6 +13,7 @@ use std::time::Duration;
 use dmux_raft_store::engine::SledEngine;
 use dmux_raft_store::{Listen, SnapshotPolicy, Start, Store, StoreConfig, Timing, TlsConfig};
 use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::disk::{Disk, DiskFaults};
 use crate::common::{Kv, SOON, put};
@@ -205,10 +206,8 @@ impl Node {
 
     /// Stops or continues the process.
     pub fn pause(&self, paused: bool) {
-        let signal = if paused { libc::SIGSTOP } else { libc::SIGCONT };
-        let pid = libc::pid_t::try_from(self.child.lock().id()).unwrap();
-        // SAFETY: no memory is passed, and the process is a child that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+        let signal = if paused { Signal::STOP } else { Signal::CONT };
+        kill_process(Pid::from_child(&self.child.lock()), signal).unwrap();
     }
 }
 

@@ -16,7 +16,6 @@ use crate::pipeline::internal::{CACHE_LINE, prefetch};
 use crate::ports::carrier::InterfaceState;
 use crate::ports::offload::complete_partial_checksum;
 use crate::ports::packet::ETHERNET_LEN;
-use crate::ports::socket::clear_error;
 use crate::ports::{Deliver, RECEIVE_BUDGET, Receive, RxErrors, Transmit, TxReport};
 
 /// Maximum frames that are sent together.
@@ -105,7 +104,10 @@ impl Receive for XdpReceive {
     }
 
     fn clear_error(&mut self) {
-        self.descriptors().into_iter().for_each(clear_error);
+        for descriptor in self.descriptors() {
+            // SAFETY: the queues keep their sockets open.
+            let _ = rustix::net::sockopt::socket_error(unsafe { std::os::fd::BorrowedFd::borrow_raw(descriptor) });
+        }
     }
 
     fn take_losses(&mut self) -> RxErrors {

@@ -142,8 +142,7 @@ fn machine_cpu_time() -> Result<Duration> {
         stat.lines().next().unwrap_or("").split_whitespace().skip(1).filter_map(|n| n.parse().ok()).collect();
     // user, nice, system, idle, waiting, interrupts, soft interrupts
     let [user, nice, system, _, _, hard, soft, ..] = ticks[..] else { bail!("/proc/stat is not as expected") };
-    // SAFETY: no pointers.
-    let per_second = u64::try_from(unsafe { libc::sysconf(libc::_SC_CLK_TCK) })?;
+    let per_second = rustix::param::clock_ticks_per_second();
     Ok(Duration::from_millis((user + nice + system + hard + soft) * 1000 / per_second))
 }
 

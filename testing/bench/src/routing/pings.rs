@@ -3,7 +3,6 @@
 
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
-use std::os::fd::{FromRawFd, OwnedFd};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -40,16 +39,8 @@ impl Pings {
     }
 }
 
-/// Opens a raw ICMP socket. The type `UdpSocket` has the calls of all datagram sockets.
 fn open() -> io::Result<UdpSocket> {
-    // SAFETY: no pointers; a non-negative result is a descriptor without another owner.
-    let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::IPPROTO_ICMP) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: just opened, without another owner.
-    let socket = UdpSocket::from(unsafe { OwnedFd::from_raw_fd(fd) });
-    socket.connect((SERVICE, 0))?;
+    let socket = dmux_lab::icmp_socket(SERVICE)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }

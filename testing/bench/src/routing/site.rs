@@ -11,6 +11,7 @@ use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Announcement, DrainGatewayRequest, GetRequest};
 use dmux_lab::wait::until;
 use dmux_lab::{Process, Testbed};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use toml::Table;
@@ -129,21 +130,21 @@ impl Gateway {
     /// Kills the switch. Returns the time before.
     pub fn kill_switch(&mut self) -> Result<Instant> {
         let now = Instant::now();
-        self.switch.signal(libc::SIGKILL)?;
+        self.switch.signal(Signal::KILL)?;
         Ok(now)
     }
 
     /// Stops the switch, so that its connections stay open. Returns the time before.
     pub fn stop_switch(&self) -> Result<Instant> {
         let now = Instant::now();
-        self.switch.signal(libc::SIGSTOP)?;
+        self.switch.signal(Signal::STOP)?;
         Ok(now)
     }
 
     /// Kills the controller. Returns the time before.
     pub fn kill_controller(&mut self) -> Result<Instant> {
         let now = Instant::now();
-        self.controller.signal(libc::SIGKILL)?;
+        self.controller.signal(Signal::KILL)?;
         Ok(now)
     }
 

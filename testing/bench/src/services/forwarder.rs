@@ -5,6 +5,7 @@ use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use anyhow::Result;
+use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::generator::{open_socket, set};
 
@@ -19,13 +20,12 @@ pub fn start(one: &str, other: &str) -> Result<()> {
     let sockets = [open(one)?, open(other)?];
     std::thread::spawn(move || {
         let mut buffers = vec![0; BATCH * BUFFER_BYTES];
-        let mut polls =
-            sockets.each_ref().map(|s| libc::pollfd { fd: s.as_raw_fd(), events: libc::POLLIN, revents: 0 });
+        let mut polls = sockets.each_ref().map(|socket| PollFd::new(socket, PollFlags::IN));
         let [one, other] = &sockets;
         loop {
             if copy(one, other, &mut buffers) + copy(other, one, &mut buffers) == 0 {
-                // SAFETY: a live array of its own length.
-                unsafe { libc::poll(polls.as_mut_ptr(), polls.len() as libc::nfds_t, -1) };
+                // After a signal the loop waits again.
+                let _ = poll(&mut polls, None);
             }
         }
     });

@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rustix::event::{PollFd, PollFlags};
 
 /// Unanswered questions of a client: for an IPv4 and an IPv6 address, as `getaddrinfo` sends them.
 pub const WINDOW: usize = 2;
@@ -185,16 +186,10 @@ fn is_for(answer: &[u8], client: u8) -> bool {
 
 /// Waits until a client has received something, at most for [`TICK`]. Returns which ones have.
 fn poll(clients: &[Client]) -> Result<Vec<bool>> {
-    let watch = |client: &Client| libc::pollfd { fd: client.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    let mut watched: Vec<_> = clients.iter().map(watch).collect();
-    let timeout = libc::c_int::try_from(TICK.as_millis())?;
-    // SAFETY: the array is live and its length is given.
-    let ready = unsafe { libc::poll(watched.as_mut_ptr(), watched.len() as libc::nfds_t, timeout) };
-    if ready < 0 {
-        let error = io::Error::last_os_error();
-        ensure!(error.kind() == io::ErrorKind::Interrupted, "the clients' sockets cannot be polled: {error}");
-    }
-    Ok(watched.iter().map(|one| one.revents != 0).collect())
+    let mut watched: Vec<_> = clients.iter().map(|client| PollFd::new(&client.socket, PollFlags::IN)).collect();
+    let timeout = TICK.try_into()?;
+    rustix::io::retry_on_intr(|| rustix::event::poll(&mut watched, Some(&timeout)))?;
+    Ok(watched.iter().map(|one| !one.revents().is_empty()).collect())
 }
 
 fn send_burst(socket: &UdpSocket, questions: &mut [Question]) -> Result<()> {

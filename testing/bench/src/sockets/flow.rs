@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::UdpSocket;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
@@ -54,8 +54,8 @@ pub struct Flow {
 impl Flow {
     pub fn start((sender, receiver): (Sender, Receiver), calls: Calls) -> Result<Self> {
         match &receiver {
-            Receiver::Mdp(socket) => socket.packets.set_read_timeout(Some(DRAINED)).and(enlarge(socket.as_raw_fd()))?,
-            Receiver::Udp(socket) => socket.set_read_timeout(Some(DRAINED)).and(enlarge(socket.as_raw_fd()))?,
+            Receiver::Mdp(socket) => socket.packets.set_read_timeout(Some(DRAINED)).and(enlarge(&socket.packets))?,
+            Receiver::Udp(socket) => socket.set_read_timeout(Some(DRAINED)).and(enlarge(socket))?,
         }
         let shared = Arc::new(Shared::default());
         let (sending, receiving) = (shared.clone(), shared.clone());
@@ -127,10 +127,6 @@ fn receive(receiver: &Receiver, calls: Calls, shared: &Shared) -> io::Result<()>
     }
 }
 
-fn enlarge(socket: RawFd) -> io::Result<()> {
-    let (size, length) = (RECEIVE_BUFFER, size_of::<libc::c_int>() as libc::socklen_t);
-    // SAFETY: the value is live, and its size is given.
-    let result =
-        unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, (&raw const size).cast(), length) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+fn enlarge(socket: impl AsFd) -> io::Result<()> {
+    dmux_kernel::socket::set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER)
 }

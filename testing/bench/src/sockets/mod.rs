@@ -90,8 +90,7 @@ impl Hosts {
 
 /// Measures the section, and draws figure 3a to `svg`.
 pub fn measure(options: &Options, svg: Option<&Path>) -> Result<Section> {
-    // SAFETY: takes no arguments.
-    ensure!(unsafe { libc::geteuid() } == 0, "needs root");
+    ensure!(rustix::process::geteuid().is_root(), "needs root");
     let repetitions = if options.quick { 1 } else { 3 };
     let time = Duration::from_secs(1);
     let mut section = Section::new(TITLE, "UDP sockets");

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dmux_lab::Process;
+use rustix::process::Signal;
 
 use super::Subject;
 use crate::churn::{self, WriteLoad};
@@ -157,14 +158,14 @@ impl<S: Forwarder + ?Sized> Bench<S> {
 
     /// Stops the switch, so that it uses no CPU time while another one is measured.
     pub(super) fn pause(&mut self) -> Result<()> {
-        self.signal(libc::SIGSTOP)
+        self.signal(Signal::STOP)
     }
 
     pub(super) fn resume(&mut self) -> Result<()> {
-        self.signal(libc::SIGCONT)
+        self.signal(Signal::CONT)
     }
 
-    fn signal(&mut self, signal: libc::c_int) -> Result<()> {
+    fn signal(&mut self, signal: Signal) -> Result<()> {
         self.switch.process().signal(signal).context("the switch cannot be stopped or continued")
     }
 }
