@@ -8,6 +8,8 @@ use std::time::Duration;
 use dmux_mechanisms::Backoff;
 use tokio::time::Instant;
 
+use crate::problem::Problem;
+
 /// Free space below which operators are warned.
 const LOW_SPACE: u64 = 256 << 20;
 /// Free space that a start needs: a journal, and two checkpoints of a small cluster.
@@ -27,14 +29,13 @@ pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
     status.f_bavail.checked_mul(status.f_frsize)
 }
 
-/// A warning if the file system of the data directory is nearly full.
-pub(crate) fn low_space_warning(dir: &Path) -> Option<String> {
+/// The problem if the file system of the data directory is nearly full.
+pub(crate) fn low_space(dir: &Path) -> Option<Problem> {
     let free = free_bytes(dir).filter(|free| *free < LOW_SPACE)?;
-    Some(format!(
-        "the disk of {} has only {} MiB free: free some space, because a controller with a full disk leaves the quorum",
-        dir.display(),
-        free >> 20
-    ))
+    Some(Problem {
+        cause: format!("the disk of {} has only {} MiB free", dir.display(), free >> 20),
+        remedy: "free some space, because a controller with a full disk leaves the quorum".into(),
+    })
 }
 
 /// The message about a failed write of the store.
@@ -79,7 +80,7 @@ impl DiskWatch {
             return;
         }
         self.next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
-        let warning = low_space_warning(&self.dir);
+        let warning = low_space(&self.dir);
         if let Some(warning) = warning.as_ref().filter(|_| !self.is_low) {
             tracing::warn!("{warning}");
         }

@@ -50,6 +50,7 @@ mod local_drain;
 mod messages;
 #[doc(hidden)]
 pub mod peering;
+mod problem;
 mod random;
 mod replicated;
 pub mod runtime;

@@ -140,7 +140,7 @@ impl NodesService {
     fn own_disk(&self) -> v1::Disk {
         let dir = &self.config.data;
         let failure = self.store.failure().map(|failure| disk::unwritable_warning(&failure));
-        let warning = failure.or_else(|| disk::low_space_warning(dir)).unwrap_or_default();
+        let warning = failure.or_else(|| disk::low_space(dir).map(|problem| problem.to_string())).unwrap_or_default();
         v1::Disk { free_bytes: disk::free_bytes(dir), warning }
     }
 

@@ -42,6 +42,11 @@ impl Expiry {
 
     /// A warning if the certificate expires soon or has expired.
     pub fn warning(&self, unix: Duration) -> Option<String> {
+        self.cause(unix).map(|cause| format!("{cause}; issue a new one in its place"))
+    }
+
+    /// The same without the remedy.
+    pub(crate) fn cause(&self, unix: Duration) -> Option<String> {
         if unix < self.warn_from {
             return None;
         }
@@ -49,7 +54,7 @@ impl Expiry {
             Some(left) => format!("ends in {}", Span(left)),
             None => format!("ended {} ago", Span(unix.saturating_sub(self.at))),
         };
-        Some(format!("{}: the certificate {when}; issue a new one in its place", self.file))
+        Some(format!("{}: the certificate {when}", self.file))
     }
 }
 

@@ -29,7 +29,7 @@ pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> 
         warnings.extend(operator_api_identity(remote, &wall)?.1.iter().map(ToString::to_string));
     }
     warnings.extend(shared_authorities(config)?);
-    warnings.extend(disk::low_space_warning(&config.data));
+    warnings.extend(disk::low_space(&config.data).map(|problem| problem.to_string()));
     Ok(warnings)
 }
 

@@ -6,11 +6,10 @@ use dmux_api::states::{FindingKind, Severity};
 use dmux_api::v1::Finding;
 use dmux_wire::GatewayId;
 
+use crate::problem::Problem;
+
 /// Maximum number of listed findings of one kind and severity. Further ones are counted.
 const MAX_LISTED: usize = 10;
-
-/// The cause of a finding, and its remedy.
-pub(super) type Texts = (String, String);
 
 #[derive(Debug, Default)]
 pub(super) struct Findings {
@@ -18,10 +17,16 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// Adds a finding. `texts` is called only if it is listed.
-    pub fn add(&mut self, severity: Severity, kind: FindingKind, at: Option<GatewayId>, texts: impl FnOnce() -> Texts) {
+    /// Adds a finding. `problem` is called only if it is listed.
+    pub fn add(
+        &mut self,
+        severity: Severity,
+        kind: FindingKind,
+        at: Option<GatewayId>,
+        problem: impl FnOnce() -> Problem,
+    ) {
         self.insert((severity, kind), 0, || {
-            let (cause, remedy) = texts();
+            let Problem { cause, remedy } = problem();
             let gateway = at.map_or(0, |gateway| gateway.0.into());
             Finding { kind: kind.into(), severity: severity.into(), gateway, cause, remedy, more: 0 }
         });
@@ -68,13 +73,13 @@ mod tests {
         let many = |count| {
             let mut findings = Findings::default();
             for _ in 0..count {
-                findings.add(Severity::Warning, FindingKind::Disk, None, Texts::default);
+                findings.add(Severity::Warning, FindingKind::Disk, None, || Problem::new(String::new(), String::new()));
             }
             findings
         };
         let mut all = many(7);
         all.extend(many(1000).into_list());
-        all.add(Severity::Critical, FindingKind::NoMember, None, Texts::default);
+        all.add(Severity::Critical, FindingKind::NoMember, None, || Problem::new(String::new(), String::new()));
         assert_eq!(all.counts(), [(FindingKind::Disk, 1007), (FindingKind::NoMember, 1)].into());
         let list = all.into_list();
         assert_eq!((list.len(), list[0].kind()), (MAX_LISTED + 1, FindingKind::NoMember));

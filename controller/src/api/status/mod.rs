@@ -32,6 +32,7 @@ use crate::actor::inbox::Input;
 use crate::actor::membership::Membership;
 use crate::calls::PeerChannel;
 use crate::model::NodeId;
+use crate::problem::Problem;
 
 /// Deadline for the other controllers, and for this one's actor. `dmux status` ends within 2 s.
 const PEER_DEADLINE: Duration = Duration::from_millis(1100);
@@ -79,7 +80,7 @@ impl DmuxService {
         }
         if !local && report.announcing == 0 {
             findings.add(Severity::Critical, Kind::NoGateway, None, || {
-                ("no gateway announces the anycast prefixes".into(), "mend or undrain one gateway".into())
+                Problem::new("no gateway announces the anycast prefixes".into(), "mend or undrain one gateway".into())
             });
         }
         StatusReport { findings: findings.into_list(), ..report }
@@ -202,13 +203,16 @@ impl DmuxService {
                         ),
                     ),
                 };
-                all.add(severity, kind, *gateway, || (format!("{name}: {cause}"), remedy));
+                all.add(severity, kind, *gateway, || Problem::new(format!("{name}: {cause}"), remedy));
             }
         }
         if is_unreachable {
             all.add(Severity::Warning, Kind::GatewayUnreachable, *gateway, || {
                 let cause = format!("{name}: its switch does not answer the probes of {}", report.reported_by);
-                (cause, "check that its switch runs, and the routes between the gateways' addresses".to_owned())
+                Problem::new(
+                    cause,
+                    "check that its switch runs, and the routes between the gateways' addresses".to_owned(),
+                )
             });
         }
     }

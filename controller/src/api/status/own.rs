@@ -16,6 +16,7 @@ use crate::groups::MemberState;
 use crate::internal::statistics::ListedMember;
 use crate::kernel_rules::MissingRule;
 use crate::plan::State;
+use crate::problem::Problem;
 
 /// Number of missing log entries above which a controller counts as behind.
 const MAX_LAG: u64 = 1000;
@@ -46,17 +47,12 @@ pub(super) struct OwnChecks<'a> {
 impl OwnChecks<'_> {
     fn add(&mut self, severity: Severity, kind: Kind, cause: &str, remedy: &str) {
         let gateway = Some(self.service.config.gateway_id());
-        self.findings.add(severity, kind, gateway, || (format!("{}: {cause}", self.name), remedy.to_owned()));
+        self.findings
+            .add(severity, kind, gateway, || Problem::new(format!("{}: {cause}", self.name), remedy.to_owned()));
     }
 
     fn warn(&mut self, kind: Kind, cause: &str, remedy: &str) {
         self.add(Severity::Warning, kind, cause, remedy);
-    }
-
-    /// Adds a warning of another module. The text after the separator is the remedy.
-    fn warn_with_advice(&mut self, kind: Kind, warning: &str, separator: &str) {
-        let (cause, remedy) = warning.rsplit_once(separator).unwrap_or((warning, ""));
-        self.warn(kind, cause, remedy);
     }
 
     pub fn unanswered(&mut self, within: Duration) {
@@ -82,17 +78,16 @@ impl OwnChecks<'_> {
         }
         if let Some(failure) = store.failure() {
             self.warn(Kind::Disk, &failure.to_string(), "free space or repair the disk; the controller then returns");
-        } else if let Some(warning) = disk::low_space_warning(&config.data) {
-            self.warn_with_advice(Kind::Disk, &warning, ": ");
+        } else if let Some(problem) = disk::low_space(&config.data) {
+            self.warn(Kind::Disk, &problem.cause, &problem.remedy);
         }
         let offset = clocks.borrow().own;
         if let Some(offset) = offset.filter(|offset| offset.is_wrong) {
             self.warn(Kind::Clock, &format!("its clock is {offset}"), "set it, and keep it synchronised by NTP");
         }
-        let warnings: Vec<_> = endings.read().iter().filter_map(|ending| ending.warning(wall.now())).collect();
-        for warning in warnings {
-            let cause = warning.rsplit_once("; ").map_or(warning.as_str(), |(cause, _)| cause);
-            self.warn(Kind::Certificate, cause, "`dmux ca renew --ca DIR --cert FILE`; the controller then loads it");
+        let causes: Vec<_> = endings.read().iter().filter_map(|ending| ending.cause(wall.now())).collect();
+        for cause in causes {
+            self.warn(Kind::Certificate, &cause, "`dmux ca renew --ca DIR --cert FILE`; the controller then loads it");
         }
     }
 
@@ -130,21 +125,18 @@ impl OwnChecks<'_> {
         let Snapshot { switch, silent_since, tables, groups, .. } = self.service.snapshot.borrow().clone();
         let at = &self.service.config.switch.p4runtime;
         let restart = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
+        let detail = if switch.detail.is_empty() { String::new() } else { format!(": {}", switch.detail) };
         match switch.state {
             _ if silent_since.is_some() => {
                 self.add(outage, Kind::SwitchDown, &format!("its switch at {at} hangs"), restart)
             }
             State::Disconnected => {
-                let cause = format!("its switch at {at} is disconnected: {}", switch.detail);
-                self.add(outage, Kind::SwitchDown, cause.trim_end_matches(": "), restart);
+                let cause = format!("its switch at {at} is disconnected{detail}");
+                self.add(outage, Kind::SwitchDown, &cause, restart);
             }
             State::Pipeline | State::Reading => {
-                let cause = format!("its switch at {at} is being programmed: {}", switch.detail);
-                self.warn(
-                    Kind::SwitchDown,
-                    cause.trim_end_matches(": "),
-                    "wait; if it lasts, read the controller's log",
-                );
+                let cause = format!("its switch at {at} is being programmed{detail}");
+                self.warn(Kind::SwitchDown, &cause, "wait; if it lasts, read the controller's log");
             }
             State::Writing | State::Verifying | State::Refused | State::Synced => {}
         }
@@ -223,7 +215,7 @@ impl OwnChecks<'_> {
                 _ => continue,
             };
             self.findings.add(Severity::Warning, Kind::MemberFailing, gateway, || {
-                (format!("{}: member {member} of {group} {fault}", self.name), remedy.to_owned())
+                Problem::new(format!("{}: member {member} of {group} {fault}", self.name), remedy.to_owned())
             });
         }
     }

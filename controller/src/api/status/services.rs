@@ -11,6 +11,7 @@ use super::findings::Findings;
 use crate::api::status_memory::RecentProtocols;
 use crate::model::peering::{Lost, PeerCluster, RefusalCount};
 use crate::model::{Destination, Group, Model, Registered, RegistrationKey};
+use crate::problem::Problem;
 use crate::selection::LocalState;
 
 /// Time for which a refusal of a peer is a finding.
@@ -38,7 +39,7 @@ pub(super) fn routers(
             let Destination { protocol, provider } = destination;
             let of = if provider == ProviderId::ANY { String::new() } else { format!(" of provider {provider}") };
             let remedy = format!("start one with `dmux router --protocol {protocol}`; `dmux router status` there shows why one is not registered");
-            (format!("protocol {protocol} has no live router{of}"), remedy)
+            Problem::new(format!("protocol {protocol} has no live router{of}"), remedy)
         });
     }
     for (key @ RegistrationKey { protocol, router }, _) in model.suppressed(now_ms) {
@@ -46,7 +47,7 @@ pub(super) fn routers(
         findings.add(Severity::Warning, Kind::RouterSuppressed, registration.map(|known| known.gateway), || {
             let name = registration.map_or_else(|| router.to_string(), |known| format!("{} ({router})", known.name));
             let cause = format!("router {name} of protocol {protocol} is suppressed, because it has changed too often");
-            (cause, format!("`dmux router clear-penalty {router}`, once it is stable"))
+            Problem::new(cause, format!("`dmux router clear-penalty {router}`, once it is stable"))
         });
     }
     // The draining of a peer's router is that cluster's business.
@@ -59,7 +60,7 @@ pub(super) fn routers(
                 true => format!("`dmux router undrain {router}`"),
                 false => "it drains at its own request; SIGUSR1 to its `dmux router` ends that".to_owned(),
             };
-            (format!("router {} ({router}) of protocol {protocol} is drained", registration.name), remedy)
+            Problem::new(format!("router {} ({router}) of protocol {protocol} is drained", registration.name), remedy)
         });
     }
 }
@@ -81,11 +82,11 @@ pub(super) fn groups(findings: &mut Findings, model: &Model, local: &LocalState,
         let is_served_by_scope = model.scopes(*address).keys().any(|clients| clients.length() == 0);
         if is_healthy != Some(true) && !is_served_by_scope {
             findings.add(Severity::Critical, Kind::NoMember, None, || match is_healthy {
-                None => (
+                None => Problem::new(
                     format!("group {name} ({address}) has no members"),
                     format!("`dmux member --group {address} --server ADDRESS:PORT …` on a server"),
                 ),
-                Some(_) => (
+                Some(_) => Problem::new(
                     format!("all members of group {name} ({address}) are drained or fail"),
                     format!("`dmux get members --group {address}` shows the state of each"),
                 ),
@@ -106,7 +107,7 @@ pub(super) fn peers(findings: &mut Findings, model: &Model, now_ms: u64) {
                     "check the path to {}, or `dmux peer remove {name}`",
                     peer.description.addresses.join(", ")
                 );
-                (format!("peer {name} is not connected: {why}{imports}"), remedy)
+                Problem::new(format!("peer {name} is not connected: {why}{imports}"), remedy)
             });
         }
         let recent = peer.refusals.values().filter(|refusal| refusal.at.saturating_add(REFUSAL_SHOWN_MS) > now_ms);
@@ -114,7 +115,7 @@ pub(super) fn peers(findings: &mut Findings, model: &Model, now_ms: u64) {
         if let Some(last) = recent.filter(is_other).max_by_key(|refusal| refusal.at) {
             findings.add(Severity::Warning, Kind::PeerRefused, None, || {
                 let remedy = format!("ask its operator, or change the imports with `dmux peer set {name}`");
-                (format!("peer {name} was refused: {}", last.text), remedy)
+                Problem::new(format!("peer {name} was refused: {}", last.text), remedy)
             });
         }
     }
@@ -126,7 +127,7 @@ pub(super) fn drained_members(findings: &mut Findings, model: &Model) {
             findings.add(Severity::Warning, Kind::Drained, None, || {
                 let name = model.group(group).map_or("", |group| &group.name);
                 let cause = format!("member {member} of group {name} ({group}) is drained");
-                (cause, format!("`dmux member undrain {group} {member}`"))
+                Problem::new(cause, format!("`dmux member undrain {group} {member}`"))
             });
         }
     }
