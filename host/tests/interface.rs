@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dmux_host::interface::Interface;
 use dmux_host::namespace;
+use dmux_lab::network::{End, cable};
 use dmux_lab::testing::{inside, ip};
 use dmux_wire::ethernet::Vlan;
 use dmux_wire::{Ethernet, MacAddr, Substrate, ethernet};
@@ -93,12 +94,8 @@ async fn next_frame(interface: &Interface, mut send: impl AsyncFnMut()) -> Vec<u
 /// Without promiscuous mode, a bridge passes only frames for its own address to its interface. Network cards also
 /// filter VLANs.
 async fn promiscuous_mode_receives_all_substrate_frames() {
-    ip("link add filter type bridge");
-    ip("link add port type veth peer name outside");
-    ip("link set port master filter");
-    for interface in ["filter", "port", "outside"] {
-        ip(&format!("link set {interface} up"));
-    }
+    ip("link add filter up type bridge");
+    cable(End::here("port").in_bridge("filter"), End::here("outside")).unwrap();
     let (filter, outside) = (Interface::open("filter").unwrap(), Interface::open("outside").unwrap());
     assert_ne!(filter.mac(), FAR);
     let sent = frame(FAR, Some(Vlan { pcp: 5, dei: false, vid: 100 }), ethernet::SUBSTRATE, b"for another address");
@@ -106,10 +103,7 @@ async fn promiscuous_mode_receives_all_substrate_frames() {
 }
 
 async fn a_checksum_left_to_the_interface_is_completed() {
-    ip("link add near type veth peer name virtual");
-    for interface in ["near", "virtual"] {
-        ip(&format!("link set {interface} up"));
-    }
+    cable(End::here("near"), End::here("virtual")).unwrap();
     let near = Interface::open("near").unwrap();
     // Not nearer to the beginning, because Linux expects an IP header before the transport header.
     let [unfinished, finished] = [[0, 0, 1, 2, 3, 4], [0xfb, 0xf9, 1, 2, 3, 4]]

@@ -9,6 +9,7 @@ pub mod bgp_routers;
 mod error;
 mod icmp;
 pub mod namespace;
+pub mod network;
 mod process;
 #[cfg(feature = "topology")]
 mod switch;

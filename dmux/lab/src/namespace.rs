@@ -1,12 +1,10 @@
 //! Network namespaces, which leave the machine's network unchanged. A program first runs again under `unshare`, because
 //! a process with threads cannot enter a user namespace. There it makes a [`NetNamespace`] for each host.
 
-use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 pub use dmux_host::namespace::{NetNamespace, ip};
-use dmux_wire::MacAddr;
 
 use crate::{Error, Result, on_path, run};
 
@@ -65,20 +63,5 @@ pub fn enter(privileges: Privileges) -> Result<()> {
         return Err(Error::start("unshare")(error));
     }
     ip("link set lo up")?;
-    Ok(())
-}
-
-/// Connects a machine by a veth pair: `port` stays here, for a switch, and the machine gets `interface` with this MAC.
-pub fn plug(machine: &NetNamespace, port: &str, interface: &str, mac: MacAddr) -> Result<()> {
-    machine.cable(port, interface)?;
-    machine.ip(&format!("link set {interface} address {mac}"))?;
-    Ok(())
-}
-
-/// Gives a machine an address, and a default route through a gateway on the link.
-pub fn attach(machine: &NetNamespace, interface: &str, address: Ipv4Addr, gateway: Ipv4Addr) -> Result<()> {
-    machine.ip(&format!("address add {address}/32 dev {interface}"))?;
-    machine.ip(&format!("route replace {gateway} dev {interface}"))?;
-    machine.ip(&format!("route replace default via {gateway}"))?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Gateways, their hosts and the links between them, as configurations. Nothing here starts a process.
+//! Gateways, their hosts and the links between them. Nothing here starts a daemon.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,9 +7,10 @@ use std::path::Path;
 use dmux_controller::config::ConfigBuilder;
 use dmux_host::link::LinkSpec;
 use dmux_host::loopback::free_address;
+use dmux_host::namespace::NetNamespace;
 use dmux_wire::MacAddr;
 
-use crate::{Result, Switch};
+use crate::{Result, Switch, network};
 
 /// One end of a link that carries frames in UDP datagrams, between free loopback ports.
 pub fn free_link() -> Result<LinkSpec> {
@@ -89,6 +90,15 @@ impl Gateway {
     pub fn add_host(&mut self, port: u16, device: &dyn Display, name: &str, mac: MacAddr, prefix: &str) {
         self.prefixes.push(prefix.to_owned());
         self.add_neighbour(port, device, name, mac, &[prefix.to_owned()]);
+    }
+
+    /// Connects a machine by its interface `wan` to a new WAN port.
+    pub fn add_machine(&mut self, port: u8, machine: &NetNamespace, address: Ipv4Addr) -> Result<()> {
+        let device = format!("port{port}");
+        let mac = MacAddr([2, 0, 0, 0, 1, port]);
+        self.add_host(port.into(), &device, &format!("host{port}"), mac, &format!("{address}/32"));
+        network::plug(machine, &device, "wan", mac)?;
+        network::attach(machine, "wan", address, self.address)
     }
 
     fn add_neighbour(&mut self, port: u16, device: &dyn Display, name: &str, mac: MacAddr, prefixes: &[String]) {

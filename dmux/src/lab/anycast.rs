@@ -17,7 +17,7 @@ use dmux_lab::namespace::NetNamespace;
 use dmux_lab::wait::until_async;
 use serde_json::json;
 
-use super::hosts::{cable, program, start};
+use super::machines::{connect, program, start, text_record};
 use super::operator::PATIENCE;
 use super::report::{Report, human, ms};
 use super::setup::Lab;
@@ -34,9 +34,9 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab: ordinary servers at two gateways, and a client at a third\n");
     let laptop = lab.add_machine(LAPTOP[0])?;
     let servers = [lab.add_machine(SERVERS[0])?, lab.add_machine(SERVERS[1])?];
-    cable(lab, &laptop, lab.topology.host(LAPTOP[0]))?;
+    connect(lab, &laptop, lab.topology.host(LAPTOP[0]))?;
     for (machine, name) in servers.iter().zip(SERVERS) {
-        cable(lab, machine, lab.topology.host(name))?;
+        connect(lab, machine, lab.topology.host(name))?;
         serve(machine, name, lab.topology.host(name).address)?;
     }
     start(lab, report).await?;
@@ -159,21 +159,6 @@ fn page(mut stream: TcpStream, name: &str) -> std::io::Result<()> {
         std::io::copy(&mut stream.try_clone()?, &mut stream)?;
     }
     Ok(())
-}
-
-/// A DNS answer (RFC 1035) with one TXT record, the same for any question.
-pub(super) fn text_record(question: &[u8], text: &str) -> Vec<u8> {
-    // The question is a name that ends with a zero byte, a type and a class. Ignore what follows it.
-    let end = question.iter().skip(12).position(|byte| *byte == 0).map_or(question.len(), |name| 12 + name + 5);
-    let mut answer = question[..end.min(question.len())].to_vec();
-    if let Some(header) = answer.get_mut(2..12) {
-        // Header of an authoritative answer with one question and one record.
-        header.copy_from_slice(&[0x84, 0, 0, 1, 0, 1, 0, 0, 0, 0]);
-    }
-    // Pointer to the question's name, type TXT, class IN, TTL 0.
-    answer.extend([0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 0, 0, text.len() as u8 + 1, text.len() as u8]);
-    answer.extend(text.as_bytes());
-    answer
 }
 
 /// Waits until the laptop's new connections reach this server. Returns the time since `event`.

@@ -21,10 +21,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
-use super::protocol::PYTHON_FOLDER;
 use super::report::Report;
 use crate::output::{error_text, print_line};
 
+/// Folder of that module, in the lab's directory.
+pub const PYTHON_FOLDER: &str = "python";
 /// The variable with the path of the socket.
 const SOCKET_VARIABLE: &str = "DMUX_LAB";
 /// The machine with the switches and the controllers.

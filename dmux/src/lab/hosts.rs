@@ -16,16 +16,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use dmux_lab::namespace::{self, NetNamespace};
-use dmux_lab::on_path;
+use dmux_lab::namespace::NetNamespace;
+use dmux_lab::network::{self, End, cable};
 use dmux_lab::wait::until_async;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
-use super::operator::{PATIENCE, until_synced};
+use super::machines::{address, attach, connect, program, start};
+use super::operator::PATIENCE;
 use super::report::{Report, human, ms};
 use super::setup::Lab;
-use super::topology::{Host, LAPTOP, PHONE, PROTOCOL, PROVIDERS, ROUTER, SERVICE};
+use super::topology::{LAPTOP, PHONE, PROTOCOL, PROVIDERS, ROUTER, SERVICE};
 
 const SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 9);
 const CLIENTS: &str = "2001:db8:7::/48";
@@ -69,43 +70,16 @@ fn machines(lab: &mut Lab) -> anyhow::Result<Machines> {
     let machines =
         Machines { laptop: new(LAPTOP[0])?, phone: new(PHONE)?, router: new(ROUTER)?, server: new("server")? };
     for (machine, name) in [(&machines.laptop, LAPTOP[0]), (&machines.phone, PHONE), (&machines.router, ROUTER)] {
-        cable(lab, machine, lab.topology.host(name))?;
+        connect(lab, machine, lab.topology.host(name))?;
     }
-    namespace::plug(&machines.laptop, LAPTOP[1], LAPTOP[1], lab.topology.host(LAPTOP[1]).mac())?;
+    network::plug(&machines.laptop, LAPTOP[1], LAPTOP[1], lab.topology.host(LAPTOP[1]).mac())?;
     let Machines { router, server, .. } = &machines;
-    router.cable_to("lan", server, "lan")?;
-    router.ip("address add 2001:db8:ffff::1/64 dev lan nodad")?;
-    server.ip(&format!("address add {SERVER}/64 dev lan nodad"))?;
-    server.ip("route add default via 2001:db8:ffff::1")?;
+    cable(
+        End::of(router, "lan").address("2001:db8:ffff::1", 64),
+        End::of(server, "lan").address(SERVER, 64).via("2001:db8:ffff::1"),
+    )?;
     router.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1"))??;
     Ok(machines)
-}
-
-/// Connects a machine to its gateway as this host.
-pub(super) fn cable(lab: &Lab, machine: &NetNamespace, host: &Host) -> anyhow::Result<()> {
-    namespace::plug(machine, host.name, host.name, host.mac())?;
-    attach(lab, machine, host)
-}
-
-/// Configures a machine's IPv4 address and its default route through a gateway.
-fn attach(lab: &Lab, machine: &NetNamespace, host: &Host) -> anyhow::Result<()> {
-    let gateway = lab.topology.gateway(host.gateway).address;
-    namespace::attach(machine, host.name, host.address, gateway)?;
-    // The laptop has two addresses while it moves.
-    machine.ip(&format!("route replace default via {gateway} src {}", host.address))?;
-    Ok(())
-}
-
-pub(super) async fn start(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
-    let began = Instant::now();
-    lab.start_gateways()?;
-    for gateway in &lab.topology.gateways {
-        until_synced(gateway).await?;
-    }
-    let took = began.elapsed();
-    let line = format!("berlin, paris and oslo are up in {}: each a P4 switch and a controller", human(took));
-    report.step("start", true, vec![line], json!({ "ms": ms(took) }));
-    Ok(())
 }
 
 fn router(lab: &mut Lab, machines: &Machines) -> anyhow::Result<()> {
@@ -145,13 +119,6 @@ fn serve(server: &NetNamespace) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A client's global IPv6 address, once the kernel has configured it.
-pub(super) fn address(machine: &NetNamespace) -> anyhow::Result<Option<Ipv6Addr>> {
-    let shown = machine.ip("-6 -o address show scope global -tentative").unwrap_or_default();
-    let address = shown.split_whitespace().skip_while(|word| *word != "inet6").nth(1).and_then(|a| a.split('/').next());
-    Ok(address.map(str::parse).transpose()?)
-}
-
 async fn addresses(lab: &mut Lab, report: &mut Report, machines: &Machines) -> anyhow::Result<()> {
     let mut lines = vec!["`dmux client` gives machines on IPv4-only networks an IPv6 address:".to_owned()];
     let mut measured = Vec::new();
@@ -180,37 +147,6 @@ async fn programs(report: &mut Report, machines: &Machines) -> anyhow::Result<()
         program(report, &machines.laptop, line, "").await?;
     }
     Ok(())
-}
-
-/// Runs a program on the laptop, and checks that its output contains `expected`.
-pub(super) async fn program(
-    report: &mut Report,
-    laptop: &NetNamespace,
-    line: &[&str],
-    expected: &str,
-) -> anyhow::Result<()> {
-    if on_path(line[0]).is_none() {
-        skip(report, line, line[0]);
-        return Ok(());
-    }
-    let shown = line.join(" ");
-    let mut command = laptop.command(line[0]);
-    command.args(&line[1..]);
-    let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    let mut lines = vec![format!("laptop$ {shown}")];
-    lines.extend(said.lines().filter(|line| !line.is_empty()).map(str::to_owned));
-    let is_expected = output.status.success() && said.contains(expected);
-    report.step("program", is_expected, lines, json!({ "command": shown, "installed": true, "output": said }));
-    Ok(())
-}
-
-/// Reports a program that cannot be tried.
-fn skip(report: &mut Report, line: &[&str], missing: &str) {
-    let shown = line.join(" ");
-    let lines = vec![format!("{shown}: not tried, as {missing} is not installed")];
-    report.skip("program", lines, json!({ "command": shown, "installed": false }));
 }
 
 async fn killed_router(lab: &mut Lab, report: &mut Report, conversation: &EchoConnection) -> anyhow::Result<()> {

@@ -10,6 +10,7 @@ mod federation;
 mod flow;
 mod hosts;
 mod internet;
+mod machines;
 mod metalinks;
 mod operator;
 mod protocol;

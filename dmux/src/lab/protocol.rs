@@ -12,8 +12,8 @@ use dmux_lab::namespace::NetNamespace;
 use dmux_lab::wait::until_async;
 use serde_json::json;
 
-use super::control::endpoint_socket;
-use super::hosts::{cable, start};
+use super::control::{PYTHON_FOLDER, endpoint_socket};
+use super::machines::{connect, start};
 use super::operator::PATIENCE;
 use super::report::Report;
 use super::setup::Lab;
@@ -23,8 +23,6 @@ use super::topology::{Role, SERVICE};
 const ROUTER_SOCKET: &str = "127.0.0.1:6000";
 const CLIENT_SOCKET: &str = "127.0.0.1:6001";
 const PYTHON_MODULE: &str = include_str!("../../../protocols/kit/python/dmux_kit.py");
-/// Folder of that module, in the lab's directory.
-pub const PYTHON_FOLDER: &str = "python";
 
 /// Starts the gateways, and the `dmux` process of each machine. With root, hosts also get sockets of metanets.
 pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
@@ -36,7 +34,7 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     let mut machines = Vec::new();
     for host in lab.topology.hosts.clone() {
         let machine = lab.add_machine(host.name)?;
-        cable(lab, &machine, &host)?;
+        connect(lab, &machine, &host)?;
         machines.push((host, machine));
     }
     start(lab, report).await?;

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use dmux_api::v1::event::What;
+use dmux_lab::network::{End, cable};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -144,10 +145,7 @@ fn kernel_routes_follow_the_announcement_among_many_foreign_ones() {
     /// Enough for a dump of several datagrams.
     const FOREIGN: usize = 2048;
     inside(|| {
-        ip("link add name uplink type veth peer name far");
-        ip("address add 192.0.2.2/24 dev uplink");
-        ip("link set far up");
-        ip("link set uplink up");
+        cable(End::here("uplink").address("192.0.2.2", 24), End::here("far")).unwrap();
         let mut gateway = Gateway::start(1);
         let batch = gateway.dir.path().join("routes");
         // The kernel reports `congctl` as a name, where parsers of whole messages expect a number.

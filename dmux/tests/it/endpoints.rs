@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::support::namespace::{Host, inside, ip};
 use crate::support::{DMUX, GATEWAY_MAC, Gateway, Process, host_mac, refused, reserve_processors, succeed, wait};
+use dmux_lab::network::{End, cable};
 use dmux_wire::ipv6::{Echo, ICMPV6};
 use dmux_wire::{CONTROL_MLI, Ethernet, Ipv6, MacAddr, Substrate, Vlan, ethernet};
 use serde_json::Value;
@@ -279,9 +280,7 @@ fn on_an_interface_it_is_all_the_same() {
 
 fn on_an_interface() {
     let mac = host_mac(1);
-    ip(&format!("link add lan address {mac} type veth peer name port"));
-    ip("link set lan up");
-    ip("link set port up");
+    cable(End::here("lan").mac(mac), End::here("port")).unwrap();
     let mut gateway = Gateway::start_access_on(&["port"]);
     let router = gateway.named_router(ROUTER_PORT, "r", 7);
     create_access_link(&gateway, "3600");

@@ -1,10 +1,10 @@
 //! A host next to the gateway resolves it by ARP, pings it, and uses its services, all through the kernel.
 
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
-use std::os::fd::FromRawFd;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use crate::support::namespace::{inside, ip};
 use crate::support::{GATEWAY, GATEWAY_MAC, Gateway, host_address, host_mac, succeed, wait};
+use dmux_lab::network::{End, cable};
 use dmux_wire::checksum::Sum;
 
 const SERVICE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
@@ -39,10 +39,7 @@ fn ping(address: Ipv4Addr) {
 #[test]
 fn a_gateway_is_found_pinged_and_used_while_its_controller_is_down() {
     inside(|| {
-        ip(&format!("link add host address {} type veth peer name port", host_mac(1)));
-        ip(&format!("address add {}/32 dev host", host_address(1)));
-        ip("link set host up");
-        ip("link set port up");
+        cable(End::here("host").mac(host_mac(1)).address(host_address(1), 32), End::here("port")).unwrap();
         // A route without a gateway, so that the kernel sends ARP requests for these addresses.
         ip(&format!("route add {GATEWAY} dev host"));
         ip("route add 198.51.100.0/24 dev host");

@@ -10,12 +10,13 @@ use std::time::Duration;
 use dmux_lab::Switch;
 use dmux_lab::bgp_routers::start_bird;
 use dmux_lab::namespace::NetNamespace;
+use dmux_lab::network::{End, cable};
 use dmux_wire::checksum::Sum;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::next_hops::{answered, pinger};
-use crate::support::namespace::{inside, ip};
+use crate::support::namespace::inside;
 use crate::support::{Gateway, PATIENCE, Process, get, host_address, run_at, succeed, testbed, wait};
 
 const API: &str = "127.0.0.1:51710";
@@ -97,9 +98,8 @@ fn assert_has(text: &str, part: &str) {
 /// The machine 10.0.NET.254, behind the interface ethNET of this one.
 fn machine(net: u8) -> NetNamespace {
     let machine = NetNamespace::new().unwrap();
-    machine.cable(&format!("eth{net}"), "lan").unwrap();
-    ip(&format!("address add 10.0.{net}.10/24 dev eth{net}"));
-    machine.ip(&format!("address add 10.0.{net}.254/24 dev lan")).unwrap();
+    let own = End::here(format!("eth{net}")).address(format!("10.0.{net}.10"), 24);
+    cable(own, End::of(&machine, "lan").address(format!("10.0.{net}.254"), 24)).unwrap();
     machine
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use dmux_controller::config::ConfigFile;
 use dmux_lab::namespace::NetNamespace;
+use dmux_lab::network::{End, cable};
 use tempfile::TempDir;
 
 use crate::support::namespace::{inside, ip};
@@ -22,10 +23,8 @@ impl Lan {
         ip("link add lan up type bridge");
         let machine = |n| {
             let machine = NetNamespace::new().unwrap();
-            machine.cable(&format!("m{n}"), "eth0").unwrap();
-            ip(&format!("link set m{n} master lan"));
-            machine.ip(&format!("address add 10.0.0.{n}/24 dev eth0")).unwrap();
-            machine.ip(&format!("address add fd00::{n}/64 dev eth0 nodad")).unwrap();
+            let eth0 = End::of(&machine, "eth0").address(format!("10.0.0.{n}"), 24).address(format!("fd00::{n}"), 64);
+            cable(End::here(format!("m{n}")).in_bridge("lan"), eth0).unwrap();
             machine
         };
         let lan = Self { folder: tempfile::tempdir().unwrap(), machines: (1..=count).map(machine).collect() };

@@ -4,14 +4,14 @@
 mod firewall;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, UdpSocket};
-use std::os::fd::FromRawFd;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dmux_controller::speaker::CollectedRoutes;
 use dmux_lab::namespace::NetNamespace;
+use dmux_lab::network::{End, cable, forward_ipv4};
 use tempfile::TempDir;
 
 use crate::support::bgp::start_router;
@@ -58,13 +58,10 @@ fn run(mut command: Command, dir: &Path, arguments: &[String]) -> String {
 /// A machine in its own network, routed by this namespace.
 fn machine(name: &str, net: usize) -> NetNamespace {
     let machine = NetNamespace::new().expect("a machine");
-    machine.cable(name, "eth0").expect("a cable");
-    ip(&format!("address add 10.0.{net}.254/24 dev {name}"));
-    for set in [format!("address add 10.0.{net}.10/24 dev eth0"), format!("route add default via 10.0.{net}.254")] {
-        machine.ip(&set).expect("an address and a route");
-    }
-    let forward = || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1");
-    machine.run(forward).expect("entered").expect("a kernel that forwards");
+    let router = format!("10.0.{net}.254");
+    let eth0 = End::of(&machine, "eth0").address(format!("10.0.{net}.10"), 24).via(&router);
+    cable(End::here(name).address(router, 24), eth0).expect("a cable");
+    forward_ipv4(&machine).expect("a kernel that forwards");
     machine
 }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use dmux_controller::speaker::CollectedRoutes;
 use dmux_lab::namespace::NetNamespace;
+use dmux_lab::network::{End, cable};
 use dmux_lab::{Switch, Testbed, run};
 
 use crate::next_hops::{answered, pinger};
@@ -43,11 +44,7 @@ impl Machine {
         let dir = &testbed.dir;
         let (host, name) = (NetNamespace::new().expect("a machine"), format!("g{node}"));
         let (kernel, gateway) = MACHINES[node - 1];
-        host.cable(&name, "eth0").expect("a cable");
-        ip(&format!("link set {name} master lan"));
-        for set in [format!("address add {kernel}/24 dev eth0"), format!("route add default via {ROUTER}")] {
-            host.ip(&set).expect("an address and a route");
-        }
+        cable(End::here(&name).in_bridge("lan"), End::of(&host, "eth0").address(kernel, 24).via(ROUTER)).unwrap();
         let [(first, _), (second, _)] = MACHINES;
         let controllers = format!("1={first}:51720,2={second}:51720");
         let new = format!("site new --id {node} --name {name} --address {gateway} --interface eth0 --out {name}");

@@ -23,7 +23,7 @@ use dmux_lab::wait::until;
 use dmux_lab::{Cluster, Process, Processes, SwitchKind, Testbed, on_path, run as run_command};
 use dmux_wire::frame::Datagram;
 use dmux_wire::ipv6::Echo;
-use dmux_wire::{DMUX_PORT, Ipv6, MacAddr, ProtocolId, ProviderId, Shim, ShimKind};
+use dmux_wire::{DMUX_PORT, Ipv6, ProtocolId, ProviderId, Shim, ShimKind};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UdpSocket};
@@ -185,12 +185,7 @@ impl Site {
             gateway.config = std::mem::take(&mut gateway.config).without("switch.pipeline");
         }
         for (number, machine) in (CLIENT..).zip(&hosts) {
-            let name = format!("host{number}");
-            let mac = MacAddr([2, 0, 0, 0, 1, number]);
-            gateway.add_host(number.into(), &name, &name, mac, &format!("{}/32", address(number)));
-            namespace::plug(machine, &name, "wan", mac)?;
-            namespace::attach(machine, "wan", address(number), gateway.address)?;
-            machine.ip("link set lo up")?;
+            gateway.add_machine(number, machine, address(number))?;
             if is_bmv2 {
                 // BMv2 does not complete checksums.
                 run_command(machine.command("ethtool").args(["-K", "wan", "tx", "off"]))?;

@@ -14,11 +14,12 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::network::{End, cable};
 use dmux_lab::on_path;
 use serde_json::json;
 
-use super::{CLIENTS, EchoConnection, FILE_SIZE, Lab, Machines, Report, SERVER, attach, human, ms, program, skip};
-use crate::lab::anycast::text_record;
+use super::{CLIENTS, EchoConnection, FILE_SIZE, Lab, Machines, Report, SERVER, human, ms};
+use crate::lab::machines::{attach, program, skip, text_record};
 use crate::lab::operator::until_synced;
 use crate::lab::sshd;
 use crate::lab::topology::LAPTOP;
@@ -158,13 +159,13 @@ async fn programs(lab: &Lab, report: &mut Report, machines: &Machines, ssh: Opti
 async fn native_ipv6(report: &mut Report, machines: &Machines, conversation: &EchoConnection) -> anyhow::Result<()> {
     let Machines { laptop, server, .. } = machines;
     let provider = NetNamespace::new()?;
-    laptop.cable_to("native", &provider, "customer")?;
-    provider.cable_to("internet", server, "provider")?;
+    cable(End::of(laptop, "native"), End::of(&provider, "customer").address("2001:db8:b::1", 64))?;
+    cable(
+        End::of(&provider, "internet").address("2001:db8:c::1", 64),
+        End::of(server, "provider").address("2001:db8:c::2", 64),
+    )?;
     provider.run(|| fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1"))??;
     provider.ip(&format!("-6 rule add from {CLIENTS} blackhole"))?;
-    provider.ip("address add 2001:db8:b::1/64 dev customer nodad")?;
-    provider.ip("address add 2001:db8:c::1/64 dev internet nodad")?;
-    server.ip("address add 2001:db8:c::2/64 dev provider nodad")?;
     server.ip("-6 route add 2001:db8:b::/64 via 2001:db8:c::1")?;
     provider.ip(&format!("-6 route add {SERVER} via 2001:db8:c::2"))?;
 

@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use dmux_lab::namespace::NetNamespace;
-use dmux_lab::{on_path, run};
+use dmux_lab::network::{End, cable, nat};
+use dmux_lab::on_path;
 use dmux_wire::{ProtocolId, ProviderId};
 
 use super::network::Network;
@@ -13,8 +14,6 @@ use crate::lab::setup::Lab;
 /// The address of all hosts, and of their home routers.
 const PRIVATE: &str = "192.168.1.2";
 const HOME_ROUTER: &str = "192.168.1.1";
-const MASQUERADE: &str = "add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; \
-                          add rule ip nat out oifname wan masquerade";
 
 pub fn has_nat() -> bool {
     on_path("nft").is_some()
@@ -45,18 +44,15 @@ pub fn connect(
         leave();
     }
     let [upstream, address] = [1, 2].map(|last| Ipv4Addr::new(10, system, 10 + number, last));
-    network.router(system)?.cable_to(name, &edge, wan)?;
-    network.router(system)?.ip(&format!("address add {upstream}/24 dev {name}"))?;
-    edge.ip(&format!("address add {address}/24 dev {wan}"))?;
-    edge.ip(&format!("route add default via {upstream}"))?;
+    let provider = End::of(network.router(system)?, name).address(upstream, 24);
+    cable(provider, End::of(&edge, wan).address(address, 24).via(upstream))?;
     if has_nat() {
-        edge.run(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
-        run(edge.command("nft").arg(MASQUERADE))?;
+        nat(&edge, wan)?;
         leave();
-        edge.cable_to("lan", machine, "lan")?;
-        edge.ip(&format!("address add {HOME_ROUTER}/24 dev lan"))?;
-        machine.ip(&format!("address add {PRIVATE}/24 dev lan"))?;
-        machine.ip(&format!("route add default via {HOME_ROUTER}"))?;
+        cable(
+            End::of(&edge, "lan").address(HOME_ROUTER, 24),
+            End::of(machine, "lan").address(PRIVATE, 24).via(HOME_ROUTER),
+        )?;
     }
     Ok((edge, address))
 }

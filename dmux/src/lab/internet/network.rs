@@ -11,6 +11,7 @@ use std::io;
 
 use anyhow::Context;
 use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::network::{End, cable};
 
 use super::topology::{CLIENTS, SYSTEMS, by_distance, client, controller, gateway, neighbours, router};
 use crate::lab::topology::SERVICE;
@@ -50,11 +51,9 @@ impl Network {
         }
         for system in CLIENTS {
             let machine = NetNamespace::new()?;
-            let near = network.router(system)?;
-            near.cable_to("client", &machine, "eth0")?;
-            near.ip(&format!("address add 10.{system}.1.1/24 dev client"))?;
-            machine.ip(&format!("address add {}/24 dev eth0", client(system)))?;
-            machine.ip(&format!("route add default via 10.{system}.1.1"))?;
+            let upstream = format!("10.{system}.1.1");
+            let near = End::of(network.router(system)?, "client").address(&upstream, 24);
+            cable(near, End::of(&machine, "eth0").address(client(system), 24).via(upstream))?;
             network.clients.insert(system, machine);
         }
         Ok(network)
@@ -72,9 +71,8 @@ impl Network {
         for link in neighbours(system).filter(|link| link.system > system) {
             let far = self.router(link.system)?;
             let back = neighbours(link.system).find(|back| back.system == system).context("a link has two ends")?;
-            near.cable_to(&link.interface(), far, &back.interface())?;
-            near.ip(&format!("address add {}/30 dev {}", link.own, link.interface()))?;
-            far.ip(&format!("address add {}/30 dev {}", back.own, back.interface()))?;
+            let own = End::of(near, link.interface()).address(link.own, 30);
+            cable(own, End::of(far, back.interface()).address(back.own, 30))?;
         }
         Ok(())
     }
@@ -115,12 +113,10 @@ fn site(near: &NetNamespace, system: u8) -> anyhow::Result<()> {
     near.ip("link add site type bridge")?;
     near.ip("link set site up")?;
     near.ip(&format!("address add {}/24 dev site", router(system)))?;
-    let (kernel, wan) = (format!("kernel{system}"), wan(system));
-    for (outside, inside) in [(&kernel, "kernel"), (&wan, "switch")] {
-        near.cable(outside, inside)?;
-        near.ip(&format!("link set {inside} master site"))?;
-    }
-    namespace::ip(&format!("address add {}/24 dev {kernel}", controller(system)))?;
+    let kernel = End::here(format!("kernel{system}")).address(controller(system), 24);
+    let wan = wan(system);
+    cable(kernel, End::of(near, "kernel").in_bridge("site"))?;
+    cable(End::here(&wan), End::of(near, "switch").in_bridge("site"))?;
     // Otherwise the kernel would answer here, too, for the controller's address.
     namespace::ip(&format!("link set {wan} arp off"))?;
     near.ip(&format!("route add 10.{system}.2.0/24 via {}", gateway(system)))?;

@@ -180,7 +180,7 @@ impl Rendezvous<'_> {
         let mut address = String::new();
         for (name, machine) in [("desk-ipv6", &self.desk), ("laptop-ipv6", &self.laptop)] {
             self.lab.start(name, machine, &["client"])?;
-            let configured = async || crate::lab::hosts::address(machine);
+            let configured = async || crate::lab::machines::address(machine);
             address = until_async(LOAD_PATIENCE, "a host has IPv6", configured).await?.to_string();
         }
         let mut lines = vec!["ssh through i3, beside ssh over IPv6 by `dmux client`:".to_owned()];

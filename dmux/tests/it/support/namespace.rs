@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::namespace::NetNamespace;
+use dmux_lab::network::{self, End, cable};
 pub use dmux_lab::testing::{inside, inside_as_root, ip};
 
 use super::{GATEWAY, GATEWAY_MAC, host_address, host_mac};
@@ -16,19 +17,19 @@ impl Host {
         let host = Self(NetNamespace::new().expect("a machine"));
         host.plug(port, port_name);
         let cable = format!("cable{port}");
-        namespace::attach(&host.0, &cable, host_address(port), GATEWAY).expect("an address and a route");
+        network::attach(&host.0, &cable, host_address(port), GATEWAY).expect("an address and a route");
         host.ip(&format!("neighbour replace {GATEWAY} lladdr {GATEWAY_MAC} dev {cable}"));
         host
     }
 
     /// Connects the host to another port, without an IP address.
     pub fn plug(&self, port: u16, port_name: &str) {
-        namespace::plug(&self.0, port_name, &format!("cable{port}"), host_mac(port)).expect("a cable");
+        network::plug(&self.0, port_name, &format!("cable{port}"), host_mac(port)).expect("a cable");
     }
 
     /// Connects the host to another one, with interfaces of these names.
     pub fn join(&self, own: &str, other: &Self, far: &str) {
-        self.0.cable_to(own, &other.0, far).expect("a cable");
+        cable(End::of(&self.0, own), End::of(&other.0, far)).expect("a cable");
     }
 
     /// A command in the host's namespace.

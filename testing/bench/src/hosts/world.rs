@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::network::{End, cable, narrow};
 use dmux_lab::wait::until;
 use dmux_lab::{Gateway, Process, Processes, on_path, run};
-use dmux_wire::{MacAddr, ProtocolId, ProviderId};
+use dmux_wire::{ProtocolId, ProviderId};
 
 use super::tun_baseline::{self, CAPTURED};
 use crate::process::testbed;
@@ -54,17 +55,12 @@ impl World {
         gateway.set_only_member();
         gateway.set_pipeline(&std::path::absolute(pipeline)?);
         for (n, machine) in [(1, &world.client), (2, &world.server)] {
-            let port = format!("port{n}");
-            let mac = MacAddr([2, 0, 0, 0, 1, n]);
-            namespace::plug(machine, &port, "wan", mac)?;
-            namespace::attach(machine, "wan", address(n), gateway.address)?;
-            gateway.add_host(n.into(), &port, &format!("host{n}"), mac, &format!("{}/32", address(n)));
+            gateway.add_machine(n, machine, address(n))?;
         }
-        world.client.cable_to("direct", &world.server, "direct")?;
-        for (n, machine) in [(1, &world.client), (2, &world.server)] {
-            machine.ip(&format!("address add 2001:db8:1::{n}/64 dev direct nodad"))?;
-            machine.ip(&format!("address add 10.0.0.{n}/24 dev direct"))?;
-        }
+        cable(
+            End::of(&world.client, "direct").address("2001:db8:1::1", 64).address("10.0.0.1", 24),
+            End::of(&world.server, "direct").address("2001:db8:1::2", 64).address("10.0.0.2", 24),
+        )?;
         tun_baseline::start(&world.client, &world.server)?;
         world.start_dmux(&gateway, dir)?;
         match (on_path("wireguard-go"), on_path("wg")) {
@@ -127,12 +123,7 @@ impl World {
     pub fn shape(&self, mbit: Option<u32>) -> Result<()> {
         for machine in [&self.client, &self.server] {
             for device in ["wan", "direct"] {
-                let mut command = machine.command("tc");
-                command.args(["qdisc", if mbit.is_some() { "replace" } else { "delete" }, "dev", device, "root"]);
-                if let Some(mbit) = mbit {
-                    command.args(["tbf", "rate", &format!("{mbit}mbit"), "burst", "128k", "latency", "20ms"]);
-                }
-                run(&mut command).context("tc (iproute2) cannot limit the rate")?;
+                narrow(machine, device, mbit).context("tc (iproute2) cannot limit the rate")?;
             }
         }
         Ok(())

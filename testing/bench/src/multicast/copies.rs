@@ -19,8 +19,8 @@ use dmux_frm::ip::{self, Packet};
 use dmux_frm::scope::Scope;
 use dmux_frm::simulation::key;
 use dmux_lab::Gateway;
-use dmux_lab::namespace::{self, NetNamespace};
-use dmux_wire::{DMUX_PORT, MacAddr, ProtocolId, ProviderId, SHIM_LEN, Shim, ShimKind};
+use dmux_lab::namespace::NetNamespace;
+use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId, SHIM_LEN, Shim, ShimKind};
 use socket2::SockAddr;
 
 use crate::process::{cpu_time, testbed, thread_cpu_time};
@@ -145,13 +145,8 @@ pub fn run(pipeline: &Path, quick: bool) -> Result<()> {
     let mut gateway = Gateway::new(1, "gateway")?;
     gateway.set_only_member();
     gateway.set_pipeline(pipeline);
-    for (n, machine, address) in [(1, &hosts, HOSTS), (2, &router, ROUTER)] {
-        let port = format!("port{n}");
-        let mac = MacAddr([2, 0, 0, 0, 1, n]);
-        namespace::plug(machine, &port, "wan", mac)?;
-        namespace::attach(machine, "wan", address, gateway.address)?;
-        gateway.add_host(n.into(), &port, &format!("host{n}"), mac, &format!("{address}/32"));
-    }
+    gateway.add_machine(1, &hosts, HOSTS)?;
+    gateway.add_machine(2, &router, ROUTER)?;
     testbed.create_authority()?;
     testbed.issue_provider(PROVIDER, &[PROTOCOL])?;
     let credentials = testbed.issue_router("router", PROVIDER, ROUTER)?;

@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result};
 use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::network::{End, cable};
 
 /// Interface of the controllers' machine. The port of the bridge has the same name.
 const KERNEL: &str = "kernel";
@@ -55,7 +56,7 @@ impl Lan {
         let ports = std::iter::once(KERNEL.to_owned()).chain(gateways.iter().map(|&gateway| wan(gateway))).collect();
         let lan = Self { bridge, ports };
         for port in &lan.ports {
-            lan.bridge.cable(port, port)?;
+            cable(End::here(port), End::of(&lan.bridge, port))?;
         }
         lan.reconnect()?;
         for &gateway in gateways {
@@ -69,10 +70,7 @@ impl Lan {
     /// Connects a router.
     pub fn attach(&self, router: &NetNamespace, address: Ipv4Addr) -> Result<()> {
         let port = format!("router{}", address.octets()[3]);
-        self.bridge.cable_to(&port, router, "lan")?;
-        self.bridge.ip(&format!("link set {port} master site"))?;
-        router.ip(&format!("address add {address}/24 dev lan"))?;
-        Ok(())
+        Ok(cable(End::of(&self.bridge, port).in_bridge("site"), End::of(router, "lan").address(address, 24))?)
     }
 
     /// Drops all frames from and to the machine of switches and controllers. Its interfaces keep their carrier.

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_lab::namespace::{self, NetNamespace};
+use dmux_lab::network::{self, End, cable};
 use dmux_lab::wait::until;
 use dmux_lab::{Cluster, Process, Processes, Testbed, on_path, run};
 use dmux_wire::MacAddr;
@@ -119,8 +120,8 @@ impl Network {
         network.connect_gateways()?;
         network.connect_kernel()?;
         network.connect_forwarders()?;
-        network.client.cable_to("direct", &network.near, "direct")?;
-        network.near.ip(&format!("address add {}/24 dev direct", Server::Near.address(Via::Direct)))?;
+        let direct = End::of(&network.near, "direct").address(Server::Near.address(Via::Direct), 24);
+        cable(End::of(&network.client, "direct"), direct)?;
         for via in [Via::Group, Via::Kernel, Via::Direct] {
             network.add_client_addresses(via)?;
         }
@@ -194,19 +195,15 @@ impl Network {
 
     fn connect_gateways(&self) -> Result<()> {
         for (machine, host) in self.hosts() {
-            namespace::plug(machine, host.name, "wan", host_mac(&host))?;
-            namespace::attach(machine, "wan", host.address, self.cluster.gateway(host.gateway).address)?;
+            network::plug(machine, host.name, "wan", host_mac(&host))?;
+            network::attach(machine, "wan", host.address, self.cluster.gateway(host.gateway).address)?;
         }
-        namespace::ip("link add link1 type veth peer name link2")?;
-        namespace::ip("link set link1 up")?;
-        namespace::ip("link set link2 up")?;
-        Ok(())
+        Ok(cable(End::here("link1"), End::here("link2"))?)
     }
 
     fn connect_kernel(&self) -> Result<()> {
         for (machine, Host { name, port, .. }) in self.hosts() {
-            machine.cable_to("kernel", &self.kernel, name)?;
-            self.kernel.ip(&format!("address add 10.0.{port}.1/24 dev {name}"))?;
+            cable(End::of(machine, "kernel"), End::of(&self.kernel, name).address(format!("10.0.{port}.1"), 24))?;
             if name != CLIENT.name {
                 machine.ip(&format!("address add 10.0.{port}.2/24 dev kernel"))?;
             }
@@ -217,13 +214,12 @@ impl Network {
     fn connect_forwarders(&self) -> Result<()> {
         for server in [Server::Near, Server::Far] {
             let Host { name, port, .. } = server.host();
-            self.client.cable(&format!("client-{name}"), name)?;
-            self.client.ip(&format!("address add 10.1.{port}.32/24 dev {name}"))?;
-            self.machine(server).cable(&format!("server-{name}"), "forwarder")?;
-            self.machine(server).ip(&format!("address add {}/24 dev forwarder", server.address(Via::Forwarders)))?;
+            let client = End::of(&self.client, name).address(format!("10.1.{port}.32"), 24);
+            let server = End::of(self.machine(server), "forwarder").address(server.address(Via::Forwarders), 24);
+            cable(End::here(format!("client-{name}")), client)?;
+            cable(End::here(format!("server-{name}")), server)?;
         }
-        namespace::ip("link add hop1 up type veth peer name hop2")?;
-        namespace::ip("link set hop2 up")?;
+        cable(End::here("hop1"), End::here("hop2"))?;
         forwarder::start("client-near", "server-near")?;
         forwarder::start("client-far", "hop1")?;
         forwarder::start("hop2", "server-far")
