@@ -50,6 +50,7 @@ def lints() -> list[Step]:
     files = tools.python_files()
     ruff: list[str | Path] = [PYTHON, "-m", "ruff", "--config", "testing/python/ruff.toml"]
     mypy: list[str | Path] = [PYTHON, "-m", "mypy", "--config-file", "testing/python/mypy.ini"]
+    rustdoc = ["cargo", "doc", "--workspace", "--lib", "--no-deps", "--locked"]
     typed = [file for file in files if not tools.is_test(file)]
     # One run for each folder, because scripts of different folders may have the same name.
     folders = sorted({file.parent for file in typed})
@@ -66,6 +67,9 @@ def lints() -> list[Step]:
         Step("Lua lints", ["luacheck", "dmux.lua"], folder=ROOT / "protocols/kit/wireshark", needs=["luacheck"]),
         Step("alert rules", ["promtool", "test", "rules", "deploy/monitoring/alerts_test.yml"], needs=["promtool"]),
         Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]),
+        Step("rustdoc", rustdoc, environment={"RUSTDOCFLAGS": "-D warnings"}),
+        Step("dependencies", ["cargo", "deny", "--locked", "check", "licenses", "bans"], needs=["cargo-deny"]),
+        Step("workflow", ["actionlint", ".github/workflows/ci.yml"], needs=["actionlint"]),
     ]
 
 
@@ -102,6 +106,9 @@ def run_all(report: Report, steps: Iterable[Step]) -> None:
 def ignored_tests(report: Report, binaries: Iterable[rust.Binary], is_check: bool) -> Iterable[Step]:
     """The steps that run the tests which need root or other programs. Reports those that will not run."""
     for binary in binaries:
+        if not is_check:
+            long = rust.SAMPLED.get(binary.name, [])
+            report.add(binary.name, Counts(skipped=[Skipped(test, "long; in `make check`") for test in long]))
         runnable = []
         for test in binary.ignored_tests():
             needs = rust.needs(test)
@@ -162,9 +169,10 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
     if binaries is None:
         return
     binaries = [binary for binary in binaries if only in binary.name]
-    ordinary = [binary for binary in binaries if "test" in tiers and binary.names() != binary.names("--ignored")]
-    computing_steps = [b.ordinary_tests(ROOT) for b in ordinary if b.is_computing()]
-    waiting_steps = [b.ordinary_tests(ROOT) for b in ordinary if not b.is_computing()]
+    in_tiers = [binary for binary in binaries if "test" in tiers or binary.name in rust.SAMPLED]
+    ordinary = [binary for binary in in_tiers if binary.names() != binary.names("--ignored")]
+    computing_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if b.is_computing()]
+    waiting_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if not b.is_computing()]
     with ThreadPoolExecutor(1) as background:
         computing = background.submit(run_all, report, computing_steps)
         run_all(report, waiting_steps)

@@ -5,7 +5,7 @@ import os
 import re
 import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
@@ -20,6 +20,11 @@ COMPUTING = (
     "Rust testing/conformance (lib)",
     "Rust testing/simtest (it)",
 )
+# The binaries of which `make test` runs a sample, with the tests that it leaves out. `make check` runs them whole.
+SAMPLED = {
+    "Rust testing/conformance (lib)": ["generate::explore::tests::generated_frames_hit_the_entries_of_the_gateway"],
+    "Rust testing/simtest (it)": [],
+}
 # Tests at once, for each processor, in the other binaries. Their tests mostly wait.
 WAITING_TESTS_PER_PROCESSOR = 3
 # The system tests that `make check` repeats on BMv2, without those that read registers or need exact meters.
@@ -56,9 +61,14 @@ class Binary:
         environment = {"CARGO_MANIFEST_DIR": str(root / self.folder)}
         return Step(name, [*priority, self.path, *arguments], libtest, self.folder, environment)
 
-    def ordinary_tests(self, root: Path) -> Step:
+    def ordinary_tests(self, root: Path, is_whole: bool) -> Step:
         threads = len(os.sched_getaffinity(0)) * (1 if self.is_computing() else WAITING_TESTS_PER_PROCESSOR)
-        return self.step(root, self.name, ["--test-threads", str(threads)])
+        step = self.step(root, self.name, ["--test-threads", str(threads)])
+        if is_whole or self.name not in SAMPLED:
+            return step
+        command = [*step.command, *(f"--skip={test}" for test in SAMPLED[self.name])]
+        environment = {**step.environment, "DMUX_TEST_SAMPLE": "1"}
+        return replace(step, name=f"{self.name}, a sample", command=command, environment=environment)
 
     def names(self, *options: str) -> list[str]:
         listed = subprocess.check_output([self.path, "--list", "--format", "terse", *options], text=True)

@@ -4,10 +4,13 @@ import re
 import subprocess
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+
+import leftovers
 
 # Seconds between the lines that name the running steps.
 HEARTBEAT = 60
@@ -136,6 +139,7 @@ class Report:
     def run(self, step: Step) -> None:
         began = time.monotonic()
         log = self.logs / (re.sub(r"\W+", "-", step.name).strip("-") + ".log")
+        mark = uuid.uuid4().hex
         with self.running(step.name), log.open("w") as output:
             try:
                 if step.prepare:
@@ -143,13 +147,16 @@ class Report:
                 status = subprocess.call(
                     step.command,
                     cwd=self.root / step.folder,
-                    env={**self.environment, **step.environment},
+                    env={**self.environment, **step.environment, leftovers.MARK: mark},
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
                 )
             except (OSError, subprocess.CalledProcessError) as error:
                 print(f"error: {error}", file=output)
+                status = 1
+            for command in leftovers.end(mark):
+                print(f"error: a process was left behind: {command}", file=output)
                 status = 1
         text = log.read_text(errors="replace")
         counts = judge(step, text, status)

@@ -52,6 +52,11 @@ class Steps(unittest.TestCase):
         outer = "test result: FAILED. 4 passed; 1 failed; 0 ignored"
         self.assert_ends(run(f"{inner}\n{outer}", 101, libtest), 1, "4 passed, 1 failed")
 
+    def test_a_process_that_is_left_behind_fails_its_step(self):
+        result = run("", command=["sh", "-c", "setsid sleep 600 & echo 1 passed, 0 failed"])
+        self.assert_ends(result, 1, "1 passed, 1 failed")
+        self.assertIn("left behind: sleep 600", result[1])
+
     def test_skipped_tests_are_listed_with_their_reason(self):
         result = run("no container\n0 passed, 0 failed, 12 skipped")
         self.assert_ends(result, 0, "0 passed, 0 failed, 12 skipped")

@@ -10,7 +10,7 @@ fn at_every_point(request: Request) {
     for point in FaultPoint::ALL.into_iter().filter(|&point| request.passes(point)) {
         for victim in 0..3 {
             let crash = Crash { request, point, victim };
-            for seed in 0..SEEDS {
+            for seed in common::first(SEEDS) {
                 let told = common::simulated(seed, move || nothing_leaks(seed, crash));
                 if let Some(Err(failure)) = told.as_ref().filter(|told| told.is_err()) {
                     panic!("{failure}");
@@ -23,7 +23,7 @@ fn at_every_point(request: Request) {
 
 #[test]
 fn capacity_of_a_crashed_endpoint_is_released_with_its_lease() {
-    for seed in 0..10 {
+    for seed in common::first(10) {
         let told = common::simulated(seed, move || an_endpoint_dies(seed));
         if let Some(Err(failure)) = told.as_ref().filter(|told| told.is_err()) {
             panic!("{failure}");

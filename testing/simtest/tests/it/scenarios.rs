@@ -16,7 +16,7 @@ use dmux_simtest::{
 const SEEDS: u64 = 10;
 
 fn each<F: Future<Output = Result<(), Failure>> + 'static>(story: fn(u64) -> F) {
-    each_of(0..SEEDS, story);
+    each_of(common::first(SEEDS), story);
 }
 
 fn each_of<F: Future<Output = Result<(), Failure>> + 'static>(seeds: Range<u64>, story: fn(u64) -> F) {
@@ -128,7 +128,7 @@ fn a_replaced_controller_reports_its_replacement() {
 #[test]
 fn clients_of_a_group_recover_quickly_from_failures() {
     let mut all = Vec::new();
-    for seed in 0..SEEDS {
+    for seed in common::first(SEEDS) {
         match common::simulated(seed, move || a_group_outlives_its_parts(seed)) {
             Some(Ok(deaths)) => all.push(deaths),
             Some(Err(failure)) => panic!("{failure}"),

@@ -11,9 +11,9 @@ use std::time::Instant;
 use dmux_simtest::{Failure, Report, run, run_federation};
 use parking_lot::Mutex;
 
-const SEEDS: Range<u64> = 0..300;
+const SEEDS: u64 = 300;
 /// Fewer, because each has six or nine controllers.
-const FEDERATION_SEEDS: Range<u64> = 0..40;
+const FEDERATION_SEEDS: u64 = 40;
 /// Number of runs that are repeated and compared. A third of them has endpoints.
 const REPEATED: u64 = 15;
 /// Maximum number of failures with a log.
@@ -44,12 +44,12 @@ fn rare_seeds_pass() {
 
 #[test]
 fn clusters_recover_from_all_faults() {
-    all_pass(common::seeds(SEEDS), one);
+    all_pass(common::seeds(common::first(SEEDS)), one);
 }
 
 #[test]
 fn peers_recover_from_all_faults() {
-    all_pass(common::seeds(FEDERATION_SEEDS), one_federation);
+    all_pass(common::seeds(common::first(FEDERATION_SEEDS)), one_federation);
 }
 
 fn all_pass(seeds: Range<u64>, one: fn(u64, bool) -> Result<Report, Failure>) {
@@ -99,7 +99,7 @@ fn all_pass(seeds: Range<u64>, one: fn(u64, bool) -> Result<Report, Failure>) {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..REPEATED {
+    for seed in common::first(REPEATED) {
         let first = one(seed, false).map_err(|f| f.what);
         assert_eq!(first, one(seed, false).map_err(|f| f.what), "seed {seed}");
     }

@@ -42,3 +42,8 @@ pub fn seeds(usual: Range<u64>) -> Range<u64> {
         Err(_) => usual,
     }
 }
+
+/// The first `count` seeds, or a tenth of them with `DMUX_TEST_SAMPLE`, which `make test` sets.
+pub fn first(count: u64) -> Range<u64> {
+    if std::env::var_os("DMUX_TEST_SAMPLE").is_some() { 0..count.div_ceil(10) } else { 0..count }
+}
