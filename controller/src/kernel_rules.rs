@@ -19,7 +19,7 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RuleMes
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use tokio::sync::watch;
 
-use crate::actor::announcement::served_prefixes;
+use crate::actor::site::announcement::served_prefixes;
 use crate::config::ConfigFile;
 use crate::model::Ipv4Prefix;
 use crate::replicated::Replicated;

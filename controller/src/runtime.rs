@@ -35,12 +35,15 @@ use tokio::task::JoinSet;
 use self::credentials::{Loaded, cluster_tls, operator_api_identity, switch_target};
 use self::peering::PeeringFiles;
 use self::reload::Configuration;
-use crate::actor::clocks::{self, Comparison};
-use crate::actor::gateway_ownership::gateway_to_inherit;
+use crate::actor::access::{leases, renewals};
+use crate::actor::cluster::clock_offsets::{self, Comparison};
+use crate::actor::cluster::gateway_claim;
+use crate::actor::cluster::gateway_ownership::gateway_to_inherit;
 use crate::actor::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
-use crate::actor::{Actor, ActorChannels, event_bus, gateway_claim, leases, probes, renewals};
-use crate::api::own_announcement::OwnAnnouncement;
+use crate::actor::routers::probe_calls;
+use crate::actor::{Actor, ActorChannels, event_bus};
 use crate::api::remote::Remote;
+use crate::api::site::own_announcement::OwnAnnouncement;
 use crate::api::{self, DmuxService, metrics};
 use crate::calls::PeerServices;
 use crate::certificates::{self, CertificateError, Endings};
@@ -223,10 +226,11 @@ impl Controller {
             inputs: inputs.clone(),
             within,
         };
-        let registry = api::registry::RegistryService::new(config.clone(), store.clone(), inputs.clone(), wall.clone());
+        let registry =
+            api::routers::registry::RegistryService::new(config.clone(), store.clone(), inputs.clone(), wall.clone());
         let hub = event_bus::EventBus::new(config.gateway.id.into(), wall.clone());
         let (follow, door) = event_bus::ChangeFeed::new(store.clone(), hub.clone());
-        let probes = probes::Probes::default();
+        let probes = probe_calls::Probes::default();
         let (cut_off, wan) = watch::channel(false);
         let wired = ActorSwitch { session: session.clone(), cut_off: wan };
         let sessions = session.clone();
@@ -330,11 +334,11 @@ impl Controller {
         let peering = peering_files.run(peering, config.gateway_id(), peering_socket, current.subscribe());
         tasks.spawn(named("peering", peering));
         tasks.spawn(named("watchers' task", follow.run()));
-        tasks.spawn(named("clocks' task", clocks::keep_synchronised(store.clone(), wall.clone(), comparisons)));
+        tasks.spawn(named("clocks' task", clock_offsets::keep_synchronised(store.clone(), wall.clone(), comparisons)));
         let leases = leases::expire_leases(config.clone(), store.clone(), wall.clone());
         // With a clock that is ahead, this controller would end all leases.
         let leases = async {
-            clocks::settled(clocks).await;
+            clock_offsets::settled(clocks).await;
             leases.await;
         };
         tasks.spawn(named("leases' task", leases));

@@ -28,10 +28,10 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use self::connection::with_port;
 pub use self::connection::{Connection, DEADLINE};
-use crate::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPERATOR_KEY_FILE};
 use crate::contexts::{Context, Contexts};
 use crate::input::{read_text, unix_now};
 use crate::output::print_warning;
+use crate::set_up::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPERATOR_KEY_FILE};
 
 /// Default API address: the controller of this machine.
 const DEFAULT_API: &str = "127.0.0.1";

@@ -7,8 +7,8 @@ use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{DecodePrivateKey, EncodePrivateKey, KeypairBytes};
 
-use crate::ca_cmd::write_new;
 use crate::input::read_text;
+use crate::set_up::ca_cmd::write_new;
 
 /// The key in a PEM file. A missing file is created, with a new key.
 pub fn load_or_create(path: &Path) -> anyhow::Result<SigningKey> {

@@ -3,53 +3,26 @@
 // These macros panic on a closed pipe; the functions of `output` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod access_cmd;
-mod admit_cmd;
 mod api_client;
-mod backup_cmd;
-mod ca_cmd;
-mod client_cmd;
+mod change;
 mod command_line;
-mod completion_cmd;
-mod config_cmd;
-mod context_cmd;
 mod contexts;
-mod controller_cmd;
 mod credentials;
-mod dashboard;
-mod encryption;
-mod endpoint_cmd;
-mod explain_cmd;
-mod frm_cmd;
-mod gateway_cmd;
-mod get_cmd;
-mod group_cmd;
-mod host_status_cmd;
-mod i3_cmd;
+mod daemons;
 mod input;
 mod kernel_conflicts;
 mod key_file;
 mod lab;
 mod listing;
-mod manual_cmd;
-mod member_cmd;
+mod look;
 mod metanet;
 mod names;
-mod node_cmd;
 mod output;
-mod peer_cmd;
-mod ping_cmd;
-mod prefix_cmd;
-mod registry_cmd;
-mod router_cmd;
-mod settings_cmd;
+mod protocols;
+mod set_up;
 mod signals;
-mod site_cmd;
-mod status_cmd;
 mod status_rows;
-mod switch_cmd;
 mod systemd;
-mod watch_cmd;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -59,7 +32,15 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::debug_fn;
 
+use change::{
+    access_cmd, backup_cmd, config_cmd, gateway_cmd, group_cmd, node_cmd, peer_cmd, prefix_cmd, registry_cmd,
+    settings_cmd,
+};
+use daemons::{controller_cmd, endpoint_cmd, host_status_cmd, member_cmd, switch_cmd};
+use look::{dashboard, explain_cmd, get_cmd, ping_cmd, status_cmd, watch_cmd};
 use output::{ClosedPipe, ExitStatus, error_text, print_warning};
+use protocols::{frm_cmd, i3_cmd};
+use set_up::{ca_cmd, completion_cmd, context_cmd, manual_cmd, site_cmd};
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("DMUX_BUILT_COMMIT"), ")");
 

@@ -29,7 +29,7 @@ use crate::switch::session::PacketOutSink;
 const MIN_FAILURE_TIME: Duration = Duration::from_millis(200);
 
 /// An argument of the subsystems' handlers.
-pub(super) struct Context {
+pub(crate) struct Context {
     pub config: Arc<ControllerConfig>,
     pub store: Store<Replicated>,
     /// The replica with the provisional registrations: the input of the plan and of the registrar.
@@ -41,10 +41,10 @@ pub(super) struct Context {
     pub planner: Planner,
     /// The difference between the plan and the switch.
     pub reconciler: Reconciler,
-    /// The gateways that destinations and groups use may have changed, so [`GatewayProbing`](super::probing::GatewayProbing)
+    /// The gateways that destinations and groups use may have changed, so [`GatewayProbing`](super::cluster::probing::GatewayProbing)
     /// selects again which ones to watch.
     pub watch_selection_dirty: bool,
-    /// The same for the routers that [`RouterChecking`](super::router_checks::RouterChecking) checks.
+    /// The same for the routers that [`RouterChecking`](super::routers::checks::RouterChecking) checks.
     pub checked_routers_dirty: bool,
     /// Table sizes of the switch's program; empty if unknown.
     pub sizes: io::Sizes,

@@ -25,7 +25,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use super::clock::WallClock;
-use super::cluster_events::{ClusterView, DrainedGateways, NodeChanges, PeerStates, node_event};
+use super::cluster::events::{ClusterView, DrainedGateways, NodeChanges, PeerStates, node_event};
 use crate::events::{ClusterEvent, Follower};
 use crate::groups::{MemberChange, MemberState};
 use crate::messages::to_considered;

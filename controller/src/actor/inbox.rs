@@ -9,11 +9,11 @@ use dmux_wire::control::Kind;
 use prost::bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::access::metanet_owners::{MetanetOwnerId, OwnerMessage};
 use super::clock::SwitchClock;
-use super::explain::PathQuestion;
+use super::groups::membership::Membership;
 use super::inspection::Inspection;
-use super::membership::Membership;
-use super::metanet_owners::{MetanetOwnerId, OwnerMessage};
+use super::routers::explain::PathQuestion;
 use crate::config::ConfigFile;
 use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::statistics::GroupStatistics;

@@ -4,40 +4,18 @@
 //! after each batch of inputs. `tick` returns the time of the next call. All of them get the [`Context`], which has the
 //! plan, the replicated state and the outputs, and the other subsystems that they need.
 
-pub(crate) mod announcement;
-mod attachment;
+pub(crate) mod access;
 pub(crate) mod clock;
-pub(crate) mod clocks;
-mod cluster_events;
+pub(crate) mod cluster;
 mod context;
 pub(crate) mod event_bus;
-pub(crate) mod explain;
-pub(crate) mod gateway_claim;
-pub(crate) mod gateway_ownership;
-mod groups;
+pub(crate) mod groups;
 pub(crate) mod inbox;
 pub(crate) mod inspection;
-pub(crate) mod leases;
-mod lending;
-mod mac_learning;
-mod member_checks;
-pub(crate) mod membership;
-pub(crate) mod metanet_owners;
-mod next_hops;
 mod observations;
-mod peer_exchange;
-pub(crate) mod probes;
-mod probing;
-mod provisional;
-mod provisioning;
-mod punts;
-mod reconciliation;
-mod registration;
-mod reload;
-pub(crate) mod renewals;
-mod router_checks;
-mod router_paths;
+pub(crate) mod routers;
 pub(crate) mod simulated;
+pub(crate) mod site;
 mod status;
 
 use std::sync::Arc;
@@ -50,29 +28,31 @@ use dmux_wire::{DMUX_PORT, WireError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use self::announcement::{AnnouncementStatus, PrefixAnnouncement};
-use self::attachment::EndpointAttachment;
+use self::access::attachment::EndpointAttachment;
+use self::access::lending::MetalinkLending;
+use self::access::mac_learning::MacLearning;
+use self::access::provisioning::Caller;
+use self::access::renewals::LeaseRenewals;
 use self::clock::{Clock, SwitchClock, WallClock};
+use self::cluster::probing::GatewayProbing;
 use self::context::Context;
 use self::event_bus::EventBus;
-use self::groups::AnycastGroups;
+use self::groups::members::AnycastGroups;
+use self::groups::peer_exchange;
+use self::groups::peer_exchange::PeerExchange;
 use self::inbox::{Input, PeerMessage, Snapshot};
 use self::inspection::ActorView;
-use self::lending::MetalinkLending;
-use self::mac_learning::MacLearning;
-use self::next_hops::NextHops;
 use self::observations::Observations;
-use self::peer_exchange::PeerExchange;
-use self::probes::Probes;
-use self::probing::GatewayProbing;
-use self::provisioning::Caller;
-use self::punts::PuntReplies;
-use self::reconciliation::Reconciliation;
-use self::registration::RouterRegistration;
-use self::reload::{SiteReload, SiteUsers};
-use self::renewals::LeaseRenewals;
-use self::router_checks::{CheckMessage, RouterChecking};
-use self::router_paths::RouterPaths;
+use self::routers::checks;
+use self::routers::checks::{CheckMessage, RouterChecking};
+use self::routers::paths::RouterPaths;
+use self::routers::probe_calls::Probes;
+use self::routers::registration::RouterRegistration;
+use self::site::announcement::{AnnouncementStatus, PrefixAnnouncement};
+use self::site::next_hops::NextHops;
+use self::site::punts::PuntReplies;
+use self::site::reconciliation::Reconciliation;
+use self::site::reload::{SiteReload, SiteUsers};
 use self::status::StatusPublisher;
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
@@ -348,7 +328,7 @@ impl Actor {
                 self.groups.on(cx, self.registration.registrar.listening_clock(now.mono), request);
             }
             Input::Controller(PeerMessage::Request { question, reply, .. }) if is_unheard_request(&question) => {
-                router_checks::answer_unheard(cx, &self.registration.registrar, now.mono, reply);
+                checks::answer_unheard(cx, &self.registration.registrar, now.mono, reply);
             }
             Input::Controller(message) => self.peers.on(cx, now.mono, message, |query| self.groups.sample(query)),
             Input::Reported(peers, accepted) => {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
+use super::cluster::probing::GatewayProbing;
 use super::context::Context;
-use super::peer_exchange::PeerExchange;
-use super::probing::GatewayProbing;
+use super::groups::peer_exchange::PeerExchange;
 use crate::arp_icmp::PathMtus;
 use crate::events;
 use crate::internal::{NOT_EXPIRED, RouterChecks};
@@ -19,7 +19,7 @@ use crate::site::ArpEntry;
 
 /// Collects the observations of all subsystems.
 #[derive(Debug, Default)]
-pub(super) struct Observations {
+pub(crate) struct Observations {
     /// Path MTUs from ICMP errors.
     pub path_mtus: PathMtus,
     /// Ports of the site without a link.

@@ -9,7 +9,7 @@ use dmux_wire::GatewayId;
 use dmux_wire::control::RefusalCode;
 use tokio::sync::watch;
 
-use super::attachment::EndpointAttachment;
+use super::access::attachment::EndpointAttachment;
 use super::context::Context;
 use super::inbox::Snapshot;
 use crate::attachment::Counts;

@@ -12,13 +12,13 @@ use dmux_raft_store::{Status, Store};
 use dmux_wire::{GatewayId, ProviderId};
 use tokio::sync::watch;
 
-use super::gateways::node_role;
-use super::own_announcement::OwnAnnouncement;
+use super::cluster::gateways::node_role;
+use super::site::own_announcement::OwnAnnouncement;
+use super::site::switches;
 use super::status_memory::StatusMemory;
-use super::switches;
-use crate::actor::announcement::AnnouncementStatus;
-use crate::actor::clocks::Offset;
+use crate::actor::cluster::clock_offsets::Offset;
 use crate::actor::inbox::Snapshot;
+use crate::actor::site::announcement::AnnouncementStatus;
 use crate::announce::health::State as AnnouncementState;
 use crate::announce::{bfd, bgp};
 use crate::certificates::Expiry;

@@ -7,12 +7,14 @@ use dmux_api::v1::{self, ExplainRequest, GetRequest, ProbeRequest, WatchRequest}
 use dmux_wire::GatewayId;
 use tonic::{Request, Response, Status};
 
-use super::latencies::Distances;
+use super::backend;
+use super::cluster::latencies::Distances;
+use super::cluster::{config, hand_over};
 use super::names::gateway_name;
 use super::parts::{self, Parts};
+use super::routers::{explain, list, probe};
 use super::services::DmuxService;
-use super::switches::no_packet_counts;
-use super::{backend, config, explain, hand_over, probe, routers};
+use super::site::switches::no_packet_counts;
 use crate::actor::event_bus;
 use crate::actor::inbox::Input;
 use crate::selection::LocalState;
@@ -48,8 +50,8 @@ impl DmuxService {
             .err()
             .map(|why| no_packet_counts(&gateway_name(&self.store, self.config.gateway_id()), why));
         let counters = counters.unwrap_or_default();
-        let known = routers::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
-        Ok((routers::routers(self.state.clone(), known), Vec::from_iter(silent)))
+        let known = list::RouterContext { local: self.local().await?, counters, now_ms: self.wall.unix_ms() };
+        Ok((list::routers(self.state.clone(), known), Vec::from_iter(silent)))
     }
 
     fn distances(&self, request: &GetRequest) -> Result<Distances, Status> {

@@ -38,7 +38,7 @@ pub(crate) fn split_list<T: Message, M>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::access::MAX_PAGE;
+    use crate::api::access::service::MAX_PAGE;
     use crate::model::{MAX_GATEWAY_NAME, MAX_GATEWAYS, MAX_LINK_NAME, MAX_REVOCATION_NOTE, MAX_REVOCATIONS};
     use dmux_api::v1::{
         Gateway, Gateways, Metalink, MetalinkName, MetanetName, Revocation, Revocations, Router, Routers,

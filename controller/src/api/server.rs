@@ -17,15 +17,15 @@ use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tower_layer::layer_fn;
 
+use super::access::metanets::MetanetApi;
 use super::audit::AuditLayer;
-use super::flow_census::FlowCensusTask;
-use super::metanets::MetanetApi;
-use super::nodes::NodesService;
-use super::peers::PeersService;
-use super::registry::RegistryService;
+use super::cluster::nodes::NodesService;
+use super::cluster::settings::{MAX_FILES, SettingsService};
+use super::groups::flow_census::FlowCensusTask;
+use super::peering::PeersService;
 use super::remote::Remote;
+use super::routers::registry::RegistryService;
 use super::services::{AccessService, DmuxService, GroupsService};
-use super::settings::{MAX_FILES, SettingsService};
 use super::status;
 use crate::calls::PeerServices;
 

@@ -38,7 +38,7 @@ use setup::Lab;
 use topology::Topology;
 
 use crate::api_client::Format;
-use crate::dashboard::{self, DashboardArgs};
+use crate::look::dashboard::{self, DashboardArgs};
 use crate::output::{error_text, print_line, print_warning};
 
 /// Timeout of the whole lab.

@@ -56,6 +56,11 @@ const FREE: &[&str] = &["dmux", "dmux-bench"];
 const PURE: &[&str] = &["dmux-controller-core", "dmux-controller-routing", "dmux-mechanisms", "dmux-wire"];
 const WITH_IO: &[&str] = &["libc", "rand", "rustix", "socket2", "tokio", "tonic"];
 
+/// Folders that only sort the modules of `dmux`, and of the controller.
+const COMMAND_GROUPS: &[&str] = &["set_up", "daemons", "protocols", "look", "change"];
+const SUBJECTS: &[&str] = &["api", "actor", "routers", "groups", "access", "cluster", "site"];
+const LABS: &[&str] = &["anycast", "disaster", "federation", "hosts", "internet", "metalinks", "protocol", "steps"];
+
 /// The crates of the workspace, as `cargo metadata` describes them.
 fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
@@ -94,41 +99,62 @@ fn crates_have_only_allowed_dependencies() {
     assert!(seen >= 6, "only {seen} edges seen: is the metadata read rightly?");
 }
 
-/// The modules in a folder, each with those that it uses outside of its tests. `parent` is their way to name the
-/// folder: `crate::` or `super::`.
-fn modules(src: &Path, parent: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let mut folders = vec![src.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("a folder") {
-            let path = entry.expect("a file").path();
-            let name = path.file_stem().and_then(|name| name.to_str()).expect("a name").to_owned();
-            if path.is_dir() && name != "tests" {
-                folders.push(path);
-            } else if path.extension().is_some_and(|e| e == "rs") && !["tests", "lib", "main"].contains(&&*name) {
-                let top = path.strip_prefix(src).expect("below it").components().next().expect("a part");
-                let top = top.as_os_str().to_str().expect("UTF-8").trim_end_matches(".rs").to_owned();
-                let text = std::fs::read_to_string(&path).expect("a source file");
-                let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-                let code =
-                    text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join(" ");
-                let found = uses.entry(top).or_default();
-                for used in code.split(parent).skip(1) {
-                    let (list, alone) = (used.strip_prefix('{'), used);
-                    let names =
-                        list.and_then(|list| list.split('}').next()).map_or(vec![alone], |l| l.split(',').collect());
-                    found.extend(names.iter().map(|name| {
-                        name.trim()
-                            .split(|c: char| !c.is_alphanumeric() && c != '_')
-                            .next()
-                            .unwrap_or_default()
-                            .to_owned()
-                    }));
-                }
-            }
+/// The files below a folder, without tests, as the path of their module and their code.
+fn sources(folder: &Path, module: &[String]) -> Vec<(Vec<String>, String)> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder).expect("a folder") {
+        let path = entry.expect("a file").path();
+        let mut module = module.to_vec();
+        match path.file_stem().and_then(|name| name.to_str()).expect("a name") {
+            // `compat` only has earlier names of items, which their modules re-export.
+            "tests" | "lib" | "main" | "compat" => continue,
+            "mod" => {}
+            name => module.push(name.to_owned()),
+        }
+
+        if path.is_dir() {
+            found.extend(sources(&path, &module));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = std::fs::read_to_string(&path).expect("a source file");
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            found.push((module, text.lines().filter(|line| !line.trim_start().starts_with("//")).collect()));
         }
     }
+    found
+}
+
+/// The paths in a module's code that begin with `crate` or `super`, from the crate's root.
+fn used_paths(module: &[String], code: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (start, word) in code.match_indices("crate::").chain(code.match_indices("super::")) {
+        if code[..start].ends_with(':') {
+            continue;
+        }
+        let rest = code[start..].trim_start_matches(|c: char| c.is_alphanumeric() || "_:".contains(c));
+        let path = &code[start..code.len() - rest.len()];
+        let depth = if word == "crate::" { 0 } else { module.len().saturating_sub(path.matches(word).count()) };
+        let path = [&module[..depth], &[path.replace(word, "")]].concat().join("::");
+
+        let list = rest.strip_prefix('{').and_then(|list| list.split('}').next()).unwrap_or_default();
+        paths.extend(list.split(',').map(|name| format!("{path}{}", name.trim())));
+    }
+    paths
+}
+
+/// The modules of a crate, each with those that it uses. Those in `folders` count one by one.
+fn modules(src: &Path, folders: &[&str]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (module, code) in sources(src, &[]) {
+        let used = uses.entry(counted_as(&module.join("::"), folders)).or_default();
+        used.extend(used_paths(&module, &code).iter().map(|path| counted_as(path, folders)));
+    }
     uses
+}
+
+/// A path up to its first part that is none of these folders.
+fn counted_as(path: &str, folders: &[&str]) -> String {
+    let depth = path.split("::").take_while(|part| folders.contains(part)).count();
+    path.split("::").take(depth + 1).collect::<Vec<_>>().join("::")
 }
 
 /// Repeatedly removes modules without remaining dependencies. The rest are in cycles, or depend on one.
@@ -150,20 +176,24 @@ fn modules_have_no_cyclic_dependencies() {
     assert!(packages.len() >= 13, "only {} crates seen", packages.len());
     for package in &packages {
         let src = Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("src");
-        let mut modules = modules(&src, "crate::");
-        // It only has earlier names of items, which their modules re-export.
-        modules.remove("compat");
-        let found = entangled(modules);
+        let found = entangled(modules(&src, if package["name"] == "dmux" { COMMAND_GROUPS } else { &[] }));
         assert!(found.is_empty(), "{}: {found:?}", src.display());
     }
-    for folder in ["api", "actor"] {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../controller/src").join(folder);
-        let modules = modules(&folder, "super::");
-        assert!(modules.values().filter(|uses| !uses.is_empty()).count() > 10, "{modules:?}");
-        let found = entangled(modules);
-        assert!(found.is_empty(), "{}: {found:?}", folder.display());
-    }
+
+    let controller = modules(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../controller/src")), SUBJECTS);
+    assert!(controller["actor::access::lending"].contains("actor::access::attachment"), "{controller:?}");
+    assert_eq!(entangled(controller), BTreeSet::new());
+
     let needs = |own: &str, others: &[&str]| (own.to_owned(), others.iter().map(|&other| other.to_owned()).collect());
     let circle = [needs("a", &["b"]), needs("b", &["c"]), needs("c", &["b", "d"]), needs("d", &[])];
     assert_eq!(entangled(circle.into()), ["b".to_owned(), "c".to_owned()].into());
+}
+
+#[test]
+fn labs_do_not_import_each_other() {
+    let modules = modules(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")), &["lab"]);
+    let labs: BTreeSet<_> = LABS.iter().map(|lab| format!("lab::{lab}")).collect();
+    for lab in &labs {
+        assert_eq!(modules[lab].intersection(&labs).find(|other| *other != lab), None, "{lab}");
+    }
 }

@@ -1,0 +1,175 @@
+//! Attachment of endpoints on access LANs, and their metalinks: frames, proposals, decisions of metanet owners, and
+//! provisioning.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_tables::PortId;
+use dmux_wire::PuntReason;
+
+use super::metanet_owners::{MetanetOwnerId, MetanetOwners, OwnerMessage};
+use super::provisioning::{Caller, Provisioning};
+use super::renewals::LeaseRenewals;
+use crate::actor::context::Context;
+use crate::actor::inbox::Input;
+use crate::attachment::{Attachments, AttachmentsConfig, Effect, Token};
+use crate::lending::Loans;
+use crate::model::Reply;
+use crate::plan::SiteConfig;
+use crate::registration::{Now, ProposalFailed};
+
+/// Executes requests of endpoints and metanet owners.
+pub(crate) struct EndpointAttachment {
+    /// Endpoints of the access links, and their requests.
+    pub endpoints: Attachments,
+    /// Connected metanet owners, which decide on requests.
+    owners: MetanetOwners,
+    /// Handle of the task that batches lease renewals.
+    renewals: LeaseRenewals,
+    /// Claims and replies that wait for the switch.
+    pub provisioning: Provisioning,
+}
+
+impl EndpointAttachment {
+    pub fn new(config: AttachmentsConfig, site: &SiteConfig, renewals: LeaseRenewals) -> Self {
+        Self {
+            endpoints: Attachments::new(config, site),
+            owners: MetanetOwners::default(),
+            renewals,
+            provisioning: Provisioning::default(),
+        }
+    }
+
+    /// Handles a frame on MLI 0 or a control MLI.
+    pub fn on_frame(&mut self, cx: &mut Context, now: Now, reason: PuntReason, port: PortId, frame: &[u8]) {
+        self.endpoints.set_quorum(cx.store.has_quorum());
+        let answer = cx.store.read(|r| self.endpoints.handle(now, r, reason, port, frame));
+        match answer {
+            Ok(effects) => self.perform(cx, effects),
+            Err(why) => tracing::debug!(%why, %port, "an endpoint's frame is not answered"),
+        }
+    }
+
+    /// Handles the outcome of an endpoint's proposal, with its log index, which this replica may not have applied yet.
+    pub fn on_proposal(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        token: Token,
+        outcome: Result<(u64, Reply), ProposalFailed>,
+    ) {
+        // A failed proposal has no log index to wait for.
+        let applied = outcome.as_ref().map_or(0, |(applied, _)| *applied);
+        let outcome = outcome.map(|(_, reply)| reply);
+        let effects = cx.store.read(|r| self.endpoints.committed(now, r, token, outcome));
+        self.perform_since(cx, applied, effects);
+    }
+
+    /// Handles the outcome of an endpoint's lease renewal.
+    pub fn on_renewal(&mut self, cx: &mut Context, now: Now, token: Token, outcome: Result<Reply, ProposalFailed>) {
+        // No log index, because the metalink exists already.
+        self.on_proposal(cx, now, token, outcome.map(|reply| (0, reply)));
+    }
+
+    /// Handles a message from a metanet owner.
+    pub fn on_metanet_owner(&mut self, cx: &mut Context, now: Now, owner: MetanetOwnerId, message: OwnerMessage) {
+        match message {
+            OwnerMessage::Hello { metanets, to } => {
+                let open = self.endpoints.open_approval_requests(|metanet| metanets.contains(&metanet));
+                self.owners.connect(owner, metanets, to, &open);
+            }
+            OwnerMessage::Verdict(request, verdict) => {
+                let owners = &self.owners;
+                let is_theirs = |metanet| owners.serves(owner, metanet);
+                match self.endpoints.on_decision(now, request, is_theirs, verdict) {
+                    Ok(effects) => self.perform(cx, effects),
+                    Err(why) => self.owners.not_decided(owner, request, why),
+                }
+            }
+            OwnerMessage::Disconnected => self.owners.disconnect(owner),
+        }
+    }
+
+    /// Notifies endpoints of metalinks that others have changed.
+    pub fn replicated_changed(&mut self, cx: &mut Context, now: Now) {
+        self.provisioning.state_changed();
+        let notices = cx.store.read(|r| self.endpoints.replicated_changed(now, r));
+        self.perform(cx, notices);
+    }
+
+    /// Notifies endpoints whose metalinks are lent more or less bandwidth than before.
+    pub fn lend(&mut self, cx: &mut Context, now: Now, loans: Arc<Loans>) {
+        let notices = cx.store.read(|r| self.endpoints.lend(now, r, loans));
+        self.perform(cx, notices);
+    }
+
+    /// Handles timeouts, and plans the entries of endpoints that have attached or detached. Returns when to call again.
+    pub fn tick(&mut self, cx: &mut Context, now: Now) -> Option<Duration> {
+        let (effects, due) = cx.store.read(|r| self.endpoints.tick(now, r));
+        self.perform(cx, effects);
+        let changes = self.endpoints.take_changes();
+        if !changes.is_empty() {
+            cx.replan(|planner, _| planner.update_attached(changes));
+        }
+        due
+    }
+
+    /// Answers endpoints and callers whose entries the switch has, and rolls back claims that cannot be programmed.
+    /// `revoke_loans` runs first, so that a refused loan does not cost its claim. Returns when to call again.
+    pub fn provision(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        revoke_loans: impl FnOnce(&mut Context, &mut Self),
+    ) -> Option<Duration> {
+        if self.provisioning.tick(cx, now.mono) {
+            revoke_loans(cx, self);
+            for (caller, outcome) in self.provisioning.answers(cx, now.mono) {
+                match caller {
+                    // The receiver may have been dropped.
+                    Caller::Operator(reply) => drop(reply.send(outcome)),
+                    Caller::Endpoint(token) => {
+                        let effects = cx.store.read(|r| self.endpoints.programmed(now, r, token, outcome));
+                        self.perform(cx, effects);
+                    }
+                }
+            }
+            self.provisioning.roll_back(cx, now);
+        }
+        self.provisioning.programming.next_deadline()
+    }
+
+    fn perform(&mut self, cx: &mut Context, effects: Vec<Effect>) {
+        if !effects.is_empty() {
+            let applied = cx.store.read(|r| r.applied());
+            self.perform_since(cx, applied, effects);
+        }
+    }
+
+    /// `applied` is the log index at which metalinks to wait for were claimed.
+    fn perform_since(&mut self, cx: &mut Context, applied: u64, effects: Vec<Effect>) {
+        for effect in effects {
+            match effect {
+                Effect::Send(outgoing) => cx.send(&outgoing),
+                Effect::Welcome { endpoint, frame } => {
+                    self.provisioning.queue_attach_reply(cx.clock.mono(), endpoint, frame);
+                }
+                Effect::Propose { token, command } => {
+                    cx.propose(command, move |outcome| Input::Claimed(token, outcome));
+                }
+                Effect::Renew { token, metalink } => {
+                    if let Err(why) = self.renewals.queue(token, metalink) {
+                        let now = cx.clock.now();
+                        self.on_renewal(cx, now, token, Err(why));
+                    }
+                }
+                Effect::Await { token, metalink } => {
+                    let caller = Caller::Endpoint(token);
+                    self.provisioning.await_metalink(cx.clock.mono(), metalink, applied, caller);
+                }
+                Effect::Ask(request) => self.owners.request_decision(&request),
+                Effect::Close(request, outcome) => self.owners.send_outcome(&request, &outcome),
+            }
+        }
+    }
+}

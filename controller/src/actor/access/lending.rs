@@ -1,0 +1,97 @@
+//! Lending of unused metalink bandwidth: reads the switch's counters and applies the resulting loans.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_p4rt::client::Session;
+use dmux_wire::GatewayId;
+use tokio::sync::watch;
+
+use super::attachment::EndpointAttachment;
+use crate::actor::context::Context;
+use crate::actor::inbox::Input;
+use crate::lending::{ByteCounters, Lending, Loans};
+use crate::plan::Key;
+use crate::provisioning;
+use crate::registration::Now;
+use crate::switch::counters;
+
+/// Lends metalinks the bandwidth that others leave unused.
+pub(crate) struct MetalinkLending {
+    lending: Lending,
+    /// The session with the switch, for reading counters; `None` without one.
+    session: watch::Receiver<Option<Session>>,
+}
+
+impl MetalinkLending {
+    pub fn new(gateway: GatewayId, session: watch::Receiver<Option<Session>>) -> Self {
+        Self { lending: Lending::new(gateway), session }
+    }
+
+    /// The current loans.
+    pub fn loans(&self) -> &Arc<Loans> {
+        self.lending.loans()
+    }
+
+    /// Starts a reading of the counters when one is due. Returns when the next one is.
+    pub fn tick(&mut self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) -> Option<Duration> {
+        if self.lending.next_period().is_some_and(|due| due <= now.mono) {
+            let metalinks = cx.store.read(|r| self.lending.start_period(now.mono, r));
+            let is_counted = |key: &Key| matches!(key, Key::MetalinkRx(_) | Key::MetalinkTx(_));
+            let keys: Vec<Key> =
+                metalinks.iter().flat_map(|mli| cx.planner.metalink_keys(*mli)).filter(is_counted).collect();
+            if metalinks.is_empty() {
+                self.apply(cx, attachment, now);
+            } else {
+                let (session, inputs) = (self.session.borrow().clone(), cx.inputs.clone());
+                tokio::spawn(async move {
+                    let counted = match session {
+                        Some(session) => counters::count(&session, &keys).await.map_err(|e| e.to_string()),
+                        None => Err("it is not connected".into()),
+                    };
+                    // Fails only when the controller stops.
+                    let _ = inputs.send(Input::Counted(counted)).await;
+                });
+            }
+        }
+        self.lending.next_period()
+    }
+
+    /// Handles a reading of the counters.
+    pub fn on_counted(
+        &mut self,
+        cx: &mut Context,
+        attachment: &mut EndpointAttachment,
+        now: Now,
+        counted: Result<ByteCounters, String>,
+    ) {
+        if let Err(why) = &counted {
+            tracing::debug!(%why, "the counters of metalinks cannot be read; loans stay unchanged");
+        }
+        cx.store.read(|r| self.lending.end_period(now.mono, r, counted.ok()));
+        self.apply(cx, attachment, now);
+    }
+
+    /// Revokes loans that the switch refuses. Otherwise the refusal would be taken for one of the promised rate.
+    pub fn revoke_refused(&mut self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) {
+        let refused = provisioning::refused_loans(&cx.planner, &cx.reconciler);
+        if !refused.is_empty() {
+            tracing::warn!(
+                metalinks = refused.len(),
+                "the switch refuses the raised rates of metalinks: their loans are revoked"
+            );
+            self.lending.refused(refused);
+            self.apply(cx, attachment, now);
+        }
+    }
+
+    /// Plans the current loans and notifies the borrowers.
+    fn apply(&self, cx: &mut Context, attachment: &mut EndpointAttachment, now: Now) {
+        let loans = self.lending.loans().clone();
+        if Arc::ptr_eq(&loans, &cx.planner.local().loans) {
+            return;
+        }
+        cx.replan(|planner, _| planner.update_loans(loans.clone()));
+        attachment.lend(cx, now, loans);
+    }
+}

@@ -1,0 +1,135 @@
+//! Provisioning: reports when the switch has a claimed metalink or an attached endpoint, and rolls back claims that
+//! cannot be programmed.
+
+use std::time::Duration;
+
+use dmux_p4rt::p4::v1::DigestList;
+use dmux_tables::ViolationDigest;
+use tokio::sync::oneshot;
+
+use crate::actor::context::Context;
+use crate::arp_icmp::Outgoing;
+use crate::attachment::{NotProgrammed, PROGRAM_DEADLINE, Token};
+use crate::events::ClusterEvent;
+use crate::model::{Endpoint, MetalinkId, Mli};
+use crate::provisioning::{Programming, RolledBack, Violations, Waiter};
+use crate::registration::Now;
+
+/// Maximum number of pending replies. Further ones are dropped, and the endpoint attaches again.
+const MAX_PENDING_ATTACH_REPLIES: usize = 1_024;
+
+/// The recipient of a provisioning result.
+#[derive(Debug)]
+pub(crate) enum Caller {
+    /// A caller of the operator API.
+    Operator(oneshot::Sender<Result<(), NotProgrammed>>),
+    /// The endpoint that claimed the metalink.
+    Endpoint(Token),
+}
+
+/// A reply to an attached endpoint that waits for the endpoint's entries in the switch.
+#[derive(Debug)]
+struct PendingAttachReply {
+    endpoint: Endpoint,
+    frame: Outgoing,
+    until: Duration,
+}
+
+/// Requests that wait until the switch has the entries of an endpoint or a metalink.
+#[derive(Debug, Default)]
+pub(crate) struct Provisioning {
+    /// Replies that wait until the switch accepts the endpoint's frames on the control MLI.
+    attach_replies: Vec<PendingAttachReply>,
+    /// Callers that wait for a metalink, and claims that are rolled back.
+    pub programming: Programming<Caller>,
+    /// Endpoints that exceed their rate.
+    pub violations: Violations,
+    /// The plan, the switch or the replicated state has changed since replies and metalinks were checked.
+    is_dirty: bool,
+}
+
+impl Provisioning {
+    /// Notes that the switch, the plan or the replicated state has changed.
+    pub fn state_changed(&mut self) {
+        self.is_dirty = true;
+    }
+
+    /// Sends the frame once the switch has the endpoint's entries.
+    pub fn queue_attach_reply(&mut self, now: Duration, endpoint: Endpoint, frame: Outgoing) {
+        if self.attach_replies.len() < MAX_PENDING_ATTACH_REPLIES {
+            self.attach_replies.push(PendingAttachReply { endpoint, frame, until: now + PROGRAM_DEADLINE });
+            self.is_dirty = true;
+        }
+    }
+
+    /// Answers `who` once the switch has the metalink, which was claimed at log index `applied`.
+    pub fn await_metalink(&mut self, now: Duration, metalink: MetalinkId, applied: u64, who: Caller) {
+        let until = now + PROGRAM_DEADLINE;
+        // If the queue is full, a caller of the API sees its channel close, and an endpoint tries again.
+        let _ = self.programming.wait(Waiter { metalink, applied, until, who });
+        self.is_dirty = true;
+    }
+
+    /// Sends due replies. Returns whether metalinks must be checked, too.
+    pub fn tick(&mut self, cx: &mut Context, now: Duration) -> bool {
+        let has_changed = std::mem::take(&mut self.is_dirty);
+        if has_changed {
+            self.send_attach_replies(cx, now);
+        }
+        has_changed || self.programming.next_deadline().is_some_and(|due| due <= now)
+    }
+
+    fn send_attach_replies(&mut self, cx: &mut Context, now: Duration) {
+        for reply in std::mem::take(&mut self.attach_replies) {
+            let keys = cx.planner.endpoint_keys(&reply.endpoint);
+            if !keys.is_empty() && cx.reconciler.holds(cx.planner.plan(), &keys) {
+                cx.send(&reply.frame);
+            } else if reply.until > now {
+                self.attach_replies.push(reply);
+            }
+        }
+    }
+
+    /// The callers whose metalink the switch has, or will not have.
+    pub fn answers(&mut self, cx: &Context, now: Duration) -> Vec<(Caller, Result<(), NotProgrammed>)> {
+        cx.store.read(|r| self.programming.answers(now, r, &cx.planner, &cx.reconciler))
+    }
+
+    /// Rolls back claims that cannot be programmed.
+    pub fn roll_back(&mut self, cx: &Context, now: Now) {
+        let rolled_back = cx.store.read(|r| {
+            // Wait until the plan is up to date, because a later claim may have resolved the failure.
+            let current = cx.planner.plan().applied() == r.applied();
+            current.then(|| self.programming.rollbacks(now, r, &cx.planner, &cx.reconciler))
+        });
+        for RolledBack { metalink, owner, why, command } in rolled_back.into_iter().flatten() {
+            tracing::warn!(mli = metalink.mli.0, endpoint = %owner.endpoint, %why, "a metalink cannot be programmed: the claim is rolled back");
+            cx.hub.publish([ClusterEvent::GivenBack { metalink, endpoint: owner.endpoint, why }]);
+            cx.propose_detached(command, "a claim could not be rolled back yet; retrying");
+        }
+    }
+
+    /// Counts endpoints that exceed their rate. The switch reports each metalink at most once a second.
+    pub fn on_violations(&mut self, cx: &Context, list: &DigestList) {
+        for message in &list.data {
+            let ViolationDigest { cell, mli, port } = match ViolationDigest::decode(message) {
+                Ok(violation) => violation,
+                Err(error) => {
+                    tracing::debug!(%error, "a digest cannot be decoded");
+                    continue;
+                }
+            };
+            let id = MetalinkId { gateway: cx.gateway(), mli: Mli(mli.get()) };
+            let metalink = (mli != dmux_tables::Mli::CONTROL).then_some(id);
+            let endpoint = match metalink {
+                Some(id) => cx.store.read(|r| r.metalink(id).map(|metalink| metalink.endpoint)),
+                None => cx.planner.endpoint_of_control_cell(cell),
+            };
+            // The entry may have been deleted since, or written by another P4Runtime client.
+            let Some(endpoint) = endpoint.filter(|endpoint| endpoint.port == port.get()) else { continue };
+            let times = self.violations.count(endpoint, metalink);
+            tracing::debug!(%endpoint, mli = mli.get(), times, "an endpoint exceeds its rate");
+            cx.hub.publish([ClusterEvent::Violation { metalink, endpoint, times }]);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Checks of the members here, from the address at which they see their clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use dmux_p4rt::p4::v1::DigestList;
+use dmux_tables::SuspicionDigest;
+use dmux_wire::failed_checks::FailedChecks;
+
+use crate::actor::context::Context;
+use crate::arp_icmp;
+use crate::groups::Members;
+use crate::internal::path_checks::frames::{self, CheckReply};
+use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, Suspicion};
+use crate::model::{GroupAddress, Transport};
+use crate::random::random_u64;
+
+const POLICY: CheckPolicy = CheckPolicy { routine: Duration::from_secs(2), must_answer: true };
+/// Time after which a server is informed of a failure. Its own check names the cause better, and has failed by then.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// Maximum number of servers that get the reset for one segment of an unknown connection.
+const MAX_BLIND_RESETS: usize = 16;
+
+/// The way to a server. Its groups share the checks, which would disturb each other at one port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ServerPath {
+    server: SocketAddrV4,
+    transport: Transport,
+    /// With direct server return, the group's address inside the tunnel.
+    direct: Option<SocketAddrV4>,
+}
+
+#[derive(Debug, Default)]
+struct Checked {
+    groups: BTreeSet<GroupAddress>,
+    /// For UDP.
+    question: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub(crate) struct MemberChecking {
+    checks: PathChecks<ServerPath>,
+    servers: BTreeMap<ServerPath, Checked>,
+    paths: BTreeMap<(GroupAddress, SocketAddrV4), ServerPath>,
+}
+
+impl Default for MemberChecking {
+    fn default() -> Self {
+        Self { checks: PathChecks::new(POLICY, random_u64()), servers: BTreeMap::new(), paths: BTreeMap::new() }
+    }
+}
+
+impl MemberChecking {
+    /// Follows a renewal. `check` is the server's request for checks, with its question for UDP. Returns whether the
+    /// member is unreachable.
+    pub fn on_renewal(
+        &mut self,
+        now: Duration,
+        (group, server): (GroupAddress, SocketAddrV4),
+        is_direct: bool,
+        check: Option<&[u8]>,
+    ) -> bool {
+        // An answer by UDP has no nonce, so only its source identifies the server.
+        let is_possible = |question: &&[u8]| group.transport == Transport::Tcp || !(question.is_empty() || is_direct);
+        let check = check.filter(is_possible);
+        let path = ServerPath { server, transport: group.transport, direct: is_direct.then_some(group.address) };
+        if self.paths.get(&(group, server)) != check.map(|_| &path) {
+            self.remove(group, server);
+        }
+        let Some(question) = check else { return false };
+        self.paths.insert((group, server), path);
+        let checked = self.servers.entry(path).or_default();
+        checked.groups.insert(group);
+        question.clone_into(&mut checked.question);
+        self.checks.add(now, path);
+        self.checks.failed().contains(&path)
+    }
+
+    /// Ends the checks of a member.
+    pub fn remove(&mut self, group: GroupAddress, server: SocketAddrV4) {
+        let Some(path) = self.paths.remove(&(group, server)) else { return };
+        let Some(checked) = self.servers.get_mut(&path) else { return };
+        checked.groups.remove(&group);
+        if checked.groups.is_empty() {
+            self.servers.remove(&path);
+            self.checks.remove(&path);
+        }
+    }
+
+    /// The lasting failure of a member's checks.
+    pub fn failure(&self, cx: &Context, group: GroupAddress, server: SocketAddrV4) -> Option<FailedChecks> {
+        let failure = self.paths.get(&(group, server)).and_then(|path| self.checks.failure(path));
+        let (failure, _) = failure.filter(|(_, since)| cx.clock.mono() >= *since + REPORT_AFTER)?;
+        Some(FailedChecks { from: source(cx), is_refused: failure == Failure::Refused })
+    }
+
+    /// Handles the switch's suspicions.
+    pub fn on_digest(&mut self, now: Duration, list: &DigestList) {
+        for message in &list.data {
+            match SuspicionDigest::decode(message) {
+                Ok(SuspicionDigest { member, member_port, is_error }) => {
+                    let suspicion = if is_error == 0 { Suspicion::Silence } else { Suspicion::Error };
+                    self.suspect(now, SocketAddrV4::new(member, member_port), suspicion);
+                }
+                Err(error) => tracing::debug!(%error, "a digest cannot be decoded"),
+            }
+        }
+    }
+
+    /// Starts checks of the servers at an address and port, or behind a tunnel to that address.
+    fn suspect(&mut self, now: Duration, at: SocketAddrV4, suspicion: Suspicion) {
+        let is_affected = |path: &ServerPath| path.server == at || path.direct.is_some();
+        for path in paths_of_host(&self.servers, *at.ip()).filter(is_affected) {
+            self.checks.suspect(now, path, suspicion);
+        }
+    }
+
+    pub fn on_reply(&mut self, cx: &mut Context, now: Duration, frame: &[u8], reply: CheckReply<'_>) {
+        match reply {
+            CheckReply::Accepted(nonce) => {
+                self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_answer(now, path));
+                self.reset(cx, frame, self.checks.owner_of(nonce));
+            }
+            CheckReply::Reset(nonce) => {
+                self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_refusal(now, path));
+            }
+            CheckReply::Datagram(server) => {
+                self.checks.on_answer(now, ServerPath { server, transport: Transport::Udp, direct: None });
+            }
+            CheckReply::Undeliverable { to, .. } => self.suspect(now, to, Suspicion::Error),
+            CheckReply::Segment => self.reset(cx, frame, None),
+        }
+    }
+
+    /// Ends the half-open connection of a check, which would keep the server from answering one with another nonce.
+    fn reset(&self, cx: &mut Context, frame: &[u8], path: Option<ServerPath>) {
+        let Ok(reset) = arp_icmp::refuse(frame) else { return };
+        if path.is_none_or(|path| path.direct.is_none()) {
+            cx.send(&reset);
+        }
+        // A segment from the group's address does not name its server. One that blocks its checks makes that fail.
+        let failed = self.checks.failed().iter().take(MAX_BLIND_RESETS).filter(|_| path.is_none());
+        for path in path.iter().chain(failed).filter(|path| path.direct.is_some()) {
+            if let Ok(tunnelled) = arp_icmp::encapsulate(&reset.frame, source(cx), *path.server.ip()) {
+                cx.send(&tunnelled);
+            }
+        }
+    }
+
+    pub fn on_self_test(&mut self, now: Duration, nonce: u32) {
+        self.checks.on_self_test(now, nonce);
+    }
+
+    /// Sends the checks that are due, and passes the verdicts to the members. Returns when to call again.
+    pub fn tick(&mut self, cx: &mut Context, members: &mut Members, now: Duration) -> Option<Duration> {
+        for path in self.checks.take_changes() {
+            for group in self.servers.get(&path).into_iter().flat_map(|checked| &checked.groups) {
+                members.set_unreachable(*group, path.server, self.checks.failed().contains(&path));
+            }
+        }
+        // Answers need the plan's punt entries.
+        if self.servers.is_empty() || !cx.reconciler.is_fully_programmed() {
+            return None;
+        }
+        let (due, next) = self.checks.tick(now);
+        for frame in due {
+            match frame {
+                Outbound::Check(path, nonce) => self.send_check(cx, path, nonce),
+                Outbound::SelfTest(nonce) => cx.send_self_test(nonce),
+            }
+        }
+        next
+    }
+
+    fn send_check(&self, cx: &mut Context, path: ServerPath, nonce: u32) {
+        let Some(checked) = self.servers.get(&path) else { return };
+        let from = source(cx);
+        let frame = match (path.transport, path.direct) {
+            (Transport::Udp, _) => frames::question(from, path.server, &checked.question),
+            (Transport::Tcp, None) => frames::syn(from, path.server, nonce, None),
+            (Transport::Tcp, Some(group)) => frames::syn(from, group, nonce, Some(*path.server.ip())),
+        };
+        match frame {
+            Ok(frame) => cx.send(&frame),
+            Err(error) => tracing::error!(%error, "a check cannot be built"),
+        }
+    }
+}
+
+fn source(cx: &Context) -> Ipv4Addr {
+    cx.planner.local().check_source(cx.config.gateway.address)
+}
+
+fn paths_of_host(servers: &BTreeMap<ServerPath, Checked>, host: Ipv4Addr) -> impl Iterator<Item = ServerPath> {
+    // No server has port 0.
+    let least = ServerPath { server: SocketAddrV4::new(host, 0), transport: Transport::Tcp, direct: None };
+    servers.range(least..).map(|(path, _)| *path).take_while(move |path| *path.server.ip() == host)
+}

@@ -1,0 +1,319 @@
+//! Anycast groups: members at this gateway join, renew their leases and leave.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_tables::{GroupTable, Table};
+use dmux_wire::control::RefusalCode;
+use dmux_wire::failed_checks::FailedChecks;
+
+use super::member_checks::MemberChecking;
+use super::membership::MemberNames;
+use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
+use super::peer_exchange::PeerExchange;
+use crate::actor::context::Context;
+use crate::events::ClusterEvent;
+use crate::groups::{MemberState, MemberStatus, Members, Share};
+use crate::internal::Refused;
+use crate::internal::census::{FlowCounts, MemberFlows};
+use crate::internal::change_log::ChangeLog;
+use crate::internal::members::{ServerReport, reported_count};
+use crate::internal::messages::MemberQuery;
+use crate::internal::statistics::{GroupStatistics, ListedMember, Statistics};
+use crate::model::{Change, GroupAddress, Model, Refusal};
+use crate::plan::Entry;
+use crate::random::random_u64;
+use crate::registration::{MemberRequest, Registrar};
+
+/// Time after a restart in which members stay unreachable as they were, because the new checks have no result yet.
+const FIRST_CHECKS: Duration = Duration::from_secs(6);
+const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Anycast groups' members at this gateway. `listening` is the registrar's clock that stands still while no messages can
+/// arrive.
+#[derive(Debug, Default)]
+pub(crate) struct AnycastGroups {
+    members: Members,
+    pub checks: MemberChecking,
+    /// The subjects of the members' certificates.
+    names: Arc<MemberNames>,
+    /// The log index up to which `members` has the operators' settings.
+    followed: Option<u64>,
+    /// The end of [`FIRST_CHECKS`].
+    restored_until: Duration,
+    /// Earliest time for the next frame that fetches the switch's clock.
+    next_clock_request: Duration,
+    flows: Option<Arc<FlowCounts>>,
+    log: ChangeLog,
+    statistics: Statistics,
+}
+
+impl AnycastGroups {
+    /// Adopts the entries that the switch had when this controller started.
+    pub fn adopt<'a>(&mut self, listening: Duration, entries: impl Iterator<Item = &'a Entry>) {
+        self.members.adopt(listening, entries);
+        self.restored_until = listening + FIRST_CHECKS;
+    }
+
+    /// Handles a request of the operator API.
+    pub fn on(&mut self, cx: &Context, listening: Duration, request: Membership) {
+        // The receivers may have been dropped.
+        match request {
+            Membership::Join { group, member, report, check, reply } => {
+                let _ = reply.send(self.join(cx, listening, (group, member), report, check.as_deref()));
+            }
+            Membership::Leave { group, member, reply } => {
+                let _ = reply.send(self.members.leave(group, member));
+            }
+            Membership::CloseFlows { group, member, reply } => {
+                cx.state.read(|r| self.follow_settings(r));
+                let _ = reply.send(self.members.close_flows(group, member));
+            }
+            Membership::ListMembers(reply) => {
+                let _ = reply.send(cx.state.read(|r| self.list(r)));
+            }
+            Membership::Names(reply) => {
+                let _ = reply.send(self.names.clone());
+            }
+            Membership::FlowClock(reply) => {
+                let _ = reply.send(cx.switch_clock.filter(|_| !self.members.groups().is_empty()));
+            }
+            Membership::FlowsCounted(flows) => {
+                self.flows = flows;
+                self.statistics.mark_counted();
+            }
+            Membership::Planned(keys, reply) => {
+                let entries = cx.planner.plan().entries();
+                let planned = keys.iter().map(|key| entries.get(key).copied()).collect();
+                let _ = reply.send((planned, cx.switch_clock));
+            }
+            Membership::Sample(query, reply) => {
+                let members = self.sample(&query);
+                let others = cx.state.read(|r| cx.planner.nodes_elsewhere(r, query.group));
+                let _ = reply.send((members, others));
+            }
+            Membership::Serving(reply) => {
+                let _ = reply.send(flow_targets(cx));
+            }
+        }
+    }
+
+    /// Carries out an authenticated server's request to join or leave.
+    pub fn on_request(
+        &mut self,
+        cx: &Context,
+        listening: Duration,
+        request: &MemberRequest,
+    ) -> Result<(Duration, Option<FailedChecks>), Refused> {
+        let &MemberRequest { group, member, leaves, .. } = request;
+        if leaves {
+            self.members.leave(group, member);
+            return Ok((Duration::ZERO, None));
+        }
+        let check = request.check.as_deref();
+        let joined = self.join(cx, listening, (group, member), request.report(), check);
+        if joined.is_ok() && self.is_member(group, member) && self.names.get(&(group, member)) != Some(&request.name) {
+            Arc::make_mut(&mut self.names).insert((group, member), request.name.clone());
+        }
+        joined.map_err(|why| match why {
+            JoinError::TooMany(why) => Refused::new(RefusalCode::Limit, why.to_string()),
+            JoinError::Elsewhere(registration) => {
+                Refused::new(RefusalCode::NoSuchGroup, wrong_gateway_text(registration))
+            }
+            JoinError::Refused(why) => Refused::new(RefusalCode::NoSuchGroup, why.to_string()),
+            JoinError::NoGroupsHere => {
+                Refused::new(RefusalCode::NoSuchGroup, "this gateway's switch runs a program without anycast groups")
+            }
+        })
+    }
+
+    fn is_member(&self, group: GroupAddress, server: SocketAddrV4) -> bool {
+        self.members.groups().get(&group).is_some_and(|shares| shares.contains_key(&server))
+    }
+
+    /// A random sample of the members here.
+    pub fn sample(&self, MemberQuery { group, count, exclude }: &MemberQuery) -> Vec<SocketAddrV4> {
+        self.members.sample(*group, *count, exclude, random_u64())
+    }
+
+    fn join(
+        &mut self,
+        cx: &Context,
+        listening: Duration,
+        (group, member): (GroupAddress, SocketAddrV4),
+        report: ServerReport,
+        check: Option<&[u8]>,
+    ) -> Result<(Duration, Option<FailedChecks>), JoinError> {
+        // Without table sizes, the program is unknown.
+        if !cx.sizes.is_empty() && !cx.sizes.contains_key(&GroupTable::TABLE_ID) {
+            return Err(JoinError::NoGroupsHere);
+        }
+        if cx.state.read(|r| r.group(group).is_none()) {
+            return Err(JoinError::Refused(Refusal::NoSuchGroup));
+        }
+        let (elsewhere, is_scope) = cx.state.read(|r| {
+            let prefix = r.anycast_prefix(*group.address.ip()).filter(|prefix| !prefix.is_served_by(cx.gateway()));
+            (prefix.map(|prefix| prefix.registration), r.is_scope(group))
+        });
+        if let Some(registration) = elsewhere {
+            return Err(JoinError::Elsewhere(registration));
+        }
+        // No DSR with a program of an older release, because it rewrites the destination for all members, nor for
+        // packets that are redirected from another group, because they carry that group's address.
+        let share = Share { direct: report.share.direct && cx.planner.local().choices && !is_scope, ..report.share };
+        cx.state.read(|r| self.follow_settings(r));
+        self.members
+            .renew_with(listening, group, member, ServerReport { share, ..report })
+            .map_err(JoinError::TooMany)?;
+        // A standby request leaves the member as it was.
+        let (share, flags) = self.members.get(group, member).unwrap_or((share, Default::default()));
+        // Programs of the first releases do not get the punt entry for the answers.
+        let check = check.filter(|_| cx.planner.local().proxies || cx.planner.local().choices);
+        let is_unreachable = self.checks.on_renewal(cx.clock.mono(), (group, member), share.direct, check);
+        let was_unreachable = flags.is_unreachable && check.is_some() && listening < self.restored_until;
+        self.members.set_unreachable(group, member, is_unreachable || was_unreachable);
+        Ok((self.members.lease(), self.checks.failure(cx, group, member)))
+    }
+
+    /// Removes silent members, plans the changes, and reports them to other gateways. Returns the time of the next
+    /// call.
+    pub fn tick(
+        &mut self,
+        cx: &mut Context,
+        registrar: &Registrar,
+        peers: &mut PeerExchange,
+        now: Duration,
+    ) -> Option<Duration> {
+        cx.state.read(|r| self.follow_settings(r));
+        let due = self.members.tick(registrar.listening_clock(now));
+        let due = due.and_then(|end| registrar.when_listening(end));
+        let checks_due = self.checks.tick(cx, &mut self.members, now);
+        self.report_events(cx, now);
+        self.request_clock(cx, now);
+        if self.statistics.due().is_some_and(|due| due <= now) {
+            let members = cx.state.read(|r| self.list(r));
+            self.statistics.update(now, &members, self.flows.as_deref());
+        }
+        let changes = self.members.changes_due(now);
+        if !changes.is_empty() {
+            for (group, shares) in &changes {
+                let flags = self.members.flags(*group);
+                peers.report_member_count(now, *group, reported_count(shares, &flags));
+                cx.planner.set_member_flags(*group, flags);
+            }
+            cx.replan(|planner, model| planner.update_members(model, changes));
+            cx.watch_selection_dirty = true;
+        }
+        let reports = self.log.due().into_iter().chain(self.statistics.due());
+        due.into_iter().chain(self.members.next_change()).chain(reports).chain(checks_due).min()
+    }
+
+    /// Sends a frame that the switch returns with its time, by which flows expire. Nothing else is punted at a single
+    /// gateway whose members join by the API.
+    fn request_clock(&mut self, cx: &mut Context, now: Duration) {
+        let is_needed = cx.switch_clock.is_none() && !self.members.groups().is_empty();
+        if is_needed && now >= self.next_clock_request && cx.reconciler.is_fully_programmed() {
+            self.next_clock_request = now + CLOCK_REQUEST_INTERVAL;
+            cx.send_self_test(0);
+        }
+    }
+
+    /// Figures for the metrics.
+    pub fn statistics(&self) -> Arc<GroupStatistics> {
+        self.statistics.latest()
+    }
+
+    /// Follows the operators' settings of members in the replicated state.
+    fn follow_settings(&mut self, model: &Model) {
+        let since = self.followed.replace(model.applied());
+        if since == self.followed {
+            return;
+        }
+        let groups: BTreeSet<GroupAddress> = match since.and_then(|since| model.changes_since(since)) {
+            Some(changes) => {
+                changes.iter().filter_map(|c| if let Change::Group(group) = c { Some(*group) } else { None }).collect()
+            }
+            None => {
+                let groups = model.groups_with_member_settings().map(|(group, _)| group);
+                groups.chain(self.members.groups_with_settings()).collect()
+            }
+        };
+        for group in groups {
+            self.members.set_settings(group, model.member_settings(group).clone());
+        }
+    }
+
+    /// Publishes and logs the members that have joined, left or changed their state.
+    fn report_events(&mut self, cx: &Context, now: Duration) {
+        let changes = self.members.take_events();
+        if !changes.is_empty() {
+            self.statistics.mark_changed();
+            for change in changes.iter().filter(|change| change.now.is_none()) {
+                if !self.is_member(change.group, change.member) {
+                    self.checks.remove(change.group, change.member);
+                    Arc::make_mut(&mut self.names).remove(&(change.group, change.member));
+                }
+            }
+        }
+        if let Some(omitted) = self.log.summary(now) {
+            tracing::info!("{omitted} more changes of group members; `dmux watch` prints all");
+        }
+        for change in &changes {
+            let (group, member) = (change.group, change.member);
+            if !self.log.admits(now) {
+                continue;
+            }
+            match change.now {
+                Some(MemberState::Failing | MemberState::Silent | MemberState::Unreachable) => {
+                    tracing::warn!(%group, %member, "member {change}")
+                }
+                _ => tracing::info!(%group, %member, "member {change}"),
+            }
+        }
+        cx.hub.publish(changes.into_iter().map(ClusterEvent::Member));
+    }
+
+    /// The members here, by group, with their flows.
+    fn list(&self, model: &Model) -> Vec<ListedMember> {
+        // Clients of other groups whose scopes lead to a group have flows to their own group's address.
+        let mut scoped: BTreeMap<GroupAddress, BTreeSet<GroupAddress>> = BTreeMap::new();
+        for (group, scopes) in model.scoped_groups() {
+            for to in scopes.values() {
+                scoped.entry(*to).or_default().insert(group);
+            }
+        }
+        let listed = |(group, member, status): (GroupAddress, SocketAddrV4, MemberStatus)| {
+            let flows = self.flows.as_ref().map(|counts| {
+                let mut flows = MemberFlows::default();
+                for end in status.share.ends(group, member).filter(|_| !status.is_closed) {
+                    flows += counts.of(group, end);
+                    scoped
+                        .get(&group)
+                        .into_iter()
+                        .flatten()
+                        .for_each(|clients_use| flows += counts.of(*clients_use, end));
+                }
+                (flows, counts.rate(flows))
+            });
+            ListedMember { group, member, status, flows }
+        };
+        self.members.statuses().map(listed).collect()
+    }
+}
+
+fn flow_targets(cx: &Context) -> BTreeMap<GroupAddress, FlowTargets> {
+    let local = cx.planner.local();
+    let groups: BTreeSet<_> = local.members.keys().chain(local.elsewhere.keys()).copied().collect();
+    cx.state.read(|r| {
+        let serving = groups.into_iter().map(|group| {
+            let elsewhere = local.elsewhere.get(&group).into_iter().flat_map(BTreeMap::values);
+            let elsewhere = elsewhere.map(|count| count.total());
+            let elsewhere = elsewhere.fold(0, u32::saturating_add);
+            let (gateways, proxy) = (cx.planner.serving(r, group), cx.planner.proxy(r, group));
+            (group, FlowTargets { elsewhere, gateways, proxy })
+        });
+        serving.collect()
+    })
+}

@@ -1,0 +1,82 @@
+//! Requests to the actor about the members of anycast groups, and their answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_wire::GatewayId;
+use dmux_wire::failed_checks::FailedChecks;
+use tokio::sync::oneshot;
+
+use crate::actor::clock::SwitchClock;
+use crate::groups::TooManyMembers;
+use crate::internal::census::FlowCounts;
+use crate::internal::members::ServerReport;
+use crate::internal::messages::MemberQuery;
+use crate::internal::statistics::ListedMember;
+use crate::model::{GroupAddress, NodeId, Refusal};
+use crate::plan::{Entry, Key};
+
+/// A request about the members of anycast groups.
+#[derive(Debug)]
+pub(crate) enum Membership {
+    /// Adds a member or renews its lease. The answer is the lease, and why the gateway's checks fail, if they do.
+    Join {
+        group: GroupAddress,
+        member: SocketAddrV4,
+        report: ServerReport,
+        /// The server asks for checks; for UDP, with this question.
+        check: Option<Vec<u8>>,
+        reply: oneshot::Sender<Result<(Duration, Option<FailedChecks>), JoinError>>,
+    },
+    /// Removes a member. The answer is whether it was one.
+    Leave { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },
+    /// Ends the flows of a drained member. The answer is whether there is one.
+    CloseFlows { group: GroupAddress, member: SocketAddrV4, reply: oneshot::Sender<bool> },
+    /// Returns all members, by group, to the operator API.
+    ListMembers(oneshot::Sender<Vec<ListedMember>>),
+    /// Returns the subjects of the members' certificates.
+    Names(oneshot::Sender<Arc<MemberNames>>),
+    /// Returns the switch's clock for a count of flows, if there are members here and the clock is known.
+    FlowClock(oneshot::Sender<Option<SwitchClock>>),
+    /// The number of flows of each member, or `None` if the switch does not show them.
+    FlowsCounted(Option<Arc<FlowCounts>>),
+    /// Returns the planned entries of these keys, and the switch's clock, to the operator API.
+    Planned(Vec<Key>, oneshot::Sender<(Vec<Option<Entry>>, Option<SwitchClock>)>),
+    /// Returns a random sample of the members here, and the controllers of gateways with further members, the closest
+    /// first, to the operator API.
+    Sample(MemberQuery, oneshot::Sender<(Vec<SocketAddrV4>, Vec<NodeId>)>),
+    /// Returns the destinations of new flows, for each group that has members, to the operator API.
+    Serving(oneshot::Sender<BTreeMap<GroupAddress, FlowTargets>>),
+}
+
+/// Destinations of the new flows of a group's clients at this gateway.
+#[derive(Debug, Clone)]
+pub(crate) struct FlowTargets {
+    /// Approximate number of members at other gateways, including backups.
+    pub elsewhere: u32,
+    /// Gateways at which members get new flows.
+    pub gateways: BTreeSet<GatewayId>,
+    /// The closest other gateway with members; `None` if members here get new flows.
+    pub proxy: Option<GatewayId>,
+}
+
+/// Reason why a host cannot join a group.
+#[derive(Debug)]
+pub(crate) enum JoinError {
+    Refused(Refusal),
+    TooMany(TooManyMembers),
+    /// The switch's program has no tables for groups.
+    NoGroupsHere,
+    /// Other gateways serve the group's prefix. Members join at this address.
+    Elsewhere(Ipv4Addr),
+}
+
+/// Error text for a server that joins at a gateway that does not serve the group's prefix.
+pub(crate) fn wrong_gateway_text(registration: Ipv4Addr) -> String {
+    format!("other gateways serve the group's prefix; join at {registration}")
+}
+
+/// Names by group and server.
+pub(crate) type MemberNames = BTreeMap<(GroupAddress, SocketAddrV4), String>;

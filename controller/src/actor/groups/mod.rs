@@ -1,0 +1,6 @@
+//! Anycast groups: their members here and at other gateways.
+
+pub(crate) mod member_checks;
+pub(crate) mod members;
+pub(crate) mod membership;
+pub(crate) mod peer_exchange;

@@ -1,0 +1,173 @@
+//! Registration of routers: messages and calls of the `Registry` service, and the effects of both.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use dmux_wire::control::{Kind, RefusalCode};
+use tokio::sync::oneshot;
+
+use super::provisional::ProvisionalRegistrations;
+use crate::actor::context::Context;
+use crate::actor::groups::members::AnycastGroups;
+use crate::actor::inbox::Input;
+use crate::events::ClusterEvent;
+use crate::internal::Refused;
+use crate::model::{Command, Reply};
+use crate::registration::{CallId, Effect, Level, Now, ProposalFailed, Registrar, RegistrarConfig, Token};
+use crate::switch::packets;
+
+/// Maximum number of pending calls of the `Registry` service. Each waits for at most one proposal.
+const MAX_CALLS: usize = 1024;
+
+/// Executes requests of routers. `groups` handles those of group members.
+pub(crate) struct RouterRegistration {
+    /// Sessions and keepalives of routers.
+    pub registrar: Registrar,
+    pub provisional: ProvisionalRegistrations,
+    /// Pending calls of the `Registry` service.
+    calls: BTreeMap<CallId, oneshot::Sender<Kind>>,
+    last_call: u64,
+}
+
+impl RouterRegistration {
+    pub fn new(config: RegistrarConfig) -> Self {
+        Self {
+            registrar: Registrar::new(config),
+            provisional: ProvisionalRegistrations::default(),
+            calls: BTreeMap::new(),
+            last_call: 0,
+        }
+    }
+
+    /// Handles a control message that was sent by `from` to `to`.
+    pub fn on_message(
+        &mut self,
+        cx: &mut Context,
+        groups: &mut AnycastGroups,
+        now: Now,
+        (from, to): (SocketAddrV4, SocketAddrV4),
+        message: &[u8],
+    ) {
+        let effects = cx.state.read(|r| self.registrar.handle(now, r, from, to, message));
+        self.perform(cx, groups, effects);
+    }
+
+    /// Handles a call of the `Registry` service.
+    pub fn on_call(
+        &mut self,
+        cx: &mut Context,
+        groups: &mut AnycastGroups,
+        now: Now,
+        kind: &Kind,
+        reply: oneshot::Sender<Kind>,
+    ) {
+        if !cx.owns_gateway() {
+            let text = "this controller has no gateway at present, according to its log; use another controller";
+            // The receiver may have been dropped.
+            let _ = reply.send(Refused::retry(RefusalCode::ClusterUnavailable, text).to_router());
+            return;
+        }
+        if self.calls.len() >= MAX_CALLS {
+            // Dropping `reply` ends the call with an error.
+            return;
+        }
+        self.last_call += 1;
+        let call = CallId(self.last_call);
+        self.calls.insert(call, reply);
+        let effects = cx.state.read(|r| self.registrar.handle_call(now, r, call, kind));
+        self.perform(cx, groups, effects);
+    }
+
+    /// Handles the outcome of a proposal. A registration that the cluster has not taken becomes a provisional one.
+    pub fn on_proposal(
+        &mut self,
+        cx: &mut Context,
+        groups: &mut AnycastGroups,
+        now: Now,
+        (token, command): (Token, &Command),
+        outcome: Result<Reply, ProposalFailed>,
+    ) {
+        let outcome = outcome.or_else(|failed| self.provisional.accept(cx, &mut self.registrar, command).ok_or(failed));
+        let effects = self.registrar.committed(now, token, outcome);
+        self.perform(cx, groups, effects);
+    }
+
+    /// Passes the drained gateways to the registrar.
+    pub fn follow_drains(&mut self, cx: &Context, now: Duration) {
+        let drained = cx.store.read(|r| r.gateways().map(|g| g.id).filter(|id| cx.is_drained(r, *id)).collect());
+        self.registrar.set_drained(now, &drained);
+    }
+
+    fn propose(&mut self, cx: &mut Context, groups: &mut AnycastGroups, token: Token, command: Command) {
+        if let Command::Expire { key, .. } | Command::ExpireExcused { key, .. } | Command::Deregister { key, .. } =
+            &command
+        {
+            self.provisional.withdraw(cx, key);
+        }
+        if cx.store.has_quorum() {
+            let proposed = Box::new(command.clone());
+            cx.propose(command, move |outcome| Input::Proposed(token, proposed, outcome.map(|(_, reply)| reply)));
+        } else {
+            let failed = ProposalFailed("this controller has no quorum".to_owned());
+            self.on_proposal(cx, groups, cx.clock.now(), (token, &command), Err(failed));
+        }
+    }
+
+    /// Reports whether routers' messages arrive, because their silence counts only then.
+    pub fn report_reception(&mut self, cx: &Context, now: Duration, is_owner: bool) {
+        let is_connected = cx.frames.is_connected() && !cx.frames.is_cut_off();
+        self.registrar.report_reception(now, is_owner && is_connected && cx.reconciler.is_fully_programmed());
+    }
+
+    /// Handles timeouts. Returns when to call again.
+    pub fn tick(&mut self, cx: &mut Context, groups: &mut AnycastGroups, now: Now) -> Option<Duration> {
+        let (effects, due) = cx.state.read(|r| self.registrar.tick(now, r));
+        self.perform(cx, groups, effects);
+        due
+    }
+
+    /// Reports the round-trip times between this gateway and its routers to the cluster.
+    pub fn report_rtts(&mut self, cx: &Context, now: Duration) {
+        let samples = self.registrar.report_rtts(now);
+        if !samples.is_empty() {
+            let command = Command::RecordRouterRtts { at: cx.clock.unix_ms(), gateway: cx.gateway(), samples };
+            let failure = "round-trip times to routers were not recorded; they are reported again";
+            cx.propose_detached(command, failure);
+        }
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive, and each variant needs an arm")]
+    fn perform(&mut self, cx: &mut Context, groups: &mut AnycastGroups, effects: Vec<Effect>) {
+        for effect in effects {
+            match effect {
+                Effect::Reply { from, to, bytes } => match packets::control(from, to, &bytes) {
+                    Ok(outgoing) => cx.send(&outgoing),
+                    Err(error) => tracing::error!(%error, "a control message cannot be built"),
+                },
+                Effect::Answer { call, kind } => {
+                    if let Some(reply) = self.calls.remove(&call) {
+                        // The receiver may have been dropped.
+                        let _ = reply.send(*kind);
+                    }
+                }
+                Effect::Propose { token, command } => self.propose(cx, groups, token, command),
+                // The registrar keeps the set of silent routers; `Observations` compares it with what was planned.
+                Effect::Liveness { key, alive } => {
+                    tracing::info!(router = %key.router, alive, "liveness");
+                    cx.hub.publish([ClusterEvent::Liveness(key, alive)]);
+                }
+                Effect::Join(request) => {
+                    let now = cx.clock.now();
+                    let outcome = groups.on_request(cx, self.registrar.listening_clock(now.mono), &request);
+                    let answers = self.registrar.joined(now, &request, outcome);
+                    self.perform(cx, groups, answers);
+                }
+                Effect::Log { level, text } => match level {
+                    Level::Info => tracing::info!("{text}"),
+                    Level::Warn => tracing::warn!("{text}"),
+                },
+            }
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! Announcement of the anycast prefixes that this gateway serves: collects the facts for [`Health`], and sends test
+//! frames through the switch.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use dmux_wire::frame::{Datagram, udp_frame};
+use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, Probe, ProbeType, Shim, ShimKind, WireError};
+use tokio::sync::watch;
+
+use crate::actor::context::Context;
+use crate::announce::health::{Conditions, Health, State};
+use crate::announce::{Announcement, bgp};
+use crate::config::AnnounceVia;
+use crate::events::ClusterEvent;
+use crate::model::{Ipv4Prefix, Model};
+use crate::plan;
+use crate::random::random_u64;
+use crate::selection::LocalState;
+use crate::site::{PortRole, SiteConfig};
+use crate::speaker::Sessions;
+use crate::switch::packets;
+
+/// Reason why a healthy gateway does not announce its prefixes.
+const NO_SESSION: &str = "no BGP session is established";
+
+/// State of the announcement for the operator API and the metrics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AnnouncementStatus {
+    pub state: State,
+    /// Reason of the state; empty if there is nothing to explain.
+    pub reason: String,
+    /// Start of the state, ms since the Unix epoch.
+    pub since_ms: u64,
+    /// The prefixes that the gateway serves, announced or not.
+    pub prefixes: BTreeSet<Ipv4Prefix>,
+    /// An operator drains the gateway.
+    pub is_drained: bool,
+    /// Test frames that were lost since the start.
+    pub lost_test_frames: u64,
+}
+
+impl AnnouncementStatus {
+    /// Corrects the state of the gateway's health by what the neighbours have of it. `before` is the last such state.
+    fn account_for(&mut self, sessions: &Sessions, before: State) {
+        let mut reasons = vec![self.reason.as_str()];
+        let is_offered = matches!(self.state, State::Announced | State::Draining);
+        if is_offered && sessions.values().all(|session| session.state != bgp::State::Established) {
+            let is_first_attempt = sessions.values().all(|session| session.last_error.is_empty());
+            self.state = if before == State::Starting && is_first_attempt { State::Starting } else { State::Withdrawn };
+            reasons.push(NO_SESSION);
+        }
+        reasons.extend(sessions.values().filter_map(|session| session.off_link.as_deref()));
+        reasons.retain(|reason| !reason.is_empty());
+        self.reason = reasons.join("; ");
+    }
+}
+
+/// Announces and withdraws the gateway's prefixes.
+#[derive(Debug)]
+pub(crate) struct PrefixAnnouncement {
+    health: Health,
+    /// `None`: the configuration has no `[announce]`, and the state is computed for operators only.
+    via: Option<AnnounceVia>,
+    /// States of the BGP sessions. Their changes do not wake the actor: test frames do so ten times a second.
+    sessions: watch::Sender<Sessions>,
+    /// Input of the BGP sessions, or of the kernel's routes.
+    announcement: watch::Sender<Announcement>,
+    status: watch::Sender<AnnouncementStatus>,
+    /// Log index of the state that `status.prefixes` reflects.
+    applied: Option<u64>,
+    /// The machine shuts down.
+    shuts_down: bool,
+}
+
+impl PrefixAnnouncement {
+    /// `now` is the actor's monotonic time.
+    pub fn new(via: Option<AnnounceVia>, now: Duration, unix_ms: u64) -> Self {
+        // Without `[announce]` a hung switch changes nothing, so no test frames are needed.
+        let health = Health::new(now, via.map(|_| random_u64() as u32));
+        let status = AnnouncementStatus {
+            state: health.state(),
+            reason: health.reason(),
+            since_ms: unix_ms,
+            prefixes: BTreeSet::new(),
+            is_drained: false,
+            lost_test_frames: 0,
+        };
+        Self {
+            health,
+            via,
+            sessions: watch::Sender::default(),
+            announcement: watch::channel(Announcement::Undecided).0,
+            status: watch::channel(status).0,
+            applied: None,
+            shuts_down: false,
+        }
+    }
+
+    /// Withdraws the prefixes for good, because the switch ends with this machine.
+    pub fn shut_down(&mut self) {
+        self.shuts_down = true;
+    }
+
+    /// Receiver of the announcement for the neighbours.
+    pub fn announcement(&self) -> watch::Receiver<Announcement> {
+        self.announcement.subscribe()
+    }
+
+    /// Receiver of the state for operators.
+    pub fn status(&self) -> watch::Receiver<AnnouncementStatus> {
+        self.status.subscribe()
+    }
+
+    /// Sender for the states of the BGP sessions.
+    pub fn sessions(&self) -> watch::Sender<Sessions> {
+        self.sessions.clone()
+    }
+
+    /// Handles any frame that the switch has punted.
+    pub fn on_packet_in(&mut self) {
+        self.health.on_packet_in();
+    }
+
+    /// Handles a probe reply from the gateway's own address, which is a test frame: the switch drops frames of others
+    /// with that source.
+    pub fn on_test_frame(&mut self, probe: &Probe) {
+        self.health.on_test_frame(probe.sequence);
+    }
+
+    /// Updates the announcement. Returns when to call again. Has to be called while another controller owns the
+    /// gateway, too, because then the prefixes are withdrawn.
+    pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
+        let (gateway, node, applied) = (cx.gateway(), cx.config.node, self.applied);
+        let (owns_gateway, is_drained, applied, prefixes) = cx.store.read(|r| {
+            let prefixes = (applied != Some(r.applied())).then(|| served_prefixes(r, gateway));
+            (r.is_held_by(gateway, node), cx.is_drained(r, gateway), r.applied(), prefixes)
+        });
+        self.applied = Some(applied);
+        let is_programmed = cx.reconciler.is_fully_programmed();
+        let (site, local) = (&cx.config.site, cx.planner.local());
+        let conditions = Conditions {
+            owns_gateway,
+            is_connected: cx.frames.is_connected()
+                && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
+            is_programmed,
+            has_link: has_link(site, &local.ports_down),
+            has_next_hop: has_next_hop(site, local),
+            is_drained,
+            shuts_down: self.shuts_down,
+        };
+        let step = self.health.tick(now, &conditions);
+        if let Some(sequence) = step.test_frame {
+            send_test_frame(cx, sequence);
+        }
+        self.publish(cx, is_drained, prefixes);
+        step.due
+    }
+
+    /// Publishes the state if it has changed. `prefixes`: new ones.
+    fn publish(&mut self, cx: &Context, is_drained: bool, prefixes: Option<BTreeSet<Ipv4Prefix>>) {
+        let before = self.status.borrow().clone();
+        let mut status = AnnouncementStatus {
+            state: self.health.state(),
+            reason: self.health.reason(),
+            since_ms: before.since_ms,
+            prefixes: prefixes.unwrap_or_else(|| before.prefixes.clone()),
+            is_drained,
+            lost_test_frames: self.health.lost_test_frames(),
+        };
+        if self.via == Some(AnnounceVia::Bgp) {
+            status.account_for(&self.sessions.borrow(), before.state);
+        }
+        // Before the comparison, because the announcement changes also while no session is there to show it.
+        let announcement = self.health.announcement(&status.prefixes);
+        if *self.announcement.borrow() != announcement {
+            self.announcement.send_replace(announcement);
+        }
+        if status == before {
+            return;
+        }
+        if status.state != before.state {
+            status.since_ms = cx.clock.unix_ms();
+        }
+        if self.via.is_some() {
+            self.report(cx, &before, &status);
+        }
+        self.status.send_replace(status);
+    }
+
+    fn report(&self, cx: &Context, before: &AnnouncementStatus, now: &AnnouncementStatus) {
+        if (before.state, &before.prefixes) == (now.state, &now.prefixes) {
+            return;
+        }
+        let prefixes = now.prefixes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        match now.state {
+            State::Withdrawn if !now.is_drained => {
+                tracing::warn!(%prefixes, why = now.reason, "anycast prefixes: {}", now.state);
+            }
+            state => tracing::info!(%prefixes, why = now.reason, "anycast prefixes: {state}"),
+        }
+        if before.state != now.state {
+            let (before, now, detail) = (before.state, now.state, now.reason.clone());
+            cx.hub.publish([ClusterEvent::Announcement { before, now, detail }]);
+        }
+    }
+}
+
+/// The dmux-prefix, and the anycast prefixes that are assigned to the gateway.
+pub(crate) fn served_prefixes(model: &Model, gateway: GatewayId) -> BTreeSet<Ipv4Prefix> {
+    let assigned = model.anycast_prefixes().filter(|known| known.gateways.contains(&gateway));
+    assigned.map(|known| known.prefix).chain([model.config().dmux_prefix]).collect()
+}
+
+/// Whether packets can arrive. A site without WAN ports serves its access LANs only, so it depends on none.
+fn has_link(site: &SiteConfig, ports_down: &BTreeSet<u16>) -> bool {
+    let mut wan = site.ports.iter().filter(|port| port.role == PortRole::Wan).peekable();
+    wan.peek().is_none() || wan.any(|port| !ports_down.contains(&port.number))
+}
+
+/// Whether packets can leave. Next hops with a configured MAC address are not checked, apart from their links.
+fn has_next_hop(site: &SiteConfig, local: &LocalState) -> bool {
+    let mut hops = site.next_hops.iter();
+    site.next_hops.is_empty()
+        || hops.any(|(name, hop)| {
+            let answers = hop.mac != MacAddr::ZERO || local.next_hops.get(name).is_some_and(|arp| arp.is_reachable);
+            answers && !local.ports_down.contains(&hop.port)
+        })
+}
+
+fn send_test_frame(cx: &mut Context, sequence: u32) {
+    let sent = match test_frame(cx.gateway(), cx.config.gateway.address, sequence) {
+        Ok(frame) => cx.frames.send(packets::as_received(frame)),
+        Err(error) => Err(error.to_string()),
+    };
+    match sent {
+        Ok(()) => cx.packet_outs = cx.packet_outs.saturating_add(1),
+        Err(error) => tracing::debug!(%error, "a test frame was not sent"),
+    }
+}
+
+/// A probe reply from the gateway to itself. The switch punts it if it is submitted as a received frame.
+fn test_frame(gateway: GatewayId, own: Ipv4Addr, sequence: u32) -> Result<Vec<u8>, WireError> {
+    let mut payload = Vec::new();
+    Probe { probe_type: ProbeType::Reply, ..Probe::request(gateway, sequence) }.emit(&mut payload);
+    let shim = Shim::of_no_protocol(ShimKind::Probe);
+    let own = SocketAddrV4::new(own, DMUX_PORT);
+    udp_frame(MacAddr::ZERO, MacAddr::ZERO, own, own, &Datagram { shim, origin: None, payload: &payload }.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ConfigBuilder;
+    use crate::model::{AnycastPrefix, Command, Gateway};
+    use crate::site::ArpEntry;
+
+    const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+
+    #[test]
+    fn a_gateway_announces_the_dmux_prefix_and_those_that_are_assigned_to_it() {
+        let mut model = Model::new();
+        let [own, other] = [1, 2].map(GatewayId);
+        let prefix = |text: &str, gateway: GatewayId| {
+            let prefix: Ipv4Prefix = text.parse().unwrap();
+            let registration = Ipv4Addr::from_bits(prefix.address().to_bits() + 1);
+            let prefix = AnycastPrefix { prefix, gateways: [gateway].into(), registration, shared: true };
+            Command::PutPrefix { at: 0, prefix }
+        };
+        let gateway = |id: GatewayId| {
+            let unicast = Ipv4Addr::new(192, 0, 2, id.0 as u8);
+            let gateway = Gateway { id, name: "g".into(), unicast, api: String::new(), node: id.0.into() };
+            Command::PutGateway { at: 0, gateway }
+        };
+        let commands = [gateway(own), gateway(other), prefix("203.0.113.0/28", own), prefix("203.0.113.16/28", other)];
+        for (index, command) in (1..).zip(&commands) {
+            assert_eq!(model.apply(index, command).refusal(), None);
+        }
+        let expected = ["198.51.100.0/24", "203.0.113.0/28"].map(|text| text.parse().unwrap());
+        assert_eq!(served_prefixes(&model, own), expected.into());
+    }
+
+    #[test]
+    fn prefixes_count_as_announced_only_with_an_established_session() {
+        let shown = |before, state, sessions: &[(bgp::State, &str)]| {
+            let session = |&(state, last_error): &(bgp::State, &str)| crate::speaker::SessionStatus {
+                remote_as: 65_001,
+                state,
+                since: tokio::time::Instant::now(),
+                last_error: last_error.into(),
+                bfd: None,
+                established: 0,
+                rejected: 0,
+                off_link: None,
+            };
+            let sessions = (1..).map(Ipv4Addr::from_bits).zip(sessions.iter().map(session)).collect();
+            let first = PrefixAnnouncement::new(None, Duration::ZERO, 0).status.borrow().clone();
+            let mut status = AnnouncementStatus { state, reason: String::new(), ..first };
+            status.account_for(&sessions, before);
+            (status.state, status.reason == NO_SESSION)
+        };
+        let [up, connecting, refused] =
+            [(bgp::State::Established, ""), (bgp::State::Connect, ""), (bgp::State::Idle, "refused")];
+        assert_eq!(shown(State::Starting, State::Announced, &[refused, up]), (State::Announced, false));
+        assert_eq!(shown(State::Starting, State::Announced, &[connecting]), (State::Starting, true));
+        assert_eq!(shown(State::Starting, State::Announced, &[refused]), (State::Withdrawn, true));
+        assert_eq!(shown(State::Announced, State::Announced, &[connecting]), (State::Withdrawn, true));
+        assert_eq!(shown(State::Announced, State::Draining, &[refused]), (State::Withdrawn, true));
+        assert_eq!(shown(State::Announced, State::Withdrawn, &[refused]), (State::Withdrawn, false));
+    }
+
+    #[test]
+    fn one_wan_link_and_one_next_hop_are_enough() {
+        let site = ConfigBuilder::default().port(1, "wan", MAC).port(2, "wan", MAC).access_lan("lan", [3], MAC, 0);
+        let site = site.site().unwrap();
+        assert!(has_link(&site, &[1, 3].into()) && !has_link(&site, &[1, 2].into()));
+        assert!(has_next_hop(&site, &LocalState::new(GatewayId(1))), "there is none");
+
+        let site = ConfigBuilder::default().neighbour(1, MAC, "a", MAC, &["0.0.0.0/0"]);
+        let mut site = site.neighbour(2, MAC, "b", MAC, &["10.0.0.0/8"]).site().unwrap();
+        for hop in site.next_hops.values_mut() {
+            hop.mac = MacAddr::ZERO;
+        }
+        let mut local = LocalState::new(GatewayId(1));
+        assert!(!has_next_hop(&site, &local), "none has answered yet");
+        let address = Ipv4Addr::new(10, 0, 0, 254);
+        local.next_hops.insert("a".into(), ArpEntry { address, mac: Some(MAC), is_reachable: true });
+        assert!(has_next_hop(&site, &local));
+        local.ports_down.insert(1);
+        assert!(!has_next_hop(&site, &local), "its port has no link");
+    }
+
+    #[test]
+    fn a_test_frame_is_a_probe_reply_from_the_gateway_to_itself() {
+        let own = Ipv4Addr::new(192, 0, 2, 1);
+        let frame = test_frame(GatewayId(3), own, 77).unwrap();
+        let udp = dmux_wire::frame::UdpFrame::parse(&frame).unwrap();
+        assert_eq!((udp.from, udp.to), (SocketAddrV4::new(own, DMUX_PORT), SocketAddrV4::new(own, DMUX_PORT)));
+        let (probe, _) = Probe::parse(Datagram::parse(udp.payload).unwrap().payload).unwrap();
+        assert_eq!((probe.probe_type, probe.origin, probe.sequence), (ProbeType::Reply, GatewayId(3), 77));
+    }
+}

@@ -1,0 +1,7 @@
+//! This site's switch and neighbours.
+
+pub(crate) mod announcement;
+pub(crate) mod next_hops;
+pub(crate) mod punts;
+pub(crate) mod reconciliation;
+pub(crate) mod reload;

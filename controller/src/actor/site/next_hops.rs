@@ -1,0 +1,151 @@
+//! Next hops that the site's configuration gives by IPv4 address: ARP requests through the switch, and their results
+//! for the plan.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dmux_api::states::NextHopState;
+use dmux_api::v1;
+use dmux_tables::{NexthopAction, PortId};
+use dmux_wire::MacAddr;
+
+use crate::actor::context::Context;
+use crate::actor::observations::Observations;
+use crate::config::{ConfigFile, ControllerConfig, RoutingConfig};
+use crate::internal::{Reachability, own_cells};
+use crate::next_hops::{Ignored, Resolver, State, Status};
+use crate::plan::Entry;
+use crate::site::SiteConfig;
+use crate::switch::links::silent_next_hop;
+
+/// Resolves the next hops.
+#[derive(Debug)]
+pub(crate) struct NextHops {
+    resolver: Resolver,
+    /// The resolver of a reloaded configuration. It runs beside the other one until the plan has that configuration.
+    prepared: Option<Resolver>,
+}
+
+impl NextHops {
+    pub fn new(config: &ControllerConfig, routing: &RoutingConfig) -> Self {
+        Self { resolver: Resolver::with_routing(&config.site, routing, config.gateway.address), prepared: None }
+    }
+
+    /// Begins to resolve the next hops of a reloaded configuration.
+    pub fn prepare(&mut self, file: &ConfigFile) {
+        let mut resolver = Resolver::with_routing(&file.site, &file.routing, file.gateway.address);
+        resolver.inherit(&self.resolver);
+        self.prepared = Some(resolver);
+    }
+
+    /// Whether each new next hop has answered, or has left its first requests unanswered.
+    pub fn is_prepared(&self) -> bool {
+        !self.prepared.as_ref().is_some_and(Resolver::is_resolving)
+    }
+
+    /// Replaces the next hops by those of the reloaded configuration.
+    pub fn adopt_prepared(&mut self, observations: &mut Observations) {
+        if let Some(resolver) = self.prepared.take() {
+            observations.next_hops = resolver.entries();
+            self.resolver = resolver;
+        }
+    }
+
+    /// Adopts the MAC addresses that the switch had when this controller started, so that a restart interrupts nothing.
+    pub fn adopt<'a>(&mut self, site: &SiteConfig, now: Duration, entries: impl Iterator<Item = &'a Entry>) {
+        let held: BTreeMap<u16, (u16, MacAddr)> = entries
+            .filter_map(|entry| match entry {
+                Entry::Nexthop(key, NexthopAction::SetNexthop { port, dst_mac, .. }) => {
+                    Some((key.nexthop.0, (port.get(), *dst_mac)))
+                }
+                _ => None,
+            })
+            .collect();
+        for (cell, name, hop) in own_cells(site) {
+            // An earlier configuration may have used the cell for a next hop behind a different port.
+            if let Some((_, mac)) = held.get(&cell).filter(|(port, _)| *port == hop.port) {
+                self.resolver.adopt(now, name, *mac);
+            }
+        }
+    }
+
+    /// Handles a punted ARP frame. Returns `false` if it is not a reply, so that a different handler answers it.
+    pub fn on_arp(&mut self, now: Duration, ingress: PortId, frame: &[u8]) -> bool {
+        if let Some(prepared) = &mut self.prepared {
+            // The other resolver reports the frames that are ignored.
+            let _ = prepared.on_arp(now, ingress, frame);
+        }
+        match self.resolver.on_arp(now, ingress, frame) {
+            Ok(()) => true,
+            Err(Ignored::NoReply | Ignored::Malformed(_)) => false,
+            Err(why @ Ignored::Duplicate { .. }) => {
+                tracing::warn!(port = %ingress, "{why}");
+                true
+            }
+            Err(why) => {
+                tracing::debug!(%why, port = %ingress, "ARP reply ignored");
+                true
+            }
+        }
+    }
+
+    /// Sends the requests that are due, and passes changes to the observations.
+    pub fn tick(&mut self, cx: &mut Context, observations: &mut Observations, now: Duration) -> Option<Duration> {
+        // Otherwise the switch may not punt replies.
+        let is_answering = cx.frames.is_connected() && cx.frames.silent_since().is_none();
+        let is_ready = is_answering && cx.reconciler.is_fully_programmed();
+        let ports_down = &observations.ports_down;
+        let mut due = None;
+        for resolver in self.prepared.iter_mut().chain([&mut self.resolver]) {
+            let (frames, next) = resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
+            frames.iter().for_each(|frame| cx.send(frame));
+            due = due.into_iter().chain(next).min();
+        }
+        let entries = self.resolver.entries();
+        if entries != observations.next_hops {
+            observations.next_hops = entries;
+        }
+        let reachability = Reachability { ports_down: &observations.ports_down, arp: &observations.next_hops };
+        for change in self.resolver.take_changes() {
+            log(&cx.config.site, reachability, &change);
+        }
+        due
+    }
+
+    /// All next hops of the site, for the operator API.
+    pub fn list(&self, cx: &Context, observations: &Observations, now: Duration) -> Vec<v1::NextHop> {
+        let resolved: BTreeMap<_, _> = self.resolver.statuses().map(|status| (status.name.clone(), status)).collect();
+        let unix_ms = cx.clock.unix_ms();
+        let hops = cx.config.site.next_hops.iter().map(|(name, hop)| {
+            let status = resolved.get(name);
+            let has_link = !observations.ports_down.contains(&hop.port);
+            let mac = status.map_or(Some(hop.mac), |status| status.mac);
+            let since = status.filter(|_| has_link).map(|status| now.saturating_sub(status.since).as_millis());
+            v1::NextHop {
+                gateway: cx.gateway().0.into(),
+                name: name.clone(),
+                port: hop.port.into(),
+                address: status.map(|status| status.address.to_string()).unwrap_or_default(),
+                mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
+                state: match status.map(|status| status.state) {
+                    _ if !has_link => NextHopState::NoLink,
+                    None => NextHopState::Static,
+                    Some(State::Resolving) => NextHopState::Resolving,
+                    Some(State::Reachable) => NextHopState::Reachable,
+                    Some(State::Unreachable) => NextHopState::Unreachable,
+                }
+                .into(),
+                since_ms: since.map_or(0, |age| unix_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX))),
+            }
+        });
+        hops.collect()
+    }
+}
+
+fn log(site: &SiteConfig, reachability: Reachability<'_>, change: &Status) {
+    let Status { name, address, mac, state, .. } = change;
+    match (state, mac) {
+        (State::Reachable, Some(mac)) => tracing::info!(next_hop = name, %address, %mac, "a next hop answers"),
+        _ => tracing::warn!("{}", silent_next_hop(site, reachability, name)),
+    }
+}

@@ -1,0 +1,129 @@
+//! Answers to punted frames: ARP requests, ICMP errors, packets without a route, and results of `Probe` calls.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use dmux_tables::PortId;
+use dmux_wire::icmpv4::Icmpv4Error;
+use dmux_wire::{DropReason, Ethernet, Ipv4, ProtocolId, ProviderId};
+
+use crate::actor::context::Context;
+use crate::actor::routers::probe_calls::{ProbeResult, Probes};
+use crate::arp_icmp::{self, Outgoing, Unanswered};
+use crate::model::GroupAddress;
+use crate::switch::packets;
+
+/// Minimum interval between log lines about packets without a route.
+const NO_ROUTE_LOG: Duration = Duration::from_secs(10);
+/// The same for packets with a wrong checksum.
+const BAD_CHECKSUM_LOG: Duration = Duration::from_mins(1);
+/// Maximum number of gateways to which an ICMP error is forwarded.
+const MAX_ICMP_TARGETS: usize = 16;
+
+/// Handles the punted frames that need no state of another subsystem.
+#[derive(Debug)]
+pub(crate) struct PuntReplies {
+    /// Pending `Probe` calls, by source port.
+    probes: Probes,
+    /// The earliest time of the next log line about packets without a route.
+    next_no_route_log: Duration,
+    next_bad_checksum_log: Duration,
+}
+
+impl PuntReplies {
+    pub fn new(probes: Probes) -> Self {
+        Self { probes, next_no_route_log: Duration::ZERO, next_bad_checksum_log: Duration::ZERO }
+    }
+
+    /// Handles an answer to the operator API's probe, if `client` is this gateway.
+    pub fn on_returned(&self, cx: &Context, client: SocketAddrV4, router: SocketAddrV4, ttl: u8, packet: &[u8]) {
+        if *client.ip() == cx.config.gateway.address {
+            self.probes.deliver(client.port(), ProbeResult::Returned { router, ttl, packet: packet.to_vec() });
+        }
+    }
+
+    /// Handles a packet to a destination that no router serves.
+    pub fn on_no_route(
+        &mut self,
+        cx: &Context,
+        now: Duration,
+        client: SocketAddrV4,
+        protocol: ProtocolId,
+        provider: ProviderId,
+    ) {
+        if *client.ip() == cx.config.gateway.address {
+            self.probes.deliver(client.port(), ProbeResult::Dropped(DropReason::NoRoute));
+        } else if now >= self.next_no_route_log {
+            self.next_no_route_log = now + NO_ROUTE_LOG;
+            tracing::info!(%protocol, %provider, "clients send to a destination that no router serves (sampled)");
+        }
+    }
+
+    /// Logs a punted packet with a wrong checksum.
+    pub fn on_bad_checksum(&mut self, now: Duration, frame: &[u8]) {
+        let packet = Ethernet::parse(frame).and_then(|(_, packet)| Ipv4::parse(packet));
+        if let Ok(Ipv4 { src, .. }) = packet.map(|packet| packet.header)
+            && now >= self.next_bad_checksum_log
+        {
+            self.next_bad_checksum_log = now + BAD_CHECKSUM_LOG;
+            tracing::warn!(
+                "packets from {src} have a wrong checksum, and are ignored. Linux leaves checksums to a veth interface, and \
+                 BMv2 does not complete them: run `ethtool -K INTERFACE tx off` for the far end of the switch's port"
+            );
+        }
+    }
+
+    /// Answers an ARP request for an address of this gateway.
+    pub fn on_arp(&self, cx: &mut Context, ingress: PortId, frame: &[u8]) {
+        let port = cx.config.site.ports.iter().find(|port| port.number == ingress.get());
+        let Some(mac) = port.map(|port| port.mac) else { return };
+        let is_own = |address| address == cx.config.gateway.address || cx.planner.is_port_address(address);
+        let is_ours = |address| is_own(address) || cx.store.read(|r| r.is_announced(cx.gateway(), address));
+        let answer = arp_icmp::answer_arp(frame, ingress, mac, is_ours);
+        send_answer(cx, ingress, answer);
+    }
+
+    /// Answers a packet that nothing receives with a reset or "port unreachable".
+    pub fn on_unreachable(&self, cx: &mut Context, ingress: PortId, frame: &[u8]) {
+        send_answer(cx, ingress, arp_icmp::refuse(frame));
+    }
+
+    /// Handles a frame that needs an ICMP error.
+    pub fn on_icmp(&self, cx: &mut Context, ingress: PortId, frame: &[u8], error: Icmpv4Error) {
+        let own = cx.config.gateway.address;
+        match (arp_icmp::group_of_icmp_error(frame), packets::sent_from(frame, own)) {
+            (Some(group), _) => forward_icmp_error(cx, frame, group),
+            // The error is for a probe of the operator API. An ICMP error to this gateway itself would have no receiver.
+            (None, Some(port)) => {
+                let reason = match error {
+                    Icmpv4Error::TimeExceeded => DropReason::TtlExpired,
+                    Icmpv4Error::FragmentationNeeded { .. } => DropReason::TooBig,
+                };
+                self.probes.deliver(port, ProbeResult::Dropped(reason));
+            }
+            (None, None) => send_answer(cx, ingress, arp_icmp::answer_icmp(frame, own, error)),
+        }
+    }
+}
+
+fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unanswered>) {
+    match answer {
+        Ok(outgoing) => cx.send(&outgoing),
+        Err(why) => tracing::debug!(%why, port = %ingress, "punted frame not answered"),
+    }
+}
+
+/// Forwards an ICMP error about a packet from a group's member. The flow is unknown here, so all gateways with members
+/// get the error.
+fn forward_icmp_error(cx: &mut Context, frame: &[u8], group: GroupAddress) {
+    let elsewhere = cx.planner.local().elsewhere.get(&group).into_iter().flat_map(BTreeMap::keys);
+    let gateways = elsewhere.take(MAX_ICMP_TARGETS);
+    let addresses: Vec<_> = cx.store.read(|r| gateways.filter_map(|&id| Some(r.gateway(id)?.unicast)).collect());
+    for to in addresses {
+        // The frame was parsed before, so encapsulation succeeds.
+        if let Ok(outgoing) = arp_icmp::encapsulate(frame, cx.config.gateway.address, to) {
+            cx.send(&outgoing);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Adoption of a reloaded site configuration, in steps between which the switch forwards all packets.
+//!
+//! 1. New ports are added to the plan, and new next hops are resolved, while the routes stay.
+//! 2. The plan gets the new site, with spare numbers for next hops and access links.
+//! 3. When the switch has that plan, they get their final numbers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::next_hops::NextHops;
+use crate::actor::access::attachment::EndpointAttachment;
+use crate::actor::access::mac_learning::MacLearning;
+use crate::actor::context::Context;
+use crate::actor::observations::Observations;
+use crate::config::ConfigFile;
+use crate::plan::State;
+use crate::selection::LocalState;
+
+/// Maximum time of the first step, which also waits for the last step of an earlier reload.
+const MAX_PREPARATION: Duration = Duration::from_secs(5);
+
+/// The subsystems with state that depends on the site.
+pub(crate) struct SiteUsers<'a> {
+    pub next_hops: &'a mut NextHops,
+    pub observations: &'a mut Observations,
+    pub mac_learning: &'a mut MacLearning,
+    pub attachment: &'a mut EndpointAttachment,
+}
+
+/// A reload in its first step.
+#[derive(Debug)]
+struct PendingReload {
+    file: Arc<ConfigFile>,
+    deadline: Duration,
+    adopted: oneshot::Sender<()>,
+}
+
+/// Adopts reloaded configurations, one at a time.
+#[derive(Debug, Default)]
+pub(crate) struct SiteReload {
+    pending: Option<PendingReload>,
+}
+
+impl SiteReload {
+    /// Begins the first step. `adopted` receives the end of the second.
+    pub fn on_file(
+        &mut self,
+        cx: &mut Context,
+        next_hops: &mut NextHops,
+        now: Duration,
+        file: Arc<ConfigFile>,
+        adopted: oneshot::Sender<()>,
+    ) {
+        let running = &cx.config.site;
+        let is_new = |number| running.ports.iter().all(|port| port.number != number);
+        let mut site = running.clone();
+        site.ports.extend(file.site.ports.iter().filter(|port| is_new(port.number)).cloned());
+        if site != *running {
+            cx.replan(|planner, model| planner.replace_site(model, site, planner.local().clone()));
+        }
+        next_hops.prepare(&file);
+        self.pending = Some(PendingReload { file, deadline: now + MAX_PREPARATION, adopted });
+    }
+
+    /// Takes the step that is due. Has to follow the reconciler's tick, because the reconciler's state is stale between
+    /// a change of the plan and that tick. Returns when to call again.
+    pub fn tick(&mut self, cx: &mut Context, users: SiteUsers<'_>, now: Duration) -> Option<Duration> {
+        if cx.planner.uses_spare_numbers()
+            && matches!(cx.reconciler.status().state, State::Synced | State::Refused | State::Disconnected)
+        {
+            cx.replan(|planner, model| planner.leave_spare_numbers(model));
+            return Some(now);
+        }
+        let deadline = self.pending.as_ref()?.deadline;
+        let is_writing = cx.reconciler.status().state == State::Writing;
+        let is_prepared = users.next_hops.is_prepared() && !cx.planner.uses_spare_numbers() && !is_writing;
+        if !is_prepared && now < deadline {
+            return Some(deadline);
+        }
+        let PendingReload { file, adopted, .. } = self.pending.take()?;
+        adopt(cx, users, &file);
+        // The receiver is dropped only when the controller stops.
+        let _ = adopted.send(());
+        Some(now)
+    }
+}
+
+fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
+    let SiteUsers { next_hops, observations, mac_learning, attachment } = users;
+    next_hops.adopt_prepared(observations);
+    if file.site != cx.config.site || observations.next_hops != cx.planner.local().next_hops {
+        attachment.endpoints.set_site(&file.site);
+        let local = LocalState {
+            next_hops: observations.next_hops.clone(),
+            stations: Arc::new(mac_learning.set_site(&file.site)),
+            ..cx.planner.local().clone()
+        };
+        cx.replan(|planner, model| planner.replace_site(model, file.site.clone(), local));
+        attachment.provisioning.state_changed();
+    }
+    let addresses = file.routing.port_addresses.values().map(|own| own.address).collect();
+    cx.replan(|planner, model| planner.set_port_addresses(model, addresses));
+    cx.config = Arc::new(file.controller.clone());
+}

@@ -1,0 +1,280 @@
+//! The `Access` service: metanets, access links and metalinks for operators (proto/dmux/api/v1/access.proto).
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use dmux_api::v1::access_client::AccessClient;
+use dmux_api::v1::access_server::Access;
+use dmux_api::v1::{self, GetRequest};
+use dmux_wire::GatewayId;
+use tokio::sync::oneshot;
+use tonic::{Code, Request, Response, Status};
+
+use super::messages::{
+    claim_of, gateway_id, link_key, link_of, metalink_id, metalink_name, metalink_to_api, metanet_of, metanet_to_api,
+};
+use super::usage;
+use crate::actor::inbox::Input;
+use crate::api::audit;
+use crate::api::backend;
+use crate::api::names::check_name;
+use crate::api::names::gateway_name;
+use crate::api::parts::{self, Parts};
+use crate::api::proposal::propose;
+use crate::api::refusals::status_of;
+use crate::api::services::AccessService;
+use crate::attachment::NotProgrammed;
+use crate::calls::PeerChannel;
+use crate::messages::metanet_id;
+use crate::model::{Command, MetalinkId, Mli, Model, Refusal, Reply};
+
+/// Maximum number of metalinks on a page, which keeps a page below gRPC's 4 MiB.
+pub(crate) const MAX_PAGE: usize = 10_000;
+/// Time for another controller's answer in addition to this controller's deadline.
+const PEER_GRACE: Duration = Duration::from_secs(1);
+
+impl AccessService {
+    async fn propose(&self, command: Command) -> Result<(u64, Reply), Status> {
+        propose(&self.store, command, self.within).await
+    }
+
+    /// Reads the state including all changes that any controller has acknowledged before.
+    async fn up_to_date<T>(&self, look: impl FnOnce(&Model) -> T) -> Result<T, Status> {
+        backend::up_to_date(&self.store, self.within).await?;
+        Ok(self.store.read(|r| look(r)))
+    }
+
+    /// The metanets, by protocol and provider. Each is read separately, because its lists may be long.
+    fn metanets(&self) -> impl Iterator<Item = v1::Metanet> + Send + 'static {
+        let ids: Vec<_> = self.store.read(|r| r.metanets().map(|metanet| metanet.id).collect());
+        let store = self.store.clone();
+        ids.into_iter().filter_map(move |id| store.read(|r| Some(metanet_to_api(r, r.metanet(id)?))))
+    }
+
+    /// The metalink after a command that changed it.
+    async fn metalink(&self, id: MetalinkId) -> Result<Response<v1::Metalink>, Status> {
+        let found = self.up_to_date(|model| model.metalink(id).map(metalink_to_api)).await?;
+        found.map(Response::new).ok_or_else(|| status_of(&Refusal::NoSuchMetalink))
+    }
+
+    /// The metalink that was claimed or adjusted at log index `applied`, once its gateway's switch has it.
+    async fn programmed(&self, id: MetalinkId, applied: u64) -> Result<Response<v1::Metalink>, Status> {
+        let why_not = if id.gateway == self.gateway {
+            self.await_own_switch(id, applied).await?
+        } else {
+            self.await_other_switch(id, applied).await?
+        };
+        let mut metalink = self.metalink(id).await?;
+        metalink.get_mut().programmed = why_not.is_none();
+        metalink.get_mut().not_programmed = why_not.unwrap_or_default();
+        Ok(metalink)
+    }
+
+    /// Waits for this gateway's switch. Returns why it does not have the metalink yet; fails if it never will.
+    async fn await_own_switch(&self, id: MetalinkId, applied: u64) -> Result<Option<String>, Status> {
+        let (reply, outcome) = oneshot::channel();
+        self.inputs.send(Input::AwaitMetalink(id, applied, reply)).await.map_err(|_| backend::stopping())?;
+        match tokio::time::timeout(self.within, outcome).await {
+            Ok(Ok(Ok(()))) => Ok(None),
+            Ok(Ok(Err(NotProgrammed(why)))) => Err(status_of(&Refusal::NotProgrammed(why))),
+            Ok(Err(_)) => Ok(Some("too many callers wait for the switch; the claim stays valid".into())),
+            Err(_) => Ok(Some(format!(
+                "the switch was not programmed within {:?}; that continues, and the claim is rolled back if it fails",
+                self.within
+            ))),
+        }
+    }
+
+    /// Waits for another gateway's switch by a call to its controller, the only one that has the switch's state.
+    async fn await_other_switch(&self, id: MetalinkId, applied: u64) -> Result<Option<String>, Status> {
+        let node = self.store.read(|r| r.gateway(id.gateway).map(|gateway| gateway.node)).unwrap_or_default();
+        let unknown = |why: &str| {
+            let gateway = gateway_name(&self.store, id.gateway);
+            Some(format!("the controller of gateway {gateway} does not report whether its switch has it: {why}"))
+        };
+        // Most clusters configure the same deadline everywhere, and this call must outlast the peer's.
+        let peer = PeerChannel::at(&self.store, node, self.within + PEER_GRACE);
+        let request = v1::AwaitMetalinkRequest { id: Some(metalink_name(id)), applied };
+        match AccessClient::new(peer).await_metalink(request).await {
+            Ok(metalink) => {
+                let metalink = metalink.into_inner();
+                Ok((!metalink.programmed).then_some(metalink.not_programmed))
+            }
+            Err(status) if matches!(status.code(), Code::Aborted | Code::NotFound) => Err(status),
+            Err(status) => Ok(unknown(status.message())),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Access for AccessService {
+    async fn put_metanet(&self, request: Request<v1::Metanet>) -> Result<Response<v1::PutMetanetReply>, Status> {
+        let metanet = metanet_of(request.into_inner()).map_err(Status::invalid_argument)?;
+        let checked =
+            self.store.read(|r| check_name(&metanet.name, r.metanet(metanet.id).map(|before| before.name.as_str())));
+        checked.map_err(Status::invalid_argument)?;
+        self.propose(Command::PutMetanet { at: self.wall.unix_ms(), metanet }).await?;
+        Ok(Response::new(v1::PutMetanetReply {}))
+    }
+
+    async fn delete_metanet(
+        &self,
+        request: Request<v1::MetanetName>,
+    ) -> Result<Response<v1::DeleteMetanetReply>, Status> {
+        let metanet = metanet_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let command = Command::RemoveMetanet { at: self.wall.unix_ms(), metanet };
+        audit::describe_command(&self.store, &command);
+        if self.up_to_date(|model| model.metanet(metanet).is_none()).await? {
+            return Err(status_of(&Refusal::NoSuchMetanet));
+        }
+        self.propose(command).await?;
+        Ok(Response::new(v1::DeleteMetanetReply {}))
+    }
+
+    async fn get_metanets(&self, _: Request<GetRequest>) -> Result<Response<v1::Metanets>, Status> {
+        Ok(Response::new(v1::Metanets { metanets: self.metanets().collect() }))
+    }
+
+    type StreamMetanetsStream = Parts<v1::Metanets>;
+
+    async fn stream_metanets(&self, request: Request<GetRequest>) -> Result<Response<Parts<v1::Metanets>>, Status> {
+        if request.get_ref().up_to_date {
+            backend::up_to_date(&self.store, self.within).await?;
+        }
+        Ok(parts::stream(parts::split_list(self.metanets(), |metanets| v1::Metanets { metanets })))
+    }
+
+    async fn put_access_link(
+        &self,
+        request: Request<v1::AccessLink>,
+    ) -> Result<Response<v1::PutAccessLinkReply>, Status> {
+        let link = link_of(&request.into_inner()).map_err(Status::invalid_argument)?;
+        self.propose(Command::PutAccessLink { at: self.wall.unix_ms(), link }).await?;
+        Ok(Response::new(v1::PutAccessLinkReply {}))
+    }
+
+    async fn remove_access_link(
+        &self,
+        request: Request<v1::AccessLinkName>,
+    ) -> Result<Response<v1::RemoveAccessLinkReply>, Status> {
+        let link = link_key(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let command = Command::RemoveAccessLink { at: self.wall.unix_ms(), link: link.clone() };
+        audit::describe_command(&self.store, &command);
+        if self.up_to_date(|model| model.access_link(&link).is_none()).await? {
+            return Err(status_of(&Refusal::NoSuchAccessLink));
+        }
+        self.propose(command).await?;
+        Ok(Response::new(v1::RemoveAccessLinkReply {}))
+    }
+
+    async fn get_capacity(&self, request: Request<GetRequest>) -> Result<Response<v1::Capacity>, Status> {
+        let links = self.capacity(request.into_inner().gateway).await?;
+        Ok(Response::new(v1::Capacity { links: links.collect() }))
+    }
+
+    type StreamCapacityStream = Parts<v1::Capacity>;
+
+    async fn stream_capacity(&self, request: Request<GetRequest>) -> Result<Response<Parts<v1::Capacity>>, Status> {
+        if request.get_ref().up_to_date {
+            backend::up_to_date(&self.store, self.within).await?;
+        }
+        let links = self.capacity(request.into_inner().gateway).await?;
+        Ok(parts::stream(parts::split_list(links, |links| v1::Capacity { links })))
+    }
+
+    async fn claim_metalink(
+        &self,
+        request: Request<v1::ClaimMetalinkRequest>,
+    ) -> Result<Response<v1::Metalink>, Status> {
+        let at = self.wall.unix_ms();
+        let claim = claim_of(&request.into_inner(), at).map_err(Status::invalid_argument)?;
+        let gateway = claim.link.gateway;
+        match self.propose(Command::ClaimMetalink { at, claim }).await? {
+            (applied, Reply::Metalink { mli, .. }) => self.programmed(MetalinkId { gateway, mli }, applied).await,
+            (_, other) => Err(Status::internal(format!("the cluster answered a claim with {other:?}"))),
+        }
+    }
+
+    async fn renew_metalink(&self, request: Request<v1::MetalinkName>) -> Result<Response<v1::Metalink>, Status> {
+        let metalink = metalink_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        let gateway = gateway_name(&self.store, metalink.gateway);
+        audit::describe_change(&format!("metalink {} of gateway {gateway}: lease renewed", metalink.mli.0));
+        match self.renewals.renew(metalink).await {
+            Ok(Reply::Refused(refusal)) => Err(status_of(&refusal)),
+            Ok(_) => self.metalink(metalink).await,
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+
+    async fn adjust_metalink(
+        &self,
+        request: Request<v1::AdjustMetalinkRequest>,
+    ) -> Result<Response<v1::Metalink>, Status> {
+        let v1::AdjustMetalinkRequest { id, rate } = request.into_inner();
+        let metalink = metalink_id(id.as_ref()).map_err(Status::invalid_argument)?;
+        let (applied, _) = self.propose(Command::AdjustMetalink { at: self.wall.unix_ms(), metalink, rate }).await?;
+        self.programmed(metalink, applied).await
+    }
+
+    async fn await_metalink(
+        &self,
+        request: Request<v1::AwaitMetalinkRequest>,
+    ) -> Result<Response<v1::Metalink>, Status> {
+        let v1::AwaitMetalinkRequest { id, applied } = request.into_inner();
+        let metalink = metalink_id(id.as_ref()).map_err(Status::invalid_argument)?;
+        if metalink.gateway != self.gateway {
+            let gateway = gateway_name(&self.store, metalink.gateway);
+            let why = format!("only the controller of gateway {gateway} can wait for its switch; call that one");
+            return Err(Status::failed_precondition(why));
+        }
+        self.programmed(metalink, applied).await
+    }
+
+    async fn revoke_metalink(
+        &self,
+        request: Request<v1::MetalinkName>,
+    ) -> Result<Response<v1::RevokeMetalinkReply>, Status> {
+        let metalink = metalink_id(Some(&request.into_inner())).map_err(Status::invalid_argument)?;
+        self.propose(Command::ReleaseMetalink { at: self.wall.unix_ms(), metalink }).await?;
+        Ok(Response::new(v1::RevokeMetalinkReply {}))
+    }
+
+    async fn get_use(&self, request: Request<GetRequest>) -> Result<Response<v1::Uses>, Status> {
+        self.uses(request.into_inner()).await.map(Response::new)
+    }
+
+    type StreamUseStream = Parts<v1::Uses>;
+
+    async fn stream_use(&self, request: Request<GetRequest>) -> Result<Response<Parts<v1::Uses>>, Status> {
+        Ok(parts::stream(usage::in_parts(self.uses(request.into_inner()).await?)))
+    }
+
+    async fn list_metalinks(
+        &self,
+        request: Request<v1::ListMetalinksRequest>,
+    ) -> Result<Response<v1::MetalinkPage>, Status> {
+        let v1::ListMetalinksRequest { gateway, page_size, after } = request.into_inner();
+        let only = match gateway {
+            0 => None,
+            id => Some(gateway_id(id).map_err(Status::invalid_argument)?),
+        };
+        let after = after.map(|name| metalink_id(Some(&name))).transpose().map_err(Status::invalid_argument)?;
+        let size = match page_size as usize {
+            0 => MAX_PAGE,
+            size => size.min(MAX_PAGE),
+        };
+        Ok(Response::new(self.store.read(|r| page(r, only, after, size))))
+    }
+}
+
+fn page(model: &Model, only: Option<GatewayId>, after: Option<MetalinkId>, size: usize) -> v1::MetalinkPage {
+    let from = match (after, only) {
+        (Some(after), _) => Bound::Excluded(after),
+        (None, Some(gateway)) => Bound::Included(MetalinkId { gateway, mli: Mli(0) }),
+        (None, None) => Bound::Unbounded,
+    };
+    let mut found = model.metalinks_from(from).take_while(|m| only.is_none_or(|only| m.link.gateway == only));
+    let metalinks: Vec<_> = found.by_ref().take(size).map(metalink_to_api).collect();
+    let next = found.next().and_then(|_| metalinks.last()?.id);
+    v1::MetalinkPage { metalinks, next }
+}

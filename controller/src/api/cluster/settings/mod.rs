@@ -1,0 +1,119 @@
+//! The `Settings` service: `dmux apply` and `dmux export` (proto/dmux/api/v1/settings.proto).
+//!
+//! ```text
+//!   TOML ─▶ file ─▶ wanted ─▶ changes, tried on a copy of the state ─▶ proposals
+//!   TOML ◀─ file ◀─ export ◀─ the state
+//! ```
+
+mod changes;
+mod export;
+mod file;
+#[cfg(test)]
+mod tests;
+mod wanted;
+
+use std::sync::Arc;
+
+use dmux_api::v1::settings_server::Settings;
+use dmux_api::v1::{self, GetRequest};
+use dmux_wire::units::counted;
+use futures_util::{StreamExt, stream};
+use tonic::{Request, Response, Status};
+
+use self::changes::Changes;
+use self::wanted::Wanted;
+use crate::api::proposal::propose;
+use crate::api::services::GroupsService;
+use crate::api::{audit, backend};
+use crate::model::{Command, Level, Model};
+
+/// Maximum size of the files of one call, in bytes: several times that of the largest cluster's settings.
+pub(crate) const MAX_FILES: usize = 64 << 20;
+/// Maximum number of proposals under way. The cluster writes them together.
+const MAX_CONCURRENT: usize = 256;
+/// Number of changes that the audit log describes, as far as its entry has room.
+const LOGGED_CHANGES: usize = 8;
+
+pub(crate) struct SettingsService {
+    groups: Arc<GroupsService>,
+    /// Held during a call, because each has a copy of the state.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl SettingsService {
+    pub fn new(groups: Arc<GroupsService>) -> Self {
+        Self { groups, turn: tokio::sync::Mutex::default() }
+    }
+
+    /// Computes something from a copy of the state, on a thread that may block.
+    async fn with_copy<T: Send + 'static>(
+        &self,
+        compute: impl FnOnce(Model) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let store = self.groups.store.clone();
+        let computed = tokio::task::spawn_blocking(move || compute(store.read(|r| r.0.clone()))).await;
+        computed.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Proposes the commands step by step. After a failure it starts no further ones.
+    async fn propose_all(&self, steps: Vec<Vec<Command>>, total: usize) -> Result<(), Status> {
+        let GroupsService { store, within, .. } = &*self.groups;
+        let mut made = 0;
+        for step in steps {
+            let proposals = stream::iter(step).map(|command| propose(store, command, *within));
+            let mut outcomes = proposals.buffer_unordered(MAX_CONCURRENT);
+            while let Some(outcome) = outcomes.next().await {
+                if let Err(status) = outcome {
+                    let text = format!(
+                        "{made} of {total} changes are made, and up to {MAX_CONCURRENT} more may follow; repeat the \
+                         command to make the rest. One has failed: {}",
+                        status.message()
+                    );
+                    return Err(Status::new(status.code(), text));
+                }
+                made += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Settings for SettingsService {
+    async fn get_settings(&self, request: Request<GetRequest>) -> Result<Response<v1::SettingsFile>, Status> {
+        if request.get_ref().up_to_date {
+            backend::up_to_date(&self.groups.store, self.groups.within).await?;
+        }
+        let _turn = self.turn.lock().await;
+        let text = self.with_copy(|model| toml::to_string(&export::export(&model))).await?;
+        let text = text.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(v1::SettingsFile { name: String::new(), text }))
+    }
+
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyReply>, Status> {
+        let v1::ApplyRequest { files, prune } = request.into_inner();
+        let _turn = self.turn.lock().await;
+        backend::up_to_date(&self.groups.store, self.groups.within).await?;
+        // Only some settings need this version, and their refusal names the line.
+        let _ = backend::require_format(&self.groups.store, Level::V20).await;
+        let at = self.groups.wall.unix_ms();
+        let changes = self.with_copy(move |model| {
+            let wanted = Wanted::read(&files, &model)?;
+            Changes::between(model, &wanted, prune, at)
+        });
+        let refused = |why: String| Status::invalid_argument(format!("{why}. Nothing is changed"));
+        let changes = changes.await?.map_err(refused)?;
+        for (prefix, place) in &changes.new_prefixes {
+            let unused = self.groups.check_unused(*prefix).await;
+            unused.map_err(|status| refused(format!("{place}{}", status.message())))?;
+        }
+        let total = changes.total();
+        let Changes { steps, descriptions, warnings, .. } = changes;
+        let first = descriptions.iter().take(LOGGED_CHANGES).fold(String::new(), |all, change| all + "; " + change);
+        audit::describe_change(&(counted(total, "change") + &first));
+        if audit::dry_run().is_none() {
+            self.propose_all(steps, total).await?;
+        }
+        Ok(Response::new(v1::ApplyReply { changes: descriptions, total: total as u64, warnings }))
+    }
+}

@@ -1,0 +1,82 @@
+//! Periodically counts the flows of anycast group members, for `dmux get members` and the metrics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_p4rt::client::Session;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use crate::actor::groups::membership::Membership;
+use crate::actor::inbox::Input;
+use crate::api::backend;
+use crate::api::services::GroupsService;
+use crate::internal::census::{FlowCensus, FlowCounts, INTERVAL, UsedCells};
+use crate::switch::flow_cells;
+
+/// Waits this number of intervals after a switch has refused to show its flows, as BMv2 does.
+const INTERVALS_AFTER_REFUSAL: u32 = 6;
+
+/// Maximum flows that are counted on the runtime's thread. More would delay the actor's probes.
+const MAX_INLINE_FLOWS: usize = 10_000;
+
+async fn count(census: &mut FlowCensus, now: Duration, clock_us: u64, used: UsedCells) -> Option<FlowCounts> {
+    if used.cells.len() <= MAX_INLINE_FLOWS {
+        return Some(census.count(now, clock_us, &used));
+    }
+    let mut moved = std::mem::take(census);
+    let (counts, moved) = tokio::task::spawn_blocking(move || (moved.count(now, clock_us, &used), moved)).await.ok()?;
+    *census = moved;
+    Some(counts)
+}
+
+/// The task that reads the switch's flow cells.
+pub(crate) struct FlowCensusTask {
+    session: watch::Receiver<Option<Session>>,
+    inputs: mpsc::Sender<Input>,
+}
+
+impl FlowCensusTask {
+    pub(crate) fn new(service: &GroupsService) -> Self {
+        Self { session: service.session.clone(), inputs: service.inputs.clone() }
+    }
+
+    /// Runs until the controller stops. Without members at this gateway, the switch is not read.
+    pub(crate) async fn run(self) {
+        let (mut census, began) = (FlowCensus::default(), Instant::now());
+        let (mut pause, mut is_known) = (INTERVAL, false);
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = INTERVAL;
+            let clock = backend::actor(&self.inputs, |reply| Input::Membership(Membership::FlowClock(reply))).await;
+            let Ok(clock) = clock else { return };
+            let session = self.session.borrow().clone();
+            let counts = match clock.zip(session) {
+                Some((clock, session)) => match flow_cells::read(&session, || clock.now_us()).await {
+                    Ok(used) => count(&mut census, began.elapsed(), clock.now_us(), used).await.map(Arc::new),
+                    Err(why) => {
+                        tracing::debug!(%why, "the switch does not show the flows of group members");
+                        if why.is_lasting() {
+                            pause = INTERVAL * INTERVALS_AFTER_REFUSAL;
+                        }
+                        None
+                    }
+                },
+                None => None,
+            };
+            if counts.is_none() {
+                // After a gap, the last census does not show which flows are new.
+                census = FlowCensus::default();
+            }
+            if (is_known || counts.is_some()) && !self.report(counts.clone()).await {
+                return;
+            }
+            is_known = counts.is_some();
+        }
+    }
+
+    /// Passes the counts on. Returns whether the controller still runs.
+    async fn report(&self, counts: Option<Arc<FlowCounts>>) -> bool {
+        self.inputs.send(Input::Membership(Membership::FlowsCounted(counts))).await.is_ok()
+    }
+}

@@ -1,0 +1,195 @@
+//! `ExplainFlow` of the `Groups` service: how a switch forwards a flow to an anycast group.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_api::v1;
+use dmux_p4rt::client::Session;
+use dmux_tables::{
+    AnycastAddressKey, GroupAction, GroupBucketAction, GroupBucketKey, GroupKey, GroupScopeAction, GroupScopeKey,
+    MemberKey,
+};
+use tonic::Status;
+
+use super::messages::group;
+use crate::actor::groups::membership::Membership;
+use crate::api::refusals::status_of;
+use crate::api::routers::explain::action;
+use crate::api::services::GroupsService;
+use crate::explain::Lookup;
+use crate::groups::{Cell, Flow, tunnel_number};
+use crate::model::{GroupAddress, Refusal};
+use crate::plan::{Entry, Key};
+use crate::selection::client_hash;
+use crate::switch::io;
+
+/// Entries of the switch that a flow without state hits, and the resulting member.
+#[derive(Default)]
+struct FlowTrace {
+    hops: Vec<(Key, Option<Entry>)>,
+    next: Option<SocketAddrV4>,
+    /// Register cells that may hold the flow.
+    cells: Vec<u32>,
+}
+
+impl FlowTrace {
+    async fn look(&mut self, session: &Session, key: impl Into<Key>) -> Result<Option<Entry>, String> {
+        let key = key.into();
+        let hit = io::best_entry(session, &Lookup::one(key)).await?;
+        self.hops.push((key, hit));
+        Ok(hit)
+    }
+
+    /// Looks for a member of this group. Programs of earlier releases refuse keys with a group.
+    async fn look_for_member(
+        &mut self,
+        session: &Session,
+        group: GroupAddress,
+        (dst, dst_port): (Ipv4Addr, u16),
+    ) -> Result<(), String> {
+        let key = MemberKey { dst, dst_port, group: Cell::group_number(group) };
+        if self.look(session, key).await.is_err() {
+            self.look(session, MemberKey { group: 0, ..key }).await?;
+        }
+        Ok(())
+    }
+}
+
+impl GroupsService {
+    pub(crate) async fn explain(&self, name: v1::FlowName) -> Result<v1::ExplainedFlow, Status> {
+        let group = group(&name.group)?;
+        let client: Option<Ipv4Addr> = name.client.parse().ok();
+        let client =
+            client.ok_or_else(|| Status::invalid_argument(format!("`{}` is not an IPv4 address", name.client)))?;
+        let port = u16::try_from(name.client_port);
+        let port = port.map_err(|_| Status::invalid_argument(format!("{} is not a port", name.client_port)))?;
+        let (is_known, scopes) = self.store.read(|r| (r.group(group).is_some(), !r.scopes(group).is_empty()));
+        if !is_known {
+            return Err(status_of(&Refusal::NoSuchGroup));
+        }
+        let mut answer = v1::ExplainedFlow { gateway: self.gateway.0.into(), ..Default::default() };
+        let session = self.session.borrow().clone();
+        let Some(session) = session else {
+            answer.no_proof = "the switch is not connected".into();
+            return Ok(answer);
+        };
+        let flow = Flow { client: SocketAddrV4::new(client, port), group };
+        let walked = match walk(&session, flow, scopes).await {
+            Ok(walked) => walked,
+            Err(why) => {
+                answer.no_proof = format!("the switch cannot be read: {why}");
+                return Ok(answer);
+            }
+        };
+        let remembered = stored_flow(&session, flow, &walked.cells).await.unwrap_or_else(|why| {
+            answer.flow_unknown = format!("the switch does not show its flows, as BMv2 does not ({why})");
+            None
+        });
+        let keys = walked.hops.iter().map(|(key, _)| *key).collect();
+        let (planned, clock) = self.request_members(|reply| Membership::Planned(keys, reply)).await?;
+        answer.proof = walked
+            .hops
+            .iter()
+            .zip(&planned)
+            .map(|((key, hit), planned)| v1::Proof {
+                table: key.table_name().into(),
+                key: key.to_string(),
+                in_switch: action(hit.as_ref()),
+                in_plan: action(planned.as_ref()),
+                differs: hit != planned,
+            })
+            .collect();
+        answer.differs = answer.proof.iter().any(|entry| entry.differs);
+        answer.next = walked.next.map(|member| self.end(group, member));
+        answer.flow = remembered.and_then(|(cell, remembered)| {
+            let left = clock.map(|clock| remembered.left(clock.now_us()));
+            // An expired flow counts as none.
+            (left != Some(None)).then(|| v1::RememberedFlow {
+                end: Some(self.end(group, remembered.member())),
+                port: cell & 0xffff,
+                ends_in_ms: left.flatten().map(|left| left.as_millis() as u64),
+                closing: remembered.is_closing(),
+            })
+        });
+        Ok(answer)
+    }
+
+    /// The member at this gateway, or the gateway with that address.
+    fn end(&self, group: GroupAddress, member: SocketAddrV4) -> v1::FlowEnd {
+        let proxy = self.store.read(|r| r.gateways().find(|gateway| gateway.unicast == *member.ip()).map(|g| g.id));
+        match proxy {
+            Some(gateway) => v1::FlowEnd { proxy: gateway.0.into(), ..Default::default() },
+            // A DSR member, which has the group's address.
+            None if member.port() == tunnel_number(group) => {
+                let member = SocketAddrV4::new(*member.ip(), group.address.port());
+                v1::FlowEnd { member: member.to_string(), ..Default::default() }
+            }
+            None => v1::FlowEnd { member: member.to_string(), ..Default::default() },
+        }
+    }
+}
+
+async fn walk(session: &Session, Flow { client, group }: Flow, scopes: bool) -> Result<FlowTrace, String> {
+    let (dst, dst_port, protocol) = (*group.address.ip(), group.address.port(), group.transport.number());
+    let mut walked = FlowTrace::default();
+    walked.look(session, AnycastAddressKey { dst }).await?;
+    let found = walked.look(session, GroupKey { dst, protocol, dst_port }).await?;
+    if let Some(Entry::Group(_, action)) = found {
+        let flow = Flow { client, group };
+        let (mut mask, mut affinity) = match action {
+            GroupAction::ToMembers { mask, .. } => {
+                walked.cells = flow.former_cells().into();
+                (mask, true)
+            }
+            GroupAction::ToMembersBy { mask, last_flow_addr, affinity, .. }
+            | GroupAction::ToCopies { mask, last_flow_addr, affinity, .. } => {
+                walked.cells = flow.cells(last_flow_addr).collect();
+                (mask, affinity)
+            }
+        };
+        let (mut dst, mut dst_port) = (dst, dst_port);
+        if scopes {
+            let key = |client| GroupScopeKey { dst, protocol, dst_port, client }.into();
+            let lookup = Lookup::longest(*client.ip(), key);
+            if let Some(Entry::GroupScope(key, action)) = io::best_entry(session, &lookup).await? {
+                walked.hops.push((key.into(), Some((key, action).into())));
+                let GroupScopeAction::ToScope { dst: to, dst_port: port, mask: its, affinity: sticks, .. } = action;
+                (dst, dst_port, mask, affinity) = (to, port, its, sticks);
+            }
+        }
+        let bucket = mask & if affinity { client_hash(*client.ip()) } else { flow.hash() };
+        // With copies to several members, show the first one.
+        let bucket = bucket + u16::from(matches!(action, GroupAction::ToCopies { .. }));
+        let found = walked.look(session, GroupBucketKey { dst, protocol, dst_port, bucket }).await?;
+        if let Some(Entry::GroupBucket(_, action)) = found {
+            let served_by = GroupAddress { address: SocketAddrV4::new(dst, dst_port), transport: group.transport };
+            let (dst, dst_port) = match action {
+                GroupBucketAction::ToMember { dst, dst_port } => (dst, dst_port),
+                GroupBucketAction::ToProxy { dst, number } => (dst, number),
+                // A member does not get its own packets.
+                GroupBucketAction::ToMemberBy { dst, other, other_port, .. } if dst == *client.ip() => {
+                    (other, other_port)
+                }
+                GroupBucketAction::ToMemberBy { dst, dst_port, .. } => (dst, dst_port),
+            };
+            if dst.is_unspecified() {
+                return Ok(walked);
+            }
+            walked.look_for_member(session, served_by, (dst, dst_port)).await?;
+            walked.next = Some(SocketAddrV4::new(dst, dst_port));
+        }
+    }
+    Ok(walked)
+}
+
+/// The register cell of the flow and its content, if the flow has one.
+async fn stored_flow(session: &Session, flow: Flow, cells: &[u32]) -> Result<Option<(u32, Cell)>, String> {
+    if flow.client.port() != 0 {
+        for &cell in cells {
+            let remembered = io::flow(session, cell).await?;
+            if flow.has(&remembered) {
+                return Ok(Some((cell, remembered)));
+            }
+        }
+    }
+    Ok(None)
+}

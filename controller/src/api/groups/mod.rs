@@ -1,0 +1,8 @@
+//! Calls about anycast groups, their members and their flows.
+
+pub(crate) mod flow_census;
+pub(crate) mod flow_list;
+pub(crate) mod flows;
+pub(crate) mod members;
+pub(crate) mod messages;
+pub(crate) mod service;

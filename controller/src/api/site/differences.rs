@@ -1,0 +1,102 @@
+//! Differences between a switch and its plan, and their correction.
+
+use std::time::{Duration, Instant};
+
+use dmux_api::v1;
+use dmux_api::v1::dmux_client::DmuxClient;
+use dmux_p4rt::client::Session;
+use dmux_wire::GatewayId;
+use tonic::{Response, Status};
+
+use crate::actor::inbox::Input;
+use crate::actor::inspection::{ActorView, Inspection};
+use crate::api::names::gateway_name;
+use crate::api::services::DmuxService;
+use crate::api::{audit, backend};
+use crate::calls::PeerChannel;
+use crate::plan::Difference;
+use crate::switch::io;
+
+/// Maximum number of differences in an answer.
+const MAX_NAMED: usize = 1000;
+/// Deadline for reading or correcting a switch.
+const WITHIN: Duration = Duration::from_secs(4);
+/// Interval between checks of a switch that is being corrected.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+type Found = Vec<(Difference, String)>;
+
+impl DmuxService {
+    /// A client of the controller of `gateway`; `None` if it is this one.
+    fn controller_of(&self, gateway: u32) -> Result<Option<DmuxClient<PeerChannel>>, Status> {
+        if gateway == 0 || gateway == u32::from(self.config.gateway.id) {
+            return Ok(None);
+        }
+        let id = u16::try_from(gateway).map_or(GatewayId(0), GatewayId);
+        let node = self.store.read(|r| r.gateway(id).map(|gateway| gateway.node));
+        let node = node.ok_or_else(|| {
+            Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` shows all"))
+        })?;
+        Ok(Some(DmuxClient::new(PeerChannel::at(&self.store, node, WITHIN + RECHECK_INTERVAL))))
+    }
+
+    /// Reads a switch and compares it with its plan.
+    pub(crate) async fn differences(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
+        if let Some(mut controller) = self.controller_of(name.gateway)? {
+            return controller.get_differences(name).await;
+        }
+        Ok(Response::new(self.named(self.own_differences().await?)))
+    }
+
+    /// Reads a switch and corrects it.
+    pub(crate) async fn correct_switch(&self, name: v1::SwitchName) -> Result<Response<v1::Differences>, Status> {
+        let id = if name.gateway == 0 { self.config.gateway.id.into() } else { name.gateway };
+        let gateway = u16::try_from(id).map_or_else(|_| id.to_string(), |id| gateway_name(&self.store, GatewayId(id)));
+        audit::describe_change(&format!("switch of gateway {gateway}: what differs from the plan is written"));
+        if let Some(mut controller) = self.controller_of(name.gateway)? {
+            return controller.sync_switch(name).await;
+        }
+        let began = Instant::now();
+        loop {
+            let differences = self.own_differences().await?;
+            if differences.is_empty() || began.elapsed() > WITHIN - RECHECK_INTERVAL {
+                return Ok(Response::new(self.named(differences)));
+            }
+            self.inputs.send(Input::Reconcile).await.map_err(|_| backend::stopping())?;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+        }
+    }
+
+    fn named(&self, found: Found) -> v1::Differences {
+        let left_out = found.len().saturating_sub(MAX_NAMED) as u64;
+        let named = found.into_iter().take(MAX_NAMED);
+        v1::Differences {
+            differences: named.map(|(how, what)| v1::Difference { how: how.to_string(), what }).collect(),
+            left_out,
+            planned: self.snapshot.borrow().planned as u64,
+        }
+    }
+
+    /// Reads the switch twice, because entries that are planned during a reading appear as a difference once.
+    async fn own_differences(&self) -> Result<Found, Status> {
+        let session = self.session().ok_or_else(|| {
+            let why = self.snapshot.borrow().switch.detail.clone();
+            Status::unavailable(format!("the switch is not connected: {why}"))
+        })?;
+        let found = self.compare(&session).await?;
+        if found.is_empty() {
+            return Ok(found);
+        }
+        let again = self.compare(&session).await?;
+        Ok(again.into_iter().filter(|difference| found.contains(difference)).collect())
+    }
+
+    async fn compare(&self, session: &Session) -> Result<Found, Status> {
+        let tables = &self.tables;
+        let read = tokio::time::timeout(WITHIN, io::read_back_where(session, |table| tables.contains(&table))).await;
+        let read = read.map_err(|_| Status::deadline_exceeded(format!("the switch was not read within {WITHIN:?}")))?;
+        let read = read.map_err(|e| Status::unavailable(format!("the switch cannot be read: {e}")))?;
+        let compare = move |inside: ActorView<'_>| inside.reconciler.differences(inside.planner.plan(), read);
+        backend::actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await
+    }
+}

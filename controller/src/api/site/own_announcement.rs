@@ -1,0 +1,80 @@
+//! The announcement of this gateway's prefixes, as the operator API and the metrics show it.
+
+use dmux_api::states::{self, AnnouncementState};
+use dmux_api::v1;
+use dmux_wire::GatewayId;
+use tokio::sync::watch;
+
+use crate::actor::clock::WallClock;
+use crate::actor::site::announcement::AnnouncementStatus;
+use crate::config::AnnounceVia;
+use crate::speaker::{SessionStatus, Sessions};
+
+/// The announcement of this gateway's prefixes.
+#[derive(Debug, Clone)]
+pub(crate) struct OwnAnnouncement {
+    /// `None`: the configuration has no `[announce]`.
+    pub via: Option<AnnounceVia>,
+    pub status: watch::Receiver<AnnouncementStatus>,
+    /// The BGP sessions; none with [`AnnounceVia::Kernel`].
+    pub sessions: watch::Receiver<Sessions>,
+}
+
+impl OwnAnnouncement {
+    pub(crate) fn to_message(&self, gateway: GatewayId, wall: &WallClock) -> v1::Announcement {
+        let AnnouncementStatus { state, reason, since_ms, prefixes, is_drained, .. } = self.status.borrow().clone();
+        let (state, detail) = match self.via {
+            Some(_) => (state.to_string(), reason),
+            None => (AnnouncementState::NotConfigured.into(), not_configured(&reason)),
+        };
+        let via = match self.via {
+            Some(AnnounceVia::Bgp) => states::AnnounceVia::Bgp,
+            Some(AnnounceVia::Kernel) => states::AnnounceVia::Kernel,
+            _ => states::AnnounceVia::Other,
+        };
+        let sessions = self.sessions.borrow();
+        let sessions = sessions.iter().map(|(address, status)| session(address.to_string(), status, wall.unix_ms()));
+        v1::Announcement {
+            gateway: gateway.0.into(),
+            prefixes: prefixes.iter().map(ToString::to_string).collect(),
+            state,
+            since_ms,
+            detail,
+            via: via.into(),
+            sessions: sessions.collect(),
+            drained: is_drained,
+        }
+    }
+}
+
+/// `reason`: why the prefixes would not be announced. Empty: they would be.
+fn not_configured(reason: &str) -> String {
+    let text = "the configuration has no [announce], so the site's routers announce the prefixes";
+    if reason.is_empty() { text.into() } else { format!("{text}; they should not now: {reason}") }
+}
+
+fn session(address: String, status: &SessionStatus, now_ms: u64) -> v1::RoutingSession {
+    let age = u64::try_from(status.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+    v1::RoutingSession {
+        address,
+        remote_as: status.remote_as,
+        state: status.state.to_string(),
+        since_ms: now_ms.saturating_sub(age),
+        last_error: status.last_error.clone(),
+        bfd: status.bfd.map_or_else(String::new, |state| state.to_string()),
+        established: status.established,
+        rejected: status.rejected,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_without_announce_reports_when_its_prefixes_should_be_withdrawn() {
+        assert!(!not_configured("").contains("should not"));
+        let detail = not_configured("no WAN port has a link");
+        assert!(detail.ends_with("; they should not now: no WAN port has a link"), "{detail}");
+    }
+}

@@ -1,0 +1,123 @@
+//! `dmux router --socket --events` in the process of its program, for the protocols that come with dmux.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::Args;
+use dmux_host::router::SocketSink;
+use dmux_host::status::{self, Json};
+use dmux_host::tunnel::DEFAULT_MTU;
+use dmux_overlay::daemon::{Daemon, Router};
+use dmux_overlay::mesh::{NeighbourState, NeighbourStatus};
+use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId};
+use ed25519_dalek::SigningKey;
+
+use super::{RouterArgs, RouterState, bind, until_stopped};
+use crate::daemons::encryption::Encrypt;
+use crate::input::network_address;
+use crate::status_rows::Rows;
+
+// Without a doc comment, so that the help is that of the command.
+#[derive(Debug, Args)]
+pub struct RegistrationArgs {
+    /// IPv4 address of the router. Its certificate must contain it.
+    #[arg(long)]
+    pub address: Ipv4Addr,
+    /// UDP port at which gateways reach the router.
+    #[arg(long, default_value_t = DMUX_PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// Number of the provider that issued the router's certificate.
+    #[arg(long, value_name = "ID")]
+    provider: ProviderId,
+    /// Directory with router.crt and router.key, as written by `dmux ca router`.
+    #[arg(long, value_name = "DIR")]
+    credentials: PathBuf,
+    /// Registration address of the dmux network, or its name. The port is 51700 unless given.
+    #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", value_parser = network_address)]
+    registration: SocketAddrV4,
+}
+
+/// A router that has read its credentials.
+pub struct BuiltInRouter {
+    args: RouterArgs,
+    state: RouterState,
+}
+
+impl BuiltInRouter {
+    pub fn new(options: RegistrationArgs, protocol: ProtocolId) -> anyhow::Result<Self> {
+        let args = RouterArgs {
+            address: options.address,
+            port: options.port,
+            protocols: vec![protocol],
+            provider: options.provider,
+            weight: 1,
+            credentials: Some(options.credentials),
+            cert: None,
+            key: None,
+            registration: options.registration,
+            keepalive_ms: None,
+            link: None,
+            mac: None,
+            gateway_mac: None,
+            tun: None,
+            prefix: None,
+            peer: Vec::new(),
+            mtu: DEFAULT_MTU,
+            no_offload: false,
+            socket: None,
+            events: true,
+            fragments: true,
+            encrypt: Encrypt::Auto,
+            echo: false,
+            echo_address: None,
+        };
+        Ok(Self { state: RouterState::new(&args)?, args })
+    }
+
+    /// The key of the router's certificate.
+    pub fn key(&self) -> SigningKey {
+        self.state.renewed.borrow().key.clone()
+    }
+
+    /// Runs the router with its program until SIGTERM or SIGINT. `command` names its status socket.
+    pub async fn run<R: Router>(self, command: &str, program: R) -> anyhow::Result<()> {
+        let address = self.args.address;
+        let mut daemon = Daemon::open(address, program).await.with_context(|| {
+            format!("{address}:{} cannot be bound: --address must be an address of this machine that no other `dmux {command}` has", R::PORT)
+        })?;
+        let transport = bind(&self.args).await?;
+        // Both sockets are connected, so that no other process can send to either.
+        let sink = SocketSink::open(daemon.adaptor.local_addr()?).await?;
+        daemon.adaptor.connect(sink.local_addr()?).await?;
+        let sink = sink.with_events(self.state.peers.subscribe());
+        let mut credentials = self.state.renewed.clone();
+        let mut requests = status::listen_as(command, &address.to_string());
+        let program = tokio::spawn(async move {
+            loop {
+                tokio::select! {
+                    () = daemon.step() => {}
+                    Ok(()) = credentials.changed() => daemon.router.set_key(credentials.borrow().key.clone()),
+                    // The command that requested it may have ended.
+                    request = requests.next() => drop(request.send(Json(daemon.router.status()))),
+                }
+            }
+        });
+        tokio::select! {
+            stopped = until_stopped(self.state, transport, sink) => stopped.map(drop),
+            Err(error) = program => Err(error.into()),
+        }
+    }
+}
+
+/// The status of the sessions with other routers, which use this UDP port.
+pub fn neighbour_rows(label: &'static str, neighbours: &[NeighbourStatus], port: u16) -> Rows {
+    let row = |NeighbourStatus { address, state, sent, received }: &NeighbourStatus| match state {
+        NeighbourState::Established => format!("{address} established; {sent} packets sent, {received} received"),
+        NeighbourState::Silent => {
+            format!("{address} silent: it must run, accept this router, and exchange UDP at port {port}")
+        }
+        NeighbourState::NotRegistered => format!("{address} not registered: see `dmux router status` here and there"),
+    };
+    neighbours.iter().map(|neighbour| (label, row(neighbour))).collect()
+}

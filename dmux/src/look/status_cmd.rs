@@ -1,0 +1,146 @@
+//! `dmux status`: whether all is well, or else each problem with its cause and remedy.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use dmux_api::states::{FindingKind, Severity};
+use dmux_api::v1::{Finding, GetRequest, StatusReport};
+use dmux_wire::text::escaped;
+use dmux_wire::units::{counted, date, parse_time};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::api_client::{ApiArgs, Format, status_error, to_json};
+use crate::input::unix_now;
+use crate::listing::{Listing, Resource};
+use crate::output::{ExitStatus, error_text, print_line, print_warning};
+use crate::set_up::ca_cmd::write_new;
+
+/// Time after which the state counts as unknown. With its start, the command ends within 2 s.
+const DEADLINE: Duration = Duration::from_millis(1800);
+/// Pause between two queries of --wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of each part of a bundle.
+const BUNDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum number of round trips in a bundle.
+const MAX_BUNDLED_PAIRS: usize = 10_000;
+
+/// Show whether all is well, or else each problem with its cause and remedy.
+///
+/// Exit status: 0 all is well, 1 warnings, 2 clients are affected, 3 unknown.
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    #[command(flatten)]
+    api: ApiArgs,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Format,
+    /// Wait until all is well, for this time at most [default: 1min].
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "1min", value_parser = parse_time)]
+    wait: Option<Duration>,
+    /// Also write a new file for a bug report, in JSON: the status, the settings, and all lists except the clients' flows.
+    /// It has addresses and names, but no keys or passwords.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+}
+
+/// Runs `dmux status`.
+pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let mut report = read(&args.api).await;
+    while !report.findings.is_empty() && args.wait.is_some_and(|limit| began.elapsed() < limit) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        report = read(&args.api).await;
+    }
+    // The exit status counts even if nothing reads the output.
+    let _ = print_line(if args.output == Format::Json { to_json(&report)? } else { text(&report) });
+    if let Some(file) = &args.bundle {
+        write_bundle(&args.api, &report, file).await?;
+    }
+    match report.findings.first().map(Finding::severity) {
+        None => Ok(()),
+        Some(Severity::Warning) => Err(ExitStatus(1).into()),
+        Some(Severity::Critical) => Err(ExitStatus(2).into()),
+        Some(_) => Err(ExitStatus(3).into()),
+    }
+}
+
+/// The controller's report, or else one with the reason why there is none.
+pub async fn read(api: &ApiArgs) -> StatusReport {
+    let query = async { api.connect().await?.get_status(GetRequest::default()).await.map_err(status_error) };
+    let cause = match tokio::time::timeout(DEADLINE, query).await {
+        Ok(Ok(report)) => return report.into_inner(),
+        Ok(Err(error)) => error_text(&error),
+        Err(_) => format!("the controller at {} did not answer within {DEADLINE:?}", api.address()),
+    };
+    let finding = Finding {
+        kind: FindingKind::Unchecked.into(),
+        severity: Severity::Unknown.into(),
+        cause,
+        remedy: "ask another controller, with --api or a context that has several".into(),
+        ..Finding::default()
+    };
+    StatusReport { findings: vec![finding], ..StatusReport::default() }
+}
+
+fn text(report: &StatusReport) -> String {
+    let StatusReport { findings, reported_by, leader, nodes, answering, gateways, announcing, routers, groups } =
+        report;
+    let problems = counted(findings.iter().map(|finding| finding.more.saturating_add(1)).sum::<u64>(), "problem");
+    let mut lines = vec![match findings.first().map(Finding::severity) {
+        None => "all is well".to_owned(),
+        Some(Severity::Critical) => format!("clients are affected: {problems}"),
+        Some(Severity::Warning) => format!("clients are served, but there are warnings: {problems}"),
+        Some(_) => "the state is unknown".to_owned(),
+    }];
+    for Finding { kind, severity, cause, remedy, more, .. } in findings {
+        lines.extend([String::new(), format!("{severity} [{kind}] {cause}"), format!("  to do: {remedy}")]);
+        lines.extend((*more > 0).then(|| format!("  and {more} more of this kind")));
+    }
+    if *nodes > 0 {
+        let leader = if leader.is_empty() { "no quorum".to_owned() } else { format!("leader: {leader}") };
+        lines.extend((!findings.is_empty()).then(String::new));
+        lines.push(format!("controllers  {answering} of {nodes} answer; {leader}; asked: {reported_by}"));
+        lines.push(format!("gateways     {announcing} of {gateways} take clients"));
+        lines.push(format!("services     {}, {}", counted(routers, "router"), counted(groups, "group")));
+    }
+    lines.iter().map(|line| escaped(line, &[])).collect::<Vec<_>>().join("\n")
+}
+
+/// Writes all that the controller shows. A part that cannot be read has its error instead.
+async fn write_bundle(api: &ApiArgs, report: &StatusReport, file: &Path) -> anyhow::Result<()> {
+    let mut reads = JoinSet::new();
+    for &resource in Resource::value_variants().iter().filter(|resource| **resource != Resource::Flows) {
+        let api = api.clone();
+        reads.spawn(part(resource.name(), async move {
+            let listing = Listing::read(&api, resource, GetRequest::default(), Some(MAX_BUNDLED_PAIRS)).await?;
+            Ok(json!({ "objects": serde_json::from_str::<Value>(&listing.json()?)?, "warnings": listing.warnings }))
+        }));
+    }
+    let api = api.clone();
+    reads.spawn(part("settings".into(), async move {
+        let config = api.connect().await?.get_config(GetRequest::default()).await.map_err(status_error)?;
+        let settings = api.settings().await?.get_settings(GetRequest::default()).await.map_err(status_error)?;
+        Ok(json!({ "config": config.into_inner(), "export": settings.into_inner().text }))
+    }));
+    let bundle = json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "commit": dmux_metrics::build_info::commit(),
+        "time": date(unix_now().as_millis() as u64),
+        "status": report,
+        "parts": reads.join_all().await.into_iter().collect::<BTreeMap<_, _>>(),
+    });
+    write_new(file, &to_json(&bundle)?, 0o600)?;
+    print_warning(format_args!("{} is written; add the logs of the affected controller and switch", file.display()));
+    Ok(())
+}
+
+async fn part(name: String, read: impl Future<Output = anyhow::Result<Value>>) -> (String, Value) {
+    let value = match tokio::time::timeout(BUNDLE_TIMEOUT, read).await {
+        Ok(read) => read.unwrap_or_else(|error| json!({ "error": error_text(&error) })),
+        Err(_) => json!({ "error": format!("no answer within {BUNDLE_TIMEOUT:?}") }),
+    };
+    (name, value)
+}
