@@ -1,7 +1,6 @@
 //! Free space of the data directory's file system, and whether the directory can be written again after a failure.
 
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
