@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::registration::Now;
 
 /// A wall clock: the time since the Unix epoch. It shows the machine's time until it is set to the cluster's
-/// ([`clocks`](super::cluster::clock_offsets)).
+/// (`clock_offsets`).
 #[derive(Clone)]
 pub struct WallClock {
     machine: Arc<dyn Fn() -> Duration + Send + Sync>,

@@ -2,7 +2,7 @@
 //!
 //! A port has a receiving half and a transmitting half, so that a worker can forward a frame to any port, including the
 //! one that received it, directly from the receive buffer. The kinds of ports (in memory, AF_PACKET, AF_XDP, TAP, UDP)
-//! implement neither link emulation nor captures nor statistics: [`tx::TxPort`] does this for all sent frames, and the
+//! implement neither link emulation nor captures nor statistics: `tx::TxPort` does this for all sent frames, and the
 //! worker for all received ones.
 
 mod backlog;

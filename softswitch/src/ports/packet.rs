@@ -6,7 +6,7 @@
 //! are sent with `sendmmsg`, through the interface's queueing discipline.
 //!
 //! The kernel removes the outer VLAN tag of a frame, and leaves checksums and segmentation to the interface.
-//! [`super::offload`] hides all of this from the P4 program.
+//! `super::offload` hides all of this from the P4 program.
 
 use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};

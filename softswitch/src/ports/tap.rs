@@ -1,7 +1,7 @@
 //! TAP ports: connected to this machine's own network stack by an interface that the port creates if it does not exist.
 //!
 //! The kernel passes coalesced packets with partial checksums and virtio headers, as on a packet socket. So a TCP
-//! stream needs one system call for some forty frames ([`super::offload`]). Frames to the kernel are written one by
+//! stream needs one system call for some forty frames (`super::offload`). Frames to the kernel are written one by
 //! one.
 
 use std::fs::{File, OpenOptions};

@@ -163,7 +163,7 @@ impl AccessLink {
 /// An endpoint of metalinks, identified by the source port and MAC address of its frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Port of the gateway's switch: 1 to [`MAX_PORT`].
+    /// Port of the gateway's switch: 1 to `MAX_PORT`.
     pub port: u16,
     /// The endpoint's MAC address.
     pub mac: MacAddr,

@@ -16,7 +16,7 @@ use crate::coordinates::Coordinate;
 
 /// A change of the replicated state. `at` is the proposer's time in ms since the Unix epoch, because the state machine
 /// has no clock. Commands are idempotent, so a proposal with an unknown outcome may be repeated.
-/// [`format`](super::format) has the rules for changes of this type, [`Reply`] and [`Refusal`].
+/// `format` has the rules for changes of this type, [`Reply`] and [`Refusal`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {

@@ -158,7 +158,7 @@ impl Prober {
     }
 
     /// The latencies to record in the replicated state now: those that differ significantly from the recorded ones
-    /// ([`Latency::is_news`]). At most one report per `report_every`, except that the first measurement of a peer is
+    /// (`Latency::is_news`). At most one report per `report_every`, except that the first measurement of a peer is
     /// reported at once.
     pub fn report(&mut self, now: Duration) -> Vec<LatencySample> {
         let first = self.peers.values().any(|p| p.reported.is_none() && p.measured().is_some());

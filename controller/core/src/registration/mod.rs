@@ -23,7 +23,7 @@
 //! a cookie for the first keepalive too. The sequence numbers of keepalives are not replicated, so an old keepalive
 //! could be replayed there.
 //!
-//! Certificates: see [`chain`](crate::admission::chain). Limits for signature verifications: see [`signature_quota`].
+//! Certificates: see [`chain`]. Limits for signature verifications: see [`signature_quota`].
 //!
 //! Life of a registration when its router or gateway changes:
 //!
@@ -40,16 +40,16 @@
 //! | new attributes, certificate or key at the same address | replaces the old registration (a change in RFC 2439's terms); keepalives under the old key are refused |
 //! | two routers claim one address, both certified | the latest registration holds; the other router is refused (bad signature) and registers again; each replacement is a change, so the address is soon suppressed |
 //! | an uncertified router claims the address | refused; the registered router is not affected |
-//! | the gateway's switch is unreachable, or its controller stalls | no router falls silent, because the clock of silence stands still (see [`reception_clock`]) |
-//! | the outage ends, and a router is still silent | it keeps its clients for the longest pause between its retries, unless another router can take them (see [`grace`]) |
+//! | the gateway's switch is unreachable, or its controller stalls | no router falls silent, because the clock of silence stands still (see `reception_clock`) |
+//! | the outage ends, and a router is still silent | it keeps its clients for the longest pause between its retries, unless another router can take them (see `grace`) |
 //! | the router goes silent | removed from this gateway's plan at once, with or without a quorum; `Expire` is proposed until it is committed |
-//! | an operator drains or undrains a gateway | moves and expiries of its routers cost no penalty (see [`gateway_drains`]) |
-//! | the cluster cannot record a registration or an adoption | the caller applies it provisionally, and reports it as committed (see [`provisional`](crate::provisional)) |
+//! | an operator drains or undrains a gateway | moves and expiries of its routers cost no penalty (see `gateway_drains`) |
+//! | the cluster cannot record a registration or an adoption | the caller applies it provisionally, and reports it as committed (see `provisional`) |
 //! | the router flaps | each end of a registration is a flap; a suppressed router that is not registered is refused as dampened until reuse, unless it would be the only router of its destination (see [`model`](crate::model)) |
-//! | a suppressed, registered router changes its attributes | accepted; its keepalives continue, and the change is proposed at reuse, but the begin of draining at once (see [`changes`]) |
+//! | a suppressed, registered router changes its attributes | accepted; its keepalives continue, and the change is proposed at reuse, but the begin of draining at once (see `changes`) |
 //! | a key of its chain is revoked | the same command removes the registration on all gateways; the next keepalive and each registration are refused as revoked |
 //! | the gateway is dead and no other one adopts the router | the registration stays, suspect, until the gateway is back (full expiry time, then expiry) |
-//! | anycast moves the router to a peer with the same prefix | refused there as not registered; it registers as a guest, and the peer's export replaces the registration here (see [`exports`]) |
+//! | anycast moves the router to a peer with the same prefix | refused there as not registered; it registers as a guest, and the peer's export replaces the registration here (see `exports`) |
 //! | the controllers lose their state (wiped) | keepalives are refused as not registered; the router registers again by itself |
 
 mod changes;

@@ -53,7 +53,7 @@ pub(crate) const LATER_PUNT_RATES: [(PuntReason, PuntRate); 3] = [
     (PuntReason::Unreachable, UNREACHABLE_RATE),
 ];
 
-/// Default limits of a site, besides [`LATER_PUNT_RATES`]. Registrations have the highest, because they are the
+/// Default limits of a site, besides `LATER_PUNT_RATES`. Registrations have the highest, because they are the
 /// controller's main work. Errors that any sender can cause and whose reply hardly matters (no route, TTL) have low ones.
 pub const DEFAULT_PUNT_RATES: [(PuntReason, PuntRate); 9] = [
     (PuntReason::Control, rate(5_000, 1_000)),
@@ -67,7 +67,7 @@ pub const DEFAULT_PUNT_RATES: [(PuntReason, PuntRate); 9] = [
     (PuntReason::MetalinkControl, rate(4_000, 1_000)),
 ];
 
-/// Burst time of a metalink: its burst size is its rate times this, and at least [`MIN_BURST`].
+/// Burst time of a metalink: its burst size is its rate times this, and at least `MIN_BURST`.
 pub const METALINK_BURST: Duration = Duration::from_millis(20);
 /// Two frames of the maximum size (1500 bytes, tagged, plus the headers that the data plane adds towards endpoints).
 /// With less, a frame that arrives slightly early would be red.
