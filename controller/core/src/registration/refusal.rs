@@ -209,9 +209,9 @@ mod tests {
         for _ in 0..MAX_LOG_LINES {
             assert!(at(5000).is_some());
         }
-        assert_eq!(at(5999), None);
-        assert_eq!(at(5999), None);
-        let Some(Effect::Log { text, .. }) = at(6000) else { panic!("a new interval") };
+        assert_eq!(at(5001), None);
+        assert_eq!(at(5062), None);
+        let Some(Effect::Log { text, .. }) = at(5063) else { panic!("a sixteenth of a second later") };
         assert_eq!(text, "x (2 more messages like this were left out before)");
     }
 

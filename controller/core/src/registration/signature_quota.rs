@@ -94,7 +94,7 @@ mod tests {
         let at = Duration::from_millis;
         let admitted = (0..100).filter(|_| work.admit(at(5_000), source(0), 4)).count();
         assert_eq!(admitted as u32, VERIFICATIONS_PER_SOURCE / 4);
-        let others = (1..10_000).filter(|&n| work.admit(at(5_999), source(n), 1)).count();
+        let others = (1..10_000).filter(|&n| work.admit(at(5_000), source(n), 1)).count();
         assert_eq!(others as u32, VERIFICATIONS_PER_SECOND - VERIFICATIONS_PER_SOURCE);
         assert!(work.admit(at(6_000), source(0), 4), "another second");
         assert_eq!(work.total(), u64::from(VERIFICATIONS_PER_SECOND) + 4);
@@ -108,7 +108,7 @@ mod tests {
             assert!(work.is_calm(at(1_000)));
             work.forged(at(1_000));
         }
-        assert!(!work.is_calm(at(1_999)));
-        assert!(work.is_calm(at(2_000)));
+        assert!(!work.is_calm(at(1_001)));
+        assert!(work.is_calm(at(1_002)));
     }
 }
