@@ -1,6 +1,14 @@
-//! Names of earlier releases, for programs that use this crate. Those of the core's modules are in its `compat.rs`.
+//! Names and types of earlier releases, for programs that use this crate. The core has its own `compat.rs`.
 
-use crate::runtime::{ActorView, SimulatedController};
+use dmux_controller_core::compat::Twin;
+use dmux_controller_core::twin;
+use dmux_p4rt::client::{Session, SessionError};
+use dmux_p4rt::p4::v1::{DigestList, IdleTimeoutNotification, PacketIn};
+use tokio::sync::mpsc;
+
+use crate::plan::{self, Action, ReadBack, Update, UpdateError};
+use crate::runtime::{ActorView, Parts, SimulatedController, SwitchInputs};
+use crate::switch as inner;
 
 pub mod endpoints {
     pub use crate::attachment::*;
@@ -41,7 +49,60 @@ pub mod runtime {
     };
 }
 
+twin! {
+    /// An event from the switch.
+    #[derive(Debug)]
+    enum SwitchEvent of inner {
+        Reconcile(a: plan::Event), PacketIn(a: PacketIn), Digest(a: DigestList), Idle(a: IdleTimeoutNotification),
+    }
+}
+
+twin! {
+    /// An event from the switch with its session's generation.
+    #[derive(Debug)]
+    struct SwitchInput of inner {
+        generation: u64, event: SwitchEvent,
+    }
+}
+
+twin! {
+    /// An action for one session.
+    #[derive(Debug)]
+    struct SwitchAction of inner {
+        generation: u64, action: Action,
+    }
+}
+
+/// Reads everything that a plan contains.
+pub async fn read_back(session: &Session) -> Result<ReadBack, SessionError> {
+    Ok(Twin::released(inner::read_back(session).await?).unwrap_or_default())
+}
+
+/// Writes updates of one phase; returns the outcome of each.
+pub async fn write(session: &Session, updates: Vec<Update>) -> Result<Vec<Result<(), UpdateError>>, String> {
+    inner::write(session, updates.inner()).await
+}
+
+impl SwitchInputs {
+    /// Returns whether the controller is still running.
+    pub async fn send(&self, input: SwitchInput) -> bool {
+        self.deliver(input.inner()).await
+    }
+}
+
 impl SimulatedController {
+    /// Starts the tasks. The receiver yields the actions for the switch.
+    pub fn start(parts: Parts) -> (Self, mpsc::Receiver<SwitchAction>) {
+        let (controller, mut actions) = Self::spawn(parts, plan::Reconciler::limit_to_released_entries);
+        let (sender, released) = mpsc::channel(actions.max_capacity());
+        tokio::spawn(async move {
+            while let Some(action) = actions.recv().await.and_then(SwitchAction::released)
+                && sender.send(action).await.is_ok()
+            {}
+        });
+        (controller, released)
+    }
+
     #[deprecated(note = "renamed to `inspect`")]
     pub async fn look<T: Send + 'static>(&self, f: impl FnOnce(ActorView<'_>) -> T + Send + 'static) -> Option<T> {
         self.inspect(f).await

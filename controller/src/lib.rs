@@ -57,13 +57,15 @@ pub mod runtime;
 pub mod speaker;
 mod switch;
 
-use dmux_controller_core::internal;
-
+#[doc(inline)]
+pub use dmux_controller_core::compat::{explain, model, plan};
+#[doc(no_inline)]
+pub use dmux_controller_core::internal;
 #[doc(inline)]
 pub use dmux_controller_core::{
-    announce, arp_icmp, attachment, config, coordinates, events, explain, groups, lending, mac_table, model, next_hops,
-    plan, probing, provisioning, registration, selection, site,
+    announce, arp_icmp, attachment, config, coordinates, events, groups, lending, mac_table, next_hops, probing,
+    provisioning, registration, selection, site,
 };
 
 #[doc(hidden)]
-pub use compat::*;
+pub use compat::{endpoints, programming, punted, routers, stations, watching};

@@ -10,6 +10,7 @@ use dmux_wire::GatewayId;
 use tokio::sync::watch;
 
 use crate::actor::clock::WallClock;
+use crate::internal::model::Reply;
 use crate::model::Command;
 use crate::replicated::Replicated;
 
@@ -76,7 +77,7 @@ impl LocalDrain {
         let mut requests = self.subscribe();
         while let Ok(Some(draining)) = requests.wait_for(Option::is_some).await.map(|requested| *requested) {
             let command = Command::DrainGateway { at: wall.unix_ms(), gateway, draining };
-            let Ok((index, _)) = store.propose(command, within).await else {
+            let Ok((index, _)) = store.propose_as::<Reply>(command, within).await else {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             };

@@ -33,6 +33,10 @@ impl Application for Replicated {
         self.0.apply(index, &command).downgraded_to(self.0.level())
     }
 
+    fn apply_and_reply(&mut self, index: u64, command: Command) -> impl Serialize + DeserializeOwned + use<> {
+        self.0.apply_command(index, &command).downgraded_to(self.0.level())
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         match self.0.snapshot() {
             Ok(bytes) => bytes,

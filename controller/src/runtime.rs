@@ -66,13 +66,17 @@ pub use crate::actor::clock::WallClock;
 pub use crate::actor::inspection::ActorView;
 pub use crate::actor::simulated::{Parts, SimulatedController, SwitchInputs};
 pub use crate::api::{FITS_KEY, REFUSAL_KEY, RETRY_AFTER_KEY, RETRY_AT_KEY};
+pub use crate::compat::{SwitchAction, SwitchEvent, SwitchInput, read_back, write};
 pub use crate::replicated::Replicated;
-pub use crate::switch::{
-    PacketOutSink, Pipeline, PipelineError, SwitchAction, SwitchEvent, SwitchInput, read_back, write,
-};
+pub use crate::switch::{PacketOutSink, Pipeline, PipelineError};
 
 #[doc(hidden)]
 pub use crate::compat::runtime::*;
+
+/// For the crates of dmux: any release may change it.
+pub mod internal {
+    pub use crate::switch::{SwitchAction, SwitchEvent, SwitchInput, read_back, write};
+}
 
 /// Maximum number of voters. More would make writes slower and the cluster hardly safer. Further members are learners
 /// until they are promoted.

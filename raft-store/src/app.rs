@@ -25,6 +25,12 @@ pub trait Application: Send + Sync + Sized + 'static {
     /// proposed at the same time may share it. The order is the same on every node.
     fn apply(&mut self, index: u64, command: Self::Command) -> Self::Reply;
 
+    /// What the store calls for each command. An application overrides it to reply with more than `Reply` can say:
+    /// [`Store::propose_as`](crate::Store::propose_as) returns that, and `Reply` must decode from it as well.
+    fn apply_and_reply(&mut self, index: u64, command: Self::Command) -> impl Serialize + DeserializeOwned + use<Self> {
+        self.apply(index, command)
+    }
+
     /// Serializes the whole state. The state is read-locked during the call, so it should take milliseconds.
     fn snapshot(&self) -> Vec<u8>;
 

@@ -246,7 +246,7 @@ impl<A: Application> Inner<A> {
                              the other members run"
                         )
                     })?;
-                    let reply = self.app.apply(id.index, command);
+                    let reply = self.app.apply_and_reply(id.index, command);
                     let reply = levels::encode::<A, _>(&reply, self.app.level());
                     replies.push(Blob(reply.map_err(|e| format!("a reply does not encode: {e}"))?));
                 }

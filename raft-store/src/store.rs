@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
@@ -118,6 +119,15 @@ impl<A: Application> Store<A> {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose(&self, command: A::Command, within: Duration) -> Result<(u64, A::Reply), ProposeError> {
+        self.propose_as(command, within).await
+    }
+
+    /// As [`propose`](Self::propose), for the reply of [`Application::apply_and_reply`].
+    pub async fn propose_as<R: DeserializeOwned>(
+        &self,
+        command: A::Command,
+        within: Duration,
+    ) -> Result<(u64, R), ProposeError> {
         let levels = &self.inner.remote.peers.levels;
         let bytes = self.encoded(command, within).await?;
         if bytes.len() > MAX_COMMAND_BYTES {

@@ -82,7 +82,9 @@ mod tests {
         assert_eq!(wanted, [true, true, false, false]);
         assert_eq!(tracer.skipped, 2);
         assert!(
-            tracer.should_trace(3, second) && tracer.should_trace(1, second) && !tracer.should_trace(1, second + second / 2 - 1)
+            tracer.should_trace(3, second)
+                && tracer.should_trace(1, second)
+                && !tracer.should_trace(1, second + second / 2 - 1)
         );
     }
 }

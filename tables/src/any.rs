@@ -13,17 +13,9 @@ pub struct TableInfo {
     pub stage: u8,
 }
 
-/// Defines [`crate::AnyEntry`], [`crate::AnyKey`] and [`crate::TABLES`] for a list of tables.
+/// Defines `AnyEntry` and `AnyKey` for a list of tables.
 macro_rules! any_table {
     ($($variant:ident, $table:ident, $key:ident, $action:ident, $name:literal;)*) => {
-        /// All tables of the program, in the order of the P4Info.
-        pub const TABLES: &[TableInfo] = &[$(TableInfo {
-            id: <$table as crate::Table>::TABLE_ID,
-            name: <$table as crate::Table>::NAME,
-            size: <$table as crate::Table>::SIZE,
-            stage: <$table as crate::Table>::STAGE,
-        },)*];
-
         /// An entry of any table.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum AnyEntry {
@@ -137,6 +129,18 @@ macro_rules! any_table {
                 }
             }
         )*
+    };
+}
+
+macro_rules! table_list {
+    ($($variant:ident, $table:ident, $key:ident, $action:ident, $name:literal;)*) => {
+        /// All tables of the program, in the order of the P4Info.
+        pub const TABLES: &[TableInfo] = &[$(TableInfo {
+            id: <$table as crate::Table>::TABLE_ID,
+            name: <$table as crate::Table>::NAME,
+            size: <$table as crate::Table>::SIZE,
+            stage: <$table as crate::Table>::STAGE,
+        },)*];
 
         /// One random entry of each table, from a seed.
         #[cfg(test)]
@@ -146,4 +150,4 @@ macro_rules! any_table {
         }
     };
 }
-pub(crate) use any_table;
+pub(crate) use {any_table, table_list};

@@ -3,7 +3,7 @@
 //! For every table `t` of `bmv2-configs/gateway.p4info.txtpb` there are a key `TKey`, an enum of the actions that an
 //! entry can have, `TAction`, and `TTable`, which implements [`Table`], the common interface. [`AnyEntry`] and
 //! [`AnyKey`] contain an entry or key of any table. They implement `Ord` and `Hash`, so set operations compute the
-//! difference between two sets of entries.
+//! difference between two sets of entries. These enums are exhaustive, so later tables and actions are not in them.
 //!
 //! ```
 //! use dmux_tables::{AnyEntry, RouterAction, RouterIndex, RouterKey};
@@ -54,6 +54,7 @@ mod tests;
 
 pub use any::TableInfo;
 pub use error::DecodeError;
+pub use internal::TABLES;
 pub use matching::{Prefix, Priority, Ternary};
 pub use table::Table;
 pub use value::{
@@ -62,7 +63,7 @@ pub use value::{
 };
 
 #[doc(hidden)]
-pub use compat::*;
+pub use compat::Way;
 
 include!(concat!(env!("OUT_DIR"), "/tables.rs"));
 

@@ -6,10 +6,11 @@ use dmux_p4rt::p4::v1::field_match::FieldMatchType;
 use dmux_p4rt::p4::v1::p4_data::Data;
 use dmux_p4rt::p4::v1::table_action::Type;
 use dmux_p4rt::p4::v1::{CounterData, P4Data, P4StructLike, TableEntry};
-use dmux_wire::{DropReason, PuntReason};
+use dmux_wire::PuntReason;
+use dmux_wire::internal::DropReason;
 use proptest::prelude::*;
 
-use super::*;
+use crate::internal::*;
 use crate::sample::{Sample, Source};
 
 fn info() -> P4Info {
@@ -62,6 +63,8 @@ proptest! {
     fn decoding_undoes_encoding_for_every_table(seed: u64) {
         let info = info();
         for entry in any_samples(seed) {
+            prop_assert_eq!(crate::AnyEntry::decode(&entry.encode()).ok(), entry.released());
+            prop_assert!(entry.released().is_none_or(|released| entry == released.into()));
             let encoded = entry.encode();
             assert_valid(&info, &encoded);
             prop_assert_eq!(AnyEntry::decode(&encoded), Ok(entry), "{}", entry);

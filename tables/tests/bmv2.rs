@@ -14,7 +14,7 @@ use dmux_p4rt::ElectionId;
 use dmux_p4rt::client::{Arbitration, Commit, Committed, Session, Target, delete, insert, modify};
 use dmux_p4rt::p4::v1::forwarding_pipeline_config::Cookie;
 use dmux_p4rt::p4::v1::{ForwardingPipelineConfig, Index, MeterConfig, MeterEntry};
-use dmux_tables::*;
+use dmux_tables::internal::*;
 use dmux_wire::{MacAddr, PuntReason};
 
 /// Timeout for the start. BMv2 opens its port within a second on an idle machine.

@@ -26,6 +26,8 @@ HERE = Path(__file__).resolve().parent
 PROMISE = HERE / "promise.toml"
 # The path of a definition, which may lead through private modules.
 DEFINITION = re.compile("«(.*?)»")
+# Inner types, which may change. A public method that names one is only for dmux.
+INNER = re.compile("::internal\\b|dmux_controller_core::")
 
 
 @dataclass
@@ -69,6 +71,7 @@ def write_program(commit: str, crates: list[str]) -> Program:
     uses = list(uses_of_release(release, [crate for crate in crates if crate in release.roots]))
     paths = public_paths({defined for use in uses for defined in DEFINITION.findall(use.code)}, libraries)
     codes = {use: DEFINITION.sub(lambda found: paths[found[1]], use.code) for use in uses}
+    codes = {use: code for use, code in codes.items() if not INNER.search(code)}
     errors = toolchain.rejected(codes.values(), libraries)
     return Program(
         checked=[(use.name, code) for use, code in codes.items() if code not in errors],

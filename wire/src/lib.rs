@@ -38,6 +38,7 @@ pub mod udp;
 pub mod units;
 
 pub use arp::Arp;
+pub use compat::DropReason;
 pub use error::WireError;
 pub use ethernet::{Ethernet, Vlan};
 pub use ids::{DMUX_PORT, GatewayId, MacAddr, ParseMacError, ProtocolId, ProviderId, ServiceIndex};
@@ -47,7 +48,12 @@ pub use now::Now;
 pub use prefix::{Ipv4Prefix, PrefixError};
 pub use probe::{PROBE_LEN, Probe, ProbeType};
 pub use rate::Rate;
-pub use reason::{DropReason, PuntReason};
+pub use reason::PuntReason;
 pub use shim::{MLI_MAX, ORIGIN_LEN, Origin, SHIM_LEN, Shim, ShimKind};
 pub use substrate::{CONTROL_MLI, MLI_DISCOVERY, PROVISIONED_MLI_MAX, SHARED_MLIS, SUBSTRATE_LEN, Substrate};
 pub use udp::Udp;
+
+/// For the crates of dmux: any release may change it.
+pub mod internal {
+    pub use crate::reason::DropReason;
+}

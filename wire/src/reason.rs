@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 macro_rules! reasons {
-    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $code:literal, $text:literal;)* }) => {
+    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $code:expr, $text:expr;)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
@@ -26,7 +26,7 @@ macro_rules! reasons {
             /// The reason with this code.
             pub const fn from_code(code: u8) -> Option<Self> {
                 match code {
-                    $($code => Some(Self::$variant),)*
+                    $(_ if code == $code => Some(Self::$variant),)*
                     _ => None,
                 }
             }
@@ -46,6 +46,7 @@ macro_rules! reasons {
         }
     };
 }
+pub(crate) use reasons;
 
 reasons! {
     /// The reason for a dropped packet. The code is the index into the switch's `drops` counter.
@@ -163,15 +164,13 @@ mod tests {
             assert_eq!(reason.code() as usize, n + 1);
             assert_eq!(DropReason::from_code(reason.code()), Some(reason));
         }
-        assert_eq!(DropReason::ALL.len(), 34);
         assert_eq!(DropReason::from_code(0), None);
-        assert_eq!(DropReason::from_code(35), None);
+        assert_eq!(DropReason::from_code(DropReason::ALL.len() as u8 + 1), None);
         let mut names: Vec<_> = DropReason::ALL.iter().map(|r| r.name()).collect();
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), DropReason::ALL.len());
-        assert_eq!(PuntReason::ALL.len(), 12);
-        assert_eq!(PuntReason::from_code(13), None);
+        assert_eq!(PuntReason::from_code(PuntReason::ALL.len() as u8 + 1), None);
         assert_eq!(format!("{:>10}|", PuntReason::Arp), "       arp|");
     }
 }

@@ -1,24 +1,32 @@
-//! Names of earlier releases, for programs that use this crate.
+//! Names and types of earlier releases, for programs that use `dmux_controller`. It offers [`explain`], [`model`] and
+//! [`plan`] from here, where released types hide the inner ones of the same name.
+
+pub mod explain;
+pub mod model;
+pub mod plan;
+mod twin;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_tables::{AnyEntry, PortId, VlanId};
+use dmux_tables::{PortId, VlanId};
 use dmux_wire::control::Kind;
 use dmux_wire::{GatewayId, MacAddr};
 
+use self::explain::{Leaving, Presence, Walk};
+use self::plan::{Delta, Entry, Event, Plan, Planner, Reconciler};
+pub use self::twin::Twin;
+pub(crate) use self::twin::{Mirrored, inner_all, released_pairs};
 use crate::arp_icmp::PathMtus;
 use crate::attachment::{ApprovalRequest, ApprovalRequestId, Attachments, DecisionError, Effect, Verdict};
-use crate::explain::{Leaving, Presence, Walk};
 use crate::groups::{IngressProxy, JoinProxy, MemberReport, MembersByGateway, MembershipDelta, Proxies, Shares};
 use crate::lending::{ByteCounters, Lending, Loans};
 use crate::mac_table::{LanMac, MacTable};
 use crate::model::{
     Destination, Endpoint, GroupAddress, MetalinkId, Mli, Model, Registration, RegistrationKey, ReleasedMetalink,
 };
-use crate::plan::{Delta, Entry, Event, Plan, Planner, Reconciler};
 use crate::provisioning::{Programming, RolledBack};
 use crate::registration::{CallId, Now, Registrar, RegistrationView};
 use crate::selection::{BucketOwners, Choice, LocalState, Members, OwnerStatus, Pool, SelectionState, Side};
@@ -47,10 +55,6 @@ pub mod events {
     };
 }
 
-pub mod explain {
-    pub use crate::explain::Ingress as Way;
-}
-
 pub mod groups {
     pub use crate::groups::{
         MAX_INACCURACY as MOST_INACCURATE, MAX_SAMPLED_MEMBERS as MAX_DRAWN, MemberReport as Joined,
@@ -66,18 +70,6 @@ pub mod mac_table {
     pub use crate::mac_table::{
         AGEING_TIME as IDLE, LanMac as Station, LearnError as NotLearnt, MAX_LEARNED_MACS as MAX_STATIONS,
         MacTable as Stations,
-    };
-}
-
-pub mod model {
-    pub use crate::model::{
-        MAX_QUARANTINED_MLIS as MAX_RESTING, MLI_QUARANTINE_MS as MLI_REST_MS, ReleasedMetalink as Went,
-    };
-}
-
-pub mod plan {
-    pub use crate::plan::{
-        MAC_LEARNING_DIGESTS as STATION_DIGESTS, PlanError as Unfit, StaticEntity as Fixture, UnknownEntry as Foreign,
     };
 }
 
@@ -107,128 +99,99 @@ pub mod selection {
     };
 }
 
-impl Attachments {
-    #[deprecated(note = "renamed to `on_decision`")]
-    pub fn decided(
-        &mut self,
-        now: Now,
-        id: ApprovalRequestId,
-        mine: impl Fn(Destination) -> bool,
-        verdict: Verdict,
-    ) -> Result<Vec<Effect>, DecisionError> {
-        self.on_decision(now, id, mine, verdict)
-    }
-
-    #[deprecated(note = "renamed to `open_approval_requests`")]
-    pub fn wishes(&self, mine: impl Fn(Destination) -> bool) -> Vec<ApprovalRequest> {
-        self.open_approval_requests(mine)
-    }
+/// Deprecated methods that call their successors.
+macro_rules! renamed {
+    ($($type:ty { $($old:ident = $new:ident($receiver:ty $(, $name:ident: $argument:ty)*) $(-> $result:ty)?;)* })*) => {$(
+        impl $type {$(
+            #[deprecated = concat!("renamed to `", stringify!($new), "`")]
+            pub fn $old(self: $receiver $(, $name: $argument)*) $(-> $result)? {
+                self.$new($($name),*)
+            }
+        )*}
+    )*};
 }
 
-impl IngressProxy {
-    #[deprecated(note = "renamed to `handle_changes`")]
-    pub fn answered(&mut self, by: GatewayId, news: Option<MembershipDelta>) -> bool {
-        self.handle_changes(by, news)
+renamed! {
+    Attachments {
+        decided = on_decision(&mut Self, now: Now, id: ApprovalRequestId, mine: impl Fn(Destination) -> bool,
+            verdict: Verdict) -> Result<Vec<Effect>, DecisionError>;
+        wishes = open_approval_requests(&Self, mine: impl Fn(Destination) -> bool) -> Vec<ApprovalRequest>;
     }
-
-    #[deprecated(note = "renamed to `mark_changed`")]
-    pub fn look_again(&mut self, group: GroupAddress) {
-        self.mark_changed(group)
+    IngressProxy {
+        answered = handle_changes(&mut Self, by: GatewayId, news: Option<MembershipDelta>) -> bool;
+        look_again = mark_changed(&mut Self, group: GroupAddress);
+        look_at_all_again = mark_all_changed(&mut Self);
     }
-
-    #[deprecated(note = "renamed to `mark_all_changed`")]
-    pub fn look_at_all_again(&mut self) {
-        self.mark_all_changed()
+    JoinProxy {
+        heard = report_received(&mut Self, by: GatewayId, inaccuracy: u32);
+        lost = report_lost(&mut Self, by: GatewayId);
+        say = next_report(&mut Self, to: GatewayId) -> Option<MemberReport>;
     }
-}
-
-impl JoinProxy {
-    #[deprecated(note = "renamed to `report_received`")]
-    pub fn heard(&mut self, by: GatewayId, inaccuracy: u32) {
-        self.report_received(by, inaccuracy)
+    Lending {
+        counted = end_period(&mut Self, now: Duration, model: &Model, counted: Option<ByteCounters>);
+        look = start_period(&mut Self, now: Duration, model: &Model) -> Vec<Mli>;
+        next_look = next_period(&Self) -> Option<Duration>;
     }
-
-    #[deprecated(note = "renamed to `report_lost`")]
-    pub fn lost(&mut self, by: GatewayId) {
-        self.report_lost(by)
+    MacTable {
+        idle = age_out(&mut Self, port: PortId, vid: VlanId, mac: MacAddr);
     }
-
-    #[deprecated(note = "renamed to `next_report`")]
-    pub fn say(&mut self, to: GatewayId) -> Option<MemberReport> {
-        self.next_report(to)
+    Members {
+        deal = assign_buckets(&Self, before: &BucketOwners, buckets: usize) -> BucketOwners;
     }
-}
-
-impl Lending {
-    #[deprecated(note = "renamed to `end_period`")]
-    pub fn counted(&mut self, now: Duration, model: &Model, counted: Option<ByteCounters>) {
-        self.end_period(now, model, counted)
+    crate::groups::Members {
+        draw = sample(&Self, group: GroupAddress, count: usize, exclude: &BTreeSet<SocketAddrV4>, seed: u64)
+            -> Vec<SocketAddrV4>;
     }
-
-    #[deprecated(note = "renamed to `start_period`")]
-    pub fn look(&mut self, now: Duration, model: &Model) -> Vec<Mli> {
-        self.start_period(now, model)
+    Model {
+        moved_lately = moved_recently(&Self, key: &RegistrationKey, now: u64) -> bool;
+        went = released_metalink(&Self, value: MetalinkId) -> Option<ReleasedMetalink<'_>>;
     }
-
-    #[deprecated(note = "renamed to `next_period`")]
-    pub fn next_look(&self) -> Option<Duration> {
-        self.next_period()
+    PathMtus {
+        heard = record(&mut Self, now: Duration, frame: &[u8], own: Ipv4Addr) -> bool;
+        known = current(&mut Self, now: Duration) -> (BTreeMap<Ipv4Addr, u16>, Option<Duration>);
+    }
+    Planner {
+        afresh = from_scratch(&Self, model: &Model) -> Self;
+        attach = update_attached(&mut Self, changes: impl IntoIterator<Item = (Endpoint, bool)>) -> Delta;
+        join = update_members(&mut Self, model: &Model, changes: BTreeMap<GroupAddress, Shares>) -> Delta;
+        learn = update_learned_macs(&mut Self, stations: impl IntoIterator<Item = (LanMac, Option<PortId>)>) -> Delta;
+        lend = update_loans(&mut Self, loans: Arc<Loans>) -> Delta;
+        meet = update_members_elsewhere(&mut Self, model: &Model, changes: BTreeMap<GroupAddress, MembersByGateway>)
+            -> Delta;
+    }
+    Proxies {
+        answered = handle_changes(&mut Self, by: GatewayId, news: Option<MembershipDelta>);
+        heard = report_received(&mut Self, by: GatewayId, inaccuracy: u32);
+        joined = handle_report(&mut Self, now: Duration, from: GatewayId, joined: MemberReport) -> u32;
+        lost = report_lost(&mut Self, by: GatewayId);
+        say = next_report(&mut Self, to: GatewayId) -> Option<MemberReport>;
+    }
+    Reconciler {
+        is_whole = is_fully_programmed(&Self) -> bool;
+        look_now = audit_now(&mut Self);
+        on = on_event(&mut Self, now: Duration, plan: &Plan, event: Event);
+        planned = on_plan_change(&mut Self, delta: &Delta);
+    }
+    Registrar {
+        call = handle_call(&mut Self, now: Now, view: &dyn RegistrationView, call: CallId, kind: &Kind)
+            -> Vec<crate::registration::Effect>;
+        listen = report_reception(&mut Self, now: Duration, hears: bool);
+        missed = total_outage(&Self) -> Option<Duration>;
+    }
+    Registration {
+        says_the_same = has_same_attributes(&Self, other: &Self) -> bool;
+    }
+    Walk {
+        asks = awaited_presence(&Self) -> Option<Leaving>;
+        read = set_presence_of_cell(&mut Self, cell: u32, presence: Presence);
+        told = set_presence(&mut Self, presence: Presence);
     }
 }
 
 impl MacTable {
     #[deprecated(note = "renamed to `restore`")]
-    pub fn adopt<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry> + Clone) {
+    pub fn adopt<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a Entry> + Clone) {
         self.restore(now, held)
-    }
-
-    #[deprecated(note = "renamed to `age_out`")]
-    pub fn idle(&mut self, port: PortId, vid: VlanId, mac: MacAddr) {
-        self.age_out(port, vid, mac)
-    }
-}
-
-impl Members {
-    #[deprecated(note = "renamed to `assign_buckets`")]
-    pub fn deal(&self, before: &BucketOwners, buckets: usize) -> BucketOwners {
-        self.assign_buckets(before, buckets)
-    }
-}
-
-impl crate::groups::Members {
-    #[deprecated(note = "renamed to `sample`")]
-    pub fn draw(
-        &self,
-        group: GroupAddress,
-        count: usize,
-        exclude: &BTreeSet<SocketAddrV4>,
-        seed: u64,
-    ) -> Vec<SocketAddrV4> {
-        self.sample(group, count, exclude, seed)
-    }
-}
-
-impl Model {
-    #[deprecated(note = "renamed to `moved_recently`")]
-    pub fn moved_lately(&self, key: &RegistrationKey, now: u64) -> bool {
-        self.moved_recently(key, now)
-    }
-
-    #[deprecated(note = "renamed to `released_metalink`")]
-    pub fn went(&self, value: MetalinkId) -> Option<ReleasedMetalink<'_>> {
-        self.released_metalink(value)
-    }
-}
-
-impl PathMtus {
-    #[deprecated(note = "renamed to `record`")]
-    pub fn heard(&mut self, now: Duration, frame: &[u8], own: Ipv4Addr) -> bool {
-        self.record(now, frame, own)
-    }
-
-    #[deprecated(note = "renamed to `current`")]
-    pub fn known(&mut self, now: Duration) -> (BTreeMap<Ipv4Addr, u16>, Option<Duration>) {
-        self.current(now)
     }
 }
 
@@ -236,36 +199,6 @@ impl Planner {
     #[deprecated(note = "renamed to `restore`")]
     pub fn adopt<'a>(&mut self, model: &Model, held: impl Iterator<Item = &'a Entry>) -> Delta {
         self.restore(model, held)
-    }
-
-    #[deprecated(note = "renamed to `from_scratch`")]
-    pub fn afresh(&self, model: &Model) -> Self {
-        self.from_scratch(model)
-    }
-
-    #[deprecated(note = "renamed to `update_attached`")]
-    pub fn attach(&mut self, changes: impl IntoIterator<Item = (Endpoint, bool)>) -> Delta {
-        self.update_attached(changes)
-    }
-
-    #[deprecated(note = "renamed to `update_members`")]
-    pub fn join(&mut self, model: &Model, changes: BTreeMap<GroupAddress, Shares>) -> Delta {
-        self.update_members(model, changes)
-    }
-
-    #[deprecated(note = "renamed to `update_learned_macs`")]
-    pub fn learn(&mut self, stations: impl IntoIterator<Item = (LanMac, Option<PortId>)>) -> Delta {
-        self.update_learned_macs(stations)
-    }
-
-    #[deprecated(note = "renamed to `update_loans`")]
-    pub fn lend(&mut self, loans: Arc<Loans>) -> Delta {
-        self.update_loans(loans)
-    }
-
-    #[deprecated(note = "renamed to `update_members_elsewhere`")]
-    pub fn meet(&mut self, model: &Model, changes: BTreeMap<GroupAddress, MembersByGateway>) -> Delta {
-        self.update_members_elsewhere(model, changes)
     }
 }
 
@@ -294,102 +227,6 @@ impl<C> Programming<C> {
     #[deprecated(note = "renamed to `rollback_count`")]
     pub fn given_back(&self) -> u64 {
         self.rollback_count()
-    }
-}
-
-impl Proxies {
-    #[deprecated(note = "renamed to `handle_changes`")]
-    pub fn answered(&mut self, by: GatewayId, news: Option<MembershipDelta>) {
-        self.handle_changes(by, news)
-    }
-
-    #[deprecated(note = "renamed to `report_received`")]
-    pub fn heard(&mut self, by: GatewayId, inaccuracy: u32) {
-        self.report_received(by, inaccuracy)
-    }
-
-    #[deprecated(note = "renamed to `handle_report`")]
-    pub fn joined(&mut self, now: Duration, from: GatewayId, joined: MemberReport) -> u32 {
-        self.handle_report(now, from, joined)
-    }
-
-    #[deprecated(note = "renamed to `report_lost`")]
-    pub fn lost(&mut self, by: GatewayId) {
-        self.report_lost(by)
-    }
-
-    #[deprecated(note = "renamed to `next_report`")]
-    pub fn say(&mut self, to: GatewayId) -> Option<MemberReport> {
-        self.next_report(to)
-    }
-}
-
-impl Reconciler {
-    #[deprecated(note = "renamed to `is_fully_programmed`")]
-    pub fn is_whole(&self) -> bool {
-        self.is_fully_programmed()
-    }
-
-    #[deprecated(note = "renamed to `audit_now`")]
-    pub fn look_now(&mut self) {
-        self.audit_now()
-    }
-
-    #[deprecated(note = "renamed to `on_event`")]
-    pub fn on(&mut self, now: Duration, plan: &Plan, event: Event) {
-        self.on_event(now, plan, event)
-    }
-
-    #[deprecated(note = "renamed to `on_plan_change`")]
-    pub fn planned(&mut self, delta: &Delta) {
-        self.on_plan_change(delta)
-    }
-}
-
-impl Registrar {
-    #[deprecated(note = "renamed to `handle_call`")]
-    pub fn call(
-        &mut self,
-        now: Now,
-        view: &dyn RegistrationView,
-        call: CallId,
-        kind: &Kind,
-    ) -> Vec<crate::registration::Effect> {
-        self.handle_call(now, view, call, kind)
-    }
-
-    #[deprecated(note = "renamed to `report_reception`")]
-    pub fn listen(&mut self, now: Duration, hears: bool) {
-        self.report_reception(now, hears)
-    }
-
-    #[deprecated(note = "renamed to `total_outage`")]
-    pub fn missed(&self) -> Option<Duration> {
-        self.total_outage()
-    }
-}
-
-impl Registration {
-    #[deprecated(note = "renamed to `has_same_attributes`")]
-    pub fn says_the_same(&self, other: &Self) -> bool {
-        self.has_same_attributes(other)
-    }
-}
-
-impl Walk {
-    #[deprecated(note = "renamed to `awaited_presence`")]
-    pub fn asks(&self) -> Option<Leaving> {
-        self.awaited_presence()
-    }
-
-    #[deprecated(note = "renamed to `set_presence_of_cell`")]
-    pub fn read(&mut self, cell: u32, presence: Presence) {
-        self.set_presence_of_cell(cell, presence)
-    }
-
-    #[deprecated(note = "renamed to `set_presence`")]
-    pub fn told(&mut self, presence: Presence) {
-        self.set_presence(presence)
     }
 }
 

@@ -32,7 +32,7 @@ pub use peering::{PeeringConfig, PeeringTls};
 pub use port_address::PortAddress;
 #[doc(hidden)]
 pub use reload::Reload;
-pub use section::{ApiSection, GatewaySection, SwitchSection};
+pub use section::{ApiConfig, ApiSection, GatewayConfig, GatewaySection, SwitchConfig, SwitchSection};
 
 #[doc(hidden)]
 pub use crate::compat::config::*;
@@ -100,33 +100,6 @@ pub struct ControllerConfig {
     pub site: SiteConfig,
 }
 
-/// `[gateway]`
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct GatewayConfig {
-    /// Gateway id, unique in the cluster.
-    pub id: u16,
-    /// Name of the gateway in messages.
-    pub name: String,
-    /// Unicast address of the gateway.
-    pub address: Ipv4Addr,
-}
-
-/// `[switch]`
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SwitchConfig {
-    /// `HOST:PORT` of the switch's P4Runtime server.
-    pub p4runtime: String,
-    /// P4Runtime device id.
-    #[serde(default = "one")]
-    pub device_id: u64,
-    /// The switch's program, as the common prefix of its files' names. Empty: the program that the controller was built
-    /// with.
-    #[serde(default)]
-    pub pipeline: PathBuf,
-}
-
 /// `[cluster]`
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -156,14 +129,6 @@ pub struct TlsConfig {
     pub ca: PathBuf,
     /// DNS name in the peers' certificates.
     pub name: String,
-}
-
-/// `[api]`
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ApiConfig {
-    /// Address for `dmux get`. Loopback only, because there is no authentication.
-    pub listen: SocketAddr,
 }
 
 /// `[api.remote]`: mutual TLS, PEM files.

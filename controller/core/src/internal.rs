@@ -1,12 +1,12 @@
-//! Items that only `dmux-controller` needs. They stand apart, because it re-exports the other modules to programs.
+//! For the crates of dmux: any release may change it.
 
 pub use crate::admission::Refused;
 pub use crate::model::format::{decode, encode};
 pub use crate::observed::NOT_EXPIRED;
 pub use crate::probing::stamps::ClockUnit;
 pub use crate::provisional::Provisional;
-pub use crate::router_checks::RouterChecks;
 pub use crate::site::next_hop_cells::{Reachability, own_cells, routes_by};
+pub use crate::{explain, model, plan};
 
 pub mod census {
     pub use crate::groups::census::*;

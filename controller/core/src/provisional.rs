@@ -127,9 +127,9 @@ impl Request {
     /// Applies all of the request's commands to a copy, which keeps the replica's log index.
     fn apply_to(&self, copy: &mut Model, key: RegistrationKey, at: u64) -> Reply {
         if matches!(self, Self::Register(wanted, _) if is_only_moved(copy, wanted)) {
-            copy.apply(copy.applied(), &self.command(copy, key, at));
+            copy.apply_command(copy.applied(), &self.command(copy, key, at));
         }
-        copy.apply(copy.applied(), &self.command(copy, key, at))
+        copy.apply_command(copy.applied(), &self.command(copy, key, at))
     }
 
     /// The next command for a state. A move costs no penalty, because the cluster's fault may have caused it.

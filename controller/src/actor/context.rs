@@ -16,8 +16,8 @@ use super::inbox::Input;
 use crate::arp_icmp::Outgoing;
 use crate::config::ControllerConfig;
 use crate::events::{self, Choices};
+use crate::internal::model::{Command, Model, RegistrationKey, Reply};
 use crate::known_state::KnownState;
-use crate::model::{Command, Model, RegistrationKey, Reply};
 use crate::plan::{Delta, Planner, Reconciler};
 use crate::registration::ProposalFailed;
 use crate::replicated::Replicated;
@@ -146,7 +146,7 @@ impl Context {
         let (store, inputs, within) = (self.store.clone(), self.inputs.clone(), self.propose_within());
         tokio::spawn(async move {
             let earliest_failure = tokio::time::Instant::now() + MIN_FAILURE_TIME;
-            let outcome = store.propose(command, within).await;
+            let outcome = store.propose_as::<Reply>(command, within).await;
             if outcome.is_err() {
                 tokio::time::sleep_until(earliest_failure).await;
             }
@@ -161,7 +161,7 @@ impl Context {
     pub fn propose_detached(&self, command: Command, failure: &'static str) {
         let (store, within) = (self.store.clone(), self.propose_within());
         tokio::spawn(async move {
-            if let Err(error) = store.propose(command, within).await {
+            if let Err(error) = store.propose_as::<Reply>(command, within).await {
                 tracing::debug!(%error, "{failure}");
             }
         });

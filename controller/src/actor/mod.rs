@@ -45,7 +45,6 @@ use self::inspection::ActorView;
 use self::observations::Observations;
 use self::routers::checks;
 use self::routers::checks::{CheckMessage, RouterChecking};
-use self::routers::paths::RouterPaths;
 use self::routers::probe_calls::Probes;
 use self::routers::registration::RouterRegistration;
 use self::site::announcement::{AnnouncementStatus, PrefixAnnouncement};
@@ -116,7 +115,6 @@ pub(crate) struct Actor {
     registration: RouterRegistration,
     probing: GatewayProbing,
     router_checks: RouterChecking,
-    router_paths: RouterPaths,
     observations: Observations,
     mac_learning: MacLearning,
     next_hops: NextHops,
@@ -165,8 +163,7 @@ impl Actor {
             clock_unit,
             registration: RouterRegistration::new(admission.clone()),
             probing: GatewayProbing::new(gateway, config.timers.probes()),
-            router_checks: RouterChecking::default(),
-            router_paths: RouterPaths::new(session.clone()),
+            router_checks: RouterChecking::new(session.clone()),
             observations: Observations::default(),
             mac_learning: MacLearning::new(&config.site),
             next_hops: NextHops::new(&config, &routing),
@@ -279,9 +276,7 @@ impl Actor {
             registration.report_rtts(cx, now.mono);
             wake.add(next_hops.tick(cx, observations, now.mono));
             wake.add(router_checks.tick(cx, &registration.registrar, now.mono));
-            wake.add(self.router_paths.tick(cx, &router_checks.in_use, now.mono));
-            let checks = (&router_checks.checks, self.router_paths.failed());
-            wake.add(observations.tick(cx, &mut registration.registrar, probing, checks, peers, now.mono));
+            wake.add(observations.tick(cx, &mut registration.registrar, probing, router_checks, peers, now.mono));
             wake.add(probing.select_watched(cx, now.mono));
             mac_learning.tick(cx);
             wake.add(attachment.tick(cx, now));
@@ -309,8 +304,8 @@ impl Actor {
             Input::Proposed(token, command, outcome) => {
                 self.registration.on_proposal(cx, &mut self.groups, now, (token, &command), outcome);
             }
-            Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.checks.vouch(key)),
-            Input::RoutersCounted(counters) => self.router_paths.on_counted(now.mono, counters),
+            Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.rounds.vouch(key)),
+            Input::RoutersCounted(counters) => self.router_checks.on_counted(now.mono, counters),
             Input::RegistryCall(kind, reply) => self.registration.on_call(cx, &mut self.groups, now, &kind, reply),
             Input::Claimed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
             Input::Renewed(outcomes) => {
@@ -385,14 +380,14 @@ impl Actor {
                 self.attachment.provisioning.state_changed();
                 if let Some(read) = self.reconciliation.entries_to_adopt(&event) {
                     let entries = read.entries.values();
-                    cx.replan(|planner, model| planner.restore(model, entries.clone()));
+                    cx.replan(|planner, model| planner.adopt_entries(model, entries.clone()));
                     self.mac_learning.restore(now.mono, entries.clone());
                     self.groups.adopt(self.registration.registrar.listening_clock(now.mono), entries.clone());
                     self.next_hops.adopt(&cx.config.site, now.mono, entries.clone());
                     self.peers.adopt(cx, entries);
                     self.mac_learning.tick(cx);
                 }
-                cx.reconciler.on_event(now.mono, cx.planner.plan(), event);
+                cx.reconciler.handle(now.mono, cx.planner.plan(), event);
             }
             SwitchEvent::Digest(list) => match list.digest_id {
                 LanSourceDigest::ID => self.mac_learning.on_digest(now.mono, &list),
@@ -424,17 +419,16 @@ impl Actor {
         match packet {
             Packet::Control { from, to, message } => match CheckMessage::decode(cx, from, message) {
                 Some(CheckMessage::Answer(router, nonce)) => {
-                    self.router_checks.checks.on_answer(&router, nonce);
-                    self.router_paths.on_answer(now.mono, router, nonce);
+                    self.router_checks.on_answer(now.mono, router, nonce);
                 }
                 Some(CheckMessage::SelfTest(nonce)) => {
-                    self.router_paths.on_self_test(now.mono, nonce);
+                    self.router_checks.series.on_self_test(now.mono, nonce);
                     self.groups.checks.on_self_test(now.mono, nonce);
                 }
                 None => self.registration.on_message(cx, &mut self.groups, now, (from, to), message),
             },
             Packet::CheckReply { reply: CheckReply::Undeliverable { from_port: DMUX_PORT, to, payload }, .. } => {
-                self.router_paths.on_undeliverable(now.mono, to, payload);
+                self.router_checks.on_undeliverable(now.mono, to, payload);
             }
             Packet::CheckReply { frame, reply } => self.groups.checks.on_reply(cx, now.mono, frame, reply),
             Packet::ProbeReply { from, probe, .. } if from == cx.config.gateway.address => {

@@ -9,9 +9,11 @@ use dmux_wire::GatewayId;
 use super::cluster::probing::GatewayProbing;
 use super::context::Context;
 use super::groups::peer_exchange::PeerExchange;
+use super::routers::checks::RouterChecking;
 use crate::arp_icmp::PathMtus;
 use crate::events;
-use crate::internal::{NOT_EXPIRED, RouterChecks};
+use crate::internal::NOT_EXPIRED;
+use crate::internal::path_checks::rounds::Rounds;
 use crate::model::{Model, Registration, RegistrationKey};
 use crate::registration::Registrar;
 use crate::selection::LocalState;
@@ -39,7 +41,7 @@ impl Observations {
         cx: &mut Context,
         registrar: &mut Registrar,
         probing: &GatewayProbing,
-        (checks, failed_paths): (&RouterChecks, &BTreeSet<RegistrationKey>),
+        checks: &RouterChecking,
         peers: &mut PeerExchange,
         now: Duration,
     ) -> Option<Duration> {
@@ -60,8 +62,8 @@ impl Observations {
         let mut router_due = None;
         let replanned = cx.state.read(|r| {
             router_due = self.observe_routers(&mut local, r, now, unix_ms);
-            local.dead = dead_routers(r, registrar, checks, local.gateway, unix_ms);
-            for key in failed_paths {
+            local.dead = dead_routers(r, registrar, &checks.rounds, local.gateway, unix_ms);
+            for key in checks.series.failed() {
                 local.dead.entry(*key).or_insert(NOT_EXPIRED);
             }
             (local != *cx.planner.local()).then(|| {
@@ -128,7 +130,7 @@ impl Observations {
 fn dead_routers(
     model: &Model,
     registrar: &Registrar,
-    checks: &RouterChecks,
+    checks: &Rounds,
     own: GatewayId,
     unix_ms: u64,
 ) -> BTreeMap<RegistrationKey, u64> {

@@ -27,6 +27,7 @@ use crate::config::{ControllerConfig, RoutingConfig};
 use crate::internal::ClockUnit;
 use crate::known_state::KnownState;
 use crate::model::{Destination, Model};
+use crate::plan::Reconciler;
 use crate::registration::Authorities;
 use crate::replicated::Replicated;
 use crate::switch::session::{PacketOutSink, SwitchAction, SwitchInput};
@@ -55,7 +56,7 @@ pub struct SimulatedController {
 
 impl SimulatedController {
     /// Starts the tasks. The receiver yields the actions for the switch.
-    pub fn start(parts: Parts) -> (Self, mpsc::Receiver<SwitchAction>) {
+    pub fn spawn(parts: Parts, prepare: fn(&mut Reconciler)) -> (Self, mpsc::Receiver<SwitchAction>) {
         let Parts { config, store, authorities, secret, wall, frames } = parts;
         let config = Arc::new(config);
         let (epoch_tx, epoch) = watch::channel(None);
@@ -82,7 +83,8 @@ impl SimulatedController {
             routing: RoutingConfig::default(),
             local_drain: watch::channel(None).1,
         };
-        let actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
+        let mut actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
+        prepare(&mut actor.cx.reconciler);
         let state = actor.known_state();
         let mut tasks = JoinSet::new();
         tasks.spawn(actor.run(input_rx));
@@ -145,7 +147,7 @@ pub struct SwitchInputs(mpsc::Sender<Input>);
 
 impl SwitchInputs {
     /// Returns whether the controller is still running.
-    pub async fn send(&self, input: SwitchInput) -> bool {
+    pub async fn deliver(&self, input: SwitchInput) -> bool {
         self.0.send(Input::Switch(input)).await.is_ok()
     }
 }

@@ -93,7 +93,7 @@ impl StatusPublisher {
         let switch = self.switch_status(cx, silent_since.is_some());
         self.snapshot.send_replace(Snapshot {
             switch,
-            planned: plan.entries().len(),
+            planned: plan.table_entries().len(),
             applied: plan.applied(),
             peers: self.peers.clone(),
             tables: self.tables.clone(),

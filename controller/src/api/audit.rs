@@ -153,13 +153,13 @@ impl DryRun {
         let description: String = describe(&before, &command).chars().take(MAX_DESCRIPTION).collect();
         let tried = tokio::task::spawn_blocking(move || {
             let mut after = before.clone();
-            let reply = after.0.apply(applied + 1, &command);
+            let reply = after.0.apply_command(applied + 1, &command);
             if let Some(refusal) = reply.refusal() {
                 return Err(status_with_name(&before, refusal));
             }
             let planned = |model| plan(model, &local, &site, &Selection::default()).0;
             let (before, after) = (planned(&before), planned(&after));
-            Ok(before.changes(&after).map(|(how, key)| (how, key.to_string())).collect::<Vec<_>>())
+            Ok(before.changed_keys(&after).map(|(how, key)| (how, key.to_string())).collect::<Vec<_>>())
         });
         match tried.await {
             Ok(Ok(changes)) => {

@@ -359,10 +359,10 @@ mod tests {
         commands.extend(routers.map(|registration| Command::Register { at: 0, registration }));
         let mut model = Model::new();
         for (index, command) in (1..).zip(&commands) {
-            assert_eq!(model.apply(index, command).refusal(), None);
+            assert_eq!(model.apply_command(index, command).refusal(), None);
         }
         // It does not fit before the short-term lease ends, so it waits.
-        assert!(model.apply(100, &claim(3, 35, LeaseKind::Long)).refusal().is_some());
+        assert!(model.apply_command(100, &claim(3, 35, LeaseKind::Long)).refusal().is_some());
         model
     }
 

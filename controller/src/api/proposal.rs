@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::refusals::status_with_name;
 use super::{audit, backend};
-use crate::model::{Command, Reply};
+use crate::internal::model::{Command, Reply};
 use crate::replicated::Replicated;
 
 /// The end of the message about a change that may or may not be applied.
@@ -26,7 +26,7 @@ pub(crate) async fn propose(
         return Err(trial.of(store, command).await);
     }
     backend::wait_for_quorum(store, within).await?;
-    match store.propose(command, within).await {
+    match store.propose_as::<Reply>(command, within).await {
         Ok((_, Reply::Refused(refusal))) => Err(store.read(|r| status_with_name(r, &refusal))),
         Ok(applied) => Ok(applied),
         Err(error @ ProposeError::Unknown { .. }) => Err(Status::unavailable(format!("{error}. {OUTCOME_UNKNOWN}"))),

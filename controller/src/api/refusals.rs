@@ -4,7 +4,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::names::GatewayNames;
-use crate::model::{Model, Refusal};
+use crate::internal::model::{Model, Refusal};
 
 /// Metadata key of a refusal: the highest rate that would have been granted, bit/s.
 pub const FITS_KEY: &str = "dmux-fits-bit-s";
@@ -39,6 +39,7 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
         | R::NoSuchMetalink
         | R::NoSuchGroup => Code::NotFound,
         R::BadConfig(_)
+        | R::Peering(_)
         | R::TooManyBuckets(_)
         | R::BadRevocation(_)
         | R::BadMetanet(_)
@@ -77,7 +78,7 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Command, Gateway, Limit};
+    use crate::internal::model::{Command, Gateway, Limit};
 
     #[test]
     fn a_refusal_names_its_gateway() {
@@ -85,7 +86,7 @@ mod tests {
         let unicast = [192, 0, 2, 1].into();
         let gateway = Gateway { id, name: "berlin".into(), unicast, api: "192.0.2.1:51710".into(), node: 1 };
         let mut model = Model::default();
-        model.apply(1, &Command::PutGateway { at: 0, gateway });
+        model.apply_command(1, &Command::PutGateway { at: 0, gateway });
         let status = status_with_name(&model, &Refusal::GatewayTaken { gateway: id, node: 1 });
         assert_eq!(status.code(), Code::Aborted);
         assert!(status.message().starts_with("gateway berlin belongs to node 1;"), "{status}");

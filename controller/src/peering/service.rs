@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 
 use super::connection::{Connection, Dial, unavailable};
 use crate::actor::clock::{Clock, WallClock};
-use crate::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal, Reason};
-use crate::model::{Fingerprint, Refusal, Reply};
+use crate::internal::model::peering::{ClusterId, Description, PeeringChange, PeeringRefusal, Reason};
+use crate::internal::model::{Fingerprint, Refusal, Reply};
 use crate::replicated::Replicated;
 
 /// Timeout of a connection with its TLS handshake.
@@ -82,11 +82,13 @@ impl Peering {
 
     /// Proposes a change, and waits until this replica has it.
     pub(super) async fn propose(&self, change: PeeringChange) -> Result<(), PeeringRefusal> {
-        let proposed = self.store.propose(change.at(self.clock.unix_ms()), CLUSTER_WITHIN).await;
+        let proposed = self.store.propose_as::<Reply>(change.at(self.clock.unix_ms()), CLUSTER_WITHIN).await;
         let (index, reply) = proposed.map_err(unavailable)?;
         // After a timeout the next comparison with the replica repeats the change, which is harmless.
         let _ = tokio::time::timeout(CLUSTER_WITHIN, self.store.changed().wait_for(|applied| *applied >= index)).await;
         match reply {
+            Reply::Refused(Refusal::Peering(refusal)) => Err(refusal),
+            // The same before format version 22.
             Reply::Refused(Refusal::BadConfig(why)) => Err(Reason::Conflict.because(why)),
             Reply::Refused(refusal) => Err(Reason::Conflict.because(refusal.to_string())),
             _ => Ok(()),

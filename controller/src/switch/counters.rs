@@ -6,13 +6,13 @@ use dmux_api::v1;
 use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{CounterData, CounterEntry, DirectCounterEntry, Index, MeterConfig, TableEntry};
-use dmux_tables::codec::KeyReader;
-use dmux_tables::{Array, MetalinkRxTable, MetalinkTxTable, Table, counters};
+use dmux_tables::internal::codec::KeyReader;
+use dmux_tables::internal::{Array, MetalinkRxTable, MetalinkTxTable, Table, counters};
 
 use super::io::{Counted, meter_rate};
+use crate::internal::plan::{Entry, Key};
 use crate::lending;
 use crate::model::{Cell, Mli};
-use crate::plan::{Entry, Key};
 
 /// Maximum counters in one read, because a switch accepts no writes while it prepares an answer.
 pub(super) const READ_AT_ONCE: usize = 1_024;

@@ -7,19 +7,20 @@ use dmux_api::v1::{DropCount, TableUse};
 use dmux_p4rt::client::{Session, SessionError, delete, insert, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{self, CounterData, Index, MeterConfig, MeterEntry, TableEntry};
-use dmux_tables::codec::KeyReader;
-use dmux_tables::{
+use dmux_tables::internal::codec::KeyReader;
+use dmux_tables::internal::{
     Array, DiscoveryPortTable, MemberKey, MemberTable, MetalinkRxTable, MetalinkTxTable, RouterKey, RouterTable,
     SuspicionDigest, TABLES, Table, counters, meters, registers,
 };
-use dmux_wire::{DropReason, PuntReason};
+use dmux_wire::PuntReason;
+use dmux_wire::internal::DropReason;
 
 use super::{member_keys, static_entities};
-use crate::explain::Lookup;
 use crate::groups::Cell;
+use crate::internal::explain::Lookup;
+use crate::internal::plan::{Entry, Key, MeterRate, PuntRate, ReadBack, UnknownEntry, Update, UpdateError};
 use crate::mac_table;
 use crate::model::GroupAddress;
-use crate::plan::{Entry, Key, MeterRate, PuntRate, ReadBack, UnknownEntry, Update, UpdateError};
 
 /// Packet and byte count of an entry or a counter cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +96,7 @@ pub(crate) async fn best_entry(session: &Session, lookup: &Lookup) -> Result<Opt
 }
 
 fn decoded(
-    entries: impl Iterator<Item = Result<Entry, dmux_tables::DecodeError>>,
+    entries: impl Iterator<Item = Result<Entry, dmux_tables::internal::DecodeError>>,
 ) -> Result<BTreeMap<Key, Entry>, String> {
     let foreign = |why| format!("it holds an entry that is not of the gateway program: {why}");
     entries.map(|entry| entry.map(|entry| (entry.key(), entry)).map_err(foreign)).collect()
@@ -305,7 +306,7 @@ pub(crate) fn table_use(entries: &BTreeMap<u32, u64>, sizes: &Sizes) -> Vec<Tabl
 
 #[cfg(test)]
 mod tests {
-    use dmux_tables::{LanForwardAction, LanForwardKey, LanSourceAction, LanSourceKey, PortId, VlanId};
+    use dmux_tables::internal::{LanForwardAction, LanForwardKey, LanSourceAction, LanSourceKey, PortId, VlanId};
     use dmux_wire::MacAddr;
 
     use super::*;
@@ -317,7 +318,7 @@ mod tests {
         let encoded = complete_entry(source, None);
         assert_eq!(encoded.idle_timeout_ns, 300_000_000_000);
         assert_eq!(Entry::decode(&encoded), Ok(source), "which is not compared");
-        let key = LanForwardKey { link: dmux_tables::AccessLinkIndex(1), vid, dst: mac };
+        let key = LanForwardKey { link: dmux_tables::internal::AccessLinkIndex(1), vid, dst: mac };
         assert_eq!(complete_entry((key, LanForwardAction::ToPort { port }).into(), None).idle_timeout_ns, 0);
     }
 

@@ -5,9 +5,9 @@
 use std::borrow::Cow;
 
 use dmux_p4rt::p4::v1::TableEntry;
-use dmux_tables::{DecodeError, MemberTable, Table, codec};
+use dmux_tables::internal::{DecodeError, MemberTable, Table, codec};
 
-use crate::plan::{Entry, Key};
+use crate::internal::plan::{Entry, Key};
 
 /// The id of the field `group`: the last of the key.
 const GROUP: u32 = MemberTable::FIELDS[MemberTable::FIELDS.len() - 1];
@@ -53,7 +53,7 @@ pub(super) fn with_group(entry: &TableEntry) -> Cow<'_, TableEntry> {
 
 #[cfg(test)]
 mod tests {
-    use dmux_tables::{AnycastAddressAction, AnycastAddressKey, MemberAction, MemberKey};
+    use dmux_tables::internal::{AnycastAddressAction, AnycastAddressKey, MemberAction, MemberKey};
 
     use super::*;
 

@@ -4,10 +4,12 @@
 use dmux_p4rt::P4Info;
 use dmux_p4rt::client::{MeterCell, MeterCells};
 use dmux_p4rt::p4::v1::TableEntry;
-use dmux_tables::{DiscoveryPortTable, MetalinkRxAction, MetalinkRxTable, MetalinkTxAction, MetalinkTxTable, Table};
+use dmux_tables::internal::{
+    DiscoveryPortTable, MetalinkRxAction, MetalinkRxTable, MetalinkTxAction, MetalinkTxTable, Table,
+};
 
+use crate::internal::plan::Entry;
 use crate::model::METALINK_CELLS;
-use crate::plan::Entry;
 
 /// The ids of a program's meter arrays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl MeterArrays {
 #[cfg(test)]
 pub(super) mod tests {
     use dmux_p4rt::p4::config::v1;
-    use dmux_tables::{
+    use dmux_tables::internal::{
         DiscoveryPortAction, DiscoveryPortKey, EndpointIndex, MetalinkRxKey, MetalinkTxKey, Mli, OutOfProfile,
         P4INFO_TEXT, PortId, Priority8, RouterAction, RouterIndex, RouterKey, VlanId,
     };

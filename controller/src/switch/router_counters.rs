@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{DirectCounterEntry, TableEntry};
-use dmux_tables::codec::KeyReader;
-use dmux_tables::{ReturnSourceKey, ReturnSourceTable, RouterKey, RouterTable, Table};
+use dmux_tables::internal::codec::KeyReader;
+use dmux_tables::internal::{ReturnSourceKey, ReturnSourceTable, RouterKey, RouterTable, Table};
 
 use super::counters::READ_AT_ONCE;
 use super::io::Counted;
 use crate::internal::path_checks::traffic::RouterCounters;
+use crate::internal::plan::Key;
 use crate::model::{RegistrationKey, RouterIndex};
-use crate::plan::Key;
 
 /// Reads the counters of these routers. Entries that the switch does not have count as zero.
 pub(crate) async fn read(
@@ -25,7 +25,7 @@ pub(crate) async fn read(
         for &(key, index) in routers {
             let source = ReturnSourceKey { src: *key.router.ip(), src_port: key.router.port(), protocol: key.protocol };
             owners.insert(Key::from(source), key);
-            owners.insert(Key::from(RouterKey { router: dmux_tables::RouterIndex(index.0) }), key);
+            owners.insert(Key::from(RouterKey { router: dmux_tables::internal::RouterIndex(index.0) }), key);
         }
         let wanted = owners.keys().map(|key| {
             Kind::DirectCounterEntry(DirectCounterEntry { table_entry: Some(key.encode()), data: None }).into()

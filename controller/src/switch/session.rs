@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::metering::MeterArrays;
 use super::pipeline::Pipeline;
 use super::{clone_session, io};
-use crate::plan::{self, Action};
+use crate::internal::plan::{self, Action};
 
 /// Pause before a reconnect, and so the longest wait of a restarted switch.
 const RECONNECT: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(1) };

@@ -22,7 +22,7 @@ use dmux_p4rt::p4::v1::{
 use dmux_p4rt::status::{self, UpdateError, UpdateResult};
 use dmux_p4rt::tofino::TofinoConfig;
 use dmux_p4rt::{ElectionId, bytestring};
-use dmux_tables::{Prefix, RouterAction, RouterIndex, RouterKey, SourceGuardAction, SourceGuardKey};
+use dmux_tables::internal::{Prefix, RouterAction, RouterIndex, RouterKey, SourceGuardAction, SourceGuardKey};
 use dmux_wire::ProtocolId;
 use parking_lot::Mutex;
 use prost::Message;
@@ -35,9 +35,9 @@ use super::clone_session;
 use super::io::{self, Counted};
 use super::metering::{MeterArrays, tests as metering};
 use super::pipeline::Pipeline;
-use crate::explain::{Ingress, Question, Walk};
+use crate::internal::explain::{Ingress, Question, Walk};
+use crate::internal::plan::{Entry, MeterRate, Update};
 use crate::model::Destination;
-use crate::plan::{Entry, MeterRate, Update};
 
 /// The server's maximum message size.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -246,7 +246,7 @@ async fn a_program_of_tens_of_mebibytes_replaces_another() {
         ("gateway.tofino.bin", [0xff].as_slice()),
         ("gateway.context.json", &context),
         ("gateway.bfrt.json", b"{}"),
-        ("gateway.p4info.txtpb", dmux_tables::P4INFO_TEXT.as_bytes()),
+        ("gateway.p4info.txtpb", dmux_tables::internal::P4INFO_TEXT.as_bytes()),
     ] {
         fs::write(folder.join(name), bytes).unwrap();
     }
@@ -287,7 +287,7 @@ async fn missing_objects_do_not_fail_the_read_back() {
 #[tokio::test]
 async fn indirect_meters_read_back_like_direct_ones() {
     let (stratum, session) = connected().await;
-    let mut info = dmux_p4rt::P4Info::from_text(dmux_tables::P4INFO_TEXT).unwrap().raw().clone();
+    let mut info = dmux_p4rt::P4Info::from_text(dmux_tables::internal::P4INFO_TEXT).unwrap().raw().clone();
     metering::to_arrays(&mut info);
     session.keep_meters_in(MeterArrays::of(&dmux_p4rt::P4Info::new(info).unwrap()).unwrap().cells());
 

@@ -20,6 +20,13 @@ fn tunnel(n: u32, port: u16) -> Entry {
     (RouterKey { router: RouterIndex(n) }, RouterAction::Tunnel { dst, dst_port: port }).into()
 }
 
+/// A session that takes the mastership from the gateway's own controller, so that nothing else is written.
+pub async fn take_over(endpoint: String) -> (Session, impl Sized) {
+    let mut target = Target::new(format!("http://{endpoint}"), 1);
+    target.call_timeout = PATIENCE;
+    Session::connect(target, Some(ElectionId::of_epoch(1_000_000, 9))).await.expect("a session")
+}
+
 #[test]
 fn a_write_is_answered_while_a_full_switch_is_being_read_back() {
     let _processors = reserve_processors();
@@ -27,11 +34,7 @@ fn a_write_is_answered_while_a_full_switch_is_being_read_back() {
     let endpoint = gateway.api.synced().endpoint;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        // The gateway's own controller loses mastership, so that nothing else is written.
-        let mut target = Target::new(format!("http://{endpoint}"), 1);
-        target.call_timeout = PATIENCE;
-        let primary = Some(ElectionId::of_epoch(1_000_000, 9));
-        let (session, _events) = Session::connect(target, primary).await.expect("a session");
+        let (session, _events) = take_over(endpoint).await;
         let before = read_back(&session).await.expect("the switch is read").entries.len();
         let inserts: Vec<_> = (1..=MANY).map(|n| Update::Insert(tunnel(n, 1), None)).collect();
         for batch in inserts.chunks(BATCH) {

@@ -13,6 +13,7 @@ mod dependencies;
 mod docs;
 mod earlier_names;
 mod earlier_paths;
+mod earlier_plans;
 mod earlier_types;
 mod endpoints;
 mod explain;

@@ -17,7 +17,7 @@ use tonic::Code;
 const ROUTERS: u32 = 100_000;
 
 /// A state whose routers belong to another gateway, so that this one does not expect their keepalives.
-fn model() -> Model {
+pub fn model(routers: u32) -> Model {
     let mut model = Model::new();
     let mut apply = |command| {
         let index = model.applied() + 1;
@@ -27,7 +27,7 @@ fn model() -> Model {
     let unicast = Ipv4Addr::new(192, 0, 2, 9);
     let there = Site { id: GatewayId(9), name: "elsewhere".into(), unicast, api: String::new(), node: 9 };
     apply(Command::PutGateway { at: 0, gateway: there });
-    for n in 0..ROUTERS {
+    for n in 0..routers {
         let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 1).to_bits() + n);
         let registration = Registration {
             key: RegistrationKey { protocol: ProtocolId(41), router: SocketAddrV4::new(address, 4000) },
@@ -53,7 +53,7 @@ fn prepare(runtime: &Runtime, dir: &Path, address: String) {
         let start = Start::Bootstrap { members: [(1, address)].into() };
         let mut config = StoreConfig::new(1, dir, Listen::Addr("127.0.0.1:0".parse().expect("an address")), start);
         config.snapshots = SnapshotPolicy { every: 1, keep: 1 };
-        let store = Store::open(config, Replicated(model())).await.expect("a store");
+        let store = Store::open(config, Replicated(model(ROUTERS))).await.expect("a store");
         store.wait_ready(PATIENCE).await.expect("a leader");
         // The initial state is written to disk only with a snapshot, which needs a log entry.
         let nothing = Command::Unrevoke { at: 0, fingerprint: "00".repeat(32).parse().expect("a fingerprint") };

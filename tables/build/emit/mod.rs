@@ -12,6 +12,7 @@ use crate::order;
 use crate::p4info::{self, P4Info, Param, Table};
 use crate::rules::{self, Target, refers_to};
 
+const RELEASED: &str = include_str!("../released.txt");
 const DERIVES: &str = "#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]";
 
 /// A field of a generated struct or variant.
@@ -94,10 +95,7 @@ pub fn tables(info: &P4Info) -> Result<String, Error> {
         newtypes: BTreeMap::new(),
         out: String::new(),
     };
-    for table in &info.tables {
-        emitter.table(table)?;
-    }
-    emitter.any()?;
+    emitter.tables()?;
     for header in &info.headers {
         emitter.header(header)?;
     }
@@ -118,7 +116,12 @@ pub fn tables(info: &P4Info) -> Result<String, Error> {
     Ok(emitter.out)
 }
 
-impl Emitter<'_> {
+fn released_actions(table: &str) -> Option<Vec<&'static str>> {
+    let actions = RELEASED.lines().find_map(|line| line.strip_prefix(table)?.strip_prefix(' '))?;
+    Some(actions.split(' ').collect())
+}
+
+impl<'a> Emitter<'a> {
     /// The type of a field. `at` is the table and the field itself, if it is part of a key.
     fn rust_type(
         &mut self,
@@ -185,7 +188,33 @@ impl Emitter<'_> {
         Ok(fields)
     }
 
-    fn table(&mut self, table: &Table) -> Result<(), Error> {
+    /// All tables in the module `internal`, and the released ones again beside it. Both share the keys.
+    fn tables(&mut self) -> Result<(), Error> {
+        let mut internal = String::new();
+        let mut all = String::new();
+        let mut released = String::new();
+        for table in &self.info.tables {
+            let mut binding = self.bind(table)?;
+            binding.emit(&mut internal)?;
+            binding.sample(&mut internal)?;
+            all += &binding.macro_row();
+
+            let Some(actions) = released_actions(&table.preamble.name) else {
+                binding.key(&mut internal)?;
+                continue;
+            };
+            binding.emit_released(&actions, &mut self.out)?;
+            released += &binding.macro_row();
+        }
+
+        writeln!(self.out, "any::any_table! {{ {released} }}\ncompat::conversions! {{ {released} }}")?;
+        writeln!(self.out, "/// All tables and actions, for the crates of dmux: any release may change it.")?;
+        writeln!(self.out, "pub mod internal {{\npub use crate::*;\n{internal}")?;
+        writeln!(self.out, "crate::any::any_table! {{ {all} }}\ncrate::any::table_list! {{ {all} }}\n}}")?;
+        Ok(())
+    }
+
+    fn bind(&mut self, table: &'a Table) -> Result<Binding<'a>, Error> {
         let fields = self.key_fields(table)?;
         let info = self.info;
         let mut actions = Vec::new();
@@ -196,6 +225,6 @@ impl Emitter<'_> {
         let all = fields.iter().chain(actions.iter().flat_map(|(_, params)| params));
         self.widths.extend(all.map(|f| (f.rust.clone(), f.bits)));
         let stage = self.stages[&table.preamble.name];
-        Binding::new(table, fields, actions, stage).emit(&mut self.out)
+        Ok(Binding::new(table, fields, actions, stage))
     }
 }

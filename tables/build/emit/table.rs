@@ -25,17 +25,32 @@ impl<'a> Binding<'a> {
     }
 
     pub fn emit(&self, out: &mut String) -> Result<(), Error> {
-        self.key(out)?;
         self.action_enum(out)?;
         self.constants(out)?;
         self.encode(out)?;
         self.decode(out)?;
         writeln!(out, "}}\n")?;
-        self.sample(out)
+        Ok(())
+    }
+
+    /// The table with only these actions, and their conversions from and to those of `internal`.
+    pub fn emit_released(&mut self, actions: &[&str], out: &mut String) -> Result<(), Error> {
+        self.actions.retain(|(action, _)| actions.contains(&action.preamble.name.as_str()));
+        self.key(out)?;
+        self.emit(out)?;
+
+        let variants = self.actions.iter().map(|(action, params)| variant_name(action) + &pattern(params));
+        let variants = variants.collect::<Vec<_>>().join(", ");
+        Ok(writeln!(out, "compat::conversions! {{ {}Action: {variants} }}", self.camel)?)
+    }
+
+    /// The table as an argument of `any_table!`.
+    pub fn macro_row(&self) -> String {
+        format!("{0}, {0}Table, {0}Key, {0}Action, {1:?};\n", self.camel, self.table.preamble.name)
     }
 
     /// The key struct and its `Display`.
-    fn key(&self, out: &mut String) -> Result<(), Error> {
+    pub fn key(&self, out: &mut String) -> Result<(), Error> {
         let name = &self.table.preamble.name;
         let camel = &self.camel;
         writeln!(out, "/// The key of an entry of `{name}`.\n{DERIVES}\npub struct {camel}Key {{")?;
@@ -196,7 +211,7 @@ impl<'a> Binding<'a> {
     }
 
     /// Random entries for property tests.
-    fn sample(&self, out: &mut String) -> Result<(), Error> {
+    pub fn sample(&self, out: &mut String) -> Result<(), Error> {
         let name = &self.table.preamble.name;
         let camel = &self.camel;
         writeln!(out, "#[cfg(test)]\nimpl crate::sample::Sample for ({camel}Key, {camel}Action) {{")?;

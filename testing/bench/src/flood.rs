@@ -200,8 +200,8 @@ impl<'a> World<'a> {
         let effects = self.handle(at, CERTIFIED, &message)?;
         for effect in &effects {
             if let Effect::Propose { token, command } = effect {
-                let reply = self.model.apply(self.model.applied() + 1, command);
-                let effects = self.registrar.committed(self.now(self.idle_at), *token, Ok(reply));
+                let reply = self.model.apply_command(self.model.applied() + 1, command);
+                let effects = self.registrar.on_committed(self.now(self.idle_at), *token, Ok(reply));
                 ensure!(matches!(answer(&effects)?, Some(Kind::Accepted(_))), "not accepted: {effects:?}");
                 return Ok(self.idle_at - at);
             }

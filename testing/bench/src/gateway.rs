@@ -14,8 +14,8 @@ use dmux_controller::model::{GroupAddress, Transport};
 use dmux_lab::CPU_PORT;
 use dmux_p4rt::P4Info;
 use dmux_p4rt::p4::v1::TableEntry;
-use dmux_tables::ForwardingMethod::Translated;
-use dmux_tables::{
+use dmux_tables::internal::ForwardingMethod::Translated;
+use dmux_tables::internal::{
     AnyEntry, AnycastAddressAction, AnycastAddressKey, BucketAction, BucketKey, DemuxAction, DemuxKey, GroupAction,
     GroupBucketAction, GroupBucketKey, GroupKey, Ipv4RouteAction, Ipv4RouteKey, LocalServiceAction, LocalServiceKey,
     MemberAction, MemberKey, NexthopAction, NexthopIndex, NexthopKey, PortId, PortRole, PortRoleAction, PortRoleKey,
@@ -368,7 +368,7 @@ mod tests {
         let keys: HashSet<_> =
             entries.iter().map(|e| format!("{} {:?} {}", e.table_id, e.r#match, e.priority)).collect();
         assert_eq!(keys.len(), entries.len());
-        assert!(entries.is_sorted_by_key(|e| dmux_tables::write_order(e.table_id)));
+        assert!(entries.is_sorted_by_key(|e| dmux_tables::internal::write_order(e.table_id)));
     }
 
     #[test]

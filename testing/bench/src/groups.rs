@@ -147,7 +147,7 @@ fn model(groups: u32) -> Result<Model> {
     });
     let first = [Replicated::RaiseLevel { level: Level::NEWEST }, Replicated::PutGateway { at: 0, gateway }];
     for command in first.into_iter().chain(groups) {
-        if let Some(refusal) = model.apply(model.applied() + 1, &command).refusal() {
+        if let Some(refusal) = model.apply_command(model.applied() + 1, &command).refusal() {
             bail!("{refusal}");
         }
     }
@@ -259,7 +259,7 @@ fn many_groups() -> Result<(f64, usize)> {
     let before = resident()?;
     let model = model(GROUPS)?;
     let mut planner = planner(&model)?;
-    let without = planner.plan().entries().len();
+    let without = planner.plan().table_entries().len();
     let mut members = Members::default();
     for n in 0..ACTIVE {
         let member = SocketAddrV4::new(Ipv4Addr::from(0x0a00_0000 + n), 80);
@@ -267,5 +267,5 @@ fn many_groups() -> Result<(f64, usize)> {
     }
     planner.update_members(&model, members.take_changes());
     let grown = resident()?.saturating_sub(before) as f64 / 1e6;
-    Ok((grown, planner.plan().entries().len() - without))
+    Ok((grown, planner.plan().table_entries().len() - without))
 }

@@ -116,7 +116,7 @@ pub fn model(senders: &[Sender]) -> Result<Model> {
         api: String::new(),
         node: 1,
     };
-    let mut apply = |command: &Command| match model.apply(model.applied() + 1, command).refusal() {
+    let mut apply = |command: &Command| match model.apply_command(model.applied() + 1, command).refusal() {
         Some(refusal) => bail!("{refusal}"),
         None => Ok(()),
     };

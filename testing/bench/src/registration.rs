@@ -26,7 +26,7 @@ use dmux_lab::wait::until_async;
 use dmux_lab::{DEVICE_ID, Gateway, Processes};
 use dmux_p4rt::client::{Events, Session, Target};
 use dmux_p4rt::p4::v1::Entity;
-use dmux_tables::{AnyKey, DemuxKey, ReturnSourceKey};
+use dmux_tables::internal::{AnyKey, DemuxKey, ReturnSourceKey};
 use dmux_wire::DMUX_PORT;
 use tokio::task::JoinSet;
 

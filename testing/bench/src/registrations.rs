@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_controller::config::ConfigBuilder;
+use dmux_controller::internal::plan::{Action, Event, Planner, ReadBack, Reconciler, ReconcilerOptions, SiteConfig};
 use dmux_controller::model::{Command, Config, Gateway, Model, Policy, ProtocolConfig, Registration, RegistrationKey};
-use dmux_controller::plan::{Action, Event, Planner, ReadBack, Reconciler, ReconcilerOptions, SiteConfig};
-use dmux_controller::runtime::{read_back, write};
+use dmux_controller::runtime::internal::{read_back, write};
 use dmux_controller::selection::{LocalState, Selection};
 use dmux_wire::{GatewayId, MacAddr, ProtocolId, ProviderId};
 
@@ -76,7 +76,7 @@ pub fn measure(options: &Options, pipeline: &Pipeline, dir: &Path) -> Result<Sec
             let began = Instant::now();
             let planner = Planner::new(site()?, &model, LocalState::new(OWN), &Selection::default());
             samples.push(began.elapsed().as_secs_f64());
-            ensure!(planner.plan().entries().len() > 2 * MANY_REGISTRATIONS as usize, "the plan is too small");
+            ensure!(planner.plan().table_entries().len() > 2 * MANY_REGISTRATIONS as usize, "the plan is too small");
         }
         section.rows.push(alone(format!("complete plan, {}", spread.name), "s", samples));
     }
@@ -92,7 +92,7 @@ pub fn measure(options: &Options, pipeline: &Pipeline, dir: &Path) -> Result<Sec
     for spread in SPREADS {
         let planner =
             Planner::new(site()?, &model(spread, MANY_REGISTRATIONS)?, LocalState::new(OWN), &Selection::default());
-        let entries = planner.plan().entries().len();
+        let entries = planner.plan().table_entries().len();
         let mut samples = Vec::new();
         for _ in 0..repetitions {
             samples.push(runtime.block_on(fill(pipeline, dir, &planner))?.as_secs_f64());
@@ -164,7 +164,7 @@ pub fn registration(spread: ProtocolDistribution, n: u32) -> Registration {
 }
 
 pub fn apply(model: &mut Model, command: &Command) -> Result<()> {
-    match model.apply(model.applied() + 1, command).refusal() {
+    match model.apply_command(model.applied() + 1, command).refusal() {
         Some(refusal) => bail!("{refusal}"),
         None => Ok(()),
     }
@@ -218,7 +218,7 @@ impl Node {
         let model = model(spread, count)?;
         let planner = Planner::new(site()?, &model, LocalState::new(OWN), &Selection::default());
         let mut node = Self { model, planner, reconciler: Reconciler::new(ReconcilerOptions::default()) };
-        node.reconciler.on_event(Duration::ZERO, node.planner.plan(), Event::Connected);
+        node.reconciler.handle(Duration::ZERO, node.planner.plan(), Event::Connected);
         node.settle();
         Ok(node)
     }
@@ -228,13 +228,13 @@ impl Node {
         let plan = self.planner.plan();
         let mut written = 0;
         loop {
-            let event = match self.reconciler.next(Duration::ZERO, plan) {
+            let event = match self.reconciler.next_action(Duration::ZERO, plan) {
                 Action::Wait { .. } => return written,
                 Action::CheckPipeline => Event::Pipeline(Ok(true)),
                 Action::SetPipeline => Event::PipelineSet(Ok(())),
                 Action::ReadBack => Event::ReadBack(Ok(ReadBack {
-                    entries: plan.entries().clone(),
-                    meters: plan.meters().clone(),
+                    entries: plan.table_entries().clone(),
+                    meters: plan.meter_rates().clone(),
                     punt_rates: plan.punt_rates().clone(),
                     ..ReadBack::default()
                 })),
@@ -243,7 +243,7 @@ impl Node {
                     Event::Written(Ok(updates.iter().map(|_| Ok(())).collect()))
                 }
             };
-            self.reconciler.on_event(Duration::ZERO, plan, event);
+            self.reconciler.handle(Duration::ZERO, plan, event);
         }
     }
 }
@@ -269,16 +269,16 @@ async fn fill(pipeline: &Pipeline, dir: &Path, planner: &Planner) -> Result<Dura
     let plan = planner.plan();
     let mut reconciler = Reconciler::new(ReconcilerOptions::default());
     let began = Instant::now();
-    reconciler.on_event(began.elapsed(), plan, Event::Connected);
+    reconciler.handle(began.elapsed(), plan, Event::Connected);
     loop {
-        let event = match reconciler.next(began.elapsed(), plan) {
+        let event = match reconciler.next_action(began.elapsed(), plan) {
             Action::CheckPipeline => Event::Pipeline(Ok(true)),
             Action::SetPipeline => bail!("the gateway program exists"),
             Action::ReadBack => Event::ReadBack(read_back(&switch.session).await.map_err(|e| e.to_string())),
             Action::Write(updates) => Event::Written(write(&switch.session, updates).await),
             Action::Wait { .. } => break,
         };
-        reconciler.on_event(began.elapsed(), plan, event);
+        reconciler.handle(began.elapsed(), plan, event);
     }
     let took = began.elapsed();
     switch.process.check()?;
@@ -289,6 +289,6 @@ async fn fill(pipeline: &Pipeline, dir: &Path, planner: &Planner) -> Result<Dura
         status.state,
         status.detail
     );
-    ensure!(status.entries == plan.entries().len(), "the switch holds {} entries", status.entries);
+    ensure!(status.entries == plan.table_entries().len(), "the switch holds {} entries", status.entries);
     Ok(took)
 }

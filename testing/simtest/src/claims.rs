@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller::model::{
+use dmux_controller::internal::model::{
     AccessLink, Admission, Claim, Command, Destination, Endpoint, LeaseKind, LinkKey, Metalink, Metanet, Refusal, Reply,
 };
 use dmux_controller::runtime::Replicated;
@@ -116,7 +116,7 @@ async fn claimer(
     for through in (0..stores.len()).cycle().skip(n.into()).take(TRIES) {
         let at = u64::try_from(world.wall(Clock::Site(through)).as_millis()).unwrap_or(u64::MAX);
         let proposal = Command::ClaimMetalink { at, claim: claim.clone() };
-        match stores[through].propose(proposal, Duration::from_secs(1)).await {
+        match stores[through].propose_as::<Reply>(proposal, Duration::from_secs(1)).await {
             Ok((_, Reply::Metalink { mli, rate, .. })) => return Ok(Some((claim.endpoint.mac, mli.0, rate))),
             Ok((_, Reply::Refused(Refusal::NoRoom { fits: 0, .. }))) => return Ok(None),
             Ok((_, Reply::Refused(Refusal::NoRoom { fits, .. }))) if fits < claim.rate => claim.rate = fits,

@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::time::Duration;
 
-use dmux_controller::model::{Admission, Command, Metalink, Metanet, Model, Reply};
+use dmux_controller::internal::model::{Admission, Command, Metalink, Metanet, Model, Reply};
 use dmux_host::endpoint::{ActiveMetalink, Event};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::Lease;
@@ -257,7 +257,7 @@ fn operator(run: &Run, command: impl Fn(u64) -> Command + Send + 'static) -> Joi
     tokio::spawn(async move {
         for store in stores.iter().cycle().take(OPERATOR_TRIES) {
             let at = u64::try_from(world.wall(Clock::Site(HOME)).as_millis()).unwrap_or(u64::MAX);
-            match store.propose(command(at), LOOK * 10).await {
+            match store.propose_as::<Reply>(command(at), LOOK * 10).await {
                 Ok((_, Reply::Refused(why))) => return Err(format!("an operator is refused: {why}")),
                 Ok(_) => return Ok(()),
                 Err(_) => tokio::time::sleep(LOOK).await,

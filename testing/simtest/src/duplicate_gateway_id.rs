@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_controller::model::{Command, Gateway, Level, Reply};
+use dmux_controller::internal::model::{Command, Gateway, Level, Reply};
 
 use crate::node::Node;
 use crate::outages::wait_for_newest_format;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use dmux_controller::internal::plan::{Entry, Update};
 use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupAddress, Policy};
-use dmux_controller::plan::{Entry, Update};
 
 use crate::faults::Fault;
 use crate::run::{Failure, Run};

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupAddress};
-use dmux_tables::{AnyEntry, GroupAction, GroupBucketAction};
+use dmux_tables::internal::{AnyEntry, GroupAction, GroupBucketAction};
 
 use crate::faults::Fault;
 use crate::run::{Failure, Run};

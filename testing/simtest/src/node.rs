@@ -9,18 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dmux_controller::config::{ConfigBuilder, ControllerConfig};
+use dmux_controller::internal::plan::{Action, Event, Update};
 use dmux_controller::model::{Level, Model, RegistrationKey};
 use dmux_controller::peering::Peering;
-use dmux_controller::plan::{Action, Event, Update};
-use dmux_controller::runtime::{
-    ActorView, PacketOutSink, Parts, Replicated, SimulatedController, SwitchAction, SwitchEvent, SwitchInput,
-    SwitchInputs,
-};
+use dmux_controller::runtime::internal::{SwitchAction, SwitchEvent, SwitchInput};
+use dmux_controller::runtime::{ActorView, PacketOutSink, Parts, Replicated, SimulatedController, SwitchInputs};
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::p4::v1::PacketOut;
 use dmux_raft_store::engine::CrashEngine;
 use dmux_raft_store::{Listen, Simulated, SnapshotPolicy, Start, Store, StoreBuilder, StoreConfig, StoreError, Timing};
-use dmux_tables::{AnyEntry, MetalinkRxAction};
+use dmux_tables::internal::{AnyEntry, MetalinkRxAction};
 use dmux_wire::{CONTROL_MLI, Ethernet, MacAddr, Substrate, ethernet};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -231,14 +229,15 @@ impl Node {
             }
         };
         let connected = Arc::new(AtomicBool::new(false));
-        let (bare, actions) = SimulatedController::start(Parts {
+        let parts = Parts {
             config: config(&world, site, id)?,
             store: store.clone(),
             authorities: certs::authorities(topology::cluster(site))?,
             secret: world.net.bytes(),
             wall: world.wall_of(site),
             frames: Arc::new(ToSwitch { world: world.clone(), site, connected: connected.clone() }),
-        });
+        };
+        let (bare, actions) = SimulatedController::spawn(parts, |_| ());
         let session = Session {
             world: world.clone(),
             site,
@@ -397,7 +396,7 @@ impl Session {
     }
 
     async fn tell(&self, generation: u64, event: Event) -> bool {
-        self.inputs.send(SwitchInput { generation, event: SwitchEvent::Reconcile(event) }).await
+        self.inputs.deliver(SwitchInput { generation, event: SwitchEvent::Reconcile(event) }).await
     }
 
     /// Runs one session until it ends; `None` if the controller has stopped.
@@ -428,7 +427,7 @@ impl Session {
                 packet = packets.recv() => {
                     let Some(packet) = packet else { return Some("the switch closed the stream".into()) };
                     let event = SwitchEvent::PacketIn(packet);
-                    if !self.inputs.send(SwitchInput { generation, event }).await {
+                    if !self.inputs.deliver(SwitchInput { generation, event }).await {
                         return None;
                     }
                 }
@@ -468,7 +467,7 @@ impl Session {
             tokio::time::sleep(pause()).await;
             if let Some(event) = event {
                 let event = SwitchEvent::Reconcile(event);
-                inputs.send(SwitchInput { generation: action.generation, event }).await;
+                inputs.deliver(SwitchInput { generation: action.generation, event }).await;
             }
         });
     }

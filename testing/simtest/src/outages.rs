@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dmux_controller::model::{Command, Level, Reply};
+use dmux_controller::internal::model::{Command, Level, Reply};
 
 use crate::faults::Fault;
 use crate::run::{Failure, Run};

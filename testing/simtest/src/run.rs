@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller::model::{Command, Reply};
+use dmux_controller::internal::model::{Command, Reply};
 use dmux_wire::metalink::Lease;
 
 use crate::access;
@@ -319,7 +319,7 @@ impl Run {
         let world = self.world.clone();
         let command = command(u64::try_from(world.wall(Clock::Site(site)).as_millis()).unwrap_or(u64::MAX));
         tokio::spawn(async move {
-            let outcome = store.propose(command.clone(), PATIENCE).await;
+            let outcome = store.propose_as::<Reply>(command.clone(), PATIENCE).await;
             world.log(|| format!("{command:?} through node {}: {outcome:?}", site + 1));
         });
     }
@@ -350,7 +350,7 @@ impl Run {
         tokio::spawn(async move {
             let version = config.version;
             let command = Command::PutConfig { at: 0, config };
-            let outcome = store.propose(command, PATIENCE).await;
+            let outcome = store.propose_as::<Reply>(command, PATIENCE).await;
             world.log(|| format!("configuration {version} with {moved} through node {}: {outcome:?}", site + 1));
             if let Ok((_, Reply::Done)) = outcome {
                 histories.acknowledged(version, moved);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller::model::{Command, Reply};
+use dmux_controller::internal::model::{Command, Reply};
 
 use crate::check::PlanDestinations;
 use crate::faults::Fault;
@@ -67,7 +67,7 @@ pub(crate) async fn wait(run: &mut Run, time: Duration) -> Result<(), String> {
 pub(crate) async fn command(run: &Run, through: Site, command: impl FnOnce(u64) -> Command) -> Result<Reply, String> {
     let store = run.nodes[through].store().ok_or("that controller is off")?;
     let at = u64::try_from(run.world.wall(Clock::Site(through)).as_millis()).unwrap_or(u64::MAX);
-    let (_, reply) = store.propose(command(at), Duration::from_secs(5)).await.map_err(|e| e.to_string())?;
+    let (_, reply) = store.propose_as::<Reply>(command(at), Duration::from_secs(5)).await.map_err(|e| e.to_string())?;
     Ok(reply)
 }
 

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dmux_controller::plan::{
+use dmux_controller::internal::plan::{
     Action, Entry, Event, FixtureKey, Key, MeterRate, Plan, PuntRate, ReadBack, StaticEntity, UnknownEntry, Update,
     UpdateError,
 };
 use dmux_p4rt::ElectionId;
 use dmux_p4rt::p4::v1::PacketIn;
-use dmux_tables::{AnyEntry, EndpointAction, EndpointIndex, MetalinkRxAction, MetalinkTxAction, PuntAction};
+use dmux_tables::internal::{AnyEntry, EndpointAction, EndpointIndex, MetalinkRxAction, MetalinkTxAction, PuntAction};
 use dmux_wire::{MacAddr, PuntReason};
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -175,8 +175,8 @@ impl Switch {
     /// Whether tables, meters and static entities equal a plan.
     pub fn holds(&self, plan: &Plan) -> bool {
         self.boot != 0
-            && self.entries == *plan.entries()
-            && self.meters == *plan.meters()
+            && self.entries == *plan.table_entries()
+            && self.meters == *plan.meter_rates()
             && self.rates == *plan.punt_rates()
             && self.fixtures == *plan.fixtures()
             && self.foreign.is_empty()

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_controller::internal::model::{Refusal, Reply};
 use dmux_controller::model::Level;
 use dmux_controller::model::peering::{ClusterId, PeeringChange};
 use dmux_raft_store::ProposeError;
@@ -28,26 +29,28 @@ const RISES_WITHIN: Duration = Duration::from_secs(3);
 /// # Errors
 /// The condition that did not hold.
 pub async fn a_cluster_is_upgraded(seed: u64) -> Result<(), Failure> {
-    let world: Arc<World> = World::new(seed, SITES, Setup { upgrade: Some(PREVIOUS_FORMAT), ..Setup::PLAIN }, false);
+    // Version 20 is the last that lacks a command.
+    let old = if seed.is_multiple_of(2) { PREVIOUS_FORMAT } else { Level::V20 };
+    let world: Arc<World> = World::new(seed, SITES, Setup { upgrade: Some(old), ..Setup::PLAIN }, false);
     let mut run = Run::new(&world);
     for n in 0..=SITES {
         run.routers.push(Router::new(world.clone(), n, n % SITES));
         run.plan(Duration::from_secs(2), ScheduledEvent::Fault(Fault::RouterStart(n)));
     }
-    let outcome = upgraded(&mut run, usize::try_from(seed).unwrap_or(0) % SITES).await;
+    let outcome = upgraded(&mut run, old, usize::try_from(seed).unwrap_or(0) % SITES).await;
     with_log(seed, &run, outcome).await
 }
 
-async fn upgraded(run: &mut Run, first: Site) -> Result<(), String> {
+async fn upgraded(run: &mut Run, old: Level, first: Site) -> Result<(), String> {
     run.start().await?;
     run.until(Duration::from_secs(5)).await?;
     run.settle().await?;
     // From now on, operators change the configuration about every second.
     run.plan(run.world.now(), ScheduledEvent::Churn);
     for upgraded in 0..SITES {
-        has_level(run, PREVIOUS_FORMAT)?;
+        has_level(run, old)?;
         let site = (first + upgraded) % SITES;
-        refuses_what_is_new(run, site).await?;
+        answers_as(run, site, old).await?;
         run.perform(Fault::Crash(site)).await?;
         run.perform(Fault::RouterStop(site, upgraded % 2 == 0)).await?;
         wait(run, RESTART).await?;
@@ -56,10 +59,11 @@ async fn upgraded(run: &mut Run, first: Site) -> Result<(), String> {
         wait(run, RISES_WITHIN).await?;
     }
     has_level(run, Level::NEWEST)?;
+    answers_as(run, first, Level::NEWEST).await?;
     run.settle().await?;
     // A downgrade to the old release.
     run.perform(Fault::Crash(first)).await?;
-    run.nodes[first].take_release(PREVIOUS_FORMAT);
+    run.nodes[first].take_release(old);
     let started = run.nodes[first].start().await;
     wait(run, RISES_WITHIN).await?;
     let failure = run.nodes[first].store().and_then(|store| store.failure());
@@ -78,12 +82,14 @@ fn has_level(run: &Run, level: Level) -> Result<(), String> {
     if levels.iter().all(|has| *has == Some(level)) { Ok(()) } else { Err(format!("levels {levels:?}, not {level}")) }
 }
 
-async fn refuses_what_is_new(run: &Run, through: Site) -> Result<(), String> {
+/// Checks the answer to a command that each of the last format versions refuses in its own way.
+async fn answers_as(run: &Run, through: Site, level: Level) -> Result<(), String> {
     let store = run.nodes[through].store().ok_or("that controller is off")?;
-    // A command of the newest format version.
-    let new = PeeringChange::Remove { peer: ClusterId(1) }.at(0);
-    match store.propose(new, RISES_WITHIN).await {
-        Err(ProposeError::NotYet(_)) => Ok(()),
-        other => Err(format!("a command of the new release was accepted before the upgrade was complete: {other:?}")),
+    let of_unknown_peer = PeeringChange::SetLost { peer: ClusterId(1), why: None }.at(0);
+    match store.propose_as(of_unknown_peer, RISES_WITHIN).await {
+        Err(ProposeError::NotYet(_)) if level == Level::V20 => Ok(()),
+        Ok((_, Reply::Refused(Refusal::BadConfig(_)))) if level == Level::V21 => Ok(()),
+        Ok((_, Reply::Refused(Refusal::Peering(_)))) if level >= Level::V22 => Ok(()),
+        other => Err(format!("a cluster with format version {level} answers {other:?}")),
     }
 }

@@ -356,7 +356,7 @@ impl Attachments {
     }
 
     /// Handles the outcome of an [`Effect::Propose`].
-    pub fn committed(
+    pub fn on_committed(
         &mut self,
         now: Now,
         model: &Model,

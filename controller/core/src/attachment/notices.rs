@@ -40,7 +40,7 @@ impl Attachments {
     pub fn replicated_changed(&mut self, now: Now, model: &Model) -> Vec<Effect> {
         let since = std::mem::replace(&mut self.notified.applied, model.applied());
         let own = self.gateway;
-        let touched: BTreeSet<Mli> = match model.changes_since(since).filter(|_| since > 0) {
+        let touched: BTreeSet<Mli> = match model.changes_after(since).filter(|_| since > 0) {
             Some(changes) => changes
                 .into_iter()
                 .filter_map(|change| if let Change::Metalink(id) = change { Some(id) } else { None })

@@ -230,23 +230,9 @@ impl NextHopKeys {
 
 impl Keys {
     fn into_file(self) -> Result<ConfigFile, String> {
-        let Self {
-            node,
-            data,
-            authority,
-            gateway,
-            switch,
-            cluster,
-            api,
-            metrics,
-            dmux,
-            timers,
-            site,
-            announce,
-            peering,
-        } = self;
+        let Self { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site, .. } = self;
         let SiteKeys { cpu_port, ports, next_hops: keys, routes, access_links, punt_rates } = site;
-        let mut routing = RoutingConfig { announce, ..RoutingConfig::default() };
+        let mut routing = RoutingConfig { announce: self.announce, ..RoutingConfig::default() };
         routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
         let ports = ports.into_iter().map(|PortKeys { number, role, mac, .. }| Port { number, role, mac }).collect();
         let mut next_hops = BTreeMap::new();
@@ -275,7 +261,7 @@ impl Keys {
         let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };
-        Ok(ConfigFile { controller, routing, peering })
+        Ok(ConfigFile { controller, routing, peering: self.peering })
     }
 }
 

@@ -1,94 +1,40 @@
-//! Sections of the file that have more keys than in the first release. Programs construct the public structs of that
-//! release, so later keys are in structs around them.
+//! Sections of the file that have more keys than in the first release. Programs construct these structs and those of
+//! that release, so a further key goes into [`ConfigFile`](super::ConfigFile), which may grow.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
-use super::{ApiConfig, GatewayConfig, RemoteApiConfig, SwitchConfig, TlsConfig, one};
+use super::{RemoteApiConfig, TlsConfig, one};
 use crate::model::Ipv4Prefix;
 
-/// `[gateway]`
-#[derive(Debug, Clone, Deserialize)]
-#[serde(from = "GatewayKeys")]
-pub struct GatewaySection {
-    pub first: GatewayConfig,
-    /// Up to [`MAX_FLOW_ADDRESSES`](super::MAX_FLOW_ADDRESSES) further addresses that are routed to the gateway. They
-    /// are the source addresses of flows to members of anycast groups.
-    pub flow_addresses: Option<Ipv4Prefix>,
-}
+/// Defines a section from the keys of the first release and a later one.
+macro_rules! sections {
+    ($(#[$doc:meta] $first:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }
+       $section:ident { $(#[$later_doc:meta])* $later:ident: $later_type:ty, })*) => {$(
+        #[$doc]
+        #[derive(Debug, Clone, Deserialize)]
+        #[serde(deny_unknown_fields)]
+        pub struct $first { $($(#[$attribute])* pub $key: $type,)* }
 
-/// `[switch]`
-#[derive(Debug, Clone, Deserialize)]
-#[serde(from = "SwitchKeys")]
-pub struct SwitchSection {
-    pub first: SwitchConfig,
-    /// TLS for the connection to the P4Runtime server, with this controller's client certificate.
-    pub tls: Option<TlsConfig>,
-}
+        #[$doc]
+        #[derive(Debug, Clone)]
+        pub struct $section { pub first: $first, $(#[$later_doc])* pub $later: $later_type }
 
-/// `[api]`
-#[derive(Debug, Clone, Deserialize)]
-#[serde(from = "ApiKeys")]
-pub struct ApiSection {
-    pub first: ApiConfig,
-    /// The API for remote operators, if it is enabled.
-    pub remote: Option<RemoteApiConfig>,
-}
+        // Without `flatten`, whose errors name neither the line nor the permitted keys.
+        impl<'de> Deserialize<'de> for $section {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                #[derive(Deserialize)]
+                #[serde(deny_unknown_fields)]
+                struct Keys { $($(#[$attribute])* $key: $type,)* $later: $later_type }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct GatewayKeys {
-    id: u16,
-    name: String,
-    address: Ipv4Addr,
-    #[serde(default)]
-    flow_addresses: Option<Ipv4Prefix>,
-}
+                let Keys { $($key,)* $later } = Keys::deserialize(from)?;
+                Ok(Self { first: $first { $($key),* }, $later })
+            }
+        }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SwitchKeys {
-    p4runtime: String,
-    #[serde(default = "one")]
-    device_id: u64,
-    #[serde(default)]
-    pipeline: PathBuf,
-    #[serde(default)]
-    tls: Option<TlsConfig>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ApiKeys {
-    listen: SocketAddr,
-    #[serde(default)]
-    remote: Option<RemoteApiConfig>,
-}
-
-impl From<GatewayKeys> for GatewaySection {
-    fn from(GatewayKeys { id, name, address, flow_addresses }: GatewayKeys) -> Self {
-        Self { first: GatewayConfig { id, name, address }, flow_addresses }
-    }
-}
-
-impl From<SwitchKeys> for SwitchSection {
-    fn from(SwitchKeys { p4runtime, device_id, pipeline, tls }: SwitchKeys) -> Self {
-        Self { first: SwitchConfig { p4runtime, device_id, pipeline }, tls }
-    }
-}
-
-impl From<ApiKeys> for ApiSection {
-    fn from(ApiKeys { listen, remote }: ApiKeys) -> Self {
-        Self { first: ApiConfig { listen }, remote }
-    }
-}
-
-/// Deserializes the keys of the first release as fields of the section, and constructs that release's struct from them.
-macro_rules! extends {
-    ($($section:ident, $first:ty, $later:ident;)*) => {$(
         impl Deref for $section {
             type Target = $first;
 
@@ -111,8 +57,45 @@ macro_rules! extends {
     )*};
 }
 
-extends! {
-    GatewaySection, GatewayConfig, flow_addresses;
-    SwitchSection, SwitchConfig, tls;
-    ApiSection, ApiConfig, remote;
+sections! {
+    /// `[gateway]`
+    GatewayConfig {
+        /// Gateway id, unique in the cluster.
+        id: u16,
+        /// Name of the gateway in messages.
+        name: String,
+        /// Unicast address of the gateway.
+        address: Ipv4Addr,
+    }
+    GatewaySection {
+        /// Up to [`MAX_FLOW_ADDRESSES`](super::MAX_FLOW_ADDRESSES) further addresses that are routed to the gateway.
+        /// They are the source addresses of flows to members of anycast groups.
+        flow_addresses: Option<Ipv4Prefix>,
+    }
+
+    /// `[switch]`
+    SwitchConfig {
+        /// `HOST:PORT` of the switch's P4Runtime server.
+        p4runtime: String,
+        /// P4Runtime device id.
+        #[serde(default = "one")]
+        device_id: u64,
+        /// The switch's program, as the common prefix of its files' names. Empty: the built-in one.
+        #[serde(default)]
+        pipeline: PathBuf,
+    }
+    SwitchSection {
+        /// TLS for the connection to the P4Runtime server, with this controller's client certificate.
+        tls: Option<TlsConfig>,
+    }
+
+    /// `[api]`
+    ApiConfig {
+        /// Address for `dmux get`. Loopback only, because there is no authentication.
+        listen: SocketAddr,
+    }
+    ApiSection {
+        /// The API for remote operators, if it is enabled.
+        remote: Option<RemoteApiConfig>,
+    }
 }

@@ -117,7 +117,7 @@ impl Follower {
     /// back that far.
     pub fn follow(&mut self, model: &Model) -> Vec<ClusterEvent> {
         let mut happened = Vec::new();
-        match model.changes_since(self.applied) {
+        match model.changes_after(self.applied) {
             Some(mut changes) => {
                 // One event for several changes of the same item.
                 changes.sort_unstable();

@@ -64,7 +64,7 @@ impl Followed {
 }
 
 fn apply(model: &mut Model, command: Command) {
-    let reply = model.apply(model.applied() + 1, &command);
+    let reply = model.apply_command(model.applied() + 1, &command);
     assert_eq!(reply.refusal(), None);
 }
 
@@ -130,7 +130,7 @@ fn a_follower_behind_the_journal_gets_the_same_changes() {
     for sequence in 0..MAX_JOURNAL as u64 {
         apply(&mut f.model, register(registration(3, 1, 10 + sequence)));
     }
-    assert_eq!(f.model.changes_since(f.follower.applied()), None, "the journal is too short");
+    assert_eq!(f.model.changes_after(f.follower.applied()), None, "the journal is too short");
     assert_eq!(f.follow(), ["gone r1", "changed r2: weight 2 instead of 1", "registered r3"]);
 }
 

@@ -64,8 +64,8 @@ pub fn all_not_programmed(
     metalinks: impl IntoIterator<Item = Mli>,
 ) -> BTreeMap<Mli, String> {
     let is_programmed = |mli: &Mli| {
-        let keys = planner.metalink_keys(*mli);
-        !keys.is_empty() && reconciler.holds(planner.plan(), &keys)
+        let keys = planner.keys_of_metalink(*mli);
+        !keys.is_empty() && reconciler.has_as_planned(planner.plan(), &keys)
     };
     let missing: Vec<_> = metalinks.into_iter().filter(|mli| !is_programmed(mli)).collect();
     if missing.is_empty() {

@@ -21,9 +21,6 @@ pub use walk::{Hop, Lookup, Outcome, Walk};
 use crate::model::{Destination, Fingerprint, Model, Policy, Registered, RegistrationKey, RevokedRouter};
 use crate::selection::{Choice, Distance, Distances, LocalState, Members, margin_us, members};
 
-#[doc(hidden)]
-pub use crate::compat::explain::*;
-
 /// Maximum rejected routers in an explanation; the rest are counted.
 pub const MAX_REJECTED: usize = 256;
 

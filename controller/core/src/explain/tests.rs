@@ -2,7 +2,8 @@ mod metalinks;
 
 use std::net::SocketAddrV4;
 
-use dmux_wire::{DropReason, MacAddr, ProtocolId};
+use dmux_wire::internal::DropReason;
+use dmux_wire::{MacAddr, ProtocolId};
 use proptest::prelude::*;
 
 use super::*;
@@ -62,7 +63,7 @@ fn model(routers: &[(u8, u32, u8)]) -> Model {
         .iter()
         .map(|&(n, provider, at)| Command::Register { at: 0, registration: registration(n, provider, at) });
     for (index, command) in (1..).zip(gateways.chain(routers)) {
-        assert_eq!(model.apply(index, &command).refusal(), None);
+        assert_eq!(model.apply_command(index, &command).refusal(), None);
     }
     model
 }
@@ -82,7 +83,7 @@ fn planned(model: &Model, local: &LocalState, previous: &Selection) -> (Plan, Se
 }
 
 fn walk(plan: &Plan, question: Question) -> Walk {
-    Walk::through(question, Presence::New, |key| plan.entries().get(key).copied())
+    Walk::through(question, Presence::New, |key| plan.table_entries().get(key).copied())
 }
 
 /// The explanation after planning from `previous`: the chosen router's name, and each rejected router's name and
@@ -151,7 +152,7 @@ fn closest_router_policy_compares_total_distances() {
         Command::RecordRouterRtts { at: 0, gateway: GatewayId(gateway), samples }
     };
     for command in [Command::PutConfig { at: 0, config }, rtts(1, &[(1, 30_000)]), rtts(2, &[(2, 5_000), (3, 9_000)])] {
-        assert_eq!(model.apply(model.applied() + 1, &command).refusal(), None);
+        assert_eq!(model.apply_command(model.applied() + 1, &command).refusal(), None);
     }
     // 30 ms to the router at this gateway; 4 ms to the other gateway and then 5 ms, 9 ms and an unknown time to its
     // routers.
@@ -236,7 +237,7 @@ fn a_draining_router_of_the_chosen_gateway_is_rejected_for_that() {
     let (chosen, _) = first(&model, &local, 1);
     let n = if chosen == "r1" { 2 } else { 1 };
     let drain = Command::Drain { at: 5, key: registration(n, 7, 1).key, draining: true };
-    assert_eq!(model.apply(model.applied() + 1, &drain).refusal(), None);
+    assert_eq!(model.apply_command(model.applied() + 1, &drain).refusal(), None);
     let by = Duration::from_micros(1_000);
     let expected = is(&chosen, &[(other(&chosen), Reason::Draining), ("r3", Reason::Farther { by })]);
     assert_eq!(first(&model, &local, 1), expected);
@@ -251,10 +252,10 @@ fn clients_seen_by_the_switch_stay_at_a_draining_router() {
     let before = walk(planner.plan(), question).router().expect("a router");
     let leaves = model.registrations().find(|r| r.router == before).expect("it is registered").registration.clone();
     let drain = Command::Drain { at: 5, key: leaves.key, draining: true };
-    assert_eq!(model.apply(model.applied() + 1, &drain).refusal(), None);
+    assert_eq!(model.apply_command(model.applied() + 1, &drain).refusal(), None);
     planner.update(&model);
     let told = |planner: &Planner, presence| {
-        let walk = Walk::through(question, presence, |key| planner.plan().entries().get(key).copied());
+        let walk = Walk::through(question, presence, |key| planner.plan().table_entries().get(key).copied());
         let explained = explain(
             &model,
             planner.local(),
@@ -313,7 +314,8 @@ fn revoked_routers_are_listed_until_they_register_again() {
     let mut model = model(&[(1, 7, 1)]);
     let key = Fingerprint([7; 32]);
     let revoked = Registration { chain: vec![key], ..registration(2, 8, 1) };
-    let apply = |model: &mut Model, command| assert_eq!(model.apply(model.applied() + 1, &command).refusal(), None);
+    let apply =
+        |model: &mut Model, command| assert_eq!(model.apply_command(model.applied() + 1, &command).refusal(), None);
     apply(&mut model, Command::Register { at: 0, registration: revoked.clone() });
     apply(&mut model, Command::Revoke { at: 1, fingerprint: key, note: String::new() });
     let told = |model: &Model| {
@@ -361,7 +363,7 @@ fn a_walk_ends_where_an_entry_is_missing_with_the_reason_that_the_switch_counts(
         ("nexthop", DropReason::NoNexthop),
     ] {
         let without = Walk::through(question(CLIENT, 1), Presence::New, |key| {
-            plan.entries().get(key).copied().filter(|entry| entry.key().table_name() != table)
+            plan.table_entries().get(key).copied().filter(|entry| entry.key().table_name() != table)
         });
         assert_eq!(without.outcome(), Some(Outcome::Dropped(reason)), "{table}");
         assert_eq!(without.hops().last().map(|hop| (hop.lookup.table(), hop.hit)), Some((table, None)));
@@ -375,7 +377,7 @@ fn packets_with_invalid_sources_are_dropped() {
         let walk = walk(&plan, question(client.parse().unwrap(), 1));
         assert_eq!(walk.outcome(), Some(Outcome::Dropped(DropReason::SpoofedSource)), "{client}");
         let own = Question { way: Ingress::Controller, ..*walk.question() };
-        let own = Walk::through(own, Presence::New, |key| plan.entries().get(key).copied());
+        let own = Walk::through(own, Presence::New, |key| plan.table_entries().get(key).copied());
         assert!(matches!(own.outcome(), Some(Outcome::Sent { .. })), "what the controller sends is not looked at");
     }
 }
@@ -404,7 +406,7 @@ proptest! {
             lengths.iter().map(|&length| format!("source_guard[src={}]", Ipv4Prefix::containing(address, length))).collect();
         let entry = |key: &crate::plan::Key| {
             let crate::plan::Key::SourceGuard(key) = *key else { return None };
-            held.contains(&key.to_string()).then(|| (key, dmux_tables::SourceGuardAction::Deny).into())
+            held.contains(&key.to_string()).then(|| (key, dmux_tables::internal::SourceGuardAction::Deny).into())
         };
         let found = lookup.best(entry).map(|entry: crate::plan::Entry| entry.key().to_string());
         prop_assert_eq!(found.as_ref(), held.last());

@@ -13,20 +13,21 @@
 //!
 //! A [`Walk`] returns the keys to look up and receives the entries, so the same code walks through a plan in memory and
 //! through a switch that has to be read. If the client's bucket has a draining router, it also needs the client's state
-//! in the switch ([`Walk::asks`]). It ignores conditions that are in no table: a client's port and its role, rates, TTL
+//! in the switch ([`Walk::awaited_presence`]). It ignores conditions that are in no table: a client's port and its role, rates, TTL
 //! and MTU.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AccessLinkIndex, AccessPortAction, AccessPortKey, AccessVlanAction, AccessVlanKey, BucketAction, BucketKey,
     DemuxAction, DemuxKey, EndpointAction, EndpointIndex, EndpointKey, Ipv4RouteAction, Ipv4RouteKey,
     LocalServiceAction, LocalServiceKey, MetalinkRxAction, MetalinkRxKey, MetalinkTxAction, MetalinkTxKey,
     NexthopAction, NexthopIndex, NexthopKey, PortRole, PortRoleAction, PortRoleKey, Prefix, Priority8,
     ReturnSourceAction, ReturnSourceKey, RouterAction, RouterKey, SourceGuardAction, SourceGuardKey, VlanId,
 };
-use dmux_wire::{DMUX_PORT, DropReason, GatewayId, MacAddr, PuntReason};
+use dmux_wire::internal::DropReason;
+use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, PuntReason};
 
 use super::presence::{Leaving, Presence};
 use super::{Ingress, Metaframe, Question, metalink};
@@ -99,16 +100,14 @@ impl fmt::Display for Outcome {
 /// A lookup in one table: the keys that match the packet, by descending precedence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lookup {
-    keys: Vec<Key>,
+    pub(crate) keys: Vec<Key>,
 }
 
 impl Lookup {
-    #[doc(hidden)]
     pub fn one(key: impl Into<Key>) -> Self {
         Self { keys: vec![key.into()] }
     }
 
-    #[doc(hidden)]
     pub fn longest(address: Ipv4Addr, key: impl Fn(Prefix<Ipv4Addr>) -> Key) -> Self {
         let prefix = |length| {
             let masked = crate::model::Ipv4Prefix::containing(address, length).address();
@@ -154,7 +153,7 @@ enum Stage {
     LocalService,
     Demux,
     /// The set, and its number of buckets minus one.
-    Bucket(dmux_tables::SetId, u16),
+    Bucket(dmux_tables::internal::SetId, u16),
     /// Waits for the client's state at a draining router.
     Leaving(Leaving),
     Router(RouterIndex),
@@ -225,14 +224,14 @@ impl Walk {
         }
     }
 
-    /// Provides the state requested by [`Walk::asks`].
+    /// Provides the state requested by [`Walk::awaited_presence`].
     pub fn set_presence(&mut self, presence: Presence) {
         if let Some(Leaving { cell, .. }) = self.awaited_presence() {
             self.set_presence_of_cell(cell, presence);
         }
     }
 
-    /// Provides the state requested by [`Walk::asks`], as read from this cell.
+    /// Provides the state requested by [`Walk::awaited_presence`], as read from this cell.
     pub fn set_presence_of_cell(&mut self, cell: u32, presence: Presence) {
         if let Some(leaving) = self.awaited_presence() {
             self.leave(Leaving { cell, presence, ..leaving });
@@ -249,7 +248,7 @@ impl Walk {
         self.leaving
     }
 
-    /// The next lookup; `None` at the end, and while [`asks`](Self::asks) returns a router.
+    /// The next lookup; `None` at the end, and while [`Walk::awaited_presence`] returns a router.
     pub fn next(&self) -> Option<Lookup> {
         let question = &self.question;
         Some(match self.at.ok()? {
@@ -269,7 +268,7 @@ impl Walk {
             }
             Stage::Bucket(set, mask) => Lookup::one(BucketKey { set, bucket: client_hash(question.client) & mask }),
             Stage::Leaving(_) => return None,
-            Stage::Router(router) => Lookup::one(RouterKey { router: dmux_tables::RouterIndex(router.0) }),
+            Stage::Router(router) => Lookup::one(RouterKey { router: dmux_tables::internal::RouterIndex(router.0) }),
             Stage::Route(_, to) => Lookup::longest(*to.ip(), |dst| Ipv4RouteKey { dst }.into()),
             Stage::Nexthop(_, _, nexthop) => Lookup::one(NexthopKey { nexthop }),
             Stage::ReturnSource(router, MetalinkTxKey { protocol, .. }) => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_tables::AnyEntry;
+use dmux_tables::internal::AnyEntry;
 use dmux_wire::GatewayId;
 
 use super::records;
@@ -97,7 +97,7 @@ impl IngressProxy {
     }
 
     /// Restores the locations from a switch's entries, so that existing flows survive a restart of the controller.
-    pub fn adopt<'a>(
+    pub fn adopt_entries<'a>(
         &mut self,
         held: impl Iterator<Item = &'a AnyEntry>,
         gateway: impl Fn(std::net::Ipv4Addr) -> Option<GatewayId>,

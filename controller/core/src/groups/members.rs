@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use dmux_tables::AnyEntry;
+use dmux_tables::internal::AnyEntry;
 use dmux_wire::splitmix::mix;
 use thiserror::Error;
 
@@ -299,7 +299,7 @@ impl Members {
     }
 
     /// Restores the members from a switch's entries, so that a restart of the controller changes none of them.
-    pub fn adopt<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry>) {
+    pub fn adopt_entries<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry>) {
         let events = self.events.len();
         let held = records::read(held);
         // Many members have long leases, and renew them rarely.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_tables::AnyEntry;
+use dmux_tables::internal::AnyEntry;
 use dmux_wire::GatewayId;
 
 use super::count::Count;
@@ -146,12 +146,12 @@ impl Proxies {
     }
 
     /// Restores the target gateways from a switch's entries. The members in the switch were counted before.
-    pub fn adopt<'a>(
+    pub fn adopt_entries<'a>(
         &mut self,
         held: impl Iterator<Item = &'a AnyEntry>,
         gateway: impl Fn(Ipv4Addr) -> Option<GatewayId>,
     ) {
-        self.ingress.adopt(held, gateway);
+        self.ingress.adopt_entries(held, gateway);
         self.is_restored = true;
     }
 
@@ -182,7 +182,7 @@ impl Proxies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dmux_tables::{GroupBucketAction, GroupBucketKey};
+    use dmux_tables::internal::{GroupBucketAction, GroupBucketKey};
 
     fn seconds(n: u64) -> Duration {
         Duration::from_secs(n)
@@ -196,7 +196,7 @@ mod tests {
             let mut network = Self((1..=n).map(|id| Proxies::new(GatewayId(id), seconds(0), id.into())).collect());
             let all = (1..=n).map(GatewayId).collect();
             for proxies in &mut network.0 {
-                proxies.adopt([].iter(), |_| None);
+                proxies.adopt_entries([].iter(), |_| None);
                 proxies.set_gateways(seconds(0), &all, &BTreeSet::new());
             }
             network
@@ -315,7 +315,7 @@ mod tests {
         let (dst, dst_port, protocol) = (*web.address.ip(), web.address.port(), web.transport.number());
         let lead = GroupBucketAction::ToProxy { dst: [192, 0, 2, 2].into(), number: 7 };
         let held: [AnyEntry; 1] = [(GroupBucketKey { dst, protocol, dst_port, bucket: 0 }, lead).into()];
-        anew.adopt(held.iter(), |address| (address.octets()[3] == 2).then_some(GatewayId(2)));
+        anew.adopt_entries(held.iter(), |address| (address.octets()[3] == 2).then_some(GatewayId(2)));
         let changes = anew.take_changes(seconds(10));
         assert_eq!(changes[&web].keys().collect::<Vec<_>>(), [&GatewayId(2)]);
         network.0[0] = anew;

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use dmux_tables::{AnyEntry, ForwardingMethod, GroupAction, GroupBucketAction, MemberAction};
+use dmux_tables::internal::{AnyEntry, ForwardingMethod, GroupAction, GroupBucketAction, MemberAction};
 
 use super::count::Count;
 use super::flow::Cell;

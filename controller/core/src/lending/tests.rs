@@ -57,7 +57,7 @@ impl Lan {
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
-        self.model.apply(self.model.applied() + 1, command)
+        self.model.apply_command(self.model.applied() + 1, command)
     }
 
     fn does(&mut self, command: Command) {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dmux_mechanisms::RateLimiter;
-use dmux_tables::{AccessLinkIndex, AnyEntry, LanForwardAction, LanForwardKey, LanSourceKey, PortId, VlanId};
+use dmux_tables::internal::{AccessLinkIndex, AnyEntry, LanForwardAction, LanForwardKey, LanSourceKey, PortId, VlanId};
 use dmux_wire::MacAddr;
 use thiserror::Error;
 
@@ -197,7 +197,7 @@ impl MacTable {
     }
 
     /// Restores the table from a switch's entries, so that a restarted controller does not cause flooding.
-    pub fn restore<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry> + Clone) {
+    pub fn adopt_entries<'a>(&mut self, now: Duration, held: impl Iterator<Item = &'a AnyEntry> + Clone) {
         let sources: BTreeSet<LanSourceKey> = held
             .clone()
             .filter_map(|entry| if let AnyEntry::LanSource(key, _) = entry { Some(*key) } else { None })

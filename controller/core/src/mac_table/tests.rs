@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AccessLinkIndex, AnyEntry, LanForwardAction, LanForwardKey, LanForwardTable, LanSourceAction, LanSourceKey,
     LanSourceTable, PortId, Table, VlanId,
 };
@@ -155,7 +155,7 @@ fn the_table_is_restored_from_the_switch() {
     // A host moved before the controller restored the table.
     let moved = station(FIRST, 0);
     stations.heard(seconds(0), moved, port(4)).unwrap();
-    stations.restore(seconds(0), held.iter());
+    stations.adopt_entries(seconds(0), held.iter());
     let all: BTreeMap<_, _> = (0..many).map(|n| (station(FIRST, n), Some(port(if n == 0 { 4 } else { 3 })))).collect();
     assert_eq!(stations.take_changes(), all);
 }

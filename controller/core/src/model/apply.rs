@@ -14,7 +14,7 @@ use crate::coordinates::Coordinate;
 
 impl Model {
     /// Applies the command at log index `index`. Pure, deterministic and idempotent.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Reply {
+    pub fn apply_command(&mut self, index: u64, command: &Command) -> Reply {
         self.state.applied = self.state.applied.max(index);
         let outcome = match command {
             Command::PutGateway { at, gateway } => self.put_gateway(*at, gateway),

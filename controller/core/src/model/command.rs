@@ -297,12 +297,13 @@ impl Reply {
         }
     }
 
-    /// Converts the reply to one that a format version supports. `apply` should do so already; a missing case must not
-    /// stop the cluster.
-    #[doc(hidden)]
+    /// Converts the reply to one that a format version supports: a later refusal keeps only its text.
     pub fn downgraded_to(self, level: Level) -> Self {
         if level == Level::NEWEST || encode(&self, level, Vec::new()).is_ok() {
             return self;
+        }
+        if let Self::Refused(Refusal::Peering(refusal)) = self {
+            return Self::Refused(Refusal::BadConfig(refusal.text));
         }
         let why = self.refusal().map_or_else(|| format!("{self:?}"), Refusal::to_string);
         Self::Refused(Refusal::BadClaim(why))

@@ -1,6 +1,6 @@
 //! The replicated state, on which all controllers agree.
 //!
-//! [`Model`] is a value and [`Model::apply`] a pure function of it: the same commands in the same order give the same
+//! [`Model`] is a value and [`Model::apply_command`] a pure function of it: the same commands in the same order give the same
 //! model, and the same snapshot bytes, on every controller. It reads no clock (commands carry their time stamps) and
 //! iterates over ordered maps only.
 //!
@@ -75,6 +75,3 @@ pub use state::{
 
 #[cfg(test)]
 mod tests;
-
-#[doc(hidden)]
-pub use crate::compat::model::*;

@@ -7,6 +7,7 @@ use dmux_wire::{GatewayId, Rate};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::peering::PeeringRefusal;
 use super::{Fingerprint, Limit, MAX_BUCKETS, NodeId};
 
 /// The reason why a command changed nothing.
@@ -186,6 +187,8 @@ pub enum Refusal {
     /// A field of the anycast prefix is invalid.
     #[error("the prefix cannot be accepted: {0}")]
     BadPrefix(String),
+    #[error(transparent)]
+    Peering(#[from] PeeringRefusal),
 }
 
 fn rate(bits: &u64) -> Rate {

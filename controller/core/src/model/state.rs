@@ -165,7 +165,7 @@ impl Model {
 
     /// The changes after log index `index`. `None` if the journal does not reach back that far, or if `index` lies
     /// before the snapshot that this model was restored from: then plan from scratch. May contain duplicates.
-    pub fn changes_since(&self, index: u64) -> Option<Vec<Change>> {
+    pub fn changes_after(&self, index: u64) -> Option<Vec<Change>> {
         self.journal.since(index)
     }
 

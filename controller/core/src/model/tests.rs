@@ -61,10 +61,10 @@ impl Log {
     /// Applies a command twice, like a retried proposal, and checks that the second time changes nothing.
     fn apply(&mut self, command: Command) -> Reply {
         self.index += 1;
-        let reply = self.model.apply(self.index, &command);
+        let reply = self.model.apply_command(self.index, &command);
         let mut once = self.model.clone();
         self.index += 1;
-        let again = self.model.apply(self.index, &command);
+        let again = self.model.apply_command(self.index, &command);
         once.state.applied = self.model.state.applied;
         assert_eq!(once, self.model, "{command:?} a second time changed the state");
         assert_eq!(reply.refusal().is_none(), again.refusal().is_none(), "{command:?} a second time: {again:?}");
@@ -150,9 +150,9 @@ fn tombstones_are_bounded() {
         let mut a = registration(0, 7, G1, n + 1);
         a.key.router = SocketAddrV4::new(Ipv4Addr::from_bits(0x0a00_0000 + n as u32), 1);
         log.index += 1;
-        log.model.apply(log.index, &Command::Register { at: n, registration: a.clone() });
+        log.model.apply_command(log.index, &Command::Register { at: n, registration: a.clone() });
         log.index += 1;
-        let reply = log.model.apply(log.index, &Command::Deregister { at: n, key: a.key, sequence: n + 2 });
+        let reply = log.model.apply_command(log.index, &Command::Deregister { at: n, key: a.key, sequence: n + 2 });
         assert_eq!(reply, Reply::Done);
     }
     assert_eq!(log.model.state.tombstones.len(), MAX_TOMBSTONES);
@@ -333,12 +333,12 @@ fn the_journal_contains_exactly_the_changes() {
     let a = registration(1, 7, G1, 10);
     log.router(a.clone());
     log.apply(Command::RecordLatencies { at: 5, from: G1, samples: vec![LatencySample::lossless(G2, 9_000)] });
-    let changes = log.model.changes_since(before).unwrap();
+    let changes = log.model.changes_after(before).unwrap();
     assert_eq!(changes, [Change::Registration(a.key), Change::Latency(G1, G2)]);
-    assert_eq!(log.model.changes_since(log.model.applied()), Some(vec![]));
+    assert_eq!(log.model.changes_after(log.model.applied()), Some(vec![]));
     let restored = Model::restore(&log.model.snapshot().unwrap()).unwrap();
-    assert_eq!(restored.changes_since(before), None);
-    assert_eq!(restored.changes_since(restored.applied()), Some(vec![]));
+    assert_eq!(restored.changes_after(before), None);
+    assert_eq!(restored.changes_after(restored.applied()), Some(vec![]));
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn an_operators_draining_overrides_the_routers_own() {
     let before = log.model.applied();
     log.apply(drain(5_000, false));
     assert_eq!(since(&log), None);
-    assert_eq!(log.model.changes_since(before).unwrap(), [Change::Registration(a.key)]);
+    assert_eq!(log.model.changes_after(before).unwrap(), [Change::Registration(a.key)]);
 
     log.apply(drain(6_000, true));
     log.apply(Command::Deregister { at: 7_000, key: a.key, sequence: 15 });
@@ -429,7 +429,7 @@ fn coordinates_are_removed_with_their_gateway_and_validated() {
     log.apply(record(G1, sane));
     assert_eq!(log.model.coordinate(G1), Some(&sane));
     log.apply(record(G1, sane));
-    assert_eq!(log.model.changes_since(before), Some(vec![Change::Coordinate(G1)]), "the same value changes nothing");
+    assert_eq!(log.model.changes_after(before), Some(vec![Change::Coordinate(G1)]), "the same value changes nothing");
     let nonsense = Coordinate { position: [i32::MAX, 0, 0], ..sane };
     assert!(matches!(refused(log.apply(record(G1, nonsense))), Refusal::BadGateway { .. }));
     assert!(matches!(refused(log.apply(record(GatewayId(9), sane))), Refusal::UnknownGateway(_)));

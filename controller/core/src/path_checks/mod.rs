@@ -15,9 +15,11 @@
 //! | module | content |
 //! | --- | --- |
 //! | `frames` | checks of members and ICMP errors, as bytes |
+//! | `rounds` | routers whose keepalives do not arrive here: the same check at a steady pace, with common verdicts |
 //! | `traffic` | suspicions about routers, from the switch's counters |
 
 pub mod frames;
+pub mod rounds;
 #[cfg(test)]
 mod tests;
 pub mod traffic;

@@ -86,7 +86,7 @@ impl Exporter {
         let choice = Choice::new(model, peer, &subscription, now.unix_ms());
         let destinations = choice.destinations();
         let is_complete = cluster.is_some() || destinations != self.destinations || now.mono >= self.next_complete;
-        let changes = model.changes_since(self.applied).filter(|_| !is_complete);
+        let changes = model.changes_after(self.applied).filter(|_| !is_complete);
         self.destinations = destinations;
         self.applied = model.applied();
         if changes.is_none() {

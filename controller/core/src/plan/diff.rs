@@ -15,10 +15,11 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use dmux_tables::{BucketAction, BucketKey, DemuxAction, RouterKey};
+use dmux_tables::internal::{BucketAction, BucketKey, DemuxAction, RouterKey};
 use dmux_wire::PuntReason;
 
 use super::{DigestRate, Entry, FixtureKey, Key, MeterRate, Plan, PuntRate, ReadBack, StaticEntity, UnknownEntry};
+use crate::compat::{Mirrored, plan as released};
 
 /// One update of a switch.
 #[derive(Debug, Clone, PartialEq)]
@@ -129,7 +130,7 @@ impl MeterState {
 /// The contents of the switch as known to the controller.
 #[derive(Debug, Default)]
 pub(super) struct SwitchContents {
-    entries: BTreeMap<Key, Entry>,
+    pub(super) entries: Mirrored<BTreeMap<Key, Entry>, BTreeMap<released::Key, released::Entry>>,
     meters: BTreeMap<Key, MeterState>,
     /// Number of entries of each table, by table id.
     counts: BTreeMap<u32, u64>,
@@ -168,7 +169,7 @@ impl SwitchContents {
             .into_iter()
             .map(|(key, programmed)| (key, MeterState { written_rate: None, reported_rate: programmed }));
         Self {
-            entries: compact(read.entries),
+            entries: compact(read.entries).into(),
             meters: meters.collect(),
             counts,
             foreign,
@@ -223,11 +224,6 @@ impl SwitchContents {
             ),
             item => item.to_string(),
         }
-    }
-
-    /// The entries, by key.
-    pub(super) fn entries(&self) -> &BTreeMap<Key, Entry> {
-        &self.entries
     }
 
     /// Number of entries of each table, by table id.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_tables::{EndpointIndex, EndpointTable, Table};
+use dmux_tables::internal::{EndpointIndex, EndpointTable, Table};
 
 use crate::model::{Endpoint, IdAllocator, METALINK_CELLS};
 
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn every_endpoint_has_a_separate_control_cell() {
-        let cells = dmux_tables::counters::METALINK_RX_RED.size;
+        let cells = dmux_tables::internal::counters::METALINK_RX_RED.size;
         assert_eq!(control_cell(EndpointIndex(1)), 16_384);
         let mut numbering = EndpointNumbers::default();
         let number = numbering.take(endpoint(7)).unwrap();

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AccessLinkIndex, AccessPortAction, AccessPortKey, AccessVlanAction, AccessVlanKey, BucketAction, BucketKey,
     DemuxAction, DemuxKey, DiscoveryPortAction, DiscoveryPortKey, EndpointAction, EndpointIndex, EndpointKey,
     Ipv4RouteAction, Ipv4RouteKey, LanForwardAction, LanForwardKey, LanSourceAction, LanSourceKey, LocalServiceAction,
@@ -214,19 +214,19 @@ pub(super) fn demux_router(destination: Destination, router: RouterIndex) -> Ent
     (demux(destination), DemuxAction::ToRouter { router: index(router) }).into()
 }
 
-pub(super) fn demux_set(destination: Destination, set: dmux_tables::SetId, buckets: usize) -> Entry {
+pub(super) fn demux_set(destination: Destination, set: dmux_tables::internal::SetId, buckets: usize) -> Entry {
     // A set has at most `MAX_BUCKETS_PER_SET` buckets.
     let mask = u16::try_from(buckets.saturating_sub(1)).unwrap_or(u16::MAX);
     (demux(destination), DemuxAction::ToSet { set, mask }).into()
 }
 
 /// The switch's id of one of a destination's two sets: the active one or the standby.
-pub(super) fn set(set: SetId, side: Side) -> dmux_tables::SetId {
-    dmux_tables::SetId(2 * set.0 + side.number() as u32)
+pub(super) fn set(set: SetId, side: Side) -> dmux_tables::internal::SetId {
+    dmux_tables::internal::SetId(2 * set.0 + side.number() as u32)
 }
 
 /// Inverse of [`set`].
-pub(super) fn set_and_side(set: dmux_tables::SetId) -> (SetId, Side) {
+pub(super) fn set_and_side(set: dmux_tables::internal::SetId) -> (SetId, Side) {
     (SetId(set.0 / 2), if set.0.is_multiple_of(2) { Side::A } else { Side::B })
 }
 
@@ -234,12 +234,17 @@ fn demux(Destination { protocol, provider }: Destination) -> DemuxKey {
     DemuxKey { protocol, provider }
 }
 
-pub(super) fn bucket(set: dmux_tables::SetId, bucket: u16, router: RouterIndex) -> Entry {
+pub(super) fn bucket(set: dmux_tables::internal::SetId, bucket: u16, router: RouterIndex) -> Entry {
     (BucketKey { set, bucket }, BucketAction::ToRouter { router: index(router) }).into()
 }
 
 /// A bucket that moves from a draining router to its successor.
-pub(super) fn draining(set: dmux_tables::SetId, bucket: u16, leaving: DrainingRouter, router: RouterIndex) -> Entry {
+pub(super) fn draining(
+    set: dmux_tables::internal::SetId,
+    bucket: u16,
+    leaving: DrainingRouter,
+    router: RouterIndex,
+) -> Entry {
     let action = BucketAction::ToDraining {
         leaving: index(leaving.router),
         router: index(router),
@@ -307,8 +312,8 @@ pub(super) fn next_hop(cell: u16, port: u16, src_mac: MacAddr, dst_mac: MacAddr,
     Some((NexthopKey { nexthop: NexthopIndex(cell) }, action).into())
 }
 
-fn index(router: RouterIndex) -> dmux_tables::RouterIndex {
-    dmux_tables::RouterIndex(router.0)
+fn index(router: RouterIndex) -> dmux_tables::internal::RouterIndex {
+    dmux_tables::internal::RouterIndex(router.0)
 }
 
 pub(super) fn lpm(prefix: Ipv4Prefix) -> Prefix<Ipv4Addr> {

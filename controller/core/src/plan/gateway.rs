@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use dmux_tables::{AccessVlanAction, Mli, VlanId};
+use dmux_tables::internal::{AccessVlanAction, Mli, VlanId};
 use dmux_wire::{GatewayId, MacAddr};
 
 use super::site_change::PlannedSite;
@@ -83,11 +83,11 @@ impl GatewayEntries {
 
     fn ports(&mut self, site: &SiteConfig) {
         // The CPU port has no Ethernet address: its packets come from the controller.
-        self.extend(entries::port_role(site.cpu_port, dmux_tables::PortRole::Cpu, MacAddr::ZERO));
+        self.extend(entries::port_role(site.cpu_port, dmux_tables::internal::PortRole::Cpu, MacAddr::ZERO));
         for port in &site.ports {
             let role = match port.role {
-                PortRole::Wan => dmux_tables::PortRole::Wan,
-                PortRole::Access => dmux_tables::PortRole::Access,
+                PortRole::Wan => dmux_tables::internal::PortRole::Wan,
+                PortRole::Access => dmux_tables::internal::PortRole::Access,
             };
             self.extend(entries::port_role(port.number, role, port.mac));
         }

@@ -85,7 +85,7 @@ impl Metalinks {
 
 impl Planner {
     /// The keys of the entries of one of this gateway's metalinks; empty if it is not planned.
-    pub fn metalink_keys(&self, mli: Mli) -> Vec<Key> {
+    pub fn keys_of_metalink(&self, mli: Mli) -> Vec<Key> {
         let Some(planned) = self.metalinks.planned.get(&mli) else { return Vec::new() };
         let place = self.metalinks.ports.get(&planned.endpoint.port);
         let endpoint = place.map(|place| entries::endpoint_key(place.port, planned.endpoint.mac));
@@ -94,7 +94,7 @@ impl Planner {
 
     /// The keys of the entries that admit an endpoint's frames on the control MLI; empty if the switch has no room for
     /// them.
-    pub fn endpoint_keys(&self, endpoint: &Endpoint) -> Vec<Key> {
+    pub fn keys_of_endpoint(&self, endpoint: &Endpoint) -> Vec<Key> {
         let place = self.metalinks.ports.get(&endpoint.port);
         let number =
             self.metalinks.numbering.number(endpoint).filter(|_| self.metalinks.endpoints.contains_key(endpoint));
@@ -106,7 +106,7 @@ impl Planner {
     }
 
     /// The metalinks that need this entry.
-    pub fn metalinks_of(&self, key: &Key) -> Vec<Mli> {
+    pub(crate) fn metalinks_with(&self, key: &Key) -> Vec<Mli> {
         let endpoint = match key {
             Key::MetalinkRx(key) => return self.planned_mli(key.mli.get()),
             Key::MetalinkTx(key) => return self.planned_mli(key.mli.get()),

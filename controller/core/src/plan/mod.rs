@@ -23,7 +23,7 @@ mod static_entities;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dmux_tables::SetId;
+use dmux_tables::internal::SetId;
 use dmux_wire::PuntReason;
 
 pub use crate::site::{
@@ -31,25 +31,23 @@ pub use crate::site::{
     MeterRate, NextHop, Port, PortRole, PuntRate, Route, SiteConfig, SiteError,
 };
 pub use diff::{Difference, Update, diff};
-pub use dmux_tables::{AnyEntry as Entry, AnyKey as Key};
+pub use dmux_tables::internal::{AnyEntry as Entry, AnyKey as Key};
 pub use endpoint_numbers::MAX_ENDPOINTS;
 pub use metalinks::PlanError;
 pub use planner::Planner;
 pub use reconcile::{Action, Event, ReadBack, Reconciler, ReconcilerOptions, State, Status, UnknownEntry, UpdateError};
 pub use static_entities::{DIGESTS, DigestRate, FixtureKey, MAC_LEARNING_DIGESTS, StaticEntity, VIOLATION_DIGESTS};
 
+use crate::compat::{Mirrored, plan as released};
 use crate::model::Model;
 use crate::selection::{LocalState, Selection};
-
-#[doc(hidden)]
-pub use crate::compat::plan::*;
 
 /// The desired contents of a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    entries: BTreeMap<Key, Entry>,
+    pub(crate) entries: Mirrored<BTreeMap<Key, Entry>, BTreeMap<released::Key, released::Entry>>,
     /// The meters of the entries that have one.
-    meters: BTreeMap<Key, MeterRate>,
+    pub(crate) meters: Mirrored<BTreeMap<Key, MeterRate>, BTreeMap<released::Key, MeterRate>>,
     punt_rates: BTreeMap<PuntReason, PuntRate>,
     fixtures: BTreeMap<FixtureKey, StaticEntity>,
     /// The standby sets in `bucket`, which nothing refers to yet.
@@ -59,12 +57,12 @@ pub struct Plan {
 
 impl Plan {
     /// The entries, by key.
-    pub fn entries(&self) -> &BTreeMap<Key, Entry> {
+    pub fn table_entries(&self) -> &BTreeMap<Key, Entry> {
         &self.entries
     }
 
     /// The keys that differ in `to`, and how.
-    pub fn changes<'a>(&'a self, to: &'a Self) -> impl Iterator<Item = (Difference, &'a Key)> {
+    pub fn changed_keys<'a>(&'a self, to: &'a Self) -> impl Iterator<Item = (Difference, &'a Key)> {
         let how = |key: &Key| match (self.entries.contains_key(key), to.entries.contains_key(key)) {
             (false, _) => Difference::Missing,
             (_, false) => Difference::Unexpected,
@@ -74,7 +72,7 @@ impl Plan {
     }
 
     /// The meter rates of the entries that have a meter.
-    pub fn meters(&self) -> &BTreeMap<Key, MeterRate> {
+    pub fn meter_rates(&self) -> &BTreeMap<Key, MeterRate> {
         &self.meters
     }
 
@@ -97,7 +95,7 @@ impl Plan {
 /// The keys of entries that a change of the plan added, modified or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Delta {
-    keys: BTreeSet<Key>,
+    pub(crate) keys: Mirrored<BTreeSet<Key>, BTreeSet<released::Key>>,
     /// Punt rates, multicast groups or digests have changed, too.
     has_static_changes: bool,
 }
@@ -107,13 +105,13 @@ impl Delta {
         self.keys.is_empty() && !self.has_static_changes
     }
 
-    pub fn keys(&self) -> &BTreeSet<Key> {
+    pub fn changed_keys(&self) -> &BTreeSet<Key> {
         &self.keys
     }
 
     /// Adds the keys of another change.
     pub fn extend(&mut self, other: Self) {
-        self.keys.extend(other.keys);
+        self.keys.extend(other.keys.iter());
         self.has_static_changes |= other.has_static_changes;
     }
 }

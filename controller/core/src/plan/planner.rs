@@ -114,7 +114,7 @@ impl Planner {
         for (destination, _) in model.destinations() {
             planner.plan_destination(model, destination, &BTreeSet::new());
         }
-        planner.plan.entries = compact(planner.plan.entries);
+        *planner.plan.entries = compact(std::mem::take(&mut planner.plan.entries));
         planner.planned = compact(planner.planned);
         planner.records_delta = true;
         planner
@@ -198,7 +198,7 @@ impl Planner {
     }
 
     fn advance(&mut self, model: &Model, local: Option<LocalState>, mut keys: BTreeSet<RegistrationKey>) -> Delta {
-        let changes = model.changes_since(self.plan.applied);
+        let changes = model.changes_after(self.plan.applied);
         let moved = local.as_ref().is_some_and(|local| local.gateway != self.local.gateway);
         let Some(changes) = changes.filter(|_| !moved) else {
             return self.start_over(model, local.unwrap_or_else(|| self.local.clone()));
@@ -236,7 +236,7 @@ impl Planner {
 
     /// Plans from scratch, starting from the entries found in a switch, so that a controller's restart moves no client.
     /// Only for the first read-back: later the planner's own state is more complete.
-    pub fn restore<'a>(&mut self, model: &Model, held: impl Iterator<Item = &'a Entry>) -> Delta {
+    pub fn adopt_entries<'a>(&mut self, model: &Model, held: impl Iterator<Item = &'a Entry>) -> Delta {
         let held: Vec<&Entry> = held.collect();
         self.selection = restore::selection(model, held.iter().copied());
         let numbering = restore::numbering(held.into_iter());
@@ -254,7 +254,7 @@ impl Planner {
         keys.extend(changed_keys(&self.plan.meters, &new.plan.meters));
         let has_static_changes = self.plan.fixtures != new.plan.fixtures || self.plan.punt_rates != new.plan.punt_rates;
         *self = new;
-        Delta { keys, has_static_changes }
+        Delta { keys: keys.into(), has_static_changes }
     }
 
     fn perform(&mut self, model: &Model, work: AffectedParts) {

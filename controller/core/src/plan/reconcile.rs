@@ -8,11 +8,12 @@
 //!   (any state)                  └─ a read failed                              └── Delta, retry, audit ─┘
 //! ```
 //!
-//! The caller performs the [`Action`] that [`Reconciler::next`] returns and reports the outcome to [`Reconciler::on`].
+//! The caller performs the [`Action`] that [`Reconciler::next_action`] returns and reports the outcome to [`Reconciler::handle`].
 //! One action is pending at a time, except that one write may run beside a verifying read-back: reading a full switch
 //! takes long, and a failover cannot wait. An update is done when the switch has accepted it, and a synchronisation
 //! when a read-back matches the plan.
 
+mod compat;
 mod status;
 mod types;
 
@@ -23,6 +24,7 @@ use dmux_mechanisms::Backoff;
 
 use super::diff::{Item, Phase, SwitchContents, Update};
 use super::{Delta, Key, Plan};
+use crate::compat::{Mirrored, plan as released};
 
 pub use types::{Action, Event, ReadBack, ReconcilerOptions, State, Status, UnknownEntry, UpdateError};
 
@@ -81,7 +83,7 @@ pub struct Reconciler {
     touched: BTreeSet<Key>,
     /// Punt rates, multicast groups or digests changed in the plan, and are not yet compared with the switch.
     is_static_touched: bool,
-    failures: BTreeMap<Item, Failure>,
+    failures: Mirrored<BTreeMap<Item, Failure>, BTreeSet<released::Key>>,
     /// Failure of a step (pipeline, read) rather than of a single update.
     step: Option<Failure>,
     /// The whole plan was written since the switch connected.
@@ -95,6 +97,8 @@ pub struct Reconciler {
     resyncs: u64,
     last_resync: Option<Duration>,
     why_disconnected: String,
+    /// The caller can write only entries of the released types.
+    is_limited: bool,
 }
 
 impl Reconciler {
@@ -110,7 +114,7 @@ impl Reconciler {
             queue: BTreeSet::new(),
             touched: BTreeSet::new(),
             is_static_touched: false,
-            failures: BTreeMap::new(),
+            failures: Mirrored::default(),
             step: None,
             fully_programmed: false,
             unverified: false,
@@ -120,6 +124,7 @@ impl Reconciler {
             resyncs: 0,
             last_resync: None,
             why_disconnected: "not connected yet".into(),
+            is_limited: false,
         }
     }
 
@@ -144,14 +149,14 @@ impl Reconciler {
     pub fn on_plan_change(&mut self, delta: &Delta) {
         // The first read-back will compare everything.
         if !matches!(self.state, State::Disconnected | State::Pipeline | State::Reading) {
-            self.touched.extend(delta.keys());
+            self.touched.extend(delta.changed_keys());
             self.is_static_touched |= delta.has_static_changes;
         }
     }
 
     /// The next action. `plan` is the current plan; each change of it has to be reported to [`Reconciler::planned`]
     /// first.
-    pub fn next(&mut self, now: Duration, plan: &Plan) -> Action {
+    pub fn next_action(&mut self, now: Duration, plan: &Plan) -> Action {
         if self.writing.is_some() || self.state == State::Disconnected {
             return Action::Wait { until: None };
         }
@@ -244,8 +249,12 @@ impl Reconciler {
         }
     }
 
+    fn update(&self, plan: &Plan, item: &Item) -> Option<(Phase, Update)> {
+        if self.skips(plan, item) { None } else { self.actual.update(plan, item) }
+    }
+
     fn enqueue(&mut self, plan: &Plan, item: Item) -> bool {
-        let update = self.actual.update(plan, &item);
+        let update = self.update(plan, &item);
         if let Some((phase, _)) = &update {
             self.queue.insert((*phase, item));
         }
@@ -259,7 +268,7 @@ impl Reconciler {
         while batch.len() < self.options.batch.max(1) {
             let Some((filed, item)) = self.queue.pop_first() else { break };
             // The plan may have changed since the item was queued.
-            let Some((phase, update)) = self.actual.update(plan, &item) else {
+            let Some((phase, update)) = self.update(plan, &item) else {
                 self.failures.remove(&item);
                 continue;
             };
@@ -279,7 +288,7 @@ impl Reconciler {
     }
 
     /// Handles the outcome of an action, or a change of the connection.
-    pub fn on_event(&mut self, now: Duration, plan: &Plan, event: Event) {
+    pub fn handle(&mut self, now: Duration, plan: &Plan, event: Event) {
         match event {
             Event::Connected => self.connected(now),
             Event::Disconnected { why } => self.disconnected(why),
@@ -382,6 +391,7 @@ impl Reconciler {
         }
         self.actual.keep_entries(&believed, &look.written_meanwhile);
         let mut out_of_step = self.actual.differing_items(plan);
+        out_of_step.retain(|(_, item)| !self.skips(plan, item));
         if let Some(writing) = &self.writing {
             let answered_soon: BTreeSet<&Item> = writing.iter().map(|(item, _)| item).collect();
             out_of_step.retain(|(_, item)| !answered_soon.contains(item));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddrV4;
 
-use dmux_tables::{BucketAction, DemuxAction, EndpointAction, RouterAction, RouterIndex, SetId};
+use dmux_tables::internal::{BucketAction, DemuxAction, EndpointAction, RouterAction, RouterIndex, SetId};
 use dmux_wire::{GatewayId, ProtocolId};
 
 use super::endpoint_numbers::EndpointNumbers;

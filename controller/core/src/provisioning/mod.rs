@@ -143,8 +143,8 @@ impl<W> Programming<W> {
             }
             _ => {}
         }
-        let keys = planner.metalink_keys(waiter.metalink.mli);
-        (!keys.is_empty() && reconciler.holds(plan, &keys)).then_some(Ok(()))
+        let keys = planner.keys_of_metalink(waiter.metalink.mli);
+        (!keys.is_empty() && reconciler.has_as_planned(plan, &keys)).then_some(Ok(()))
     }
 
     /// The rollbacks to propose now. Call it only when the plan reflects this model, because a later claim may have
@@ -179,7 +179,7 @@ impl<W> Programming<W> {
                 self.reasons.pop_front();
             }
             let (request, rate, plan) = (claimed.request, claimed.rate, planner.plan());
-            let held = reconciler.held_rate(plan, &planner.metalink_keys(mli));
+            let held = reconciler.rate_in_switch(plan, &planner.keys_of_metalink(mli));
             // If the switch has the requested rate, it refuses something else.
             let held = held.filter(|held| *held != MeterRate::of_bits(rate)).map(|held| held.bits());
             let why = match held {
@@ -208,7 +208,7 @@ impl<W> Programming<W> {
 
 /// The metalinks with a loan that the switch refuses. It may still accept their promised rates.
 pub fn refused_loans(planner: &Planner, reconciler: &Reconciler) -> BTreeSet<Mli> {
-    let refused = reconciler.refused().flat_map(|(key, _)| planner.metalinks_of(key));
+    let refused = reconciler.refused_entries().flat_map(|(key, _)| planner.metalinks_with(key));
     refused.filter(|mli| planner.local().loans.contains_key(mli)).collect()
 }
 
@@ -217,8 +217,8 @@ pub fn refused_loans(planner: &Planner, reconciler: &Reconciler) -> BTreeSet<Mli
 pub(crate) fn unprogrammable(planner: &Planner, reconciler: &Reconciler) -> BTreeMap<Mli, String> {
     let mut hopeless: BTreeMap<Mli, String> = planner.unfit().map(|(mli, why)| (mli, why.to_string())).collect();
     let borrows = |mli: &Mli| planner.local().loans.contains_key(mli);
-    for (key, why) in reconciler.refused() {
-        for mli in planner.metalinks_of(key).into_iter().filter(|mli| !borrows(mli)) {
+    for (key, why) in reconciler.refused_entries() {
+        for mli in planner.metalinks_with(key).into_iter().filter(|mli| !borrows(mli)) {
             hopeless
                 .entry(mli)
                 .or_insert_with(|| format!("the switch refuses an entry of {}: {why}", key.table_name()));

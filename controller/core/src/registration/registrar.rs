@@ -249,7 +249,7 @@ impl Registrar {
     }
 
     /// Handles the outcome of an [`Effect::Propose`].
-    pub fn committed(&mut self, now: Now, token: Token, outcome: Result<Reply, ProposalFailed>) -> Vec<Effect> {
+    pub fn on_committed(&mut self, now: Now, token: Token, outcome: Result<Reply, ProposalFailed>) -> Vec<Effect> {
         match self.pending.take(token) {
             Some(purpose) => self.on_proposal_result(now, purpose, outcome),
             // The proposal has timed out before. The replicated state shows its outcome.

@@ -101,7 +101,7 @@ mod tests {
             Command::Register { at: 0, registration },
         ];
         for (index, command) in (1..).zip(commands) {
-            assert_eq!(model.apply(index, &command).refusal(), None);
+            assert_eq!(model.apply_command(index, &command).refusal(), None);
         }
         model
     }
@@ -118,7 +118,7 @@ mod tests {
         rtts.record(&model, key(1), 9_000);
         let samples = rtts.report(Duration::ZERO);
         assert_eq!(samples, [(key(1), 9_000)]);
-        model.apply(9, &Command::RecordRouterRtts { at: 0, gateway: GatewayId(1), samples });
+        model.apply_command(9, &Command::RecordRouterRtts { at: 0, gateway: GatewayId(1), samples });
         rtts.record(&model, key(1), 9_800);
         assert_eq!(rtts.next(), None, "within a tenth");
         rtts.record(&model, key(1), 12_000);

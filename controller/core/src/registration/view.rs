@@ -106,7 +106,7 @@ impl RegistrationView for Model {
 
     fn changed_since(&self, index: u64) -> Option<Vec<RegistrationKey>> {
         let key = |change| if let Change::Registration(key) = change { Some(key) } else { None };
-        Some(self.changes_since(index)?.into_iter().filter_map(key).collect())
+        Some(self.changes_after(index)?.into_iter().filter_map(key).collect())
     }
 
     fn config(&self) -> &Config {

@@ -50,7 +50,7 @@ fn model(at: &[u16]) -> Model {
     });
     let routers = at.iter().map(|&id| Command::Register { at: 0, registration: registration(id, 7, id) });
     for (index, command) in (1..).zip(gateways.chain(routers)) {
-        let reply = model.apply(index, &command);
+        let reply = model.apply_command(index, &command);
         assert_eq!(reply.refusal(), None);
     }
     model
@@ -98,7 +98,7 @@ fn suppressed_and_unanswering_routers_are_a_last_resort() {
 #[test]
 fn a_named_provider_is_chosen_for_itself() {
     let mut model = model(&[2]);
-    model.apply(100, &Command::Register { at: 0, registration: registration(30, 8, 3) });
+    model.apply_command(100, &Command::Register { at: 0, registration: registration(30, 8, 3) });
     let selection = select(&model, &local(&[(2, 1_000), (3, 9_000)]), &Selection::default());
     let of = |provider| {
         let destination = Destination { protocol: P41, provider: ProviderId(provider) };
@@ -125,7 +125,7 @@ fn a_local_router_is_preferred_without_hysteresis() {
     let near = local(&[(2, 200)]);
     let (at, selection) = chosen(&model, &near, &Selection::default());
     assert_eq!(at, Some(2));
-    model.apply(100, &Command::Register { at: 0, registration: registration(9, 7, 1) });
+    model.apply_command(100, &Command::Register { at: 0, registration: registration(9, 7, 1) });
     assert_eq!(chosen(&model, &near, &selection).0, Some(1));
 }
 
@@ -138,11 +138,11 @@ fn without_own_measurements_the_replicated_ones_count_in_either_direction() {
         samples: vec![LatencySample { to: GatewayId(to), rtt_us, loss_permille }],
     };
     let record = |from, to, rtt_us| lossy(from, to, rtt_us, 0);
-    model.apply(100, &record(1, 2, 9_000));
-    model.apply(101, &record(3, 1, 4_000));
+    model.apply_command(100, &record(1, 2, 9_000));
+    model.apply_command(101, &record(3, 1, 4_000));
     assert_eq!(first(&model, &local(&[])), Some(3));
     assert_eq!(first(&model, &local(&[(3, 20_000)])), Some(2), "own measurements count before");
-    model.apply(102, &lossy(3, 1, 4_000, 200));
+    model.apply_command(102, &lossy(3, 1, 4_000, 200));
     assert_eq!(first(&model, &local(&[])), Some(2), "a path that loses a fifth is farther");
 }
 
@@ -167,7 +167,7 @@ fn dead_routers_are_not_chosen_until_they_register_again() {
     local.dead.insert(key(2), 10);
     assert_eq!(first(&model, &local), Some(2), "the checks may be wrong");
     let again = Registration { sequence: 11, ..registration(1, 7, 1) };
-    model.apply(100, &Command::Register { at: 0, registration: again });
+    model.apply_command(100, &Command::Register { at: 0, registration: again });
     assert_eq!(first(&model, &local), Some(1));
 }
 
@@ -195,7 +195,7 @@ fn the_backup_is_the_next_closest_gateway() {
 fn a_failover_switches_to_the_prepared_side() {
     let mut model = model(&[2, 3, 3, 4]);
     for (index, n) in (100..).zip([10, 11, 12]) {
-        model.apply(index, &Command::Register { at: 0, registration: registration(n, 7, n % 2 + 2) });
+        model.apply_command(index, &Command::Register { at: 0, registration: registration(n, 7, n % 2 + 2) });
     }
     let near = local(&[(2, 1_000), (3, 9_000), (4, 90_000)]);
     let first = select(&model, &near, &Selection::default());
@@ -216,12 +216,12 @@ fn a_failover_switches_to_the_prepared_side() {
 fn routers_that_move_to_another_gateway_keep_their_clients() {
     let mut model = model(&[]);
     for n in 0..4 {
-        model.apply(10 + u64::from(n), &Command::Register { at: 0, registration: registration(n, 7, 2) });
+        model.apply_command(10 + u64::from(n), &Command::Register { at: 0, registration: registration(n, 7, 2) });
     }
     let before = select(&model, &local(&[]), &Selection::default());
     for n in 0..4 {
         let moved = Registration { sequence: 11, ..registration(n, 7, 3) };
-        model.apply(20 + u64::from(n), &Command::Register { at: 0, registration: moved });
+        model.apply_command(20 + u64::from(n), &Command::Register { at: 0, registration: moved });
     }
     let after = select(&model, &local(&[]), &before);
     let served = |selection: &Selection| {
@@ -235,13 +235,14 @@ fn with_policy(model: &mut Model, protocol: ProtocolConfig) {
     let mut config = model.config().clone();
     config.version += 1;
     config.protocols.insert(P41, protocol);
-    let reply = model.apply(model.applied() + 1, &Command::PutConfig { at: 0, config });
+    let reply = model.apply_command(model.applied() + 1, &Command::PutConfig { at: 0, config });
     assert_eq!(reply.refusal(), None);
 }
 
 fn measured(model: &mut Model, n: u16, gateway: u16, rtt_us: u32) {
     let samples = vec![(key(n), rtt_us)];
-    model.apply(model.applied() + 1, &Command::RecordRouterRtts { at: 0, gateway: GatewayId(gateway), samples });
+    model
+        .apply_command(model.applied() + 1, &Command::RecordRouterRtts { at: 0, gateway: GatewayId(gateway), samples });
 }
 
 /// Number of buckets of each of these routers, of any provider.
@@ -272,7 +273,7 @@ fn closest_router_policy_includes_the_distance_from_the_gateway() {
 fn of_the_routers_of_a_gateway_the_closest_share_the_clients() {
     let mut model = model(&[]);
     for n in 10..14 {
-        model.apply(100 + u64::from(n), &Command::Register { at: 0, registration: registration(n, 7, 2) });
+        model.apply_command(100 + u64::from(n), &Command::Register { at: 0, registration: registration(n, 7, 2) });
     }
     with_policy(&mut model, ProtocolConfig { policy: Policy::ClosestRouter, ..ProtocolConfig::default() });
     for (n, rtt) in [(10, 20_000), (11, 21_900), (12, 22_100)] {
@@ -286,7 +287,7 @@ fn of_the_routers_of_a_gateway_the_closest_share_the_clients() {
 fn weighted_routers_share_within_the_margin() {
     let mut model = model(&[2, 3, 4]);
     let heavy = Registration { weight: 3, sequence: 11, ..registration(3, 7, 3) };
-    model.apply(100, &Command::Register { at: 0, registration: heavy });
+    model.apply_command(100, &Command::Register { at: 0, registration: heavy });
     let weighted = ProtocolConfig { policy: Policy::Weighted, margin_ms: 5, ..ProtocolConfig::default() };
     with_policy(&mut model, weighted);
     let near = local(&[(2, 10_000), (3, 14_900), (4, 15_100)]);
@@ -519,12 +520,12 @@ proptest! {
         with_policy(&mut model, ProtocolConfig { policy, ..ProtocolConfig::default() });
         for (&n, &(gateway, rtt)) in &routers {
             let registration = registration(n, 7 + u32::from(n % 2), gateway);
-            model.apply(model.applied() + 1, &Command::Register { at: 0, registration });
+            model.apply_command(model.applied() + 1, &Command::Register { at: 0, registration });
             if let Some(rtt) = rtt {
                 measured(&mut model, n, gateway, rtt);
             }
             if draining.contains(&n) {
-                model.apply(model.applied() + 1, &Command::Drain { at: 0, key: key(n), draining: true });
+                model.apply_command(model.applied() + 1, &Command::Drain { at: 0, key: key(n), draining: true });
             }
         }
         let mut local = local(&[]);

@@ -13,8 +13,8 @@ use super::renewals::LeaseRenewals;
 use crate::actor::context::Context;
 use crate::actor::inbox::Input;
 use crate::attachment::{Attachments, AttachmentsConfig, Effect, Token};
+use crate::internal::model::Reply;
 use crate::lending::Loans;
-use crate::model::Reply;
 use crate::plan::SiteConfig;
 use crate::registration::{Now, ProposalFailed};
 
@@ -61,7 +61,7 @@ impl EndpointAttachment {
         // A failed proposal has no log index to wait for.
         let applied = outcome.as_ref().map_or(0, |(applied, _)| *applied);
         let outcome = outcome.map(|(_, reply)| reply);
-        let effects = cx.store.read(|r| self.endpoints.committed(now, r, token, outcome));
+        let effects = cx.store.read(|r| self.endpoints.on_committed(now, r, token, outcome));
         self.perform_since(cx, applied, effects);
     }
 

@@ -7,6 +7,7 @@ use dmux_raft_store::Store;
 
 use crate::actor::clock::WallClock;
 use crate::config::ControllerConfig;
+use crate::internal::model::Reply;
 use crate::model::{Command, Model};
 use crate::replicated::Replicated;
 
@@ -26,7 +27,7 @@ pub(crate) async fn expire_leases(config: Arc<ControllerConfig>, store: Store<Re
         let next = store.read(|r| r.next_lease_end(gateway).filter(|_| ours(r)));
         let now = wall.unix_ms();
         if next.is_some_and(|end| end <= now) {
-            let refused = match store.propose(Command::EndLeases { at: now, gateway }, within).await {
+            let refused = match store.propose_as::<Reply>(Command::EndLeases { at: now, gateway }, within).await {
                 Ok((_, reply)) => reply.refusal().map(ToString::to_string),
                 Err(error) => Some(error.to_string()),
             };

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use super::attachment::EndpointAttachment;
 use crate::actor::context::Context;
 use crate::actor::inbox::Input;
+use crate::internal::plan::Key;
 use crate::lending::{ByteCounters, Lending, Loans};
-use crate::plan::Key;
 use crate::provisioning;
 use crate::registration::Now;
 use crate::switch::counters;
@@ -39,7 +39,7 @@ impl MetalinkLending {
             let metalinks = cx.store.read(|r| self.lending.start_period(now.mono, r));
             let is_counted = |key: &Key| matches!(key, Key::MetalinkRx(_) | Key::MetalinkTx(_));
             let keys: Vec<Key> =
-                metalinks.iter().flat_map(|mli| cx.planner.metalink_keys(*mli)).filter(is_counted).collect();
+                metalinks.iter().flat_map(|mli| cx.planner.keys_of_metalink(*mli)).filter(is_counted).collect();
             if metalinks.is_empty() {
                 self.apply(cx, attachment, now);
             } else {

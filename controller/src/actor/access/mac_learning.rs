@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dmux_p4rt::p4::v1::{DigestList, IdleTimeoutNotification, TableEntry};
-use dmux_tables::codec::KeyReader;
-use dmux_tables::{DecodeError, LanSourceDigest, LanSourceKey, LanSourceTable, PortId, Table};
+use dmux_tables::internal::codec::KeyReader;
+use dmux_tables::internal::{DecodeError, LanSourceDigest, LanSourceKey, LanSourceTable, PortId, Table};
 
 use crate::actor::context::Context;
+use crate::internal::plan::{Entry, SiteConfig};
 use crate::mac_table::{LanMac, MacTable};
-use crate::plan::{Entry, SiteConfig};
 
 /// Keeps the MAC table of the access LANs.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl MacLearning {
 
     /// Adopts the entries that the switch had when this controller started.
     pub fn restore<'a>(&mut self, now: Duration, entries: impl Iterator<Item = &'a Entry> + Clone) {
-        self.table.restore(now, entries);
+        self.table.adopt_entries(now, entries);
     }
 
     /// Adopts a changed site. Returns all addresses that stay learned.
@@ -74,7 +74,7 @@ fn source(entry: &TableEntry) -> Result<LanSourceKey, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use dmux_tables::{PortId, VlanId};
+    use dmux_tables::internal::{PortId, VlanId};
     use dmux_wire::MacAddr;
 
     use super::*;

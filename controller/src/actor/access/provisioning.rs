@@ -81,8 +81,8 @@ impl Provisioning {
 
     fn send_attach_replies(&mut self, cx: &mut Context, now: Duration) {
         for reply in std::mem::take(&mut self.attach_replies) {
-            let keys = cx.planner.endpoint_keys(&reply.endpoint);
-            if !keys.is_empty() && cx.reconciler.holds(cx.planner.plan(), &keys) {
+            let keys = cx.planner.keys_of_endpoint(&reply.endpoint);
+            if !keys.is_empty() && cx.reconciler.has_as_planned(cx.planner.plan(), &keys) {
                 cx.send(&reply.frame);
             } else if reply.until > now {
                 self.attach_replies.push(reply);

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::attachment;
-use crate::model::{Command, MAX_RENEWALS, MetalinkId, Reply};
+use crate::internal::model::{Command, MAX_RENEWALS, MetalinkId, Reply};
 use crate::registration::ProposalFailed;
 use crate::replicated::Replicated;
 
@@ -83,7 +83,8 @@ async fn run_batches(
         }
         let metalinks: Vec<MetalinkId> = asked.iter().map(|(metalink, _)| *metalink).collect();
         let count = metalinks.len();
-        let outcome = store.propose(Command::RenewMetalinks { at: wall.unix_ms(), metalinks }, within).await;
+        let outcome =
+            store.propose_as::<Reply>(Command::RenewMetalinks { at: wall.unix_ms(), metalinks }, within).await;
         let replies: Vec<Outcome> = match outcome {
             Ok((_, Reply::Each(replies))) => replies.into_iter().map(Ok).collect(),
             Ok((_, other)) => vec![Ok(other); count],

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::gateway_ownership::{Ownership, gateway_to_inherit, ownership};
 use crate::actor::clock::WallClock;
 use crate::config::ControllerConfig;
-use crate::model::{Command, Config, Gateway, Level, NodeId, Reply};
+use crate::internal::model::{Command, Config, Gateway, Level, NodeId, Reply};
 use crate::random::random_u64;
 use crate::replicated::Replicated;
 
@@ -143,7 +143,7 @@ impl Claimant {
             let claims: JoinSet<_> = (0..(accepted - claimed + 1).min(MAX_CONCURRENT_CLAIMS))
                 .map(|_| {
                     let (store, within, command) = (self.store.clone(), self.within, self.claim_command(random_u64()));
-                    async move { store.propose(command, within).await }
+                    async move { store.propose_as::<Reply>(command, within).await }
                 })
                 .collect();
             for outcome in claims.join_all().await {
@@ -240,7 +240,7 @@ impl Claimant {
     }
 
     async fn propose(&self, command: Command) -> Result<(u64, Reply), String> {
-        match self.store.propose(command, self.within).await {
+        match self.store.propose_as::<Reply>(command, self.within).await {
             Ok((_, Reply::Refused(refusal))) => Err(refusal.to_string()),
             Ok(done) => Ok(done),
             Err(error) => Err(error.to_string()),
@@ -317,7 +317,7 @@ mod tests {
     use dmux_wire::ProtocolId;
 
     use super::*;
-    use crate::model::{Model, ProtocolConfig};
+    use crate::internal::model::{Model, ProtocolConfig};
 
     #[test]
     fn selection_that_an_operator_has_set_is_no_difference() {

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use dmux_wire::GatewayId;
 
-use crate::model::{Gateway, Level, Model, NodeId};
+use crate::internal::model::{Gateway, Level, Model, NodeId};
 
 /// Ownership of the gateway id in this controller's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub(crate) fn gateway_to_inherit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Command, Reply};
+    use crate::internal::model::{Command, Reply};
 
     const G1: GatewayId = GatewayId(1);
 
@@ -112,7 +112,7 @@ mod tests {
             node: 1,
         };
         for (index, command) in (1..).zip([Command::PutGateway { at: 0, gateway }, Command::RaiseLevel { level }]) {
-            assert_eq!(model.apply(index, &command), Reply::Done);
+            assert_eq!(model.apply_command(index, &command), Reply::Done);
         }
         model
     }

@@ -9,7 +9,7 @@ use dmux_wire::{GatewayId, Probe};
 use crate::actor::context::Context;
 use crate::actor::inbox::Input;
 use crate::coordinates::Mapper;
-use crate::model::{Command, Reply};
+use crate::internal::model::{Command, Reply};
 use crate::probing::{ProbeTimers, Prober, Stamps};
 use crate::random::random_u64;
 use crate::registration::ProposalFailed;

@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_tables::{GroupTable, Table};
+use dmux_tables::internal::{GroupTable, Table};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::failed_checks::FailedChecks;
 
@@ -21,9 +21,9 @@ use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
 use crate::internal::members::{ServerReport, reported_count};
 use crate::internal::messages::MemberQuery;
+use crate::internal::model::{Change, GroupAddress, Model, Refusal};
+use crate::internal::plan::Entry;
 use crate::internal::statistics::{GroupStatistics, ListedMember, Statistics};
-use crate::model::{Change, GroupAddress, Model, Refusal};
-use crate::plan::Entry;
 use crate::random::random_u64;
 use crate::registration::{MemberRequest, Registrar};
 
@@ -53,7 +53,7 @@ pub(crate) struct AnycastGroups {
 impl AnycastGroups {
     /// Adopts the entries that the switch had when this controller started.
     pub fn adopt<'a>(&mut self, listening: Duration, entries: impl Iterator<Item = &'a Entry>) {
-        self.members.adopt(listening, entries);
+        self.members.adopt_entries(listening, entries);
         self.restored_until = listening + FIRST_CHECKS;
     }
 
@@ -85,7 +85,7 @@ impl AnycastGroups {
                 self.statistics.mark_counted();
             }
             Membership::Planned(keys, reply) => {
-                let entries = cx.planner.plan().entries();
+                let entries = cx.planner.plan().table_entries();
                 let planned = keys.iter().map(|key| entries.get(key).copied()).collect();
                 let _ = reply.send((planned, cx.switch_clock));
             }
@@ -231,7 +231,7 @@ impl AnycastGroups {
         if since == self.followed {
             return;
         }
-        let groups: BTreeSet<GroupAddress> = match since.and_then(|since| model.changes_since(since)) {
+        let groups: BTreeSet<GroupAddress> = match since.and_then(|since| model.changes_after(since)) {
             Some(changes) => {
                 changes.iter().filter_map(|c| if let Change::Group(group) = c { Some(*group) } else { None }).collect()
             }

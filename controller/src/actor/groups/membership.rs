@@ -14,9 +14,9 @@ use crate::groups::TooManyMembers;
 use crate::internal::census::FlowCounts;
 use crate::internal::members::ServerReport;
 use crate::internal::messages::MemberQuery;
+use crate::internal::model::{GroupAddress, NodeId, Refusal};
+use crate::internal::plan::{Entry, Key};
 use crate::internal::statistics::ListedMember;
-use crate::model::{GroupAddress, NodeId, Refusal};
-use crate::plan::{Entry, Key};
 
 /// A request about the members of anycast groups.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_tables::{AnyEntry, GroupScopeTable, ProxySourceTable, Table};
+use dmux_tables::internal::{AnyEntry, GroupScopeTable, ProxySourceTable, Table};
 use dmux_wire::GatewayId;
 use tokio::sync::oneshot;
 
@@ -125,7 +125,7 @@ impl PeerExchange {
     /// Adopts the entries, found in the switch, that forward clients to other gateways.
     pub fn adopt<'a>(&mut self, cx: &Context, entries: impl Iterator<Item = &'a AnyEntry>) {
         let gateways: BTreeMap<_, _> = cx.store.read(|r| r.gateways().map(|g| (g.unicast, g.id)).collect());
-        self.proxies.adopt(entries, |address| gateways.get(&address).copied());
+        self.proxies.adopt_entries(entries, |address| gateways.get(&address).copied());
         self.is_dirty = true;
     }
 

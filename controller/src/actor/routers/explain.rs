@@ -2,9 +2,9 @@
 
 use tokio::sync::oneshot;
 
-use crate::explain::{self, Hop, Ingress, Lookup, Presence, Question, Walk};
+use crate::internal::explain::{self, Hop, Ingress, Lookup, Presence, Question, Walk};
+use crate::internal::plan::{Entry, Planner, Reconciler, State};
 use crate::model::Mli;
-use crate::plan::{Entry, Planner, Reconciler, State};
 use crate::selection::{Choice, LocalState};
 
 /// The path of a packet.
@@ -52,7 +52,7 @@ impl PathQuestion {
     /// Answers from the planner. Costs a few map lookups.
     pub(crate) fn answer(self, planner: &Planner, reconciler: &Reconciler) {
         let plan = planner.plan();
-        let entry = |key: &_| plan.entries().get(key).copied();
+        let entry = |key: &_| plan.table_entries().get(key).copied();
         let there = Walk::through(self.question, self.presence, entry);
         let back = there.back().map(|back| back.finish(self.presence, entry));
         let not_programmed = match self.question.way {

@@ -1,8 +1,7 @@
-//! Routers: their registrations and checks, and the paths to them.
+//! Routers: their registrations and checks.
 
 pub(crate) mod checks;
 pub(crate) mod explain;
-pub(crate) mod paths;
 pub(crate) mod probe_calls;
 pub(crate) mod provisional;
 pub(crate) mod registration;

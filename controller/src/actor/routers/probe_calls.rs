@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dmux_wire::DropReason;
+use dmux_wire::internal::DropReason;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::actor::context::Context;
 use crate::internal::Provisional;
+use crate::internal::model::{Command, RegistrationKey, Reply};
 use crate::known_state::Overlay;
-use crate::model::{Command, RegistrationKey, Reply};
 use crate::registration::Registrar;
 
 /// Minimum interval between copies of the replica, and between batches of proposals.

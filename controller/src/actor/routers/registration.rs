@@ -13,7 +13,7 @@ use crate::actor::groups::members::AnycastGroups;
 use crate::actor::inbox::Input;
 use crate::events::ClusterEvent;
 use crate::internal::Refused;
-use crate::model::{Command, Reply};
+use crate::internal::model::{Command, Reply};
 use crate::registration::{CallId, Effect, Level, Now, ProposalFailed, Registrar, RegistrarConfig, Token};
 use crate::switch::packets;
 
@@ -89,7 +89,7 @@ impl RouterRegistration {
         outcome: Result<Reply, ProposalFailed>,
     ) {
         let outcome = outcome.or_else(|failed| self.provisional.accept(cx, &mut self.registrar, command).ok_or(failed));
-        let effects = self.registrar.committed(now, token, outcome);
+        let effects = self.registrar.on_committed(now, token, outcome);
         self.perform(cx, groups, effects);
     }
 

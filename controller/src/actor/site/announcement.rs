@@ -275,7 +275,7 @@ mod tests {
         };
         let commands = [gateway(own), gateway(other), prefix("203.0.113.0/28", own), prefix("203.0.113.16/28", other)];
         for (index, command) in (1..).zip(&commands) {
-            assert_eq!(model.apply(index, command).refusal(), None);
+            assert_eq!(model.apply_command(index, command).refusal(), None);
         }
         let expected = ["198.51.100.0/24", "203.0.113.0/28"].map(|text| text.parse().unwrap());
         assert_eq!(served_prefixes(&model, own), expected.into());

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use dmux_api::states::NextHopState;
 use dmux_api::v1;
-use dmux_tables::{NexthopAction, PortId};
+use dmux_tables::internal::{NexthopAction, PortId};
 use dmux_wire::MacAddr;
 
 use crate::actor::context::Context;
 use crate::actor::observations::Observations;
 use crate::config::{ConfigFile, ControllerConfig, RoutingConfig};
+use crate::internal::plan::Entry;
 use crate::internal::{Reachability, own_cells};
 use crate::next_hops::{Ignored, Resolver, State, Status};
-use crate::plan::Entry;
 use crate::site::SiteConfig;
 use crate::switch::links::silent_next_hop;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use dmux_tables::PortId;
 use dmux_wire::icmpv4::Icmpv4Error;
-use dmux_wire::{DropReason, Ethernet, Ipv4, ProtocolId, ProviderId};
+use dmux_wire::internal::DropReason;
+use dmux_wire::{Ethernet, Ipv4, ProtocolId, ProviderId};
 
 use crate::actor::context::Context;
 use crate::actor::routers::probe_calls::{ProbeResult, Probes};

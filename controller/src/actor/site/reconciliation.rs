@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::actor::context::Context;
-use crate::plan::{Action, Event, ReadBack};
+use crate::internal::plan::{Action, Event, ReadBack};
 use crate::switch::session::SwitchAction;
 
 /// The session with the switch, as the reconciler sees it.
@@ -56,14 +56,14 @@ impl Reconciliation {
 
     /// Passes the next action, if there is one, to the switch task. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
-        let action = match cx.reconciler.next(now, cx.planner.plan()) {
+        let action = match cx.reconciler.next_action(now, cx.planner.plan()) {
             Action::Wait { until } => return until,
             action => SwitchAction { generation: self.generation, action },
         };
         if self.actions.try_send(action).is_err() {
             // The reconciler has few actions in flight, so the queue has room unless the task has ended.
             let why = "the switch session accepts no actions".to_owned();
-            cx.reconciler.on_event(now, cx.planner.plan(), Event::Disconnected { why });
+            cx.reconciler.handle(now, cx.planner.plan(), Event::Disconnected { why });
         }
         None
     }

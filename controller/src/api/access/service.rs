@@ -25,8 +25,8 @@ use crate::api::refusals::status_of;
 use crate::api::services::AccessService;
 use crate::attachment::NotProgrammed;
 use crate::calls::PeerChannel;
+use crate::internal::model::{Command, MetalinkId, Mli, Model, Refusal, Reply};
 use crate::messages::metanet_id;
-use crate::model::{Command, MetalinkId, Mli, Model, Refusal, Reply};
 
 /// Maximum number of metalinks on a page, which keeps a page below gRPC's 4 MiB.
 pub(crate) const MAX_PAGE: usize = 10_000;

@@ -9,8 +9,8 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::api::names::GatewayNames;
-use crate::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
-use crate::model::{
+use crate::internal::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
+use crate::internal::model::{
     AnycastPrefix, Command, Destination, Endpoint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
 };
 
@@ -236,14 +236,14 @@ mod tests {
     use dmux_wire::{ProtocolId, ProviderId};
 
     use super::*;
-    use crate::model::{
+    use crate::internal::model::{
         AccessLink, Admission, Config, Group, GroupPolicy, Level, Metanet, Policy, ProtocolConfig, Reply,
     };
 
     fn after(commands: &[Command]) -> Model {
         let mut model = Model::new();
         for (index, command) in (1..).zip([Command::RaiseLevel { level: Level::NEWEST }].iter().chain(commands)) {
-            assert_eq!(model.apply(index, command), Reply::Done, "{command:?}");
+            assert_eq!(model.apply_command(index, command), Reply::Done, "{command:?}");
         }
         model
     }

@@ -254,7 +254,7 @@ mod tests {
                 let unicast = Ipv4Addr::new(192, 0, 2, id as u8);
                 let gateway =
                     Gateway { id: GatewayId(id), name: String::new(), unicast, api: String::new(), node: id.into() };
-                model.apply(id.into(), &Command::PutGateway { at: 0, gateway });
+                model.apply_command(id.into(), &Command::PutGateway { at: 0, gateway });
             }
             model
         };

@@ -79,7 +79,7 @@ mod tests {
                 api: String::new(),
                 node: id.into(),
             };
-            assert_eq!(model.apply(id.into(), &Command::PutGateway { at: 0, gateway }).refusal(), None);
+            assert_eq!(model.apply_command(id.into(), &Command::PutGateway { at: 0, gateway }).refusal(), None);
         }
         assert_eq!(transferable_gateway(&model, 1, 4).unwrap(), (GatewayId(1), 1));
         assert_eq!(transferable_gateway(&model, 1, 1).unwrap(), (GatewayId(1), 1), "it has it");

@@ -149,7 +149,7 @@ mod tests {
         let mut model = Model::new();
         let mut apply = |command| {
             let index = model.applied() + 1;
-            assert_eq!(model.apply(index, &command).refusal(), None);
+            assert_eq!(model.apply_command(index, &command).refusal(), None);
         };
         for (n, &error_permille) in (0_u16..).zip(errors) {
             let [high, low] = (n + 1).to_be_bytes();

@@ -18,8 +18,8 @@ use crate::api::refusals::status_of;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::groups::Cell;
+use crate::internal::model::{GroupAddress, Refusal};
 use crate::internal::statistics::ListedMember;
-use crate::model::{GroupAddress, Refusal};
 use crate::switch::flow_cells;
 
 /// Maximum flows in an answer, which then has about 1 MB.

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_api::v1;
 use dmux_p4rt::client::Session;
-use dmux_tables::{
+use dmux_tables::internal::{
     AnycastAddressKey, GroupAction, GroupBucketAction, GroupBucketKey, GroupKey, GroupScopeAction, GroupScopeKey,
     MemberKey,
 };
@@ -15,10 +15,10 @@ use crate::actor::groups::membership::Membership;
 use crate::api::refusals::status_of;
 use crate::api::routers::explain::action;
 use crate::api::services::GroupsService;
-use crate::explain::Lookup;
 use crate::groups::{Cell, Flow, tunnel_number};
-use crate::model::{GroupAddress, Refusal};
-use crate::plan::{Entry, Key};
+use crate::internal::explain::Lookup;
+use crate::internal::model::{GroupAddress, Refusal};
+use crate::internal::plan::{Entry, Key};
 use crate::selection::client_hash;
 use crate::switch::io;
 

@@ -24,7 +24,7 @@ use crate::api::{audit, backend};
 use crate::groups::{MAX_SAMPLED_MEMBERS, Share};
 use crate::internal::members::ServerReport;
 use crate::internal::messages::{MemberQuery, PeerRequest, decode_drawn};
-use crate::model::{AnycastPrefix, Command, Group, GroupAddress, GroupPolicy, Ipv4Prefix, Refusal};
+use crate::internal::model::{AnycastPrefix, Command, Group, GroupAddress, GroupPolicy, Ipv4Prefix, Refusal};
 
 /// Maximum number of known members that a client may exclude from a search.
 const MAX_EXCLUDED: usize = 1024;

@@ -21,7 +21,7 @@ use crate::api::backend::require_format;
 use crate::api::backend::stopping;
 use crate::api::proposal::propose;
 use crate::config::ControllerConfig;
-use crate::model::{Command, Fingerprint, Level, Model, RegistrationKey, Reply};
+use crate::internal::model::{Command, Fingerprint, Level, Model, RegistrationKey, Reply};
 use crate::registration::chain::certificate_fingerprint;
 use crate::replicated::Replicated;
 
@@ -185,7 +185,7 @@ fn page(model: &Model, now: u64, protocol: u32, after: Option<RegistrationKey>, 
     v1::Registrations { registrations, next }
 }
 
-fn registration(model: &Model, now: u64, registration: &crate::model::Registration) -> v1::Registration {
+fn registration(model: &Model, now: u64, registration: &crate::internal::model::Registration) -> v1::Registration {
     let penalty = model.penalty(&registration.key, now);
     v1::Registration {
         name: Some(RegistrationName {
@@ -218,7 +218,7 @@ fn key_of(name: Option<&RegistrationName>) -> Result<RegistrationKey, Status> {
 }
 
 fn fingerprint_of(text: &str) -> Result<Fingerprint, Status> {
-    text.parse().map_err(|e: crate::model::FingerprintError| Status::invalid_argument(e.to_string()))
+    text.parse().map_err(|e: crate::internal::model::FingerprintError| Status::invalid_argument(e.to_string()))
 }
 
 fn unexpected(kind: &Kind) -> Status {

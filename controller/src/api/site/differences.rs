@@ -96,7 +96,7 @@ impl DmuxService {
         let read = tokio::time::timeout(WITHIN, io::read_back_where(session, |table| tables.contains(&table))).await;
         let read = read.map_err(|_| Status::deadline_exceeded(format!("the switch was not read within {WITHIN:?}")))?;
         let read = read.map_err(|e| Status::unavailable(format!("the switch cannot be read: {e}")))?;
-        let compare = move |inside: ActorView<'_>| inside.reconciler.differences(inside.planner.plan(), read);
+        let compare = move |inside: ActorView<'_>| inside.reconciler.compare(inside.planner.plan(), read);
         backend::actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await
     }
 }

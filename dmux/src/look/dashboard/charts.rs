@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use dmux_api::GatewayNames;
 use dmux_api::v1::{Member, Port, Switch};
-use dmux_wire::DropReason;
+use dmux_wire::internal::DropReason;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use clap::Parser;
-use dmux_controller::model::{Command, Gateway, Model, Reply};
+use dmux_controller::internal::model::{Command, Gateway, Model, Reply};
 use dmux_controller::registration::{Authorities, Effect, Now as GatewayNow, Registrar, RegistrarConfig};
 use dmux_host::credentials::Credentials;
 use dmux_host::router::{Action, Event, Now, RetryPolicy, RouterConfig, RouterCore};
@@ -75,7 +75,7 @@ fn register(dir: &Path, router_dir: &str, provider: u32) -> Event {
     let mut model = Model::new();
     let unicast = Ipv4Addr::new(192, 0, 2, 1);
     let put = Gateway { id: gateway, name: "g1".into(), unicast, api: String::new(), node: 1 };
-    assert_eq!(model.apply(1, &Command::PutGateway { at: 0, gateway: put }), Reply::Done);
+    assert_eq!(model.apply_command(1, &Command::PutGateway { at: 0, gateway: put }), Reply::Done);
 
     let config = RouterConfig {
         registration: REGISTRATION,
@@ -102,8 +102,8 @@ fn register(dir: &Path, router_dir: &str, provider: u32) -> Event {
             match effects.remove(0) {
                 Effect::Reply { bytes, .. } => reply = Some(bytes),
                 Effect::Propose { token, command } => {
-                    let outcome = model.apply(model.applied() + 1, &command);
-                    effects.extend(registrar.committed(now, token, Ok(outcome)));
+                    let outcome = model.apply_command(model.applied() + 1, &command);
+                    effects.extend(registrar.on_committed(now, token, Ok(outcome)));
                 }
                 _ => {}
             }

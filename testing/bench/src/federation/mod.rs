@@ -98,7 +98,7 @@ fn simulate(size: Size) -> Result<Costs> {
     Ok(Costs {
         imported: model.peers().map(|peer| model.imported_count(peer)).sum(),
         state: [alone, model.snapshot()?.len()],
-        entries: planner.plan().entries().len(),
+        entries: planner.plan().table_entries().len(),
         first_import,
         received,
     })

@@ -20,9 +20,10 @@ use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::{AccessLinkIndex, PortId, VlanId};
 use dmux_wire::arp::ArpOperation;
 use dmux_wire::frame::{Datagram, udp_frame};
+use dmux_wire::internal::DropReason;
 use dmux_wire::{
-    Arp, DMUX_PORT, DropReason, Ethernet, GatewayId, Ipv4, MacAddr, Origin, Probe, ProbeType, ProtocolId, ProviderId,
-    PuntReason, ServiceIndex, Shim, ShimKind, Substrate, Vlan, ethernet, ipv4,
+    Arp, DMUX_PORT, Ethernet, GatewayId, Ipv4, MacAddr, Origin, Probe, ProbeType, ProtocolId, ProviderId, PuntReason,
+    ServiceIndex, Shim, ShimKind, Substrate, Vlan, ethernet, ipv4,
 };
 
 const SITE: &str = r#"
@@ -155,14 +156,15 @@ pub fn entries(has_groups: bool, queue: u8) -> Vec<TableEntry> {
     }
 
     let mut model = Model::new();
-    let apply = |model: &mut Model, command| assert_eq!(model.apply(model.applied() + 1, &command).refusal(), None);
+    let apply =
+        |model: &mut Model, command| assert_eq!(model.apply_command(model.applied() + 1, &command).refusal(), None);
     commands.into_iter().for_each(|command| apply(&mut model, command));
     let site = SiteConfig::parse(&SITE.replace("QUEUE", &queue.to_string())).unwrap();
     // A router drains from the buckets that it had before.
     let (_, before) = plan(&model, &local, &site, &Selection::default());
     let key = RegistrationKey { protocol: PROTOCOL, router: router(5) };
     apply(&mut model, Command::Drain { at: 1, key, draining: true });
-    let mut all: Vec<_> = plan(&model, &local, &site, &before).0.entries().values().cloned().collect();
+    let mut all: Vec<_> = plan(&model, &local, &site, &before).0.table_entries().values().cloned().collect();
     all.sort_by_key(Entry::stage);
     all.iter().map(Entry::encode).collect()
 }

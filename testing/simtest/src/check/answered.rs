@@ -3,10 +3,10 @@
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use dmux_controller::internal::plan::{Entry, Key};
 use dmux_controller::model::peering::PeerCluster;
 use dmux_controller::model::{Destination, Model};
-use dmux_controller::plan::{Entry, Key};
-use dmux_tables::{RouterAction, RouterIndex, RouterKey};
+use dmux_tables::internal::{RouterAction, RouterIndex, RouterKey};
 
 use super::TemporaryViolation;
 use super::plan_destinations::{PlanDestinations, new_clients};

@@ -144,7 +144,7 @@ impl Checks {
         let found = node.look(move |inside| ActorSnapshot {
             heard: asked.iter().map(|key| inside.registrar.last_heard(key)).collect(),
             missed: inside.registrar.total_outage(),
-            leads: PlanDestinations::of(inside.planner.plan().entries().values()),
+            leads: PlanDestinations::of(inside.planner.plan().table_entries().values()),
             local: inside.planner.local().clone(),
         });
         let Some(found) = found.await else { return };

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
+use dmux_controller::internal::plan::{Entry, Key};
 use dmux_controller::model::{Destination, RegistrationKey, RouterIndex};
-use dmux_controller::plan::{Entry, Key};
-use dmux_tables::{BucketAction, BucketKey, DemuxAction, DemuxKey, RouterAction};
+use dmux_tables::internal::{BucketAction, BucketKey, DemuxAction, DemuxKey, RouterAction};
 
 /// Routers and tunnels that a plan uses for clients' packets.
 #[derive(Debug, Default)]

@@ -167,8 +167,8 @@ async fn gateway_follows(world: &World, site: Site, node: &Node, model: &Model, 
     let look = node.look(move |inside| {
         let planner = inside.planner;
         let implied = planner.from_scratch(&model);
-        let same = implied.plan().entries() == planner.plan().entries()
-            && implied.plan().meters() == planner.plan().meters()
+        let same = implied.plan().table_entries() == planner.plan().table_entries()
+            && implied.plan().meter_rates() == planner.plan().meter_rates()
             && implied.plan().punt_rates() == planner.plan().punt_rates()
             && implied.selection() == planner.selection();
         let mut unserved = Vec::new();
@@ -205,7 +205,7 @@ async fn gateway_follows(world: &World, site: Site, node: &Node, model: &Model, 
 /// New clients of a destination must go to its routers, to all that the selection contains, and to none that drains
 /// unless all do.
 fn wrongly_sent(model: &Model, planner: &Planner, destination: Destination) -> Option<String> {
-    let taken = new_clients(planner.plan().entries(), destination);
+    let taken = new_clients(planner.plan().table_entries(), destination);
     let serving = || {
         let all = model.registrations();
         all.filter(move |r| Destination::served_by(&r.registration).contains(&destination))

@@ -130,7 +130,7 @@ fn a_request_without_a_quorum_is_refused_with_a_retry_time() {
     assert_eq!(bench.sends(&mut station, &wish), Ok(vec![]));
     let Some(Effect::Propose { token, .. }) = bench.effects.last().cloned() else { panic!("proposes") };
     let lost = Err(ProposalFailed("no quorum".into()));
-    let effects = bench.attachments.committed(bench.now, &bench.model, token, lost);
+    let effects = bench.attachments.on_committed(bench.now, &bench.model, token, lost);
     let answers = bench.carry_out(effects);
     assert_eq!(code(&answers[0].2), RefusalCode::ClusterUnavailable);
     assert!(refused(&answers[0].2).1.retry_after_ms > 0);

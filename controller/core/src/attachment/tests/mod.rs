@@ -131,7 +131,7 @@ fn setup_with(change: impl FnOnce(&mut AccessLink)) -> Bench {
 
 impl Bench {
     fn apply(&mut self, command: &Command) -> Reply {
-        self.model.apply(self.model.applied() + 1, command)
+        self.model.apply_command(self.model.applied() + 1, command)
     }
 
     fn does(&mut self, command: Command) -> Vec<(Endpoint, u64, Kind)> {
@@ -211,13 +211,13 @@ impl Bench {
                 Effect::Propose { token, command } if !self.is_stuck => {
                     let reply = self.apply(command);
                     queue.extend(self.attachments.replicated_changed(self.now, &self.model));
-                    queue.extend(self.attachments.committed(self.now, &self.model, *token, Ok(reply)));
+                    queue.extend(self.attachments.on_committed(self.now, &self.model, *token, Ok(reply)));
                 }
                 Effect::Renew { token, metalink } => {
                     let command = Command::RenewMetalinks { at: self.now.unix_ms(), metalinks: vec![*metalink] };
                     let Reply::Each(mut replies) = self.apply(&command) else { panic!("an answer to each") };
                     let reply = Ok(replies.remove(0));
-                    queue.extend(self.attachments.committed(self.now, &self.model, *token, reply));
+                    queue.extend(self.attachments.on_committed(self.now, &self.model, *token, reply));
                 }
                 Effect::Await { token, .. } => {
                     if let Some(outcome) = self.programs.clone() {

@@ -48,7 +48,7 @@ impl World {
     }
 
     fn apply(&mut self, command: Command) {
-        let reply = self.model.apply(self.model.applied() + 1, &command);
+        let reply = self.model.apply_command(self.model.applied() + 1, &command);
         assert_eq!(reply.refusal(), None);
     }
 

@@ -1,6 +1,6 @@
 //! Packets that arrive by a metalink, and their answers.
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AccessPortAction, AccessVlanAction, MetalinkRxAction, Mli, PortRoleAction, Priority8, RouterAction, VlanId,
 };
 use dmux_wire::{MacAddr, PuntReason};
@@ -42,7 +42,7 @@ fn planned_metalinks(count: u8, at: u8) -> (Plan, Vec<Question>) {
     });
     let first = [Command::PutAccessLink { at: 0, link }, Command::PutMetanet { at: 0, metanet }];
     for command in first.into_iter().chain(claims) {
-        let reply = model.apply(model.applied() + 1, &command);
+        let reply = model.apply_command(model.applied() + 1, &command);
         assert!(matches!(reply, Reply::Done | Reply::Metalink { .. }), "{reply:?}");
     }
     let site = draft().access_lan("lan", [4], MacAddr([2, 0, 0, 0, 1, 4]), 6).site().unwrap();
@@ -54,7 +54,7 @@ fn planned_metalinks(count: u8, at: u8) -> (Plan, Vec<Question>) {
 
 /// Both directions, with the plan's entries changed by `change`.
 fn changed(plan: &Plan, question: Question, change: impl Fn(Entry) -> Option<Entry>) -> (Walk, Walk) {
-    let entry = |key: &Key| plan.entries().get(key).copied().and_then(&change);
+    let entry = |key: &Key| plan.table_entries().get(key).copied().and_then(&change);
     let there = Walk::through(question, Presence::New, entry);
     let back = there.back().expect("the packet came from a metalink").finish(Presence::New, entry);
     (there, back)
@@ -102,7 +102,7 @@ fn changed_entries_change_the_walk() {
     let ends = |change: fn(Entry) -> Entry| changed(&plan, questions[0], |entry| Some(change(entry))).0.outcome();
     let wan = |entry| match entry {
         Entry::PortRole(key, PortRoleAction::SetRole { mac, .. }) => {
-            (key, PortRoleAction::SetRole { role: dmux_tables::PortRole::Wan, mac }).into()
+            (key, PortRoleAction::SetRole { role: dmux_tables::internal::PortRole::Wan, mac }).into()
         }
         other => other,
     };

@@ -1,4 +1,4 @@
-use dmux_tables::{ForwardingMethod, GroupBucketAction, GroupBucketKey};
+use dmux_tables::internal::{ForwardingMethod, GroupBucketAction, GroupBucketKey};
 
 use super::*;
 
@@ -97,7 +97,7 @@ fn members_are_restored_from_the_switch() {
     };
     entries.push((GroupBucketKey { dst, protocol, dst_port, bucket: 4 }, action).into());
     let mut members = Members::default();
-    members.adopt(seconds(0), entries.iter());
+    members.adopt_entries(seconds(0), entries.iter());
     let all = shares.into_iter().chain([(third, direct)]).collect();
     assert_eq!(members.groups(), &[(group, all)].into());
     assert_eq!(members.tick(seconds(1)), Some(LEASE));
@@ -172,7 +172,7 @@ fn members_that_are_found_in_the_switch_cause_no_events() {
     let action = GroupBucketAction::ToMember { dst: *member(1).ip(), dst_port: member(1).port() };
     let entry: AnyEntry = (GroupBucketKey { dst, protocol, dst_port, bucket: 0 }, action).into();
     let mut members = Members::default();
-    members.adopt(seconds(0), [entry].iter());
+    members.adopt_entries(seconds(0), [entry].iter());
     members.join(seconds(1), group, member(1), Share::EQUAL).unwrap();
     assert_eq!((members.groups()[&group].len(), events(&mut members)), (1, vec![]));
     assert!(members.leave(group, member(1)));

@@ -11,8 +11,8 @@
 //! 2. Do not remove, rename, move or retype anything. Obsolete fields and variants stay and are ignored.
 //! 3. Add a line to `types.txt` under [`Level::NEWEST`]; a test prints it.
 //! 4. All controllers have to compute the same state, also those of the previous release. So where `apply` changes, use the
-//!    new behaviour only if `self.level()` has reached the new level. A new variant of [`Refusal`](super::Refusal) or
-//!    [`Reply`](super::Reply) is such a change too.
+//!    new behaviour only if `self.level()` has reached the new level. A new variant of [`Reply`](super::Reply) is such
+//!    a change too. Below its level, a new [`Refusal`](super::Refusal) travels as its text.
 //! 5. A command that the cluster's level lacks, or that sets a field which it lacks, is not proposed:
 //!    [`Store::propose`](dmux_raft_store::Store::propose) reports which controllers to upgrade. Code that proposes without an
 //!    operator's request checks the level first.
@@ -57,10 +57,12 @@ impl Level {
     pub const V20: Self = Self(20);
     /// Adds peering with other clusters.
     pub const V21: Self = Self(21);
+    /// Adds the reasons of refusals of peering.
+    pub const V22: Self = Self(22);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V21;
+    pub const NEWEST: Self = Self::V22;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

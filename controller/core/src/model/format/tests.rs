@@ -11,13 +11,14 @@ use super::types::{OlderTypes, TYPES, older_types};
 use super::*;
 
 /// The released format versions, each with the CRC-32 of its lines in `types.txt` and of all lines before.
-const RELEASED: [(Level, u32); 6] = [
+const RELEASED: [(Level, u32); 7] = [
     (Level::V15, 0xaa9993e1),
     (Level::V16, 0xe2caf0df),
     (Level::V17, 0x28651576),
     (Level::V18, 0x2ed5fb7a),
     (Level::V19, 0x48d6e39d),
     (Level::V20, 0x6abb99b5),
+    (Level::V21, 0xf642b07b),
 ];
 
 /// The lines of a type: version, name, type.
@@ -237,10 +238,10 @@ fn a_snapshot_of_e1b6115_round_trips_exactly() {
 fn a_snapshot_is_written_in_the_level_of_the_cluster() {
     let mut model = Model::new();
     assert_eq!(model.snapshot().unwrap()[0], 15);
-    assert_eq!(model.apply(1, &Command::RaiseLevel { level: Level::V16 }), Reply::Done);
+    assert_eq!(model.apply_command(1, &Command::RaiseLevel { level: Level::V16 }), Reply::Done);
     let snapshot = model.snapshot().unwrap();
     assert_eq!(snapshot[0], 16);
     assert_eq!(Model::restore(&snapshot).unwrap().level(), Level::V16);
-    model.apply(2, &Command::RaiseLevel { level: Level::V15 });
+    model.apply_command(2, &Command::RaiseLevel { level: Level::V15 });
     assert_eq!(model.level(), Level::V16, "it never falls");
 }

@@ -1,15 +1,14 @@
 //! Refusals of tokens, of peers and of their messages.
 
 use dmux_wire::text::escaped;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
-
-use crate::model::Refusal;
 
 /// Maximum length of a refusal's text, in bytes.
 const MAX_TEXT: usize = 400;
 
 /// The kind of a refusal, by which refusals are counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reason {
     TokenInvalid,
     TokenUsed,
@@ -74,16 +73,9 @@ impl Reason {
 }
 
 /// A refusal with its cause and remedy as text.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[error("{text}")]
 pub struct PeeringRefusal {
     pub reason: Reason,
     pub text: String,
-}
-
-/// [`Refusal`] is exhaustive, so it can get no variant for peering.
-impl From<PeeringRefusal> for Refusal {
-    fn from(refusal: PeeringRefusal) -> Self {
-        Self::BadConfig(refusal.text)
-    }
 }

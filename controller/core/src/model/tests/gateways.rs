@@ -42,7 +42,7 @@ fn a_gateway_is_drained_until_an_operator_ends_it_or_it_is_removed() {
 
     let before = log.model.applied();
     assert_eq!(log.apply(drain(G2, true)), Reply::Done);
-    assert_eq!(log.model.changes_since(before).unwrap(), [Change::Gateway(G2)]);
+    assert_eq!(log.model.changes_after(before).unwrap(), [Change::Gateway(G2)]);
     assert_eq!([G1, G2].map(|id| log.model.is_gateway_drained(id)), [false, true]);
     assert_eq!(log.apply(drain(G2, false)), Reply::Done);
     assert!(!log.model.is_gateway_drained(G2));
@@ -103,5 +103,5 @@ fn clearing_a_penalty_ends_the_suppression() {
     let before = log.model.applied();
     assert_eq!(log.apply(Command::ClearPenalty { at: 1_000, key: a.key }), Reply::Done);
     assert_eq!((log.model.penalty(&a.key, 1_000), log.model.suppressed(1_000).count()), (None, 0));
-    assert_eq!(log.model.changes_since(before).unwrap(), [Change::Registration(a.key)]);
+    assert_eq!(log.model.changes_after(before).unwrap(), [Change::Registration(a.key)]);
 }

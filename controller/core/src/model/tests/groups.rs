@@ -151,7 +151,7 @@ fn an_operators_settings_of_a_member_stay_until_they_are_undone_or_the_group_is_
     let before = log.model.applied();
     assert_eq!(log.apply(drain(true)), Reply::Done);
     assert_eq!(log.apply(drain(true)), Reply::Done);
-    assert_eq!(log.model.changes_since(before).unwrap(), [Change::Group(web)], "once");
+    assert_eq!(log.model.changes_after(before).unwrap(), [Change::Group(web)], "once");
     assert_eq!(log.apply(weigh(Some(7))), Reply::Done);
     let settings = |log: &Log| log.model.member_settings(web).get(&member).map(|known| (known.draining, known.weight));
     assert_eq!(settings(&log), Some((true, Some(7))), "independent of each other");

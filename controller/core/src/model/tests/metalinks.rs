@@ -323,7 +323,7 @@ fn a_gateway_has_one_metalink_per_cell() {
     };
     let mut reply = |claim| {
         log.index += 1;
-        log.model.apply(log.index, &Command::ClaimMetalink { at: 1, claim })
+        log.model.apply_command(log.index, &Command::ClaimMetalink { at: 1, claim })
     };
     for n in 0..u32::from(METALINK_CELLS) {
         assert!(matches!(reply(numbered(n)), Reply::Metalink { .. }), "{n}");

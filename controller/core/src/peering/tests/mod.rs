@@ -68,7 +68,7 @@ impl Cluster {
 
     /// Applies a command. The state must survive a snapshot.
     fn apply(&mut self, command: Command) -> Reply {
-        let reply = self.model.apply(self.model.applied() + 1, &command);
+        let reply = self.model.apply_command(self.model.applied() + 1, &command);
         if self.model.gateways().count() < 10 {
             assert_eq!(Model::restore(&self.model.snapshot().unwrap()).unwrap(), self.model);
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AnycastAddressAction, AnycastAddressKey, ForwardingMethod, GroupAction, GroupBucketAction, GroupBucketKey,
     GroupKey, GroupScopeAction, GroupScopeKey, MemberAction, MemberKey, Prefix, SourceGuardAction, SourceGuardKey,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
-use dmux_tables::GroupBucketAction;
+use dmux_tables::internal::GroupBucketAction;
 use dmux_wire::splitmix::mix;
 
 /// The first bucket for records, unless the group has more buckets for flows. The gap keeps new flows away from records

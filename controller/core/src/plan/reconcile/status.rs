@@ -20,7 +20,7 @@ impl Reconciler {
         Status {
             state: self.state,
             detail,
-            entries: self.actual.entries().len(),
+            entries: self.actual.entries.len(),
             pending: self.queue.len() + self.touched.len() + self.under_way_len(),
             refused: self.failures.len(),
             resyncs: self.resyncs,
@@ -29,30 +29,34 @@ impl Reconciler {
     }
 
     /// The entries in the switch, by key, as far as known.
-    pub fn held(&self) -> &BTreeMap<Key, Entry> {
-        self.actual.entries()
+    pub fn switch_entries(&self) -> &BTreeMap<Key, Entry> {
+        &self.actual.entries
     }
 
     /// The differences between a read-back and the plan, with the name of each item.
-    pub fn differences(&self, plan: &Plan, read: ReadBack) -> Vec<(Difference, String)> {
+    pub fn compare(&self, plan: &Plan, read: ReadBack) -> Vec<(Difference, String)> {
         let mut seen = SwitchContents::new(read);
         seen.keep_unreadable_values(&self.actual);
         let update = |item: &Item| Some((Difference::of(&seen.update(plan, item)?.1), seen.name(item)));
-        seen.differing_items(plan).iter().filter_map(|(_, item)| update(item)).collect()
+        seen.differing_items(plan)
+            .iter()
+            .filter(|(_, item)| !self.skips(plan, item))
+            .filter_map(|(_, item)| update(item))
+            .collect()
     }
 
     /// Whether the switch has these entries and their meters as planned, as far as known.
-    pub fn holds<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> bool {
-        keys.into_iter().all(|key| self.actual.holds(plan, key))
+    pub fn has_as_planned<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> bool {
+        keys.into_iter().all(|key| self.actual.holds(plan, key) || self.skips(plan, &Item::Entry(*key)))
     }
 
     /// The lowest known meter rate of these entries. `None` unless the switch has all of them as planned, apart from
     /// the rates.
-    pub fn held_rate<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> Option<MeterRate> {
+    pub(crate) fn rate_in_switch<'a>(&self, plan: &Plan, keys: impl IntoIterator<Item = &'a Key>) -> Option<MeterRate> {
         let mut least = None;
-        for key in keys {
-            let held = self.held().get(key)?;
-            if plan.entries().get(key) != Some(held) {
+        for key in keys.into_iter().filter(|key| !self.skips(plan, &Item::Entry(**key))) {
+            let held = self.switch_entries().get(key)?;
+            if plan.table_entries().get(key) != Some(held) {
                 return None;
             }
             least = least.into_iter().chain(self.actual.rate(key)).min();
@@ -61,7 +65,7 @@ impl Reconciler {
     }
 
     /// The entries that the switch permanently refuses, with the reasons. Costs O(refused updates).
-    pub fn refused(&self) -> impl Iterator<Item = (&Key, &str)> {
+    pub(crate) fn refused_entries(&self) -> impl Iterator<Item = (&Key, &str)> {
         self.failures.iter().filter(|(_, failure)| failure.permanent).filter_map(|(item, failure)| match item {
             // A changed key is tried again, so its last refusal does not count.
             Item::Entry(key) if !self.touched.contains(key) => Some((key, failure.why.as_str())),

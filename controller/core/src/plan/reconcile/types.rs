@@ -98,7 +98,7 @@ pub enum Event {
 pub enum Action {
     /// Wait for an event, a change of the plan, or this time.
     Wait {
-        /// When to call [`Reconciler::next`](super::Reconciler::next) again.
+        /// When to call [`Reconciler::next_action`](super::Reconciler::next_action) again.
         until: Option<Duration>,
     },
     /// Compare the switch's pipeline with ours.

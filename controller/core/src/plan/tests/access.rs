@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AccessLinkIndex, AccessPortAction, AccessPortKey, AccessPortTable, AccessVlanAction, AccessVlanKey,
     AccessVlanTable, DiscoveryPortAction, DiscoveryPortKey, LanForwardAction, LanForwardKey, LanSourceAction,
     LanSourceDigest, LanSourceKey, MulticastGroup, PortId, PortRole, PortRoleAction, PortRoleKey, Table,
@@ -47,9 +47,9 @@ fn groups(plan: &Plan) -> Vec<(u16, Vec<u16>)> {
 #[test]
 fn access_links_add_these_entries() {
     let local = LocalState::new(OWN);
-    let without: BTreeSet<Entry> = planned(&site(), &local).entries().values().copied().collect();
+    let without: BTreeSet<Entry> = planned(&site(), &local).table_entries().values().copied().collect();
     let plan = planned(&access_site(), &local);
-    let with: BTreeSet<Entry> = plan.entries().values().copied().collect();
+    let with: BTreeSet<Entry> = plan.table_entries().values().copied().collect();
     assert!(without.is_subset(&with));
     let mut expected: BTreeSet<Entry> = BTreeSet::new();
     for (number, link) in [(3, 1), (4, 1), (5, 2)] {
@@ -84,13 +84,13 @@ fn access_links_add_these_entries() {
 #[test]
 fn an_unregistered_gateway_does_not_bridge() {
     let (plan, _) = plan(&Log::new([2]).model, &LocalState::new(OWN), &access_site(), &Selection::default());
-    assert!(plan.entries().values().all(|entry| entry_floods_to(entry).is_none()));
+    assert!(plan.table_entries().values().all(|entry| entry_floods_to(entry).is_none()));
 }
 
 #[test]
 fn a_learned_mac_has_a_source_and_a_forwarding_entry() {
     let mut planner = Planner::new(access_site(), &log().model, LocalState::new(OWN), &Selection::default());
-    let before: BTreeSet<Entry> = planner.plan().entries().values().copied().collect();
+    let before: BTreeSet<Entry> = planner.plan().table_entries().values().copied().collect();
     let one = station(1);
     let (vid, mac) = (one.vid, one.mac);
     let at = |number| -> BTreeSet<Entry> {
@@ -101,7 +101,7 @@ fn a_learned_mac_has_a_source_and_a_forwarding_entry() {
         ])
     };
     let more = |planner: &Planner| -> BTreeSet<Entry> {
-        let all: BTreeSet<Entry> = planner.plan().entries().values().copied().collect();
+        let all: BTreeSet<Entry> = planner.plan().table_entries().values().copied().collect();
         all.difference(&before).copied().collect()
     };
     assert_eq!(planner.update_learned_macs([(one, Some(port(3)))]).keys().len(), 2);
@@ -181,8 +181,8 @@ fn a_restarted_switch_gets_its_multicast_groups_again() {
     let mut rig = Rig::connected(&plan);
     rig.run(&plan);
     rig.switch = Switch::default();
-    rig.reconciler.on_event(rig.now, &plan, Event::Disconnected { why: "restarted".into() });
-    rig.reconciler.on_event(rig.now, &plan, Event::Connected);
+    rig.reconciler.handle(rig.now, &plan, Event::Disconnected { why: "restarted".into() });
+    rig.reconciler.handle(rig.now, &plan, Event::Connected);
     rig.run(&plan);
     assert!(rig.switch.holds(&plan));
 }
@@ -202,8 +202,8 @@ fn a_switch_with_incomplete_reads_still_gets_in_sync() {
     let other = DigestRate { list: 1, ..MAC_LEARNING_DIGESTS };
     let digest = StaticEntity::Digest(LanSourceDigest::ID, Some(other));
     rig.switch.fixtures.insert(digest.key(), digest);
-    rig.reconciler.on_event(rig.now, &plan, Event::Disconnected { why: "the controller was replaced".into() });
-    rig.reconciler.on_event(rig.now, &plan, Event::Connected);
+    rig.reconciler.handle(rig.now, &plan, Event::Disconnected { why: "the controller was replaced".into() });
+    rig.reconciler.handle(rig.now, &plan, Event::Connected);
     rig.run(&plan);
     assert!(rig.switch.holds(&plan), "{:?}", rig.switch.fixtures);
     assert_eq!(rig.state(), State::Synced, "{:?}", rig.reconciler.status());
@@ -217,7 +217,7 @@ fn every_access_port_has_a_separate_discovery_limit() {
     {
         let plan = planned(&site, &LocalState::new(OWN));
         for number in [3, 4, 5] {
-            assert_eq!(plan.meters()[&Key::from(DiscoveryPortKey { port: port(number) })], rate.into());
+            assert_eq!(plan.meter_rates()[&Key::from(DiscoveryPortKey { port: port(number) })], rate.into());
         }
         let all = PuntRate { per_second: 3 * rate.per_second, burst: 3 * rate.burst };
         assert_eq!(plan.punt_rates()[&PuntReason::Discovery], all);

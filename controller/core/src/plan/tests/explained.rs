@@ -12,7 +12,7 @@ fn explain_gives_the_reason_why_a_metalink_is_not_programmed() {
     rig.reconciler.on_plan_change(&planner.update(&log.model));
     let why = not_programmed(&planner, &rig.reconciler, new.mli).unwrap();
     assert!(why.contains("does not have it") && why.contains("synced"), "{why}");
-    rig.switch.refuses.extend(planner.metalink_keys(full.mli).last().copied());
+    rig.switch.refuses.extend(planner.keys_of_metalink(full.mli).last().copied());
     rig.run(planner.plan());
     assert_eq!(not_programmed(&planner, &rig.reconciler, new.mli), None);
     for (metalink, words) in [(full, "refuses an entry of metalink_tx"), (nowhere, "no access link \"attic\"")] {

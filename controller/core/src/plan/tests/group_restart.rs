@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use dmux_tables::{GroupBucketAction, MemberAction};
+use dmux_tables::internal::{GroupBucketAction, MemberAction};
 use dmux_wire::GatewayId;
 use dmux_wire::splitmix::mix;
 
@@ -59,17 +59,17 @@ impl Gateway {
         planner.update_members(model, self.members.groups().clone());
         planner.update_members_elsewhere(model, [(self.group, self.elsewhere.clone())].into());
         assert_eq!(planner.plan(), planner.from_scratch(model).plan());
-        planner.plan().entries().values().copied().collect()
+        planner.plan().table_entries().values().copied().collect()
     }
 
     /// Replaces all soft state by that in these entries.
     fn restart(&mut self, held: &[Entry]) {
         self.members = Members::default();
-        self.members.adopt(NOW, held.iter());
+        self.members.adopt_entries(NOW, held.iter());
         self.members.set_settings(self.group, self.log.model.member_settings(self.group).clone());
         let gateways: BTreeMap<_, _> = self.log.model.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect();
         let mut ingress = IngressProxy::default();
-        ingress.adopt(held.iter(), |address| gateways.get(&address).copied());
+        ingress.adopt_entries(held.iter(), |address| gateways.get(&address).copied());
         self.elsewhere = ingress.at(self.group, gateways.into_values(), (OWN, &MembersByGateway::new(), false));
     }
 
@@ -182,7 +182,7 @@ fn a_server_that_tries_direct_return_again_keeps_its_flows() {
     // The request arrives before the restarted controller has read its switch.
     gateway.members = Members::default();
     gateway.renew(1, standby);
-    gateway.members.adopt(NOW, held.iter());
+    gateway.members.adopt_entries(NOW, held.iter());
     assert_eq!(gateway.entries(), held);
 
     let actions = |gateway: &Gateway| gateway.known().into_iter().map(|(_, action)| action).collect::<Vec<_>>();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AnycastAddressTable, ForwardingMethod, GroupAction, GroupBucketAction, GroupBucketTable, GroupScopeAction,
     GroupTable, Ipv4RouteAction, Ipv4RouteKey, MemberAction, MemberTable, NexthopAction, NexthopKey, Prefix, Table,
 };
@@ -25,7 +25,7 @@ fn sizes(planner: &Planner, log: &Log) -> [usize; 4] {
     assert_eq!(planner.plan(), planner.from_scratch(&log.model).plan());
     let tables =
         [AnycastAddressTable::TABLE_ID, GroupTable::TABLE_ID, GroupBucketTable::TABLE_ID, MemberTable::TABLE_ID];
-    tables.map(|id| planner.plan().entries().values().filter(|entry| entry.table_id() == id).count())
+    tables.map(|id| planner.plan().table_entries().values().filter(|entry| entry.table_id() == id).count())
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_server_of_two_groups_has_one_entry_in_programs_of_earlier_releases() {
     let groups: [GroupAddress; 2] = ["198.51.100.20:86/tcp", "198.51.100.20:86/udp"].map(|a| a.parse().unwrap());
     groups.iter().for_each(|&group| log.must(group_of(group, GroupPolicy::default())));
     let servers = |planner: &Planner| -> Vec<u16> {
-        let entries = planner.plan().entries().values();
+        let entries = planner.plan().table_entries().values();
         entries.filter_map(|entry| if let Entry::Member(key, _) = entry { Some(key.group) } else { None }).collect()
     };
     for is_shared in [false, true] {
@@ -106,7 +106,7 @@ fn a_server_of_two_groups_has_one_entry_in_programs_of_earlier_releases() {
 
 /// The target of a group's new flows: the address in its first bucket, and whether it is a gateway.
 fn leads(planner: &Planner) -> Option<(Ipv4Addr, bool)> {
-    let mut entries = planner.plan().entries().values();
+    let mut entries = planner.plan().table_entries().values();
     entries.find_map(|entry| match entry {
         Entry::GroupBucket(_, GroupBucketAction::ToMember { dst, .. }) => Some((*dst, false)),
         Entry::GroupBucket(_, GroupBucketAction::ToProxy { dst, .. }) => Some((*dst, true)),
@@ -129,7 +129,7 @@ fn clients_go_to_the_closest_gateway_with_members_when_there_are_none_here() {
     let local = LocalState { proxies: true, rtts, ..LocalState::new(OWN) };
     let mut planner = Planner::new(site(), &log.model, local.clone(), &Selection::default());
     let known = |planner: &Planner| {
-        let entries = planner.plan().entries().values();
+        let entries = planner.plan().table_entries().values();
         entries.filter(|entry| matches!(entry, Entry::Member(_, MemberAction::KnownProxy))).count()
     };
     let [some, backups] = [Count { members: 2, backups: 0 }, Count { members: 0, backups: 1 }];
@@ -187,10 +187,10 @@ fn a_member_that_joins_a_large_group_moves_few_buckets() {
 
 /// The action of the group's entry, and the number of buckets without records.
 fn group_entry(planner: &Planner) -> (Option<GroupAction>, usize) {
-    let mut entries = planner.plan().entries().values();
+    let mut entries = planner.plan().table_entries().values();
     let group = entries.find_map(|entry| if let Entry::Group(_, action) = entry { Some(*action) } else { None });
     let is_bucket = |entry: &&Entry| matches!(entry, Entry::GroupBucket(key, _) if key.bucket < 1 << 15);
-    (group, planner.plan().entries().values().filter(is_bucket).count())
+    (group, planner.plan().table_entries().values().filter(is_bucket).count())
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn policies_and_flow_addresses_reach_the_switch() {
     assert_eq!(sizes(&planner, &log)[0], 17, "of the group, and for flows");
     // A client that is itself a member here reaches a member at the other gateway.
     let bucket = |planner: &Planner, wanted: Ipv4Addr| {
-        let mut entries = planner.plan().entries().values();
+        let mut entries = planner.plan().table_entries().values();
         entries.find_map(|entry| match entry {
             Entry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, way, other, other_way, .. })
                 if *dst == wanted =>
@@ -266,7 +266,7 @@ fn group_of(address: GroupAddress, policy: GroupPolicy) -> Command {
 
 /// The scopes in the switch: prefix length, and the group that serves these clients.
 fn scopes(planner: &Planner) -> Vec<(u8, SocketAddrV4)> {
-    let entries = planner.plan().entries().values();
+    let entries = planner.plan().table_entries().values();
     let scope = |entry: &Entry| match entry {
         Entry::GroupScope(key, GroupScopeAction::ToScope { dst, dst_port, .. }) => {
             Some((key.client.len(), SocketAddrV4::new(*dst, *dst_port)))
@@ -316,7 +316,7 @@ fn copies_of_a_packet_go_to_different_members() {
         };
         assert!(planner.plan().fixtures().contains_key(&FixtureKey::Group(group)));
         assert_eq!((group.0 & 0xff, buckets), (copies, usize::from(mask + copies) + 1));
-        let entries = planner.plan().entries().values().filter_map(|entry| match entry {
+        let entries = planner.plan().table_entries().values().filter_map(|entry| match entry {
             Entry::GroupBucket(key, GroupBucketAction::ToMemberBy { dst, other, .. }) => {
                 Some((key.bucket, (*dst, *other)))
             }
@@ -365,7 +365,7 @@ fn a_path_with_a_lower_mtu_has_a_separate_route() {
     let peer = log.model.gateway(GatewayId(2)).unwrap().unicast;
     let mut planner = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
     let mtu = |planner: &Planner| {
-        let entries = planner.plan().entries();
+        let entries = planner.plan().table_entries();
         let Some(Entry::Ipv4Route(_, Ipv4RouteAction::Via { nexthop })) =
             entries.get(&Ipv4RouteKey { dst: Prefix::host(peer) }.into())
         else {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_tables::PortId;
+use dmux_tables::internal::PortId;
 use dmux_wire::{GatewayId, MacAddr, ProtocolId, ServiceIndex};
 use proptest::prelude::*;
 
@@ -220,7 +220,7 @@ proptest! {
         let mut local = LocalState::new(OWN);
         let mut planner = Planner::new(site.clone(), &log.model, local.clone(), &Selection::default());
         // The entries as a reader of the deltas alone sees them.
-        let mut followed: BTreeMap<_, _> = planner.plan().entries().clone();
+        let mut followed: BTreeMap<_, _> = planner.plan().table_entries().clone();
         for (step, sequence) in steps.iter().chain([&Step::Catchup]).zip(1..) {
             perform(step, &mut log, &mut local, sequence);
             if !matches!(step, Step::Catchup) {
@@ -228,8 +228,8 @@ proptest! {
             }
             let before = planner.selection().clone();
             let delta = planner.observe(&log.model, local.clone());
-            for key in delta.keys() {
-                match planner.plan().entries().get(key) {
+            for key in delta.changed_keys() {
+                match planner.plan().table_entries().get(key) {
                     Some(entry) => followed.insert(*key, *entry),
                     None => followed.remove(key),
                 };
@@ -242,11 +242,11 @@ proptest! {
             prop_assert_eq!(&whole, planner.plan());
             let (metalinks, meters) = super::metalinks::reference(&log.model, &local, planner.plan());
             prop_assert_eq!(&super::metalinks::of_metalinks(planner.plan()), &metalinks);
-            prop_assert_eq!(planner.plan().meters(), &meters);
+            prop_assert_eq!(planner.plan().meter_rates(), &meters);
             let mut all = reference(&log.model, &local, &site, &selection);
             all.extend(metalinks);
-            prop_assert_eq!(&all, planner.plan().entries());
-            prop_assert_eq!(&followed, planner.plan().entries());
+            prop_assert_eq!(&all, planner.plan().table_entries());
+            prop_assert_eq!(&followed, planner.plan().table_entries());
             prop_assert!(planner.observe(&log.model, local.clone()).is_empty(), "nothing happened, and yet");
         }
     }
@@ -259,18 +259,18 @@ fn a_change_updates_only_dependent_entries() {
         log.register(registration(n, 7, 1, 1));
     }
     let mut planner = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
-    assert!(planner.plan().entries().len() > 900);
+    assert!(planner.plan().table_entries().len() > 900);
     log.register(registration(500, 8, 2, 1));
     let delta = planner.update(&log.model);
     // Its own entries and the demux entry of provider 8. Destination "any" stays at this gateway, and its backup is
     // this router alone, which needs no bucket.
-    assert!(delta.keys().len() < 10, "{:?}", delta.keys());
-    assert!(delta.keys().iter().all(|key| !matches!(key, Key::Bucket(_))));
+    assert!(delta.changed_keys().len() < 10, "{:?}", delta.changed_keys());
+    assert!(delta.changed_keys().iter().all(|key| !matches!(key, Key::Bucket(_))));
     assert_eq!(planner.plan().applied(), log.model.applied());
 
     log.register(registration(300, 7, 1, 1));
     let delta = planner.update(&log.model);
-    let buckets = delta.keys().iter().filter(|key| matches!(key, Key::Bucket(_))).count();
+    let buckets = delta.changed_keys().iter().filter(|key| matches!(key, Key::Bucket(_))).count();
     assert_eq!(buckets, 2, "one of 201 routers is due one of 256 buckets, of two destinations");
 }
 
@@ -285,8 +285,8 @@ fn a_planner_behind_the_journal_plans_from_scratch() {
     let delta = planner.update(&restored);
     let (whole, _) = plan(&restored, &LocalState::new(OWN), &site(), &before);
     assert_eq!(planner.plan(), &whole);
-    assert!(!delta.keys().contains(&entries::router_key(RouterIndex(1))));
-    assert!(delta.keys().contains(&entries::router_key(RouterIndex(2))));
+    assert!(!delta.changed_keys().contains(&entries::router_key(RouterIndex(1))));
+    assert!(delta.changed_keys().contains(&entries::router_key(RouterIndex(2))));
 }
 
 #[test]
@@ -305,11 +305,11 @@ fn a_routers_failure_moves_only_its_own_clients() {
     let any = entries::set(any, Side::A);
     for bucket in 0..256 {
         let key = bucket_key(any, bucket);
-        let (old, new) = (&before.entries()[&key], &planner.plan().entries()[&key]);
+        let (old, new) = (&before.table_entries()[&key], &planner.plan().table_entries()[&key]);
         assert_ne!(*new, entries::bucket(any, bucket, dead));
         assert!(old == new || *old == entries::bucket(any, bucket, dead));
     }
-    assert!(planner.plan().entries().contains_key(&entries::return_source_key(&key(1))), "it may still return");
+    assert!(planner.plan().table_entries().contains_key(&entries::return_source_key(&key(1))), "it may still return");
 }
 
 #[test]
@@ -334,11 +334,11 @@ fn set_ids_can_move_between_destinations_in_one_update() {
     }
     let after = sets(&log);
     assert!((0..3).any(|a| (0..3).any(|b| a != b && before[a] == after[b])), "{before:?} {after:?}");
-    let restarts = log.model.changes_since(planner.plan().applied()).is_none();
+    let restarts = log.model.changes_after(planner.plan().applied()).is_none();
     assert!(!restarts, "the journal reaches back, so this is an incremental update");
     planner.update(&log.model);
     let wanted = reference(&log.model, planner.local(), &site(), planner.selection());
-    assert_eq!(planner.plan().entries(), &wanted);
+    assert_eq!(planner.plan().table_entries(), &wanted);
 }
 
 #[test]
@@ -357,14 +357,14 @@ fn a_restarted_controller_keeps_the_switchs_assignment() {
     planner.update(&log.model);
     let mut restarted = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
     assert_ne!(restarted.plan(), planner.plan(), "or this shows nothing");
-    let delta = restarted.restore(&log.model, planner.plan().entries().values());
+    let delta = restarted.adopt_entries(&log.model, planner.plan().table_entries().values());
     assert!(!delta.is_empty());
     assert_eq!(restarted.plan(), planner.plan());
 
     // A router that leaves meanwhile moves its own clients only.
     log.must(Command::Deregister { at: 0, key: key(4), sequence: 4 });
     let mut late = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
-    late.restore(&log.model, planner.plan().entries().values());
+    late.adopt_entries(&log.model, planner.plan().table_entries().values());
     planner.update(&log.model);
     assert_eq!(late.plan(), planner.plan());
 }
@@ -382,7 +382,7 @@ fn a_draining_router_keeps_its_clients_and_gets_no_new_ones() {
     let mut planner = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
     let set = entries::set(log.model.set(Destination::any(P41)).unwrap(), Side::A);
     let drains = log.model.registration(&key(1)).unwrap().router;
-    let at = |planner: &Planner, bucket| planner.plan().entries()[&bucket_key(set, bucket)];
+    let at = |planner: &Planner, bucket| planner.plan().table_entries()[&bucket_key(set, bucket)];
     let before: Vec<_> = (0..256).map(|bucket| at(&planner, bucket)).collect();
     let own = |bucket: u16| before[usize::from(bucket)] == entries::bucket(set, bucket, drains);
     assert!((85..=86).contains(&(0..256).filter(|&bucket| own(bucket)).count()));
@@ -408,13 +408,13 @@ fn a_draining_router_keeps_its_clients_and_gets_no_new_ones() {
         assert_eq!(at(&planner, bucket), expected(&planner, &log.model, bucket, false));
     }
     let mut restarted = Planner::new(site(), &log.model, local, &Selection::default());
-    restarted.restore(&log.model, planner.plan().entries().values());
+    restarted.adopt_entries(&log.model, planner.plan().table_entries().values());
     assert_eq!(restarted.plan(), planner.plan(), "a controller that starts leaves it at that");
 
     // If the draining is cancelled, everything is as before. If the router leaves, its clients go where new clients
     // already went.
     let mut again = log.model.clone();
-    again.apply(1_000, &Command::Drain { at: 0, key: key(1), draining: false });
+    again.apply_command(1_000, &Command::Drain { at: 0, key: key(1), draining: false });
     restarted.update(&again);
     assert_eq!((0..256).map(|bucket| at(&restarted, bucket)).collect::<Vec<_>>(), before);
     let owners = planner.selection().chosen(Destination::any(P41)).unwrap().owners.clone();
@@ -422,7 +422,7 @@ fn a_draining_router_keeps_its_clients_and_gets_no_new_ones() {
     planner.update(&log.model);
     assert_eq!(planner.selection().chosen(Destination::any(P41)).unwrap().owners, owners);
     assert!((0..256).all(|bucket| {
-        matches!(at(&planner, bucket), Entry::Bucket(_, dmux_tables::BucketAction::ToRouter { .. }))
+        matches!(at(&planner, bucket), Entry::Bucket(_, dmux_tables::internal::BucketAction::ToRouter { .. }))
     }));
 }
 
@@ -436,15 +436,15 @@ fn the_only_router_of_a_gateway_drains_to_the_next_gateway() {
     planner.update(&log.model);
     let only = log.model.registration(&key(0)).unwrap().router;
     let demux = demux_key(any);
-    assert_eq!(planner.plan().entries()[&demux], entries::demux_router(any, only), "there is no other router");
+    assert_eq!(planner.plan().table_entries()[&demux], entries::demux_router(any, only), "there is no other router");
     log.register(registration(1, 7, 2, 1));
     planner.update(&log.model);
     let next = log.model.registration(&key(1)).unwrap().router;
     let set = entries::set(log.model.set(any).unwrap(), Side::B);
-    assert_eq!(planner.plan().entries()[&demux], entries::demux_set(any, set, 256));
+    assert_eq!(planner.plan().table_entries()[&demux], entries::demux_set(any, set, 256));
     let leaving = entries::DrainingRouter { router: only, idle: 287, learning: true };
-    assert_eq!(planner.plan().entries()[&bucket_key(set, 9)], entries::draining(set, 9, leaving, next));
+    assert_eq!(planner.plan().table_entries()[&bucket_key(set, 9)], entries::draining(set, 9, leaving, next));
     log.must(Command::Deregister { at: 0, key: key(0), sequence: 9 });
     planner.update(&log.model);
-    assert_eq!(planner.plan().entries()[&demux], entries::demux_router(any, next));
+    assert_eq!(planner.plan().table_entries()[&demux], entries::demux_router(any, next));
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     DiscoveryPortKey, EndpointAction, EndpointIndex, MetalinkRxAction, MetalinkRxKey, MetalinkTxAction, MetalinkTxKey,
     PortId, Priority8, VlanId,
 };
@@ -85,7 +85,7 @@ fn numbers(plan: &Plan) -> BTreeMap<Endpoint, EndpointIndex> {
         }
         _ => None,
     };
-    plan.entries().values().filter_map(number).collect()
+    plan.table_entries().values().filter_map(number).collect()
 }
 
 /// The expected entries of metalinks, given the endpoint numbers. All ports of the site have VLAN 100, priority 5,
@@ -111,20 +111,20 @@ pub(super) fn reference(
     for endpoint in attached.chain(all.iter().map(|m| m.endpoint)) {
         let number = numbers[&endpoint];
         let port = PortId::new(endpoint.port).unwrap();
-        let key = dmux_tables::EndpointKey { port, src: endpoint.mac };
+        let key = dmux_tables::internal::EndpointKey { port, src: endpoint.mac };
         put((key, EndpointAction::SetEndpoint { endpoint: number }).into(), None);
-        let key = MetalinkRxKey { endpoint: number, mli: dmux_tables::Mli::CONTROL };
+        let key = MetalinkRxKey { endpoint: number, mli: dmux_tables::internal::Mli::CONTROL };
         let action = MetalinkRxAction::MetalinkControl { cell: 16_383 + number.0 };
         put((key, action).into(), Some(CONTROL_RATE));
     }
     for metalink in all {
         let lent = local.loans.get(&metalink.mli).copied().unwrap_or(0);
         let (cell, rate) = (metalink.cell.0.into(), Some(MeterRate::of_bits(metalink.rate + lent)));
-        let mli = dmux_tables::Mli::new(metalink.mli.0).unwrap();
+        let mli = dmux_tables::internal::Mli::new(metalink.mli.0).unwrap();
         let Destination { protocol, provider } = metalink.metanet;
         let police = match model.access_link(&metalink.link).unwrap().out_of_profile {
-            OutOfProfile::Drop => dmux_tables::OutOfProfile::Drop,
-            OutOfProfile::ReportOnly => dmux_tables::OutOfProfile::ReportOnly,
+            OutOfProfile::Drop => dmux_tables::internal::OutOfProfile::Drop,
+            OutOfProfile::ReportOnly => dmux_tables::internal::OutOfProfile::ReportOnly,
         };
         let key = MetalinkRxKey { endpoint: numbers[&metalink.endpoint], mli };
         put((key, MetalinkRxAction::Metalink { protocol, provider, cell, police }).into(), rate);
@@ -154,13 +154,13 @@ pub(super) fn reference(
 /// The plan's entries for metalinks.
 pub(super) fn of_metalinks(plan: &Plan) -> BTreeMap<Key, Entry> {
     let ours = |key: &Key| matches!(key, Key::Endpoint(_) | Key::MetalinkRx(_) | Key::MetalinkTx(_));
-    plan.entries().iter().filter(|(key, _)| ours(key)).map(|(key, entry)| (*key, *entry)).collect()
+    plan.table_entries().iter().filter(|(key, _)| ours(key)).map(|(key, entry)| (*key, *entry)).collect()
 }
 
 fn is_right(planner: &Planner, model: &Model) {
     let (entries, meters) = reference(model, planner.local(), planner.plan());
     assert_eq!(of_metalinks(planner.plan()), entries);
-    assert_eq!(planner.plan().meters(), &meters);
+    assert_eq!(planner.plan().meter_rates(), &meters);
     let whole = planner.from_scratch(model);
     assert_eq!((whole.plan(), whole.unfit().count()), (planner.plan(), planner.unfit().count()));
 }
@@ -188,7 +188,7 @@ fn one_metalink_among_ten_thousand_costs_its_own_entries() {
     log.release(second);
     assert_eq!(planner.update(&log.model).keys().len(), 4);
     is_right(&planner, &log.model);
-    assert!(log.model.changes_since(log.model.applied() - 1).is_some());
+    assert!(log.model.changes_after(log.model.applied() - 1).is_some());
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_loan_changes_only_the_borrowers_meters() {
     let mut planner = planner(&log);
     let lent = Arc::new([(Mli(7), 5_000_000), (Mli(900), 5_000_000)].into());
     assert_eq!(planner.update_loans(lent).keys().len(), 2, "no metalink has MLI 900");
-    let rate = planner.plan().meters()[planner.metalink_keys(Mli(7)).last().unwrap()];
+    let rate = planner.plan().meter_rates()[planner.keys_of_metalink(Mli(7)).last().unwrap()];
     assert_eq!(rate.bits(), 20_000_000);
     is_right(&planner, &log.model);
     // A metalink with an increased promised rate keeps its borrowed bandwidth until the next loan calculation.
@@ -268,7 +268,7 @@ fn the_out_of_profile_policy_applies_to_the_whole_access_link() {
     let mut planner = planner(&log);
     log.must(put_link("floor-1", OutOfProfile::ReportOnly));
     let delta = planner.update(&log.model);
-    assert_eq!(delta.keys().len(), 5, "what they send upstream");
+    assert_eq!(delta.changed_keys().len(), 5, "what they send upstream");
     is_right(&planner, &log.model);
 }
 
@@ -282,12 +282,12 @@ fn endpoint_numbers_survive_a_restart() {
     old.update(&log.model);
     let mut new = planner(&log);
     assert_ne!(numbers(new.plan()), numbers(old.plan()), "or this shows nothing");
-    new.restore(&log.model, old.plan().entries().values());
+    new.adopt_entries(&log.model, old.plan().table_entries().values());
     assert_eq!(new.plan(), old.plan());
     let late = log.claimed(claim(endpoint(7, 3), "floor-1", METANET, 1_000, 1));
     for planner in [&mut old, &mut new] {
         planner.update(&log.model);
-        assert_eq!(planner.metalink_keys(late.mli).len(), 3);
+        assert_eq!(planner.keys_of_metalink(late.mli).len(), 3);
         is_right(planner, &log.model);
         assert_eq!(numbers(planner.plan())[&endpoint(7, 3)], EndpointIndex(5));
     }
@@ -299,7 +299,7 @@ fn shared_mlis_are_planned_on_all_access_links() {
     let mut planner = planner(&log);
     let shared = |planner: &Planner| -> Vec<(u16, u32)> {
         let key = |key: &Key| if let Key::SharedMli(key) = key { Some((key.link.0, key.mli.get())) } else { None };
-        planner.plan().entries().keys().filter_map(key).collect()
+        planner.plan().table_entries().keys().filter_map(key).collect()
     };
     assert_eq!(shared(&planner), []);
     log.must(put_metanet(METANET, true));
@@ -329,11 +329,11 @@ fn a_metalink_is_programmed_in_order_and_with_its_meter() {
     assert!(rig.switch.holds(planner.plan()));
     let new = log.claimed(claim(endpoint(2, 3), "floor-1", METANET, 30_000_000, 1));
     rig.reconciler.on_plan_change(&planner.update(&log.model));
-    let keys = planner.metalink_keys(new.mli);
-    assert!(keys.len() == 3 && !rig.reconciler.holds(planner.plan(), &keys));
+    let keys = planner.keys_of_metalink(new.mli);
+    assert!(keys.len() == 3 && !rig.reconciler.has_as_planned(planner.plan(), &keys));
     let before = rig.switch.actions.len();
     rig.run(planner.plan());
-    assert!(rig.reconciler.holds(planner.plan(), &keys));
+    assert!(rig.reconciler.has_as_planned(planner.plan(), &keys));
     let writes: Vec<_> = rig.switch.writes().skip(rig.switch.writes().count() - 2).cloned().collect();
     assert_ordered(planner.plan(), writes.iter(), options().batch);
     let is_endpoint =
@@ -352,7 +352,7 @@ fn a_metalink_is_programmed_in_order_and_with_its_meter() {
 fn rounded_rates_are_accepted_and_wrong_rates_corrected() {
     let (mut log, mut planner, mut rig) = ready();
     let metalink = MetalinkId { gateway: OWN, mli: Mli(1) };
-    let key = *planner.metalink_keys(Mli(1)).last().unwrap();
+    let key = *planner.keys_of_metalink(Mli(1)).last().unwrap();
     // The target rounds rates.
     rig.switch.meters.insert(key, MeterRate { per_second: 1_870_000, burst: 32_768 });
     let writes = rig.switch.writes().count();
@@ -374,7 +374,7 @@ fn rounded_rates_are_accepted_and_wrong_rates_corrected() {
     }
     // After a reconnect the written rate is unknown, so the meter is set again.
     rig.switch.meters.insert(key, MeterRate { per_second: 1_860_000, burst: 32_768 });
-    rig.reconciler.on_event(rig.now, planner.plan(), super::super::Event::Connected);
+    rig.reconciler.handle(rig.now, planner.plan(), super::super::Event::Connected);
     rig.run(planner.plan());
     assert!(rig.switch.holds(planner.plan()));
 }
@@ -384,17 +384,17 @@ fn permanent_and_temporary_refusals_are_distinguished() {
     let (mut log, mut planner, mut rig) = ready();
     let new = log.claimed(claim(endpoint(2, 3), "floor-1", METANET, 30_000_000, 1));
     rig.reconciler.on_plan_change(&planner.update(&log.model));
-    let key = *planner.metalink_keys(new.mli).last().unwrap();
+    let key = *planner.keys_of_metalink(new.mli).last().unwrap();
     rig.switch.refuses.insert(key);
     rig.run(planner.plan());
-    let refused: Vec<_> = rig.reconciler.refused().map(|(key, why)| (*key, why.to_owned())).collect();
+    let refused: Vec<_> = rig.reconciler.refused_entries().map(|(key, why)| (*key, why.to_owned())).collect();
     assert_eq!(refused, [(key, "table is full (code 8)".to_owned())]);
-    assert_eq!(planner.metalinks_of(&key), [new.mli]);
-    assert!(!rig.reconciler.holds(planner.plan(), &planner.metalink_keys(new.mli)));
+    assert_eq!(planner.metalinks_with(&key), [new.mli]);
+    assert!(!rig.reconciler.has_as_planned(planner.plan(), &planner.keys_of_metalink(new.mli)));
     // After the release everything is as before.
     log.release(new);
     rig.reconciler.on_plan_change(&planner.update(&log.model));
     rig.run_for(planner.plan(), ms(60_000));
-    assert_eq!((rig.state(), rig.reconciler.refused().count()), (State::Synced, 0));
+    assert_eq!((rig.state(), rig.reconciler.refused_entries().count()), (State::Synced, 0));
     assert!(rig.switch.holds(planner.plan()));
 }

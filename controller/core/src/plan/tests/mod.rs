@@ -139,7 +139,7 @@ impl Log {
     }
 
     pub(super) fn apply(&mut self, command: Command) -> Reply {
-        self.model.apply(self.model.applied() + 1, &command)
+        self.model.apply_command(self.model.applied() + 1, &command)
     }
 
     pub(super) fn must(&mut self, command: Command) {

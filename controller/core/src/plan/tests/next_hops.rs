@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dmux_tables::NexthopAction;
+use dmux_tables::internal::NexthopAction;
 use dmux_wire::MacAddr;
 
 use super::super::{Entry, Key, Planner, SiteConfig};
@@ -47,7 +47,7 @@ fn observed(upstream: (Option<u8>, bool), b: (Option<u8>, bool)) -> LocalState {
 
 /// The last byte of the MAC address in each cell.
 fn cells(planner: &Planner) -> BTreeMap<u16, u8> {
-    let entries = planner.plan().entries().values();
+    let entries = planner.plan().table_entries().values();
     let cells = entries.filter_map(|entry| match entry {
         Entry::Nexthop(key, NexthopAction::SetNexthop { dst_mac, .. }) => Some((key.nexthop.0, dst_mac.0[5])),
         _ => None,
@@ -76,12 +76,12 @@ fn flows_of_a_router_that_does_not_answer_go_to_the_other_one_behind_the_same_po
         let now = cells(&planner);
         assert_eq!(now, expected.iter().copied().collect(), "{upstream:?} {b:?}");
         let changed: BTreeSet<u16> = (1..=4).filter(|cell| before.get(cell) != now.get(cell)).collect();
-        let touched = delta.keys().iter().map(|key| match key {
+        let touched = delta.changed_keys().iter().map(|key| match key {
             Key::Nexthop(key) => key.nexthop.0,
             key => panic!("{key} has nothing to do with next hops"),
         });
         assert_eq!(touched.collect::<BTreeSet<_>>(), changed);
-        assert_eq!(planner.plan().entries(), planner.from_scratch(&log.model).plan().entries());
+        assert_eq!(planner.plan().table_entries(), planner.from_scratch(&log.model).plan().table_entries());
     }
 }
 

@@ -156,7 +156,7 @@ fn only_claims_that_do_not_fit_the_switch_are_rolled_back() {
     let full = bench.log.claimed(claim(endpoint(2, 3), "floor-1", METANET, 1_000_000, 1));
     let fits = bench.log.claimed(claim(endpoint(3, 3), "floor-1", METANET, 1_000_000, 1));
     bench.plan();
-    bench.rig.switch.refuses.extend(bench.planner.metalink_keys(full.mli).last().copied());
+    bench.rig.switch.refuses.extend(bench.planner.keys_of_metalink(full.mli).last().copied());
     bench.wait(full, "full");
     bench.wait(fits, "fits");
     bench.run();
@@ -181,7 +181,7 @@ fn a_refused_rate_change_keeps_the_previous_rate() {
     bench.wait(metalink, "adjusted");
     bench.plan();
     // Only one direction accepts the new rate.
-    bench.rig.switch.refuses.extend(bench.planner.metalink_keys(metalink.mli).last().copied());
+    bench.rig.switch.refuses.extend(bench.planner.keys_of_metalink(metalink.mli).last().copied());
     bench.run();
     assert_eq!(bench.answers(), []);
     let given_back = bench.given_back();
@@ -210,7 +210,7 @@ fn a_refused_loan_does_not_roll_back_the_metalink() {
         let delta = bench.planner.update_loans(Arc::new(loans));
         bench.rig.reconciler.on_plan_change(&delta);
     };
-    bench.rig.switch.refuses.extend(bench.planner.metalink_keys(metalink.mli).last().copied());
+    bench.rig.switch.refuses.extend(bench.planner.keys_of_metalink(metalink.mli).last().copied());
     lend(&mut bench, [(metalink.mli, 5_000_000)].into());
     bench.run();
     assert_eq!(bench.given_back(), []);

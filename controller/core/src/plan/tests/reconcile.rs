@@ -17,12 +17,12 @@ fn an_empty_switch_is_programmed_and_verified() {
     let plan = whole(&log());
     let mut rig = Rig::new();
     assert_eq!(rig.run(&plan), None, "nothing is asked of a switch that is not there");
-    rig.reconciler.on_event(rig.now, &plan, Event::Connected);
+    rig.reconciler.handle(rig.now, &plan, Event::Connected);
     rig.run(&plan);
     assert!(rig.switch.holds(&plan));
     let status = rig.reconciler.status();
     assert_eq!((status.state, status.detail.as_str()), (State::Synced, ""));
-    assert_eq!((status.entries, status.pending, status.refused, status.resyncs), (plan.entries().len(), 0, 0, 1));
+    assert_eq!((status.entries, status.pending, status.refused, status.resyncs), (plan.table_entries().len(), 0, 0, 1));
     assert!(status.last_resync.is_some_and(|took| took == rig.now));
     assert_eq!(rig.switch.actions[..3], [Action::CheckPipeline, Action::SetPipeline, Action::ReadBack]);
     assert_eq!(rig.switch.actions.last(), Some(&Action::ReadBack), "synced only after a look");
@@ -33,10 +33,10 @@ fn a_switch_in_sync_is_not_written_to() {
     let plan = whole(&log());
     let mut rig = Rig::connected(&plan);
     rig.run(&plan);
-    rig.reconciler.on_event(rig.now, &plan, Event::Disconnected { why: "reset by peer".into() });
+    rig.reconciler.handle(rig.now, &plan, Event::Disconnected { why: "reset by peer".into() });
     assert_eq!(rig.reconciler.status().detail, "reset by peer");
     rig.switch.actions.clear();
-    rig.reconciler.on_event(rig.now, &plan, Event::Connected);
+    rig.reconciler.handle(rig.now, &plan, Event::Connected);
     rig.run(&plan);
     assert_eq!(rig.switch.actions, [Action::CheckPipeline, Action::ReadBack, Action::ReadBack]);
     assert_eq!(rig.reconciler.status().resyncs, 2);
@@ -53,10 +53,10 @@ fn referenced_entries_are_inserted_first_and_deleted_last() {
     assert_ordered(&plan, rig.switch.writes(), options().batch);
 
     let other = whole(&Log::new([1]));
-    let read = ReadBack { entries: plan.entries().clone(), ..ReadBack::default() };
+    let read = ReadBack { entries: plan.table_entries().clone(), ..ReadBack::default() };
     let batches = diff(read, &other, 10);
     assert_ordered(&other, batches.iter(), 10);
-    let mut switch = Switch { entries: plan.entries().clone(), ..Switch::default() };
+    let mut switch = Switch { entries: plan.table_entries().clone(), ..Switch::default() };
     for update in batches.iter().flatten() {
         assert_eq!(switch.write(update), Ok(()));
     }
@@ -89,7 +89,7 @@ fn only_the_changed_entry_is_written() {
     rig.run(planner.plan());
     assert!(rig.switch.holds(planner.plan()));
     assert_eq!(rig.state(), State::Synced);
-    assert_eq!(rig.switch.writes().map(Vec::len).sum::<usize>(), delta.keys().len());
+    assert_eq!(rig.switch.writes().map(Vec::len).sum::<usize>(), delta.changed_keys().len());
     assert_eq!(rig.switch.reads(), 0);
 }
 
@@ -190,12 +190,12 @@ fn the_switch_is_read_after_a_lost_answer() {
     for lost in 0..12 {
         let mut rig = Rig::connected(&plan);
         for _ in 0..lost {
-            let action = rig.reconciler.next(rig.now, &plan);
+            let action = rig.reconciler.next_action(rig.now, &plan);
             if matches!(action, Action::Wait { .. }) {
                 break;
             }
             let event = rig.switch.perform(&action);
-            rig.reconciler.on_event(rig.now, &plan, event);
+            rig.reconciler.handle(rig.now, &plan, event);
         }
         rig.switch.loses = 2;
         rig.run_for(&plan, Duration::from_secs(130));
@@ -208,15 +208,19 @@ fn the_switch_is_read_after_a_lost_answer() {
 fn answers_from_before_a_reconnect_are_ignored() {
     let plan = whole(&log());
     let mut rig = Rig::connected(&plan);
-    let check = rig.reconciler.next(rig.now, &plan);
+    let check = rig.reconciler.next_action(rig.now, &plan);
     assert_eq!(check, Action::CheckPipeline);
-    rig.reconciler.on_event(rig.now, &plan, Event::Disconnected { why: "gone".into() });
-    rig.reconciler.on_event(rig.now, &plan, Event::Connected);
-    assert_eq!(rig.reconciler.next(rig.now, &plan), Action::CheckPipeline);
-    rig.reconciler.on_event(rig.now, &plan, Event::Written(Ok(vec![])));
-    assert_eq!(rig.reconciler.next(rig.now, &plan), Action::Wait { until: None }, "the check is still under way");
-    rig.reconciler.on_event(rig.now, &plan, Event::Pipeline(Ok(true)));
-    assert_eq!(rig.reconciler.next(rig.now, &plan), Action::ReadBack);
+    rig.reconciler.handle(rig.now, &plan, Event::Disconnected { why: "gone".into() });
+    rig.reconciler.handle(rig.now, &plan, Event::Connected);
+    assert_eq!(rig.reconciler.next_action(rig.now, &plan), Action::CheckPipeline);
+    rig.reconciler.handle(rig.now, &plan, Event::Written(Ok(vec![])));
+    assert_eq!(
+        rig.reconciler.next_action(rig.now, &plan),
+        Action::Wait { until: None },
+        "the check is still under way"
+    );
+    rig.reconciler.handle(rig.now, &plan, Event::Pipeline(Ok(true)));
+    assert_eq!(rig.reconciler.next_action(rig.now, &plan), Action::ReadBack);
 }
 
 #[derive(Debug, Clone)]
@@ -260,7 +264,7 @@ proptest! {
         let mut planner = Planner::new(access_site(), &log.model, LocalState::new(OWN), &Selection::default());
         let mut rig = Rig::connected(planner.plan());
         for (fault, sequence) in faults.iter().zip(10..) {
-            let nth = |at: &usize| planner.plan().entries().keys().nth(*at).copied();
+            let nth = |at: &usize| planner.plan().table_entries().keys().nth(*at).copied();
             match fault {
                 Fault::Register(n, provider) => {
                     log.apply(Command::Register { at: 0, registration: registration(*n, *provider, 1, sequence) });
@@ -288,8 +292,8 @@ proptest! {
                 Fault::Restart => {
                     rig.switch = Switch::default();
                     rig.answer = None;
-                    rig.reconciler.on_event(rig.now, planner.plan(), Event::Disconnected { why: "restarted".into() });
-                    rig.reconciler.on_event(rig.now, planner.plan(), Event::Connected);
+                    rig.reconciler.handle(rig.now, planner.plan(), Event::Disconnected { why: "restarted".into() });
+                    rig.reconciler.handle(rig.now, planner.plan(), Event::Connected);
                 }
                 Fault::Pass(time) => rig.run_for(planner.plan(), ms(*time)),
                 Fault::SlowReads(slow) => rig.slow_reads = *slow,

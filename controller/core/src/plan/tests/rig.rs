@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dmux_tables::{AccessPortAction, MulticastGroup};
+use dmux_tables::internal::{AccessPortAction, MulticastGroup};
 use dmux_wire::PuntReason;
 
 use super::super::{
@@ -141,8 +141,8 @@ impl Switch {
     }
 
     pub(super) fn holds(&self, plan: &Plan) -> bool {
-        self.entries == *plan.entries()
-            && self.meters == *plan.meters()
+        self.entries == *plan.table_entries()
+            && self.meters == *plan.meter_rates()
             && self.rates == *plan.punt_rates()
             && self.fixtures == *plan.fixtures()
             && self.foreign.is_empty()
@@ -184,16 +184,16 @@ impl Rig {
 
     pub(super) fn connected(plan: &Plan) -> Self {
         let mut rig = Self::new();
-        rig.reconciler.on_event(rig.now, plan, Event::Connected);
+        rig.reconciler.handle(rig.now, plan, Event::Connected);
         rig
     }
 
     /// Performs all actions that are due; returns the time of the next.
     pub(super) fn run(&mut self, plan: &Plan) -> Option<Duration> {
         for _ in 0..1_000 {
-            match self.reconciler.next(self.now, plan) {
+            match self.reconciler.next_action(self.now, plan) {
                 Action::Wait { until } => match self.answer.take_if(|_| !self.slow_reads) {
-                    Some(answer) => self.reconciler.on_event(self.now, plan, answer),
+                    Some(answer) => self.reconciler.handle(self.now, plan, answer),
                     None => return until,
                 },
                 action => {
@@ -202,7 +202,7 @@ impl Rig {
                     if action == Action::ReadBack && self.slow_reads {
                         self.answer = Some(event);
                     } else {
-                        self.reconciler.on_event(self.now, plan, event);
+                        self.reconciler.handle(self.now, plan, event);
                     }
                 }
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     BucketTable, DemuxTable, Ipv4RouteTable, LocalServiceTable, NexthopAction, NexthopTable, PortRole, ProbePeerTable,
     ReturnSourceTable, RouterTable, ServiceSourceTable, Table, meters,
 };
@@ -21,7 +21,7 @@ use crate::site::next_hop_cells::Target;
 
 fn planned(log: &Log, site: &SiteConfig, own: GatewayId) -> BTreeSet<Entry> {
     let (plan, _) = plan(&log.model, &LocalState::new(own), site, &Selection::default());
-    plan.entries().values().copied().collect()
+    plan.table_entries().values().copied().collect()
 }
 
 fn prefix(text: &str) -> Ipv4Prefix {
@@ -152,7 +152,7 @@ fn flows_move_away_from_next_hops_without_a_link() {
     // Cells 1 to 3 are b, c, upstream by name; 4 and 5 the pair; 6 to 21 the group of three; 22 to 37 the same for the
     // path with the lower MTU.
     let ports = |planner: &Planner| {
-        let entries = planner.plan().entries().values();
+        let entries = planner.plan().table_entries().values();
         let ports = entries.filter_map(|entry| match entry {
             Entry::Nexthop(key, NexthopAction::SetNexthop { port, .. }) => Some((key.nexthop.0, port.get())),
             _ => None,
@@ -180,7 +180,7 @@ fn flows_move_away_from_next_hops_without_a_link() {
             key => panic!("{key} has nothing to do with links"),
         });
         assert_eq!(touched.collect::<BTreeSet<_>>(), changed);
-        assert_eq!(planner.plan().entries(), planner.from_scratch(&log.model).plan().entries());
+        assert_eq!(planner.plan().table_entries(), planner.from_scratch(&log.model).plan().table_entries());
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use dmux_tables::{
+use dmux_tables::internal::{
     AccessPortAction, AccessPortKey, AccessVlanAction, Ipv4RouteAction, Ipv4RouteKey, NexthopAction, NexthopIndex,
     NexthopKey, PortId, VlanId,
 };
@@ -120,7 +120,7 @@ fn the_address_of_a_port_is_local_and_no_source_of_others() {
     let mut planner = planner(&log, site());
     let address = Ipv4Addr::new(10, 0, 11, 1);
     let delta = planner.set_port_addresses(&log.model, [address].into());
-    let added: Vec<_> = delta.keys().iter().map(|key| planner.plan().entries()[key]).collect();
+    let added: Vec<_> = delta.changed_keys().iter().map(|key| planner.plan().table_entries()[key]).collect();
     let own = [entries::drop_local(Ipv4Prefix::host(address)), entries::deny_source(Ipv4Prefix::host(address))];
     assert!(added.len() == own.len() && own.iter().all(|entry| added.contains(entry)), "{added:?}");
     assert_eq!(planner.plan(), planner.from_scratch(&log.model).plan());

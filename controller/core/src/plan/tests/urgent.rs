@@ -116,11 +116,11 @@ impl Audited {
     }
 
     fn next(&mut self) -> Action {
-        self.rig.reconciler.next(self.rig.now, self.planner.plan())
+        self.rig.reconciler.next_action(self.rig.now, self.planner.plan())
     }
 
     fn on(&mut self, event: Event) {
-        self.rig.reconciler.on_event(self.rig.now, self.planner.plan(), event);
+        self.rig.reconciler.handle(self.rig.now, self.planner.plan(), event);
     }
 
     /// The next action, which has to be the write for the failover.

@@ -71,7 +71,7 @@ fn a_deregistered_router_is_not_accepted_by_a_lagging_gateway() {
         let effects = site.registrar.handle(site.now, copy, ROUTER, REGISTRATION, message);
         let [Effect::Propose { token, command }] = &effects[..] else { panic!("{effects:?}") };
         let reply = site.apply(command);
-        let effects = site.registrar.committed(site.now, *token, Ok(reply));
+        let effects = site.registrar.on_committed(site.now, *token, Ok(reply));
         site.carry_out(effects)
     };
     let before = site.model.clone();
@@ -192,13 +192,13 @@ fn a_postponed_change_is_retried_without_a_quorum_and_dropped_if_invalid() {
         let (effects, _) = site.registrar.tick(site.now, &site.model);
         token = effects.iter().find_map(|e| if let Effect::Propose { token, .. } = e { Some(*token) } else { None });
     }
-    site.registrar.committed(site.now, token.unwrap(), Err(ProposalFailed("no leader".into())));
+    site.registrar.on_committed(site.now, token.unwrap(), Err(ProposalFailed("no leader".into())));
     assert_eq!(site.registrar.tick(site.now, &site.model).0, []);
     site.pass(EXPIRE_RETRY);
     let (effects, _) = site.registrar.tick(site.now, &site.model);
     let [Effect::Propose { token, .. }] = effects[..] else { panic!("{effects:?}") };
     let full = Reply::Refused(ModelRefusal::TooManyDestinations(1));
-    site.registrar.committed(site.now, token, Ok(full));
+    site.registrar.on_committed(site.now, token, Ok(full));
     site.pass(EXPIRE_RETRY);
     assert_eq!(site.registrar.tick(site.now, &site.model).0, []);
     assert!(matches!(site.send(&router.keepalive())[..], [Kind::KeepaliveAck(_)]));

@@ -119,7 +119,7 @@ impl Site {
         for id in [HERE, THERE] {
             let unicast = Ipv4Addr::new(192, 0, 2, id.0 as u8);
             let gateway = Gateway { id, name: format!("g{id}"), unicast, api: String::new(), node: id.0.into() };
-            let reply = model.apply(model.applied() + 1, &Command::PutGateway { at: 0, gateway });
+            let reply = model.apply_command(model.applied() + 1, &Command::PutGateway { at: 0, gateway });
             assert_eq!(reply, Reply::Done);
         }
         let now = Now { mono: Duration::from_secs(1000), unix: EPOCH };
@@ -160,7 +160,7 @@ impl Site {
                 }
                 Effect::Propose { token, command } => {
                     let reply = self.apply(&command);
-                    queue.extend(self.registrar.committed(self.now, token, Ok(reply)));
+                    queue.extend(self.registrar.on_committed(self.now, token, Ok(reply)));
                 }
                 Effect::Answer { kind, .. } => replies.push(*kind),
                 Effect::Join(joining) => {
@@ -173,7 +173,7 @@ impl Site {
     }
 
     pub(super) fn apply(&mut self, command: &Command) -> Reply {
-        self.model.apply(self.model.applied() + 1, command)
+        self.model.apply_command(self.model.applied() + 1, command)
     }
 
     /// Requests a cookie for the router's next messages.

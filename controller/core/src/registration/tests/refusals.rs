@@ -282,7 +282,7 @@ fn the_cluster_refuses_or_does_not_answer() {
     let [Effect::Propose { token, .. }] = effects[..] else { panic!("{effects:?}") };
     let gone = Err(ProposalFailed("no leader".into()));
     let replies = {
-        let effects = site.registrar.committed(site.now, token, gone);
+        let effects = site.registrar.on_committed(site.now, token, gone);
         site.carry_out(effects)
     };
     let Kind::Refused(refused) = &replies[0] else { panic!("{replies:?}") };
@@ -291,7 +291,7 @@ fn the_cluster_refuses_or_does_not_answer() {
     let effects = site.registrar.handle(site.now, &site.model, ROUTER, REGISTRATION, &router.register());
     let [Effect::Propose { token, .. }] = effects[..] else { panic!("{effects:?}") };
     let full = Ok(Reply::Refused(ModelRefusal::TooManyRegistrations(5)));
-    let effects = site.registrar.committed(site.now, token, full);
+    let effects = site.registrar.on_committed(site.now, token, full);
     assert_eq!(refusal(&site.carry_out(effects)[0]).0, RefusalCode::Limit);
 }
 

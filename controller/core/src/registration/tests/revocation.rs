@@ -98,7 +98,7 @@ fn a_revocation_right_after_the_registration_ends_the_session_at_the_next_keepal
     let certificate = router.chain[0].clone();
     assert_eq!(revoke(&mut site, &certificate), Reply::Revoked { registrations: 1, metalinks: 0 });
     site.tick();
-    site.registrar.committed(site.now, *token, Ok(reply));
+    site.registrar.on_committed(site.now, *token, Ok(reply));
     let replies = site.send(&router.keepalive());
     assert_eq!(refusal(&replies[0]).0, RefusalCode::Revoked);
     assert_eq!(site.registrar.load().0, 0);

@@ -124,7 +124,7 @@ fn without_a_quorum_expiry_is_local_and_retried() {
         panic!("{effects:?}")
     };
     assert!(site.registrar.silent().contains(&key));
-    site.registrar.committed(site.now, token, Err(ProposalFailed("no leader".into())));
+    site.registrar.on_committed(site.now, token, Err(ProposalFailed("no leader".into())));
     assert!(site.registrar.silent().contains(&key));
     let (effects, next) = site.registrar.tick(site.now, &site.model);
     assert_eq!((effects, next), (vec![], Some(site.now.mono + EXPIRE_RETRY)));
@@ -145,7 +145,7 @@ fn a_keepalive_after_a_refused_expiry_restarts_the_expiry_time() {
     let (effects, _) = site.registrar.tick(site.now, &site.model);
     let Effect::Propose { token, .. } = effects[1] else { panic!("{effects:?}") };
     site.send(&router.keepalive());
-    site.registrar.committed(site.now, token, Err(ProposalFailed("timeout".into())));
+    site.registrar.on_committed(site.now, token, Err(ProposalFailed("timeout".into())));
     site.pass(EXPIRE_RETRY);
     assert_eq!(site.registrar.tick(site.now, &site.model).0, []);
     assert!(site.registrar.silent().is_empty());
@@ -384,7 +384,7 @@ fn a_restart_after_an_unconfirmed_deregistration_registers_again() {
     let effects = site.registrar.handle(site.now, &lagging, ROUTER, REGISTRATION, &router.farewell());
     let [Effect::Propose { token, command }] = &effects[..] else { panic!("{effects:?}") };
     assert_eq!(site.apply(command), Reply::Done);
-    site.registrar.committed(site.now, *token, Err(ProposalFailed("the way to the leader is lost".into())));
+    site.registrar.on_committed(site.now, *token, Err(ProposalFailed("the way to the leader is lost".into())));
     router.body.sequence += 1;
     let effects = site.registrar.handle(site.now, &lagging, ROUTER, REGISTRATION, &router.register());
     let proposed = effects.iter().any(|e| matches!(e, Effect::Propose { command: Command::Register { .. }, .. }));
@@ -402,7 +402,7 @@ fn a_restart_registers_again_while_the_copy_lags_behind_the_deregistration() {
         let effects = site.registrar.handle(site.now, &before, ROUTER, REGISTRATION, message);
         let [Effect::Propose { token, command }] = &effects[..] else { panic!("{effects:?}") };
         let reply = site.apply(command);
-        site.registrar.committed(site.now, *token, Ok(reply));
+        site.registrar.on_committed(site.now, *token, Ok(reply));
     };
     write(&mut site, &router.register());
     let lagging = site.model.clone();

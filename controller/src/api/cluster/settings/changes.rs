@@ -88,7 +88,7 @@ impl Trial {
             let refusal = if is_new && self.model.level() < Level::V20 {
                 Some(FORMAT_TOO_OLD.to_owned())
             } else {
-                self.model.apply(self.model.applied() + 1, &command).refusal().map(ToString::to_string)
+                self.model.apply_command(self.model.applied() + 1, &command).refusal().map(ToString::to_string)
             };
             match (refusal, place) {
                 (Some(why), Some(place)) => return Err(place.says(why)),

@@ -17,7 +17,7 @@ fn empty() -> Model {
     for (index, command) in
         (1..).zip([Command::RaiseLevel { level: Level::NEWEST }, gateway(1, "berlin"), gateway(2, "paris")])
     {
-        assert_eq!(model.apply(index, &command).refusal(), None);
+        assert_eq!(model.apply_command(index, &command).refusal(), None);
     }
     model
 }
@@ -33,7 +33,7 @@ fn apply(model: &mut Model, text: &str, prune: bool) -> Result<usize, String> {
     let files = [v1::SettingsFile { name: "a.toml".into(), text: text.into() }];
     let changes = Changes::between(model.clone(), &Wanted::read(&files, model)?, prune, 0)?;
     for command in changes.steps.iter().flat_map(|step| step.iter().rev()) {
-        assert_eq!(model.apply(model.applied() + 1, command).refusal(), None, "{command:?}");
+        assert_eq!(model.apply_command(model.applied() + 1, command).refusal(), None, "{command:?}");
     }
     Ok(changes.total())
 }

@@ -1,16 +1,16 @@
 //! `Explain` for packets that come by a metalink: the metalink, and whether the switch carries out its promise.
 
 use dmux_api::v1::{self, ExplainRequest};
-use dmux_tables::{EndpointTable, MetalinkRxTable, MetalinkTxTable, Table};
+use dmux_tables::internal::{EndpointTable, MetalinkRxTable, MetalinkTxTable, Table};
 use tonic::Status;
 
 use super::{Explainer, PacketPath, PlannedPath, outcome};
 use crate::api::access::messages::metalink_to_api;
 use crate::api::names::GatewayNames;
 use crate::config::ControllerConfig;
-use crate::explain::{Question, Walk};
+use crate::internal::explain::{Question, Walk};
+use crate::internal::plan::{Entry, Key};
 use crate::model::{Cell, Metalink, MetalinkId, Mli, Model, ReleasedMetalink};
-use crate::plan::{Entry, Key};
 use crate::switch::counters;
 
 /// Tables in which each metalink has its own entries.

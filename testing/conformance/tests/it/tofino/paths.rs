@@ -9,7 +9,7 @@ use dmux_conformance::stf::names;
 use dmux_conformance::target::{CPU_PORT, Frame, Kind, Target};
 use dmux_p4rt::client::insert;
 use dmux_p4rt::p4::v1::TableEntry;
-use dmux_wire::DropReason;
+use dmux_wire::internal::DropReason;
 
 use super::model::Model;
 use crate::planned::{CLIENTS, Case, Fate, LAN, OTHER_LAN, ROUTERS, UDP_CHECKSUM, cases, entries, v1model_program};

@@ -71,7 +71,7 @@ fn shared_mlis_are_unique_and_reused_late() {
     assert_eq!(Model::restore(&log.model.snapshot().unwrap()).unwrap(), log.model);
     let applied = log.model.applied();
     log.done(put(METANET, false));
-    assert_eq!(log.model.changes_since(applied), Some(vec![Change::SharedMlis]));
+    assert_eq!(log.model.changes_after(applied), Some(vec![Change::SharedMlis]));
     log.done(put(METANET, false));
-    assert_eq!(log.model.changes_since(applied + 1), Some(vec![]), "nothing is news");
+    assert_eq!(log.model.changes_after(applied + 1), Some(vec![]), "nothing is news");
 }

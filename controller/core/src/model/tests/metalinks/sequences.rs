@@ -130,7 +130,7 @@ impl Log {
     fn is_exact(&self, at: u64, claim: &Claim, fits: u64) {
         let asks = |rate| {
             let mut model = self.model.clone();
-            model.apply(self.index + 1, &Command::ClaimMetalink { at, claim: Claim { rate, ..claim.clone() } })
+            model.apply_command(self.index + 1, &Command::ClaimMetalink { at, claim: Claim { rate, ..claim.clone() } })
         };
         if fits > 0 {
             assert!(matches!(asks(fits), Reply::Metalink { rate, .. } if rate == fits), "{claim:?}: {:?}", asks(fits));

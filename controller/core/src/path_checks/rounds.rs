@@ -32,7 +32,7 @@ struct Target {
 
 /// The checked routers.
 #[derive(Debug, Default)]
-pub struct RouterChecks {
+pub struct Rounds {
     targets: BTreeMap<RegistrationKey, Target>,
     /// The checks of this round that are not sent yet.
     unsent: Vec<RegistrationKey>,
@@ -42,7 +42,7 @@ pub struct RouterChecks {
     answering: BTreeSet<RegistrationKey>,
 }
 
-impl RouterChecks {
+impl Rounds {
     /// The routers that have not answered their last checks.
     pub fn failed(&self) -> &BTreeSet<RegistrationKey> {
         &self.failed
@@ -134,7 +134,7 @@ mod tests {
 
     #[derive(Default)]
     struct Rig {
-        checks: RouterChecks,
+        checks: Rounds,
         now: Duration,
         nonces: u64,
     }

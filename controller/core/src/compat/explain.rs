@@ -1,0 +1,166 @@
+//! Explains where the packets of a client go (`dmux explain`). [`explain`] gives a reason for each router. [`Walk`]
+//! finds the entries that a packet hits; it misses in the tables that [`Entry`] lacks.
+
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_tables::{Prefix, Priority8, VlanId};
+use dmux_wire::{DropReason, MacAddr, PuntReason, internal};
+
+use super::plan::{Entry, Key};
+use super::{Twin, inner_all};
+#[doc(hidden)]
+pub use crate::explain::Ingress as Way;
+pub use crate::explain::*;
+use crate::model::{Destination, Model, RouterIndex};
+use crate::selection::{Choice, LocalState};
+use crate::{explain as inner, twin};
+
+twin! {
+    /// The result for the packet.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    enum Outcome of inner {
+        Sent { router: RouterIndex, to: SocketAddrV4, port: u16, neighbour: MacAddr },
+        Delivered { endpoint: MacAddr, port: u16, vid: VlanId, pcp: Priority8, queue: Priority8 },
+        Punted(a: PuntReason), Dropped(a: DropReason),
+    }
+}
+
+twin! { DropReason, internal::DropReason, |reason| reason.into(), |reason| DropReason::from_code(reason.code()) }
+
+impl Outcome {
+    pub fn port(&self) -> Option<u16> {
+        Twin::<inner::Outcome>::inner(*self).port()
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Twin::<inner::Outcome>::inner(*self).fmt(f)
+    }
+}
+
+/// A lookup in one table: the keys that match the packet, by descending precedence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lookup {
+    keys: Vec<Key>,
+}
+
+impl Lookup {
+    fn of(lookup: inner::Lookup) -> Self {
+        Self { keys: lookup.keys.into_iter().filter_map(Key::released).collect() }
+    }
+
+    pub fn one(key: impl Into<Key>) -> Self {
+        Self { keys: vec![key.into()] }
+    }
+
+    pub fn longest(address: Ipv4Addr, key: impl Fn(Prefix<Ipv4Addr>) -> Key) -> Self {
+        Self::of(inner::Lookup::longest(address, |prefix| key(prefix).into()))
+    }
+
+    pub fn keys(&self) -> &[Key] {
+        &self.keys
+    }
+
+    pub fn table(&self) -> &'static str {
+        self.keys.first().map_or("", Key::table_name)
+    }
+
+    pub fn best(&self, entry: impl FnMut(&Key) -> Option<Entry>) -> Option<Entry> {
+        self.keys.iter().find_map(entry)
+    }
+}
+
+/// A stage that the packet passed, with the matching entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hop {
+    pub lookup: Lookup,
+    pub hit: Option<Entry>,
+}
+
+/// A walk, in progress or complete: [`next`](Self::next) returns the keys to look up, and [`found`](Self::found) takes
+/// the entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Walk {
+    walk: inner::Walk,
+    hops: Vec<Hop>,
+}
+
+/// Methods that call those of the inner walk.
+macro_rules! getters {
+    ($($name:ident: $result:ty,)*) => { $(pub fn $name(&self) -> $result { self.walk.$name() })* };
+}
+
+impl Walk {
+    getters! {
+        question: &Question, bucket: Option<u16>, router: Option<RouterIndex>, leaving: Option<Leaving>,
+        awaited_presence: Option<Leaving>,
+    }
+
+    fn of(mut walk: inner::Walk) -> Self {
+        while let Some(later) = walk.next().filter(|lookup| lookup.keys.iter().all(|key| key.released().is_none())) {
+            walk.found(later, None);
+        }
+        let hops = walk.hops().iter().cloned();
+        let hops = hops.map(|hop| Hop { lookup: Lookup::of(hop.lookup), hit: hop.hit.and_then(Entry::released) });
+        Self { hops: hops.filter(|hop| !hop.lookup.keys.is_empty()).collect(), walk }
+    }
+
+    fn step(&mut self, step: impl FnOnce(&mut inner::Walk)) {
+        step(&mut self.walk);
+        *self = Self::of(self.walk.clone());
+    }
+
+    pub fn new(question: Question) -> Self {
+        Self::of(inner::Walk::new(question))
+    }
+
+    pub fn through(question: Question, presence: Presence, entry: impl Fn(&Key) -> Option<Entry>) -> Self {
+        Self::new(question).finish(presence, entry)
+    }
+
+    pub fn finish(self, presence: Presence, entry: impl Fn(&Key) -> Option<Entry>) -> Self {
+        Self::of(self.walk.finish(presence, |key| entry(&key.released()?).map(Into::into)))
+    }
+
+    pub fn back(&self) -> Option<Self> {
+        self.walk.back().map(Self::of)
+    }
+
+    pub fn set_presence(&mut self, presence: Presence) {
+        self.step(|walk| walk.set_presence(presence));
+    }
+
+    pub fn set_presence_of_cell(&mut self, cell: u32, presence: Presence) {
+        self.step(|walk| walk.set_presence_of_cell(cell, presence));
+    }
+
+    pub fn next(&self) -> Option<Lookup> {
+        self.walk.next().map(Lookup::of)
+    }
+
+    pub fn found(&mut self, lookup: Lookup, hit: Option<Entry>) {
+        self.step(|walk| walk.found(inner::Lookup { keys: inner_all(&lookup.keys) }, hit.map(Into::into)));
+    }
+
+    pub fn hops(&self) -> &[Hop] {
+        &self.hops
+    }
+
+    /// The result; `None` while lookups remain. One that [`Outcome`] lacks counts as a drop for `no_route`.
+    pub fn outcome(&self) -> Option<Outcome> {
+        Some(Twin::released(self.walk.outcome()?).unwrap_or(Outcome::Dropped(DropReason::NoRoute)))
+    }
+}
+
+/// Gives a reason for each router of the destination's protocol.
+pub fn explain(
+    model: &Model,
+    local: &LocalState,
+    to: Destination,
+    choice: Option<&Choice>,
+    walk: &Walk,
+) -> Explanation {
+    inner::explain(model, local, to, choice, &walk.walk)
+}
