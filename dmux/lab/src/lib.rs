@@ -12,6 +12,8 @@ pub mod namespace;
 pub mod network;
 mod process;
 #[cfg(feature = "topology")]
+mod site;
+#[cfg(feature = "topology")]
 mod switch;
 #[cfg(feature = "topology")]
 mod testbed;

@@ -80,6 +80,18 @@ pub fn cable(near: End<'_>, far: End<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Makes a veth pair here with this number of queues, on which the kernel sends nothing by itself.
+pub fn silent_cable(near: &str, far: &str, queues: u32) -> Result<()> {
+    let queues = format!("numrxqueues {queues} numtxqueues {queues}");
+    ip(&format!("link add {near} {queues} type veth peer name {far} {queues}"))?;
+    for end in [near, far] {
+        // A kernel without IPv6 has no such file, and sends no router solicitations.
+        let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{end}/disable_ipv6"), "1");
+        ip(&format!("link set {end} up"))?;
+    }
+    Ok(())
+}
+
 /// Connects a machine by a veth pair: `port` stays here, for a switch, and the machine gets `interface` with this MAC.
 pub fn plug(machine: &NetNamespace, port: &str, interface: &str, mac: MacAddr) -> Result<()> {
     cable(End::here(port), End::of(machine, interface).mac(mac))

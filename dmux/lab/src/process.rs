@@ -223,7 +223,8 @@ pub fn run(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().map_err(Error::start(command.get_program()))?;
     if !output.status.success() {
         let words = std::iter::once(command.get_program()).chain(command.get_args());
-        let command = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+        let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
+        let command = shlex::try_join(words.iter().map(AsRef::as_ref)).unwrap_or_default();
         return Err(Error::Failed { command, stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned() });
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -1,16 +1,16 @@
 //! Starts the `dmux` processes of a test network, and keeps their certificates, configurations and logs in one folder.
 
 use std::ffi::OsString;
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 use dmux_host::link::LinkSpec;
 use dmux_host::namespace::NetNamespace;
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 
-use crate::{Error, Gateway, Process, Result, Switch, run};
+use crate::{Error, Gateway, Process, Result, Switch, run, site};
 
 /// UDP port of every [`Router`].
 pub const ROUTER_PORT: u16 = 4000;
@@ -101,7 +101,8 @@ impl Testbed {
     /// Writes the configuration of a gateway's controller to `controllerID.toml`. Returns the file's path.
     pub fn write_config(&self, gateway: &Gateway) -> Result<String> {
         let file = self.path(&format!("controller{}.toml", gateway.id));
-        fs::write(&file, gateway.config.to_string()).map_err(Error::write(file.as_ref()))?;
+        let text = site::configuration(Command::new(&self.dmux), gateway).map_err(io::Error::other);
+        text.and_then(|text| fs::write(&file, text)).map_err(Error::write(file.as_ref()))?;
         Ok(file)
     }
 

@@ -37,6 +37,7 @@ pub struct Gateway {
     /// Operator API address of the controller.
     pub api: SocketAddr,
     pub switch: Switch,
+    /// What differs from the file of `dmux site new`.
     pub config: ConfigBuilder,
     /// Prefixes of the gateway and its hosts, which other gateways route to it.
     prefixes: Vec<String>,
@@ -52,7 +53,7 @@ impl Gateway {
         let api = free_address()?;
         let switch = Switch::new()?;
         let config =
-            ConfigBuilder::new(id, name, address).listen(raft, api, switch.p4runtime).without("switch.pipeline");
+            ConfigBuilder::default().set("data", format!("controller{id}")).listen(raft, api, switch.p4runtime);
         let prefixes = vec![format!("{address}/32")];
         Ok(Self { id, name: name.to_owned(), address, mac, raft, api, switch, config, prefixes })
     }
@@ -106,13 +107,14 @@ impl Gateway {
         self.config = std::mem::take(&mut self.config).neighbour(port, self.mac, name, mac, prefixes);
     }
 
-    /// Adds an access LAN with these numbers and devices as its ports.
-    pub fn add_access_lan(&mut self, name: &str, ports: &[(u16, String)], queue: u8) {
+    /// Adds the access LAN with these numbers and devices as its ports.
+    pub fn add_access_lan(&mut self, name: &str, ports: &[(u16, String)]) {
         for (number, device) in ports {
             self.switch.add_port(*number, device);
+            self.config = std::mem::take(&mut self.config).port(*number, "access", self.mac);
         }
-        let numbers = ports.iter().map(|(number, _)| *number);
-        self.config = std::mem::take(&mut self.config).access_lan(name, numbers, self.mac, queue);
+        let numbers: Vec<i64> = ports.iter().map(|(number, _)| (*number).into()).collect();
+        self.set("site.access_links", vec![toml::toml! { name = name ports = numbers }]);
     }
 }
 

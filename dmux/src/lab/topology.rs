@@ -142,7 +142,7 @@ impl Topology {
         for gateway in &mut topology.gateways {
             if gateway.id == ACCESS_GATEWAY {
                 let device = format!("{}{}", far_end(lan), capture(pcap, &gateway.name, ACCESS_LINK));
-                gateway.add_access_lan(ACCESS_LINK, &[(ACCESS_PORT, device)], 0);
+                gateway.add_access_lan(ACCESS_LINK, &[(ACCESS_PORT, device)]);
             }
             let controller = free_address()?;
             let switch = free_address()?;

@@ -16,11 +16,12 @@ use dmux_controller::model::Ipv4Prefix;
 use dmux_controller::registration::Authorities;
 use dmux_host::interface::Interface;
 use dmux_host::kernel;
-use dmux_softswitch::ports::interface_mtu;
+use dmux_softswitch::pipeline::MAX_PRIORITIES;
+use dmux_softswitch::ports::{Device, PortSpec, interface_mtu};
 use dmux_wire::MacAddr;
 
 use crate::input::read_text;
-use crate::kernel_conflicts::{Conflicts, conflicts, switch_mac};
+use crate::kernel_conflicts::{conflicts, switch_mac};
 use crate::output::{print_line, print_warning};
 use crate::set_up::ca_cmd::{
     CA_CERTIFICATE_FILE, CONTROLLER_CERTIFICATE_FILE, CONTROLLER_KEY_FILE, CONTROLLERS, make_authority, write_new,
@@ -62,9 +63,14 @@ struct NewArgs {
     /// may have it.
     #[arg(long)]
     address: Ipv4Addr,
-    /// Network interface towards the other networks, which becomes port 1 of the switch.
+    /// Network interface towards the other networks, which becomes port 1 of the switch. For a test network:
+    /// udp:LOCAL>REMOTE, with --next-hop.
     #[arg(long, value_name = "INTERFACE")]
     interface: String,
+    /// Network interface towards the access LAN `lan`, with the options of `dmux switch --port` after commas. It becomes
+    /// port 2; repeat for more ports.
+    #[arg(long, value_name = "INTERFACE")]
+    access: Vec<String>,
     /// Use the interface's own MAC address for the switch port. Required where the network drops frames from other
     /// addresses, as in most clouds. On Wi-Fi this is the default.
     #[arg(long)]
@@ -130,11 +136,11 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
         "--name {:?}: use printable characters only",
         args.name
     );
-    // Opened as the switch opens it, so missing privileges are reported here.
-    let interface = Interface::open(&args.interface).context("--interface")?.mac();
+    let ports: Vec<_> = (1..).zip([&args.interface].into_iter().chain(&args.access)).collect();
+    let uplink = Link::open(&args.interface, &args).context("--interface")?;
     let next_hop = match args.next_hop {
         Some(next_hop) => next_hop,
-        None => NextHop::Address(default_router(&args.interface)?),
+        None => NextHop::Address(default_router(name_of(&args.interface))?),
     };
     if let NextHop::Address(router) = next_hop {
         ensure!(
@@ -151,8 +157,6 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
     );
     let in_prefix = |n: u32| Ipv4Addr::from_bits(args.prefix.address().to_bits() + n).to_string();
     let here = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-    let is_shared = args.shared_mac || kernel::is_wireless(&args.interface);
-    let own = if is_shared { interface } else { switch_mac(interface) };
     let mut draft = ConfigBuilder::new(args.id, &args.name, args.address)
         .listen(here(CLUSTER_PORT), here(API_PORT), here(P4RUNTIME_PORT))
         .without("switch.pipeline")
@@ -160,14 +164,22 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
         .set("dmux.prefix", args.prefix.to_string())
         .set("dmux.services.1", in_prefix(1))
         .set("dmux.registration", in_prefix(2))
-        .port(1, "wan", own);
+        .port(1, "wan", uplink.mac);
+    for &(number, device) in &ports[1..] {
+        let is_taken = ports.iter().any(|(earlier, other)| *earlier < number && name_of(other) == name_of(device));
+        ensure!(!is_taken, "--access {device}: this is a port already; give each port its own interface");
+        draft = draft.port(number, "access", Link::open(device, &args).context("--access")?.mac);
+    }
+    if !args.access.is_empty() {
+        let numbers: Vec<u16> = ports[1..].iter().map(|(number, _)| *number).collect();
+        draft = draft.access_link("lan", &numbers, MAX_PRIORITIES - 1);
+    }
     let everything = ["0.0.0.0/0"];
     draft = match next_hop {
         NextHop::Address(address) => draft.resolved_next_hop(1, "upstream", address, &everything),
         NextHop::Mac(mac) => draft.next_hop(1, "upstream", mac, &everything),
     };
-    let mtu = interface_mtu(&args.interface).context("--interface: its MTU cannot be read")?;
-    draft = draft.set("site.next_hops.upstream.mtu", i64::from(u16::try_from(mtu).unwrap_or(u16::MAX).min(MAX_MTU)));
+    draft = draft.set("site.next_hops.upstream.mtu", i64::from(uplink.mtu));
     let ClusterStart { listed, join } = args.members(next_hop)?;
     for (id, address) in &listed {
         draft = draft.set(&format!("cluster.members.{id}"), address.as_str());
@@ -195,7 +207,7 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
     // Report errors before anything is written.
     let config = ConfigFile::parse(&text, &path)?;
     config.first_members().map_err(anyhow::Error::msg)?;
-    let Conflicts { errors, .. } = conflicts(&config);
+    let errors = if uplink.is_interface { conflicts(&config).errors } else { Vec::new() };
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
     let authority = args.authority(join.is_none() && listed.len() == 1)?;
     fs::create_dir_all(&args.out).with_context(|| format!("{}: cannot be created", args.out.display()))?;
@@ -210,16 +222,49 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
     }
     let first = join.as_ref().map_or("--bootstrap".into(), |join| format!("--join {}", quoted(join)));
     let mut start = Vec::new();
-    let port = quoted(&format!("1@{}", args.interface));
-    start.push(format!("dmux switch --p4runtime {} --device-id 1 --port {port}", here(P4RUNTIME_PORT)));
+    let ports = ports.iter().map(|(number, device)| format!("--port {}", quoted(&format!("{number}@{device}"))));
+    let ports = ports.collect::<Vec<_>>().join(" ");
+    start.push(format!("dmux switch --p4runtime {} --device-id 1 {ports}", here(P4RUNTIME_PORT)));
     start.push(format!("dmux controller --config {} {first}", quoted(&path.display().to_string())));
     print_line(format_args!("{} is written. Start\n  {}", path.display(), start.join("\n  ")))?;
 
     if args.out == Path::new(ETC) && package::is_installed() {
         print_line("or, as units: systemctl enable --now dmux-switch dmux-controller")?;
-        package::configure(&args.interface, join.as_deref(), is_shared)?;
+        package::configure(&ports, join.as_deref(), uplink.is_shared)?;
     }
     Ok(())
+}
+
+/// A port's device without its options.
+fn name_of(device: &str) -> &str {
+    device.split(',').next().unwrap_or(device)
+}
+
+/// What a port's device decides about the configuration.
+struct Link {
+    mac: MacAddr,
+    mtu: u16,
+    is_interface: bool,
+    /// The kernel has the same MAC address.
+    is_shared: bool,
+}
+
+impl Link {
+    fn open(device: &str, args: &NewArgs) -> anyhow::Result<Self> {
+        if let Device::Udp { .. } = format!("1@{device}").parse::<PortSpec>()?.device {
+            let [a, b, c, d] = args.address.octets();
+            let mac = switch_mac(MacAddr([0, 0, a, b, c, d]));
+            return Ok(Self { mac, mtu: MAX_MTU, is_interface: false, is_shared: false });
+        }
+
+        // Opened as the switch opens it, so missing privileges are reported here.
+        let name = name_of(device);
+        let of_kernel = Interface::open(name)?.mac();
+        let mtu = interface_mtu(name).context("its MTU cannot be read")?;
+        let is_shared = args.shared_mac || kernel::is_wireless(name);
+        let mac = if is_shared { of_kernel } else { switch_mac(of_kernel) };
+        Ok(Self { mac, mtu: u16::try_from(mtu).unwrap_or(MAX_MTU).min(MAX_MTU), is_interface: true, is_shared })
+    }
 }
 
 /// The source of a site's certificate of the CA that certifies router providers.
@@ -342,7 +387,7 @@ impl NewArgs {
         // With TLS, other controllers can join later, so they need a reachable address.
         let router = match next_hop {
             NextHop::Address(router) => Some(router),
-            NextHop::Mac(_) => kernel::default_router(&self.interface),
+            NextHop::Mac(_) => kernel::default_router(name_of(&self.interface)),
         };
         let own = self.credentials.as_ref().and(router).and_then(kernel::source_to).unwrap_or(Ipv4Addr::LOCALHOST);
         Ok(ClusterStart { listed: own_entry((own, CLUSTER_PORT).into()), join: None })

@@ -100,6 +100,9 @@ fn a_site_that_would_not_work_is_not_written() {
             ("--authority providers/ca.key", "--authority: providers/ca.key"),
             ("--authority absent", "cannot be read"),
             ("--controller 1=fd00::1:51720", "in brackets"),
+            ("--access eth0,egress-link=1gbit", "is a port already"),
+            ("--access eth9", "eth9"),
+            ("--access lo,egress-link=fast", "fast"),
             ("--join 10.0.0.2", "write HOST:PORT"),
             ("--join [fe80::2]:51720", "link-local"),
             ("--join [fd01::2]:51720", "no route"),
@@ -139,8 +142,11 @@ fn the_configuration_fits_the_machine() {
     inside(|| {
         let lan = Lan::new(2);
         lan.machines[0].ip("link set eth0 mtu 1460").unwrap();
-        lan.site_new(1, "--credentials cert1").unwrap();
+        cable(End::of(&lan.machines[0], "eth1"), End::of(&lan.machines[0], "eth2")).unwrap();
+        let printed = lan.site_new(1, "--credentials cert1 --access eth1,egress-link=1gbit --access eth2").unwrap();
+        assert!(printed.contains("--port 1@eth0 --port 2@eth1,egress-link=1gbit --port 3@eth2\n"), "{printed}");
         let config = lan.config(1);
+        assert_eq!(config.site.access_links[0].ports, [2, 3]);
         assert_eq!(config.site.next_hops["upstream"].mtu, 1460);
         assert_eq!(config.cluster.members["1"], "10.0.0.1:51720", "reachable without a default route");
         assert!(lan.dir().join("site1/authority/ca.key").exists(), "a site that starts alone creates the CA");

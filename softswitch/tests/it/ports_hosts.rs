@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use dmux_kernel::link::packet_sockets_have_udp_gso;
+use dmux_lab::network::silent_cable;
 use dmux_lab::testing::{inside, inside_as_root, ip};
 use dmux_softswitch::ports::files::PcapReader;
 use dmux_softswitch::{PortSpec, Switch};
@@ -66,10 +67,7 @@ impl Host {
         static LAST: AtomicU32 = AtomicU32::new(0);
         let cable = LAST.fetch_add(1, Ordering::Relaxed);
         let (near, far) = (format!("port{cable}"), format!("host{cable}"));
-        ip(&format!("link add {near} type veth peer name {far}"));
-        // Disables IPv6 because the kernel would send packets such as router solicitations.
-        let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{near}/disable_ipv6"), "1");
-        ip(&format!("link set {near} up"));
+        silent_cable(&near, &far, 1).unwrap();
         let spec: PortSpec = format!("{number}@{kind}{near}{options}").parse().unwrap();
         switch.add_port(&spec).unwrap();
         let unshare = || {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dmux_kernel::link::index_of;
 use dmux_kernel::socket::{bind_to_interface, set_option};
-use dmux_lab::testing::ip;
+use dmux_lab::network::silent_cable;
 use dmux_softswitch::{PortSpec, Switch};
 use socket2::{Domain, Socket, Type};
 
@@ -28,13 +28,8 @@ impl Wire {
 
     /// Creates a veth pair `name`/`name`-far with this number of queues.
     pub fn create(name: &str, queues: u32) -> Self {
-        let (far, queues) = (format!("{name}-far"), format!("numrxqueues {queues} numtxqueues {queues}"));
-        ip(&format!("link add {name} {queues} type veth peer name {far} {queues}"));
-        // Disables IPv6 because the kernel would send packets such as router solicitations.
-        for interface in [name, &far] {
-            let _ = std::fs::write(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"), "1");
-            ip(&format!("link set {interface} up"));
-        }
+        let far = format!("{name}-far");
+        silent_cable(name, &far, queues).unwrap();
         Self::on(&far)
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use dmux_lab::namespace::{self, Privileges, ip};
+use dmux_lab::network::silent_cable;
 use dmux_lab::on_path;
 use serde::{Deserialize, Serialize};
 
@@ -114,8 +115,8 @@ struct Line {
 impl Line {
     fn lay(n: usize) -> Result<Self> {
         let name = |role: &str| format!("{role}{n}");
-        netns::veth(&name("gen"), &name("in"))?;
-        netns::veth(&name("out"), &name("sink"))?;
+        silent_cable(&name("gen"), &name("in"), 1)?;
+        silent_cable(&name("out"), &name("sink"), 1)?;
         Ok(Self { generator: Generator::open(&name("gen"))?, sink: name("sink") })
     }
 

@@ -1,23 +1,8 @@
-//! Veth pairs between a generator and a switch, and their counters.
+//! Counters of interfaces.
 
 use std::fs;
 
 use anyhow::{Context, Result};
-use dmux_lab::namespace::ip;
-
-/// Creates a veth pair, up at both ends, on which the kernel sends no packets by itself.
-pub fn veth(a: &str, b: &str) -> Result<()> {
-    ip(&format!("link add {a} type veth peer name {b}"))?;
-    for end in [a, b] {
-        // Otherwise the kernel sends router solicitations through the switch. Kernels without IPv6 have no such file.
-        let disable = format!("/proc/sys/net/ipv6/conf/{end}/disable_ipv6");
-        if fs::exists(&disable)? {
-            fs::write(&disable, "1").with_context(|| disable.clone())?;
-        }
-        ip(&format!("link set {end} up"))?;
-    }
-    Ok(())
-}
 
 /// Number of frames that an interface has received.
 pub fn received(interface: &str) -> Result<u64> {

@@ -77,7 +77,7 @@ impl Topology {
         if !lan.is_empty() {
             let gateway = cluster.gateway_mut(LAN_GATEWAY);
             let ports: Vec<_> = (LAN_PORT..).zip(lan.iter().map(|&link| far_end(link).to_string())).collect();
-            gateway.add_access_lan(LAN, &ports, 0);
+            gateway.add_access_lan(LAN, &ports);
             for reason in ["discovery", "metalink_control"] {
                 for key in ["per_second", "burst"] {
                     gateway.set(&format!("site.punt_rates.{reason}.{key}"), LAN_PUNTS);

@@ -65,7 +65,7 @@ pub struct SwitchArgs {
     /// Number of priorities of each port's egress queues; 0 is the lowest.
     ///
     /// A packet is dropped if its priority (standard_metadata) is N or higher.
-    #[arg(long, value_name = "N", default_value_t = 1,
+    #[arg(long, value_name = "N", default_value_t = MAX_PRIORITIES,
         value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_PRIORITIES)))]
     priority_queues: u8,
     /// Add a port: NUMBER@INTERFACE, NUMBER@tap:NAME, NUMBER@udp:LOCAL>REMOTE or NUMBER@pcap:IN>OUT, with options after

@@ -89,7 +89,6 @@ impl Site {
         gateway.set_only_member();
         gateway.set_pipeline(Path::new(PIPELINE));
         gateway.set("cluster.heartbeat_ms", 50);
-        gateway.switch.add_options(&["--priority-queues", "8"]);
         let mut relays = Vec::new();
         let mut links = Vec::new();
         let mut lan = Vec::new();
@@ -107,7 +106,7 @@ impl Site {
                 None => lan.push((number, port.to_string())),
             }
         }
-        gateway.add_access_lan("lan", &lan, 7);
+        gateway.add_access_lan("lan", &lan);
         let mut site = Self { testbed: testbed(dir)?, gateway, processes: Processes::default(), relays, links };
         // A compilation during the experiment would disturb its rates.
         site.testbed.compiles_at_load = true;

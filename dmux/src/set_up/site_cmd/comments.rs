@@ -6,7 +6,7 @@ const INTRODUCTION: &str = "\
 ";
 
 /// The start of a line, and the comment above it.
-const COMMENTS: [(&str, &str); 14] = [
+const COMMENTS: [(&str, &str); 15] = [
     ("authority =", "The CA that certifies router providers, the same at all sites."),
     ("data =", "The Raft log and state of this node. Never copy it to another machine."),
     ("node =", "The id of this controller in the cluster. A lost node returns under a new one."),
@@ -24,6 +24,7 @@ const COMMENTS: [(&str, &str); 14] = [
         "[site.next_hops.",
         "The next router. Add [announce] to announce the prefix to it by BGP (docs/guide/routing.md).",
     ),
+    ("[[site.access_links]]", "An access LAN, with the VLANs and the priority of metalinks (docs/guide/access.md)."),
     ("[[site.ports]]", "A port of the switch, with the switch's own MAC address."),
     ("[[site.routes]]", "Where the switch sends packets."),
     ("[switch]", "The P4Runtime server of this gateway's switch."),

@@ -28,8 +28,8 @@ pub(super) fn is_installed() -> bool {
 }
 
 /// Adapts the units to a new site.
-pub(super) fn configure(interface: &str, join: Option<&str>, shares_mac: bool) -> anyhow::Result<()> {
-    set_option(SWITCH_OPTIONS, DEFAULT_PORT, &format!("--port 1@{interface}"));
+pub(super) fn configure(ports: &str, join: Option<&str>, shares_mac: bool) -> anyhow::Result<()> {
+    set_option(SWITCH_OPTIONS, DEFAULT_PORT, ports);
     if let Some(join) = join {
         // With --bootstrap, this node would form a cluster of its own.
         set_option(CONTROLLER_OPTIONS, DEFAULT_START, &format!("--join {join}"));

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dmux_lab::Process;
+use dmux_lab::network::silent_cable;
 use rustix::process::Signal;
 
 use super::Subject;
@@ -71,8 +72,8 @@ impl Cables {
     /// Creates the pairs of the switch with this number.
     pub(super) fn create(n: usize) -> Result<Self> {
         let [generator, ingress, egress, sink] = ["gen", "in", "out", "sink"].map(|role| format!("{role}{n}"));
-        netns::veth(&generator, &ingress)?;
-        netns::veth(&egress, &sink)?;
+        silent_cable(&generator, &ingress, 1)?;
+        silent_cable(&egress, &sink, 1)?;
         Ok(Self { generator, ingress, egress, sink })
     }
 

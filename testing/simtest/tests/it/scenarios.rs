@@ -101,13 +101,13 @@ fn leadership_goes_to_the_controller_that_an_operator_names() {
 
 #[test]
 fn an_endpoint_keeps_its_metalink_without_a_quorum() {
-    each_of(0..3, a_metalink_outlasts_the_quorum);
+    each_of(common::first(3), a_metalink_outlasts_the_quorum);
 }
 
 /// The five seeds are the kinds of loss. `DMUX_SIM_MINUTES=1440` makes each last a day.
 #[test]
 fn clients_are_answered_during_a_long_loss_of_the_quorum() {
-    each_of(common::seeds(0..5), |seed| {
+    each_of(common::seeds(common::first(5)), |seed| {
         let minutes = std::env::var("DMUX_SIM_MINUTES").map_or(5, |text| text.parse().expect("a number"));
         the_quorum_is_lost(seed, std::time::Duration::from_mins(minutes))
     });
@@ -164,15 +164,15 @@ fn clients_leave_a_dead_site_of_a_peer_within_half_a_second() {
 
 #[test]
 fn imports_stay_in_use_while_the_peering_is_broken_until_they_expire() {
-    each_of(0..2, a_peering_breaks);
+    each_of(common::first(2), a_peering_breaks);
 }
 
 #[test]
 fn gateways_without_a_quorum_go_on_with_their_imports() {
-    each_of(0..2, imports_outlast_the_quorum);
+    each_of(common::first(2), imports_outlast_the_quorum);
 }
 
 #[test]
 fn a_router_moves_to_another_operator_and_its_revocation_follows_it() {
-    each_of(0..4, a_guest_is_revoked_by_its_operator);
+    each_of(common::first(4), a_guest_is_revoked_by_its_operator);
 }
