@@ -229,7 +229,7 @@ fn ssh_and_rsync_reach_a_machine_by_its_name() {
         let on_host = |line: &str| {
             let (host, command) = line.split("    #").next()?.split_once("$ ")?;
             let command = command.replace("--to 22", "--to 2222").replace("ssh -o", "ssh -F files/ssh/config -o");
-            Some(format!("env XDG_CONFIG_HOME={host} dmux lab exec {host} -- sh -c \"{command}\""))
+            Some(format!("env XDG_CONFIG_HOME={host} dmux lab exec {host} -- sh -c \"exec {command}\""))
         };
         block(I3, name).lines().map(|line| on_host(line).expect("a host and a command")).collect()
     };
