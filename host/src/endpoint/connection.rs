@@ -18,6 +18,8 @@ const RENEW_AFTER: u32 = 2;
 const RENEWALS: u32 = 12;
 /// Minimum interval between renewals, regardless of leases and notices.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Unanswered transmissions of a check after which the gateway counts as lost.
+const CHECK_TRANSMISSIONS: u32 = 2;
 /// Maximum wait for a metanet owner's decision before the request is repeated.
 const MAX_PENDING: Duration = Duration::from_secs(60);
 /// Maximum accepted `retry_after` of a refusal.
@@ -63,6 +65,16 @@ enum Step {
     Over,
 }
 
+/// Signs since the last answer that the gateway has forgotten the metalink, as after a restore from a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    None,
+    /// Packets have stayed without an answer.
+    Checking,
+    /// The endpoint had to attach again.
+    Reattached,
+}
+
 /// A requested metalink.
 #[derive(Debug)]
 pub(super) struct Connection {
@@ -78,6 +90,7 @@ pub(super) struct Connection {
     /// Consecutive refusals.
     failures: u32,
     leaving: bool,
+    doubt: Doubt,
 }
 
 impl Connection {
@@ -91,6 +104,7 @@ impl Connection {
             renewed: Duration::ZERO,
             failures: 0,
             leaving: false,
+            doubt: Doubt::None,
         }
     }
 
@@ -140,7 +154,13 @@ impl Connection {
             && !held.yields
         {
             *until = now.max(self.renewed + PAUSE).min(*until);
+            self.doubt = Doubt::Checking;
         }
+    }
+
+    /// Whether packets wait for the outcome of a check.
+    pub(super) fn is_checking(&self) -> bool {
+        self.doubt == Doubt::Checking && self.held.is_some()
     }
 
     /// Ends the metalink if its lease has expired.
@@ -173,7 +193,8 @@ impl Connection {
             Step::Resting { until } if *until <= now => self.ask(desk),
             Step::Asking(_, request) if request.due <= now => {
                 request.repeat(now, desk.timers, desk.dice, desk.out);
-                if request.sent > MAX_TRANSMISSIONS {
+                // A switch that has forgotten the endpoint drops its renewals, so only a discovery gets an answer.
+                if request.sent > MAX_TRANSMISSIONS || request.sent > CHECK_TRANSMISSIONS && self.is_checking() {
                     return GatewayState::Silent;
                 }
             }
@@ -185,6 +206,7 @@ impl Connection {
     /// Sends the pending request again, because the gateway has a fresh attachment of the endpoint.
     pub(super) fn resend(&mut self, desk: &mut StepContext<'_>) {
         if let Step::Asking(ask, _) = self.step {
+            self.doubt = Doubt::Reattached;
             self.send(desk, ask);
         }
     }
@@ -283,6 +305,7 @@ impl Connection {
             self.claim = None;
         }
         self.failures = 0;
+        self.doubt = Doubt::None;
         let event = match old {
             Some(old) if old.mli != held.mli => {
                 desk.out.push(Action::Tell(Event::Gone { held: old, why: EndReason::Revoked }));
@@ -309,6 +332,7 @@ impl Connection {
         if code == RefusalCode::NotAttached {
             return GatewayState::Unknown;
         }
+        let doubt = std::mem::replace(&mut self.doubt, Doubt::None);
         if ask == RequestKind::Release || self.leaving {
             // The reason does not matter: the metalink ends with its lease at the latest.
             self.end_metalink(EndReason::Released, now, desk.out);
@@ -324,7 +348,9 @@ impl Connection {
         }
         let retry_after = self.retry_after(desk, code, refused.retry_after_ms);
         if ask == RequestKind::Renew && code == RefusalCode::NoSuchMetalink {
-            self.end_metalink(EndReason::Revoked, now + retry_after, desk.out);
+            // The pause keeps an endpoint from undoing an operator's removal at once.
+            let pause = if doubt == Doubt::Reattached { PAUSE } else { retry_after };
+            self.end_metalink(EndReason::Revoked, now + pause, desk.out);
             return GatewayState::Fine;
         }
         // Without a decision the claim may still have been granted, so the same claim is repeated.

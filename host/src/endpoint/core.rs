@@ -16,6 +16,8 @@ use crate::retry_policy::{backed_off, printable};
 
 /// Maximum accepted `retry_after` of a refused attachment.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+/// Maximum pause between discoveries while packets stay without an answer.
+const MAX_URGENT_RETRY: Duration = Duration::from_secs(1);
 
 /// The endpoint's state machine of discovery, attachment and metalinks. Pure: frames and time go in, [`Action`]s come
 /// out.
@@ -308,7 +310,9 @@ impl EndpointCore {
 
     fn request(&mut self, nonce: u64, frame: Vec<u8>, now: Now, out: &mut Vec<Action>) -> Request {
         let timers = &self.config.timers;
-        Request::send(nonce, frame, now.mono, timers.max_retry, (timers, &mut self.dice), out)
+        let is_urgent = self.connections.iter().any(Connection::is_checking);
+        let max_retry = if is_urgent { timers.max_retry.min(MAX_URGENT_RETRY) } else { timers.max_retry };
+        Request::send(nonce, frame, now.mono, max_retry, (timers, &mut self.dice), out)
     }
 
     /// Calls `step` for each connection, once a gateway is known.

@@ -86,7 +86,7 @@ impl EndpointDaemon {
         let connections = core.metanets().len();
         let mut users: Vec<_> = users.into_iter().map(|user| user.map(Arc::new)).collect();
         users.resize_with(connections, || None);
-        let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::Never };
+        let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::WithoutTunnel };
         let carried = vec![MetaframeCounters::default(); connections];
         Self { lan: Lan::new(core, port, checks), tunnel, users, carried }
     }

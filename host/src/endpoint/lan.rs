@@ -48,10 +48,10 @@ impl AccessPort {
 /// When metalinks are checked at the gateway, besides the renewals of their leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Checks {
-    /// Packets have no other path.
-    Never,
     /// When sent packets stay without an answer.
     WhenUnanswered,
+    /// The same, but packets have no other path, so a metalink never counts as silent.
+    WithoutTunnel,
     /// The kernel moves the packets, so the endpoint sees no answers.
     Periodic,
 }
@@ -192,9 +192,6 @@ impl Lan {
 
     /// Renews the metalinks for which `is_due` holds at the next tick, to learn whether the gateway answers.
     fn check(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
-        if self.checks == Checks::Never {
-            return;
-        }
         let now = self.started.elapsed();
         for (n, answers) in self.answers.iter_mut().enumerate() {
             if is_due(answers) {
@@ -210,15 +207,13 @@ impl Lan {
     /// Whether a connection has a metalink that carries nothing: the port has no carrier, or the gateway does not answer.
     pub(crate) fn is_silent(&self, n: usize) -> bool {
         let is_unanswered = || self.core.unanswered(n).is_some_and(|requested| self.answers[n].is_silent(requested));
-        self.checks != Checks::Never && self.held(n).is_some() && (!self.has_carrier || is_unanswered())
+        self.checks != Checks::WithoutTunnel && self.held(n).is_some() && (!self.has_carrier || is_unanswered())
     }
 
     /// Queues a metaframe for a connection, to be sent within its rate. `false`: the queue is full.
     pub(crate) fn send(&mut self, n: usize, metaframe: &[u8]) -> Result<bool, NotSent> {
         let frame = self.core.metaframe(n, metaframe)?;
-        if self.checks != Checks::Never {
-            self.answers[n].sent(self.started.elapsed());
-        }
+        self.answers[n].sent(self.started.elapsed());
         Ok(self.shapers[n].push(frame))
     }
 

@@ -382,3 +382,25 @@ proptest! {
         endpoint.delivered(&bytes);
     }
 }
+
+#[test]
+fn a_metalink_that_its_gateway_has_forgotten_returns_within_two_seconds() {
+    for outage_ms in (0..60_000).step_by(700) {
+        let mut endpoint = connected(&mut Gateway::new(Duration::from_hours(1)), &[wanted(41, 1000)]);
+        let mut restored = Gateway::new(LEASE);
+        let checked = Duration::from_secs(5);
+        let back = checked + Duration::from_millis(outage_ms);
+        endpoint.check(at(checked));
+
+        while restored.metalinks.is_empty() {
+            let now = endpoint.deadline().unwrap();
+            // The check itself begins 0.3 s after the first lost packet.
+            assert!(now < back + Duration::from_millis(1_700), "an outage of {outage_ms} ms");
+            let mut actions = endpoint.tick(at(now));
+            let passes = |frame: &[u8]| now >= back && (restored.attached.is_some() || read(frame).1 == MLI_DISCOVERY);
+            actions.retain(|action| matches!(action, Action::Send(frame) if passes(frame)));
+            exchange(&mut endpoint, &mut restored, now, actions);
+        }
+        assert!(endpoint.held(0).is_some());
+    }
+}
