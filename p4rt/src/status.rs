@@ -96,14 +96,14 @@ pub fn pack(results: &[UpdateResult]) -> Option<Status> {
 
 /// Extracts the results of a batch of `sent` updates from the server's status.
 pub fn unpack(status: &Status, sent: usize) -> Result<Vec<UpdateResult>, UnpackError> {
+    let results = details(status)?;
+    if results.len() == sent { Ok(results) } else { Err(UnpackError::Count { sent, found: results.len() }) }
+}
+
+/// The results in a status, however many.
+pub(crate) fn details(status: &Status) -> Result<Vec<UpdateResult>, UnpackError> {
     let malformed = |e: prost::DecodeError| UnpackError::Malformed(e.to_string());
     let rich = pb::Status::decode(status.details()).map_err(malformed)?;
-    if rich.details.is_empty() {
-        return Err(UnpackError::WholeBatch);
-    }
-    if rich.details.len() != sent {
-        return Err(UnpackError::Count { sent, found: rich.details.len() });
-    }
     let results: Vec<_> = rich
         .details
         .iter()

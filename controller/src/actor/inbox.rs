@@ -43,7 +43,7 @@ pub(crate) enum Input {
     /// Router checks: the gateway of these routers has a quorum, so it would have reported their failure.
     Vouched(Vec<RegistrationKey>),
     /// Router paths: the switch's counters of the routers in use.
-    RoutersCounted(RouterCounters),
+    RoutersCounted(RouterCounters, usize),
     /// Attachment: the outcome of an endpoint's proposal, with its log index.
     Claimed(attachment::Token, Result<(u64, Reply), ProposalFailed>),
     /// Attachment: the operator API requests the attached endpoints and the rate violations.

@@ -305,7 +305,7 @@ impl Actor {
                 self.registration.on_proposal(cx, &mut self.groups, now, (token, &command), outcome);
             }
             Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.rounds.vouch(key)),
-            Input::RoutersCounted(counters) => self.router_checks.on_counted(now.mono, counters),
+            Input::RoutersCounted(counters, others) => self.router_checks.on_counted(now.mono, counters, others),
             Input::RegistryCall(kind, reply) => self.registration.on_call(cx, &mut self.groups, now, &kind, reply),
             Input::Claimed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
             Input::Renewed(outcomes) => {

@@ -39,6 +39,7 @@ impl Loaded {
         let (authorities, mut warnings) = authorities(config, wall)?;
         let (own, of_own) = OwnCertificates::of(config, wall)?;
         warnings.extend(of_own);
+        warnings.extend(pipeline.unusable_ports(&config.site));
         Ok(Self { pipeline, authorities, warnings, own, endings: Self::expiries(config)? })
     }
 

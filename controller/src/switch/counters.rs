@@ -1,6 +1,6 @@
 //! Use of metalinks: the switch's counters and programmed rates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dmux_api::v1;
 use dmux_p4rt::client::{Session, SessionError};
@@ -15,7 +15,7 @@ use crate::lending;
 use crate::model::{Cell, Mli};
 
 /// Maximum counters in one read, because a switch accepts no writes while it prepares an answer.
-pub(super) const READ_AT_ONCE: usize = 1_024;
+const READ_AT_ONCE: usize = 1_024;
 
 /// One direction of a metalink in the switch.
 #[derive(Debug, Clone, Copy)]
@@ -69,20 +69,39 @@ pub(crate) async fn read(session: &Session, metalinks: &[(Mli, Cell)]) -> Result
 /// Reads only the byte counters of these entries of `metalink_rx` and `metalink_tx`, as far as the switch has them.
 pub(crate) async fn count(session: &Session, keys: &[Key]) -> Result<lending::ByteCounters, SessionError> {
     let mut counted = lending::ByteCounters::new();
-    for keys in keys.chunks(READ_AT_ONCE) {
-        let wanted = keys.iter().map(|key| {
-            Kind::DirectCounterEntry(DirectCounterEntry { table_entry: Some(key.encode()), data: None }).into()
-        });
-        for entity in session.read_present(wanted.collect()).await? {
-            if let Some(Kind::DirectCounterEntry(entry)) = entity.entity
-                && let Some((mli, direction)) = entry.table_entry.as_ref().and_then(metalink_of)
-            {
-                let bytes = entry.data.as_ref().map_or(0, |data| Counted::from(data).bytes);
-                counted.entry(mli).or_default()[direction] = bytes;
-            }
+    for (entry, data) in of_entries(session, keys).await? {
+        if let Some((mli, direction)) = metalink_of(&entry) {
+            counted.entry(mli).or_default()[direction] = data.bytes;
         }
     }
     Ok(counted)
+}
+
+/// The direct counters of these entries, as far as the switch has them, and maybe those of the rest of their tables.
+pub(super) async fn of_entries(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
+    let mut found = Vec::new();
+    if session.synchronises_counters() {
+        for table in keys.iter().map(Key::table_id).collect::<BTreeSet<_>>() {
+            let wanted = TableEntry { counter_data: Some(CounterData::default()), ..all_entries(table) };
+            for entry in session.read_table_with(wanted).await? {
+                let counted = Counted::from(&entry.counter_data.unwrap_or_default());
+                found.push((entry, counted));
+            }
+        }
+        return Ok(found);
+    }
+
+    for keys in keys.chunks(READ_AT_ONCE) {
+        let wanted = keys.iter().map(|key| DirectCounterEntry { table_entry: Some(key.encode()), data: None });
+        for entity in session.read_present(wanted.map(|entry| Kind::DirectCounterEntry(entry).into()).collect()).await?
+        {
+            if let Some(Kind::DirectCounterEntry(DirectCounterEntry { table_entry: Some(entry), data })) = entity.entity
+            {
+                found.push((entry, Counted::from(&data.unwrap_or_default())));
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// The entry's metalink and direction: 0 for frames from the endpoint, 1 for frames to it.
@@ -118,21 +137,22 @@ fn direction(entry: &TableEntry) -> Direction {
     Direction { counted, red: 0, rate: entry.meter_config.as_ref().map_or(0, |config| meter_rate(config).bits()) }
 }
 
-/// Packet counts of some cells of a counter.
+/// Packet counts of some cells of a counter. With several, maybe those of all cells.
 async fn read_cells(
     session: &Session,
     counter: &Array,
     cells: impl Iterator<Item = u32>,
 ) -> Result<Vec<(u32, u64)>, SessionError> {
-    let wanted = cells.map(|cell| {
-        let index = Some(Index { index: cell.into() });
-        Kind::CounterEntry(CounterEntry { counter_id: counter.id, index, data: None }).into()
-    });
-    let wanted: Vec<_> = wanted.collect();
-    if wanted.is_empty() {
+    let mut indices: Vec<_> = cells.map(|cell| Some(Index { index: cell.into() })).collect();
+    if indices.is_empty() {
         return Ok(Vec::new());
     }
-    let entities = session.read(wanted).await?;
+    if indices.len() > 1 && session.synchronises_counters() {
+        indices = vec![None];
+    }
+
+    let wanted = indices.into_iter().map(|index| CounterEntry { counter_id: counter.id, index, data: None });
+    let entities = session.read(wanted.map(|entry| Kind::CounterEntry(entry).into()).collect()).await?;
     let cell = |kind| {
         let Kind::CounterEntry(CounterEntry { index: Some(index), data: Some(data), .. }) = kind else { return None };
         Some((u32::try_from(index.index).ok()?, Counted::from(&data).packets))

@@ -20,6 +20,7 @@ use thiserror::Error;
 use crate::config::MAX_FLOW_ADDRESSES;
 use crate::explain::ClientSeen;
 use crate::internal::ClockUnit;
+use crate::site::SiteConfig;
 use compatibility::{first_difference, has_group_numbers, has_group_policies, has_suspicions};
 use files::{Files, Target};
 use flow_cells::{resize_p4info, resize_program};
@@ -77,6 +78,10 @@ pub enum PipelineError {
 
 /// Flow cells for each flow address of the gateway (p4src/arch/v1model/flows.p4).
 const FLOWS_OF_AN_ADDRESS: u32 = 131_072;
+
+/// The ports that p4src/arch/tna/shell.p4 reserves.
+const TOFINO_CPU_PORTS: [u16; 2] = [192, 320];
+const TOFINO_LOOPBACK_PORT: u16 = 68;
 
 /// Path of the built-in program in errors.
 const BUILT_IN: &str = "the built-in program";
@@ -168,9 +173,35 @@ impl Pipeline {
         }
     }
 
-    /// Whether the program sends packets to the controller by a clone session, which the controller has to create.
-    pub(super) fn uses_clone_session(&self) -> bool {
+    /// Such a program sends packets to the controller by a clone session, which the controller has to create.
+    pub(super) fn is_for_tofino(&self) -> bool {
         matches!(self.target, Target::Tofino)
+    }
+
+    /// A warning for each port of a site that cannot work with the program.
+    pub(crate) fn unusable_ports(&self, site: &SiteConfig) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !self.is_for_tofino() {
+            return warnings;
+        }
+
+        let [of_two_pipes, of_four_pipes] = TOFINO_CPU_PORTS;
+        if !TOFINO_CPU_PORTS.contains(&site.cpu_port) {
+            warnings.push(format!(
+                "site.cpu_port: no packet reaches the controller by port {} of a Tofino; write {of_two_pipes} for a chip \
+                 with up to two pipes, or else {of_four_pipes}",
+                site.cpu_port
+            ));
+        }
+        for number in site.ports.iter().map(|port| port.number) {
+            if number == TOFINO_LOOPBACK_PORT || TOFINO_CPU_PORTS.contains(&number) {
+                warnings.push(format!(
+                    "site.ports: the Tofino program takes frames of port {number} for its own or the controller's; give \
+                     a port of the front panel"
+                ));
+            }
+        }
+        warnings
     }
 
     /// Whether the program supports policies of anycast groups, and several flow addresses.

@@ -3,45 +3,39 @@
 use std::collections::BTreeMap;
 
 use dmux_p4rt::client::{Session, SessionError};
-use dmux_p4rt::p4::v1::entity::Entity as Kind;
-use dmux_p4rt::p4::v1::{DirectCounterEntry, TableEntry};
+use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::internal::codec::KeyReader;
 use dmux_tables::internal::{ReturnSourceKey, ReturnSourceTable, RouterKey, RouterTable, Table};
 
-use super::counters::READ_AT_ONCE;
-use super::io::Counted;
+use super::counters::of_entries;
 use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::plan::Key;
 use crate::model::{RegistrationKey, RouterIndex};
 
-/// Reads the counters of these routers. Entries that the switch does not have count as zero.
+/// Reads the counters of these routers. Entries that the switch does not have count as zero. Also returns the number
+/// of other entries that the switch has sent.
 pub(crate) async fn read(
     session: &Session,
     routers: &[(RegistrationKey, RouterIndex)],
-) -> Result<RouterCounters, SessionError> {
+) -> Result<(RouterCounters, usize), SessionError> {
+    let mut owners = BTreeMap::new();
+    for &(key, index) in routers {
+        let source = ReturnSourceKey { src: *key.router.ip(), src_port: key.router.port(), protocol: key.protocol };
+        owners.insert(Key::from(source), key);
+        owners.insert(Key::from(RouterKey { router: dmux_tables::RouterIndex(index.0) }), key);
+    }
+    let keys: Vec<Key> = owners.keys().copied().collect();
+
     let mut counters = RouterCounters::new();
-    for routers in routers.chunks(READ_AT_ONCE / 2) {
-        let mut owners = BTreeMap::new();
-        for &(key, index) in routers {
-            let source = ReturnSourceKey { src: *key.router.ip(), src_port: key.router.port(), protocol: key.protocol };
-            owners.insert(Key::from(source), key);
-            owners.insert(Key::from(RouterKey { router: dmux_tables::internal::RouterIndex(index.0) }), key);
-        }
-        let wanted = owners.keys().map(|key| {
-            Kind::DirectCounterEntry(DirectCounterEntry { table_entry: Some(key.encode()), data: None }).into()
-        });
-        for entity in session.read_present(wanted.collect()).await? {
-            if let Some(Kind::DirectCounterEntry(entry)) = entity.entity
-                && let Some(key) = entry.table_entry.as_ref().and_then(key_of)
-                && let Some(router) = owners.get(&key)
-            {
-                let packets = counters.entry(*router).or_default();
-                let direction = if let Key::Router(_) = key { &mut packets.sent } else { &mut packets.returned };
-                *direction = entry.data.as_ref().map_or(0, |data| Counted::from(data).packets);
-            }
+    let mut others = 0;
+    for (entry, counted) in of_entries(session, &keys).await? {
+        match key_of(&entry).and_then(|key| owners.get_key_value(&key)) {
+            Some((Key::Router(_), router)) => counters.entry(*router).or_default().sent = counted.packets,
+            Some((_, router)) => counters.entry(*router).or_default().returned = counted.packets,
+            None => others += 1,
         }
     }
-    Ok(counters)
+    Ok((counters, others))
 }
 
 fn key_of(entry: &TableEntry) -> Option<Key> {

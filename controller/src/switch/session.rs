@@ -122,6 +122,9 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
                     if let Some(arrays) = MeterArrays::of(self.pipeline.p4info()) {
                         session.keep_meters_in(arrays.cells());
                     }
+                    if self.pipeline.is_for_tofino() {
+                        session.set_synchronises_counters();
+                    }
                     session.keep_alive();
                     self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
                     let why = self.serve(generation, session, events).await;
@@ -268,7 +271,7 @@ async fn perform(session: &Session, pipeline: &Pipeline, cpu_port: u16, action: 
             plan::Event::PipelineSet(set.map(drop).map_err(text))
         }
         Action::ReadBack => {
-            if pipeline.uses_clone_session()
+            if pipeline.is_for_tofino()
                 && let Err(why) = clone_session::set_up(session, pipeline.p4info(), cpu_port).await
             {
                 tracing::warn!(port = cpu_port, %why, "the switch rejects its port to the controller; check cpu_port under [site]");

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -31,13 +31,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::clone_session;
 use super::io::{self, Counted};
 use super::metering::{MeterArrays, tests as metering};
 use super::pipeline::Pipeline;
+use super::{clone_session, router_counters};
 use crate::internal::explain::{Ingress, Question, Walk};
 use crate::internal::plan::{Entry, MeterRate, Update};
-use crate::model::Destination;
+use crate::model::{self, Destination, RegistrationKey};
 
 /// The server's maximum message size.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -54,6 +54,8 @@ struct Held {
     clone_sessions: BTreeMap<u32, CloneSessionEntry>,
     /// Number of updates of clone sessions.
     clone_sessions_written: usize,
+    /// Number of entities in all read requests.
+    reads: usize,
 }
 
 #[derive(Clone, Default)]
@@ -161,13 +163,14 @@ impl P4Runtime for Stratum {
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let request = request.into_inner();
         let (tx, rx) = mpsc::channel(request.entities.len() + 1);
-        let held = self.0.lock();
+        let mut held = self.0.lock();
         let mut results = Vec::new();
         for wanted in &request.entities {
-            let found = held.read(wanted);
-            results.push(found.as_ref().map(drop).map_err(Clone::clone));
-            if let Ok(entities) = found {
-                tx.try_send(Ok(v1::ReadResponse { entities })).unwrap();
+            held.reads += 1;
+            match held.read(wanted) {
+                Ok(entities) => tx.try_send(Ok(v1::ReadResponse { entities })).unwrap(),
+                // Only failed entities have details.
+                Err(error) => results.push(Err(error)),
             }
         }
         if let Some(status) = status::pack(&results) {
@@ -324,4 +327,23 @@ async fn ingress_and_egress_use_the_configured_cpu_port() {
         };
         assert_eq!(action.params[0].value, bytestring::encode(port.into()));
     }
+}
+
+#[tokio::test]
+async fn each_table_of_counters_is_read_once() {
+    let (stratum, session) = connected().await;
+    session.set_synchronises_counters();
+    let dst = Ipv4Addr::new(203, 0, 113, 1);
+    let mut routers = Vec::new();
+    for dst_port in 1..=20_u16 {
+        let entry = (RouterKey { router: RouterIndex(dst_port.into()) }, RouterAction::Tunnel { dst, dst_port });
+        io::write(&session, vec![Update::Insert(entry.into(), None)]).await.unwrap();
+        let key = RegistrationKey { protocol: ProtocolId(41), router: SocketAddrV4::new(dst, dst_port) };
+        routers.push((key, model::RouterIndex(dst_port.into())));
+    }
+
+    let (counters, others) = router_counters::read(&session, &routers[..16]).await.unwrap();
+    assert_eq!(counters.values().map(|packets| packets.sent).collect::<Vec<_>>(), [7; 16]);
+    assert_eq!(others, 4);
+    assert_eq!(stratum.0.lock().reads, 2);
 }

@@ -151,6 +151,7 @@ struct Shared {
     dropped_events: Arc<AtomicU64>,
     /// The cells of emulated direct meters.
     cells: OnceLock<MeterCells>,
+    synchronises_counters: AtomicBool,
     reader: tokio::task::AbortHandle,
     health: Arc<Health>,
     /// The task that sends keepalives.
@@ -209,6 +210,7 @@ impl Session {
                 arbitration_tx,
                 dropped_events,
                 cells: OnceLock::new(),
+                synchronises_counters: AtomicBool::new(false),
                 reader,
                 health: Arc::new(Health::new()),
                 keepalives: OnceLock::new(),

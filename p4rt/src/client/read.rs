@@ -45,6 +45,17 @@ impl Session {
         Self { is_loaded: Some(Arc::default()), ..self.clone() }
     }
 
+    /// Records that the switch synchronises a whole table or array for each counter that is read by its key, as Stratum
+    /// does on Tofino.
+    pub fn set_synchronises_counters(&self) {
+        self.shared.synchronises_counters.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a wildcard read of counters costs the switch less than several keys.
+    pub fn synchronises_counters(&self) -> bool {
+        self.shared.synchronises_counters.load(Ordering::Relaxed)
+    }
+
     /// Reads entities. Ids of 0 and missing keys are wildcards (§13.2).
     pub async fn read_stream(&self, entities: Vec<Entity>) -> Result<EntityStream, SessionError> {
         if let Some(is_loaded) = self.is_loaded.as_ref().filter(|is_loaded| !is_loaded.load(Ordering::Relaxed)) {
@@ -67,9 +78,9 @@ impl Session {
     /// Same as [`Session::read`], but missing entities are not an error. Some switches report an error for a filter
     /// without matches, after they have sent all matches.
     pub async fn read_present(&self, entities: Vec<Entity>) -> Result<Vec<Entity>, SessionError> {
-        let (asked, mut all) = (entities.len(), Vec::new());
+        let mut all = Vec::new();
         match self.read_into(&mut all, entities).await {
-            Err(SessionError::Refused { status, .. }) if is_not_found(&status, asked) => Ok(all),
+            Err(SessionError::Refused { status, .. }) if is_not_found(&status) => Ok(all),
             result => result.map(|()| all),
         }
     }
@@ -191,11 +202,10 @@ impl Session {
     }
 }
 
-/// Whether a read of `asked` entities failed only because some of them are missing, by the error details for each
-/// entity.
-fn is_not_found(status: &Status, asked: usize) -> bool {
+/// Whether a read failed only because some entities are missing. Stratum gives details for only those that failed.
+fn is_not_found(status: &Status) -> bool {
     let fine = |result: &UpdateResult| result.as_ref().err().is_none_or(|e| e.code == Code::NotFound);
-    status::unpack(status, asked).is_ok_and(|results| results.iter().all(fine))
+    status::details(status).is_ok_and(|results| results.iter().all(fine))
 }
 
 impl From<Kind> for Entity {
@@ -227,10 +237,10 @@ mod tests {
             let result = |&code| if code == Code::Ok { Ok(()) } else { Err(UpdateError::new(code, "text")) };
             status::pack(&codes.iter().map(result).collect::<Vec<_>>()).unwrap()
         };
-        assert!(is_not_found(&pack(&[Code::NotFound]), 1));
-        assert!(!is_not_found(&pack(&[Code::PermissionDenied]), 1));
-        assert!(is_not_found(&pack(&[Code::Ok, Code::NotFound, Code::NotFound]), 3));
-        assert!(!is_not_found(&pack(&[Code::Ok, Code::NotFound, Code::Internal]), 3));
-        assert!(!is_not_found(&Status::not_found("the switch itself"), 1));
+        assert!(is_not_found(&pack(&[Code::NotFound])));
+        assert!(!is_not_found(&pack(&[Code::PermissionDenied])));
+        assert!(is_not_found(&pack(&[Code::Ok, Code::NotFound, Code::NotFound])));
+        assert!(!is_not_found(&pack(&[Code::Ok, Code::NotFound, Code::Internal])));
+        assert!(!is_not_found(&Status::not_found("the switch itself")));
     }
 }

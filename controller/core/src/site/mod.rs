@@ -217,8 +217,11 @@ impl SiteConfig {
         let mut seen = BTreeSet::new();
         for (at, port) in self.ports.iter().enumerate() {
             let key = format!("ports[{at}]");
-            if port.number == 0 || port.number > MAX_PORT {
-                return Err(value(key + ".number", format!("{} is not a port; use 1 to {MAX_PORT}", port.number)));
+            if port.number > MAX_PORT {
+                return Err(value(key + ".number", format!("{} is not a port; use 0 to {MAX_PORT}", port.number)));
+            }
+            if port.number == 0 && port.role == PortRole::Access {
+                return Err(value(key + ".number", "a metalink cannot name port 0; use it as an uplink only".into()));
             }
             if port.number == self.cpu_port {
                 return Err(value(key + ".number", format!("{} is the CPU port", port.number)));

@@ -27,6 +27,8 @@ use crate::switch::router_counters;
 const MAX_ANSWER: usize = 24;
 /// Maximum number of this gateway's routers that are checked after an outage, so that a round stays short.
 const MAX_UNHEARD: usize = 400;
+/// Entries of a whole table that count as one router in the pace of readings: a full Tofino is read every five seconds.
+const ENTRIES_PER_ROUTER: usize = 32;
 /// Routine checks only keep the round trip up to date, because keepalives watch idle routers.
 const POLICY: CheckPolicy = CheckPolicy { routine: Duration::from_mins(1), must_answer: false };
 
@@ -81,8 +83,8 @@ impl RouterChecking {
     }
 
     /// Handles a reading of the counters, which is empty if it has failed.
-    pub fn on_counted(&mut self, now: Duration, counters: RouterCounters) {
-        let routers = counters.len();
+    pub fn on_counted(&mut self, now: Duration, counters: RouterCounters, other_entries: usize) {
+        let routers = counters.len() + other_entries / ENTRIES_PER_ROUTER;
         for (key, has_answered) in self.traffic.on_reading(now, counters) {
             self.series.add(now, key);
             if !has_answered {
@@ -166,7 +168,7 @@ impl RouterChecking {
     fn start_reading(&mut self, cx: &Context, now: Duration) {
         let session = self.session.borrow().clone();
         let Some(session) = session.filter(|_| !self.in_use.is_empty()) else {
-            return self.on_counted(now, RouterCounters::new());
+            return self.on_counted(now, RouterCounters::new(), 0);
         };
         let routers: Vec<_> = cx
             .state
@@ -174,12 +176,12 @@ impl RouterChecking {
         let inputs = cx.inputs.clone();
         self.next_reading = None;
         tokio::spawn(async move {
-            let counters = router_counters::read(&session, &routers).await.unwrap_or_else(|error| {
+            let (counters, other_entries) = router_counters::read(&session, &routers).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "the counters of routers cannot be read");
-                RouterCounters::new()
+                (RouterCounters::new(), 0)
             });
             // Fails only when the controller stops.
-            let _ = inputs.send(Input::RoutersCounted(counters)).await;
+            let _ = inputs.send(Input::RoutersCounted(counters, other_entries)).await;
         });
     }
 

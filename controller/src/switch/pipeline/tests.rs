@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use dmux_p4rt::p4::config::v1;
 use dmux_p4rt::tofino::{Profile, TofinoConfig};
 use dmux_tables::P4INFO_TEXT;
+use dmux_wire::MacAddr;
 use prost::Message;
 use serde_json::Value;
 
 use super::compatibility::{GROUP_OBJECTS, POLICY_OBJECTS, PROXY_OBJECTS, SCOPE_OBJECTS, SUSPICION_OBJECTS};
 use super::files::{BFRT, BMV2, CONTEXT, File, P4INFO, TOFINO};
 use super::*;
+use crate::config::ConfigBuilder;
 
 /// Invalid UTF-8, like real programs for a chip.
 const BINARY: &[u8] = &[0x80, 0xff, b'\r', b'\n', 0, 0xfe];
@@ -314,4 +316,20 @@ fn other_differences_are_named() {
     ] {
         assert!(what.as_ref().is_some_and(|what| what.contains(said)), "{said}: {what:?}");
     }
+}
+
+#[test]
+fn ports_that_the_tofino_program_reserves_are_named() {
+    let tofino = Program::new(&TOFINOS).read().unwrap();
+    let v1model = Pipeline::built_in().unwrap();
+    for (cpu_port, port, wrong) in [(192, 0, 0), (320, 128, 0), (510, 1, 1), (192, 68, 1), (192, 320, 1), (510, 192, 2)]
+    {
+        let site = ConfigBuilder::default().set("site.cpu_port", cpu_port);
+        let site = site.port(port, "wan", MacAddr([2; 6])).site().unwrap();
+        assert_eq!(tofino.unusable_ports(&site).len(), wrong, "{cpu_port}, {port}");
+        assert_eq!(v1model.unusable_ports(&site), [""; 0]);
+    }
+
+    let refused = ConfigBuilder::default().access_lan("lan", [0], MacAddr([2; 6]), 7).site().unwrap_err();
+    assert!(refused.to_string().contains("as an uplink only"), "{refused}");
 }
