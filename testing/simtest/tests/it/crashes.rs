@@ -8,7 +8,7 @@ const SEEDS: u64 = 3;
 
 fn at_every_point(request: Request) {
     for point in FaultPoint::ALL.into_iter().filter(|&point| request.passes(point)) {
-        for victim in 0..3 {
+        for victim in 0..common::first(3).count() {
             let crash = Crash { request, point, victim };
             for seed in common::first(SEEDS) {
                 let told = common::simulated(seed, move || nothing_leaks(seed, crash));
