@@ -153,6 +153,8 @@ fn a_controller_serves_from_a_full_disk_and_returns_when_it_has_room() {
     let api = Api::new(only.api);
     api.synced();
     run_at(&only.api.to_string(), "config set --protocol 41 --buckets 512");
+    // The commit index becomes durable with the next entry, or else after 0.2 s, and the kill may come sooner.
+    run_at(&only.api.to_string(), "config set --protocol 44 --buckets 128");
     until_shown(&api, "get nodes", "MiB free");
     let checked = testbed.command(&["controller", "--check", &testbed.path("controller1.toml")]).output().unwrap();
     assert!(String::from_utf8_lossy(&[checked.stdout, checked.stderr].concat()).contains("MiB free"));
