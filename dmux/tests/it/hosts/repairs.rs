@@ -68,6 +68,8 @@ fn leaves_a_lost_port(options: &[&str]) {
 fn a_stream_continues_when_its_path_narrows_in_silence() {
     inside(|| {
         let network = Network::start();
+        // Single datagrams, because a veth pair passes a batch whatever its MTU.
+        network.here.ip("link set cable1 gso_max_segs 1");
         let client = network.client(&[]);
         let mut stream = connect(&network.here, network.server);
         talk(&mut stream);
