@@ -22,10 +22,18 @@ def marked(mark: str) -> dict[int, str]:
     return found
 
 
+def confirmed(mark: str) -> dict[int, str]:
+    """As `marked`. An empty result is checked again, because a process shows no environment during an exec."""
+    if found := marked(mark):
+        return found
+    time.sleep(0.1)
+    return marked(mark)
+
+
 def end(mark: str) -> list[str]:
     """Kills the processes with this mark that do not end by themselves. Returns their command lines."""
     deadline = time.monotonic() + GRACE
-    while (left := marked(mark)) and time.monotonic() < deadline:
+    while (left := confirmed(mark)) and time.monotonic() < deadline:
         time.sleep(0.1)
 
     for pid in left:
