@@ -173,10 +173,11 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
     ordinary = [binary for binary in in_tiers if binary.names() != binary.names("--ignored")]
     computing_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if b.is_computing()]
     waiting_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if not b.is_computing()]
+    # To the side that ends first: the whole simulation outlasts the system tests, and its sample does not.
+    (waiting_steps if "check" in tiers else computing_steps).extend(later)
     with ThreadPoolExecutor(1) as background:
         computing = background.submit(run_all, report, computing_steps)
         run_all(report, waiting_steps)
-        run_all(report, later)
         run_all(report, packaging)
         computing.result()
     # Alone, because they check rates and delays.

@@ -22,6 +22,14 @@ COMPUTING = (
 )
 # The binaries of which `make test` runs a sample, with the tests that it leaves out. `make check` runs them whole.
 SAMPLED = {
+    "Rust dmux (it)": [
+        "lab::clients_lose_nothing_in_the_lab_of_a_disaster",
+        "lab::every_step_of_the_lab_of_autonomous_systems_holds",
+        "lab::every_step_of_the_lab_of_two_operators_holds",
+        "lab::every_step_of_the_multicast_lab_holds",
+        "lending::unused_capacity_is_lent_until_it_is_needed",
+        "many::a_hundred_thousand_routers_come_through",
+    ],
     "Rust testing/conformance (lib)": ["generate::explore::tests::generated_frames_hit_the_entries_of_the_gateway"],
     "Rust testing/simtest (it)": [],
 }
