@@ -1,7 +1,7 @@
 //! Loopback addresses for daemons that a lab, a benchmark or a test starts later.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Range;
 
 use parking_lot::Mutex;
@@ -47,16 +47,27 @@ pub fn free_address() -> io::Result<SocketAddr> {
 /// Reserves a free port. The socket does not listen, and daemons may bind the port as well, because both use
 /// SO_REUSEADDR.
 fn reserve(address: SocketAddr) -> io::Result<Socket> {
-    drop(UdpSocket::bind(address)?);
+    if has_udp_socket(address.port()) {
+        return Err(io::ErrorKind::AddrInUse.into());
+    }
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&address.into())?;
     socket.set_reuse_address(true)?;
     Ok(socket)
 }
 
+/// A trial bind would itself occupy the port: in a child that another thread forks meanwhile, it lasts until the exec.
+fn has_udp_socket(port: u16) -> bool {
+    let suffix = format!(":{port:04X}");
+    ["udp", "udp6"].iter().any(|table| {
+        let sockets = std::fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
+        sockets.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|local| local.ends_with(&suffix))
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use std::net::{TcpListener, TcpStream, UdpSocket};
 
     use super::*;
 
@@ -71,5 +82,8 @@ mod tests {
         }
         UdpSocket::bind(first).unwrap();
         assert_eq!(reserve(first).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+
+        let foreign = UdpSocket::bind("127.0.0.1:0").unwrap();
+        assert_eq!(reserve(foreign.local_addr().unwrap()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 }
