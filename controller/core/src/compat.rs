@@ -117,39 +117,48 @@ renamed! {
             verdict: Verdict) -> Result<Vec<Effect>, DecisionError>;
         wishes = open_approval_requests(&Self, mine: impl Fn(Destination) -> bool) -> Vec<ApprovalRequest>;
     }
+
     IngressProxy {
         answered = handle_changes(&mut Self, by: GatewayId, news: Option<MembershipDelta>) -> bool;
         look_again = mark_changed(&mut Self, group: GroupAddress);
         look_at_all_again = mark_all_changed(&mut Self);
     }
+
     JoinProxy {
         heard = report_received(&mut Self, by: GatewayId, inaccuracy: u32);
         lost = report_lost(&mut Self, by: GatewayId);
         say = next_report(&mut Self, to: GatewayId) -> Option<MemberReport>;
     }
+
     Lending {
         counted = end_period(&mut Self, now: Duration, model: &Model, counted: Option<ByteCounters>);
         look = start_period(&mut Self, now: Duration, model: &Model) -> Vec<Mli>;
         next_look = next_period(&Self) -> Option<Duration>;
     }
+
     MacTable {
         idle = age_out(&mut Self, port: PortId, vid: VlanId, mac: MacAddr);
     }
+
     Members {
         deal = assign_buckets(&Self, before: &BucketOwners, buckets: usize) -> BucketOwners;
     }
+
     crate::groups::Members {
         draw = sample(&Self, group: GroupAddress, count: usize, exclude: &BTreeSet<SocketAddrV4>, seed: u64)
             -> Vec<SocketAddrV4>;
     }
+
     Model {
         moved_lately = moved_recently(&Self, key: &RegistrationKey, now: u64) -> bool;
         went = released_metalink(&Self, value: MetalinkId) -> Option<ReleasedMetalink<'_>>;
     }
+
     PathMtus {
         heard = record(&mut Self, now: Duration, frame: &[u8], own: Ipv4Addr) -> bool;
         known = current(&mut Self, now: Duration) -> (BTreeMap<Ipv4Addr, u16>, Option<Duration>);
     }
+
     Planner {
         afresh = from_scratch(&Self, model: &Model) -> Self;
         attach = update_attached(&mut Self, changes: impl IntoIterator<Item = (Endpoint, bool)>) -> Delta;
@@ -159,6 +168,7 @@ renamed! {
         meet = update_members_elsewhere(&mut Self, model: &Model, changes: BTreeMap<GroupAddress, MembersByGateway>)
             -> Delta;
     }
+
     Proxies {
         answered = handle_changes(&mut Self, by: GatewayId, news: Option<MembershipDelta>);
         heard = report_received(&mut Self, by: GatewayId, inaccuracy: u32);
@@ -166,21 +176,25 @@ renamed! {
         lost = report_lost(&mut Self, by: GatewayId);
         say = next_report(&mut Self, to: GatewayId) -> Option<MemberReport>;
     }
+
     Reconciler {
         is_whole = is_fully_programmed(&Self) -> bool;
         look_now = audit_now(&mut Self);
         on = on_event(&mut Self, now: Duration, plan: &Plan, event: Event);
         planned = on_plan_change(&mut Self, delta: &Delta);
     }
+
     Registrar {
         call = handle_call(&mut Self, now: Now, view: &dyn RegistrationView, call: CallId, kind: &Kind)
             -> Vec<crate::registration::Effect>;
         listen = report_reception(&mut Self, now: Duration, hears: bool);
         missed = total_outage(&Self) -> Option<Duration>;
     }
+
     Registration {
         says_the_same = has_same_attributes(&Self, other: &Self) -> bool;
     }
+
     Walk {
         asks = awaited_presence(&Self) -> Option<Leaving>;
         read = set_presence_of_cell(&mut Self, cell: u32, presence: Presence);

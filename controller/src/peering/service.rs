@@ -88,7 +88,7 @@ impl Peering {
         let _ = tokio::time::timeout(CLUSTER_WITHIN, self.store.changed().wait_for(|applied| *applied >= index)).await;
         match reply {
             Reply::Refused(Refusal::Peering(refusal)) => Err(refusal),
-            // The same before format version 22.
+            // Refusals of peering have this form below format version 22.
             Reply::Refused(Refusal::BadConfig(why)) => Err(Reason::Conflict.because(why)),
             Reply::Refused(refusal) => Err(Reason::Conflict.because(refusal.to_string())),
             _ => Ok(()),

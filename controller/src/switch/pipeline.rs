@@ -173,7 +173,7 @@ impl Pipeline {
         }
     }
 
-    /// Such a program sends packets to the controller by a clone session, which the controller has to create.
+    /// The Tofino program sends packets to the controller by a clone session, which the controller has to create.
     pub(super) fn is_for_tofino(&self) -> bool {
         matches!(self.target, Target::Tofino)
     }

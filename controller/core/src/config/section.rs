@@ -23,7 +23,7 @@ macro_rules! sections {
         #[derive(Debug, Clone)]
         pub struct $section { pub first: $first, $(#[$later_doc])* pub $later: $later_type }
 
-        // Without `flatten`, whose errors name neither the line nor the permitted keys.
+        // Errors of serde's `flatten` would name neither the line nor the permitted keys.
         impl<'de> Deserialize<'de> for $section {
             fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
                 #[derive(Deserialize)]

@@ -15,7 +15,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | `frames` | checks of members and ICMP errors, as bytes |
-//! | `rounds` | routers whose keepalives do not arrive here: the same check at a steady pace, with common verdicts |
+//! | `rounds` | periodic checks of routers that send no keepalives to this gateway |
 //! | `traffic` | suspicions about routers, from the switch's counters |
 
 pub mod frames;

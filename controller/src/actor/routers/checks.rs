@@ -1,5 +1,5 @@
-//! Checks of routers. Those whose keepalives do not arrive here are checked in rounds. One whose clients get no answers,
-//! by the switch's counters or by ICMP errors, gets a quick series.
+//! Checks of routers. Rounds check the routers that send no keepalives to this gateway. A quick series checks a router
+//! when the switch's counters or ICMP errors show unanswered clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
