@@ -5,4 +5,5 @@
 pub mod bpf;
 pub mod link;
 pub mod netlink;
+pub mod qdisc;
 pub mod socket;

@@ -8,7 +8,7 @@
 //! | [`bytestring`] | P4Runtime's byte strings (specification §8.3), canonical and padded |
 //! | [`status`] | the per-update results of a Write in a gRPC status (§12.3) |
 //! | [`role`] | roles and their configuration (§5.2) |
-//! | [`port_state`], [`port_counts`], [`port_faults`] | link state, counters and faults of a switch's ports, if it reports them |
+//! | [`port_state`], [`port_counts`], [`port_faults`], [`port_shaping`] | link state, counters, faults and shapers of a switch's ports, if it reports them |
 //! | [`tofino`] | a Tofino program in Stratum's format |
 //!
 //! The crate is independent of any P4 program: names and ids come from its P4Info. A table entry for a program with one
@@ -67,6 +67,7 @@ mod election;
 pub mod p4info;
 pub mod port_counts;
 pub mod port_faults;
+pub mod port_shaping;
 pub mod port_state;
 #[doc(hidden)]
 pub mod register_cells;

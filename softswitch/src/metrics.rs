@@ -33,7 +33,7 @@ fn ports(text: &mut Text, switch: &Switch) {
         ("sent_frames", "Frames sent.", |p| p.sent_frames),
         ("sent_bytes", "Bytes sent, without frame check sequences.", |p| p.sent_bytes),
         ("link_losses", "Frames that the emulated link lost by chance.", |p| p.link_losses),
-        ("queue_drops", "Frames dropped because the emulated link's queue was full.", |p| p.queue_drops),
+        ("queue_drops", "Frames dropped because a queue of the port was full.", |p| p.queue_drops),
         ("send_failures", "Frames that the device rejected.", |p| p.send_failures),
     ];
     for (name, help, get) in families {

@@ -18,7 +18,7 @@
 mod batch;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Duration;
 
@@ -90,6 +90,8 @@ struct Ports {
     new: Receiver<NewPort>,
     /// Receiving halves of ports added during a round. They are polled from the next round on.
     arrived: Vec<RxPort>,
+    /// The priority of the frame that the pipeline is sending.
+    priority: Arc<AtomicU8>,
 }
 
 impl Ports {
@@ -173,7 +175,8 @@ impl PacketWorker {
         let waker = Arc::clone(&shared.wakers[number]);
         let before = pipeline::WorkerStats::default();
         let Channels { new_ports, replacements, handed, injected } = channels;
-        let ports = Ports { tx: Vec::new(), index: Vec::new(), new: new_ports, arrived: Vec::new() };
+        let ports =
+            Ports { tx: Vec::new(), index: Vec::new(), new: new_ports, arrived: Vec::new(), priority: Arc::default() };
         Self {
             shared,
             waker,
@@ -379,6 +382,7 @@ impl PacketWorker {
             self.queued = 0;
             self.current = live.clone().map(|live| {
                 let machine = pipeline::Worker::new(&live.dataplane).with_queues(Arc::clone(&self.shared.queues));
+                self.ports.priority = pipeline::internal::sent_priority(&machine);
                 (live, machine.with_flow_cache(self.caching))
             });
         }
@@ -423,7 +427,7 @@ mod tests {
     #[test]
     fn a_new_port_can_send_at_once() {
         let (give, new) = std::sync::mpsc::sync_channel(1);
-        let mut ports = Ports { tx: Vec::new(), index: Vec::new(), new, arrived: Vec::new() };
+        let mut ports = Ports { tx: Vec::new(), index: Vec::new(), new, arrived: Vec::new(), priority: Arc::default() };
         assert!(ports.get(7).is_none());
         let (_outside, receive, transmit) = MemoryPort::pair(7, Arc::new(Waker::new().unwrap()));
         let transmit = TxPort::new(Box::new(transmit), &LinkConfig::default(), None, Arc::default());

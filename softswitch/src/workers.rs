@@ -134,7 +134,8 @@ impl Workers {
         let mut channels = Vec::new();
         let mut receivers = Vec::new();
         let (mut receive, mut transmit) = (receive.into_iter(), transmit.into_iter());
-        let counters: Vec<_> = (0..workers).map(|_| Arc::new(PortCounters::default())).collect();
+        let line = Arc::default();
+        let counters: Vec<_> = (0..workers).map(|_| PortCounters::on(&line)).collect();
         // The home worker first, because it must have the port before other workers hand frames to it.
         for worker in (0..workers).map(|n| (home + n) % workers) {
             let at_home = worker == home;

@@ -14,6 +14,7 @@ use crate::p4::v1::{
 };
 use crate::port_counts::{self, PortCounts};
 use crate::port_faults::{self, PortFaults};
+use crate::port_shaping::{self, PortShaping};
 use crate::port_state;
 use crate::status::{self, UpdateResult};
 
@@ -132,6 +133,11 @@ impl Session {
     /// Faults of the ports ([`port_faults`]). `None` if the switch does not report them.
     pub async fn read_port_faults(&self) -> Result<Option<BTreeMap<u32, PortFaults>>, SessionError> {
         self.read_ports(port_faults::PORT_FAULTS, port_faults::decode).await
+    }
+
+    /// Shapers of the ports ([`port_shaping`]). `None` if the switch has none.
+    pub async fn read_port_shaping(&self) -> Result<Option<BTreeMap<u32, PortShaping>>, SessionError> {
+        self.read_ports(port_shaping::PORT_SHAPING, port_shaping::decode).await
     }
 
     async fn read_ports<T>(

@@ -1,9 +1,10 @@
 //! Items that `dmux-softswitch` needs and does not re-export. None is a method, because programs could call that.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64};
 
-use crate::{ActionCall, Dataplane, Program, TableIx};
+use crate::{ActionCall, Dataplane, Program, TableIx, Worker};
 
 pub use crate::exec::train::process_train;
 pub use crate::numbers::cut_number;
@@ -41,4 +42,9 @@ pub fn narrow_cells(dataplane: &Dataplane, register: usize) -> Option<&[AtomicU6
 /// The default action that the program gives a table.
 pub fn initial_default_action(program: &Program, table: TableIx) -> Option<&ActionCall> {
     program.defaults.get(table.0)?.call.as_ref()
+}
+
+/// The priority of the frame that a worker is passing to `out`, whose released signature has no room for it.
+pub fn sent_priority(worker: &Worker) -> Arc<AtomicU8> {
+    Arc::clone(&worker.sent_priority)
 }

@@ -4,6 +4,7 @@ use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;
 use dmux_p4rt::port_counts::{self, PORT_COUNTS, PortCounts};
 use dmux_p4rt::port_faults::{self, PORT_FAULTS};
+use dmux_p4rt::port_shaping::{self, PORT_SHAPING};
 use dmux_p4rt::port_state::{self, PORT_STATE};
 use dmux_p4rt::register_cells::REGISTER_CELLS;
 
@@ -77,6 +78,13 @@ pub(crate) fn read(
             for (port, faults) in pipeline.carried.get().map(|carried| carried.faults()).unwrap_or_default() {
                 if [0, port.into()].contains(&filter.extern_id) {
                     add(Entity::ExternEntry(port_faults::encode(port.into(), &faults)));
+                }
+            }
+        }
+        Entity::ExternEntry(filter) if filter.extern_type_id == PORT_SHAPING => {
+            for (port, line) in pipeline.carried.get().map(|carried| carried.lines()).unwrap_or_default() {
+                if [0, port.into()].contains(&filter.extern_id) {
+                    add(Entity::ExternEntry(port_shaping::encode(port.into(), &line.state())));
                 }
             }
         }

@@ -3,6 +3,7 @@
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::entity::Entity;
 use dmux_p4rt::p4::v1::update::Type;
+use dmux_p4rt::port_shaping::{self, PORT_SHAPING};
 
 use super::binding::TableBinding;
 use super::config::{EntryId, EntryMetadata, ForwardingPipeline};
@@ -340,8 +341,19 @@ fn write_other_entity(pipeline: &ForwardingPipeline, update: &v1::Update) -> Res
         Entity::ValueSetEntry(entry) => modify_only(update, "value set").and_then(|()| set_value_set(pipeline, entry)),
         Entity::RegisterEntry(entry) => modify_only(update, "register").and_then(|()| set_register(pipeline, entry)),
         Entity::DigestEntry(entry) => digest::write(pipeline, update.r#type(), entry),
+        Entity::ExternEntry(entry) if entry.extern_type_id == PORT_SHAPING => {
+            modify_only(update, "shaper").and_then(|()| set_shaping(pipeline, entry))
+        }
         Entity::ExternEntry(_) => unsupported("externs"),
     }
+}
+
+fn set_shaping(pipeline: &ForwardingPipeline, entry: &v1::ExternEntry) -> Result<(), Refused> {
+    let (port, shaping) = port_shaping::decode(entry).ok_or_else(|| Refused::invalid("the entry is no PortShaping"))?;
+    let line = pipeline.carried.get().and_then(|ports| ports.lines().remove(&port.try_into().ok()?));
+    line.ok_or_else(|| Refused::new(tonic::Code::NotFound, format!("the switch has no port {port}")))?
+        .request(shaping.rate);
+    Ok(())
 }
 
 fn modify_only(update: &v1::Update, what: &str) -> Result<(), Refused> {

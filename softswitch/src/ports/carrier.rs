@@ -13,10 +13,12 @@ use std::time::Duration;
 
 use dmux_kernel::link;
 use dmux_kernel::netlink::Netlink;
+use dmux_kernel::qdisc::RootQdisc;
 use tokio::sync::watch;
 
 use super::interface::Interface;
 use super::kernel_share::LocalAddressFilter;
+use super::shaper::Line;
 use super::socket::{Unbound, bound_index};
 use super::xdp::XdpPort;
 use super::{Device, PortId, tap};
@@ -104,6 +106,18 @@ impl Carrier {
     pub(super) fn received_frames(&self) -> Option<u64> {
         let index = bound_index(self.kernel.sockets().first()?).ok()?;
         link::received_frames(&Netlink::open(libc::NETLINK_ROUTE).ok()?, index.cast_unsigned())
+    }
+
+    /// Updates the speed of a line that is to be shaped, and the drops in its interface's queue.
+    pub(crate) fn describe(&self, line: &Line) {
+        if !line.is_requested() || self.outlet.is_down() {
+            return line.count_interface_drops(None);
+        }
+
+        line.set_speed(self.interface.speed());
+        let index = self.interface.index().ok();
+        let qdisc = RootQdisc::all().unwrap_or_default().into_iter().find(|qdisc| Some(qdisc.interface) == index);
+        line.count_interface_drops(qdisc.map(|qdisc| qdisc.drops));
     }
 
     /// A new socket for the frames that the port's AF_PACKET sockets should get.

@@ -7,10 +7,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use socket2::{Domain, Socket, Type};
 
+use super::shaper::Speed;
+
 /// Commands of linux/ethtool.h. Their structures have a fixed length of less than 256 bytes.
 #[derive(Clone, Copy)]
 #[repr(u32)]
 enum Ethtool {
+    /// `ETHTOOL_GSET`
+    GetSettings = 0x01,
     /// `ETHTOOL_GDRVINFO`
     GetDriver = 0x03,
     /// `ETHTOOL_GRINGPARAM`
@@ -25,6 +29,7 @@ enum Ethtool {
     GetChannels = 0x3c,
 }
 
+const SPEED_UNKNOWN: u32 = u32::MAX;
 /// `ETH_FLAG_RXVLAN`
 const STRIPS_VLAN: u32 = 1 << 8;
 
@@ -118,6 +123,24 @@ impl Interface {
     pub(super) fn driver(&self) -> Option<String> {
         let words = self.ethtool(Ethtool::GetDriver, 0).ok()?.map(u32::to_ne_bytes);
         Some(CStr::from_bytes_until_nul(words.as_flattened()).ok()?.to_string_lossy().into_owned())
+    }
+
+    /// The speed of the link, as in `ethtool`.
+    pub(super) fn speed(&self) -> Speed {
+        // These drivers report a constant.
+        if self.driver().is_none_or(|driver| driver == "veth" || driver == "tun") {
+            return Speed::Unlimited;
+        }
+
+        let Ok([_, _, speed, _, _, _, speed_hi, ..]) = self.ethtool(Ethtool::GetSettings, 0) else {
+            return Speed::Unknown;
+        };
+        let [low, high] =
+            [speed, speed_hi].map(u32::to_ne_bytes).map(|[a, b, ..]| u32::from(u16::from_ne_bytes([a, b])));
+        match high << 16 | low {
+            0 | SPEED_UNKNOWN => Speed::Unknown,
+            mbit => Speed::BitsPerSecond(u64::from(mbit) * 1_000_000),
+        }
     }
 
     /// Number of receive queues, and how many of them have a transmit queue. A driver that does not report them has

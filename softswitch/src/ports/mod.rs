@@ -22,6 +22,7 @@ mod offload;
 pub mod packet;
 pub mod pcap;
 mod ring;
+pub(crate) mod shaper;
 mod socket;
 mod socket_queue;
 pub mod spec;

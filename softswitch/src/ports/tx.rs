@@ -1,4 +1,4 @@
-//! The sending path of a port: capture, emulated link, device, statistics.
+//! The sending path of a port: shaper, capture, emulated link, device, statistics.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::link::{Link, LinkConfig, Verdict};
 use super::observer::Observer;
+use super::shaper::{Line, Shaper};
 use super::watchdog::Progress;
 use super::{PortId, RxErrors, Transmit, TxReport};
 
@@ -33,7 +34,7 @@ pub struct PortStatistics {
     pub sent_bytes: u64,
     /// Frames that the emulated link has lost at random.
     pub link_losses: u64,
-    /// Frames dropped because the emulated link's queue was full.
+    /// Frames dropped because the queue of the shaper or of the emulated link was full.
     pub queue_drops: u64,
     /// Frames that the device did not accept: too long, no buffer space, or interface down.
     pub send_failures: u64,
@@ -76,6 +77,11 @@ impl AllPortCounters {
         self.faults().into_iter().map(|(number, faults)| (number, faults.unusable)).collect()
     }
 
+    /// The line behind each port.
+    pub(crate) fn lines(&self) -> BTreeMap<PortId, Arc<Line>> {
+        self.ports().iter().filter_map(|(number, workers)| Some((*number, workers.first()?.line.clone()))).collect()
+    }
+
     /// The faults of each port.
     pub(crate) fn faults(&self) -> BTreeMap<PortId, PortFaults> {
         self.ports().iter().map(|(number, workers)| (*number, faults(workers))).collect()
@@ -107,6 +113,8 @@ pub(crate) fn progress(workers: &[Arc<PortCounters>]) -> Progress {
 /// One worker's counters for [`PortStatistics`]. Only that worker writes them, except for the stalls.
 #[derive(Debug, Default)]
 pub(crate) struct PortCounters {
+    /// The same for all workers.
+    pub(crate) line: Arc<Line>,
     received_frames: AtomicU64,
     received_bytes: AtomicU64,
     receive_drops: AtomicU64,
@@ -132,6 +140,10 @@ fn add(counter: &AtomicU64, n: u64) {
 }
 
 impl PortCounters {
+    pub(crate) fn on(line: &Arc<Line>) -> Arc<Self> {
+        Arc::new(Self { line: Arc::clone(line), ..Self::default() })
+    }
+
     pub(crate) fn received(&self, frames: u64, bytes: u64) {
         add(&self.received_frames, frames);
         add(&self.received_bytes, bytes);
@@ -182,6 +194,7 @@ impl PortCounters {
 
 pub(crate) struct TxPort {
     device: Box<dyn Transmit>,
+    shaper: Shaper,
     link: Option<Link>,
     pub(crate) observer: Option<Box<Observer>>,
     pub(crate) counters: Arc<PortCounters>,
@@ -195,7 +208,7 @@ impl TxPort {
         counters: Arc<PortCounters>,
     ) -> Self {
         let link = (!link.is_plain()).then(|| Link::new(link));
-        Self { device, link, observer, counters }
+        Self { device, shaper: Shaper::new(Arc::clone(&counters.line)), link, observer, counters }
     }
 
     /// Sends a frame, through the emulated link if there is one. The capture has frames before the link drops or delays
@@ -224,17 +237,31 @@ impl TxPort {
         }
     }
 
-    /// As [`send`](Self::send), for each frame of a train.
-    pub(crate) fn send_train(&mut self, now: u64, train: &Train<'_>) {
-        if self.observer.is_some() || self.link.is_some() {
-            return train.for_each_frame(|frame| self.send(now, frame));
+    /// As [`send`](Self::send), when the line is free for a frame of this priority.
+    #[inline]
+    pub(crate) fn send_shaped(&mut self, now: u64, priority: u8, frame: &[u8]) {
+        if self.shaper.passes(now, priority, 1, frame.len()) {
+            self.send(now, frame);
+        } else if !self.shaper.push(priority, frame) {
+            add(&self.counters.queue_drops, 1);
+        }
+    }
+
+    /// As [`send_shaped`](Self::send_shaped), for each frame of a train.
+    pub(crate) fn send_train(&mut self, now: u64, priority: u8, train: &Train<'_>) {
+        let needs_frames = self.observer.is_some() || self.link.is_some();
+        if needs_frames || !self.shaper.passes(now, priority, train.frames(), train.first().len()) {
+            return train.for_each_frame(|frame| self.send_shaped(now, priority, frame));
         }
         self.counters.sending.store(true, Ordering::Relaxed);
         self.device.transmit_train(train);
     }
 
-    /// Sends frames that are due on the emulated link, and flushes the device.
+    /// Sends frames that are due in the shaper and on the emulated link, and flushes the device.
     pub(crate) fn drive(&mut self, now: u64) {
+        while let Some(frame) = self.shaper.pop(now) {
+            self.send(now, &frame);
+        }
         if let Some(link) = &mut self.link {
             let (device, under_way) = (&mut self.device, &self.counters.sending);
             link.deliver_due(now, &mut |frame| {
@@ -254,9 +281,9 @@ impl TxPort {
         std::mem::replace(&mut self.device, device)
     }
 
-    /// The time at which the next frame is due on the emulated link.
+    /// The time at which the next frame is due.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.link.as_ref().and_then(Link::next_deadline)
+        self.link.as_ref().and_then(Link::next_deadline).into_iter().chain(self.shaper.next_deadline()).min()
     }
 
     /// Flushes the capture. Called when the worker is idle.

@@ -137,6 +137,9 @@ impl LinkPoller {
 
             polls = polls.wrapping_add(1);
             if polls.is_multiple_of(POLLS_PER_ADDRESS_POLL) {
+                if let Some(counters) = self.port.counters.first() {
+                    carrier.describe(&counters.line);
+                }
                 match carrier.follow_addresses() {
                     // The second socket of the watch has the previous filter.
                     Ok(true) => silence = SilenceWatch::default(),

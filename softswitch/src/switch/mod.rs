@@ -108,6 +108,9 @@ impl Switch {
             self.set_egress_queues(spec.number, egress);
         }
         let port = self.attach(spec.number, opened.receive, opened.transmit, &spec.link, observer)?;
+        if let Some(counters) = port.counters.first() {
+            counters.line.set_egress_link(spec.egress.and_then(|egress| egress.link_bits_per_second));
+        }
         match carrier {
             Some(carrier) => {
                 self.links.add(&self.shared, port, &spec.device, carrier).map_err(PortError::no_thread)?;

@@ -43,9 +43,12 @@ impl Deliver for FrameReceiver<'_> {
         if shared.tracer.is_some() || ports.tx.get(self.index).is_some_and(|tx| tx.observer.is_some()) {
             return false;
         }
-        let mut out = |egress, train: &Train<'_>| match ports.get(egress) {
-            Some(port) => port.send_train(*now, train),
-            None => train.for_each_frame(|frame| send(shared, ports, pipeline, *now, egress, frame)),
+        let mut out = |egress, train: &Train<'_>| {
+            let priority = ports.priority.load(Ordering::Relaxed);
+            match ports.get(egress) {
+                Some(port) => port.send_train(*now, priority, train),
+                None => train.for_each_frame(|frame| send(shared, ports, pipeline, *now, egress, frame)),
+            }
         };
         let has_passed = pipeline::internal::process_train(batch, self.port, train, *now / 1000, &mut out);
         if has_passed {
@@ -124,8 +127,9 @@ impl<'a> BatchContext<'a> {
 /// Sends a frame of the pipeline to its egress port or to the controller.
 #[inline]
 fn send(shared: &Shared, ports: &mut Ports, pipeline: &ForwardingPipeline, now: u64, egress: PortId, frame: &[u8]) {
+    let priority = ports.priority.load(Ordering::Relaxed);
     if let Some(port) = ports.get(egress) {
-        port.send(now, frame);
+        port.send_shaped(now, priority, frame);
     } else if egress == shared.cpu_port {
         shared.packet_in(pipeline, frame);
     } else {

@@ -210,6 +210,7 @@ pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
             sent = port.sent_frames,
             receive_drops = port.receive_drops,
             send_failures = port.send_failures,
+            queue_drops = port.queue_drops,
             "port"
         );
     }

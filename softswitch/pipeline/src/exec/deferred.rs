@@ -188,6 +188,7 @@ impl Batch<'_, '_> {
                     s.set_field(std.egress_rid, u64::from(rid));
                 }
                 pkt.port = port;
+                pkt.priority = s.field(std.priority) as u8;
                 s.set_field(std.egress_port, u64::from(port));
                 // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
                 s.set_field(std.egress_spec, u64::from(p.target.drop_port) + 1);

@@ -263,6 +263,7 @@ impl Machine<'_, '_> {
     pub(super) fn start_egress(&mut self, port: u64) {
         let (s, std) = (self.s, &self.p.std);
         self.pkt.port = port as u16;
+        self.pkt.priority = s.field(std.priority) as u8;
         s.set_field(std.egress_port, port);
         // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
         s.set_field(std.egress_spec, u64::from(self.p.target.drop_port) + 1);

@@ -42,6 +42,7 @@ use scratch::Scratch;
 use slots::Slots;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use trace::Trace;
 use train::Trains;
 
@@ -77,6 +78,8 @@ pub struct Worker {
     cleared: Range<usize>,
     tallies: WorkerTallies,
     stats: WorkerStats,
+    /// See [`crate::internal::sent_priority`].
+    pub(crate) sent_priority: Arc<AtomicU8>,
 }
 
 /// An `assert` or `assume` failed.
@@ -109,6 +112,7 @@ pub(crate) struct Packet<'a> {
     pub(crate) passes: u32,
     pub(crate) verdict: Verdict,
     pub(crate) port: u16,
+    pub(crate) priority: u8,
     pub(crate) ingress_port: u16,
 }
 
@@ -160,6 +164,7 @@ impl Worker {
             trace: Trace::default(),
             work: DeferredQueue::default(),
             stats: WorkerStats::default(),
+            sent_priority: Arc::default(),
         }
     }
 
@@ -235,6 +240,7 @@ impl Worker {
         let previous = std::mem::replace(self, next);
         self.stats = previous.stats;
         self.work = previous.work;
+        self.sent_priority = previous.sent_priority;
         // Deferred packets remain only after a panic of the caller's `out`. Their slots are the previous program's.
         self.work.queue.clear();
         self.tier.skip_to(self.stats.received);
@@ -292,6 +298,7 @@ struct RunResult {
     verdict: Verdict,
     flags: u8,
     port: u16,
+    priority: u8,
     passes: u32,
     ingress_port: u16,
     /// Range of the deparsed frame in `Worker::out`.
@@ -306,6 +313,7 @@ impl RunResult {
             verdict: pkt.verdict,
             flags: pkt.flags,
             port: pkt.port,
+            priority: pkt.priority,
             passes: pkt.passes,
             ingress_port: pkt.ingress_port,
             sent: 0..0,
@@ -321,6 +329,7 @@ impl Worker {
             Verdict::Sent if done.flags & RECIRCULATE != 0 => {}
             Verdict::Sent if done.sent.len() <= MAX_FRAME => {
                 self.stats.sent += 1;
+                self.sent_priority.store(done.priority, Ordering::Relaxed);
                 out(done.port, &self.out[done.sent.clone()]);
             }
             Verdict::Sent => self.stats.oversize += 1,
@@ -348,6 +357,7 @@ impl<'a> Packet<'a> {
             passes: 0,
             verdict: Verdict::Dropped,
             port: 0,
+            priority: 0,
             ingress_port,
         }
     }

@@ -9,6 +9,7 @@ use super::slots::Slots;
 use super::train::Trains;
 use super::{Batch, Packet, RunResult, Verdict};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
 
 /// The parts of a worker that its [`Machine`] does not borrow.
 pub(super) struct WorkerParts<'a> {
@@ -16,6 +17,7 @@ pub(super) struct WorkerParts<'a> {
     native: Option<&'a MachineCode>,
     pub(super) sampler: &'a mut Sampler,
     pub(super) trains: &'a mut Trains,
+    pub(super) sent_priority: &'a AtomicU8,
     pub(super) out: &'a mut [u8],
 }
 
@@ -90,6 +92,7 @@ impl Batch<'_, '_> {
             native: w.tier.code(),
             sampler: &mut w.sampler,
             trains: &mut w.trains,
+            sent_priority: &w.sent_priority,
             out: &mut w.out,
         };
         (m, parts)

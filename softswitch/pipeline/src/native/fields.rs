@@ -24,6 +24,7 @@ pub(super) const NOW_US: i32 = packet!(now_us);
 pub(super) const FLAGS: i32 = packet!(flags);
 pub(super) const VERDICT: i32 = packet!(verdict);
 pub(super) const PORT: i32 = packet!(port);
+pub(super) const PRIORITY: i32 = packet!(priority);
 pub(super) const INGRESS_PORT: i32 = packet!(ingress_port);
 pub(super) const STAMPS: i32 = machine!(stamps);
 pub(super) const REGISTERS: i32 = machine!(registers);

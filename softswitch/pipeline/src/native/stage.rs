@@ -21,6 +21,11 @@ impl Gen<'_, '_> {
             Op::ToEgress => self.unless_flagged(op, |g, port| {
                 let number = g.b.ins().ireduce(types::I16, port);
                 g.set_machine(fields::PORT, number);
+                if let Some(priority) = std.priority {
+                    let priority = g.get(priority.slot);
+                    let priority = g.b.ins().ireduce(types::I8, priority);
+                    g.set_machine(fields::PRIORITY, priority);
+                }
                 let (length, now) = (g.machine(types::I64, fields::LENGTH), g.machine(types::I64, fields::NOW_US));
                 // BMv2 sets the drop port + 1, which wraps to 0 in nine bits.
                 let (spec, zero) = (g.number(u64::from(p.target.drop_port) + 1), g.number(0));

@@ -136,6 +136,7 @@ impl Batch<'_, '_> {
             return None;
         }
         let port = m.pkt.port;
+        parts.sent_priority.store(m.pkt.priority, Ordering::Relaxed);
         let sent = train.with_first(&parts.out[..length])?;
         let path = code.paths.get(parts.trains.report.path as usize)?;
         parts.trains.is_uniform(&mut m, path, train, &sent).then_some((port, sent))

@@ -1,0 +1,292 @@
+//! Strict priority on a port's line. Frames that leave no faster than the line carries them wait here, in the order of
+//! their priorities, and not in the kernel, the card or a modem.
+//!
+//! Each worker has its own queues, and all share the time at which the line is free. A higher priority may run further
+//! ahead of that time, so it also precedes the lower ones of other workers. Frames pass a free line without a copy.
+//! Times are nanoseconds since the switch started.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use dmux_p4rt::port_shaping::{INTERFACE_SPEED, PortShaping};
+use parking_lot::Mutex;
+
+use crate::pipeline::MAX_PRIORITIES;
+
+/// Bytes of preamble, check sequence and gap, and the length to which Ethernet pads a frame.
+const FRAME_OVERHEAD: usize = 24;
+const MIN_FRAME: usize = 60;
+/// Lead of the lowest priority over the line, which bridges a worker's wake-up, and what each higher one adds.
+const LEAD: u64 = 2_000_000;
+const LEAD_PER_PRIORITY: u64 = 250_000;
+/// Lengths at which the queues begin to drop, in ms at the line's rate; at twice as much they drop all. Those with
+/// priority hold the bursts that meters allow.
+const BEST_EFFORT_MS: u64 = 20;
+const PRIORITY_MS: u64 = 100;
+const MIN_QUEUE_BYTES: u64 = 32 << 10;
+const MAX_QUEUE_BYTES: u64 = 16 << 20;
+/// 2^16 divided by the golden ratio. Its multiples spread evenly, also if only every nth is taken.
+const DICE_STEP: u16 = 40_503;
+
+/// The speed of a port's interface.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Speed {
+    /// No cable: a veth pair, a TAP interface or a socket.
+    #[default]
+    Unlimited,
+    Unknown,
+    BitsPerSecond(u64),
+}
+
+#[derive(Debug, Default)]
+struct Settings {
+    requested: u64,
+    speed: Speed,
+    /// The rate of the port's egress queues, which replace the shaper.
+    egress_link: Option<u64>,
+    interface_drops: Option<u32>,
+    last_overflow: Option<Instant>,
+}
+
+/// The line behind a port.
+#[derive(Debug, Default)]
+pub(crate) struct Line {
+    /// The rate in effect, bit/s. 0: none.
+    rate: AtomicU64,
+    free_at: AtomicU64,
+    settings: Mutex<Settings>,
+}
+
+impl Line {
+    pub(crate) fn request(&self, rate: u64) {
+        self.change(|settings| settings.requested = rate);
+    }
+
+    pub(crate) fn set_speed(&self, speed: Speed) {
+        self.change(|settings| settings.speed = speed);
+    }
+
+    pub(crate) fn set_egress_link(&self, rate: Option<u64>) {
+        self.change(|settings| settings.egress_link = rate);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Settings)) {
+        let mut settings = self.settings.lock();
+        change(&mut settings);
+
+        let rate = match settings.speed {
+            _ if settings.egress_link.is_some() => 0,
+            Speed::BitsPerSecond(speed) => settings.requested.min(speed),
+            _ if settings.requested == INTERFACE_SPEED => 0,
+            _ => settings.requested,
+        };
+        if self.rate.swap(rate, Relaxed) != rate {
+            self.free_at.store(0, Relaxed);
+            settings.interface_drops = None;
+            settings.last_overflow = None;
+        }
+    }
+
+    pub(crate) fn is_requested(&self) -> bool {
+        self.settings.lock().requested != 0
+    }
+
+    /// Takes the number of frames that the interface's queue has dropped so far.
+    pub(crate) fn count_interface_drops(&self, drops: Option<u32>) {
+        let mut settings = self.settings.lock();
+        if settings.interface_drops.zip(drops).is_some_and(|(before, now)| now > before) {
+            settings.last_overflow = Some(Instant::now());
+        }
+        settings.interface_drops = drops;
+    }
+
+    pub(crate) fn state(&self) -> PortShaping {
+        let settings = self.settings.lock();
+        let mut state = PortShaping::default();
+        state.rate = settings.requested;
+        state.effective_rate = settings.egress_link.unwrap_or(self.rate.load(Relaxed));
+        state.lacks_speed = settings.speed == Speed::Unknown;
+        state.last_overflow_ms = settings.last_overflow.map(|at| at.elapsed().as_millis() as u64);
+        state
+    }
+
+    fn duration(&self, length: usize) -> u64 {
+        let bits = 8 * (length.max(MIN_FRAME) + FRAME_OVERHEAD) as u64;
+        (bits * 1_000_000_000).checked_div(self.rate.load(Relaxed)).unwrap_or(0)
+    }
+
+    /// Takes the line for some time, if it is free for this priority.
+    fn take(&self, now: u64, priority: usize, duration: u64) -> bool {
+        let taken = |free_at: u64| (free_at <= now + lead(priority)).then(|| free_at.max(now) + duration);
+        self.free_at.fetch_update(Relaxed, Relaxed, taken).is_ok()
+    }
+}
+
+fn lead(priority: usize) -> u64 {
+    LEAD + LEAD_PER_PRIORITY * priority as u64
+}
+
+#[derive(Default)]
+struct Queue {
+    frames: VecDeque<Vec<u8>>,
+    bytes: u64,
+    dice: u16,
+}
+
+/// One worker's queues in front of a line.
+pub(crate) struct Shaper {
+    line: Arc<Line>,
+    queues: [Queue; MAX_PRIORITIES as usize],
+    /// The highest priority with a frame.
+    highest: Option<usize>,
+}
+
+impl Shaper {
+    pub(crate) fn new(line: Arc<Line>) -> Self {
+        Self { line, queues: Default::default(), highest: None }
+    }
+
+    /// Whether a number of frames of this length may leave at once. If so, they count as sent.
+    #[inline]
+    pub(crate) fn passes(&self, now: u64, priority: u8, frames: usize, length: usize) -> bool {
+        let priority = queue_of(priority);
+        if self.highest >= Some(priority) {
+            return false;
+        }
+        if self.line.rate.load(Relaxed) == 0 {
+            return true;
+        }
+
+        let duration = frames as u64 * self.line.duration(length);
+        (frames == 1 || duration <= LEAD) && self.line.take(now, priority, duration)
+    }
+
+    /// Queues a frame that may not leave at once. False if its queue is full.
+    pub(crate) fn push(&mut self, priority: u8, frame: &[u8]) -> bool {
+        let priority = queue_of(priority);
+        let ms = if priority == 0 { BEST_EFFORT_MS } else { PRIORITY_MS };
+        let limit = (self.line.rate.load(Relaxed) / 8_000 * ms).clamp(MIN_QUEUE_BYTES, MAX_QUEUE_BYTES);
+        let queue = &mut self.queues[priority];
+        // A fixed limit would let one sender lock the others out (RFC 2309, section 2).
+        queue.dice = queue.dice.wrapping_add(DICE_STEP);
+        if queue.bytes >= limit + ((limit * u64::from(queue.dice)) >> u16::BITS) {
+            return false;
+        }
+
+        queue.bytes += frame.len().max(MIN_FRAME) as u64;
+        queue.frames.push_back(frame.to_vec());
+        self.highest = self.highest.max(Some(priority));
+        true
+    }
+
+    /// The next frame that may leave.
+    pub(crate) fn pop(&mut self, now: u64) -> Option<Vec<u8>> {
+        let priority = self.highest?;
+        let queue = &mut self.queues[priority];
+        if !self.line.take(now, priority, self.line.duration(queue.frames.front()?.len())) {
+            return None;
+        }
+
+        let frame = queue.frames.pop_front()?;
+        queue.bytes -= frame.len().max(MIN_FRAME) as u64;
+        self.highest = self.queues.iter().rposition(|queue| !queue.frames.is_empty());
+        Some(frame)
+    }
+
+    /// The time of the next [`pop`](Self::pop).
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        let lead = lead(self.highest?);
+        Some(self.line.free_at.load(Relaxed).saturating_sub(lead))
+    }
+}
+
+/// A class of service above the highest priority uses the highest queue.
+fn queue_of(priority: u8) -> usize {
+    priority.min(MAX_PRIORITIES - 1).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes 1 ms at 8 Mbit/s.
+    const LENGTH: usize = 1000 - FRAME_OVERHEAD;
+    const MS: u64 = 1_000_000;
+
+    fn line(rate: u64) -> Arc<Line> {
+        let line = Arc::new(Line::default());
+        line.request(rate);
+        line
+    }
+
+    #[test]
+    fn a_priority_keeps_its_rate_beside_a_flood_of_the_same_or_another_worker() {
+        for worker in [0, 1] {
+            let line = line(8_000_000);
+            let mut shapers = [Shaper::new(line.clone()), Shaper::new(line)];
+            let mut sent = [0; 8];
+            for now in (0..1000 * MS).step_by(50_000) {
+                let mut offers = vec![(0, 0)];
+                if now % (MS * 5 / 4) == 0 && now < 990 * MS {
+                    offers.push((worker, 7));
+                }
+                for (worker, priority) in offers {
+                    if shapers[worker].passes(now, priority, 1, LENGTH) {
+                        sent[usize::from(priority)] += 1;
+                    } else {
+                        assert!(shapers[worker].push(priority, &[priority; LENGTH]) || priority == 0);
+                    }
+                }
+                for frame in shapers.iter_mut().filter_map(|shaper| shaper.pop(now)) {
+                    sent[usize::from(frame[0])] += 1;
+                }
+            }
+            assert_eq!((sent[7], sent[0]), (792, 210));
+        }
+    }
+
+    #[test]
+    fn senders_in_step_share_a_full_queue() {
+        let mut shaper = Shaper::new(line(8_000_000));
+        let mut queued = [0; 2];
+        for ms in 0..2000 {
+            for count in &mut queued {
+                *count += u32::from(shaper.push(0, &[0; LENGTH]));
+            }
+            shaper.pop(ms * MS);
+        }
+        assert!(queued.iter().all(|count| (900..1150).contains(count)), "{queued:?}");
+    }
+
+    #[test]
+    fn queued_frames_leave_first_when_shaping_ends() {
+        let line = line(1);
+        let mut shaper = Shaper::new(line.clone());
+        assert!(!shaper.passes(0, 0, 2, LENGTH), "a long train is split");
+        assert!(shaper.passes(0, 0, 1, LENGTH) && shaper.push(0, b"waits"));
+        assert_eq!(shaper.pop(MS), None);
+
+        line.request(0);
+        assert!(!shaper.passes(MS, 0, 1, LENGTH));
+        assert_eq!(shaper.pop(MS), Some(b"waits".to_vec()));
+        assert!(shaper.passes(MS, 0, 64, LENGTH) && shaper.next_deadline().is_none());
+    }
+
+    #[test]
+    fn the_rate_is_at_most_the_speed_of_the_interface() {
+        for (requested, speed, rate) in [
+            (0, Speed::BitsPerSecond(100), 0),
+            (50, Speed::BitsPerSecond(100), 50),
+            (INTERFACE_SPEED, Speed::BitsPerSecond(100), 100),
+            (INTERFACE_SPEED, Speed::Unknown, 0),
+            (50, Speed::Unlimited, 50),
+        ] {
+            let line = line(requested);
+            line.set_speed(speed);
+            assert_eq!(line.state().effective_rate, rate);
+        }
+    }
+}
