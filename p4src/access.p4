@@ -6,7 +6,7 @@
  *                └─ miss: legacy ──────────────▶ LAN
  *
  * "Network Access in a Diversified Internet", 3.2: the provisioned VLAN leads to the gateway and nowhere else; the
- * multipoint VLAN is a LAN for metanets, best effort.
+ * multipoint VLAN is a LAN for metanets, best effort. arch/…/decisions.p4 has the order of the checks.
  */
 
 #ifndef DMUX_ACCESS_P4
@@ -22,6 +22,7 @@ control AccessLink(in headers_t hdr, inout metadata_t meta) {
         meta.gateway_addr = gateway_addr;
     }
 
+    STAGE(0)
     @name(".access_port")
     @id(TABLE_ACCESS_PORT)
     table access_port {
@@ -85,10 +86,8 @@ control SharedMli(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-control Access(inout headers_t hdr, inout metadata_t meta) {
-    MetalinkIn() metalink_in;
+control Discovery(inout metadata_t meta) {
     MeterDiscovery() discovery;
-    Bridge() bridge;
 
     DIRECT_FRAME_METER(".discovery_meter", METER_DISCOVERY, discovery_meter)
 
@@ -111,45 +110,14 @@ control Access(inout headers_t hdr, inout metadata_t meta) {
     }
 
     apply {
-        if (meta.link_fault != DropReason.NONE) {
-            meta.drop_reason = meta.link_fault;
-        } else if (PARSE_FAILED(meta) && (meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
-            meta.drop_reason = DropReason.PARSE_ERROR;
-        } else if (hdr.substrate.isValid() && hdr.substrate.version != SUBSTRATE_VERSION) {
-            meta.drop_reason = DropReason.BAD_SUBSTRATE;
-        } else if (hdr.substrate.isValid() && hdr.substrate.mli == MLI_DISCOVERY) {
-            if (FOR_US(meta) || BROADCAST(hdr, meta)) {
-                discovery_port.apply();
-                if (meta.drop_reason == DropReason.NONE) {
-                    discovery.apply(meta);
-                    if (meta.color == COLOR_RED) {
-                        meta.drop_reason = DropReason.PUNT_RATE;
-                    } else {
-                        meta.punt_reason = PuntReason.DISCOVERY;
-                    }
-                }
+        discovery_port.apply();
+        if (meta.drop_reason == DropReason.NONE) {
+            discovery.apply(meta);
+            if (meta.color == COLOR_RED) {
+                meta.drop_reason = DropReason.PUNT_RATE;
             } else {
-                meta.drop_reason = DropReason.NOT_FOR_US;
+                meta.punt_reason = PuntReason.DISCOVERY;
             }
-        } else if (meta.vlan_use == VLAN_PROVISIONED) {
-            if (!FOR_US(meta)) {
-                meta.drop_reason = DropReason.NOT_FOR_US;
-            } else if (!hdr.substrate.isValid()) {
-                meta.drop_reason = DropReason.BAD_SUBSTRATE;
-            } else if (meta.endpoint_fault != DropReason.NONE) {
-                meta.drop_reason = meta.endpoint_fault;
-            } else {
-                metalink_in.apply(hdr, meta);
-                meta.path = Path.METAFRAME;
-            }
-        } else if (meta.vlan_use == VLAN_MULTIPOINT && !hdr.substrate.isValid()) {
-            meta.drop_reason = DropReason.BAD_SUBSTRATE;
-        } else if (meta.vlan_use == VLAN_MULTIPOINT && meta.shared_fault != DropReason.NONE) {
-            meta.drop_reason = meta.shared_fault;
-        } else if (meta.vlan_use != VLAN_MULTIPOINT && hdr.substrate.isValid()) {
-            meta.drop_reason = DropReason.WRONG_VLAN;
-        } else {
-            bridge.apply(hdr, meta);
         }
     }
 }

@@ -4,7 +4,7 @@
  *
  * Sets meta.path to access (from an access LAN: tagged, a substrate frame, or for another station), ARP (a request at
  * any other port), transit (other frames from ports, or treated as such), originate or packet_out (from the
- * controller), or sets a drop reason.
+ * controller), or sets a drop reason. arch/…/decisions.p4 has the order of the checks.
  */
 
 #ifndef DMUX_ADMIT_P4
@@ -20,6 +20,16 @@ control CheckIpv4(in headers_t hdr, inout metadata_t meta) {
             meta.ipv4_fault = DropReason.BAD_IP_LENGTH;
         } else if (meta.ipv4_fault == DropReason.NONE && meta.checksum_failed) {
             meta.ipv4_fault = DropReason.BAD_IP_CHECKSUM;
+        }
+    }
+}
+
+/* A frame with VID 0 counts as untagged (IEEE 802.1Q, 9.6). The parser continues behind no other tag. */
+control PriorityTag(in headers_t hdr, inout metadata_t meta) {
+    apply {
+        if (hdr.vlan.isValid() && (hdr.ipv4.isValid() || hdr.arp.isValid())) {
+            meta.ether_type = hdr.vlan.ether_type;
+            meta.frame_len = meta.frame_len - VLAN_BYTES;
         }
     }
 }
@@ -69,39 +79,6 @@ control SourceGuard(in headers_t hdr, inout metadata_t meta) {
 
     apply {
         source_guard.apply();
-    }
-}
-
-control Admit(inout headers_t hdr, inout metadata_t meta) {
-    apply {
-        /* The CPU port must have the CPU role and no other port may have it, because packet_out selects a frame's
-         * egress port. A miss leaves no role. */
-        if ((FROM_CPU(hdr, meta) && meta.role != ROLE_CPU) ||
-            (!FROM_CPU(hdr, meta) && meta.role != ROLE_WAN && meta.role != ROLE_ACCESS)) {
-            meta.drop_reason = DropReason.NO_PORT_ROLE;
-        } else if (meta.path == Path.PACKET_OUT && NO_WAY_OUT(hdr.packet_out.egress_port)) {
-            /* The egress port does not exist, or is the CPU port, where frames need a packet_in header. */
-            meta.drop_reason = DropReason.NO_PORT_ROLE;
-        } else if (meta.path == Path.PACKET_OUT) {
-            meta.egress_port = hdr.packet_out.egress_port[8:0];
-        } else if (meta.role == ROLE_ACCESS &&
-                   (!FOR_US(meta) || meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
-            meta.path = Path.ACCESS;
-        } else if (PARSE_FAILED(meta)) {
-            meta.drop_reason = DropReason.PARSE_ERROR;
-        } else if (meta.role != ROLE_CPU && !FOR_US(meta) && (meta.ether_type != ETHER_TYPE_ARP || !BROADCAST(hdr, meta))) {
-            /* ARP is the only broadcast traffic that a gateway serves. */
-            meta.drop_reason = DropReason.NOT_FOR_US;
-        } else if (meta.ipv4_fault != DropReason.NONE) {
-            meta.drop_reason = meta.ipv4_fault;
-        } else if (hdr.arp_request.isValid() && meta.role != ROLE_CPU) {
-            meta.path = Path.ARP;
-        } else if (meta.role != ROLE_CPU && hdr.ipv4.isValid() && (hdr.ipv4.src[31:24] == 0 || meta.spoofed)) {
-            /* 0.0.0.0/8 represents metalinks (metalink.p4); no host has such an address (RFC 1122, 3.2.1.3). */
-            meta.drop_reason = DropReason.SPOOFED_SOURCE;
-        } else if (meta.path == Path.TRANSIT) {
-            SERVED(meta)
-        }
     }
 }
 

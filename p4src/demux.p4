@@ -35,6 +35,7 @@ control Demux(in headers_t hdr, inout metadata_t meta) {
     }
 
     /* "Any provider" is provider 1, with a normal entry. */
+    STAGE(1)
     @name(".demux")
     @id(TABLE_DEMUX)
     table demux {
@@ -65,6 +66,7 @@ control Bucket(inout metadata_t meta) {
         meta.learning = learning;
     }
 
+    STAGE(2)
     @name(".bucket")
     @id(TABLE_BUCKET)
     table bucket {

@@ -10,7 +10,7 @@
  *
  * Stages write their decisions to metadata. Only the verdict at the end punts, drops, counts and rewrites. So a punted
  * frame equals the received one, and each frame counts under one reason. Each stage has a file with its name. Anycast
- * groups (group.p4) run beside demux, return and probe on architectures with enough room. Architecture-specific code is
+ * groups (group.p4, arch/tna/proxy.p4) run beside demux, return and probe. Architecture-specific code is
  * in arch/, which also contains the main programs for p4c: arch/v1model/shell.p4 and arch/tna/shell.p4.
  */
 
@@ -29,6 +29,7 @@
 #include "metalink.p4"
 #include "lan.p4"
 #include "access.p4"
-#include "verdict.p4"
+#include "traffic_class.p4"
+#include "rewrite.p4"
 
 #endif

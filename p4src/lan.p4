@@ -22,6 +22,7 @@ control Lan(in headers_t hdr, inout metadata_t meta) {
     }
 
     /* Entries have an idle timeout, after which the controller deletes them. */
+    STAGE(6)
     @name(".lan_source")
     @id(TABLE_LAN_SOURCE)
     table lan_source {
@@ -67,22 +68,6 @@ control Lan(in headers_t hdr, inout metadata_t meta) {
     apply {
         lan_source.apply();
         lan_forward.apply();
-    }
-}
-
-control Bridge(in headers_t hdr, inout metadata_t meta) {
-    apply {
-        if (FOR_US(meta)) {
-            /* Neither a frame to be bridged nor a supported protocol. */
-            meta.drop_reason = DropReason.UNSUPPORTED_ETHERTYPE;
-        } else if (meta.port_difference == 0) {
-            meta.drop_reason = DropReason.LAN_HAIRPIN;
-        } else if (hdr.arp_request.isValid()) {
-            /* The request may be for the gateway; if it is not, it is bridged (answer.p4). */
-            meta.path = Path.ARP;
-        } else {
-            meta.path = Path.LAN;
-        }
     }
 }
 

@@ -20,6 +20,7 @@ control Endpoint(in headers_t hdr, inout metadata_t meta) {
 
     /* Only the MLIs of the endpoint that is attached at this port with this address are valid. So a frame with a forged
      * source never uses the meter of another endpoint. */
+    STAGE(0)
     @name(".endpoint")
     @id(TABLE_ENDPOINT)
     table endpoint_table {
@@ -95,12 +96,14 @@ control MetalinkProfile(inout headers_t hdr, inout metadata_t meta) {
         if (meta.drop_reason == DropReason.NONE) {
             rx_meter.apply(meta);
             if (meta.color == COLOR_RED) {
-                count_red.apply(meta);
+                count_red.apply(hdr, meta);
                 report_violation.apply(hdr, meta);
                 if (meta.police == POLICE) {
                     meta.drop_reason = DropReason.METALINK_RATE;
                     meta.punt_reason = PuntReason.NONE;
                 }
+            } else {
+                meta.conforming = 1;
             }
             if (meta.drop_reason == DropReason.NONE && meta.punt_reason == PuntReason.NONE) {
                 enter_tunnel.apply(hdr, meta);
@@ -159,9 +162,6 @@ control MetalinkOut(in headers_t hdr, inout metadata_t meta) {
             if (meta.color == COLOR_RED) {
                 count_red.apply(meta);
                 meta.drop_reason = DropReason.METALINK_RATE;
-            } else if (NEGATIVE(meta.hop.room)) {
-                meta.drop_reason = DropReason.TOO_BIG;
-                meta.punt_reason = PuntReason.TOO_BIG;
             }
         }
     }

@@ -21,6 +21,7 @@ control Returner(in headers_t hdr, inout metadata_t meta) {
         return_source_counter.count();
     }
 
+    FIRST_STAGES(40960)
     @name(".return_source")
     @id(TABLE_RETURN_SOURCE)
     table return_source {

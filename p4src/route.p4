@@ -100,29 +100,15 @@ control Hop(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-/* Checks TTL and MTU. */
-control CheckHop(in headers_t hdr, inout metadata_t meta) {
-    apply {
-        /* A packet that this switch or its controller originates has not passed a hop yet. */
-        if (hdr.ipv4.ttl <= 1 && meta.path != Path.ORIGINATE && meta.path != Path.REFLECT) {
-            meta.drop_reason = DropReason.TTL_EXPIRED;
-            meta.punt_reason = PuntReason.TTL_EXPIRED;
-        } else if (NEGATIVE(meta.hop.room)) {
-            meta.drop_reason = DropReason.TOO_BIG;
-            /* The controller already has the MTU for its own packets, so they are not punted. */
-            if (meta.path != Path.ORIGINATE) {
-                meta.punt_reason = PuntReason.TOO_BIG;
-            }
-        }
-    }
-}
-
 control RouteRewrite(inout headers_t hdr, inout metadata_t meta) {
     apply {
         hdr.ethernet.src = meta.hop.src_mac;
         hdr.ethernet.dst = meta.hop.dst_mac;
         if (meta.path != Path.ORIGINATE && meta.path != Path.REFLECT) {
             hdr.ipv4.ttl = hdr.ipv4.ttl - 1;
+        }
+        if (meta.marked) {
+            hdr.ipv4.dscp_ecn[7:2] = meta.dscp;
         }
         meta.ipv4_changed = true;
     }

@@ -35,6 +35,7 @@ control Service(in headers_t hdr, inout metadata_t meta) {
         meta.length_difference = hdr.ipv4.total_len - hdr.udp.len;
     }
 
+    STAGE(0)
     @name(".local_service")
     @id(TABLE_LOCAL_SERVICE)
     table local_service {

@@ -152,7 +152,7 @@ states! {
         NoRouter = "no-router", NoMember = "no-member", MemberFailing = "member-failing",
         RouterSuppressed = "router-suppressed", Drained = "drained", AccessLinkMissing = "access-link-missing",
         Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused", Port = "port",
-        KernelForwards = "kernel-forwards",
+        KernelForwards = "kernel-forwards", NoPriority = "no-priority", GroupUnserved = "group-unserved",
     }
 }
 

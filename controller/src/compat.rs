@@ -75,7 +75,10 @@ twin! {
 
 /// Reads everything that a plan contains.
 pub async fn read_back(session: &Session) -> Result<ReadBack, SessionError> {
-    Ok(Twin::released(inner::read_back(session).await?).unwrap_or_default())
+    // The switch may run a program of the caller's release, which lacks the later tables.
+    let is_in = |tables: &[dmux_tables::TableInfo], id| tables.iter().any(|table| table.id == id);
+    let is_released = |id| is_in(dmux_tables::TABLES, id) || !is_in(dmux_tables::internal::TABLES, id);
+    Ok(Twin::released(crate::switch::io::read_back_where(session, is_released).await?).unwrap_or_default())
 }
 
 /// Writes updates of one phase; returns the outcome of each.

@@ -57,6 +57,7 @@ use crate::registration::AuthorityError;
 use crate::speaker;
 use crate::switch::links::{self, ActorSwitch};
 use crate::switch::session::SwitchTask;
+use crate::switch::shaping;
 
 #[doc(hidden)]
 pub use self::peering::check as check_peering;
@@ -206,6 +207,7 @@ impl Controller {
         let client_seen = pipeline.client_seen(config.site.ports.iter().map(|port| port.number));
         let (clock_unit, choices) = (pipeline.clock_unit(), pipeline.supports_group_policies());
         let group_numbers = pipeline.has_group_numbers();
+        let has_flows = pipeline.flow_addresses() > 0;
         let suspicions = pipeline.has_suspicions();
         let switch = SwitchTask {
             target,
@@ -251,6 +253,7 @@ impl Controller {
             sizes,
             choices,
             group_numbers,
+            has_flows,
             suspicions,
             clock_unit,
             offered: offered.clone(),
@@ -327,6 +330,7 @@ impl Controller {
         let (clock, endings) = (wall.clone(), move || endings.read().clone());
         tasks.spawn(named("certificates' task", certificates::warn_daily(endings, move || clock.now())));
         tasks.spawn(named("switch session", switch.run()));
+        tasks.spawn(named("shapers' task", shaping::keep(sessions.clone(), current.subscribe(), store.clone())));
         tasks.spawn(named("links' task", links::follow(sessions, current.subscribe(), cut_off, inputs.clone())));
         tasks.spawn(named("actor", actor.run(input_rx)));
         let missing_rule = service.status.missing_rule.clone();

@@ -161,7 +161,7 @@ groups:
           action: "`dmux status` names them."
 
       - alert: DmuxMisconfigured
-        expr: dmux_findings{kind=~"next-hop|access-link-missing|port|kernel-forwards"} > 0
+        expr: dmux_findings{kind=~"next-hop|access-link-missing|port|kernel-forwards|no-priority|group-unserved"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -21,6 +21,7 @@ const ADDRESSES: usize = 12;
 const AUX: usize = mem::size_of::<libc::cmsghdr>();
 /// Buffer size for that one control message, as no other is enabled.
 const CONTROL: usize = AUX + mem::size_of::<libc::tpacket_auxdata>();
+const TC_PRIO_INTERACTIVE: u32 = 6;
 /// `PACKET_IGNORE_OUTGOING` (Linux 4.20).
 const PACKET_IGNORE_OUTGOING: c_int = 23;
 
@@ -51,6 +52,8 @@ impl Interface {
         // The kernel leaves some checksums to hardware. Those are marked in a header before the frame.
         set(libc::PACKET_VNET_HDR, "cannot enable offload headers (PACKET_VNET_HDR)")?;
         set(PACKET_IGNORE_OUTGOING, "cannot ignore outgoing frames (PACKET_IGNORE_OUTGOING)")?;
+        // The first band of pfifo_fast, and the highest priority that needs no privilege.
+        socket.set_priority(TC_PRIO_INTERACTIVE).map_err(|e| fail("cannot set the priority", e))?;
         socket.attach_filter(&substrate_only()).map_err(|e| fail("cannot attach the packet filter", e))?;
         // Promiscuous, because most network cards drop frames of VLANs and for addresses that are not configured on
         // this machine.

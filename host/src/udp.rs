@@ -10,6 +10,7 @@ use std::ops::{Range, RangeInclusive};
 use std::time::{Duration, Instant};
 
 use dmux_kernel::socket::set_option;
+use dmux_wire::Shim;
 use parking_lot::{Mutex, MutexGuard};
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
@@ -45,6 +46,8 @@ pub struct UdpTransport {
     /// Lengths of those datagrams.
     fragmentable: RangeInclusive<usize>,
     arrived: Mutex<ReceivedBatch>,
+    /// The socket has a DSCP for answers to metalinks.
+    marks_metalinks: bool,
 }
 
 /// Received datagrams that are not handed on yet.
@@ -79,6 +82,7 @@ impl UdpTransport {
             fragments: None,
             fragmentable: FRAGMENTABLE,
             arrived: Mutex::default(),
+            marks_metalinks: false,
         })
     }
 
@@ -113,6 +117,18 @@ impl UdpTransport {
         Self { fragmentable: 0..=MAX_PAYLOAD, ..self.with_fragments() }
     }
 
+    /// Gives this DSCP to a router's answers to endpoints on metalinks. They are then sent one by one.
+    pub fn with_metalink_dscp(self, dscp: u8) -> io::Result<Self> {
+        rustix::net::sockopt::set_ip_tos(&self.socket, dscp << 2)?;
+        Ok(Self { marks_metalinks: true, ..self })
+    }
+
+    /// Whether any of these datagrams gets the DSCP. Only gateways set the flag that it depends on.
+    fn is_marked(&self, payloads: &[u8], length: usize) -> bool {
+        let is_to_metalink = |datagram| Shim::parse(datagram).is_ok_and(|(shim, _)| shim.metalink);
+        self.marks_metalinks && payloads.chunks(length.max(1)).any(is_to_metalink)
+    }
+
     /// The bound address and port.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
@@ -128,6 +144,10 @@ impl UdpTransport {
             Transmit { destination: to.into(), ecn: None, contents, segment_size: Some(length), src_ip: None };
         let send = || {
             let _unchanged = self.set_fragments(length);
+            // The library replaces the socket's DSCP by 0.
+            if self.is_marked(contents, length) {
+                return socket2::SockRef::from(&self.socket).send_to(contents, &to.into()).map(drop);
+            }
             self.state.try_send((&self.socket).into(), &transmit)
         };
         self.socket.async_io(Interest::WRITABLE, send).await
@@ -172,7 +192,8 @@ impl Transport for UdpTransport {
 
     async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
         let (mut rest, mut longest) = (payloads, None);
-        let is_batch = payloads.len() > length && self.routes.lock().takes_batches(*to.ip());
+        let is_batch =
+            payloads.len() > length && !self.is_marked(payloads, length) && self.routes.lock().takes_batches(*to.ip());
         loop {
             let most = if is_batch { self.max_batch(length) } else { 1 };
             let (now, later) = rest.split_at(rest.len().min(most * length));

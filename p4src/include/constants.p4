@@ -40,6 +40,9 @@ const bit<16> ETHER_TYPE_SUBSTRATE = 0x88B5;
 const bit<8> IP_PROTOCOL_ICMP = 1;
 const bit<8> IP_PROTOCOL_TCP = 6;
 const bit<8> IP_PROTOCOL_UDP = 17;
+/* IPv4 in IPv4 (RFC 2003): the tunnel between gateways. */
+const bit<8> IP_PROTOCOL_IPV4 = 4;
+const length_t GROWTH_PROXY = 20;
 
 /* ARP for IPv4 over Ethernet (RFC 826): hardware type, address lengths, operations. */
 const bit<16> ARP_HARDWARE_ETHERNET = 1;
@@ -88,6 +91,7 @@ const bit<8> PROBE_REPLY = 2;
 /* ---- Lengths in bytes ---- */
 
 const bit<32> ETHERNET_BYTES = 14;
+const length_t VLAN_BYTES = 4;
 const bit<32> PACKET_OUT_BYTES = 4;
 const bit<16> IPV4_BYTES = 20;
 /* Length of the origin header, which is added to a tunnelled packet and removed from a returned one. */

@@ -170,7 +170,7 @@ struct headers_t {
 }
 
 /* Forwarding path of a packet through the gateway. It determines which stages process the packet and how it is
- * rewritten. */
+ * rewritten. Entries of traffic_class have these numbers. */
 enum bit<8> Path {
     /* From the WAN, routed by its own destination. */
     TRANSIT = 0,
@@ -234,8 +234,7 @@ struct metadata_t {
     /* -- filled by the parser; zero where a packet has no such field -- */
     bit<16> ether_type;
     bit<8> protocol;
-    /* Ports of UDP, and of TCP where anycast groups are supported; zero for other protocols, and for fragments until the group
-     * stage finds their flow. */
+    /* Ports of UDP and TCP; zero for other protocols, and for fragments until the group stage finds their flow. */
     bit<16> src_port;
     bit<16> dst_port;
     bit<8> probe_type;
@@ -305,6 +304,11 @@ struct metadata_t {
     bit<24> mli;
     bit<16> mli_gateway;
     bit<3> queue;
+    /* 1 for a packet from a metalink, within its rate. */
+    bit<1> conforming;
+    /* The packet leaves with this DSCP. */
+    bool marked;
+    bit<6> dscp;
     /* Color from the metalink's meter, and the counter cell for out-of-profile frames. */
     color_t color;
     bit<32> cell;

@@ -7,7 +7,7 @@
 #ifndef DMUX_IDS_P4
 #define DMUX_IDS_P4
 
-/* Tables (0x02). Next free: 0x0200001D */
+/* Tables (0x02). Next free: 0x0200001E */
 #define TABLE_PORT_ROLE         0x02000001
 #define TABLE_SOURCE_GUARD      0x02000002
 #define TABLE_PUNT              0x02000003
@@ -36,8 +36,9 @@
 #define TABLE_PROXY_SOURCE      0x0200001A
 #define TABLE_GROUP_SCOPE       0x0200001B
 #define TABLE_CPU_PORT          0x0200001C
+#define TABLE_TRAFFIC_CLASS     0x0200001D
 
-/* Actions (0x01). Next free: 0x01000031 */
+/* Actions (0x01). Next free: 0x01000033 */
 #define ACTION_DROP                 0x01000001
 #define ACTION_SET_ROLE             0x01000002
 #define ACTION_ALLOW                0x01000003
@@ -86,6 +87,8 @@
 #define ACTION_TO_SCOPE             0x0100002E
 #define ACTION_TO_COPIES            0x0100002F
 #define ACTION_SET_CPU_PORT         0x01000030
+#define ACTION_SET_QUEUE            0x01000031
+#define ACTION_MARK                 0x01000032
 
 /* Controller headers (0x04). Next free: 0x04000003 */
 #define HEADER_PACKET_IN        0x04000001

@@ -6,13 +6,13 @@
  *                         │          │                 └▶ probe    kind 5
  *                         │          └─▶ icmp
  *                         ├─▶ arp ─▶ arp_request
- *                         ├─▶ vlan
+ *                         ├─▶ vlan ─▶ ipv4 or arp                   VID 0
  *                         └──┴─▶ substrate ─▶ shim ─▶ origin       flag S, kind 2
  * 
  * The parser continues only where the lengths in the headers promise enough bytes, so that a short or unusual datagram
  * in transit is routed like any other. The stage that needs a header decides whether it is mandatory. Reading past the
  * end of the frame is always an error. IPv4 options and fragments end parsing after the fixed IPv4 header, because the
- * next header is not at its usual position. Anycast groups need more headers (arch/v1model/group_states.p4). */
+ * next header is not at its usual position. Anycast groups need more headers (arch/…/group_states.p4). */
 
 #ifndef DMUX_PARSER_P4
 #define DMUX_PARSER_P4
@@ -73,8 +73,10 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
     state parse_vlan {
         packet.extract(hdr.vlan);
         meta.vid = hdr.vlan.vid;
-        transition select(hdr.vlan.ether_type) {
-            ETHER_TYPE_SUBSTRATE: parse_substrate;
+        transition select(hdr.vlan.vid, hdr.vlan.ether_type) {
+            (_, ETHER_TYPE_SUBSTRATE): parse_substrate;
+            (0, ETHER_TYPE_IPV4): parse_ipv4;
+            (0, ETHER_TYPE_ARP): parse_arp;
             default: accept;
         }
     }
@@ -103,11 +105,9 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
         transition select(hdr.ipv4.version, hdr.ipv4.ihl, hdr.ipv4.more_fragments, hdr.ipv4.fragment_offset, hdr.ipv4.protocol) {
             (4, 5, 0, 0, IP_PROTOCOL_UDP): parse_udp_length;
             (4, 5, 0, 0, IP_PROTOCOL_ICMP): parse_icmp_length;
-#ifdef WITH_GROUPS
             (4, 5, 1, 0, IP_PROTOCOL_UDP): parse_fragment_length;
             (4, 5, 0, 0, IP_PROTOCOL_TCP): parse_tcp_length;
             (4, 5, 0, 0, IP_PROTOCOL_IPV4): parse_inner_length;
-#endif
             (4, 5, _, _, _): parse_other_length;
             (4, WORDS_0_TO_3, _, _, _): bad_length;
             (4, 4, _, _, _): bad_length;
@@ -169,16 +169,10 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
 
     state parse_icmp {
         packet.extract(hdr.icmp);
-#ifdef WITH_GROUPS
         transition parse_icmp_type;
-#else
-        transition accept;
-#endif
     }
 
-#ifdef WITH_GROUPS
-#include "../arch/v1model/group_states.p4"
-#endif
+#include GROUP_STATES
 
     state parse_udp {
         packet.extract(hdr.udp);
@@ -303,16 +297,14 @@ control GatewayDeparser(packet_out packet, in headers_t hdr) {
     apply {
         packet.emit(hdr.packet_in);
         packet.emit(hdr.ethernet);
+        packet.emit(hdr.vlan);
         packet.emit(hdr.arp);
         packet.emit(hdr.arp_request);
-        packet.emit(hdr.vlan);
         packet.emit(hdr.substrate);
         packet.emit(hdr.ipv4);
-#ifdef WITH_GROUPS
         packet.emit(hdr.inner);
-#endif
         packet.emit(hdr.icmp);
-#ifdef WITH_GROUPS
+#ifdef WITH_FLOWS
         packet.emit(hdr.quoted);
         packet.emit(hdr.tcp);
         packet.emit(hdr.mss);

@@ -32,6 +32,8 @@ const NAMED: &[(&str, u32, &str)] = &[
     ("vid", 12, "crate::VlanId"),
     ("pcp", 3, "crate::Priority8"),
     ("queue", 3, "crate::Priority8"),
+    ("dscp", 6, "crate::Dscp"),
+    ("conforming", 1, "bool"),
     ("police", 8, "crate::OutOfProfile"),
     ("way", 8, "crate::ForwardingMethod"),
     ("other_way", 8, "crate::ForwardingMethod"),

@@ -58,7 +58,7 @@ pub use internal::TABLES;
 pub use matching::{Prefix, Priority, Ternary};
 pub use table::Table;
 pub use value::{
-    AccessLinkIndex, ForwardingMethod, Mli, MulticastGroup, OutOfProfile, PortId, PortRole, Priority8, Submit,
+    AccessLinkIndex, Dscp, ForwardingMethod, Mli, MulticastGroup, OutOfProfile, PortId, PortRole, Priority8, Submit,
     SwitchTime, Value, VlanId,
 };
 

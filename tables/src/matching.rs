@@ -147,6 +147,10 @@ macro_rules! any {
 
 any!(u8, u16, u32, u64);
 
+impl Ternary<bool> {
+    pub const ANY: Self = Self { value: false, mask: Mask::Narrow(0) };
+}
+
 impl Ternary<std::net::Ipv4Addr> {
     pub const ANY: Self = Self { value: std::net::Ipv4Addr::UNSPECIFIED, mask: Mask::Narrow(0) };
 }

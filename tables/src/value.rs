@@ -139,6 +139,10 @@ narrow! {
     Priority8(u8), 3, 7
 }
 narrow! {
+    /// A differentiated services code point (RFC 2474).
+    Dscp(u8), 6, 63
+}
+narrow! {
     /// A port of the switch, with v1model's width of 9 bits. BMv2 uses the largest number for dropped packets.
     PortId(u16), 9, 511
 }

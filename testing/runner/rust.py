@@ -40,7 +40,7 @@ ON_BMV2 = {
     "Rust dmux (it)": [
         *("attachment::", "endpoints::", "explain::", "gateway::", "groups::", "lan::", "metalinks::", "next_hops::"),
         *("outages::", "path_checks::", "ping::", "protocols::", "registry::", "watch::", "multicast::", "i3::"),
-        "peering::",
+        *("peering::", "real_lan::"),
         "--skip=explain::both_directions_of_a_metalink",
         "--skip=explain::the_router_of_a_client_during_draining",
         "--skip=groups::programs_share_an_address",

@@ -56,4 +56,8 @@ pub use udp::Udp;
 /// For the crates of dmux: any release may change it.
 pub mod internal {
     pub use crate::reason::DropReason;
+
+    /// The UDP port by which a router asks its gateway to use its metalink. As a part of the registration it is signed
+    /// and replicated.
+    pub const METALINK_ROUTER_PORT: u16 = 51_704;
 }

@@ -32,3 +32,7 @@ pub mod members {
 pub mod statistics {
     pub use crate::groups::statistics::*;
 }
+
+pub mod lines {
+    pub use crate::site::lines::*;
+}

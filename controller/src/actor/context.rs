@@ -48,6 +48,8 @@ pub(crate) struct Context {
     pub checked_routers_dirty: bool,
     /// Table sizes of the switch's program; empty if unknown.
     pub sizes: io::Sizes,
+    /// The program keeps flows of anycast groups.
+    pub has_flows: bool,
     /// The switch's clock, as read from the last packet-in of this session.
     pub switch_clock: Option<SwitchClock>,
     /// Sink of packet-outs.

@@ -15,6 +15,7 @@ use super::groups::membership::Membership;
 use super::inspection::Inspection;
 use super::routers::explain::PathQuestion;
 use crate::config::ConfigFile;
+use crate::internal::model::table_sizes::TableSizes;
 use crate::internal::model::{Command, Endpoint, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
 use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::statistics::GroupStatistics;
@@ -60,6 +61,8 @@ pub(crate) enum Input {
     Local(oneshot::Sender<LocalState>),
     /// Announcement: this machine shuts down, and its switch with it.
     ShutDown,
+    /// Registration: the smallest tables among the cluster's switches.
+    SmallestTables(TableSizes),
     /// Next hops: the operator API requests their states.
     NextHops(oneshot::Sender<Vec<v1::NextHop>>),
     /// Lending: the operator API requests the current loans.

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use dmux_p4rt::client::Session;
 use dmux_raft_store::Store;
+use dmux_tables::{GroupTable, Table};
 use dmux_tables::{LanSourceDigest, SuspicionDigest, ViolationDigest};
 use dmux_wire::{DMUX_PORT, WireError};
 use tokio::sync::{mpsc, watch};
@@ -98,6 +99,8 @@ pub(crate) struct ActorChannels {
     pub choices: bool,
     /// Whether the program distinguishes the groups of a server.
     pub group_numbers: bool,
+    /// Whether the program keeps flows, as it must to translate addresses.
+    pub has_flows: bool,
     /// Whether the program reports signs that routers and members have failed.
     pub suspicions: bool,
     pub clock_unit: ClockUnit,
@@ -151,6 +154,12 @@ impl Actor {
         if channels.suspicions {
             store.read(|r| planner.enable_suspicions(r));
         }
+        if !sizes.is_empty() && !sizes.contains_key(&GroupTable::TABLE_ID) {
+            planner.disable_groups();
+        }
+        if let Some(classes) = site::reload::traffic_classes(&sizes, &routing) {
+            store.read(|r| planner.set_traffic_classes(r, classes));
+        }
         if !group_numbers {
             planner.share_member_entries();
         }
@@ -191,6 +200,7 @@ impl Actor {
                 watch_selection_dirty: true,
                 checked_routers_dirty: true,
                 sizes,
+                has_flows: channels.has_flows,
                 switch_clock: None,
                 frames,
                 packet_outs: 0,
@@ -355,6 +365,7 @@ impl Actor {
                 let _ = reply.send(cx.planner.local().clone());
             }
             Input::ShutDown => self.announcement.shut_down(),
+            Input::SmallestTables(sizes) => self.registration.smallest_tables = sizes,
             Input::NextHops(reply) => {
                 let _ = reply.send(self.next_hops.list(cx, &self.observations, now.mono));
             }

@@ -77,6 +77,7 @@ impl SimulatedController {
             sizes: BTreeMap::new(),
             choices: true,
             group_numbers: true,
+            has_flows: true,
             suspicions: false,
             clock_unit: ClockUnit::Micros,
             offered: PeerServices::default(),

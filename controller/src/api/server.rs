@@ -26,6 +26,7 @@ use super::peering::PeersService;
 use super::remote::Remote;
 use super::routers::registry::RegistryService;
 use super::services::{AccessService, DmuxService, GroupsService};
+use super::site::table_sizes;
 use super::status;
 use crate::calls::PeerServices;
 
@@ -55,6 +56,7 @@ impl DmuxService {
         let mut background = JoinSet::new();
         background.spawn(FlowCensusTask::new(&groups).run());
         let service = Arc::new(self);
+        background.spawn(table_sizes::follow(service.clone()));
         background.spawn(status::refresh(service.clone()));
         let groups = Arc::new(groups);
         let settings = SettingsServer::new(SettingsService::new(groups.clone())).max_decoding_message_size(MAX_FILES);

@@ -1,6 +1,5 @@
 //! The Tofino program's port to the controller, which depends on the chip's number of pipes. Ingress has it as a default
-//! action. Egress reaches it by a clone session (P4Runtime §9.5.2) only, and only egress detects that a packet is too big
-//! or that its TTL has expired.
+//! action. Programs of earlier releases also punt in egress, by a clone session (P4Runtime §9.5.2).
 
 use dmux_p4rt::client::{Session, insert, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
@@ -12,7 +11,7 @@ use dmux_p4rt::p4::v1::{
 };
 use dmux_p4rt::{P4Info, bytestring};
 
-/// `CPU_SESSION` of p4src/arch/tna/shell.p4.
+/// `CPU_SESSION` of those programs.
 const SESSION: u32 = 1;
 /// The table without a key whose default action has the port as its parameter.
 const TABLE: &str = "cpu_port";

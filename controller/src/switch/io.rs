@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
 use dmux_api::v1::{DropCount, TableUse};
+use dmux_p4rt::P4Info;
 use dmux_p4rt::client::{Session, SessionError, delete, insert, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{self, CounterData, Index, MeterConfig, MeterEntry, TableEntry};
@@ -129,18 +130,36 @@ pub(crate) async fn delete_incompatible_members(session: &Session, has_group_num
     }
 }
 
+/// Writes the punt rates of these updates to the second meter of the Tofino program (p4src/arch/tna/verdict.p4). To be
+/// called before the updates are written, because only the first meter is read back.
+pub(super) async fn copy_punt_rates(session: &Session, p4info: &P4Info, updates: &[Update]) -> Result<(), String> {
+    let Some(meter) = p4info.meter_named("hop_punt_meter") else { return Ok(()) };
+    let mut copies = Vec::new();
+    for update in updates {
+        if let Update::SetPuntRate(reason, rate) = update {
+            copies.push(set_punt_rate(meter.id, *reason, *rate));
+        }
+    }
+    if copies.is_empty() {
+        return Ok(());
+    }
+
+    let results = session.write(copies).await.map_err(|e| e.to_string())?;
+    results.into_iter().try_for_each(|result| result.map_err(|refused| refused.to_string()))
+}
+
+fn set_punt_rate(meter_id: u32, reason: PuntReason, rate: PuntRate) -> v1::Update {
+    let index = Some(Index { index: reason.code().into() });
+    modify(MeterEntry { meter_id, index, config: Some(meter_config(rate)), ..Default::default() })
+}
+
 fn encode(update: Update) -> v1::Update {
     match update {
         Update::Insert(entry, meter) => insert(complete_entry(entry, meter)),
         Update::Modify(entry, meter) => modify(complete_entry(entry, meter)),
         Update::Delete(entry) => delete(member_keys::encode_key(&entry.key())),
         Update::DeleteForeign(foreign) => delete(without_action(foreign.entry)),
-        Update::SetPuntRate(reason, rate) => modify(MeterEntry {
-            meter_id: meters::PUNT_METER.id,
-            index: Some(Index { index: reason.code().into() }),
-            config: Some(meter_config(rate)),
-            ..Default::default()
-        }),
+        Update::SetPuntRate(reason, rate) => set_punt_rate(meters::PUNT_METER.id, reason, rate),
         Update::InsertFixture(fixture) => insert(static_entities::encode(&fixture)),
         Update::ModifyFixture(fixture) => modify(static_entities::encode(&fixture)),
         Update::DeleteFixture(fixture) => delete(static_entities::encode(&fixture)),

@@ -22,6 +22,7 @@ pub(crate) mod packets;
 pub(crate) mod pipeline;
 pub(crate) mod router_counters;
 pub(crate) mod session;
+pub(crate) mod shaping;
 mod static_entities;
 #[cfg(test)]
 mod tests;

@@ -173,7 +173,7 @@ impl Pipeline {
         }
     }
 
-    /// The Tofino program sends packets to the controller by a clone session, which the controller has to create.
+    /// The controller has to give the Tofino program its CPU port.
     pub(super) fn is_for_tofino(&self) -> bool {
         matches!(self.target, Target::Tofino)
     }

@@ -279,6 +279,11 @@ async fn perform(session: &Session, pipeline: &Pipeline, cpu_port: u16, action: 
             let ids = pipeline.readable_ids();
             plan::Event::ReadBack(io::read_back_where(session, |id| ids.contains(&id)).await.map_err(text))
         }
-        Action::Write(updates) => plan::Event::Written(io::write(session, updates).await),
+        Action::Write(updates) => {
+            plan::Event::Written(match io::copy_punt_rates(session, pipeline.p4info(), &updates).await {
+                Ok(()) => io::write(session, updates).await,
+                Err(why) => Err(why),
+            })
+        }
     })
 }

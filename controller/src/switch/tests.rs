@@ -24,6 +24,7 @@ use dmux_p4rt::tofino::TofinoConfig;
 use dmux_p4rt::{ElectionId, bytestring};
 use dmux_tables::internal::{Prefix, RouterAction, RouterIndex, RouterKey, SourceGuardAction, SourceGuardKey};
 use dmux_wire::ProtocolId;
+use dmux_wire::PuntReason;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::net::TcpListener;
@@ -346,4 +347,16 @@ async fn each_table_of_counters_is_read_once() {
     assert_eq!(counters.values().map(|packets| packets.sent).collect::<Vec<_>>(), [7; 16]);
     assert_eq!(others, 4);
     assert_eq!(stratum.0.lock().reads, 2);
+}
+
+#[tokio::test]
+async fn the_second_punt_meter_of_tofino_gets_the_rates() {
+    let pipeline = Pipeline::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tofino-configs/gateway")).unwrap();
+    let (_stratum, session) = connected().await;
+    let updates = [Update::SetPuntRate(PuntReason::TooBig, crate::site::PuntRate { per_second: 7, burst: 3 })];
+    io::copy_punt_rates(&session, pipeline.p4info(), &updates).await.unwrap();
+
+    let meter = pipeline.p4info().meter_named("hop_punt_meter").unwrap().id;
+    let cells = session.read_meter(meter, Some(PuntReason::TooBig.code().into())).await.unwrap();
+    assert_eq!(cells[0].config.as_ref().map(|config| (config.pir, config.pburst)), Some((7, 3)));
 }

@@ -29,6 +29,13 @@ pub(crate) fn configuration(mut dmux: Command, gateway: &Gateway) -> anyhow::Res
     for lan in lans.into_iter().flatten() {
         complete(lan, &site["access_links"][0]);
     }
+
+    let ports = file.get_mut("site").and_then(|site| site.get_mut("ports")?.as_array_mut());
+    for port in ports.into_iter().flatten().filter_map(Value::as_table_mut) {
+        if let Some(rate) = gateway.port_rates.get(&port["number"].clone().try_into()?) {
+            port.insert("rate".into(), rate.to_string().into());
+        }
+    }
     Ok(toml::to_string(&file)?)
 }
 

@@ -1,5 +1,6 @@
 //! Gateways, their hosts and the links between them. Nothing here starts a daemon.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -41,6 +42,7 @@ pub struct Gateway {
     pub config: ConfigBuilder,
     /// Prefixes of the gateway and its hosts, which other gateways route to it.
     prefixes: Vec<String>,
+    pub(crate) port_rates: BTreeMap<u16, u64>,
 }
 
 impl Gateway {
@@ -55,7 +57,18 @@ impl Gateway {
         let config =
             ConfigBuilder::default().set("data", format!("controller{id}")).listen(raft, api, switch.p4runtime);
         let prefixes = vec![format!("{address}/32")];
-        Ok(Self { id, name: name.to_owned(), address, mac, raft, api, switch, config, prefixes })
+        Ok(Self {
+            id,
+            name: name.to_owned(),
+            address,
+            mac,
+            raft,
+            api,
+            switch,
+            config,
+            prefixes,
+            port_rates: BTreeMap::new(),
+        })
     }
 
     /// Changes the controller's configuration.
@@ -105,6 +118,11 @@ impl Gateway {
     fn add_neighbour(&mut self, port: u16, device: &dyn Display, name: &str, mac: MacAddr, prefixes: &[String]) {
         self.switch.add_port(port, device);
         self.config = std::mem::take(&mut self.config).neighbour(port, self.mac, name, mac, prefixes);
+    }
+
+    /// Sets the rate of the line behind a port, in bit/s.
+    pub fn set_port_rate(&mut self, port: u16, rate: u64) {
+        self.port_rates.insert(port, rate);
     }
 
     /// Adds the access LAN with these numbers and devices as its ports.

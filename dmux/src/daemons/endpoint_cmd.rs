@@ -1,5 +1,6 @@
 //! `dmux endpoint`: an endpoint on an access LAN, with metalinks to metanets.
 
+mod multipoint;
 mod sockets;
 mod status;
 
@@ -66,6 +67,10 @@ pub struct EndpointArgs {
     /// Exchange the packets of a metanet with a program on this machine, one in each UDP datagram: 41=udp:LOCAL>REMOTE.
     #[arg(long, value_name = "PROTOCOL[:PROVIDER]=LINK", requires = "connect")]
     carry: Vec<Carry>,
+    /// Exchange the packets of a metanet with the other hosts of the LAN, best effort and without a lease, for a program on
+    /// this machine: 41=udp:LOCAL>REMOTE. Each datagram begins with the 6 bytes of the other host's MAC address.
+    #[arg(long, value_name = "PROTOCOL[:PROVIDER]=LINK", conflicts_with = "packets")]
+    multipoint: Option<Carry>,
     /// Service address of the dmux network, or its name, to which packets are tunnelled while there is no metalink, or
     /// it does not answer. The port is 51700 unless given.
     #[arg(long, value_name = "ADDRESS[:PORT]", requires = "packets", value_parser = network_address)]
@@ -168,6 +173,9 @@ impl EndpointArgs {
     }
 
     fn port(&self) -> anyhow::Result<(AccessPort, MacAddr)> {
+        if let Some(mac) = self.mac {
+            ensure!(!mac.is_multicast() && mac != MacAddr::ZERO, "--mac {mac}: this is not a unicast address");
+        }
         match (&self.interface, self.link, self.mac) {
             (Some(name), _, mac) => {
                 let interface = Interface::open(name).context("--interface")?;
@@ -185,6 +193,9 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     if let Some(EndpointCommand::Status { output }) = args.command {
         return status::show(output).await;
     }
+    if let Some(carry) = args.multipoint {
+        return multipoint::run(&args, carry).await;
+    }
     let wanted = args.wanted()?;
     let monitor = EndpointMonitor::start(&args);
     if args.sockets.are_enabled() && wanted.is_empty() {
@@ -200,7 +211,6 @@ pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
         None => None,
     };
     let (port, mac) = args.port()?;
-    ensure!(!mac.is_multicast() && mac != MacAddr::ZERO, "--mac {mac}: this is not a unicast address");
     let files = args.files(mac);
     let credentials = files.as_ref().map(Files::load).transpose()?;
     let looks_only = wanted.is_empty();

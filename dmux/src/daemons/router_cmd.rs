@@ -2,6 +2,7 @@
 
 mod built_in;
 mod forwarding;
+mod metalink;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
@@ -41,6 +42,8 @@ pub use built_in::{BuiltInRouter, RegistrationArgs, neighbour_rows};
 /// Choose what happens to the clients' packets: --tun (the kernel routes IPv6), --socket (a program of yours handles
 /// them) or --echo (for tests).
 #[derive(Debug, Args)]
+// The group shows whether the options are given. clap leaves it empty in a struct that flattens another.
+#[group(args = ["address"])]
 pub struct RouterArgs {
     /// IPv4 address of the router. Its certificate must contain it.
     #[arg(long)]
@@ -124,6 +127,8 @@ pub struct RouterArgs {
     /// it, --echo answers at every address, and multicast requests from the 6to4 address of --address.
     #[arg(long, value_name = "ADDRESS", requires = "echo")]
     echo_address: Option<Ipv6Addr>,
+    #[command(flatten)]
+    metalinks: metalink::MetalinkArgs,
 }
 
 /// A value of `--peer`.
@@ -181,7 +186,9 @@ impl RouterArgs {
 }
 
 /// Runs `dmux router` until SIGTERM or SIGINT.
-pub async fn run(args: RouterArgs) -> anyhow::Result<()> {
+pub async fn run(mut args: RouterArgs) -> anyhow::Result<()> {
+    ensure!(args.link.is_none() || args.metalinks == Default::default(), "--link: metalinks need the kernel's network");
+    args.port = args.metalinks.port(args.port);
     let own = RouterState::new(&args)?;
     let router = SocketAddrV4::new(args.address, args.port);
     if let (Some(link), Some(mac), Some(gateway_mac)) = (args.link, args.mac, args.gateway_mac) {
@@ -189,7 +196,11 @@ pub async fn run(args: RouterArgs) -> anyhow::Result<()> {
             .with_context(|| format!("--link {link}: is the local address this machine's, and its port free?"))?;
         serve(&args, own, transport).await
     } else {
-        serve(&args, own, bind(&args).await?).await
+        let transport = bind(&args).await?;
+        if args.metalinks.interface.is_none() {
+            return serve(&args, own, transport).await;
+        }
+        metalink::around(&args, transport, async |transport| serve(&args, own, transport).await).await
     }
 }
 
@@ -201,6 +212,10 @@ async fn bind(args: &RouterArgs) -> anyhow::Result<UdpTransport> {
              switch with --link)"
         )
     })?;
+    let transport = match args.metalinks.metalink_dscp {
+        Some(dscp) => transport.with_metalink_dscp(dscp).context("--metalink-dscp")?,
+        None => transport,
+    };
     let transport = if args.no_offload { transport.one_by_one() } else { transport };
     let transport = if args.tun.is_some() { transport.with_fragments() } else { transport };
     Ok(if args.fragments { transport.with_all_fragments() } else { transport })

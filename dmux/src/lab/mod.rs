@@ -109,10 +109,13 @@ pub struct LabArgs {
     /// Kill a gateway of --internet this many more times, and check how long packets are lost.
     #[arg(long, value_name = "TIMES", requires = "internet", default_value_t = 0)]
     repeat: u32,
-    /// Run another lab: two metalinks and best-effort traffic share an access link of 100 Mbit/s. Measures the rates
-    /// for a minute and draws them.
+    /// Run another lab: two metalinks and best-effort traffic share an access link of 100 Mbit/s, or 10 with BMv2.
+    /// Measures the rates for a minute and draws them.
     #[arg(long, conflicts_with = "pcap")]
     metalinks: bool,
+    /// In --metalinks, let the hosts send to the gateway, through an Ethernet switch with 802.1p priorities.
+    #[arg(long, requires = "metalinks")]
+    from_hosts: bool,
     /// Run --metalinks for a fifth of the time.
     #[arg(long, requires = "metalinks")]
     quick: bool,
@@ -148,7 +151,6 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     }
     anyhow::ensure!(args.protocol != Some(ProtocolId(0)), "--protocol 0: protocol numbers start at 1");
     if args.switch != Switches::Embedded {
-        anyhow::ensure!(!args.metalinks, "--metalinks needs the embedded switch: BMv2's queues do not share a link");
         SwitchKind::CabledBmv2.check()?;
     }
     let privileges = if args.protocol.is_some() { Privileges::highest() } else { Privileges::UserNamespace };
@@ -181,7 +183,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     let is_json = args.json || args.output == Format::Json;
     let mut report = Report::new(is_json);
     if args.metalinks {
-        let mut site = metalinks::run(&mut report, &dir, &args.svg, args.quick).await?;
+        let setup = metalinks::Setup { is_bmv2: args.switch != Switches::Embedded, from_hosts: args.from_hosts };
+        let mut site = metalinks::run(&mut report, &dir, &args.svg, setup, args.quick).await?;
         if is_json {
             print_line(report.json()?)?;
         }

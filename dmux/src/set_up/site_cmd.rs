@@ -2,6 +2,7 @@
 
 mod comments;
 mod package;
+mod queues;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -51,7 +52,9 @@ pub struct SiteArgs {
 enum SiteCommand {
     /// Write a controller's configuration, and print the commands that start the switch and the controller. Port 1 of
     /// the switch is a network interface of this machine.
-    New(NewArgs),
+    New(Box<NewArgs>),
+    /// Print the `tc` commands that give metalinks priority on the interfaces of BMv2. `dmux switch` needs none.
+    Queues(queues::QueuesArgs),
 }
 
 #[derive(Debug, Args)]
@@ -130,7 +133,10 @@ impl FromStr for NextHop {
 
 /// Runs `dmux site`.
 pub fn run(args: SiteArgs) -> anyhow::Result<()> {
-    let SiteCommand::New(args) = args.command;
+    let args = match args.command {
+        SiteCommand::New(args) => *args,
+        SiteCommand::Queues(args) => return queues::run(&args),
+    };
     ensure!(
         args.name.chars().all(dmux_wire::text::is_printable),
         "--name {:?}: use printable characters only",

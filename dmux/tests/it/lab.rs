@@ -117,3 +117,23 @@ fn the_labs_hold_on_bmv2() {
         steps_of(&[lab, "--switch", "bmv2"]);
     }
 }
+
+/// Only the order of the rates is checked, because the lab's own bound of 1 % needs an idle machine.
+fn metalinks_precede_legacy_traffic(switch: &str) {
+    let _processors = reserve_processors();
+    for direction in [None, Some("--from-hosts")] {
+        let lab = ["lab", "--metalinks", "--quick", "--json", "--svg", "/dev/null", "--switch", switch];
+        let output = Command::new(DMUX).args(lab).args(direction).output().unwrap();
+        let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+        let rates = &document["steps"][2]["measured"]["windows"][2]["mbps"];
+        let [first, second, one, other] = [0, 1, 2, 3].map(|n| rates[n].as_f64().unwrap());
+        // They have 45 % of the link. Without priority, they would get 18 %.
+        assert!(first < second && first + second > (one + other) / 2.0 && one + other > 0.0, "{direction:?}: {rates}");
+    }
+}
+
+#[test]
+#[ignore = "needs simple_switch_grpc"]
+fn the_lab_of_metalinks_runs_in_both_directions_on_both_switches() {
+    ["embedded", "bmv2"].into_iter().for_each(metalinks_precede_legacy_traffic);
+}

@@ -1,8 +1,5 @@
 //! Unused capacity of a short-term metalink is lent to another, through the embedded switch, the controller and `dmux
 //! endpoint`.
-//!
-//! The rates are so low that a meter's smallest burst lasts a third of a second. At megabits it lasts 20 ms, and a
-//! metalink on a busy machine uses too little of its loan to keep it.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -34,9 +31,9 @@ impl Flood {
         let thread = std::thread::spawn(move || {
             while goes.load(Ordering::Relaxed) {
                 for _ in 0..4 {
-                    socket.send_to(&[0; 64], endpoint).expect("sent");
+                    socket.send_to(&[0; 1250], endpoint).expect("sent");
                 }
-                std::thread::sleep(Duration::from_millis(8));
+                std::thread::sleep(Duration::from_millis(1));
             }
         });
         Self(going, Some(thread))
@@ -54,8 +51,8 @@ impl Drop for Flood {
 fn unused_capacity_is_lent_until_it_is_needed() {
     let _processors = reserve_processors();
     let mut gateway = Gateway::start_access();
-    gateway.run("access-link put --gateway 1 --name lan --capacity 70k --lend-unused");
-    gateway.run("metanet create --protocol 41 --name video --admit-up-to 70k");
+    gateway.run("access-link put --gateway 1 --name lan --capacity 7M --lend-unused");
+    gateway.run("metanet create --protocol 41 --name video --admit-up-to 7M");
     let user = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     let own = user.local_addr().expect("an address");
     let [to_first, to_second] = free_addresses(2)[..] else { panic!("two addresses") };
@@ -65,27 +62,27 @@ fn unused_capacity_is_lent_until_it_is_needed() {
         has(&endpoint, "it is connected", |_| true);
         endpoint
     };
-    let first = endpoint(1, "first", "41@20k", to_first);
-    let second = endpoint(2, "second", "41@10k", to_second);
+    let first = endpoint(1, "first", "41@2M", to_first);
+    let second = endpoint(2, "second", "41@1M", to_second);
 
     let _busy = Flood::start(to_second, &user);
-    has(&second, "all that the first leaves", |rate| rate == 70_000);
+    has(&second, "all that the first leaves", |rate| rate == 7_000_000);
     wait("the switch has it", || {
         let wide = gateway.run("get metalinks -o wide");
-        let says = |line: &str| [" 10 kbit/s ", " 60 kbit/s ", " 70 kbit/s "].iter().all(|rate| line.contains(rate));
+        let says = |line: &str| [" 1 Mbit/s ", " 6 Mbit/s ", " 7 Mbit/s "].iter().all(|rate| line.contains(rate));
         wide.lines().any(says).then_some(())
     });
     let capacity: Value = serde_json::from_str(&gateway.run("get capacity -o json")).expect("JSON");
-    assert_eq!((&capacity[0]["lent"], &capacity[0]["short_promised"]), (&60_000.into(), &30_000.into()));
+    assert_eq!((&capacity[0]["lent"], &capacity[0]["short_promised"]), (&6_000_000.into(), &3_000_000.into()));
 
     // Loans do not count when a claim is checked.
     let claim = format!("metalink claim --gateway 1 --link lan --port 2 --mac {} --protocol 41", host_mac(9));
-    let said = gateway.run(&format!("{claim} --rate 10k --lease long"));
-    assert!(said.contains("10 kbit/s") && !said.contains("not in the switch"), "{said}");
-    has(&second, "what is left", |rate| rate == 60_000);
+    let said = gateway.run(&format!("{claim} --rate 1M --lease long"));
+    assert!(said.contains("1 Mbit/s") && !said.contains("not in the switch"), "{said}");
+    has(&second, "what is left", |rate| rate == 6_000_000);
 
     // The first endpoint needs its own rate and more, so both are limited in proportion to their promised rates.
     let _back = Flood::start(to_first, &user);
-    has(&second, "its share", |rate| rate == 20_000);
-    has(&first, "its share", |rate| rate == 40_000);
+    has(&second, "its share", |rate| rate == 2_000_000);
+    has(&first, "its share", |rate| rate == 4_000_000);
 }

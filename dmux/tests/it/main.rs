@@ -50,6 +50,7 @@ mod peers;
 mod ping;
 mod programs;
 mod protocols;
+mod real_lan;
 mod registry;
 mod rejoin;
 mod reload;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dmux_wire::control::{Domain, RefusalCode};
 use dmux_wire::metalink::{self, Attach, AttachBody, Discover, Kind, MetanetId, Offer, Refused};
-use dmux_wire::{MLI_DISCOVERY, MacAddr};
+use dmux_wire::{MLI_DISCOVERY, MacAddr, Substrate};
 use ed25519_dalek::Signer;
 
 use super::connection::{Connection, GatewayState, StepContext};
@@ -38,6 +38,8 @@ pub struct EndpointCore {
     idle_after: Duration,
     /// Deadline for the answers to releases.
     release_deadline: Option<Duration>,
+    /// Its metaframes begin with a shim and an origin header.
+    pub(crate) is_router: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl EndpointCore {
             last_answer: Duration::ZERO,
             idle_after: Duration::ZERO,
             release_deadline: None,
+            is_router: false,
         }
     }
 
@@ -179,7 +182,7 @@ impl EndpointCore {
     }
 
     fn handle_frame(&mut self, now: Now, frame: &[u8], out: &mut Vec<Action>) -> Option<()> {
-        let incoming = Incoming::parse(frame, self.config.mac)?;
+        let incoming = Incoming::parse(frame, self.config.mac).filter(|incoming| !incoming.has_shim)?;
         if incoming.mli == MLI_DISCOVERY {
             let decoded = metalink::decode(incoming.payload).ok()?;
             self.handle_discovery_answer(now, incoming.src, decoded.nonce, decoded.kind.ok()?, out);
@@ -379,12 +382,13 @@ impl EndpointCore {
         if payload.len() > mtu {
             return Err(NotSent::TooLong { mtu });
         }
-        Ok(frames::metaframe(gateway, self.config.mac, held.mli, payload))
+        Ok(frames::metaframe(gateway, self.config.mac, Substrate { mli: held.mli, shim: self.is_router }, payload))
     }
 
     /// The metaframe in a frame from the gateway, and the number of its connection.
     pub fn delivered<'a>(&self, frame: &'a [u8]) -> Option<(usize, &'a [u8])> {
-        let incoming = Incoming::parse(frame, self.config.mac)?;
+        let incoming =
+            Incoming::parse(frame, self.config.mac).filter(|incoming| incoming.has_shim == self.is_router)?;
         self.gateway.as_ref().filter(|gateway| is_from(gateway, &incoming))?;
         let n = (0..self.connections.len()).find(|&n| self.held(n).is_some_and(|held| held.mli == incoming.mli))?;
         Some((n, incoming.payload))

@@ -16,6 +16,8 @@ pub(super) struct Incoming<'a> {
     pub(super) vid: Option<u16>,
     /// MLI of the metalink.
     pub(super) mli: u32,
+    /// A shim follows, as between a gateway and a router.
+    pub(super) has_shim: bool,
     /// Bytes after the substrate header.
     pub(super) payload: &'a [u8],
 }
@@ -29,14 +31,13 @@ impl<'a> Incoming<'a> {
         }
         let (Substrate { mli, shim }, payload) = Substrate::parse(rest).ok()?;
         let vid = header.vlan.map(|vlan| vlan.vid);
-        // Shims are only used between gateways and IPvN routers.
-        (!shim).then_some(Self { src: header.src, vid, mli, payload })
+        Some(Self { src: header.src, vid, mli, has_shim: shim, payload })
     }
 }
 
 /// A message on MLI 0.
 pub(super) fn discovery(own: MacAddr, to: MacAddr, nonce: u64, kind: &Kind) -> Vec<u8> {
-    let mut frame = frame(own, to, None, MLI_DISCOVERY, &message(nonce, kind));
+    let mut frame = frame(own, to, None, Substrate::new(MLI_DISCOVERY), &message(nonce, kind));
     if to == MacAddr::BROADCAST {
         frame.resize(frame.len().max(DISCOVER_LEN), 0);
     }
@@ -45,12 +46,12 @@ pub(super) fn discovery(own: MacAddr, to: MacAddr, nonce: u64, kind: &Kind) -> V
 
 /// A message on the control MLI.
 pub(super) fn request(gateway: &Offer, own: MacAddr, nonce: u64, kind: &Kind) -> Vec<u8> {
-    metaframe(gateway, own, gateway.control_mli, &message(nonce, kind))
+    metaframe(gateway, own, Substrate::new(gateway.control_mli), &message(nonce, kind))
 }
 
-pub(super) fn metaframe(gateway: &Offer, own: MacAddr, mli: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn metaframe(gateway: &Offer, own: MacAddr, header: Substrate, payload: &[u8]) -> Vec<u8> {
     let vlan = Vlan { pcp: gateway.provisioned_pcp, dei: false, vid: gateway.provisioned_vid };
-    frame(own, gateway.gateway_mac, Some(vlan), mli, payload)
+    frame(own, gateway.gateway_mac, Some(vlan), header, payload)
 }
 
 /// The metaframe in a frame that [`metaframe`] has made.
@@ -65,10 +66,10 @@ fn message(nonce: u64, kind: &Kind) -> Vec<u8> {
     metalink::encode(nonce, kind).unwrap_or_default()
 }
 
-fn frame(src: MacAddr, dst: MacAddr, vlan: Option<Vlan>, mli: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn frame(src: MacAddr, dst: MacAddr, vlan: Option<Vlan>, header: Substrate, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(payload.len() + 22);
     Ethernet { dst, src, vlan, ether_type: ethernet::SUBSTRATE }.emit(&mut frame);
-    Substrate::new(mli).emit(&mut frame);
+    header.emit(&mut frame);
     frame.extend(payload);
     frame
 }

@@ -23,14 +23,14 @@ pub enum AccessPort {
 }
 
 impl AccessPort {
-    async fn send(&self, frame: &[u8]) -> io::Result<()> {
+    pub(super) async fn send(&self, frame: &[u8]) -> io::Result<()> {
         match self {
             Self::Interface(interface) => interface.send(frame).await,
             Self::Link(link) => link.send(frame).await,
         }
     }
 
-    async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Interface(interface) => interface.receive(buffer).await,
             Self::Link(link) => link.receive(buffer).await,

@@ -19,6 +19,7 @@ mod core;
 mod daemon;
 mod frames;
 mod lan;
+pub mod multipoint;
 mod request;
 mod shaper;
 

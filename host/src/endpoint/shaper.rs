@@ -7,6 +7,8 @@ use std::time::Duration;
 const MAX_WAITING: usize = 256 * 1024;
 /// Maximum lead over the rate, which makes up for the timer's granularity. A gateway's meter allows more.
 const BURST: Duration = Duration::from_millis(5);
+/// Time of a stall that a queue makes up for. With [`BURST`] it stays below the 20 ms of the first gateways' meters.
+const CATCH_UP: Duration = Duration::from_millis(12);
 const NANOS: u128 = 1_000_000_000;
 
 /// A queue that is drained at a rate (virtual scheduling algorithm, ITU-T I.371). Pure.
@@ -18,6 +20,8 @@ pub struct Shaper {
     free: Duration,
     waiting: VecDeque<Vec<u8>>,
     bytes: usize,
+    /// Frames were still waiting after the last one left.
+    is_backlogged: bool,
 }
 
 impl Shaper {
@@ -46,7 +50,9 @@ impl Shaper {
         self.bytes -= frame.len();
         let nanos = frame.len() as u128 * 8 * NANOS / u128::from(self.rate);
         let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        self.free = self.free.max(now).saturating_add(takes);
+        let earliest = if self.is_backlogged { now.saturating_sub(CATCH_UP) } else { now };
+        self.free = self.free.max(earliest).saturating_add(takes);
+        self.is_backlogged = !self.waiting.is_empty();
         Some(frame)
     }
 
@@ -121,5 +127,17 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_queue_keeps_its_rate_through_stalls() {
+        let mut shaper = Shaper::default();
+        shaper.set_rate(8_000_000);
+        let mut sent = 0;
+        for ms in (0..=1500).step_by(15) {
+            while shaper.push(vec![0; 1000]) {}
+            sent += std::iter::from_fn(|| shaper.pop(Duration::from_millis(ms))).count();
+        }
+        assert_eq!(sent, 1500 + 6);
     }
 }

@@ -12,6 +12,7 @@ mod core;
 mod daemon;
 mod encryption;
 pub mod ipv6;
+pub mod metalink;
 mod peer_list;
 mod relay;
 mod sequence;

@@ -17,6 +17,7 @@
 #define PARSER_CHECKSUMS Checksum() ipv4_checksum; Checksum() udp_checksum;
 
 #define PARSED_IPV4(HDR, META) ipv4_checksum.add(HDR.ipv4); META.checksum_failed = ipv4_checksum.verify(); \
+    META.arch.dscp_ecn = HDR.ipv4.dscp_ecn; \
     if (is_egress) { udp_checksum.subtract({ HDR.ipv4.total_len, HDR.ipv4.src, HDR.ipv4.dst }); }
 
 #define PARSED_UDP(HDR, META) if (is_egress) { \

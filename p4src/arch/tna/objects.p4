@@ -49,16 +49,6 @@ control MeterDiscovery(inout metadata_t meta) {
 /* Stored as a negative value, because an action can subtract a field from its argument but not the reverse. */
 #define KEEP_IDLE(META, IDLE) META.idle_left = IDLE - META.arch.now
 
-control CountDrop(in metadata_t meta) {
-    @name(".drops")
-    @id(COUNTER_DROPS)
-    Counter<bit<64>, bit<8>>(DROP_REASONS, CounterType_t.PACKETS_AND_BYTES) drops;
-
-    apply {
-        drops.count((bit<8>)meta.drop_reason);
-    }
-}
-
 control PuntMeter(inout metadata_t meta) {
     @name(".punt_meter")
     @id(METER_PUNT)
@@ -103,23 +93,41 @@ control ClientPresence(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-/* Counted in egress, because ingress has no room. */
-control CountRxRed(inout metadata_t meta) {
+/* Empty, because a frame's length is not available in ingress. */
+control CheckFrameLength(in headers_t hdr, inout metadata_t meta) {
+    apply { }
+}
+
+/* A metaframe is recirculated and enters again as a tunnelled packet. Egress adds the frame's length to the length
+ * fields. */
+control EnterTunnel(inout headers_t hdr, inout metadata_t meta) {
+    Normalise() normalise;
+
     apply {
-        meta.arch.red = RED_RX;
+        normalise.apply(hdr, meta);
+    }
+}
+
+/* The counters are in the last stages (CountRed), because earlier ones have no memory left. */
+control CountRxRed(inout headers_t hdr, inout metadata_t meta) {
+    apply {
+        meta.arch.rx_red = true;
+        /* The group bit, which no endpoint's address has, keeps the colour for the second pass. */
+        hdr.ethernet.src[40:40] = 1;
     }
 }
 
 control CountTxRed(inout metadata_t meta) {
     apply {
-        meta.arch.red = RED_TX;
+        meta.arch.tx_red = true;
     }
 }
 
 control CountRed(in metadata_t meta) {
+    /* Cells of half the width, which the driver extends: a larger counter cannot share its stage with a meter. */
     @name(".metalink_rx_red")
     @id(COUNTER_METALINK_RX_RED)
-    Counter<bit<64>, bit<15>>(METALINK_RX_CELLS, CounterType_t.PACKETS_AND_BYTES) metalink_rx_red;
+    Counter<bit<32>, bit<15>>(METALINK_RX_CELLS, CounterType_t.PACKETS_AND_BYTES) metalink_rx_red;
 
     @name(".metalink_tx_red")
     @id(COUNTER_METALINK_TX_RED)
@@ -133,9 +141,8 @@ control CountRed(in metadata_t meta) {
         metalink_tx_red.count(meta.cell[13:0]);
     }
 
-    /* In a late stage, because earlier ones have no memory left. */
     @hidden
-    @stage(11)
+    @stage(10)
     table red_rx {
         actions = { count_rx; }
         const default_action = count_rx();
@@ -143,7 +150,7 @@ control CountRed(in metadata_t meta) {
     }
 
     @hidden
-    @stage(10)
+    @stage(11)
     table red_tx {
         actions = { count_tx; }
         const default_action = count_tx();
@@ -151,10 +158,11 @@ control CountRed(in metadata_t meta) {
     }
 
     apply {
-        if (meta.arch.red == RED_TX) {
-            red_tx.apply();
-        } else if (meta.arch.red == RED_RX) {
+        if (meta.arch.rx_red) {
             red_rx.apply();
+        }
+        if (meta.arch.tx_red) {
+            red_tx.apply();
         }
     }
 }
@@ -216,27 +224,6 @@ control StampProbe(inout headers_t hdr, in metadata_t meta, in bit<48> now) {
             hdr.probe.t_reflect_out = 0;
         }
     }
-}
-
-/* Compares the destination address in two steps, because the hardware compares four bytes at once. */
-control Addressee(in headers_t hdr, inout metadata_t meta) {
-    apply {
-        if (meta.mac_difference[47:16] == 0) {
-            if (meta.mac_difference[15:0] == 0) {
-                meta.arch.for_us = true;
-            }
-        }
-        if (hdr.ethernet.dst[47:16] == 0xFFFFFFFF) {
-            if (hdr.ethernet.dst[15:0] == 0xFFFF) {
-                meta.arch.broadcast = true;
-            }
-        }
-    }
-}
-
-/* Empty: anycast groups are not supported (shell.p4). */
-control GroupRewrite(inout headers_t hdr, inout metadata_t meta) {
-    apply { }
 }
 
 #endif

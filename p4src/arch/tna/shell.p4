@@ -1,25 +1,25 @@
-/* The gateway for Tofino (TNA), as p4c compiles it. Ingress selects the port and leaves the frame unchanged; its
- * results travel in front of the frame (bridge_h) to egress, which has the verdict and all rewriting.
- * 
- *   parser ─▶ lookups ─▶ decisions ─▶ route ─▶ deparser ─▶ queue ─▶ parser ─▶ CheckHop ─▶ Verdict ─▶ stamp ─▶ deparser
- *     ▲                                                            └─▶ lengths ─▶ loopback ───┐
- *     └───────────────────────────────────────────────────────────────────────────────────────┘ */
+/* The gateway for Tofino (TNA), as p4c compiles it. Ingress decides and drops, and leaves the frame unchanged; its
+ * results travel in front of the frame (bridge_h) to egress, which has all rewriting.
+ *
+ *   parser ─▶ lookups ─▶ decisions ─▶ route ─▶ Verdict ─▶ deparser ─▶ queue ─▶ parser ─▶ Rewrite ─▶ stamp ─▶ deparser
+ *     ▲                                                                          └─▶ lengths ─▶ loopback ─┐
+ *     └───────────────────────────────────────────────────────────────────────────────────────────────────┘ */
 
 #include <core.p4>
 #include <tna.p4>
+
+#include "../../include/way.p4"
 
 /* The PCIe port of the switch's CPU on chips with up to two pipes, and on chips with more. The controller sets the one in
  * use (CpuPort). */
 const bit<9> CPU_PORT_2 = 192;
 const bit<9> CPU_PORT_4 = 320;
-/* Recirculation port. Dropped frames go there too, so that egress counts them; egress does not recirculate them. */
+/* Recirculation port of metaframes. */
 const bit<9> LOOPBACK_PORT = 68;
 
-/* Mirror session of packets that egress sends to the controller after ingress has chosen another port. */
-const bit<10> CPU_SESSION = 1;
-const bit<3> MIRROR_CPU = 1;
-/* First byte of a mirrored copy, in place of bridge_h.path. */
-const bit<8> MIRRORED = 0xFF;
+/* Values of bridge_h.path for a frame to the controller, and for one that its next hop cannot take. */
+const bit<8> PUNTED = 0xFE;
+const bit<8> REFUSED = 0xFF;
 
 /* Type of lengths that are subtracted from each other. No frame on Tofino has 2^15 bytes. */
 typedef bit<16> length_t;
@@ -30,11 +30,6 @@ typedef bit<16> length_t;
 
 typedef bit<8> color_t;
 const color_t COLOR_RED = 3;
-
-typedef egress_intrinsic_metadata_for_deparser_t intrinsic_t;
-
-const bit<2> RED_RX = 1;
-const bit<2> RED_TX = 2;
 
 const bit<3> DIGEST_VIOLATION = 1;
 const bit<3> DIGEST_LAN_SOURCE = 2;
@@ -93,9 +88,30 @@ const bit<3> DIGEST_LAN_SOURCE = 2;
 @pa_no_overlay("ingress", "meta.arch.member")
 @pa_no_overlay("ingress", "meta.routed")
 @pa_no_overlay("ingress", "meta.length")
+@pa_no_overlay("ingress", "meta.hop.room")
+@pa_no_overlay("ingress", "hdr.bridge.path")
+@pa_no_overlay("ingress", "hdr.bridge.punt_reason")
+@pa_container_size("ingress", "hdr.bridge.path", 8)
+@pa_container_size("ingress", "hdr.bridge.punt_reason", 8)
+@pa_no_overlay("ingress", "ig_intr_md_for_dprsr.drop_ctl")
+@pa_no_overlay("ingress", "ig_intr_md_for_tm.qid")
+@pa_container_size("ingress", "meta.router", 32)
+@pa_container_size("ingress", "meta.leaving", 32)
+@pa_container_size("ingress", "meta.endpoint", 32)
+@pa_solitary("ingress", "meta.set")
+@pa_solitary("ingress", "meta.learning")
+@pa_solitary("ingress", "meta.service_fault")
+@pa_solitary("ingress", "meta.arch.first_proxied")
+@pa_solitary("ingress", "meta.arch.tx_red")
+@pa_no_pack("ingress", "meta.drop_reason", "meta.ipv4_fault")
+@pa_solitary("ingress", "meta.link_fault")
+@pa_solitary("ingress", "meta.demux_fault")
+@pa_solitary("ingress", "meta.returner_fault")
+@pa_solitary("ingress", "meta.endpoint_fault")
+@pa_solitary("ingress", "meta.arch.has_groups")
+@pa_solitary("ingress", "ig_intr_md_for_dprsr.drop_ctl")
 struct arch_metadata_t {
     bit<16> parser_error;
-    bit<16> port_difference;
     /* The frame's destination is the port's MAC address, or the broadcast address. */
     bool for_us;
     bool broadcast;
@@ -106,10 +122,29 @@ struct arch_metadata_t {
     /* Port to the controller. */
     bit<9> cpu_port;
     bit<3> digest_type;
-    bit<2> red;
-    /* Mirror session of the copy for the controller. */
-    bit<10> session;
-    bit<8> mirrored;
+    bit<8> dscp_ecn;
+    bool rx_red;
+    bool tx_red;
+    /* The packet is in a tunnel, or is an ICMP error, and the next fields are those of the packet inside. */
+    bool is_tunnel;
+    bool is_error;
+    bit<32> client;
+    bit<32> group_address;
+    bit<8> protocol;
+    bit<16> group_port;
+    /* The other end of that tunnel, and whether it is a gateway. */
+    bit<32> peer;
+    bool from_proxy;
+    /* The address has groups, and the packet is for one of them. */
+    bool has_groups;
+    bool for_group;
+    /* The halves of the client's hash, then its buckets (MemberBucket of select_member.p4). */
+    bit<16> bucket;
+    bit<16> proxied_bucket;
+    bit<16> first_proxied;
+    /* The group's number in the table member. */
+    bit<16> group;
+    Way way;
     /* UDP checksum without the fields that may be rewritten. */
     bit<16> udp_residual;
 }
@@ -124,7 +159,7 @@ struct arch_metadata_t {
 
 /* Results of ingress that egress needs. */
 header bridge_h {
-    bit<8> path;
+    bit<8> pad3;
     bit<24> mli;
     bit<16> ingress_port;
     bit<48> t_in;
@@ -133,47 +168,45 @@ header bridge_h {
     bit<16> new_src_port;
     bit<16> new_dst_port;
     bit<16> service_index;
+    bit<8> path;
     PuntReason punt_reason;
-    DropReason drop_reason;
+    bit<6> dscp;
     bit<1> pad;
-    bit<15> cell;
-    bit<3> pad2;
-    bit<2> red;
-    bit<1> routed;
+    bit<1> marked;
+    bit<5> pad2;
+    bit<1> from_proxy;
     bit<1> to_metalink;
     bit<1> from_metalink;
-}
-
-header mirrored_h {
-    bit<8> kind;
 }
 
 /* The parser finds the path of a metaframe when it is recirculated. */
 #define SET_PATH(META, PATH)
 #define STAGE(N) @stage(N)
+/* A table of two stages, with so many entries in the first. */
+#define FIRST_STAGES(ENTRIES) @stage(0, ENTRIES) @stage(1)
 /* The length of a frame is not available in ingress. */
 #define CUT_OFF(META) false
 #define FOR_US(META) META.arch.for_us
 #define BROADCAST(HDR, META) META.arch.broadcast
-/* The path by service, known before admission. */
-#define SERVED(META) META.path = META.service_path;
-#define FROM_CPU(HDR, META) HDR.packet_out.isValid()
-#define NO_WAY_OUT(PORT) (PORT == 192 || PORT == 320 || PORT[15:9] != 0)
+/* A copy, because Normalise writes the header in the stage of traffic_class. */
+#define RECEIVED_DSCP_ECN(HDR, META) META.arch.dscp_ecn
 #define FROM_CPU_PORT(STATE) CPU_PORT_2: STATE; CPU_PORT_4: STATE;
 #define MASK_BUCKET(META, MASK) META.bucket = META.bucket & MASK
 #define LAN_PORT(META) META.lan_port
 #define PARSE_FAILED(META) (META.arch.parser_error != 0)
-#define ARCH_HEADERS bridge_h bridge;
-/* WITH_GROUPS is not defined, because the chip has no room for the flow cells of anycast groups. */
+#define ARCH_HEADERS bridge_h bridge; ipv4_h inner;
+#define GROUP_STATES "../arch/tna/group_states.p4"
 #include "../../include/headers.p4"
 #include "../../include/parser.p4"
 #include "../../normalise.p4"
 
 #include "rewrite_checksums.p4"
 #include "objects.p4"
-#include "packet_io.p4"
+#include "proxy.p4"
+#include "verdict.p4"
 
 #include "../../gateway.p4"
+#include "decisions.p4"
 
 parser TnaIngressParser(packet_in packet, out headers_t hdr, out metadata_t meta,
                         out ingress_intrinsic_metadata_t intrinsic) {
@@ -193,6 +226,15 @@ parser TnaIngressParser(packet_in packet, out headers_t hdr, out metadata_t meta
 
     state mark_metaframe {
         meta.from_metalink = true;
+        /* The group bit of the source address (CountRxRed). */
+        transition select(packet.lookahead<bit<56>>()[7:0]) {
+            0 &&& 1: mark_conforming;
+            default: parse_rest;
+        }
+    }
+
+    state mark_conforming {
+        meta.conforming = 1;
         transition parse_rest;
     }
 
@@ -210,6 +252,7 @@ control CpuPort(inout metadata_t meta) {
     }
 
     /* Has no key: the controller sets the default action. */
+    @stage(10)
     @name(".cpu_port")
     @id(TABLE_CPU_PORT)
     table cpu_port {
@@ -253,8 +296,29 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
     Hop() hop;
     MetalinkOut() metalink_out;
     MetalinkProfile() metalink_profile;
+    PriorityTag() priority_tag;
+    FindGroup() find_group;
+    SelectMember() select_member;
+    CountMember() count_member;
+    TrafficClass() traffic_class;
+    PuntMeter() punt_meter;
+    CountRed() count_red;
+    Verdict() verdict;
+    Hash<bit<16>>(HashAlgorithm_t.CRC32) group_number;
     Hash<bit<16>>(HashAlgorithm_t.CRC32) flow;
     Hash<bit<16>>(HashAlgorithm_t.CRC32) client;
+
+    action hash_flow() {
+        meta.flow_hash = flow.get({ hdr.ipv4.src, hdr.ipv4.dst, hdr.ipv4.protocol, meta.src_port, meta.dst_port });
+    }
+
+    @hidden
+    @stage(6)
+    table flow_hash {
+        actions = { hash_flow; }
+        const default_action = hash_flow();
+        size = 1;
+    }
 
     apply {
         /* Independent lookups, for every frame whether it needs them or not. */
@@ -264,6 +328,7 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
         if (hdr.origin.isValid()) {
             returner.apply(hdr, meta);
         }
+        priority_tag.apply(hdr, meta);
         cpu_port.apply(meta);
         port_role.apply(hdr, meta);
         source_guard.apply(hdr, meta);
@@ -273,6 +338,7 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
         shared_mli.apply(hdr, meta);
         endpoint.apply(hdr, meta);
         lan.apply(hdr, meta);
+        find_group.apply(hdr, meta);
         demux.apply(hdr, meta);
         if (meta.use_set) {
             bucket.apply(meta);
@@ -283,15 +349,9 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
         }
         addressee.apply(hdr, meta);
         check_service.apply(hdr, meta);
-        if (meta.from_metalink) {
-            /* The parser has set one of the two. */
-            meta.path = (Path)((bit<8>)meta.as_client | (bit<8>)meta.as_gateway);
-            meta.drop_reason = DropReason.NONE;
-        } else {
-            admit.apply(hdr, meta);
-        }
+        admit.apply(hdr, meta);
 
-        meta.flow_hash = flow.get({ hdr.ipv4.src, hdr.ipv4.dst, hdr.ipv4.protocol, meta.src_port, meta.dst_port });
+        flow_hash.apply();
         if (meta.drop_reason == DropReason.NONE) {
             if (meta.path == Path.TUNNEL && meta.punt_rule == PuntReason.NONE) {
                 if (meta.leaving != 0) {
@@ -318,6 +378,11 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
                     back.apply(hdr, meta);
                 } else if (meta.path == Path.REFLECT) {
                     probe.apply(hdr, meta);
+                } else if (meta.path == Path.TRANSIT && meta.arch.for_group) {
+                    select_member.apply(meta);
+                } else if (meta.arch.is_error && meta.arch.from_proxy && meta.arch.protocol == IP_PROTOCOL_IPV4) {
+                    /* The controller keeps the path MTU between gateways. */
+                    meta.punt_reason = PuntReason.TOO_BIG;
                 }
             }
         }
@@ -325,12 +390,10 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
         hdr.bridge.ingress_port = 7w0 ++ meta.ingress_port;
         hdr.bridge.t_in = parsed.global_tstamp;
         meta.length = hdr.ipv4.total_len + meta.growth;
+        meta.arch.group = group_number.get({ meta.arch.group_address, meta.arch.group_port, meta.arch.protocol });
 
         if (meta.path == Path.METAFRAME) {
             metalink_profile.apply(hdr, meta);
-            if (meta.punt_reason != PuntReason.NONE) {
-                meta.egress_port = meta.arch.cpu_port;
-            }
         } else if (meta.drop_reason == DropReason.NONE && (meta.punt_reason == PuntReason.NONE || meta.path == Path.ARP) &&
             meta.path != Path.PACKET_OUT && meta.path != Path.LAN) {
             if (meta.to_metalink) {
@@ -339,20 +402,22 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
                 route.apply(hdr, meta);
                 if (meta.path == Path.ARP || meta.drop_reason == DropReason.NO_SERVICE) {
                     answer.apply(hdr, meta);
-                    if (meta.punt_reason != PuntReason.NONE && meta.path != Path.ECHO) {
-                        meta.egress_port = meta.arch.cpu_port;
-                    }
                 } else if (meta.drop_reason == DropReason.NONE) {
                     hop.apply(hdr, meta);
                 }
             }
-        } else if (meta.punt_reason != PuntReason.NONE) {
-            meta.egress_port = meta.arch.cpu_port;
         } else if (meta.path == Path.LAN) {
             meta.egress_port = meta.lan_port;
         }
-        for_queue.ucast_egress_port = meta.egress_port;
-        for_queue.qid = 2w0 ++ meta.queue;
+
+        if (meta.punt_reason != PuntReason.NONE && (!meta.from_metalink || meta.punt_reason == PuntReason.RETURN)) {
+            punt_meter.apply(meta);
+        }
+        if (meta.path == Path.GROUP) {
+            count_member.apply(meta);
+        }
+        traffic_class.apply(hdr, meta);
+        count_red.apply(meta);
         if (meta.flood && meta.path == Path.LAN) {
             for_queue.mcast_grp_a = meta.flood_group;
         }
@@ -363,20 +428,8 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
             for_deparser.digest_type = meta.arch.digest_type;
         }
 
-        hdr.bridge.path = (bit<8>)meta.path;
-        hdr.bridge.drop_reason = meta.drop_reason;
-        hdr.bridge.punt_reason = meta.punt_reason;
-        hdr.bridge.from_metalink = (bit<1>)meta.from_metalink;
-        hdr.bridge.to_metalink = (bit<1>)meta.to_metalink;
-        hdr.bridge.routed = (bit<1>)meta.routed;
-        hdr.bridge.mli = meta.mli;
-        hdr.bridge.red = meta.arch.red;
-        hdr.bridge.cell = meta.cell[14:0];
-        hdr.bridge.dst = meta.dst;
-        hdr.bridge.new_src = meta.new_src;
-        hdr.bridge.new_src_port = meta.new_src_port;
-        hdr.bridge.new_dst_port = meta.new_dst_port;
-        hdr.bridge.service_index = meta.service_index;
+        verdict.apply(hdr, meta, for_deparser.drop_ctl, for_queue.qid);
+        for_queue.ucast_egress_port = meta.egress_port;
     }
 }
 
@@ -407,24 +460,18 @@ parser TnaEgressParser(packet_in packet, out headers_t hdr, out metadata_t meta,
 
     state start {
         packet.extract(intrinsic);
-        transition select(packet.lookahead<bit<8>>()) {
-            MIRRORED: parse_mirrored;
-            default: parse_bridge;
-        }
-    }
-
-    state parse_mirrored {
-        packet.advance(8);
-        transition accept;
+        transition parse_bridge;
     }
 
     state parse_bridge {
         packet.extract(hdr.bridge);
         packet.extract(meta.hop);
-        transition select(hdr.bridge.path, hdr.bridge.from_metalink) {
+        transition select(hdr.bridge.path, hdr.bridge.from_proxy) {
             ((bit<8>)Path.PACKET_OUT, _): accept;
             ((bit<8>)Path.LAN, _): accept;
-            ((bit<8>)Path.METAFRAME, 1): parse_metaframe;
+            ((bit<8>)Path.METAFRAME, _): parse_metaframe;
+            ((bit<8>)Path.GROUP, 0): parse_client;
+            (PUNTED, _): accept;
             default: parse_frame;
         }
     }
@@ -433,6 +480,24 @@ parser TnaEgressParser(packet_in packet, out headers_t hdr, out metadata_t meta,
         packet.extract(hdr.ethernet);
         packet.extract(hdr.ipv4);
         packet.extract(hdr.udp);
+        transition accept;
+    }
+
+    state parse_client {
+        packet.extract(hdr.ethernet);
+        transition select(hdr.ethernet.ether_type) {
+            ETHER_TYPE_VLAN: parse_client_tag;
+            default: parse_client_packet;
+        }
+    }
+
+    state parse_client_tag {
+        packet.extract(hdr.vlan);
+        transition parse_client_packet;
+    }
+
+    state parse_client_packet {
+        packet.extract(hdr.inner);
         transition accept;
     }
 
@@ -445,53 +510,83 @@ parser TnaEgressParser(packet_in packet, out headers_t hdr, out metadata_t meta,
 control TnaEgress(inout headers_t hdr, inout metadata_t meta, in egress_intrinsic_metadata_t intrinsic,
                   in egress_intrinsic_metadata_from_parser_t parsed, inout egress_intrinsic_metadata_for_deparser_t for_deparser,
                   inout egress_intrinsic_metadata_for_output_port_t for_port) {
-    Verdict() verdict;
-    CheckHop() check_hop;
-    CountRed() count_red;
+    Rewrite() rewrite;
     StampProbe() stamp_probe;
 
-    apply {
-        /* The controller already receives the mirrored copy. */
-        if (hdr.bridge.isValid()) {
-            meta.path = (Path)hdr.bridge.path;
-            meta.drop_reason = hdr.bridge.drop_reason;
-            meta.punt_reason = hdr.bridge.punt_reason;
-            meta.from_metalink = (bool)hdr.bridge.from_metalink;
-            meta.to_metalink = (bool)hdr.bridge.to_metalink;
-            meta.mli = hdr.bridge.mli;
-            meta.arch.red = hdr.bridge.red;
-            meta.cell = 17w0 ++ hdr.bridge.cell;
-            meta.t_in = hdr.bridge.t_in;
-            meta.dst = hdr.bridge.dst;
-            meta.new_src = hdr.bridge.new_src;
-            meta.new_src_port = hdr.bridge.new_src_port;
-            meta.new_dst_port = hdr.bridge.new_dst_port;
-            meta.service_index = hdr.bridge.service_index;
+    action to_controller() {
+        hdr.packet_in.setValid();
+        hdr.packet_in.ingress_port = hdr.bridge.ingress_port;
+        hdr.packet_in.reason = hdr.bridge.punt_reason;
+        hdr.packet_in.pad = 0;
+        hdr.packet_in.path_mtu = 0;
+        hdr.packet_in.t_in = hdr.bridge.t_in;
+    }
 
-            meta.arch.port_difference = 7w0 ++ intrinsic.egress_port;
-            meta.arch.port_difference = meta.arch.port_difference ^ hdr.bridge.ingress_port;
-            if (meta.path == Path.METAFRAME && meta.from_metalink && meta.drop_reason == DropReason.NONE) {
-                hdr.ipv4.total_len = hdr.ipv4.total_len + intrinsic.pkt_length;
-                hdr.udp.len = hdr.udp.len + intrinsic.pkt_length;
-                meta.ipv4_changed = true;
-            } else {
-                if (hdr.bridge.routed == 1 && meta.drop_reason == DropReason.NONE && meta.punt_reason == PuntReason.NONE) {
-                    check_hop.apply(hdr, meta);
+    action too_big() {
+        to_controller();
+        hdr.packet_in.path_mtu = hdr.ipv4.total_len + meta.hop.room;
+    }
+
+    action add_length() {
+        hdr.ipv4.total_len = hdr.ipv4.total_len + intrinsic.pkt_length;
+        hdr.udp.len = hdr.udp.len + intrinsic.pkt_length;
+        meta.ipv4_changed = true;
+    }
+
+    action bridged() { }
+
+    action forwarded() { }
+
+    /* Egress begins in a later stage, because ingress needs all tables of the first ones. */
+    @hidden
+    @stage(2)
+    table leave {
+        key = {
+            hdr.bridge.path : ternary;
+            hdr.bridge.punt_reason : ternary;
+        }
+        actions = { to_controller; too_big; add_length; bridged; forwarded; NoAction; }
+        const default_action = NoAction();
+        const entries = {
+            ((bit<8>)Path.METAFRAME, _): add_length();
+            ((bit<8>)Path.LAN, _): bridged();
+            ((bit<8>)Path.PACKET_OUT, _): NoAction();
+            (_, PuntReason.NONE): forwarded();
+            (REFUSED, PuntReason.TOO_BIG): too_big();
+            (_, _): to_controller();
+        }
+        size = 8;
+    }
+
+    apply {
+        meta.path = (Path)hdr.bridge.path;
+        meta.from_metalink = (bool)hdr.bridge.from_metalink;
+        meta.to_metalink = (bool)hdr.bridge.to_metalink;
+        meta.marked = (bool)hdr.bridge.marked;
+        meta.dscp = hdr.bridge.dscp;
+        meta.mli = hdr.bridge.mli;
+        meta.t_in = hdr.bridge.t_in;
+        meta.dst = hdr.bridge.dst;
+        meta.new_src = hdr.bridge.new_src;
+        meta.new_src_port = hdr.bridge.new_src_port;
+        meta.new_dst_port = hdr.bridge.new_dst_port;
+        meta.service_index = hdr.bridge.service_index;
+
+        switch (leave.apply().action_run) {
+            forwarded: { rewrite.apply(hdr, meta); }
+            bridged: {
+                /* Copies of a multicast group do not leave by the ingress port. */
+                if (intrinsic.egress_port == hdr.bridge.ingress_port[8:0]) {
+                    for_deparser.drop_ctl = 1;
                 }
-                verdict.apply(hdr, meta, for_deparser);
             }
-            /* Copies of a multicast group do not leave by the ingress port. Ingress has dropped all other frames that
-             * would. */
-            if (meta.path == Path.LAN && meta.arch.port_difference == 0) {
-                for_deparser.drop_ctl = 1;
-            }
-            stamp_probe.apply(hdr, meta, parsed.global_tstamp);
-            if (meta.stamp != Stamp.NONE) {
-                /* The deparser's checksum does not include the time stamps, so the datagram has none (RFC 768). */
-                hdr.udp.checksum = 0;
-                meta.udp_changed = false;
-            }
-            count_red.apply(meta);
+        }
+
+        stamp_probe.apply(hdr, meta, parsed.global_tstamp);
+        if (meta.stamp != Stamp.NONE) {
+            /* The deparser's checksum does not include the time stamps, so the datagram has none (RFC 768). */
+            hdr.udp.checksum = 0;
+            meta.udp_changed = false;
         }
     }
 }
@@ -500,12 +595,8 @@ control TnaEgressDeparser(packet_out packet, inout headers_t hdr, in metadata_t 
                           in egress_intrinsic_metadata_for_deparser_t for_deparser) {
     GatewayDeparser() gateway_deparser;
     RewriteChecksums() rewrite_checksums;
-    Mirror(MIRROR_CPU) to_controller;
 
     apply {
-        if (for_deparser.mirror_type == MIRROR_CPU) {
-            to_controller.emit<mirrored_h>(meta.arch.session, { meta.arch.mirrored });
-        }
         rewrite_checksums.apply(hdr, meta);
         gateway_deparser.apply(packet, hdr);
     }

@@ -85,7 +85,7 @@ control ClientPresence(in headers_t hdr, inout metadata_t meta) {
 }
 
 /* Counts out-of-profile frames from endpoints, and to them, by the metalink's cell. */
-control CountRxRed(in metadata_t meta) {
+control CountRxRed(in headers_t hdr, in metadata_t meta) {
     @name(".metalink_rx_red")
     @id(COUNTER_METALINK_RX_RED)
     counter<bit<32>>(METALINK_RX_CELLS, CounterType.packets_and_bytes) metalink_rx_red;

@@ -34,6 +34,7 @@ control EnterTunnel(inout headers_t hdr, inout metadata_t meta) {
         normalise.apply(hdr, meta);
         hdr.ipv4.total_len = hdr.ipv4.total_len + meta.frame_len[15:0];
         hdr.udp.len = hdr.udp.len + meta.frame_len[15:0];
+        meta.ipv4_changed = true;
         meta.from_metalink = true;
     }
 }

@@ -4,7 +4,8 @@
 #define DMUX_V1MODEL_PORTABILITY_P4
 
 /* The parser has the states of group_states.p4, which extract these headers. */
-#define WITH_GROUPS
+#define WITH_FLOWS
+#define GROUP_STATES "../arch/v1model/group_states.p4"
 #define ARCH_HEADERS tcp_h tcp; mss_h mss; quoted_h quoted; ipv4_h inner;
 
 #define NEGATIVE(LENGTH) (LENGTH[31:31] == 1)
@@ -31,15 +32,14 @@
 #define SET_PATH(META, PATH) META.path = PATH
 /* Stage of a table in a hardware pipeline. This target has no stages. */
 #define STAGE(N)
+#define FIRST_STAGES(ENTRIES)
 /* The IPv4 packet's length exceeds its frame. */
 #define CUT_OFF(META) META.cut_off
 #define FOR_US(META) (META.mac_difference == 0)
 #define BROADCAST(HDR, META) (HDR.ethernet.dst == 0xFFFFFFFFFFFF)
-/* The path by service, looked up later in this target. */
-#define SERVED(META)
+#define RECEIVED_DSCP_ECN(HDR, META) HDR.ipv4.dscp_ecn
 /* A frame from the controller that is shorter than packet_out also counts. */
 #define FROM_CPU(HDR, META) (HDR.packet_out.isValid() || (META.parse_failed && META.ingress_port == CPU_PORT))
-#define NO_WAY_OUT(PORT) (PORT >= (bit<16>)CPU_PORT)
 #define FROM_CPU_PORT(STATE) CPU_PORT: STATE;
 
 #endif

@@ -23,6 +23,8 @@
 #include "../../group.p4"
 
 #include "../../gateway.p4"
+#include "decisions.p4"
+#include "verdict.p4"
 
 /* Headers are invalid until they are extracted; setting each to invalid, as p4c's warning suggests, would cost time for
  * every packet. */
@@ -37,6 +39,7 @@ parser V1Parser(packet_in packet, out headers_t hdr, inout metadata_t meta, inou
 }
 
 control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_metadata_t intrinsic) {
+    PriorityTag() priority_tag;
     PortRole() port_role;
     CheckIpv4() check_ipv4;
     SourceGuard() source_guard;
@@ -83,6 +86,7 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
         meta.parse_failed = intrinsic.parser_error != error.NoError;
         meta.checksum_failed = intrinsic.checksum_error == 1;
 
+        priority_tag.apply(hdr, meta);
         port_role.apply(hdr, meta);
         if (hdr.ipv4.isValid()) {
             check_ipv4.apply(hdr, meta);
@@ -164,6 +168,9 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
             meta.length = (length_t)hdr.ipv4.total_len + meta.growth;
             if (meta.to_metalink) {
                 metalink_out.apply(hdr, meta);
+                if (meta.drop_reason == DropReason.NONE) {
+                    check_hop.apply(hdr, meta);
+                }
             } else {
                 route.apply(hdr, meta);
                 if (meta.path == Path.ARP || meta.drop_reason == DropReason.NO_SERVICE) {

@@ -24,6 +24,7 @@ const int METALINK_RX_SIZE = 32768;
 const int METALINK_TX_SIZE = 16384;
 const int SHARED_MLI_SIZE = 4096;
 const int LAN_SIZE = 16384;
+const int TRAFFIC_CLASS_SIZE = 64;
 const int ANYCAST_ADDRESS_SIZE = 4096;
 const int GROUP_SIZE = 4096;
 const int GROUP_SCOPE_SIZE = 4096;

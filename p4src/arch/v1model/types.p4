@@ -3,6 +3,8 @@
 #ifndef DMUX_V1MODEL_TYPES_P4
 #define DMUX_V1MODEL_TYPES_P4
 
+#include "../../include/way.p4"
+
 /* The verdict writes the frame's egress port there. */
 typedef standard_metadata_t intrinsic_t;
 
@@ -26,16 +28,6 @@ struct checksum_delta_t {
     /* Origin header: plain when it was added, complemented when it was removed. */
     bit<32> origin_client;
     bit<32> origin_rest;
-}
-
-/* Forwarding method from an anycast group to a member. */
-enum bit<8> Way {
-    /* NAT: addresses and ports are translated. */
-    TRANSLATED = 0,
-    /* Tunnel to the gateway that the member has joined. */
-    PROXY = 1,
-    /* Direct server return: tunnelled without changes, because the member has the group's address. */
-    DIRECT = 2
 }
 
 /* Fields that a resubmitted packet keeps. */
@@ -90,10 +82,7 @@ const bit<8> ANYCAST_NONE = 0;
 const bit<8> ANYCAST_GROUP = 1;
 const bit<8> ANYCAST_FLOW = 2;
 
-/* IPv4 in IPv4 (RFC 2003): the tunnel between gateways. */
-const bit<8> IP_PROTOCOL_IPV4 = 4;
-const length_t GROWTH_PROXY = 20;
-/* Largest segment in that tunnel, on links of 1500 bytes: without two IPv4 headers and that of TCP. */
+/* Largest segment in a tunnel between gateways, on links of 1500 bytes: without two IPv4 headers and that of TCP. */
 const bit<16> TUNNEL_MSS = 1440;
 
 /* ECN (RFC 3168): the transport supports it, by either of two values, or the packet has met congestion. */

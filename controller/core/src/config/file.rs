@@ -7,7 +7,8 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dmux_wire::{MacAddr, PuntReason};
+use dmux_tables::Dscp;
+use dmux_wire::{MacAddr, PuntReason, Rate};
 use serde::Deserialize;
 
 use super::announce::AnnounceConfig;
@@ -15,12 +16,13 @@ use super::{
     ApiSection, ClusterConfig, ConfigError, ControllerConfig, DmuxConfig, GatewaySection, MetricsConfig, PeeringConfig,
     PeeringTls, PortAddress, SwitchSection, TimerConfig,
 };
+use crate::site::lines::MIN_LINE_RATE;
 use crate::site::{AccessLan, NextHop, Port, PortRole, PuntRate, Route, SiteConfig, default_cpu_port};
 
 /// Shortest and longest time that a next hop may leave ARP requests unanswered.
 const ARP_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 100..=20_000;
 
-/// The announcement of the anycast prefixes, and the addresses of ports and next hops.
+/// The announcement of the anycast prefixes, the addresses of ports and next hops, and the priorities on their lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RoutingConfig {
@@ -33,6 +35,12 @@ pub struct RoutingConfig {
     pub arp_timeouts: BTreeMap<String, Duration>,
     /// The gateway's addresses in the networks of its uplinks, by port number.
     pub port_addresses: BTreeMap<u16, PortAddress>,
+    /// Rates of the lines behind ports in bit/s, by port number.
+    pub port_rates: BTreeMap<u16, u64>,
+    /// The DSCP of packets from metalinks within their rates.
+    pub metalink_dscp: Option<Dscp>,
+    /// The operator has given the ports' queues their priorities, where the controller cannot see it.
+    pub has_priority_queues: bool,
 }
 
 /// A configuration file.
@@ -191,6 +199,10 @@ struct SiteKeys {
     access_links: Vec<AccessLan>,
     #[serde(default)]
     punt_rates: BTreeMap<PuntReason, PuntRate>,
+    #[serde(default)]
+    metalink_dscp: Option<u8>,
+    #[serde(default)]
+    has_priority_queues: bool,
 }
 
 #[derive(Deserialize)]
@@ -201,6 +213,25 @@ struct PortKeys {
     mac: MacAddr,
     #[serde(default)]
     address: Option<PortAddress>,
+    #[serde(default)]
+    rate: Option<LineRate>,
+}
+
+/// A rate in bit/s, written as `"95M"`.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "String")]
+struct LineRate(u64);
+
+impl TryFrom<String> for LineRate {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let Rate(rate) = text.parse()?;
+        if rate < MIN_LINE_RATE {
+            return Err(format!("{} is below {}; write a unit, as in \"95M\"", Rate(rate), Rate(MIN_LINE_RATE)));
+        }
+        Ok(Self(rate))
+    }
 }
 
 #[derive(Deserialize)]
@@ -231,9 +262,16 @@ impl NextHopKeys {
 impl Keys {
     fn into_file(self) -> Result<ConfigFile, String> {
         let Self { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site, .. } = self;
-        let SiteKeys { cpu_port, ports, next_hops: keys, routes, access_links, punt_rates } = site;
+        let SiteKeys { cpu_port, ports, next_hops: keys, routes, access_links, punt_rates, .. } = site;
         let mut routing = RoutingConfig { announce: self.announce, ..RoutingConfig::default() };
         routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
+        routing.port_rates = ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect();
+        routing.has_priority_queues = site.has_priority_queues;
+        if let Some(dscp) = site.metalink_dscp.filter(|dscp| *dscp != 0) {
+            let invalid = || format!("site.metalink_dscp: {dscp} is above {}; expedited forwarding is 46", Dscp::MAX);
+            routing.metalink_dscp = Some(Dscp::new(dscp).ok_or_else(invalid)?);
+        }
+
         let ports = ports.into_iter().map(|PortKeys { number, role, mac, .. }| Port { number, role, mac }).collect();
         let mut next_hops = BTreeMap::new();
         for (name, hop) in keys {
@@ -314,6 +352,8 @@ pub(super) mod tests {
             ("10.0.11.1/24", "10.0.11.253/24", "belongs to a router"),
             ("10.0.11.1/24", "198.51.100.9/24", "lies in the dmux-prefix"),
             ("10.0.11.1/24", "10.0.12.1/24", "next hop second, 10.0.11.254"),
+            ("number = 1,", "number = 1, rate = \"95\",", "95 bit/s is below 100 kbit/s; write a unit"),
+            ("[site]", "[site]\nmetalink_dscp = 64", "site.metalink_dscp: 64 is above 63"),
             ("4000", "99", "site.next_hops.second.arp_timeout_ms: 99 ms; give 100 to"),
             ("address = \"10.0.11.254\"", "mac = \"02:00:00:00:ff:02\"", "only a next hop with an `address`"),
         ] {

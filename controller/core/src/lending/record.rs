@@ -14,6 +14,8 @@ struct UsagePeriod {
     used: u64,
     /// Nearly the whole allowed rate was used.
     full: bool,
+    /// The allowed rate, in bit/s.
+    allowed: u64,
 }
 
 /// Recent periods of one metalink.
@@ -44,7 +46,7 @@ impl UsageHistory {
         if self.windows.len() == PERIODS_COUNTED {
             self.windows.pop_front();
         }
-        self.windows.push_back(UsagePeriod { used, full: used >= may - may / 10 });
+        self.windows.push_back(UsagePeriod { used, full: used >= may - may / 10, allowed: may });
         (self.at, self.bytes) = (now, bytes);
     }
 
@@ -58,13 +60,16 @@ impl UsageHistory {
     }
 
     /// The rate that it needs beyond its promised rate, in bit/s: unlimited if it used all that was allowed. Otherwise
-    /// its use plus a quarter, because with less headroom it would soon use all of it again.
+    /// its use plus a quarter, because with less headroom it would soon use all of it again. A borrower that
+    /// uses half of its limit keeps it: one on a busy machine misses a part of any limit, and would lose its loan step by step.
     pub(super) fn extra_demand(&self, promise: u64) -> u64 {
         if self.windows.iter().any(|window| window.full) {
             return u64::MAX;
         }
         let peak = self.peak();
-        peak.saturating_add(peak / 4).saturating_sub(promise)
+        let allowed = self.windows.back().map_or(0, |window| window.allowed);
+        let kept = if peak >= allowed / 2 { allowed } else { 0 };
+        peak.saturating_add(peak / 4).max(kept).saturating_sub(promise)
     }
 }
 
@@ -99,7 +104,8 @@ mod tests {
     fn full_use_asks_for_more_and_partial_use_keeps_headroom() {
         assert_eq!(record(&[[1_125, 0]], 10_000).extra_demand(10_000), u64::MAX, "nine tenths");
         assert_eq!(record(&[[1_124, 0]], 10_000).extra_demand(10_000), 8_992 + 2_248 - 10_000);
-        let lent = record(&[[2_000, 0]; 3], 30_000);
+        assert_eq!(record(&[[2_000, 0]; 3], 32_000).extra_demand(10_000), 22_000, "half of a limit keeps it");
+        let lent = record(&[[2_000, 0]; 3], 33_000);
         assert_eq!(lent.extra_demand(10_000), 10_000);
         // The resulting rate leaves enough headroom.
         assert_eq!(record(&[[2_000, 0]; 3], 20_000).extra_demand(10_000), 10_000);

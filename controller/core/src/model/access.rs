@@ -277,7 +277,7 @@ impl Model {
             }
         }
         let old = self.state.access.links.insert(key.clone(), link.clone());
-        if old.is_some_and(|old| old.out_of_profile != link.out_of_profile) {
+        if old.is_none_or(|old| old.out_of_profile != link.out_of_profile) {
             self.note(Change::AccessLinks(key.gateway));
         }
         Ok(Reply::Done)
@@ -290,6 +290,7 @@ impl Model {
         }
         self.state.access.links.remove(key);
         self.state.access.waiting.remove(key);
+        self.note(Change::AccessLinks(key.gateway));
         Ok(Reply::Done)
     }
 

@@ -27,7 +27,7 @@ pub enum Change {
     SharedMlis,
     /// A metalink was added, changed or removed, or its lease yields. Renewals do not count.
     Metalink(MetalinkId),
-    /// The out-of-profile policy of one of the gateway's access links changed.
+    /// One of the gateway's access links was added or removed, or has another out-of-profile policy.
     AccessLinks(GatewayId),
     /// An anycast group was added, changed or removed.
     Group(GroupAddress),

@@ -38,6 +38,7 @@ mod scope;
 mod shared;
 mod snapshot;
 mod state;
+pub mod table_sizes;
 
 pub use access::{
     AccessLink, DEFAULT_LONG_LEASE_MS, DEFAULT_SHORT_LEASE_MS, Endpoint, LinkKey, LinkUse, MAX_ACCESS_LINKS,

@@ -74,7 +74,7 @@ pub enum Refusal {
     BadConfig(String),
     /// All destinations together would need more buckets than the switches have.
     #[error(
-        "{0} buckets for clients are too many; {MAX_BUCKETS} fit: give some protocols fewer, or serve fewer destinations"
+        "{0} buckets for clients are too many; {MAX_BUCKETS} fit, or half of the smallest switch's table: give some protocols fewer, or serve fewer destinations"
     )]
     TooManyBuckets(usize),
     /// The key of a certificate that authorises the registration or metalink is revoked.

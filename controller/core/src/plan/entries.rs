@@ -312,7 +312,7 @@ pub(super) fn next_hop(cell: u16, port: u16, src_mac: MacAddr, dst_mac: MacAddr,
     Some((NexthopKey { nexthop: NexthopIndex(cell) }, action).into())
 }
 
-fn index(router: RouterIndex) -> dmux_tables::internal::RouterIndex {
+pub(super) fn index(router: RouterIndex) -> dmux_tables::internal::RouterIndex {
     dmux_tables::internal::RouterIndex(router.0)
 }
 

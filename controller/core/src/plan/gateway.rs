@@ -46,6 +46,7 @@ pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &Loca
         section.put(entries::drop_local(Ipv4Prefix::host(address)));
         section.put(entries::deny_source(Ipv4Prefix::host(address)));
     }
+    section.extend(planned.classes.and_then(|classes| classes.entries(site, model, local.gateway)).unwrap_or_default());
     section.dmux_prefix(model);
     section.anycast_prefixes(model, local.gateway);
     if let Some(gateway) = model.gateway(local.gateway) {

@@ -73,6 +73,10 @@ impl Metalinks {
         &self.numbering
     }
 
+    pub(super) fn of_endpoint(&self, endpoint: &Endpoint) -> impl Iterator<Item = Mli> {
+        self.endpoints.get(endpoint).into_iter().flatten().copied()
+    }
+
     fn port(&self, metalink: &Metalink) -> Result<&LanPort, PlanError> {
         let (link, port) = (&metalink.link.name, metalink.endpoint.port);
         if !self.links.contains(link) {

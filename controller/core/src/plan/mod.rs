@@ -14,12 +14,14 @@ mod endpoint_numbers;
 mod entries;
 mod gateway;
 mod groups;
+mod metalink_routers;
 mod metalinks;
 mod planner;
 mod reconcile;
 mod restore;
 mod site_change;
 mod static_entities;
+mod traffic_classes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +39,7 @@ pub use metalinks::PlanError;
 pub use planner::Planner;
 pub use reconcile::{Action, Event, ReadBack, Reconciler, ReconcilerOptions, State, Status, UnknownEntry, UpdateError};
 pub use static_entities::{DIGESTS, DigestRate, FixtureKey, MAC_LEARNING_DIGESTS, StaticEntity, VIOLATION_DIGESTS};
+pub use traffic_classes::TrafficClasses;
 
 use crate::compat::{Mirrored, plan as released};
 use crate::model::Model;

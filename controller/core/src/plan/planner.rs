@@ -49,6 +49,8 @@ pub struct Planner {
     pub(super) served: BTreeMap<Destination, DestinationPlan>,
     pub(super) plan: Plan,
     pub(super) metalinks: Metalinks,
+    /// The routers that ask for their metalinks to be used, and those metalinks.
+    pub(super) metalink_routers: BTreeMap<RegistrationKey, Option<Mli>>,
     pub(super) groups: Groups,
     pub(super) delta: Delta,
     /// Whether changed keys are recorded in `delta`.
@@ -92,6 +94,7 @@ impl Planner {
                 ..Plan::default()
             },
             metalinks: Metalinks::new(&site.config, numbering),
+            metalink_routers: BTreeMap::new(),
             groups,
             delta: Delta::default(),
             records_delta: false,
@@ -105,7 +108,7 @@ impl Planner {
         planner.plan_metalinks(model);
         planner.plan_groups(model);
         for registered in model.registrations() {
-            planner.plan_router(registered);
+            planner.plan_router(model, registered);
         }
         let gone: Vec<_> = planner.selection.iter().map(|(d, _)| d).filter(|&d| model.set(d).is_none()).collect();
         for destination in gone {
@@ -258,7 +261,8 @@ impl Planner {
     }
 
     fn perform(&mut self, model: &Model, work: AffectedParts) {
-        if work.section || work.links {
+        let may_move_routers = work.links || work.access_links || !work.metalinks.is_empty();
+        if work.section || work.links || work.access_links {
             self.plan_gateway_entries(model);
         }
         if work.section {
@@ -278,13 +282,16 @@ impl Planner {
             let before = self.planned.get(&key).copied();
             let registered = model.registration(&key);
             match registered {
-                Some(registered) => self.plan_router(registered),
+                Some(registered) => self.plan_router(model, registered),
                 None => self.drop_router(&key),
             }
             let now = registered.map(|registered| Destination::served_by(&registered.registration));
             for destination in before.map(|before| before.serves).into_iter().chain(now).flatten() {
                 destinations.entry(destination).or_default().insert(key);
             }
+        }
+        if may_move_routers {
+            self.replan_metalink_routers(model);
         }
         let mut moved = BTreeSet::new();
         if work.distances {
@@ -327,27 +334,28 @@ impl Planner {
         self.gateway_entries = new;
     }
 
-    fn plan_router(&mut self, registered: &Registered) {
+    fn plan_router(&mut self, model: &Model, registered: &Registered) {
         let key = registered.registration.key;
         let planned =
             PlannedRegistration { router: registered.router, serves: Destination::served_by(&registered.registration) };
         if let Some(old) = self.planned.insert(key, planned).filter(|old| old.router != registered.router) {
             self.remove_router_entry(old.router, &key);
         }
-        self.put(entries::router(registered.router, key.router));
+        self.plan_way_to_router(model, registered);
         self.put(entries::return_source(&key));
     }
 
     fn drop_router(&mut self, key: &RegistrationKey) {
         if let Some(old) = self.planned.remove(key) {
             self.remove_router_entry(old.router, key);
+            self.drop_metalink_of_router(key);
             self.remove(&entries::return_source_key(key));
         }
     }
 
     /// Removes a router's entry, unless its index belongs to a different registration now.
     fn remove_router_entry(&mut self, router: RouterIndex, key: &RegistrationKey) {
-        let own = entries::router(router, key.router);
+        let own = self.router_entry(router, key);
         let index = entries::router_key(router);
         if self.plan.entries.get(&index) == Some(&own) {
             self.remove(&index);

@@ -21,6 +21,10 @@ pub(super) fn selection<'a>(model: &Model, held: impl Iterator<Item = &'a Entry>
             Entry::Router(key, RouterAction::Tunnel { dst, dst_port }) => {
                 found.routers.insert(key.router, SocketAddrV4::new(*dst, *dst_port));
             }
+            Entry::Router(key, RouterAction::ToMetalink { .. }) => {
+                let registered = model.registrations().find(|registered| registered.router.0 == key.router.0);
+                found.routers.extend(registered.map(|registered| (key.router, registered.registration.key.router)));
+            }
             Entry::Bucket(key, BucketAction::ToRouter { router }) => {
                 found.buckets.entry(key.set).or_default().insert(key.bucket, *router);
             }

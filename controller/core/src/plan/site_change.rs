@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 
 use dmux_tables::AccessLinkIndex;
 
-use super::{Delta, Planner, SiteConfig};
+use super::{Delta, Planner, SiteConfig, TrafficClasses};
 use crate::model::Model;
 use crate::selection::LocalState;
 use crate::site::AccessLan;
@@ -32,6 +32,10 @@ pub(super) struct PlannedSite {
     pub(super) port_addresses: BTreeSet<Ipv4Addr>,
     /// The program reports suspicions about routers and members.
     pub(super) has_suspicions: bool,
+    /// The program has tables for anycast groups.
+    pub(super) has_groups: bool,
+    /// `None` if the program has no table for them.
+    pub(super) classes: Option<TrafficClasses>,
     /// Added to the numbers of all `nexthop` cells.
     pub(super) cell_offset: u16,
     /// Added to the indices of all access links.
@@ -52,7 +56,15 @@ impl PlannedSite {
 
 impl From<SiteConfig> for PlannedSite {
     fn from(config: SiteConfig) -> Self {
-        Self { config, port_addresses: BTreeSet::new(), has_suspicions: false, cell_offset: 0, link_offset: 0 }
+        Self {
+            config,
+            port_addresses: BTreeSet::new(),
+            has_suspicions: false,
+            has_groups: true,
+            classes: None,
+            cell_offset: 0,
+            link_offset: 0,
+        }
     }
 }
 
@@ -69,6 +81,18 @@ impl Planner {
     pub fn enable_suspicions(&mut self, model: &Model) {
         self.site.has_suspicions = true;
         self.start_over(model, self.local.clone());
+    }
+
+    /// Adapts the planner to a program without anycast groups. To be called before there are members.
+    pub fn disable_groups(&mut self) {
+        self.site.has_groups = false;
+    }
+
+    /// Plans queues and DSCP, for a program with the table `traffic_class`. Returns the changed keys.
+    pub fn set_traffic_classes(&mut self, model: &Model, classes: TrafficClasses) -> Delta {
+        self.site.classes = Some(classes);
+        self.plan_gateway_entries(model);
+        std::mem::take(&mut self.delta)
     }
 
     pub fn is_port_address(&self, address: Ipv4Addr) -> bool {

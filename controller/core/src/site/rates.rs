@@ -67,8 +67,9 @@ pub const DEFAULT_PUNT_RATES: [(PuntReason, PuntRate); 9] = [
     (PuntReason::MetalinkControl, rate(4_000, 1_000)),
 ];
 
-/// Burst time of a metalink: its burst size is its rate times this, and at least `MIN_BURST`.
-pub const METALINK_BURST: Duration = Duration::from_millis(20);
+/// Burst time of a metalink: its burst size is its rate times this, and at least `MIN_BURST`. It covers the time
+/// for which a busy machine stalls an endpoint or a software switch, whose frames then come together.
+pub const METALINK_BURST: Duration = Duration::from_millis(50);
 /// Two frames of the maximum size (1500 bytes, tagged, plus the headers that the data plane adds towards endpoints).
 /// With less, a frame that arrives slightly early would be red.
 const MIN_BURST: u64 = 2 * 1_554;
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn meter_rates_are_never_below_the_promised_rate() {
         let rate = MeterRate::of_bits(15_000_001);
-        assert_eq!(rate, MeterRate { per_second: 1_875_001, burst: 37_500 });
+        assert_eq!(rate, MeterRate { per_second: 1_875_001, burst: 93_750 });
         assert_eq!(MeterRate::of_bits(1), MeterRate { per_second: 1, burst: MIN_BURST });
         let most = MeterRate::of_bits(crate::model::MAX_RATE);
         assert!(i64::try_from(most.burst).is_ok() && most.bits() == crate::model::MAX_RATE);
@@ -122,7 +123,7 @@ mod tests {
     #[test]
     fn rounded_rates_are_distinguished_from_wrong_ones() {
         let wanted = MeterRate::of_bits(100_000_000);
-        let near = MeterRate { per_second: 12_400_000, burst: 262_144 };
+        let near = MeterRate { per_second: 12_400_000, burst: 655_360 };
         assert!(near.rounds(&wanted) && wanted.rounds(&wanted));
         for other in [
             MeterRate { per_second: 11_000_000, ..wanted },

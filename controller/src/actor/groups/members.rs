@@ -11,6 +11,7 @@ use dmux_wire::failed_checks::FailedChecks;
 
 use super::member_checks::MemberChecking;
 use super::membership::MemberNames;
+use super::membership::ONLY_DIRECT;
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
 use super::peer_exchange::PeerExchange;
 use crate::actor::context::Context;
@@ -78,7 +79,7 @@ impl AnycastGroups {
                 let _ = reply.send(self.names.clone());
             }
             Membership::FlowClock(reply) => {
-                let _ = reply.send(cx.switch_clock.filter(|_| !self.members.groups().is_empty()));
+                let _ = reply.send(cx.switch_clock.filter(|_| cx.has_flows && !self.members.groups().is_empty()));
             }
             Membership::FlowsCounted(flows) => {
                 self.flows = flows;
@@ -123,6 +124,7 @@ impl AnycastGroups {
                 Refused::new(RefusalCode::NoSuchGroup, wrong_gateway_text(registration))
             }
             JoinError::Refused(why) => Refused::new(RefusalCode::NoSuchGroup, why.to_string()),
+            JoinError::OnlyDirect => Refused::new(RefusalCode::NoSuchGroup, ONLY_DIRECT),
             JoinError::NoGroupsHere => {
                 Refused::new(RefusalCode::NoSuchGroup, "this gateway's switch runs a program without anycast groups")
             }
@@ -163,6 +165,9 @@ impl AnycastGroups {
         // No DSR with a program of an older release, because it rewrites the destination for all members, nor for
         // packets that are redirected from another group, because they carry that group's address.
         let share = Share { direct: report.share.direct && cx.planner.local().choices && !is_scope, ..report.share };
+        if !cx.has_flows && !share.direct {
+            return Err(JoinError::OnlyDirect);
+        }
         cx.state.read(|r| self.follow_settings(r));
         self.members
             .renew_with(listening, group, member, ServerReport { share, ..report })

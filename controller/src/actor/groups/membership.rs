@@ -69,6 +69,8 @@ pub(crate) enum JoinError {
     TooMany(TooManyMembers),
     /// The switch's program has no tables for groups.
     NoGroupsHere,
+    /// The switch's program keeps no flows, and the member needs its addresses translated.
+    OnlyDirect,
     /// Other gateways serve the group's prefix. Members join at this address.
     Elsewhere(Ipv4Addr),
 }
@@ -80,3 +82,7 @@ pub(crate) fn wrong_gateway_text(registration: Ipv4Addr) -> String {
 
 /// Names by group and server.
 pub(crate) type MemberNames = BTreeMap<(GroupAddress, SocketAddrV4), String>;
+
+/// The text of [`JoinError::OnlyDirect`].
+pub(crate) const ONLY_DIRECT: &str =
+    "this gateway's switch only tunnels: give --direct, or --registration with the address of another gateway";

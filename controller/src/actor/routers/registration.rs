@@ -13,6 +13,7 @@ use crate::actor::groups::members::AnycastGroups;
 use crate::actor::inbox::Input;
 use crate::events::ClusterEvent;
 use crate::internal::Refused;
+use crate::internal::model::table_sizes::TableSizes;
 use crate::internal::model::{Command, Reply};
 use crate::registration::{CallId, Effect, Level, Now, ProposalFailed, Registrar, RegistrarConfig, Token};
 use crate::switch::packets;
@@ -25,6 +26,7 @@ pub(crate) struct RouterRegistration {
     /// Sessions and keepalives of routers.
     pub registrar: Registrar,
     pub provisional: ProvisionalRegistrations,
+    pub smallest_tables: TableSizes,
     /// Pending calls of the `Registry` service.
     calls: BTreeMap<CallId, oneshot::Sender<Kind>>,
     last_call: u64,
@@ -35,6 +37,7 @@ impl RouterRegistration {
         Self {
             registrar: Registrar::new(config),
             provisional: ProvisionalRegistrations::default(),
+            smallest_tables: TableSizes::UNLIMITED,
             calls: BTreeMap::new(),
             last_call: 0,
         }
@@ -104,6 +107,11 @@ impl RouterRegistration {
             &command
         {
             self.provisional.withdraw(cx, key);
+        }
+        if let Command::Register { registration, .. } | Command::RegisterSigned { registration, .. } = &command
+            && let Err(refusal) = cx.state.read(|r| self.smallest_tables.check(r, registration))
+        {
+            return self.on_proposal(cx, groups, cx.clock.now(), (token, &command), Ok(Reply::Refused(refusal)));
         }
         if cx.store.has_quorum() {
             let proposed = Box::new(command.clone());

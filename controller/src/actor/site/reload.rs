@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_tables::internal::{Table, TrafficClassTable};
 use tokio::sync::oneshot;
 
 use super::next_hops::NextHops;
@@ -15,8 +16,11 @@ use crate::actor::access::mac_learning::MacLearning;
 use crate::actor::context::Context;
 use crate::actor::observations::Observations;
 use crate::config::ConfigFile;
+use crate::config::RoutingConfig;
+use crate::internal::plan::TrafficClasses;
 use crate::plan::State;
 use crate::selection::LocalState;
+use crate::switch::io::Sizes;
 
 /// Maximum time of the first step, which also waits for the last step of an earlier reload.
 const MAX_PREPARATION: Duration = Duration::from_secs(5);
@@ -102,5 +106,15 @@ fn adopt(cx: &mut Context, users: SiteUsers<'_>, file: &ConfigFile) {
     }
     let addresses = file.routing.port_addresses.values().map(|own| own.address).collect();
     cx.replan(|planner, model| planner.set_port_addresses(model, addresses));
+    if let Some(classes) = traffic_classes(&cx.sizes, &file.routing) {
+        cx.replan(|planner, model| planner.set_traffic_classes(model, classes));
+    }
     cx.config = Arc::new(file.controller.clone());
+}
+
+/// `None` if the program has no table for them.
+pub(crate) fn traffic_classes(sizes: &Sizes, routing: &RoutingConfig) -> Option<TrafficClasses> {
+    let classes =
+        TrafficClasses { metalink_dscp: routing.metalink_dscp, has_port_rates: !routing.port_rates.is_empty() };
+    sizes.contains_key(&TrafficClassTable::TABLE_ID).then_some(classes)
 }

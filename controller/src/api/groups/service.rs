@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::members::{READ_WITHIN, to_parts};
 use super::messages::{group, member, prefix, scope};
+use crate::actor::groups::membership::ONLY_DIRECT;
 use crate::actor::groups::membership::{JoinError, Membership, wrong_gateway_text};
 use crate::api::names::check_name;
 use crate::api::parts::{self, Parts};
@@ -185,6 +186,7 @@ impl Groups for GroupsService {
             Err(JoinError::Elsewhere(registration)) => {
                 Err(Status::failed_precondition(wrong_gateway_text(registration)))
             }
+            Err(JoinError::OnlyDirect) => Err(Status::failed_precondition(ONLY_DIRECT)),
             Err(JoinError::NoGroupsHere) => Err(Status::failed_precondition(
                 "this gateway's switch runs a program without anycast groups; join at another gateway",
             )),

@@ -6,3 +6,4 @@ pub(crate) mod next_hops;
 pub(crate) mod own_announcement;
 pub(crate) mod ports;
 pub(crate) mod switches;
+pub(crate) mod table_sizes;

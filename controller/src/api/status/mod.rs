@@ -3,11 +3,13 @@
 //! | module | content |
 //! | --- | --- |
 //! | `own` | a controller, its switch, announcement, next hops and members |
+//! | `priorities` | ports that cannot keep the promises of metalinks |
 //! | `services` | routers, groups and peers of the whole cluster |
 //! | `findings` | the list |
 
 mod findings;
 mod own;
+mod priorities;
 mod services;
 
 use std::collections::BTreeMap;
@@ -98,6 +100,7 @@ impl DmuxService {
         let is_announcing = own.announcement();
         let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
         own.switch(outage);
+        own.groups(outage);
         let observed = async {
             tokio::try_join!(
                 backend::actor(&self.inputs, Input::NextHops),
@@ -105,7 +108,14 @@ impl DmuxService {
                 backend::actor(&self.inputs, Input::Local),
             )
         };
-        let (observed, ports) = tokio::join!(tokio::time::timeout(ACTOR_DEADLINE, observed), self.port_faults());
+        let (observed, ports, queues) = tokio::join!(
+            tokio::time::timeout(ACTOR_DEADLINE, observed),
+            self.port_faults(),
+            tokio::time::timeout(SWITCH_DEADLINE, priorities::problems(self))
+        );
+        for problem in queues.unwrap_or_default() {
+            own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
+        }
         own.ports(&ports.unwrap_or_default());
         let Ok(Ok((hops, members, local))) = observed else {
             own.unanswered(ACTOR_DEADLINE);

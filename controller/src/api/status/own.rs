@@ -1,11 +1,13 @@
 //! The findings that only a gateway's own controller can make.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
 use dmux_api::states::{AnnouncementState, BfdState, BgpState, FindingKind as Kind, NextHopState, Severity};
 use dmux_api::v1;
 use dmux_p4rt::port_faults::PortFaults;
+use dmux_tables::{GroupScopeTable, GroupTable, Table};
 use dmux_wire::units::counted;
 
 use super::findings::Findings;
@@ -51,7 +53,7 @@ impl OwnChecks<'_> {
             .add(severity, kind, gateway, || Problem::new(format!("{}: {cause}", self.name), remedy.to_owned()));
     }
 
-    fn warn(&mut self, kind: Kind, cause: &str, remedy: &str) {
+    pub fn warn(&mut self, kind: Kind, cause: &str, remedy: &str) {
         self.add(Severity::Warning, kind, cause, remedy);
     }
 
@@ -218,6 +220,27 @@ impl OwnChecks<'_> {
                 Problem::new(format!("{}: member {member} of {group} {fault}", self.name), remedy.to_owned())
             });
         }
+    }
+
+    /// Groups that need more than the switch's program has.
+    pub fn groups(&mut self, outage: Severity) {
+        let DmuxService { store, config, tables, .. } = self.service;
+        if tables.contains(&GroupScopeTable::TABLE_ID) {
+            return;
+        }
+
+        let has_groups = tables.contains(&GroupTable::TABLE_ID);
+        let fault = if has_groups { "ignores the scopes and copies" } else { "drops the clients" };
+        let remedy =
+            "load the built-in program, or give the group an anycast prefix without this gateway (`dmux prefix`)";
+        store.read(|r| {
+            for group in r.groups_from(Bound::Unbounded).filter(|group| r.serves(config.gateway_id(), group.address)) {
+                if !has_groups || group.policy.copies > 1 || !r.scopes(group.address).is_empty() {
+                    let cause = format!("its switch's program {fault} of group {} ({})", group.name, group.address);
+                    self.add(outage, Kind::GroupUnserved, &cause, remedy);
+                }
+            }
+        });
     }
 
     pub fn access_links(&mut self) {

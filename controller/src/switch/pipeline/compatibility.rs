@@ -8,9 +8,8 @@ use dmux_p4rt::p4info::{Action, Counter, DirectCounter, DirectMeter, Meter, Tabl
 
 use super::super::metering::MeterArrays;
 
-/// Objects for anycast groups. A program has all or none of them; the one for Tofino has none, because it has no room
-/// for flows.
-pub(super) const GROUP_OBJECTS: [&str; 14] = [
+/// Objects for anycast groups. A program has all or none of them.
+pub(super) const GROUP_OBJECTS: [&str; 10] = [
     "anycast_address",
     "group",
     "group_bucket",
@@ -21,11 +20,13 @@ pub(super) const GROUP_OBJECTS: [&str; 14] = [
     "to_member",
     "known_member",
     "member_counter",
-    "flow_client",
-    "flow_group",
-    "flow_member",
-    "flow_until",
 ];
+
+/// Registers for flows. Without them, as on Tofino, a gateway only tunnels a group's clients.
+pub(super) const FLOW_OBJECTS: [&str; 4] = ["flow_client", "flow_group", "flow_member", "flow_until"];
+
+/// Objects for queues and DSCP. Without them, metalinks have priority only towards their endpoints.
+const CLASS_OBJECTS: [&str; 3] = ["traffic_class", "set_queue", "mark"];
 
 /// Objects for sending a group's clients to other gateways. Without them, as in older releases, only the gateway's own
 /// members serve clients.
@@ -58,6 +59,12 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
     let mut without = UNUSED_OBJECTS.to_vec();
     if p4info.table_named("group").is_none() {
         without.extend(GROUP_OBJECTS);
+    }
+    if arrays || p4info.table_named("group").is_none() {
+        without.extend(FLOW_OBJECTS);
+    }
+    if p4info.table_named("traffic_class").is_none() {
+        without.extend(CLASS_OBJECTS);
     }
     if p4info.table_named("proxy_source").is_none() {
         without.extend(PROXY_OBJECTS);

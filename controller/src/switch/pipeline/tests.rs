@@ -10,7 +10,9 @@ use dmux_wire::MacAddr;
 use prost::Message;
 use serde_json::Value;
 
-use super::compatibility::{GROUP_OBJECTS, POLICY_OBJECTS, PROXY_OBJECTS, SCOPE_OBJECTS, SUSPICION_OBJECTS};
+use super::compatibility::{
+    FLOW_OBJECTS, GROUP_OBJECTS, POLICY_OBJECTS, PROXY_OBJECTS, SCOPE_OBJECTS, SUSPICION_OBJECTS,
+};
 use super::files::{BFRT, BMV2, CONTEXT, File, P4INFO, TOFINO};
 use super::*;
 use crate::config::ConfigBuilder;
@@ -263,7 +265,10 @@ fn a_program_may_lack_anycast_groups_but_not_a_part_of_them() {
             info.tables.iter_mut().for_each(|table| table.action_refs.retain(|action| actions.contains(&action.id)));
         })
     };
-    assert_eq!(without(&[&GROUP_OBJECTS[..], &PROXY_OBJECTS, &POLICY_OBJECTS, &SCOPE_OBJECTS].concat()), None);
+    assert_eq!(
+        without(&[&GROUP_OBJECTS[..], &FLOW_OBJECTS, &PROXY_OBJECTS, &POLICY_OBJECTS, &SCOPE_OBJECTS].concat()),
+        None
+    );
     assert_eq!(
         without(&[&PROXY_OBJECTS[..], &POLICY_OBJECTS, &SCOPE_OBJECTS].concat()),
         None,
@@ -272,6 +277,7 @@ fn a_program_may_lack_anycast_groups_but_not_a_part_of_them() {
     assert_eq!(without(&[&POLICY_OBJECTS[..], &SCOPE_OBJECTS].concat()), None, "and after that");
     assert_eq!(without(&SCOPE_OBJECTS), None, "and then");
     assert_eq!(without(&SUSPICION_OBJECTS), None);
+    assert_eq!(without(&["traffic_class", "set_queue", "mark"]), None);
     assert!(without(&["to_proxy"]).is_some());
     let but_a_table = without(&["member", "member_counter"]);
     assert!(but_a_table.as_ref().is_some_and(|what| what.contains("table member")), "{but_a_table:?}");

@@ -13,13 +13,15 @@ use dmux_overlay::mesh::{NeighbourState, NeighbourStatus};
 use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId};
 use ed25519_dalek::SigningKey;
 
-use super::{RouterArgs, RouterState, bind, until_stopped};
+use super::{RouterArgs, RouterState, bind, metalink, until_stopped};
 use crate::daemons::encryption::Encrypt;
 use crate::input::network_address;
 use crate::status_rows::Rows;
 
 // Without a doc comment, so that the help is that of the command.
 #[derive(Debug, Args)]
+// The group is for the same reason as that of `RouterArgs`.
+#[group(args = ["address"])]
 pub struct RegistrationArgs {
     /// IPv4 address of the router. Its certificate must contain it.
     #[arg(long)]
@@ -36,6 +38,8 @@ pub struct RegistrationArgs {
     /// Registration address of the dmux network, or its name. The port is 51700 unless given.
     #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", value_parser = network_address)]
     registration: SocketAddrV4,
+    #[command(flatten)]
+    metalinks: metalink::MetalinkArgs,
 }
 
 /// A router that has read its credentials.
@@ -48,7 +52,7 @@ impl BuiltInRouter {
     pub fn new(options: RegistrationArgs, protocol: ProtocolId) -> anyhow::Result<Self> {
         let args = RouterArgs {
             address: options.address,
-            port: options.port,
+            port: options.metalinks.port(options.port),
             protocols: vec![protocol],
             provider: options.provider,
             weight: 1,
@@ -71,6 +75,7 @@ impl BuiltInRouter {
             encrypt: Encrypt::Auto,
             echo: false,
             echo_address: None,
+            metalinks: options.metalinks,
         };
         Ok(Self { state: RouterState::new(&args)?, args })
     }
@@ -103,8 +108,15 @@ impl BuiltInRouter {
                 }
             }
         });
+        let served = async {
+            if self.args.metalinks.interface.is_none() {
+                return until_stopped(self.state, transport, sink).await;
+            }
+            metalink::around(&self.args, transport, async |transport| until_stopped(self.state, transport, sink).await)
+                .await
+        };
         tokio::select! {
-            stopped = until_stopped(self.state, transport, sink) => stopped.map(drop),
+            stopped = served => stopped.map(drop),
             Err(error) = program => Err(error.into()),
         }
     }

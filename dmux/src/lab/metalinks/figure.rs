@@ -12,8 +12,9 @@ const TRANSITION: f64 = 0.2;
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 360.0;
 const MARGIN: f64 = 48.0;
-/// Maximum of the scale, Mbit/s.
+/// Maximum of the scale, and its lines, in percent of the link's rate.
 const TOP: f64 = 110.0;
+const LINES: [f64; 5] = [0.0, 15.0, 30.0, 50.0, 100.0];
 const COLOURS: [&str; 4] = ["#1b6ca8", "#c0392b", "#7f8c8d", "#2e8b57"];
 
 /// Mean rates of the flows in an interval.
@@ -33,11 +34,12 @@ pub struct Figure {
     /// Mean rates by interval.
     pub windows: Vec<Window>,
     seconds: f64,
+    link_mbps: f64,
 }
 
 impl Figure {
     /// Computes rates from bits by flow and [`BIN`].
-    pub fn new(flows: &[Flow], counts: &[Vec<u64>], interval: Duration) -> Self {
+    pub fn new(flows: &[Flow], counts: &[Vec<u64>], interval: Duration, link: u64) -> Self {
         let bin = BIN.as_secs_f64();
         let series: Vec<Vec<f64>> =
             counts.iter().map(|c| c.iter().map(|bits| *bits as f64 / bin / 1e6).collect()).collect();
@@ -52,7 +54,7 @@ impl Figure {
             })
             .collect();
         let seconds = (interval * super::WINDOWS).as_secs_f64();
-        Self { names: flows.iter().map(|f| f.name).collect(), series, windows, seconds }
+        Self { names: flows.iter().map(|f| f.name).collect(), series, windows, seconds, link_mbps: link as f64 / 1e6 }
     }
 
     fn of(&self, name: &str) -> impl Iterator<Item = f64> {
@@ -95,7 +97,9 @@ impl Figure {
     /// The drawing as SVG.
     pub fn svg(&self) -> String {
         let x = |s: f64| MARGIN + s / self.seconds * (WIDTH - 2.0 * MARGIN);
-        let y = |mbps: f64| HEIGHT - MARGIN - mbps / TOP * (HEIGHT - 2.0 * MARGIN);
+        let top = TOP * self.link_mbps / 100.0;
+        let lines = LINES.map(|percent| percent * self.link_mbps / 100.0);
+        let y = |mbps: f64| HEIGHT - MARGIN - mbps / top * (HEIGHT - 2.0 * MARGIN);
         let mut out = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" \
              font-size=\"12\">\n<rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"white\"/>\n"
@@ -103,16 +107,16 @@ impl Figure {
         let mut text = |x: f64, y: f64, anchor: &str, text: &str| {
             let _ = writeln!(out, "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{text}</text>");
         };
-        for mbps in [0.0, 15.0, 30.0, 50.0, 100.0] {
-            text(MARGIN - 6.0, y(mbps) + 4.0, "end", &format!("{mbps:.0}"));
+        for mbps in lines {
+            text(MARGIN - 6.0, y(mbps) + 4.0, "end", &mbps.to_string());
         }
         for n in 0..=super::WINDOWS {
             let s = self.seconds * f64::from(n) / f64::from(super::WINDOWS);
             text(x(s), HEIGHT - MARGIN + 18.0, "middle", &format!("{s:.0}"));
         }
         text(WIDTH / 2.0, HEIGHT - 10.0, "middle", "seconds");
-        text(MARGIN - 30.0, MARGIN - 24.0, "start", "Mbit/s at the endpoint");
-        for mbps in [0.0, 15.0, 30.0, 50.0, 100.0] {
+        text(MARGIN - 30.0, MARGIN - 24.0, "start", "Mbit/s received");
+        for mbps in lines {
             let (left, right, y) = (x(0.0), x(self.seconds), y(mbps));
             let _ = writeln!(out, "<path d=\"M{left:.1} {y:.1}H{right:.1}\" stroke=\"#ddd\"/>");
         }
@@ -121,7 +125,7 @@ impl Figure {
             let bin = BIN.as_secs_f64();
             let points: Vec<String> = (0..)
                 .zip(series)
-                .map(|(i, rate)| format!("{:.1},{:.1}", x((f64::from(i) + 0.5) * bin), y(rate.min(TOP))))
+                .map(|(i, rate)| format!("{:.1},{:.1}", x((f64::from(i) + 0.5) * bin), y(rate.min(top))))
                 .collect();
             let points = points.join(" ");
             let _ =

@@ -1,20 +1,22 @@
 //! Traffic of the experiment: flows, their frames, and their senders.
 
-use std::net::UdpSocket;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use dmux_wire::frame::{Datagram, udp_frame};
+use dmux_wire::frame::{Datagram, UdpFrame, udp_frame};
 use dmux_wire::{
-    DMUX_PORT, Ethernet, MacAddr, Origin, PROVISIONED_MLI_MAX, ProviderId, Shim, ShimKind, Substrate, ethernet,
+    DMUX_PORT, Ethernet, MacAddr, Origin, PROVISIONED_MLI_MAX, ProviderId, Shim, ShimKind, Substrate, Vlan, ethernet,
 };
 use std::net::SocketAddrV4;
 
-use super::site::{ENDPOINT, GATEWAY, GATEWAY_MAC, NETS, Net, SENDER_PORTS, Site, sender_mac};
+use super::cable::PriorityCable;
+use super::site::{ENDPOINT, ENDPOINT_PORT, GATEWAY, GATEWAY_MAC, NETS, Net, SENDER_PORTS, Site, sender_mac};
+use super::{FRAME_OVERHEAD, Setup};
 
 /// Payload of a metaframe or a legacy frame, bytes.
 const PAYLOAD: usize = 1400;
-/// Bytes by which a router's packet exceeds the frame on the access link. The meter counts the packet.
-const TUNNEL_OVERHEAD: usize = 36;
+/// The provisioned VLAN of `dmux site new`.
+const PROVISIONED: Vlan = Vlan { pcp: 5, dei: false, vid: 100 };
 /// EtherType of the legacy frames (IEEE 802 local experimental 2).
 const LEGACY: u16 = 0x88b6;
 /// Time resolution of the counts.
@@ -29,6 +31,23 @@ fn packet(net: &Net, mli: u32) -> anyhow::Result<Vec<u8>> {
     let datagram = Datagram { shim, origin, payload: &[0; PAYLOAD] }.to_vec();
     let to = SocketAddrV4::new(GATEWAY.1, DMUX_PORT);
     Ok(udp_frame(net.router_mac(), GATEWAY_MAC, net.router, to, &datagram)?)
+}
+
+/// A frame from the endpoint to a metanet.
+fn metaframe(mli: u32) -> Vec<u8> {
+    let mut frame = Vec::new();
+    Ethernet { dst: GATEWAY_MAC, src: ENDPOINT, vlan: Some(PROVISIONED), ether_type: ethernet::SUBSTRATE }
+        .emit(&mut frame);
+    Substrate::new(mli).emit(&mut frame);
+    frame.resize(frame.len() + PAYLOAD, 0);
+    frame
+}
+
+fn legacy_frame(src: MacAddr, dst: MacAddr) -> Vec<u8> {
+    let mut frame = Vec::new();
+    Ethernet { dst, src, vlan: None, ether_type: LEGACY }.emit(&mut frame);
+    frame.resize(frame.len() + PAYLOAD, 0);
+    frame
 }
 
 /// Identifies the flow of a received frame.
@@ -49,6 +68,10 @@ impl FlowKey {
                 let (Substrate { mli, .. }, _) = Substrate::parse(rest).ok()?;
                 (1..=PROVISIONED_MLI_MAX).contains(&mli).then_some(Self::Mli(mli))
             }
+            ethernet::IPV4 => match Datagram::parse(UdpFrame::parse(frame).ok()?.payload).ok()?.origin? {
+                Origin::Metalink { mli, .. } => Some(Self::Mli(mli)),
+                Origin::Client { .. } => None,
+            },
             LEGACY => Some(Self::Source(header.src)),
             _ => None,
         }
@@ -66,48 +89,58 @@ pub struct Flow {
     offered: u64,
     /// Start and end.
     during: (Duration, Duration),
-    port: u16,
+    /// The ports at which it enters and leaves the gateway.
+    ports: [u16; 2],
     frame: Vec<u8>,
-    /// Identifies the flow's frames at the endpoint.
+    /// Identifies the flow's frames.
     pub mark: FlowKey,
 }
 
 impl Flow {
-    /// The flows of figure 3b, with one event each `interval`. Both metalinks are offered twice their rate. `mlis`: the
-    /// endpoint's MLIs, in the order of [`NETS`].
-    pub fn all(interval: Duration, mlis: &[u32]) -> anyhow::Result<Vec<Self>> {
-        let metalink = |name, net: &Net, mli: u32, from: u32, to: u32| {
-            Ok::<Self, anyhow::Error>(Self {
-                name,
-                provisioned: Some(net.rate),
-                offered: 2 * net.rate,
-                during: (interval * from, interval * to),
-                port: net.port,
-                frame: packet(net, mli)?,
+    /// The flows of figure 3b, with one event each `interval`. Routers offer twice the rate of a metalink; hosts keep to
+    /// it, as `dmux endpoint` does. `mlis`: the endpoint's MLIs, in the order of [`NETS`].
+    pub fn all(setup: Setup, interval: Duration, mlis: &[u32]) -> anyhow::Result<Vec<Self>> {
+        let ports = |far| if setup.from_hosts { [ENDPOINT_PORT, far] } else { [far, ENDPOINT_PORT] };
+        let mut flows = Vec::new();
+        for (start, (net, &mli)) in (0..).zip(NETS.iter().zip(mlis)) {
+            let rate = net.rate(setup);
+            flows.push(Self {
+                name: net.names[usize::from(setup.is_bmv2)],
+                provisioned: Some(rate),
+                offered: if setup.from_hosts { rate } else { 2 * rate },
+                during: (interval * start, interval * (start + 3)),
+                ports: ports(net.port),
+                frame: if setup.from_hosts { metaframe(mli) } else { packet(net, mli)? },
                 mark: FlowKey::Mli(mli),
-            })
-        };
-        let [first, second] = *mlis else { anyhow::bail!("{} metalinks instead of two", mlis.len()) };
-        let legacy = |name, port: u16, from: u32, to: u32| {
-            let src = sender_mac(port);
-            let mut frame = Vec::new();
-            Ethernet { dst: ENDPOINT, src, vlan: None, ether_type: LEGACY }.emit(&mut frame);
-            frame.resize(frame.len() + PAYLOAD, 0);
-            let during = (interval * from, interval * to);
-            Self { name, provisioned: None, offered: super::LINK, during, port, frame, mark: FlowKey::Source(src) }
-        };
-        Ok(vec![
-            metalink("metanet of 15 Mbit/s", &NETS[0], first, 0, 3)?,
-            metalink("metanet of 30 Mbit/s", &NETS[1], second, 1, 4)?,
-            legacy("legacy, first sender", SENDER_PORTS[0], 2, 5),
-            legacy("legacy, second sender", SENDER_PORTS[1], 0, super::WINDOWS),
-        ])
+            });
+        }
+
+        for (port, (name, start, end)) in
+            SENDER_PORTS.into_iter().zip([("legacy, first sender", 2, 5), ("legacy, second sender", 0, super::WINDOWS)])
+        {
+            flows.push(Self {
+                name,
+                provisioned: None,
+                offered: setup.link(),
+                during: (interval * start, interval * end),
+                ports: ports(port),
+                frame: legacy_frame(sender_mac(port), receiver_mac(ports(port)[1])),
+                mark: FlowKey::Source(sender_mac(port)),
+            });
+        }
+        Ok(flows)
     }
 
-    /// Bits that a received frame counts for. Metalinks are counted as the meter counts them.
-    pub fn bits(&self, length: usize) -> u64 {
-        let more = if self.provisioned.is_some() { TUNNEL_OVERHEAD } else { 0 };
-        8 * (length + more) as u64
+    /// Bits that a frame counts for: a metalink's as its meter counts them, and others as the link does.
+    pub fn bits(&self) -> u64 {
+        let more = if self.provisioned.is_some() { 0 } else { FRAME_OVERHEAD };
+        8 * (self.frame.len() + more) as u64
+    }
+
+    /// The time of the frame after `sent` others, unless the flow has ended.
+    fn due(&self, sent: u64) -> Option<Duration> {
+        let seconds = (8 * self.frame.len() as u64 * sent) as f64 / self.offered as f64;
+        Some(self.during.0 + Duration::from_secs_f64(seconds)).filter(|due| *due < self.during.1)
     }
 
     /// Whether the flow sends during the whole time.
@@ -118,39 +151,45 @@ impl Flow {
 
 /// Sends all flows for this time. Returns the received bits by flow and [`BIN`].
 pub fn run(site: &Site, flows: &[Flow], length: Duration) -> anyhow::Result<Vec<Vec<u64>>> {
-    let endpoint = site.endpoint()?;
+    let Setup { is_bmv2, from_hosts } = site.setup;
+    let outlets: BTreeSet<_> = flows.iter().map(|flow| flow.ports[1]).collect();
     let begin = Instant::now();
-    endpoint.count(flows, begin, length);
-    std::thread::scope(|scope| {
-        for flow in flows {
-            let socket = &site.relay(flow.port)?.port;
-            scope.spawn(move || send(socket, flow, begin));
-        }
-        Ok::<(), anyhow::Error>(())
-    })?;
-    std::thread::sleep((begin + length).saturating_duration_since(Instant::now()));
-    Ok(endpoint.counted())
+    for &port in &outlets {
+        let relay = site.relay(port)?;
+        // The gateway learns the receiver, and so does not flood.
+        relay.port.send(&legacy_frame(receiver_mac(port), MacAddr::BROADCAST))?;
+        relay.count(flows, begin, length, (is_bmv2 && !from_hosts).then(|| PriorityCable::new(site.setup.link())));
+    }
+
+    send(site, flows, begin)?;
+    let mut counted = BTreeMap::new();
+    for port in outlets {
+        counted.insert(port, site.relay(port)?.counted());
+    }
+    Ok(flows.iter().enumerate().map(|(n, flow)| counted[&flow.ports[1]][n].clone()).collect())
 }
 
-fn send(socket: &UdpSocket, flow: &Flow, begin: Instant) {
-    let (from, to) = flow.during;
-    let bits = 8 * flow.frame.len() as u64;
-    let mut sent = 0_u64;
-    loop {
-        let elapsed = begin.elapsed();
-        if elapsed >= to {
-            return;
-        }
-        let Some(running) = elapsed.checked_sub(from) else {
+/// MAC address of the host that receives legacy frames behind a port.
+fn receiver_mac(port: u16) -> MacAddr {
+    MacAddr([2, 0, 0, 0, 4, port as u8])
+}
+
+fn send(site: &Site, flows: &[Flow], begin: Instant) -> anyhow::Result<()> {
+    let mut lan_switch = PriorityCable::new(site.setup.link());
+    let mut sent = vec![0; flows.len()];
+    while let Some((due, n)) = (0..flows.len()).filter_map(|n| Some((flows[n].due(sent[n])?, n))).min() {
+        while begin.elapsed() < due {
             std::thread::sleep(TICK);
-            continue;
-        };
-        let due = (running.as_secs_f64() * flow.offered as f64 / bits as f64) as u64;
-        while sent < due {
-            // Errors are losses, as on any overloaded link.
-            let _ = socket.send(&flow.frame);
-            sent += 1;
         }
-        std::thread::sleep(TICK);
+        sent[n] += 1;
+
+        // Errors are losses, as on any overloaded link.
+        let socket = &site.relay(flows[n].ports[0])?.port;
+        if site.setup.from_hosts {
+            lan_switch.offer(due, &flows[n].frame, |frame| drop(socket.send(frame)));
+        } else {
+            let _ = socket.send(&flows[n].frame);
+        }
     }
+    Ok(())
 }

@@ -8,8 +8,10 @@
 //!   second sender, legacy ─── port 4 ─┘ dmux controller
 //! ```
 //! Switch, controller, routers and endpoint are processes that work as in production. The lab relays their frames,
-//! injects more traffic than may pass, and counts the received frames by flow and time.
+//! injects more traffic than may pass, and counts the received frames by flow and time. With `--from-hosts` all flows
+//! take the other direction, as in the paper.
 
+mod cable;
 mod figure;
 mod flows;
 mod relay;
@@ -26,16 +28,30 @@ use self::site::Site;
 use super::report::Report;
 use crate::output::print_warning;
 
-/// Rate of the access link, bit/s.
-const LINK: u64 = 100_000_000;
+/// Bytes of preamble, check sequence and gap.
+const FRAME_OVERHEAD: usize = 24;
 /// Interval between two events: the paper's, and that of a quick run.
 const INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(2)];
 /// Number of intervals.
 const WINDOWS: u32 = 6;
 
+/// A variant of the experiment.
+#[derive(Debug, Clone, Copy)]
+pub struct Setup {
+    pub is_bmv2: bool,
+    pub from_hosts: bool,
+}
+
+impl Setup {
+    /// Rate of the access link, bit/s.
+    fn link(self) -> u64 {
+        if self.is_bmv2 { 10_000_000 } else { 100_000_000 }
+    }
+}
+
 /// Runs the experiment, and writes its drawing to `svg`.
-pub async fn run(report: &mut Report, dir: &Path, svg: &Path, quick: bool) -> anyhow::Result<Site> {
-    let mut site = Site::start(dir, LINK)?;
+pub async fn run(report: &mut Report, dir: &Path, svg: &Path, setup: Setup, quick: bool) -> anyhow::Result<Site> {
+    let mut site = Site::start(dir, setup)?;
     let interval = INTERVALS[usize::from(quick)];
     let outcome = experiment(report, &mut site, interval, svg).await;
     if outcome.is_err() {
@@ -45,29 +61,30 @@ pub async fn run(report: &mut Report, dir: &Path, svg: &Path, quick: bool) -> an
 }
 
 async fn experiment(report: &mut Report, site: &mut Site, interval: Duration, svg: &Path) -> anyhow::Result<()> {
-    site.ready(LINK).await?;
+    let link = site.setup.link();
+    site.ready(link).await?;
     let mlis = site.connect().await?;
-    let flows = Flow::all(interval, &mlis)?;
+    let flows = Flow::all(site.setup, interval, &mlis)?;
     report.say(&format!("{} s with {} flows…", (interval * WINDOWS).as_secs(), flows.len()));
     let counts = tokio::task::block_in_place(|| flows::run(site, &flows, interval * WINDOWS))?;
     let drops = site.out_of_profile().await?;
-    let figure = Figure::new(&flows, &counts, interval);
+    let figure = Figure::new(&flows, &counts, interval, link);
     std::fs::write(svg, figure.svg()).with_context(|| format!("writing {}", svg.display()))?;
     for flow in flows.iter().filter(|f| f.provisioned.is_some()) {
         let (lowest, highest) = figure.extremes(flow.name);
         let provisioned = flow.provisioned.unwrap_or_default() as f64 / 1e6;
         let off = figure.deviation(flow.name, provisioned) * 100.0;
         report.step(
-            flow.name,
+flow.name,
             off <= 1.0,
             vec![format!(
-                "{}: {lowest:.2} to {highest:.2} Mbit/s in each interval of {provisioned:.0} Mbit/s provisioned, {off:.2} % off at most",
+                "{}: {lowest:.2} to {highest:.2} Mbit/s in each interval of {provisioned} Mbit/s provisioned, {off:.2} % off at most",
                 flow.name
             )],
             serde_json::json!({ "provisioned_mbps": provisioned, "lowest_mbps": lowest, "highest_mbps": highest, "off_percent": off }),
         );
     }
-    let filled = figure.filled() / (LINK as f64 / 1e6) * 100.0;
+    let filled = figure.filled() / (link as f64 / 1e6) * 100.0;
     report.step(
         "link",
         filled > 97.0,

@@ -10,7 +10,7 @@ use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::{AccessLink, AccessLinkName, ListMetalinksRequest, Metanet, MetanetName};
 use dmux_host::link::LinkSpec;
 use dmux_lab::wait::until_async;
-use dmux_lab::{DEVICE_ID, Gateway, Processes, ROUTER_PORT, Router, Testbed, free_link};
+use dmux_lab::{DEVICE_ID, Gateway, Processes, ROUTER_PORT, Router, SwitchKind, Testbed, free_link};
 use dmux_p4rt::P4Info;
 use dmux_p4rt::client::{Session, Target};
 use dmux_tables::P4INFO_TEXT;
@@ -18,6 +18,7 @@ use dmux_wire::{GatewayId, MacAddr, ProtocolId, ProviderId};
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
+use super::Setup;
 use super::relay::{Ends, Relay};
 use crate::lab::operator::{LOAD_PATIENCE, Operator};
 use crate::lab::setup::testbed;
@@ -31,7 +32,7 @@ pub const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 pub const ENDPOINT: MacAddr = MacAddr([2, 0, 0, 0, 3, 2]);
 /// Switch ports of the legacy senders.
 pub const SENDER_PORTS: [u16; 2] = [3, 4];
-const ENDPOINT_PORT: u16 = 2;
+pub const ENDPOINT_PORT: u16 = 2;
 const PORTS: u16 = 5;
 const PROVIDER: ProviderId = ProviderId(7);
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -45,14 +46,28 @@ pub struct Net {
     pub router: SocketAddrV4,
     /// Switch port of the router.
     pub port: u16,
-    /// Rate of the endpoint's metalink, bit/s.
-    pub rate: u64,
+    /// Rate of the endpoint's metalink, in percent of the link's.
+    percent: u64,
+    /// Its names with the embedded switch, and with BMv2.
+    pub names: [&'static str; 2],
 }
 
 /// The metanets of the paper's experiment.
 pub const NETS: [Net; 2] = [
-    Net { protocol: ProtocolId(41), router: router(1), port: 1, rate: 15_000_000 },
-    Net { protocol: ProtocolId(42), router: router(2), port: 5, rate: 30_000_000 },
+    Net {
+        protocol: ProtocolId(41),
+        router: router(1),
+        port: 1,
+        percent: 15,
+        names: ["metanet of 15 Mbit/s", "metanet of 1.5 Mbit/s"],
+    },
+    Net {
+        protocol: ProtocolId(42),
+        router: router(2),
+        port: 5,
+        percent: 30,
+        names: ["metanet of 30 Mbit/s", "metanet of 3 Mbit/s"],
+    },
 ];
 
 const fn router(last: u8) -> SocketAddrV4 {
@@ -60,6 +75,11 @@ const fn router(last: u8) -> SocketAddrV4 {
 }
 
 impl Net {
+    /// Rate of the endpoint's metalink, bit/s.
+    pub fn rate(&self, setup: Setup) -> u64 {
+        setup.link() / 100 * self.percent
+    }
+
     /// MAC address of the router.
     pub fn router_mac(&self) -> MacAddr {
         MacAddr([2, 0, 0, 0, 2, self.port as u8])
@@ -73,6 +93,7 @@ pub fn sender_mac(port: u16) -> MacAddr {
 
 /// Running processes and the relays between them.
 pub struct Site {
+    pub setup: Setup,
     testbed: Testbed,
     pub gateway: Gateway,
     pub processes: Processes,
@@ -84,8 +105,11 @@ pub struct Site {
 
 impl Site {
     /// Starts the switch, the controller and the routers.
-    pub fn start(dir: &Path, rate: u64) -> anyhow::Result<Self> {
+    pub fn start(dir: &Path, setup: Setup) -> anyhow::Result<Self> {
         let mut gateway = Gateway::new(GATEWAY.0.0, "gateway")?;
+        if setup.is_bmv2 {
+            gateway.switch.kind = SwitchKind::CabledBmv2;
+        }
         gateway.set_only_member();
         gateway.set_pipeline(Path::new(PIPELINE));
         gateway.set("cluster.heartbeat_ms", 50);
@@ -102,12 +126,12 @@ impl Site {
                     let prefix = format!("{}/32", net.router.ip());
                     gateway.add_host(number, &port, &format!("r{number}"), net.router_mac(), &prefix);
                 }
-                None if number == ENDPOINT_PORT => lan.push((number, format!("{port},egress-link={rate}bit"))),
                 None => lan.push((number, port.to_string())),
             }
         }
         gateway.add_access_lan("lan", &lan);
-        let mut site = Self { testbed: testbed(dir)?, gateway, processes: Processes::default(), relays, links };
+        gateway.set_port_rate(ENDPOINT_PORT, setup.link());
+        let mut site = Self { setup, testbed: testbed(dir)?, gateway, processes: Processes::default(), relays, links };
         // A compilation during the experiment would disturb its rates.
         site.testbed.compiles_at_load = true;
         site.processes.add_all(site.testbed.start_gateway(&site.gateway)?);
@@ -127,11 +151,6 @@ impl Site {
     /// The relay of a port.
     pub fn relay(&self, port: u16) -> anyhow::Result<&Relay> {
         self.relays.get(usize::from(port).wrapping_sub(1)).context("no such port")
-    }
-
-    /// The relay of the endpoint.
-    pub fn endpoint(&self) -> anyhow::Result<&Relay> {
-        self.relay(ENDPOINT_PORT)
     }
 
     fn link(&self, port: u16) -> anyhow::Result<LinkSpec> {
@@ -176,7 +195,7 @@ impl Site {
             let metanet = Metanet {
                 id: Some(MetanetName { protocol: net.protocol.0.into(), provider: 0 }),
                 name: format!("metanet {}", net.protocol),
-                admit_up_to: Some(net.rate),
+                admit_up_to: Some(net.rate(self.setup)),
                 ..Metanet::default()
             };
             self.access().await?.put_metanet(metanet).await?;
@@ -198,20 +217,21 @@ impl Site {
     pub async fn connect(&mut self) -> anyhow::Result<Vec<u32>> {
         let link = self.link(ENDPOINT_PORT)?.to_string();
         let mac = ENDPOINT.to_string();
-        let [first, second] = NETS.map(|net| format!("--connect={}@{}:long", net.protocol, net.rate));
+        let [first, second] = NETS.map(|net| format!("--connect={}@{}:long", net.protocol, net.rate(self.setup)));
         let arguments = ["endpoint", "--output", "json", "--link", &link, "--mac", &mac, &first, &second];
         self.processes.add(self.testbed.start("endpoint", &arguments)?);
         let endpoint = self.processes.get("endpoint")?;
         until_async(PATIENCE, "the endpoint is connected", async || Ok(mlis(&endpoint.log()).transpose())).await?
     }
 
-    /// Frames to the endpoint that the metalinks' meters marked red, in the order of their MLIs.
+    /// Frames that the metalinks' meters marked red, in the order of their MLIs.
     pub async fn out_of_profile(&self) -> anyhow::Result<Vec<i64>> {
         let metalinks = self.access().await?.list_metalinks(ListMetalinksRequest::default()).await?.into_inner();
         let (session, _events) =
             Session::connect(Target::new(format!("http://{}", self.gateway.switch.p4runtime), DEVICE_ID), None).await?;
         let info = P4Info::from_text(P4INFO_TEXT)?;
-        let id = info.counter_named("metalink_tx_red").context("the program has no counter metalink_tx_red")?.id;
+        let counter = if self.setup.from_hosts { "metalink_rx_red" } else { "metalink_tx_red" };
+        let id = info.counter_named(counter).with_context(|| format!("the program has no counter {counter}"))?.id;
         let mut counts = Vec::new();
         for metalink in metalinks.metalinks {
             let cells = session.read_counter(id, Some(metalink.cell)).await?;
@@ -230,7 +250,7 @@ fn mlis(log: &str) -> anyhow::Result<Option<Vec<u32>>> {
     let mli = |net: &Net| {
         let connected = |e: &&Value| e["event"] == "connected" && e["metanet"] == net.protocol.to_string();
         let event = events.iter().find(connected)?;
-        (event["rate"] == net.rate).then(|| event["mli"].as_u64())?.and_then(|mli| u32::try_from(mli).ok())
+        event["mli"].as_u64().and_then(|mli| u32::try_from(mli).ok())
     };
     Ok(NETS.iter().map(mli).collect())
 }

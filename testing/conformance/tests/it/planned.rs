@@ -1,6 +1,5 @@
 //! The gateway's own paths: the entries of a controller's plan, and a frame for each path.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
 use std::path::Path;
@@ -8,16 +7,16 @@ use std::sync::Arc;
 
 use dmux_conformance::program::Program;
 use dmux_conformance::target::{CPU_PORT, Frame};
-use dmux_controller_core::groups::Share;
+use dmux_controller_core::groups::{Count, Share, Shares};
 use dmux_controller_core::mac_table::LanMac;
 use dmux_controller_core::model::{
     AccessLink, Admission, Claim, Command, Destination, Endpoint, Gateway, Group, GroupAddress, GroupPolicy, LeaseKind,
-    Level, LinkKey, Metanet, Model, Registration, RegistrationKey,
+    Level, LinkKey, Metanet, Model, Policy, Registration, RegistrationKey,
 };
-use dmux_controller_core::plan::{Entry, SiteConfig, plan};
+use dmux_controller_core::plan::{Entry, Planner, SiteConfig, TrafficClasses, plan};
 use dmux_controller_core::selection::{LocalState, Selection};
 use dmux_p4rt::p4::v1::TableEntry;
-use dmux_tables::{AccessLinkIndex, PortId, VlanId};
+use dmux_tables::{AccessLinkIndex, Dscp, PortId, VlanId};
 use dmux_wire::arp::ArpOperation;
 use dmux_wire::frame::{Datagram, udp_frame};
 use dmux_wire::internal::DropReason;
@@ -51,6 +50,10 @@ const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 1), 
 const REGISTRATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 2), DMUX_PORT);
 /// An anycast group, and the one that serves some of its clients.
 const GROUPS: [&str; 2] = ["198.51.100.20:53/udp", "198.51.100.21:53/udp"];
+/// Groups that need no flows: with members at the other gateway, and with direct members here.
+const REMOTE: &str = "198.51.100.30:80/tcp";
+const DIRECT: &str = "198.51.100.31:53/udp";
+const EXPEDITED: u8 = 46;
 const PROTOCOL: ProtocolId = ProtocolId(41);
 /// Providers with one router, with three, and with two of which one drains.
 const SINGLE: ProviderId = ProviderId(7);
@@ -91,8 +94,8 @@ pub fn v1model_program() -> Program {
     Program::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bmv2-configs/gateway")).unwrap()
 }
 
-/// The program for Tofino has no anycast groups. `queue` is that of metaframes.
-pub fn entries(has_groups: bool, queue: u8) -> Vec<TableEntry> {
+/// The program for Tofino has no groups with flows. `queue` is that of metaframes.
+pub fn entries(has_flows: bool, queue: u8) -> Vec<TableEntry> {
     let own = GatewayId(1);
     let mut commands = vec![Command::RaiseLevel { level: Level::NEWEST }];
     for (id, address) in [(1, OWN), (2, PEER)] {
@@ -136,7 +139,22 @@ pub fn entries(has_groups: bool, queue: u8) -> Vec<TableEntry> {
     let station = |mac| LanMac { link: AccessLinkIndex(1), vid: VlanId::new(0).unwrap(), mac };
     let stations = [(station(HOST_MAC), PortId::of::<LAN>()), (station(NEIGHBOUR_MAC), PortId::of::<OTHER_LAN>())];
     let mut local = LocalState { stations: Arc::new(stations.into()), ..LocalState::new(own) };
-    if has_groups {
+    let [remote, direct]: [GroupAddress; 2] = [REMOTE, DIRECT].map(|address| address.parse().unwrap());
+    for address in [remote, direct] {
+        let policy = GroupPolicy { by: Policy::Weighted, affinity: true, ..GroupPolicy::default() };
+        commands.push(Command::PutGroup { at: 0, group: Group { address, name: "tunnelled".into(), policy } });
+    }
+    let shares: Shares =
+        (11..15).map(|n| (SocketAddrV4::new(*router(n).ip(), 53), Share { direct: true, ..Share::EQUAL })).collect();
+    let elsewhere = [remote, direct].map(|group| (group, [(GatewayId(2), Count::of(&shares))].into()));
+    local = LocalState {
+        elsewhere: Arc::new(elsewhere.into()),
+        members: Arc::new([(direct, shares)].into()),
+        proxies: true,
+        choices: true,
+        ..local
+    };
+    if has_flows {
         let [group, to]: [GroupAddress; 2] = GROUPS.map(|address| address.parse().unwrap());
         for address in [group, to] {
             commands.push(Command::PutGroup {
@@ -146,13 +164,8 @@ pub fn entries(has_groups: bool, queue: u8) -> Vec<TableEntry> {
         }
         commands.push(Command::PutScope { at: 0, group, clients: "203.0.113.2/32".parse().unwrap(), to });
         let members = [(group, 7), (to, 8)].map(|(group, n)| (group, [(router(n), Share::EQUAL)].into()));
-        local = LocalState {
-            members: Arc::new(BTreeMap::from(members)),
-            proxies: true,
-            choices: true,
-            scopes: true,
-            ..local
-        };
+        Arc::make_mut(&mut local.members).extend(members);
+        local.scopes = true;
     }
 
     let mut model = Model::new();
@@ -164,7 +177,9 @@ pub fn entries(has_groups: bool, queue: u8) -> Vec<TableEntry> {
     let (_, before) = plan(&model, &local, &site, &Selection::default());
     let key = RegistrationKey { protocol: PROTOCOL, router: router(5) };
     apply(&mut model, Command::Drain { at: 1, key, draining: true });
-    let mut all: Vec<_> = plan(&model, &local, &site, &before).0.table_entries().values().cloned().collect();
+    let mut planner = Planner::new(site, &model, local, &before);
+    planner.set_traffic_classes(&model, TrafficClasses { metalink_dscp: Dscp::new(EXPEDITED), has_port_rates: false });
+    let mut all: Vec<_> = planner.plan().table_entries().values().cloned().collect();
     all.sort_by_key(Entry::stage);
     all.iter().map(Entry::encode).collect()
 }
@@ -221,7 +236,18 @@ pub fn cases() -> Vec<Case> {
     let mut bridged = packet(transit, PAYLOAD);
     bridged[..6].copy_from_slice(&NEIGHBOUR_MAC.0);
 
+    let mut for_neighbour = arp(ArpOperation::Request);
+    for_neighbour[..6].copy_from_slice(&NEIGHBOUR_MAC.0);
+    for_neighbour[38..42].copy_from_slice(&client(2).ip().octets());
+    let expedited = packet(Ipv4 { tos: EXPEDITED << 2 | 1, ..transit }, PAYLOAD);
+
     let simple = [
+        ("ARP between hosts", LAN, for_neighbour, Sent(OTHER_LAN)),
+        ("claimed DSCP", LAN, expedited.clone(), Sent(ROUTERS)),
+        ("DSCP in transit", CLIENTS, expedited, Sent(ROUTERS)),
+        ("VLAN 0", CLIENTS, priority_tagged(&data(1, SINGLE, PAYLOAD)), Sent(ROUTERS)),
+        ("ARP request with VLAN 0", CLIENTS, priority_tagged(&arp(ArpOperation::Request)), Sent(CLIENTS)),
+        ("metaframe out, from VLAN 0", ROUTERS, priority_tagged(&back(1, of_metalink)), Sent(LAN)),
         ("LAN traffic", LAN, bridged, Sent(OTHER_LAN)),
         ("client to router", CLIENTS, data(1, SINGLE, PAYLOAD), Sent(ROUTERS)),
         ("without UDP checksum", CLIENTS, without_checksum, Sent(ROUTERS)),
@@ -262,6 +288,49 @@ pub fn cases() -> Vec<Case> {
         all.extend(
             (1..=8).map(|n| case(&format!("{name}, client {n}"), CLIENTS, data(n, provider, PAYLOAD), Sent(ROUTERS))),
         );
+    }
+    all.extend(group_cases().into_iter().map(|(name, frame, fate)| case(&name, CLIENTS, frame, fate)));
+    all
+}
+
+fn priority_tagged(frame: &[u8]) -> Vec<u8> {
+    [&frame[..12], &[0x81, 0, 0xa0, 0], &frame[12..]].concat()
+}
+
+/// The paths of an ingress proxy.
+fn group_cases() -> Vec<(String, Vec<u8>, Fate)> {
+    use Fate::{Dropped, Punted, Sent};
+
+    let [remote, direct] = [REMOTE, DIRECT].map(|group| group.parse::<GroupAddress>().unwrap().address);
+    let packet = |from: SocketAddrV4, to: SocketAddrV4, protocol, payload: &[u8]| {
+        Ipv4::new(*from.ip(), *to.ip(), protocol).packet(payload).unwrap()
+    };
+    let syn = |from: SocketAddrV4, to: SocketAddrV4, length| {
+        let header = [from.port(), to.port(), 0, 0, 0, 0, 0x5002, 0, 0, 0].map(u16::to_be_bytes).concat();
+        packet(from, to, 6, &[header, vec![7; length]].concat())
+    };
+    let udp = |n| udp_frame(HOST_MAC, OWN_MAC, client(n), direct, PAYLOAD).unwrap()[14..].to_vec();
+    let too_big =
+        |to, quoted: Vec<u8>| packet(router(9), to, ipv4::ICMP, &[&[3, 4, 0, 0, 0, 0, 5, 0], &quoted[..]].concat());
+    let frame = |packet: Vec<u8>| ethernet_frame(None, ethernet::IPV4, &packet);
+
+    let named = [
+        ("to another gateway", frame(syn(client(1), remote, 1440)), Sent(CLIENTS)),
+        ("to another gateway, from VLAN 0", priority_tagged(&frame(syn(client(1), remote, 40))), Sent(CLIENTS)),
+        ("too big for the tunnel", frame(syn(client(1), remote, 1441)), Punted(PuntReason::TooBig)),
+        ("error about an answer", frame(too_big(remote, syn(remote, client(1), 40))), Sent(CLIENTS)),
+        ("error about a tunnel", frame(too_big(OWN, packet(OWN, PEER, 4, &udp(1)))), Punted(PuntReason::TooBig)),
+        ("tunnelled twice", frame(packet(PEER, OWN, 4, &syn(client(2), remote, 40))), Dropped(DropReason::NoService)),
+        ("stranger's tunnel", frame(packet(client(9), OWN, 4, &udp(1))), Dropped(DropReason::NoService)),
+    ];
+    let mut all: Vec<_> = named.into_iter().map(|(name, frame, fate)| (name.to_owned(), frame, fate)).collect();
+    for n in 1..=6 {
+        all.push((format!("direct member, client {n}"), frame(udp(n)), Sent(ROUTERS)));
+        all.push((
+            format!("direct member, tunnelled client {n}"),
+            frame(packet(PEER, OWN, 4, &udp(10 + n))),
+            Sent(ROUTERS),
+        ));
     }
     all
 }

@@ -210,7 +210,7 @@ impl Planner {
 
     /// The gateways whose members get new flows of this gateway's clients.
     pub fn serving(&self, model: &Model, group: GroupAddress) -> BTreeSet<GatewayId> {
-        let Some(group) = model.group(group) else { return BTreeSet::new() };
+        let Some(group) = model.group(group).filter(|_| self.site.has_groups) else { return BTreeSet::new() };
         let GroupTargets { clients, .. } = self.choose(model, group);
         let gateways: BTreeMap<_, _> = model.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect();
         let at = |(end, how): &(SocketAddrV4, FlowTarget)| match how.way {
@@ -266,7 +266,7 @@ impl Planner {
         // After a change of the dmux-prefix, groups may remain whose addresses now belong to a third party.
         let group = model.group(address).filter(|_| model.serves(self.local.gateway, address));
         let gateway = model.gateway(self.local.gateway).map(|gateway| gateway.unicast);
-        let group = group.filter(|_| gateway.is_some());
+        let group = group.filter(|_| gateway.is_some() && self.site.has_groups);
         let gateway = gateway.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let Candidates { policy, shares, others } =
             group.map(|group| self.candidates(model, group)).unwrap_or_default();

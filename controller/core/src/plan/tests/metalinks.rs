@@ -354,7 +354,7 @@ fn rounded_rates_are_accepted_and_wrong_rates_corrected() {
     let metalink = MetalinkId { gateway: OWN, mli: Mli(1) };
     let key = *planner.keys_of_metalink(Mli(1)).last().unwrap();
     // The target rounds rates.
-    rig.switch.meters.insert(key, MeterRate { per_second: 1_870_000, burst: 32_768 });
+    rig.switch.meters.insert(key, MeterRate { per_second: 1_870_000, burst: 81_920 });
     let writes = rig.switch.writes().count();
     rig.run_for(planner.plan(), options().audit_every * 2);
     assert_eq!((rig.state(), rig.switch.writes().count()), (State::Synced, writes));

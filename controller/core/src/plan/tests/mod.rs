@@ -7,6 +7,7 @@ mod groups;
 mod incremental;
 mod metalinks;
 mod next_hops;
+mod priorities;
 mod programming;
 mod reconcile;
 mod rig;

@@ -6,9 +6,8 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-/// `CPU_PORT_2` and `CPU_SESSION` of p4src/arch/tna/shell.p4.
+/// `CPU_PORT_2` of p4src/arch/tna/shell.p4.
 pub const CHIP_CPU_PORT: u16 = 192;
-const CPU_SESSION: u32 = 1;
 
 const STAGE_MEMORY: u64 = 1 << 41 | 2 << 30;
 const TCAM: u64 = 4 << 18;
@@ -62,22 +61,6 @@ pub fn undoing(line: &str) -> Option<Vec<u8>> {
         _ => return None,
     };
     Some(fill(STAGE_MEMORY | stage << 33 | memory | word, 1, u128::from_str_radix(before, 16).ok()?))
-}
-
-/// The clone session that the controller sets up.
-pub fn mirror_session() -> Vec<u8> {
-    const SESSION: u32 = 0x027a_0000 + 32 * CPU_SESSION;
-    const SESSION_CONTROL: u32 = SESSION + 0x14;
-    const MIRROR_CONTROL: u32 = 0x027a_8000;
-    const HAS_PORT: u32 = 1 << 3;
-    const FROM_EGRESS: u32 = 1 << 1;
-    const UNTRUNCATED: u32 = 0x3ff0 << 16;
-    let writes = [
-        (SESSION, u32::from(CHIP_CPU_PORT) << 4 | HAS_PORT),
-        (SESSION_CONTROL, FROM_EGRESS | UNTRUNCATED),
-        (MIRROR_CONTROL, FROM_EGRESS),
-    ];
-    registers(&writes)
 }
 
 /// Enables the ports 64 of each pipe, as the controller's is one, and makes the ports 68 recirculate.

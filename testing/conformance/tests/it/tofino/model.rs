@@ -21,6 +21,7 @@ use dmux_p4rt::p4::v1::table_action::Type;
 use dmux_p4rt::p4::v1::{FieldMatch, TableEntry};
 use tempfile::TempDir;
 
+use super::context;
 use super::memory::{self, CHIP_CPU_PORT};
 
 /// As in p4src/arch/tna/shell.p4.
@@ -47,8 +48,8 @@ fn file(name: &str) -> PathBuf {
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub frames: Vec<Frame>,
-    /// The queue that ingress has selected last.
-    pub queue: Option<u8>,
+    /// The queue before each pass through egress.
+    pub queues: Vec<u8>,
 }
 
 /// A running harness.
@@ -66,17 +67,13 @@ impl Model {
         let folder = tempfile::tempdir()?;
         fs::write(
             folder.path().join("tofino.bin"),
-            [
-                fs::read(file("gateway.tofino.bin"))?,
-                memory::mirror_session(),
-                memory::internal_ports(),
-                memory::green_meters(),
-            ]
-            .concat(),
+            [fs::read(file("gateway.tofino.bin"))?, memory::internal_ports(), memory::green_meters()].concat(),
         )?;
+        let (context, constant_entries) = context::for_harness();
+        fs::write(folder.path().join("context.json"), context)?;
         let (reader, writer) = std::io::pipe()?;
         let mut command = Command::new("tofino_test_harness");
-        command.args(["-l01", "tofino.bin", "-l01"]).arg(file("gateway.context.json"));
+        command.args(["-l01", "tofino.bin", "-l01", "context.json"]);
         // The logs show the queue, and the memory that an entry takes.
         command.args(["-p", "-T", "table.cpp:4"]);
         // Raw mode keeps later loads from adding the program's constant entries again.
@@ -87,6 +84,9 @@ impl Model {
         let mut model = Self { process, output: BufReader::new(reader).lines(), undoing: Vec::new(), folder };
         // Waits until the program is loaded.
         model.run("wait")?;
+        for entry in constant_entries {
+            model.run(&entry)?;
+        }
         Ok(model)
     }
 
@@ -172,13 +172,16 @@ impl Model {
             }
             log.extend(self.run("wait")?);
         }
+        let mut selected = 0;
         for line in log {
             ensure!(!line.starts_with("ERROR"), "the model has failed: {line}");
             if let Some(port) = line.strip_prefix("unexpected packet output on port ") {
                 let port = port.trim_end_matches(':').parse()?;
                 outcome.frames.push((if port == CHIP_CPU_PORT { CPU_PORT } else { port }, Vec::new()));
             } else if let Some((_, queue)) = line.split_once("ig_intr_md_for_tm.qid[4:0] = 0x") {
-                outcome.queue = Some(u8::from_str_radix(queue.trim(), 16)?);
+                selected = u8::from_str_radix(queue.trim(), 16)?;
+            } else if line.contains("Egress Pkt from TM") {
+                outcome.queues.push(selected);
             } else if let Some(((_, frame), bytes)) = outcome.frames.last_mut().zip(dumped_bytes(&line)) {
                 frame.extend(bytes);
             }
@@ -233,7 +236,8 @@ fn addition(entry: &TableEntry, address: usize) -> Result<String> {
             Some(FieldMatchType::Exact(exact)) => {
                 let value = number(&exact.value)?;
                 let is_cpu_port = field.name == "port" && value == CPU_PORT.into();
-                write!(keys, " {}:{:#x}", field.name, if is_cpu_port { CHIP_CPU_PORT.into() } else { value })?;
+                let name = context::key_name(&table.name, &field.name);
+                write!(keys, " {name}:{:#x}", if is_cpu_port { CHIP_CPU_PORT.into() } else { value })?;
                 continue;
             }
             Some(FieldMatchType::Lpm(prefix)) => {
@@ -243,9 +247,7 @@ fn addition(entry: &TableEntry, address: usize) -> Result<String> {
             None => (0, 0),
             Some(other) => bail!("the harness cannot match {other:?}"),
         };
-        let digit =
-            |bit: u32| if mask >> bit & 1 == 0 { '*' } else { char::from(b'0' + u8::from(value >> bit & 1 == 1)) };
-        write!(keys, " {}:0b{}", field.name, (0..field.bits).rev().map(digit).collect::<String>())?;
+        write!(keys, " {}:{}", field.name, context::ternary(value, mask, field.bits))?;
         is_exact = false;
     }
     let Some(Type::Action(call)) = entry.action.as_ref().and_then(|action| action.r#type.as_ref()) else {

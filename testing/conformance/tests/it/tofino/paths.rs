@@ -9,6 +9,7 @@ use dmux_conformance::stf::names;
 use dmux_conformance::target::{CPU_PORT, Frame, Kind, Target};
 use dmux_p4rt::client::insert;
 use dmux_p4rt::p4::v1::TableEntry;
+use dmux_wire::PuntReason;
 use dmux_wire::internal::DropReason;
 
 use super::model::Model;
@@ -57,7 +58,10 @@ async fn on_v1model(entries: &[TableEntry], cases: &[Case]) -> Vec<Seen> {
         let has_fate = match (&case.fate, &frames[..]) {
             (Fate::Sent(expected), [(port, _)]) => port == expected,
             (Fate::Punted(reason), [(CPU_PORT, frame)]) => frame[2] == reason.code(),
-            (Fate::Dropped(reason), []) => drops[usize::from(reason.code())] == 1,
+            (Fate::Dropped(reason), []) => {
+                let cell = usize::from(reason.code());
+                drops[cell] == 1 + all.last().and_then(|before| before.drops.get(&cell)).unwrap_or(&0)
+            }
             _ => false,
         };
         let seen = Seen::new(case, frames, drops);
@@ -88,10 +92,49 @@ async fn the_model_of_the_chip_sends_the_same_bytes() {
         if seen != expected {
             wrong.push(format!("{}:\n  v1model {expected:?}\n  Tofino  {seen:?}", case.name));
         }
-        if outcome.queue != Some(if case.name == "metaframe out" { QUEUE } else { 0 }) {
-            wrong.push(format!("{}: queue {:?}", case.name, outcome.queue));
+        if outcome.queues != queues_of(case) {
+            wrong.push(format!("{}: queues {:?}", case.name, outcome.queues));
         }
     }
     println!("{} cases", cases.len());
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The queues that a case's frame enters.
+fn queues_of(case: &Case) -> Vec<u8> {
+    let is_control = case.frame.0 == CPU_PORT || case.name.starts_with("ARP request") || case.name == "reflected probe";
+    match case.fate {
+        Fate::Dropped(_) => vec![],
+        _ if case.name == "metaframe in" => vec![QUEUE, QUEUE],
+        _ if case.name.starts_with("metaframe out") => vec![QUEUE],
+        _ if is_control => vec![QUEUE - 1],
+        _ => vec![0],
+    }
+}
+
+#[test]
+#[ignore = "needs tofino_test_harness"]
+fn red_frames_enter_no_queue_of_the_chip() {
+    let mut model = Model::start().unwrap();
+    model.add(&entries(false, QUEUE)).unwrap();
+    let cases = cases();
+    for (name, meter, cell, reason) in [
+        ("metaframe in", "metalink_rx_meter", 0, DropReason::MetalinkRate),
+        ("metaframe out", "metalink_tx_meter", 0, DropReason::MetalinkRate),
+        ("discovery", "discovery_meter", LAN.into(), DropReason::PuntRate),
+        ("router's control message", "punt_meter", PuntReason::Control.code().into(), DropReason::PuntRate),
+        ("ping", "punt_meter", PuntReason::Echo.code().into(), DropReason::PuntRate),
+        ("no router", "punt_meter", PuntReason::NoRoute.code().into(), DropReason::NoRoute),
+        ("too big", "hop_punt_meter", PuntReason::TooBig.code().into(), DropReason::TooBig),
+        ("TTL expired", "hop_punt_meter", PuntReason::TtlExpired.code().into(), DropReason::TtlExpired),
+    ] {
+        let frame = &cases.iter().find(|case| case.name == name).unwrap().frame;
+        assert!(!model.send(frame).unwrap().queues.is_empty(), "{name}, green");
+
+        model.set_meter(meter, cell, true, frame).unwrap();
+        let before = model.count("drops", reason.code().into()).unwrap();
+        let outcome = model.send(frame).unwrap();
+        assert!(outcome.queues.is_empty() && outcome.frames.is_empty(), "{name}: {outcome:?}");
+        assert_eq!(model.count("drops", reason.code().into()).unwrap(), before + 1, "{name}");
+    }
 }

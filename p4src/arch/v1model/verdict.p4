@@ -13,37 +13,19 @@
 #ifndef DMUX_VERDICT_P4
 #define DMUX_VERDICT_P4
 
-control Rewrite(inout headers_t hdr, inout metadata_t meta) {
-    DeliverRewrite() deliver_rewrite;
-    ReturnRewrite() return_rewrite;
-    ReflectRewrite() reflect_rewrite;
-    RouteRewrite() route_rewrite;
-    MetalinkRewrite() metalink_rewrite;
-    AnswerRewrite() answer_rewrite;
-    GroupRewrite() group_rewrite;
-    SaveOldWords() save_old_words;
-
+/* Checks TTL and MTU. */
+control CheckHop(in headers_t hdr, inout metadata_t meta) {
     apply {
-        if (meta.path == Path.TUNNEL || meta.path == Path.BACK) {
-            save_old_words.apply(hdr, meta);
-            if (meta.path == Path.TUNNEL) {
-                deliver_rewrite.apply(hdr, meta);
-            } else {
-                return_rewrite.apply(hdr, meta);
+        /* A packet that this switch or its controller originates has not passed a hop yet. */
+        if (hdr.ipv4.ttl <= 1 && !meta.to_metalink && meta.path != Path.ORIGINATE && meta.path != Path.REFLECT) {
+            meta.drop_reason = DropReason.TTL_EXPIRED;
+            meta.punt_reason = PuntReason.TTL_EXPIRED;
+        } else if (NEGATIVE(meta.hop.room)) {
+            meta.drop_reason = DropReason.TOO_BIG;
+            /* The controller already has the MTU for its own packets, so they are not punted. */
+            if (meta.path != Path.ORIGINATE) {
+                meta.punt_reason = PuntReason.TOO_BIG;
             }
-        } else if (meta.path == Path.GROUP) {
-            group_rewrite.apply(hdr, meta);
-        } else if (meta.path == Path.REFLECT) {
-            reflect_rewrite.apply(hdr, meta);
-        } else if (meta.path == Path.ORIGINATE && meta.probe_type == PROBE_REQUEST) {
-            meta.stamp = Stamp.T_OUT;
-        }
-        if (meta.path == Path.ARP || meta.path == Path.ECHO) {
-            answer_rewrite.apply(hdr, meta);
-        } else if (meta.to_metalink) {
-            metalink_rewrite.apply(hdr, meta);
-        } else {
-            route_rewrite.apply(hdr, meta);
         }
     }
 }
@@ -51,6 +33,7 @@ control Rewrite(inout headers_t hdr, inout metadata_t meta) {
 control Verdict(inout headers_t hdr, inout metadata_t meta, inout intrinsic_t intrinsic) {
     PuntMeter() punt_meter;
     CountDrop() count_drop;
+    TrafficClass() traffic_class;
     Rewrite() rewrite;
     SendToController() send_to_controller;
     SendToPort() send_to_port;
@@ -58,7 +41,7 @@ control Verdict(inout headers_t hdr, inout metadata_t meta, inout intrinsic_t in
     DropFrame() drop_frame;
 
     apply {
-        if (meta.from_metalink) {
+        if (meta.from_metalink && meta.punt_reason != PuntReason.RETURN) {
             /* Not punted, because the frame differs from the received one and its sender could not use an ICMP message. */
             meta.punt_reason = PuntReason.NONE;
         } else if (meta.punt_reason != PuntReason.NONE) {
@@ -73,6 +56,11 @@ control Verdict(inout headers_t hdr, inout metadata_t meta, inout intrinsic_t in
             }
         }
         if (meta.drop_reason == DropReason.NONE && meta.punt_reason == PuntReason.NONE) {
+            /* Most packets are best effort and unmarked, and need no lookup. */
+            if (meta.conforming == 1 || (hdr.ipv4.isValid() && hdr.ipv4.dscp_ecn[7:2] != 0) || meta.role == ROLE_CPU ||
+                meta.path == Path.REFLECT || meta.path == Path.ARP) {
+                traffic_class.apply(hdr, meta);
+            }
             if (meta.path != Path.PACKET_OUT && meta.path != Path.LAN) {
                 rewrite.apply(hdr, meta);
             }

@@ -1,0 +1,79 @@
+//! Routers that this gateway reaches by their metalinks.
+//!
+//! Such a router registers at [`METALINK_ROUTER_PORT`], and is a next hop on an access port. The next hop's MAC address
+//! identifies its endpoint. Other gateways tunnel to its address, and so does this one while there is no metalink.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use dmux_tables::internal::{RouterAction, RouterKey};
+use dmux_wire::internal::METALINK_ROUTER_PORT;
+
+use super::{Entry, Planner, entries};
+use crate::model::{
+    Destination, Endpoint, Ipv4Prefix, MetalinkId, Mli, Model, Registered, RegistrationKey, RouterIndex,
+};
+
+impl Planner {
+    /// Plans the `router` entry of a registration, and the `return_source` of its metalink.
+    pub(super) fn plan_way_to_router(&mut self, model: &Model, registered: &Registered) {
+        let key = registered.registration.key;
+        let tunnel = entries::router(registered.router, key.router);
+        if key.router.port() != METALINK_ROUTER_PORT {
+            return self.put(tunnel);
+        }
+
+        let mli = self.metalink_of_router(model, registered);
+        if self.metalink_routers.get(&key) != Some(&mli) {
+            self.drop_metalink_of_router(&key);
+            self.metalink_routers.insert(key, mli);
+        }
+        self.put(self.router_entry(registered.router, &key));
+        if let Some(mli) = mli {
+            self.put(entries::return_source(&self.as_metalink(&key, mli)));
+        }
+    }
+
+    /// The `router` entry that was last planned for a registration.
+    pub(super) fn router_entry(&self, router: RouterIndex, key: &RegistrationKey) -> Entry {
+        let mli = self.metalink_routers.get(key).and_then(|mli| dmux_tables::Mli::new((*mli)?.0));
+        let Some(mli) = mli else { return entries::router(router, key.router) };
+        (RouterKey { router: entries::index(router) }, RouterAction::ToMetalink { mli, gateway: self.local.gateway })
+            .into()
+    }
+
+    /// Plans these routers again, after metalinks or next hops have changed.
+    pub(super) fn replan_metalink_routers(&mut self, model: &Model) {
+        let routers: Vec<_> = self.metalink_routers.keys().filter_map(|key| model.registration(key)).collect();
+        for registered in routers {
+            self.plan_way_to_router(model, registered);
+        }
+    }
+
+    pub(super) fn drop_metalink_of_router(&mut self, key: &RegistrationKey) {
+        let Some(Some(mli)) = self.metalink_routers.remove(key) else { return };
+        // A host with several addresses has one metalink for its routers.
+        if !self.metalink_routers.values().any(|other| *other == Some(mli)) {
+            self.remove(&entries::return_source_key(&self.as_metalink(key, mli)));
+        }
+    }
+
+    /// The source that the program gives to a router's frames (p4src/normalise.p4).
+    fn as_metalink(&self, key: &RegistrationKey, mli: Mli) -> RegistrationKey {
+        RegistrationKey { router: SocketAddrV4::new(Ipv4Addr::from_bits(mli.0), self.local.gateway.0), ..*key }
+    }
+
+    fn metalink_of_router(&self, model: &Model, registered: &Registered) -> Option<Mli> {
+        let site = &self.site.config;
+        let address = *registered.registration.key.router.ip();
+        let route = site.routes.iter().find(|route| route.prefix == Ipv4Prefix::host(address))?;
+        let [name] = &route.next_hops[..] else { return None };
+        let hop = site.next_hops.get(name)?;
+        let mac = self.local.next_hops.get(name).map_or(Some(hop.mac), |resolved| resolved.mac)?;
+
+        let served = Destination::served_by(&registered.registration);
+        self.metalinks.of_endpoint(&Endpoint { port: hop.port, mac }).find(|&mli| {
+            let metalink = model.metalink(MetalinkId { gateway: self.local.gateway, mli });
+            metalink.is_some_and(|metalink| served.contains(&metalink.metanet))
+        })
+    }
+}
