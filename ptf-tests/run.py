@@ -108,7 +108,7 @@ def run_target(name: str, arguments, results) -> None:
         with tempfile.TemporaryDirectory(prefix="dmux-ptf-") as scratch:
             log = Path(scratch) / "switch.log"
             with targets.Target(name, arguments.dmux, {p: f"veth{p}" for p in PORTS}, log, arguments.tiered) as target:
-                output, status = run_ptf(target, arguments, scratch)
+                output, status = run_ptf(name, target.address, {p: f"ptf{p}" for p in PORTS}, arguments, scratch)
                 counts = count(output, status)
                 if target.died:
                     counts.failed += 1
@@ -120,16 +120,33 @@ def run_target(name: str, arguments, results) -> None:
     results.put((counts.passed, counts.failed))
 
 
-def run_ptf(target, arguments, scratch) -> tuple[str, int]:
+def port_of(text: str) -> tuple[int, str]:
+    number, _, interface = text.partition("@")
+    if not number.isdecimal() or not interface:
+        raise argparse.ArgumentTypeError(f"{text!r}: write NUMBER@INTERFACE, as in 132@eth1")
+    return int(number), interface
+
+
+def run_at_address(arguments: argparse.Namespace) -> Counts:
+    """Tests a switch that runs already."""
+    with tempfile.TemporaryDirectory(prefix="dmux-ptf-") as scratch:
+        return count(*run_ptf("running", arguments.address, dict(arguments.port), arguments, scratch))
+
+
+def run_ptf(name, address, interfaces, arguments, scratch) -> tuple[str, int]:
     ptf = Path(sys.executable).parent / "ptf"
-    command = [sys.executable, str(ptf), "--test-dir", str(HERE / "tests"), "--log-dir", os.path.join(scratch, "ptf"),
+    folder = "mutants" if arguments.mutants else "tests"
+    command = [sys.executable, str(ptf), "--test-dir", str(HERE / folder), "--log-dir", os.path.join(scratch, "ptf"),
                "--platform", "eth"]
-    for port in PORTS:
-        command += ["-i", f"{port}@ptf{port}"]
-    parameters = {"grpcaddr": target.address, "pipeline": arguments.pipeline, "flow_addresses": arguments.flow_addresses,
-                  "outcomes": outcomes_of(target.name)}
-    command += ["-t", ";".join(f"{name}={value!r}" for name, value in parameters.items()), *arguments.tests]
-    environment = dict(os.environ, PYTHONPATH=os.pathsep.join([str(HERE), str(BUILD / "stubs")]), PYTHONDONTWRITEBYTECODE="1")
+    for port, interface in interfaces.items():
+        command += ["-i", f"{port}@{interface}"]
+    parameters = {"grpcaddr": address, "pipeline": os.path.abspath(arguments.pipeline), "flow_addresses": arguments.flow_addresses,
+                  "outcomes": outcomes_of(name), "ports": tuple(interfaces), "cpu_port": arguments.cpu_port,
+                  "device_id": arguments.device_id, "election_id": arguments.election_id}
+    # Only the embedded switch has a shaper, which makes its queues visible.
+    tests = arguments.tests or ([] if name == "embedded" else ["all", "^test_queues"])
+    command += ["-t", ";".join(f"{name}={value!r}" for name, value in parameters.items()), *tests]
+    environment = dict(os.environ, PYTHONPATH=os.pathsep.join([str(HERE), str(HERE / "tests"), str(BUILD / "stubs")]), PYTHONDONTWRITEBYTECODE="1")
     process = subprocess.Popen(command, cwd=scratch, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                                text=True, errors="replace", preexec_fn=namespace.die_with_parent)
     lines = []
@@ -151,9 +168,24 @@ def main() -> int:
                         help="let the embedded switch interpret the program at first, as it does by default; without this "
                              "flag all packets run as machine code")
     parser.add_argument("tests", nargs="*", help="tests to run, as PTF names them: test_route, test_route.Ecmp (default: all)")
+    parser.add_argument("--mutants", action="store_true", help="check that the tests notice changes of the program (minutes)")
+    running = parser.add_argument_group("a switch that runs already; the tests replace its program and entries")
+    running.add_argument("--address", metavar="HOST:PORT", help="its P4Runtime server")
+    running.add_argument("--port", metavar="NUMBER@INTERFACE", type=port_of, action="append", default=[],
+                         help=f"a port of it, and this machine's interface at the cable's other end; give {len(PORTS)}")
+    running.add_argument("--device-id", type=int, default=targets.DEVICE_ID, help="(%(default)s)")
+    running.add_argument("--cpu-port", type=int, default=targets.CPU_PORT, help="(%(default)s)")
+    running.add_argument("--election-id", type=int, default=1, help="at least the highest that it has seen (%(default)s)")
     arguments = parser.parse_args()
+    if len(dict(arguments.port)) != (len(PORTS) if arguments.address else 0):
+        parser.error(f"give --address together with {len(PORTS)} different --port")
+    if arguments.mutants:
+        arguments.target = "embedded"
+        arguments.tiered = True
 
     chosen = [arguments.target] if arguments.target else ["embedded"] + (["bmv2"] if targets.bmv2_is_there() else [])
+    if arguments.address:
+        chosen = []
     try:
         if "embedded" in chosen:
             targets.check_dmux(arguments.dmux)
@@ -165,7 +197,7 @@ def main() -> int:
         print(f"run.py: {error}", file=sys.stderr)
         return 2
 
-    total = Counts()
+    total = run_at_address(arguments) if arguments.address else Counts()
     context = multiprocessing.get_context("fork")
     for name in chosen:
         Path(outcomes_of(name)).unlink(missing_ok=True)

@@ -11,12 +11,12 @@ from ptf import testutils
 
 from p4.v1 import p4runtime_pb2
 
-from dmuxtest import packets
+from dmuxtest import packets, tofino
 from dmuxtest.p4info import P4Info
 from dmuxtest.p4runtime import Client
 
-CPU_PORT = 510
-WAN_PORTS = (1, 2, 3, 4)
+CPU_PORT = testutils.test_param_get("cpu_port")
+WAN_PORTS = testutils.test_param_get("ports")
 ROLE_WAN, ROLE_CPU, ROLE_ACCESS = 1, 2, 3
 FRAME_TIMEOUT = 20
 # Frames between two fences, because BMv2's receive buffer has room for about eight.
@@ -31,11 +31,11 @@ INSERT, MODIFY, DELETE = p4runtime_pb2.Update.INSERT, p4runtime_pb2.Update.MODIF
 
 
 def port_mac(port: int) -> str:
-    return f"02:00:00:00:01:{port:02x}"
+    return f"02:00:00:{port >> 8:02x}:01:{port & 0xFF:02x}"
 
 
 def neighbour_mac(port: int) -> str:
-    return f"02:00:00:00:02:{port:02x}"
+    return f"02:00:00:{port >> 8:02x}:02:{port & 0xFF:02x}"
 
 
 def resize_flow_registers(p4info, program: dict, flow_addresses: int) -> None:
@@ -55,8 +55,15 @@ class Switch:
     def __init__(self):
         prefix = testutils.test_param_get("pipeline")
         self.p4info = P4Info(f"{prefix}.p4info.txtpb")
-        self.client = Client(testutils.test_param_get("grpcaddr"), device_id=1, election_id=1)
+        self.client = Client(testutils.test_param_get("grpcaddr"), testutils.test_param_get("device_id"),
+                             testutils.test_param_get("election_id"))
         self.client.become_primary()
+        if "cpu_port" in self.p4info.tables:
+            self.client.set_pipeline(self.p4info.message, tofino.device_config(prefix))
+            entry = self.p4info.entry("cpu_port", {}, "set_cpu_port", {"port": CPU_PORT})
+            entry.is_default_action = True
+            self.client.write([SwitchTest._update(MODIFY, entry)])
+            return
         with open(f"{prefix}.json", encoding="utf-8") as file:
             program = json.load(file)
         resize_flow_registers(self.p4info.message, program, int(testutils.test_param_get("flow_addresses")))

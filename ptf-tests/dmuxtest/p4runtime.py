@@ -34,7 +34,7 @@ def grpc_code(number: int) -> str:
 class Client:
     def __init__(self, address: str, device_id: int, election_id: int):
         self.device_id = device_id
-        self.election_id = p4runtime_pb2.Uint128(high=0, low=election_id)
+        self.election_id = p4runtime_pb2.Uint128(high=election_id >> 64, low=election_id & (1 << 64) - 1)
         self.channel = grpc.insecure_channel(address, options=[
             ("grpc.max_metadata_size", MAX_METADATA), ("grpc.max_receive_message_length", 64 << 20)])
         grpc.channel_ready_future(self.channel).result(timeout=STREAM_TIMEOUT)

@@ -128,12 +128,13 @@ class ArpOnAnAccessLan(AccessTest):
             question(NEAR_PORT, GATEWAY, src=NEAR, sender=GATEWAY),
             # Tagged IPv4 frames are bridged as well.
             tagged_frame(BROADCAST, NEAR, 300, p.ETHER_ARP, p.arp_request(NEAR, NEIGHBOUR, GATEWAY)),
-            tagged_frame(BROADCAST, NEAR, 0, p.ETHER_ARP, p.arp_request(NEAR, NEIGHBOUR, GATEWAY)),
             question(NEAR_PORT, GATEWAY, src=NEAR)[:30],
         ]
         for frame in others:
             with self.subTest(frame=frame.hex()):
                 self.assert_sends(NEAR_PORT, frame, FAR_PORT, frame)
+        with_priority = tagged_frame(BROADCAST, NEAR, 0, p.ETHER_ARP, p.arp_request(NEAR, NEIGHBOUR, GATEWAY))
+        self.assert_sends(NEAR_PORT, with_priority, NEAR_PORT, answer(NEAR_PORT, GATEWAY, src=NEAR))
         on_provisioned = tagged_frame(BROADCAST, NEAR, PROVISIONED, p.ETHER_ARP, p.arp_request(NEAR, NEIGHBOUR, GATEWAY))
         self.assert_drops(NEAR_PORT, on_provisioned, "not_for_us")
 

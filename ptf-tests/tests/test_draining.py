@@ -66,6 +66,8 @@ class IdleClientsGo(DrainingTest):
             self.assertLess(time.monotonic(), deadline, "the client stays for ever")
         self.drain(learning=False, idle=0)
         self.assert_goes_to(client, OTHER_PORT)
+        self.drain(learning=False, idle=HOUR)
+        self.assert_goes_to(client, ROUTER_PORT)
 
 
 class DrainingRouterWithoutSuccessor(DrainingTest):

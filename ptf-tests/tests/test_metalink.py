@@ -279,6 +279,8 @@ class ControlMli(AccessTest):
         self.assert_punts(NEAR_PORT, frame, "metalink_control")
         self.assert_drops(FAR_PORT, upward(b"x", NEAR_CONTROL_MLI, src=FAR, port=FAR_PORT), "unknown_metalink")
         self.set_direct_meter("metalink_rx", {"endpoint": 1, "mli": NEAR_CONTROL_MLI}, 1, len(frame) + 10)
+        red_before, _ = self.cell("metalink_rx_red", NEAR_CELL + 10)
         outcome = self.exchange(NEAR_PORT, *[frame] * 4)
         self.assertEqual(len(outcome.punted), 1)
+        self.assertEqual(self.cell("metalink_rx_red", NEAR_CELL + 10)[0], red_before + 3)
         self.assertEqual(outcome.drops, {"metalink_rate": (3, 3 * len(frame))})

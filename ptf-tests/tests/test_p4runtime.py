@@ -65,6 +65,7 @@ class ReadBackIsWhatWasWritten(GatewayTest):
               flow_addr="192.0.2.16", last_flow_addr=255, affinity=1, copies=65535),
             e("group_scope", {"dst": 1, "protocol": 17, "dst_port": 0, "client": ("128.0.0.0", 1)}, "to_scope", dst=0xFFFFFFFF,
               dst_port=65535, mask=65535, affinity=1, first_proxied=65535, proxied_mask=65535),
+            e("traffic_class", {"conforming": (1, 1), "dscp_ecn": (0xFC, 0xFC)}, "mark", priority=1, queue=7, dscp=63),
             e("proxy_source", {"src": 0, "dst": 0xFFFFFFFF}, "accept_proxied"),
         ])
         for table in self.p4info.tables:

@@ -15,6 +15,11 @@ class UdpLengthDisagrees(GatewayTest):
                 self.assert_client_dropped(from_client(bytes(20), length=length), "bad_udp_length")
 
 
+class UdpLengthOfAReturnDisagrees(GatewayTest):
+    def runTest(self):
+        self.assert_router_dropped(from_router(bytes(20), length=8 + 16 + 19), "bad_udp_length")
+
+
 class UdpTooShortForAShim(GatewayTest):
     def runTest(self):
         for size in range(8):
