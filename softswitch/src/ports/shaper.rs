@@ -22,6 +22,9 @@ const MIN_FRAME: usize = 60;
 /// Lead of the lowest priority over the line, which bridges a worker's wake-up, and what each higher one adds.
 const LEAD: u64 = 2_000_000;
 const LEAD_PER_PRIORITY: u64 = 250_000;
+/// How much of the line's idle time a late worker makes up for: no more than the queue behind the port surely holds.
+const CATCH_UP: u64 = 8_000_000;
+const CATCH_UP_BYTES: usize = 64 << 10;
 /// Lengths at which the queues begin to drop, in ms at the line's rate; at twice as much they drop all. Those with
 /// priority hold the bursts that meters allow.
 const BEST_EFFORT_MS: u64 = 20;
@@ -118,9 +121,10 @@ impl Line {
         (bits * 1_000_000_000).checked_div(self.rate.load(Relaxed)).unwrap_or(0)
     }
 
-    /// Takes the line for some time, if it is free for this priority.
-    fn take(&self, now: u64, priority: usize, duration: u64) -> bool {
-        let taken = |free_at: u64| (free_at <= now + lead(priority)).then(|| free_at.max(now) + duration);
+    /// Takes the line for some time, if it is free for this priority. The time may begin up to `catch_up` ago.
+    fn take(&self, now: u64, priority: usize, duration: u64, catch_up: u64) -> bool {
+        let earliest = now.saturating_sub(catch_up);
+        let taken = |free_at: u64| (free_at <= now + lead(priority)).then(|| free_at.max(earliest) + duration);
         self.free_at.fetch_update(Relaxed, Relaxed, taken).is_ok()
     }
 }
@@ -161,7 +165,7 @@ impl Shaper {
         }
 
         let duration = frames as u64 * self.line.duration(length);
-        (frames == 1 || duration <= LEAD) && self.line.take(now, priority, duration)
+        (frames == 1 || duration <= LEAD) && self.line.take(now, priority, duration, self.catch_up())
     }
 
     /// Queues a frame that may not leave at once. False if its queue is full.
@@ -185,8 +189,9 @@ impl Shaper {
     /// The next frame that may leave.
     pub(crate) fn pop(&mut self, now: u64) -> Option<Vec<u8>> {
         let priority = self.highest?;
+        let catch_up = self.catch_up();
         let queue = &mut self.queues[priority];
-        if !self.line.take(now, priority, self.line.duration(queue.frames.front()?.len())) {
+        if !self.line.take(now, priority, self.line.duration(queue.frames.front()?.len()), catch_up) {
             return None;
         }
 
@@ -194,6 +199,11 @@ impl Shaper {
         queue.bytes -= frame.len().max(MIN_FRAME) as u64;
         self.highest = self.queues.iter().rposition(|queue| !queue.frames.is_empty());
         Some(frame)
+    }
+
+    /// A line that is idle while frames wait shows that the worker is late.
+    fn catch_up(&self) -> u64 {
+        self.highest.map_or(0, |_| CATCH_UP.min(self.line.duration(CATCH_UP_BYTES)))
     }
 
     /// The time of the next [`pop`](Self::pop).
@@ -246,6 +256,14 @@ mod tests {
             }
             assert_eq!((sent[7], sent[0]), (792, 210));
         }
+    }
+
+    #[test]
+    fn a_late_worker_makes_up_for_a_short_time_only() {
+        let mut shaper = Shaper::new(line(8_000_000));
+        assert!((0..30).all(|_| shaper.push(0, &[0; LENGTH])));
+        let sent = [0, 6, 1000].map(|ms| std::iter::from_fn(|| shaper.pop(ms * MS)).count());
+        assert_eq!(sent, [3, 6, 11]);
     }
 
     #[test]
