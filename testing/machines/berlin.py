@@ -57,6 +57,8 @@ def configure(guest: Guest, options: str = "") -> None:
     # Long timers, because the guest's clock falls behind that of its router.
     announce = blocks("guide/sites.md", "toml")[0].replace("bfd_ms = 100", "").replace("]\n", "]\nhold_s = 240\n", 1)
     guest.sh("cat >>/etc/dmux/controller.toml", "\n".join([*lan, announce]).encode())
+    # A virtio card reports no speed.
+    guest.sh(f"""sed -i '/^role = "wan"/a {line("guide/access.md", "rate = ")}' /etc/dmux/controller.toml""")
     guest.sh("""sed -i '/^OPTIONS/ { /3@/! s/"$/ --port 3@access"/ }' /etc/default/dmux-switch""")
     guest.sh(f"{check}\n{start}")
 

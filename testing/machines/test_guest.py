@@ -1,10 +1,11 @@
 """The cases of `make test-machines`, in order. Each finds the site of the guides running, and leaves it so."""
 
+import re
 from contextlib import contextmanager
 from pathlib import Path
 
 import berlin
-from network import EDGE, LAPTOP, SERVER, blocks, line
+from network import DESKTOP, EDGE, LAPTOP, SERVER, blocks, line
 from shell import sh, until
 
 UNITS = "dmux-switch dmux-controller"
@@ -71,6 +72,27 @@ def test_cards_with_their_default_offloads(guest):
         check_port(guest, "xdp:virtio", 'mode="copy"')
         guest.sh("ip link set fixed up")
         check_port(guest, "xdp:fixed", "its driver refuses XDP")
+
+
+def test_a_metalink_has_priority_under_each_qdisc(guest):
+    guest.sh("ip link set igb up; sed -i s/950M/450k/ /etc/dmux/controller.toml")
+    with other_ports(guest, "sed -i s/450k/950M/ /etc/dmux/controller.toml; tc qdisc del dev igb root"):
+        use_port(guest, "igb")
+        until("the metalink serves", lambda: DESKTOP.sh("ping -c 1 -W 3 2001:db8:7::1"))
+        # The flood is twice the line's rate, and returns by the port that it came from.
+        sh("tc qdisc add dev edge root tbf rate 500kbit burst 16k limit 16k")
+        EDGE.sh("ip route add 192.0.2.9 via 10.0.1.1")
+        flood = LAPTOP.start("flood", "ping -q -s 1200 -i 0.01 -t 3 192.0.2.9")
+        try:
+            for qdisc in ("pfifo_fast", "fq_codel", "mq"):
+                guest.sh(f"tc qdisc replace dev igb root {qdisc}")
+                expect(" 0% packet loss", DESKTOP.sh("ping -q -c 50 -i 0.1 -s 1200 -W 10 2001:db8:7::1"))
+            guest.sh("systemctl stop dmux-switch")
+            log = guest.sh("journalctl -o cat -n 9 -u dmux-switch")
+            assert re.search(r"port=1 .*queue_drops=\d{3}", log), f"the flood has not filled the port:\n{log}"
+        finally:
+            flood.terminate()
+            sh("tc qdisc del dev edge root; ip -n edge route del 192.0.2.9")
 
 
 def test_a_bond_and_its_failover(guest):
