@@ -50,7 +50,7 @@ pub fn run(args: &QueuesArgs) -> anyhow::Result<()> {
         })?;
         lines.extend(commands(&file, *port, interface, *rate));
     }
-    Ok(print_line(lines.join("\n"))?)
+    print_line(lines.join("\n"))
 }
 
 fn commands(file: &ConfigFile, port: u16, interface: &str, rate: u64) -> Vec<String> {
