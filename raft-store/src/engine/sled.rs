@@ -310,12 +310,30 @@ impl Engine for SledEngine {
             tracing::warn!(%error, "the last checkpoint has failed, so its journal stays");
         }
         disk.journal = None;
-        *lock = None;
+
+        // Closing the file is not enough: a child process shares it between fork and exec.
+        if let Some(Err(error)) = lock.take().map(|file| file.unlock()) {
+            tracing::warn!(%error, "cannot unlock the directory");
+        }
     }
 }
 
 impl Drop for SledEngine {
     fn drop(&mut self) {
         self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_store_opens_while_a_child_process_has_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = SledEngine::open(dir.path()).unwrap();
+        let _inherited = engine.lock.read().as_ref().unwrap().try_clone().unwrap();
+        drop(engine);
+        assert!(SledEngine::open(dir.path()).is_ok());
     }
 }
