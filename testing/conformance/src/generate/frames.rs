@@ -383,6 +383,10 @@ mod tests {
             let (_, frame) = frames.frame(&mut dice.derive(n));
             let again = frames.frame(&mut dice.derive(n)).1;
             assert_eq!(frame, again, "a seed determines the frame");
+
+            // IPv4 may follow a tag with VLAN 0.
+            let is_tagged = matches!(frame.get(12..16), Some([0x81, 0, high, 0]) if high % 16 == 0);
+            let frame = &frame[if is_tagged { 4 } else { 0 }..];
             let ipv4 = frame.len() > 40 && frame[12..14] == [8, 0] && frame[14] == 0x45;
             deep += usize::from(ipv4 && [6, 17].contains(&frame[23]) && ones_complement(&frame[14..34]) == 0);
         }
