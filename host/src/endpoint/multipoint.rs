@@ -54,7 +54,7 @@ impl Channel {
 /// What an offer says about a metanet.
 enum Answer {
     Final(Option<Channel>),
-    /// It may follow this one.
+    /// The last metanet of a page; the next page may have the wanted metanet.
     After(MetanetId),
 }
 
@@ -89,6 +89,7 @@ pub async fn run(
     let mut discover_at = Instant::now();
     let mut from_lan = vec![0; MAX_FRAME];
     let mut from_program = vec![0; MAX_FRAME];
+
     loop {
         let channel = reported.flatten();
         tokio::select! {
@@ -110,6 +111,7 @@ pub async fn run(
                 if let Some(datagram) = channel.and_then(|channel| channel.datagram(own, frame)) {
                     program.send(&datagram).await?;
                 }
+
                 match answer(frame, own, nonce, metanet) {
                     Some(Answer::After(last)) => {
                         after = Some(last);

@@ -68,7 +68,7 @@ pub const DEFAULT_PUNT_RATES: [(PuntReason, PuntRate); 9] = [
 ];
 
 /// Burst time of a metalink: its burst size is its rate times this, and at least `MIN_BURST`. It covers the time
-/// for which a busy machine stalls an endpoint or a software switch, whose frames then come together.
+/// for which a busy machine stalls an endpoint or a software switch. Frames arrive in a burst after a stall.
 pub const METALINK_BURST: Duration = Duration::from_millis(50);
 /// Two frames of the maximum size (1500 bytes, tagged, plus the headers that the data plane adds towards endpoints).
 /// With less, a frame that arrives slightly early would be red.

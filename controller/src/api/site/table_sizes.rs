@@ -22,7 +22,7 @@ pub(crate) async fn follow(service: Arc<DmuxService>) {
         tokio::time::sleep(pause).await;
         pause = PAUSES.after(pause);
 
-        // A gateway whose controller does not answer keeps its sizes.
+        // The last known sizes count for a silent controller.
         let switches = service.switches(false).await;
         let gateways: BTreeSet<_> = switches.iter().map(|switch| switch.gateway).collect();
         known.retain(|gateway, _| gateways.contains(gateway));

@@ -1,4 +1,4 @@
-//! `dmux site queues`: the kernel's priority queues, for a switch whose own queues do not share a line.
+//! `dmux site queues`: the kernel's priority queues, for a switch without a shaper, such as BMv2.
 //!
 //! The kernel cannot see the program's queue, so filters recognise the frames by what only the gateway sends: the
 //! provisioned VLAN, which it does not bridge, and its own address, which it does not accept as a source.
