@@ -218,6 +218,8 @@ class Upstream(AccessTest):
 
 
 class OutOfProfileIsDropped(Upstream):
+    CELL = 16381
+
     def runTest(self):
         self.set_direct_meter("metalink_rx", self.near, 1, 2 * len(self.frame) + 10)
         outcome = self.exchange(NEAR_PORT, *[self.frame] * 4)
