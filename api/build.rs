@@ -18,8 +18,9 @@ const LATER_METHODS: [&str; 11] = [
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["api", "registry", "access", "metanet", "groups", "nodes", "peering", "settings"]
-        .map(|name| format!("dmux/api/v1/{name}.proto"));
+    let files =
+        ["api", "registry", "access", "metanet", "groups", "nodes", "peering", "settings", "machines", "filters"]
+            .map(|name| format!("dmux/api/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("api.binpb"), descriptors.encode_to_vec())?;

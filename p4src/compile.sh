@@ -27,7 +27,8 @@ touch "$out/own/core.p4" "$out/own/tna.p4"
 program=$(cpp -P -undef -nostdinc -I "$out/own" arch/tna/shell.p4 | tr -s ' \n' ' ' | sha256sum | cut -d ' ' -f 1)
 compiled=$(awk '$1 == "tofino-program" { print $2 }' "$root/bmv2-configs/gateway.lock")
 
-p4c --target bmv2 --arch v1model --std p4-16 -DV1MODEL_VERSION=20200408 \
+# The check of header validity cannot follow a packet through the translation between the families.
+p4c --target bmv2 --arch v1model --std p4-16 --Wdisable=invalid-header -DV1MODEL_VERSION=20200408 \
     --p4runtime-files "$root/bmv2-configs/gateway.p4info.txtpb" -o "$out" arch/v1model/shell.p4
 python3 - "$out/shell.json" "$root/bmv2-configs/gateway.json" <<'PYTHON'
 import collections

@@ -8,7 +8,7 @@
  * An ICMP error about a packet of a flow goes to the packet's sender, with the quoted packet translated back.
  *
  * If all members have joined at other gateways, the client's packet is tunnelled unchanged to one of them, which
- * translates it. There, proxy_source accepts the tunnel, and the packet is never tunnelled again.
+ * translates it. There, proxy_source accepts the tunnel, and the packet goes to no third gateway.
  *
  * The hash bucket of a new flow selects its member (select_member.p4). The port q is the index of the flow's cell in the
  * switch's registers (arch/v1model/flows.p4), so the controller is not involved.
@@ -21,6 +21,7 @@
  * MTU between gateways. */
 control LeaveTunnel(inout headers_t hdr, inout metadata_t meta) {
     UpdateSum() update_sum;
+    ReadMark() read_mark;
 
     bit<32> peer;
     bit<32> own;
@@ -54,6 +55,9 @@ control LeaveTunnel(inout headers_t hdr, inout metadata_t meta) {
             own = hdr.quoted.src;
         }
         proxy_source.apply();
+        if (meta.arch.from_proxy && hdr.ipv4.identification[15:8] != 0) {
+            read_mark.apply(hdr, meta);
+        }
         if (!hdr.inner.isValid()) {
             if (meta.arch.from_proxy) {
                 meta.arch.from_proxy = false;
@@ -94,6 +98,7 @@ control LeaveTunnel(inout headers_t hdr, inout metadata_t meta) {
 control Unreachable(in headers_t hdr, inout metadata_t meta) {
     apply {
         if (meta.role != ROLE_CPU && meta.path != Path.ORIGINATE && !hdr.inner.isValid() && !meta.arch.from_proxy &&
+            meta.protocol != IP_PROTOCOL_IPV6 &&
             ((hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST == 0) ||
              (hdr.udp.isValid() && hdr.udp.dst_port != DMUX_PORT && meta.drop_reason != DropReason.UNKNOWN_FLOW))) {
             meta.punt_reason = PuntReason.UNREACHABLE;
@@ -126,6 +131,7 @@ control FindPorts(in headers_t hdr, inout metadata_t meta) {
 control Group(inout headers_t hdr, inout metadata_t meta) {
     LeaveTunnel() leave_tunnel;
     FindPorts() find_ports;
+    GroupFilter() group_filter;
     Flows() flows;
     Unreachable() unreachable;
 
@@ -159,6 +165,26 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
         actions = { group_address; flow_address; numbered_flow_address; @defaultonly NoAction; }
         const default_action = NoAction();
         size = ANYCAST_ADDRESS_SIZE;
+    }
+
+    @name(".to_first_port")
+    @id(ACTION_TO_FIRST_PORT)
+    action to_first_port(bit<16> first) {
+        meta.arch.group_port = first;
+    }
+
+    /* The further ports of groups with a range. They keep their numbers on the way to a member. */
+    @name(".group_ports")
+    @id(TABLE_GROUP_PORTS)
+    table group_ports {
+        key = {
+            hdr.ipv4.dst : exact @name("dst") @format(IPV4_ADDRESS);
+            meta.protocol : exact @name("protocol");
+            meta.dst_port : lpm @name("dst_port");
+        }
+        actions = { to_first_port; @defaultonly NoAction; }
+        const default_action = NoAction();
+        size = GROUP_PORTS_SIZE;
     }
 
     /* The mask is the number of the group's buckets, a power of two, minus one. */
@@ -211,7 +237,7 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
         key = {
             hdr.ipv4.dst : exact @name("dst") @format(IPV4_ADDRESS);
             meta.protocol : exact @name("protocol");
-            meta.dst_port : exact @name("dst_port");
+            meta.arch.group_port : exact @name("dst_port");
         }
         actions = { to_members; to_members_by; to_copies; @defaultonly NoAction; }
         const default_action = NoAction();
@@ -219,7 +245,8 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     }
 
     apply {
-        if (hdr.inner.isValid() || (hdr.quoted.isValid() && hdr.quoted.protocol == IP_PROTOCOL_IPV4)) {
+        if (hdr.inner.isValid() ||
+            (hdr.quoted.isValid() && (hdr.quoted.protocol == IP_PROTOCOL_IPV4 || hdr.quoted.protocol == IP_PROTOCOL_IPV6))) {
             leave_tunnel.apply(hdr, meta);
         }
         anycast_address.apply();
@@ -228,9 +255,17 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
                 find_ports.apply(hdr, meta);
             }
             if (meta.arch.anycast == ANYCAST_GROUP) {
+                meta.arch.group_port = meta.dst_port;
+                group_ports.apply();
                 group.apply();
+                /* The client's own gateway filters. ICMP errors come from any router. */
+                if (!meta.arch.from_proxy && !hdr.quoted.isValid() && !meta.arch.again) {
+                    group_filter.apply(hdr, meta);
+                }
             }
-            if (meta.arch.copies != 0 && meta.arch.copy == 0 && !hdr.quoted.isValid()) {
+            if (meta.drop_reason == DropReason.FILTERED) {
+                /* Neither a flow nor copies. */
+            } else if (meta.arch.copies != 0 && meta.arch.copy == 0 && !hdr.quoted.isValid()) {
                 /* The packet leaves ingress unchanged, and each copy enters it again. */
                 meta.path = Path.LAN;
                 meta.flood = true;
@@ -243,8 +278,9 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
                 }
             }
         }
-        if (meta.arch.from_proxy && meta.path == Path.TRANSIT) {
-            /* Gateways accept tunnelled packets only for groups. */
+        if ((meta.arch.from_proxy || meta.arch.ipv6.enters) && meta.path == Path.TRANSIT && meta.drop_reason != DropReason.FILTERED) {
+            /* Gateways accept tunnelled packets only for groups, and route none to a twin. */
+            unreachable.apply(hdr, meta);
             meta.drop_reason = DropReason.NO_SERVICE;
             if (hdr.ipv4.fragment_offset != 0) {
                 meta.drop_reason = DropReason.FRAGMENT;
@@ -255,16 +291,16 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
 
 /* Limits the segments that a client sends to what fits a tunnel between gateways, as its packets may enter at another one
  * at any time. Many clients drop the ICMP errors of path MTU discovery. */
-control ClampMss(inout headers_t hdr) {
+control ClampMss(inout headers_t hdr, in bit<16> most) {
     UpdateSum() update_sum;
 
     bit<16> sum;
 
     apply {
-        if (hdr.mss.isValid() && hdr.mss.size > TUNNEL_MSS) {
-            update_sum.apply(hdr.tcp.checksum, hdr.mss.size, TUNNEL_MSS, sum);
+        if (hdr.mss.isValid() && hdr.mss.size > most) {
+            update_sum.apply(hdr.tcp.checksum, hdr.mss.size, most, sum);
             hdr.tcp.checksum = sum;
-            hdr.mss.size = TUNNEL_MSS;
+            hdr.mss.size = most;
         }
     }
 }
@@ -278,7 +314,7 @@ control GroupRewrite(inout headers_t hdr, inout metadata_t meta) {
             /* The path between the gateways counts as one hop, and the other gateway decrements the TTL. */
             hdr.inner = hdr.ipv4;
             hdr.ipv4.total_len = hdr.ipv4.total_len + IPV4_BYTES;
-            hdr.ipv4.identification = 0;
+            hdr.ipv4.identification = meta.arch.new_mark ++ 8w0;
             hdr.ipv4.dont_fragment = 1;
             hdr.ipv4.more_fragments = 0;
             hdr.ipv4.fragment_offset = 0;
@@ -286,7 +322,7 @@ control GroupRewrite(inout headers_t hdr, inout metadata_t meta) {
             hdr.ipv4.protocol = IP_PROTOCOL_IPV4;
             hdr.ipv4.src = meta.new_src;
         } else {
-            clamp_mss.apply(hdr);
+            clamp_mss.apply(hdr, TUNNEL_MSS - meta.arch.ipv6.growth);
             save_flow_words.apply(hdr, meta);
         }
         hdr.ipv4.dst = meta.dst;

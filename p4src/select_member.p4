@@ -31,6 +31,7 @@ control MemberBucket(in headers_t hdr, inout metadata_t meta) {
 
 control SelectMember(inout headers_t hdr, inout metadata_t meta) {
     MemberBucket() member_bucket;
+    SecondChance() second_chance;
 
     /* The group whose members are used. */
     bit<32> group_dst;
@@ -60,8 +61,22 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         key = {
             hdr.ipv4.dst : exact @name("dst") @format(IPV4_ADDRESS);
             meta.protocol : exact @name("protocol");
-            meta.dst_port : exact @name("dst_port");
+            meta.arch.group_port : exact @name("dst_port");
             hdr.ipv4.src : lpm @name("client") @format(IPV4_ADDRESS);
+        }
+        actions = { to_scope; @defaultonly NoAction; }
+        const default_action = NoAction();
+        size = GROUP_SCOPE_SIZE;
+    }
+
+    @name(".ipv6_scope")
+    @id(TABLE_IPV6_SCOPE)
+    table ipv6_scope {
+        key = {
+            hdr.ipv4.dst : exact @name("dst") @format(IPV4_ADDRESS);
+            meta.protocol : exact @name("protocol");
+            meta.arch.group_port : exact @name("dst_port");
+            hdr.ipv6.src_high ++ hdr.ipv6.src_low : lpm @name("client") @format(IPV6_ADDRESS);
         }
         actions = { to_scope; @defaultonly NoAction; }
         const default_action = NoAction();
@@ -120,14 +135,22 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         other_dst_port = 0;
         way_to_other = Way.TRANSLATED;
         group_dst = hdr.ipv4.dst;
-        group_dst_port = meta.dst_port;
+        group_dst_port = meta.arch.group_port;
         group_scope.apply();
+        if (meta.arch.ipv6.enters) {
+            ipv6_scope.apply();
+        }
         hash(meta.arch.group, HashAlgorithm.crc32, 16w0, { group_dst, group_dst_port, meta.protocol }, 32w65536);
         if (meta.arch.group == 0) {
             meta.arch.group = 1;
         }
-        member_bucket.apply(hdr, meta);
-        group_bucket.apply();
+        if (IS_MID_CONNECTION(hdr) && !meta.arch.from_proxy) {
+            second_chance.apply(group_dst, group_dst_port, meta);
+        }
+        if (meta.arch.new_mark == 0) {
+            member_bucket.apply(hdr, meta);
+            group_bucket.apply();
+        }
         if (has_other && meta.dst == hdr.ipv4.src) {
             meta.dst = other_dst;
             meta.new_dst_port = other_dst_port;

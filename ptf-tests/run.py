@@ -107,12 +107,17 @@ def run_target(name: str, arguments, results) -> None:
             namespace.make_veth(f"veth{port}", f"ptf{port}", VETH_MTU)
         with tempfile.TemporaryDirectory(prefix="dmux-ptf-") as scratch:
             log = Path(scratch) / "switch.log"
-            with targets.Target(name, arguments.dmux, {p: f"veth{p}" for p in PORTS}, log, arguments.tiered) as target:
+            options = ["--force-kernel-path"] if arguments.kernel else [] if arguments.tiered else ["--compile-at-load"]
+            with targets.Target(name, arguments.dmux, {p: f"veth{p}" for p in PORTS}, log, options) as target:
                 output, status = run_ptf(name, target.address, {p: f"ptf{p}" for p in PORTS}, arguments, scratch)
                 counts = count(output, status)
                 if target.died:
                     counts.failed += 1
                     print(f"{name}: the switch ended during the tests", flush=True)
+            if arguments.kernel and name == "embedded":
+                packets = sum(map(int, re.findall(r"kernel_packets=(\d+)", target.tail())))
+                print(f"{packets} packets took the kernel path", flush=True)
+                counts.failed += packets == 0 or "refuses a path" in log.read_text(errors="replace")
             if counts.failed:
                 print(f"---- the end of {name}'s log ----\n{target.tail()}", flush=True)
     except RuntimeError as error:
@@ -135,7 +140,7 @@ def run_at_address(arguments: argparse.Namespace) -> Counts:
 
 def run_ptf(name, address, interfaces, arguments, scratch) -> tuple[str, int]:
     ptf = Path(sys.executable).parent / "ptf"
-    folder = "mutants" if arguments.mutants else "tests"
+    folder = "mutants" if arguments.mutants else "tayga" if arguments.tayga else "tests"
     command = [sys.executable, str(ptf), "--test-dir", str(HERE / folder), "--log-dir", os.path.join(scratch, "ptf"),
                "--platform", "eth"]
     for port, interface in interfaces.items():
@@ -168,6 +173,8 @@ def main() -> int:
                         help="let the embedded switch interpret the program at first, as it does by default; without this "
                              "flag all packets run as machine code")
     parser.add_argument("tests", nargs="*", help="tests to run, as PTF names them: test_route, test_route.Ecmp (default: all)")
+    parser.add_argument("--kernel", action="store_true", help="force the kernel path of the embedded switch (needs root)")
+    parser.add_argument("--tayga", action="store_true", help="compare the translation of IPv6 with that of tayga")
     parser.add_argument("--mutants", action="store_true", help="check that the tests notice changes of the program (minutes)")
     running = parser.add_argument_group("a switch that runs already; the tests replace its program and entries")
     running.add_argument("--address", metavar="HOST:PORT", help="its P4Runtime server")

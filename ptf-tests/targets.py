@@ -50,13 +50,13 @@ def bmv2_is_there() -> bool:
 class Target:
     """A running switch; a context manager that leaves no process behind."""
 
-    def __init__(self, name: str, dmux: str, interfaces: dict[int, str], log: Path, tiered: bool = False):
+    def __init__(self, name: str, dmux: str, interfaces: dict[int, str], log: Path, options: list[str]):
         self.name = name
         self.address = f"127.0.0.1:{free_port()}"
         self.log = log
         self._command = COMMANDS[name](dmux, self.address, interfaces)
-        if name == "embedded" and not tiered:
-            self._command.append("--compile-at-load")
+        if name == "embedded":
+            self._command += options
         self._process = None
 
     def __enter__(self):

@@ -117,7 +117,7 @@ states! {
     /// Whether a member of an anycast group gets new flows.
     MemberState {
         Serving = "serving", Backup = "backup", Drained = "drained", Failing = "failing", Silent = "silent",
-        Unreachable = "unreachable", Stopping = "stopping",
+        Unreachable = "unreachable", Stopping = "stopping", Moved = "moved",
     }
     /// The term of a metalink's lease.
     LeaseKind { Short = "short", Long = "long" }
@@ -153,6 +153,7 @@ states! {
         RouterSuppressed = "router-suppressed", Drained = "drained", AccessLinkMissing = "access-link-missing",
         Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused", Port = "port",
         KernelForwards = "kernel-forwards", NoPriority = "no-priority", GroupUnserved = "group-unserved",
+        Reload = "reload", Agent = "agent", RouterProblem = "router-problem", OldCluster = "old-cluster",
     }
 }
 

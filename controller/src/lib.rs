@@ -31,6 +31,7 @@
 //! | `speaker` | sockets of the BGP and BFD sessions, and routes in the kernel |
 //! | `calls` | gRPC calls between controllers |
 //! | `peering` | connections to other clusters |
+//! | `machines` | joins by a token, and the certificates of the machines that have joined |
 //! | `actor` | the task that owns all state machines |
 //! | [`api`] | the operator API's services |
 //! | [`runtime`] | starts and connects all tasks |
@@ -47,6 +48,8 @@ mod disk;
 mod kernel_rules;
 mod known_state;
 mod local_drain;
+#[doc(hidden)]
+pub mod machines;
 mod messages;
 #[doc(hidden)]
 pub mod peering;

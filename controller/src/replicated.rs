@@ -1,6 +1,7 @@
 //! The adapter between the model and the replicated log.
 
 use std::ops::Deref;
+use std::time::Duration;
 
 use dmux_raft_store::{Application, RestoreError};
 use serde::Serialize;
@@ -8,6 +9,10 @@ use serde::de::DeserializeOwned;
 
 use crate::internal;
 use crate::model::{Command, Level, Model, Reply};
+
+/// Maximum time for which the acknowledgement of a change waits until this controller has it for a restart without a
+/// quorum. The change is committed by then, so it is acknowledged even if the leader has just become unreachable.
+pub(crate) const PERSIST_WITHIN: Duration = Duration::from_secs(1);
 
 /// The replicated state of dmux.
 #[derive(Debug, Clone, Default)]

@@ -9,6 +9,7 @@
 //! ```
 
 mod credentials;
+mod listeners;
 mod own_certificates;
 mod peering;
 mod preflight;
@@ -16,6 +17,8 @@ mod recovery;
 mod reload;
 mod renewal;
 mod shutdown;
+mod simulated;
+mod trust;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,15 +27,17 @@ use std::time::Duration;
 
 use dmux_p4rt::client::Session;
 use dmux_raft_store::{Listen, Start, Store, StoreBuilder, StoreConfig, StoreError, Timing};
-use dmux_tls::TlsIdentity;
+use dmux_tls::internal::Recheck;
 use dmux_wire::GatewayId;
 use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 
-use self::credentials::{Loaded, cluster_tls, operator_api_identity, switch_target};
+use self::credentials::{Loaded, cluster_tls, switch_target};
+use self::listeners::{listen, remote_api};
 use self::peering::PeeringFiles;
 use self::reload::Configuration;
 use crate::actor::access::{leases, renewals};
@@ -42,12 +47,12 @@ use crate::actor::cluster::gateway_ownership::gateway_to_inherit;
 use crate::actor::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
 use crate::actor::routers::probe_calls;
 use crate::actor::{Actor, ActorChannels, event_bus};
-use crate::api::remote::Remote;
 use crate::api::site::own_announcement::OwnAnnouncement;
+use crate::api::status_memory::StatusMemory;
 use crate::api::{self, DmuxService, metrics};
 use crate::calls::PeerServices;
 use crate::certificates::{self, CertificateError, Endings};
-use crate::config::{ConfigFile, ControllerConfig, RemoteApiConfig};
+use crate::config::{ConfigFile, ControllerConfig};
 use crate::disk::DiskWatch;
 use crate::kernel_rules;
 use crate::local_drain::LocalDrain;
@@ -63,9 +68,9 @@ use crate::switch::shaping;
 pub use self::peering::check as check_peering;
 pub use self::preflight::{check, preflight_check};
 pub use self::recovery::{RecoveryError, backup_of_directory, force_new_cluster, restore};
+pub use self::simulated::{Parts, SimulatedController, SwitchInputs};
 pub use crate::actor::clock::WallClock;
 pub use crate::actor::inspection::ActorView;
-pub use crate::actor::simulated::{Parts, SimulatedController, SwitchInputs};
 pub use crate::api::{FITS_KEY, REFUSAL_KEY, RETRY_AFTER_KEY, RETRY_AT_KEY};
 pub use crate::compat::{SwitchAction, SwitchEvent, SwitchInput, read_back, write};
 pub use crate::replicated::Replicated;
@@ -158,14 +163,18 @@ impl Controller {
         let config = Arc::new(config);
         let wall = WallClock::system();
         let certificates = renewal::watch(&config);
-        let Loaded { pipeline, authorities, warnings, own, endings } = Loaded::of(&config, &wall)?;
+        let Loaded { pipeline, authorities, warnings, own, endings } =
+            Loaded::of(&config, routing.ipv6.is_some(), &wall)?;
         let endings: Endings = Arc::new(RwLock::new(endings));
         let pipeline = Arc::new(pipeline);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let secret = random_bytes().ok_or(ControllerError::Random)?;
         let (listener, api) = listen("api.listen", config.api.listen).await?;
+        let memory = Arc::new(StatusMemory::open(&config.data, wall.unix_ms()));
+        let recheck = Recheck::default();
+        let issuer = listeners::issuer(&file).await?;
         let (remote, renewed) = match &config.api.remote {
-            Some(remote) => Some(remote_api(remote, &wall).await?).unzip(),
+            Some(remote) => Some(remote_api(remote, &wall, &recheck, &memory).await?).unzip(),
             None => (None, None),
         };
         let scrapes = match &config.metrics {
@@ -261,7 +270,9 @@ impl Controller {
             local_drain: local_drain.subscribe(),
         };
         let actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
+
         let renewal = renewal::Renewal {
+            status: memory.clone(),
             config: current.borrow().clone(),
             store: store.clone(),
             wall: wall.clone(),
@@ -274,6 +285,7 @@ impl Controller {
         let (comparisons, clocks) = watch::channel(Comparison::default());
         let (announced, status) = actor.announcement();
         let session_states = actor.sessions();
+        let announced_ipv6 = actor.ipv6_announcement();
         let via = routing.announce.as_ref().map(|announce| announce.via);
         let announcement = OwnAnnouncement { via, status, sessions: session_states.subscribe() };
         let groups = api::GroupsService {
@@ -285,7 +297,8 @@ impl Controller {
             wall: wall.clone(),
             within,
         };
-        let peering = Peering::new(store.clone(), wall.clone(), Arc::new(peering_files.network()));
+        let mut peering = Peering::new(store.clone(), wall.clone(), Arc::new(peering_files.network()));
+        peering.certificates = memory.peers.clone();
         let service = DmuxService {
             peering: peering.clone(),
             config: config.clone(),
@@ -305,7 +318,7 @@ impl Controller {
             endings: endings.clone(),
             clocks: clocks.clone(),
             announcement: announcement.clone(),
-            status: Arc::default(),
+            status: memory.clone(),
         };
 
         let mut tasks = JoinSet::new();
@@ -319,7 +332,7 @@ impl Controller {
             let peering = peering.clone();
             let render = move || {
                 let config = config.borrow().clone();
-                let endings = endings.read();
+                let endings = [endings.read().clone(), status.certificates.lock().clone()].concat();
                 metrics::scrape(&config, &store, &snapshot, &announcement, &endings, clocks.borrow().own)
                     + &metrics::findings(&status)
                     + &metrics::peers::peers(&store, &peering)
@@ -329,6 +342,7 @@ impl Controller {
         tasks.spawn(named("renewal of certificates", renewal.follow(certificates, current.subscribe())));
         let (clock, endings) = (wall.clone(), move || endings.read().clone());
         tasks.spawn(named("certificates' task", certificates::warn_daily(endings, move || clock.now())));
+        tasks.spawn(named("revocations' task", trust::follow(store.clone(), config.data.clone(), recheck)));
         tasks.spawn(named("switch session", switch.run()));
         tasks.spawn(named("shapers' task", shaping::keep(sessions.clone(), current.subscribe(), store.clone())));
         tasks.spawn(named("links' task", links::follow(sessions, current.subscribe(), cut_off, inputs.clone())));
@@ -336,9 +350,13 @@ impl Controller {
         let missing_rule = service.status.missing_rule.clone();
         tasks.spawn(named("rules' task", kernel_rules::keep(current.subscribe(), store.clone(), missing_rule)));
         if via.is_some() {
-            tasks.spawn(named("BGP speaker", speaker::run(current.subscribe(), announced, session_states)));
+            tasks.spawn(named(
+                "BGP speaker",
+                speaker::run(current.subscribe(), announced, announced_ipv6, session_states),
+            ));
         }
-        tasks.spawn(named("operator API", service.serve(listener, remote, offered, registry, access, groups)));
+        tasks
+            .spawn(named("operator API", service.serve((listener, remote, issuer), offered, registry, access, groups)));
         let peering = peering_files.run(peering, config.gateway_id(), peering_socket, current.subscribe());
         tasks.spawn(named("peering", peering));
         tasks.spawn(named("watchers' task", follow.run()));
@@ -358,7 +376,14 @@ impl Controller {
         // Not in `tasks`, because the end of any of those stops the controller, and the claim's task may end without a
         // fault.
         tokio::spawn(claimed);
-        Ok(Self { config, configuration: Configuration { current, actor: inputs }, started_by, store, tasks, api })
+        Ok(Self {
+            config,
+            configuration: Configuration { current, actor: inputs, status: memory },
+            started_by,
+            store,
+            tasks,
+            api,
+        })
     }
 
     /// Address of the operator API.
@@ -379,9 +404,18 @@ impl Controller {
     /// As [`run`](Self::run), and adopts each received file as far as that needs no restart (docs/reference/configuration.md,
     /// "Reloading"). The log has the outcome.
     pub async fn run_with_reloads(
+        self,
+        shutdown: impl Future<Output = ()>,
+        files: mpsc::Receiver<ConfigFile>,
+    ) -> Result<(), ControllerError> {
+        self.run_with_read_files(shutdown, ReceiverStream::new(files).map(Ok)).await
+    }
+
+    /// The same with the errors of files that cannot be read, which `dmux status` then shows.
+    pub async fn run_with_read_files(
         mut self,
         shutdown: impl Future<Output = ()>,
-        mut files: mpsc::Receiver<ConfigFile>,
+        mut files: impl Stream<Item = Result<ConfigFile, String>> + Unpin,
     ) -> Result<(), ControllerError> {
         tokio::pin!(shutdown);
         let mut disk = DiskWatch::new(self.config.data.clone());
@@ -395,7 +429,7 @@ impl Controller {
     async fn serve(
         &mut self,
         mut shutdown: impl Future<Output = ()> + Unpin,
-        files: &mut mpsc::Receiver<ConfigFile>,
+        files: &mut (impl Stream<Item = Result<ConfigFile, String>> + Unpin),
         disk: &mut DiskWatch,
     ) -> Result<AfterStop, ControllerError> {
         let mut watchdog = tokio::time::interval(Duration::from_millis(250));
@@ -410,7 +444,7 @@ impl Controller {
                     }
                     break Ok(AfterStop::End);
                 }
-                Some(file) = files.recv() => self.configuration.reload(&file).await,
+                Some(file) = files.next() => self.configuration.reload(file).await,
                 ended = self.tasks.join_next() => {
                     let name = ended.and_then(Result::ok).unwrap_or("task");
                     break Err(ControllerError::Ended(name));
@@ -455,25 +489,4 @@ fn store_config(config: &ControllerConfig, start: Start) -> Result<StoreConfig, 
     store.advertise = config.cluster.members.get(&config.node.to_string()).cloned();
     store.tls = cluster_tls(config)?;
     Ok(store)
-}
-
-async fn remote_api(
-    config: &RemoteApiConfig,
-    wall: &WallClock,
-) -> Result<(Remote, watch::Sender<TlsIdentity>), ControllerError> {
-    let (shown, expired) = operator_api_identity(config, wall)?;
-    for why in expired {
-        tracing::warn!("{why}: no operator of this authority is accepted");
-    }
-    let listener = listen("api.remote.listen", config.listen).await?.0;
-    let unusable = |source| ControllerError::Listen { key: "api.remote.listen", address: config.listen, source };
-    let (renewed, shown) = watch::channel(shown);
-    Ok((Remote { listener: listener.into_std().map_err(unusable)?, shown }, renewed))
-}
-
-async fn listen(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), ControllerError> {
-    let error = |source| ControllerError::Listen { key, address, source };
-    let listener = TcpListener::bind(address).await.map_err(error)?;
-    let address = listener.local_addr().map_err(error)?;
-    Ok((listener, address))
 }

@@ -161,7 +161,7 @@ groups:
           action: "`dmux status` names them."
 
       - alert: DmuxMisconfigured
-        expr: dmux_findings{kind=~"next-hop|access-link-missing|port|kernel-forwards|no-priority|group-unserved"} > 0
+        expr: dmux_findings{kind=~"next-hop|access-link-missing|port|kernel-forwards|no-priority|group-unserved|reload|agent|old-cluster"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -169,7 +169,7 @@ groups:
           action: "`dmux status` shows the cause."
 
       - alert: DmuxOutOfService
-        expr: max by (kind) (dmux_findings{kind=~"member-failing|router-suppressed|unchecked"}) > 0
+        expr: max by (kind) (dmux_findings{kind=~"member-failing|router-problem|router-suppressed|unchecked"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -40,21 +40,28 @@ echo "${COMPREPLY[@]}"
 
 # With the example options in the units' comments.
 HOSTS = """
-dmux ca provider --ca dmux/authority --id 7 --protocol 41 --name "Example Net" --out provider7
+dmux ca provider --ca dmux/authority --id 7 --protocol 41 --protocol 256 --protocol 257 --name "Example Net" --out provider7
 dmux ca router --issuer provider7 --address 203.0.113.100 --name r1 --out /etc/dmux/router
 ip address add 203.0.113.100 dev lo
-for unit in client router; do
+for unit in client router frm i3-server; do
     sed -n 's/^# \\(OPTIONS="[^"]*"\\).*/\\1/p' /usr/lib/systemd/system/dmux-$unit.service > /etc/default/dmux-$unit
 done
-systemctl start dmux-client dmux-router
-for device in dmux0 v6; do timeout 10 sh -c "until ip link show $device; do sleep 0.1; done"; done
+echo 'OPTIONS="--lan eth0"' > /etc/default/dmux-multicast
+echo 'OPTIONS="listen --to 22"' > /etc/default/dmux-i3-ssh
+systemctl enable --now dmux-i3@ssh
+systemctl start dmux-frm dmux-i3-server dmux-multicast dmux-client dmux-router
+timeout 20 sh -c 'until dmux i3 status | grep "listen --to"; do sleep 0.1; done'
+test "$(dmux router status | grep -c ^router)" = 3
+for device in dmux-multicast dmux0 v6; do timeout 10 sh -c "until ip link show $device; do sleep 0.1; done"; done
 """
 
 RENEWAL = """
 router=$(systemctl show --property MainPID dmux-router)
 dmux ca router --issuer provider7 --address 203.0.113.100 --name r1 --out renewed
 cp renewed/router.* /etc/dmux/router
-timeout 30 sh -c "until journalctl --unit dmux-router | grep 'new certificates are in use'; do sleep 0.5; done"
+for unit in router frm i3-server; do
+    timeout 30 sh -c "until journalctl --unit dmux-$unit | grep 'new certificates are in use'; do sleep 0.5; done"
+done
 test "$router" = "$(systemctl show --property MainPID dmux-router)"
 """
 
@@ -108,6 +115,7 @@ PURGE = """
 install -D dmux/authority/ca.key /etc/dmux/authority/ca.key
 apt-get purge --yes dmux > /dev/null
 ls /etc/dmux/authority/ca.key /etc/dmux/berlin/controller.key /etc/dmux/router/router.key > /dev/null
+rm -r /var/lib/private/dmux-{i3,multicast}{/key,} /var/lib/dmux-{i3,multicast}
 test ! -e /etc/dmux/controller.toml
 find / -xdev -name '*dmux*' -not -path '/root/*' -not -path '/etc/dmux' -not -path '/var/cache/man/*'
 """

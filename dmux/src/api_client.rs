@@ -14,7 +14,9 @@ use dmux_api::TRIED_KEY;
 use dmux_api::v1::GetRequest;
 use dmux_api::v1::access_client::AccessClient;
 use dmux_api::v1::dmux_client::DmuxClient;
+use dmux_api::v1::filters_client::FiltersClient;
 use dmux_api::v1::groups_client::GroupsClient;
+use dmux_api::v1::machines_client::MachinesClient;
 use dmux_api::v1::metanet_service_client::MetanetServiceClient;
 use dmux_api::v1::nodes_client::NodesClient;
 use dmux_api::v1::peering_client::PeeringClient;
@@ -195,6 +197,16 @@ impl ApiArgs {
         Ok(NodesClient::new(self.channel().await?))
     }
 
+    /// Connects to the service for machines and invitations.
+    pub async fn machines(&self) -> anyhow::Result<MachinesClient<Connection>> {
+        Ok(MachinesClient::new(self.channel().await?))
+    }
+
+    /// Connects to the service for filters of clients.
+    pub async fn filters(&self) -> anyhow::Result<FiltersClient<Connection>> {
+        Ok(FiltersClient::new(self.channel().await?))
+    }
+
     /// Connects to the service for peers.
     pub async fn peering(&self) -> anyhow::Result<PeeringClient<Connection>> {
         Ok(PeeringClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
@@ -215,7 +227,23 @@ impl ApiArgs {
         self.open(DEADLINE).await
     }
 
+    /// Renews the certificate of a context that `dmux join` has made, and its list of controllers.
+    async fn renew(&self) -> anyhow::Result<()> {
+        let Some((name, Context { credentials, .. })) =
+            self.context_name().ok().flatten().zip(self.context().ok().flatten())
+        else {
+            return Ok(());
+        };
+        let Some(api) = crate::machine_folder::renew_operator(&credentials).await? else { return Ok(()) };
+        let mut all = Contexts::read()?;
+        all.contexts.insert(name, Context { api, credentials });
+        all.write_to(&crate::contexts::file()?)
+    }
+
     async fn open(&self, deadline: Duration) -> anyhow::Result<Connection> {
+        if let Err(error) = self.renew().await {
+            print_warning(format_args!("the operator's certificate is not renewed: {error:#}"));
+        }
         let tls = self.context()?.map(|context| tls(&context.credentials)).transpose()?;
         let addresses = self.address().split(',').map(str::to_owned).collect();
         let mut connection = Connection::open(addresses, tls, deadline).await?;

@@ -8,8 +8,8 @@ use dmux_wire::units::parse_yes_or_no;
 /// The commands by their use.
 const SECTIONS: [(&str, &[&str]); 6] = [
     ("Try it", &["lab"]),
-    ("Set up", &["site", "ca", "context", "completion", "manual"]),
-    ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint"]),
+    ("Set up", &["up", "invite", "join", "down", "site", "ca", "context", "completion", "manual"]),
+    ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint", "agent"]),
     ("Protocols", &["frm", "i3"]),
     ("Look", &["status", "get", "explain", "watch", "ping", "dashboard", "export"]),
     (
@@ -19,6 +19,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
             "gateway",
             "node",
             "group",
+            "filter",
             "prefix",
             "peer",
             "metanet",

@@ -20,27 +20,77 @@ pub fn socket_address(text: &str) -> Result<SocketAddr, String> {
 /// Parses a service or registration address: an IPv4 address or a DNS name, with a port or without. Names are resolved
 /// at once.
 pub fn network_address(text: &str) -> Result<SocketAddrV4, String> {
-    let (host, port) = host_and_port(text)?;
-    let addresses = (host, port).to_socket_addrs().map_err(|error| format!("the name cannot be resolved: {error}"))?;
-    let mut addresses = addresses.filter_map(|address| match address {
+    resolve(text).map(|all| all[0])
+}
+
+/// The addresses of one or more gateways: names or addresses, separated by commas.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gateways(pub Vec<SocketAddrV4>);
+
+impl Gateways {
+    pub fn first(&self) -> SocketAddrV4 {
+        self.0[0]
+    }
+}
+
+impl std::str::FromStr for Gateways {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(Self(text.split(',').map(resolve).collect::<Result<Vec<_>, _>>()?.concat()))
+    }
+}
+
+/// The same in both families, for clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Services(pub Vec<SocketAddr>);
+
+impl Services {
+    /// The address in a tunnel's configuration, until it gets these.
+    pub const NONE: SocketAddrV4 = SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, 0);
+}
+
+impl std::str::FromStr for Services {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(Self(text.split(',').map(resolve_both).collect::<Result<Vec<_>, _>>()?.concat()))
+    }
+}
+
+fn resolve_both(text: &str) -> Result<Vec<SocketAddr>, String> {
+    let found =
+        host_and_port(text)?.to_socket_addrs().map_err(|error| format!("the name cannot be resolved: {error}"))?;
+    Ok(found.map(|found| SocketAddr::new(found.ip().to_canonical(), found.port())).collect())
+}
+
+/// At least one address.
+fn resolve(text: &str) -> Result<Vec<SocketAddrV4>, String> {
+    if host_and_port(text)?.0.contains(':') {
+        return Err("IPv6 addresses are not supported here; give an IPv4 address".into());
+    }
+    let addresses = resolve_both(text)?.into_iter().filter_map(|address| match address {
         SocketAddr::V4(address) => Some(address),
         SocketAddr::V6(_) => None,
     });
-    addresses.next().ok_or_else(|| "the name has no IPv4 address (A record)".into())
+    Some(Vec::from_iter(addresses))
+        .filter(|all| !all.is_empty())
+        .ok_or_else(|| "the name has no IPv4 address (A record)".into())
 }
 
-fn host_and_port(text: &str) -> Result<(&str, u16), String> {
-    let (host, port) = match text.split_once(':') {
+pub fn host_and_port(text: &str) -> Result<(&str, u16), String> {
+    let (host, port) = match text.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']')) {
         None => (text, DMUX_PORT),
-        Some((_, port)) if port.contains(':') => {
-            return Err("IPv6 addresses are not supported; give an IPv4 address".into());
-        }
         Some((host, port)) => match port.parse::<u16>() {
             Ok(port) if port > 0 => (host, port),
             _ => return Err(format!("{port:?} is no UDP port; omit it to use {DMUX_PORT}")),
         },
     };
-    if host.is_empty() { Err("give an IPv4 address or a name".into()) } else { Ok((host, port)) }
+    if host.is_empty() {
+        Err("give an IPv4 address or a name".into())
+    } else {
+        Ok((host.trim_matches(['[', ']']), port))
+    }
 }
 
 /// Text of a file in any encoding that `dmux_wire::text` supports.

@@ -6,6 +6,7 @@ mod columns;
 mod gateways;
 mod groups;
 mod latencies;
+mod machines;
 mod next_hops;
 mod nodes;
 mod peers;
@@ -67,7 +68,7 @@ pub enum Resource {
     /// Revoked certificate keys
     #[value(alias = "revocation")]
     Revocations,
-    /// Certificate files of the controllers, the next to expire first
+    /// Certificates of controllers, routers, members, endpoints and operators, the next to expire first
     #[value(alias = "certificate")]
     Certificates,
     /// Metanets, and which endpoints each admits automatically
@@ -100,6 +101,15 @@ pub enum Resource {
     /// Other clusters with which this one peers: state, exports, imports, refusals
     #[value(alias = "peer")]
     Peers,
+    /// Machines that have joined by a token, with their addresses and traffic
+    #[value(alias = "machine")]
+    Machines,
+    /// Invitations that machines can still use
+    #[value(alias = "invitation")]
+    Invitations,
+    /// Allowed and denied clients of groups and protocols, with counters
+    #[value(alias = "filter")]
+    Filters,
 }
 
 impl Resource {
@@ -338,6 +348,23 @@ impl Listing {
             Resource::Prefixes => {
                 let answer = api.groups().await?.get_prefixes(request).await.map_err(status_error)?.into_inner();
                 Self::new(answer.prefixes, groups::prefixes)
+            }
+            Resource::Machines => {
+                let answer = api.machines().await?.get_machines(request).await.map_err(status_error)?.into_inner();
+                Self::new(answer.machines, machines::machines).warn(answer.silent)
+            }
+            Resource::Invitations => {
+                let answer = api
+                    .machines()
+                    .await?
+                    .get_machines(GetRequest { local: true, ..request })
+                    .await
+                    .map_err(status_error)?;
+                Self::new(answer.into_inner().invitations, machines::invitations)
+            }
+            Resource::Filters => {
+                let answer = api.filters().await?.get_filters(request).await.map_err(status_error)?.into_inner();
+                Self::new(answer.filters, machines::filters).warn(answer.silent)
             }
             Resource::Peers => {
                 let answer = api.peering().await?.get_peers(request).await.map_err(status_error)?.into_inner();

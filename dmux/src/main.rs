@@ -9,12 +9,15 @@ mod command_line;
 mod contexts;
 mod credentials;
 mod daemons;
+mod host_metrics;
 mod input;
 mod kernel_conflicts;
 mod key_file;
 mod lab;
 mod listing;
 mod look;
+mod machine;
+mod machine_folder;
 mod metanet;
 mod names;
 mod output;
@@ -61,7 +64,7 @@ Terms:
   MLI            the id of a metalink at its gateway
   rate           in bits per second: 10M, 10Mbit and 10Mbps are the same
 
-Start with `dmux lab`, which runs a whole network on this machine, or with `dmux site new`, which sets up a gateway.";
+Start with `dmux lab`, which runs a whole network on this machine, or with `dmux up`, which sets up a gateway.";
 
 /// Bring a new network protocol to hosts whose networks do not support it.
 ///
@@ -77,6 +80,14 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Lab(lab::LabArgs),
+    Up(machine::up_cmd::UpArgs),
+    Invite(machine::invite_cmd::InviteArgs),
+    Join(machine::join_cmd::JoinArgs),
+    /// Stop what `dmux up` or `dmux join` has started on this machine. Keys and data stay.
+    Down(machine::Files),
+    /// Keep the tunnels, certificates and daemons of this machine. `dmux up` and `dmux join` start it.
+    Agent(machine::Files),
+    Filter(change::filter_cmd::FilterArgs),
     Site(site_cmd::SiteArgs),
     Ca(ca_cmd::CaArgs),
     Controller(controller_cmd::ControllerArgs),
@@ -136,6 +147,7 @@ fn main() -> ExitCode {
         Command::Controller(_) | Command::Switch(_) | Command::Router(_) | Command::Frm(_) | Command::Client(_)
     );
     let daemon = daemon || matches!(&cli.command, Command::I3(args) if args.is_daemon());
+    let daemon = daemon || matches!(cli.command, Command::Up(_) | Command::Join(_) | Command::Agent(_));
     let default_level = if daemon { DAEMON_LEVEL } else { "warn" };
     let log = if let Command::Switch(args) = &cli.command { Some(&args.log) } else { None };
     let filter = match log.and_then(switch_cmd::LogArgs::filter) {
@@ -174,6 +186,12 @@ fn main() -> ExitCode {
     let outcome = runtime.block_on(async {
         match cli.command {
             Command::Ca(args) => ca_cmd::run(args).await,
+            Command::Up(args) => machine::up_cmd::run(args).await,
+            Command::Invite(args) => machine::invite_cmd::run(args).await,
+            Command::Join(args) => machine::join_cmd::run(args).await,
+            Command::Down(files) => machine::down(&files).await,
+            Command::Agent(files) => machine::agent_cmd::run(&files, false, signals::terminated()?).await,
+            Command::Filter(args) => change::filter_cmd::run(args).await,
             Command::Site(args) => site_cmd::run(args),
             Command::Controller(args) => controller_cmd::run(args).await,
             Command::Switch(args) => switch_cmd::run(args).await,

@@ -11,8 +11,10 @@ use dmux_api::v1::{
 };
 use dmux_api::{GatewayNames, collect_stream};
 use dmux_controller::model::GroupAddress;
+use dmux_wire::internal::twin;
 
 use crate::api_client::{ApiArgs, status_error};
+use crate::output::note_group;
 
 /// A request that waits for no other controller.
 const LOCAL: GetRequest = GetRequest { local: true, gateway: 0, up_to_date: false };
@@ -34,10 +36,21 @@ impl<T: FromStr<Err: fmt::Display>> FromStr for Named<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        note_group(text);
         // A mistyped address gets the error of addresses.
-        let is_name = text.split([':', '/']).next().is_some_and(|start| start.contains(char::is_alphabetic));
+        let is_name = text
+            .split([':', '/'])
+            .next()
+            .is_some_and(|start| start.contains(char::is_alphabetic) && !start.starts_with('['));
         match text.parse() {
             Ok(id) => Ok(Self::Id(id)),
+            // A group may be given by its port alone.
+            Err(_)
+                if let Ok(id) = format!("0.0.0.0:{text}").parse()
+                    && text.contains('/') =>
+            {
+                Ok(Self::Id(id))
+            }
             Err(_) if is_name => Ok(Self::Name(text.to_owned())),
             Err(error) => Err(error.to_string()),
         }
@@ -135,11 +148,93 @@ impl NodeRef {
 impl GroupRef {
     pub async fn address(&self, api: &ApiArgs) -> anyhow::Result<GroupAddress> {
         let name = match self {
+            Self::Id(group) if group.address.ip().is_unspecified() => {
+                let list = api
+                    .machines()
+                    .await?
+                    .get_machines(GetRequest { local: true, ..GetRequest::default() })
+                    .await
+                    .map_err(status_error)?
+                    .into_inner();
+                return Ok(GroupAddress {
+                    address: SocketAddrV4::new(list.public_group_address.parse()?, group.address.port()),
+                    ..*group
+                });
+            }
+            // The IPv6 address may be that of groups with an IPv4 address.
+            Self::Id(group) if twin::HIDDEN.contains(*group.address.ip()) => {
+                let has_it = |known: &Group| {
+                    known.ipv6_address.as_ref().and_then(|address| address.parse().ok()).map(twin::hidden)
+                        == Some(*group.address.ip())
+                };
+                let mut known = groups(api)
+                    .await?
+                    .into_iter()
+                    .filter(has_it)
+                    .filter_map(|known| known.address.parse::<GroupAddress>().ok());
+                return Ok(known
+                    .find(|known| (known.address.port(), known.transport) == (group.address.port(), group.transport))
+                    .unwrap_or(*group));
+            }
             Self::Id(address) => return Ok(*address),
             Self::Name(name) => name,
         };
-        let found = groups(api).await?.into_iter().filter(|group| group.name == *name);
+        let found = groups(api)
+            .await?
+            .into_iter()
+            .filter(|group| group.name == *name)
+            .inspect(|group| note_group(&group.address));
         only("group", name, "groups", found.filter_map(|group| group.address.parse().ok()).collect())
+    }
+}
+
+/// A group, perhaps with a range of ports: `198.51.100.20:5000-5099/udp`.
+#[derive(Debug, Clone)]
+pub struct GroupWithPorts {
+    pub group: GroupRef,
+    pub last_port: Option<u16>,
+}
+
+/// The text without the end of a range, and that port.
+fn split_range(text: &str) -> (String, Option<u16>) {
+    let parts = text.split_once('-').and_then(|(first, rest)| {
+        let (last, transport) =
+            rest.split_once('/').filter(|_| first.starts_with('[') || !first.contains(char::is_alphabetic))?;
+        Some((format!("{first}/{transport}"), Some(last.parse().ok()?)))
+    });
+    parts.unwrap_or((text.to_owned(), None))
+}
+
+impl FromStr for GroupWithPorts {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (group, last_port) = split_range(text);
+        Ok(Self { group: group.parse()?, last_port })
+    }
+}
+
+/// The same by its address.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupPorts {
+    pub group: GroupAddress,
+    pub last: u16,
+}
+
+impl FromStr for GroupPorts {
+    type Err = <GroupAddress as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        note_group(text);
+        let (group, last) = split_range(text);
+        group.parse().map(|group: GroupAddress| Self { group, last: last.unwrap_or(0).max(group.address.port()) })
+    }
+}
+
+impl fmt::Display for GroupPorts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let range = if self.last > self.group.address.port() { format!("-{}/", self.last) } else { "/".to_owned() };
+        f.write_str(&self.group.to_string().replace('/', &range))
     }
 }
 

@@ -2,11 +2,15 @@
 //!
 //! A closed pipe (`dmux … | head`) ends a command without an error.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, Write};
+use std::net::Ipv6Addr;
+use std::sync::Mutex;
 
 use anyhow::Context;
 use comfy_table::{ContentArrangement, Table, presets};
+use dmux_wire::internal::twin;
 use dmux_wire::text::escaped;
 use thiserror::Error;
 use tracing::field::Field;
@@ -14,6 +18,25 @@ use tracing_subscriber::fmt::format::Writer;
 
 /// The control characters that commands print themselves. Others come from names, and are shown as escapes.
 const LAYOUT: [char; 2] = ['\n', '\t'];
+
+/// The IPv6 addresses of the groups that this process has read last.
+static GROUPS: Mutex<VecDeque<Ipv6Addr>> = Mutex::new(VecDeque::new());
+const MAX_GROUPS: usize = 1024;
+
+/// Notes the IPv6 address of a group, because its parsed address has only the hidden twin.
+pub fn note_group(text: &str) {
+    if let (Some((address, _)), Ok(mut groups)) = (twin::split_brackets(text), GROUPS.lock()) {
+        groups.push_front(address);
+        groups.truncate(MAX_GROUPS);
+    }
+}
+
+/// The text with the noted addresses in place of their twins.
+pub fn revealed(text: impl fmt::Display) -> String {
+    twin::revealed(&text.to_string(), |hidden| {
+        GROUPS.lock().ok()?.iter().copied().find(|address| twin::hidden(*address) == hidden)
+    })
+}
 
 /// An exit status without a further message.
 #[derive(Debug, Error)]
@@ -28,7 +51,7 @@ pub struct ClosedPipe;
 /// Prints text and a newline to standard output.
 pub fn print_line(text: impl fmt::Display) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
-    match writeln!(out, "{}", escaped(&text.to_string(), &LAYOUT)).and_then(|()| out.flush()) {
+    match writeln!(out, "{}", escaped(&revealed(text), &LAYOUT)).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(ClosedPipe.into()),
         written => written.context("the output cannot be written"),
     }
@@ -36,7 +59,7 @@ pub fn print_line(text: impl fmt::Display) -> anyhow::Result<()> {
 
 /// Prints text to standard error. Errors are ignored.
 pub fn print_warning(text: impl fmt::Display) {
-    let _ = writeln!(io::stderr().lock(), "{}", escaped(&text.to_string(), &LAYOUT));
+    let _ = writeln!(io::stderr().lock(), "{}", escaped(&revealed(text), &LAYOUT));
 }
 
 /// Writes a field of a log line, which no value can end or erase.

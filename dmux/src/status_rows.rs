@@ -23,7 +23,20 @@ pub async fn show_all<T: DeserializeOwned + Serialize>(
     format: Format,
     rows: fn(&T) -> Rows,
 ) -> anyhow::Result<()> {
-    let answers = status::query_all(command).await.context("the sockets of this machine cannot be listed")?;
+    show_kinds(&[command], format, rows).await
+}
+
+/// As [`show_all`], for a command with several kinds of daemons. The first has its name.
+pub async fn show_kinds<T: DeserializeOwned + Serialize>(
+    kinds: &[&str],
+    format: Format,
+    rows: fn(&T) -> Rows,
+) -> anyhow::Result<()> {
+    let command = kinds[0];
+    let mut answers = Vec::new();
+    for kind in kinds {
+        answers.extend(status::query_all(kind).await.context("the sockets of this machine cannot be listed")?);
+    }
     ensure!(!answers.is_empty(), "no `dmux {command}` runs in this network namespace");
     let mut found: Vec<T> = Vec::new();
     for (name, answer) in answers {

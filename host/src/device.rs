@@ -5,8 +5,8 @@
 //!
 //! TCP connections get a segment size that fits the path, in both directions, also those that the kernel forwards.
 
-mod fragment;
-mod mss_clamp;
+pub(crate) mod fragment;
+pub(crate) mod mss_clamp;
 pub(crate) mod packet_too_big;
 mod settings;
 

@@ -11,7 +11,7 @@
 //! | nothing | nothing | [`NoGateway`](Finding::NoGateway) |
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use dmux_kernel::link::Uplink;
@@ -43,10 +43,12 @@ pub(crate) enum Finding {
 
 impl Finding {
     /// Cause and remedy, for a daemon that sends to this address. `None` if a gateway is reached.
-    pub(crate) fn path_problem(&self, to: SocketAddrV4, flag: &str) -> Option<String> {
+    pub(crate) fn path_problem(&self, to: impl Into<SocketAddr>, flag: &str) -> Option<String> {
+        let to = to.into();
+        let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
         let address = to.ip();
         Some(match self {
-            Self::NoRoute => format!("this host has no route to {address}; check its IPv4 network and VPNs"),
+            Self::NoRoute => format!("this host has no route to {address}; check its {family} network and VPNs"),
             Self::NoCarrier(interface) => format!("{interface} has no carrier; check its cable or Wi-Fi"),
             Self::Firewall => format!("this host's firewall drops the packets; let UDP to {to} pass"),
             Self::Rejected => format!("packets to {to} are rejected with an ICMP error; check {flag}"),
@@ -59,7 +61,7 @@ impl Finding {
 /// The latest check of the path to a service address. Its errors wait in its sockets, so it needs no task.
 #[derive(Debug)]
 pub(crate) struct GatewayCheck {
-    service: SocketAddrV4,
+    service: SocketAddr,
     started: Option<Duration>,
     /// Sockets whose datagrams have caused no error yet, to the service's port and to the closed one.
     sockets: [Option<UdpSocket>; 2],
@@ -70,8 +72,14 @@ pub(crate) struct GatewayCheck {
 
 impl GatewayCheck {
     /// Sends nothing yet.
-    pub(crate) fn new(service: SocketAddrV4) -> Self {
-        Self { service, started: None, sockets: [None, None], finding: Finding::NoGateway, previous: None }
+    pub(crate) fn new(service: impl Into<SocketAddr>) -> Self {
+        Self {
+            service: service.into(),
+            started: None,
+            sockets: [None, None],
+            finding: Finding::NoGateway,
+            previous: None,
+        }
     }
 
     /// Starts a check unless there is a recent one. Returns the finding; `None` while errors may still arrive.
@@ -90,7 +98,7 @@ impl GatewayCheck {
 
     fn send(&mut self) -> Result<(), Finding> {
         self.sockets = [None, None];
-        let address = *self.service.ip();
+        let address = self.service.ip();
         let uplink = Netlink::open(libc::NETLINK_ROUTE).ok().and_then(|socket| Uplink::to(&socket, address));
         if let Some(uplink) = uplink.filter(|uplink| !uplink.link.has_carrier) {
             return Err(Finding::NoCarrier(uplink.link.name));
@@ -100,7 +108,7 @@ impl GatewayCheck {
             Some(libc::ENETUNREACH | libc::EHOSTUNREACH | libc::EACCES | libc::EINVAL) => Finding::NoRoute,
             _ => Finding::NoGateway,
         })?;
-        self.sockets = [Some(service), send_empty(SocketAddrV4::new(address, CLOSED_PORT)).ok()];
+        self.sockets = [Some(service), send_empty(SocketAddr::new(address, CLOSED_PORT)).ok()];
         Ok(())
     }
 
@@ -116,8 +124,8 @@ impl GatewayCheck {
 }
 
 /// Sends an empty datagram. The socket is connected, because only then does it get ICMP errors.
-fn send_empty(to: SocketAddrV4) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+fn send_empty(to: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(crate::kernel::any_for(to))?;
     socket.set_nonblocking(true)?;
     socket.connect(to)?;
     socket.send(&[])?;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::io;
 use std::mem;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
@@ -53,6 +53,35 @@ pub fn source_to(address: Ipv4Addr) -> Option<Ipv4Addr> {
         IpAddr::V4(source) => Some(source),
         IpAddr::V6(_) => None,
     }
+}
+
+/// The way of this machine's IPv6 packets to the Internet.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Ipv6Uplink {
+    pub interface: String,
+    pub source: Option<Ipv6Addr>,
+    pub router: Option<Ipv6Addr>,
+}
+
+impl Ipv6Uplink {
+    /// `None` without a default route.
+    pub fn find() -> Option<Self> {
+        let anywhere = Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1);
+        let uplink = dmux_kernel::link::Uplink::to(&Netlink::open(libc::NETLINK_ROUTE).ok()?, anywhere)?;
+        let [source, router] = [uplink.source, uplink.next_hop]
+            .map(|address| if let Some(IpAddr::V6(address)) = address { Some(address) } else { None });
+        Some(Self {
+            interface: uplink.link.name,
+            source: source.filter(|source| !source.is_unicast_link_local()),
+            router,
+        })
+    }
+}
+
+/// The local address of a socket that sends to this one.
+pub(crate) fn any_for(to: SocketAddr) -> SocketAddr {
+    if to.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() }
 }
 
 /// Whether an address is assigned to this machine.

@@ -9,6 +9,9 @@
 //! | [`dsr`] | direct server return (DSR): a server with the group's own address |
 //! | [`tunnel`] | a client for the programs of this machine: tunnels what the kernel routes to a TUN device |
 //! | [`client`] | a client on a frame link: tunnels packets to the service address |
+//! | `agent` | the tunnels of machines that have joined, and the ports of a site with one address |
+//! | `nearest` | the choice among several gateways, in place of anycast |
+//! | `masquerade` | IPv6 for clients from a machine without a prefix |
 //! | [`ping`] | probes of the whole path, and their results (pure) |
 //! | [`privileges`] | capabilities that a running daemon drops |
 //! | [`secure`] | encryption between clients and routers |
@@ -22,6 +25,8 @@
 //! | [`loopback`] | free ports for daemons that a lab or a test starts later |
 //! | [`credentials`] | certificate chain and key of a router, an endpoint or a server |
 
+#[doc(hidden)]
+pub mod agent;
 pub mod client;
 mod compat;
 pub mod credentials;
@@ -33,8 +38,13 @@ pub mod interface;
 pub mod kernel;
 pub mod link;
 pub mod loopback;
+#[doc(hidden)]
+pub mod masquerade;
 pub mod member;
 pub mod namespace;
+mod narrow;
+#[doc(hidden)]
+pub mod nearest;
 mod nftables;
 pub mod ping;
 pub mod privileges;
@@ -44,6 +54,7 @@ mod rtnetlink;
 pub mod secure;
 pub mod silence_reports;
 pub mod sockets;
+mod source_rule;
 pub mod station;
 pub mod status;
 mod tickets;

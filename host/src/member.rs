@@ -21,17 +21,18 @@ pub mod mss_clamp;
 pub mod probe;
 mod script;
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_wire::control::{self, Domain, Join, JoinBody, Kind, MemberBody, RefusalCode};
 use dmux_wire::failed_checks::FailedChecks;
 use dmux_wire::frame::Datagram;
+use dmux_wire::internal::twin;
 use dmux_wire::{Shim, ShimKind};
 use ed25519_dalek::Signer;
 
 use crate::credentials::Credentials;
-use crate::retry_policy::printable;
+use crate::retry_policy::refusal_text;
 
 /// Configuration of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +84,10 @@ pub struct MemberCore {
     cookie: Vec<u8>,
     draining: bool,
     stopping: bool,
+    has_moved: bool,
+    /// Unicast address of the gateway that has answered last, if it names one.
+    gateway: Option<Ipv4Addr>,
+    ipv6: Option<Ipv6Addr>,
     close_on_failure: Option<bool>,
     check: Option<Vec<u8>>,
     failed_checks: Option<FailedChecks>,
@@ -99,6 +104,9 @@ impl MemberCore {
             cookie: Vec::new(),
             draining: false,
             stopping: false,
+            has_moved: false,
+            gateway: None,
+            ipv6: None,
             close_on_failure: None,
             check: None,
             failed_checks: None,
@@ -153,6 +161,22 @@ impl MemberCore {
         self.check = check;
     }
 
+    /// The unicast address of the gateway at which the server has joined last. Those of earlier releases name none.
+    pub fn gateway(&self) -> Option<Ipv4Addr> {
+        self.gateway
+    }
+
+    /// The group's IPv6 address, according to the last answer.
+    pub fn ipv6_address(&self) -> Option<Ipv6Addr> {
+        self.ipv6
+    }
+
+    /// The membership that keeps the server's flows at a former [gateway](Self::gateway), after anycast has moved it.
+    /// Its requests go to that address, until one gets a lease of zero.
+    pub fn for_former_gateway(&self) -> Self {
+        Self { has_moved: true, check: self.check.clone(), ..Self::new(self.config, self.credentials.clone()) }
+    }
+
     /// Why the gateway's checks fail according to its last answer.
     #[doc(hidden)]
     pub fn failed_checks(&self) -> Option<FailedChecks> {
@@ -172,6 +196,7 @@ impl MemberCore {
         body.draining = self.draining;
         body.stopping = self.stopping;
         body.standby = standby;
+        body.moved = self.has_moved;
         body.close_on_failure = self.close_on_failure;
         body.check.clone_from(&self.check);
         let body = body.encode();
@@ -199,6 +224,8 @@ impl MemberCore {
                 Some(Answer::Again)
             }
             Kind::Joined(joined) => {
+                self.ipv6 = (joined.ipv6_high != 0).then(|| twin::from_halves([joined.ipv6_high, joined.ipv6_low]));
+                self.gateway = (joined.gateway_address != 0).then(|| joined.gateway_address.into());
                 self.failed_checks = FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused);
                 Some(Answer::Joined(Duration::from_millis(joined.lease_ms.into())))
             }
@@ -207,7 +234,7 @@ impl MemberCore {
                     refused.code(),
                     RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::Replayed
                 );
-                Some(Answer::Refused { why: printable(&refused.text), passes })
+                Some(Answer::Refused { why: refusal_text(&refused), passes })
             }
             _ => None,
         }

@@ -73,6 +73,8 @@ pub(crate) enum Hook {
     Ipv4Output,
     /// All received IP packets.
     Prerouting,
+    /// The first packets of IPv6 connections, for a change of their source.
+    Ipv6SourceNat,
 }
 
 impl Hook {
@@ -81,6 +83,7 @@ impl Hook {
         match self {
             Self::Ipv4Output => (libc::NFPROTO_IPV4, libc::NF_INET_LOCAL_OUT, "output"),
             Self::Prerouting => (libc::NFPROTO_INET, libc::NF_INET_PRE_ROUTING, "input"),
+            Self::Ipv6SourceNat => (libc::NFPROTO_IPV6, libc::NF_INET_POST_ROUTING, "postrouting"),
         }
     }
 }
@@ -118,6 +121,7 @@ pub(crate) enum Expression<'a> {
     },
     Accept,
     Drop,
+    Masquerade,
 }
 
 impl Expression<'_> {
@@ -180,6 +184,7 @@ impl Expression<'_> {
             ),
             Self::Accept => verdict(libc::NF_ACCEPT),
             Self::Drop => verdict(libc::NF_DROP),
+            Self::Masquerade => expression("masq", &[]),
         }
     }
 }
@@ -216,6 +221,7 @@ impl OwnedRule {
 }
 
 fn batch(name: &str, hook: Hook, rules: &[Rule]) -> Vec<u8> {
+    let kind = if hook == Hook::Ipv6SourceNat { "nat" } else { "filter" };
     let (family, hook, chain_name) = hook.parts();
     // The priority is after that of connection tracking.
     let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
@@ -224,7 +230,7 @@ fn batch(name: &str, hook: Hook, rules: &[Rule]) -> Vec<u8> {
         text(NFTA_CHAIN_TABLE, name),
         text(NFTA_CHAIN_NAME, chain_name),
         nested(NFTA_CHAIN_HOOK, &hook),
-        text(NFTA_CHAIN_TYPE, "filter"),
+        text(NFTA_CHAIN_TYPE, kind),
     ];
 
     let delimiter = |kind| {

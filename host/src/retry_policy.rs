@@ -40,3 +40,10 @@ const MAX_TEXT: usize = 400;
 pub(crate) fn printable(text: &str) -> String {
     text.chars().take(MAX_TEXT).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
+
+/// The text of a gateway's refusal. One about a NAT has no room for its remedy, because its source is not proven.
+pub(crate) fn refusal_text(refused: &dmux_wire::control::Refused) -> String {
+    match refused.code() {
+dmux_wire::control::RefusalCode::AddressMismatch => "the gateway sees another source address or port, so a NAT is in the way; behind a 1:1 NAT, name the public address and give --local-address; behind any other, use `dmux join`".to_owned(),
+_ => printable(&refused.text), }
+}

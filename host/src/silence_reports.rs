@@ -45,6 +45,11 @@ impl Silence {
 /// Finds where the packets to a registration address end, by two empty datagrams. Takes a second at most.
 #[doc(hidden)]
 pub async fn find_cause(registration: SocketAddrV4) -> String {
+    find_cause_at(registration.into()).await
+}
+
+/// The same for an address of either family.
+pub async fn find_cause_at(registration: std::net::SocketAddr) -> String {
     let began = Instant::now();
     let mut check = GatewayCheck::new(registration);
     let finding = loop {

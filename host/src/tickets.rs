@@ -18,6 +18,8 @@ use subtle::ConstantTimeEq;
 const MARKER: &[u8; 15] = b"\0dmux keepalive";
 const REQUEST: u8 = 1;
 const ANSWER: u8 = 2;
+/// The start of the instance of a router that has `narrow.rs`. Earlier ones would pass probes to their programs.
+const TAKES_HALVES: &[u8; 4] = b"half";
 /// Length of the part that names the router's instance and the path.
 const IDENTITY_LEN: usize = 8 + PATH_LEN;
 const SIGNED_LEN: usize = IDENTITY_LEN + 4;
@@ -79,7 +81,8 @@ impl TicketIssuer {
 
     /// The answer to a request that has arrived on this path.
     pub fn answer(&self, now: Duration, path: &ReturnPath) -> Keepalive {
-        let signed = [&self.instance.to_be_bytes()[..], &path.0, &seconds(now).to_be_bytes()].concat();
+        let signed =
+            [&TAKES_HALVES[..], &(self.instance as u32).to_be_bytes(), &path.0, &seconds(now).to_be_bytes()].concat();
         let mut ticket: Ticket = [0; _];
         ticket[..SIGNED_LEN].copy_from_slice(&signed);
         ticket[SIGNED_LEN..].copy_from_slice(&self.tag(&signed).as_ref()[..TAG_LEN]);
@@ -124,6 +127,15 @@ impl TicketHolder {
     /// Time of the next [`request`](Self::request).
     pub fn due(&self) -> Duration {
         self.due
+    }
+
+    /// Whether a router answers that echoes probes and joins halves.
+    pub fn takes_halves(&self) -> bool {
+        self.state == Some(Event::Connected) && self.ticket.starts_with(TAKES_HALVES)
+    }
+
+    pub fn has_ticket(&self) -> bool {
+        self.ticket != [0; _]
     }
 
     /// The event for a program that has just started.

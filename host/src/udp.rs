@@ -5,7 +5,7 @@ mod gso_routes;
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
+use std::net::{SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
 use std::ops::{Range, RangeInclusive};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use self::gso_routes::GsoRoutes;
+use crate::kernel::any_for;
 use crate::secure::OVERHEAD;
 use crate::transport::Transport;
 
@@ -64,6 +65,10 @@ struct ReceivedBatch {
 impl UdpTransport {
     /// Binds an address and port. Datagrams are never fragmented.
     pub async fn bind(local: SocketAddrV4) -> io::Result<Self> {
+        Self::bind_any(local.into()).await
+    }
+
+    async fn bind_any(local: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(local).await?;
         let state = UdpSocketState::new((&socket).into())?;
         // Larger buffers only reduce loss under load, so a refusal is not an error.
@@ -71,6 +76,9 @@ impl UdpTransport {
         let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER);
         // Datagrams that exceed the path MTU fail with EMSGSIZE instead of being fragmented.
         set_option(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DO)?;
+        if local.is_ipv6() {
+            set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, &libc::IPV6_PMTUDISC_DO)?;
+        }
         // The state's own value stays 1 after any refused batch, also if the path MTU was the reason.
         let max_segments = state.max_gso_segments();
         Ok(Self {
@@ -86,11 +94,10 @@ impl UdpTransport {
         })
     }
 
-    /// Replaces the socket by one with another port, and returns its address. Queued datagrams are lost.
-    pub(crate) async fn rebind(&mut self) -> io::Result<SocketAddr> {
-        let SocketAddr::V4(local) = self.local_addr()? else { return Err(io::ErrorKind::Unsupported.into()) };
+    /// Replaces the socket by one with another port, in the family of `to`, and returns its address. Queued datagrams are lost.
+    pub(crate) async fn rebind(&mut self, to: SocketAddr) -> io::Result<SocketAddr> {
         // The old socket is still open, so the kernel selects another port.
-        let next = Self::bind(SocketAddrV4::new(*local.ip(), 0)).await?;
+        let next = Self::bind_any(any_for(to)).await?;
         let fragments = self.fragments.as_ref().map(|_| Mutex::default());
         *self = Self { max_segments: self.max_segments, fragments, fragmentable: self.fragmentable.clone(), ..next };
         self.local_addr()
@@ -139,9 +146,8 @@ impl UdpTransport {
         self.arrived.lock()
     }
 
-    async fn transmit(&self, to: SocketAddrV4, contents: &[u8], length: usize) -> io::Result<()> {
-        let transmit =
-            Transmit { destination: to.into(), ecn: None, contents, segment_size: Some(length), src_ip: None };
+    async fn transmit(&self, to: SocketAddr, contents: &[u8], length: usize) -> io::Result<()> {
+        let transmit = Transmit { destination: to, ecn: None, contents, segment_size: Some(length), src_ip: None };
         let send = || {
             let _unchanged = self.set_fragments(length);
             // The library replaces the socket's DSCP by 0.
@@ -183,22 +189,24 @@ impl UdpTransport {
             tracing::warn!(%error, "the network interface cannot segment datagrams (GSO); sending them one by one");
         }
     }
-}
 
-impl Transport for UdpTransport {
-    async fn send(&self, to: SocketAddrV4, payload: &[u8]) -> io::Result<()> {
-        self.send_many(to, payload, payload.len()).await.map(drop)
-    }
-
-    async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
+    /// As [`Transport::send_many`], for both families.
+    pub(crate) async fn send_to(&self, to: SocketAddr, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
         let (mut rest, mut longest) = (payloads, None);
-        let is_batch =
-            payloads.len() > length && !self.is_marked(payloads, length) && self.routes.lock().takes_batches(*to.ip());
+        let mut is_batch =
+            payloads.len() > length && !self.is_marked(payloads, length) && self.routes.lock().takes_batches(to.ip());
         loop {
             let most = if is_batch { self.max_batch(length) } else { 1 };
             let (now, later) = rest.split_at(rest.len().min(most * length));
             if let Err(error) = self.transmit(to, now, length).await {
                 match Refusal::of(&error, now.len(), length, || path_mtu(to)) {
+                    // The kernel fragments only single datagrams.
+                    Refusal::TooLong(_)
+                        if now.len() > length && self.fragments.is_some() && self.fragmentable.contains(&length) =>
+                    {
+                        is_batch = false;
+                        continue;
+                    }
                     Refusal::TooLong(mtu) => {
                         longest = mtu.map(|mtu| mtu.saturating_sub(HEADERS));
                         tracing::debug!(%to, length, ?longest, "datagrams exceed the path MTU");
@@ -218,9 +226,9 @@ impl Transport for UdpTransport {
         }
     }
 
-    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {
+    pub(crate) async fn receive_from(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, Range<usize>)> {
         loop {
-            if let Some(datagram) = self.next(buffer) {
+            if let Some(datagram) = self.next_from(buffer) {
                 return Ok(datagram);
             }
             let fill = || self.arrived().fill(|buffers, meta| self.state.recv((&self.socket).into(), buffers, meta));
@@ -231,8 +239,31 @@ impl Transport for UdpTransport {
         }
     }
 
-    fn next(&self, buffer: &mut [u8]) -> Option<(SocketAddrV4, Range<usize>)> {
+    pub(crate) fn next_from(&self, buffer: &mut [u8]) -> Option<(SocketAddr, Range<usize>)> {
         self.arrived().next(buffer)
+    }
+}
+
+/// Only a client's socket has IPv6.
+fn of_ipv4((from, at): (SocketAddr, Range<usize>)) -> Option<(SocketAddrV4, Range<usize>)> {
+    if let SocketAddr::V4(from) = from { Some((from, at)) } else { None }
+}
+
+impl Transport for UdpTransport {
+    async fn send(&self, to: SocketAddrV4, payload: &[u8]) -> io::Result<()> {
+        self.send_many(to, payload, payload.len()).await.map(drop)
+    }
+
+    async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
+        self.send_to(to.into(), payloads, length).await
+    }
+
+    async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {
+        of_ipv4(self.receive_from(buffer).await?).ok_or(io::ErrorKind::Unsupported.into())
+    }
+
+    fn next(&self, buffer: &mut [u8]) -> Option<(SocketAddrV4, Range<usize>)> {
+        of_ipv4(self.next_from(buffer)?)
     }
 }
 
@@ -250,23 +281,19 @@ impl ReceivedBatch {
     }
 
     /// Copies the next datagram, truncated to the buffer.
-    fn next(&mut self, buffer: &mut [u8]) -> Option<(SocketAddrV4, Range<usize>)> {
-        while !self.filled.is_empty() {
-            let n = self.filled.start;
-            let meta = self.meta[n];
-            let held = &self.buffers[n * MAX_PAYLOAD..][..meta.len];
-            let datagram = &held[self.at..held.len().min(self.at + meta.stride)];
-            self.at += datagram.len();
-            if self.at == held.len() {
-                (self.filled.start, self.at) = (n + 1, 0);
-            }
-            // Never another family, because the socket is bound to an IPv4 address.
-            let SocketAddr::V4(from) = meta.addr else { continue };
-            let length = datagram.len().min(buffer.len());
-            buffer[..length].copy_from_slice(&datagram[..length]);
-            return Some((from, 0..length));
+    fn next(&mut self, buffer: &mut [u8]) -> Option<(SocketAddr, Range<usize>)> {
+        let n = self.filled.clone().next()?;
+        let meta = self.meta[n];
+        let held = &self.buffers[n * MAX_PAYLOAD..][..meta.len];
+        let datagram = &held[self.at..held.len().min(self.at + meta.stride)];
+        self.at += datagram.len();
+        if self.at == held.len() {
+            (self.filled.start, self.at) = (n + 1, 0);
         }
-        None
+
+        let length = datagram.len().min(buffer.len());
+        buffer[..length].copy_from_slice(&datagram[..length]);
+        Some((meta.addr, 0..length))
     }
 }
 
@@ -331,10 +358,17 @@ fn is_undeliverable(error: &io::Error) -> bool {
 
 /// The kernel's path MTU to an address. Routers on the path report it by ICMP, and the kernel caches it for ten
 /// minutes.
-fn path_mtu(to: SocketAddrV4) -> io::Result<usize> {
-    let probe = StdSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+/// For IPv6 it is the MTU of an IPv4 path that has room for the same payload.
+fn path_mtu(to: SocketAddr) -> io::Result<usize> {
+    let probe = StdSocket::bind(any_for(to))?;
     probe.connect(to)?;
-    Ok(rustix::net::sockopt::ip_mtu(probe)? as usize)
+    match to {
+        SocketAddr::V4(_) => Ok(rustix::net::sockopt::ip_mtu(probe)? as usize),
+        SocketAddr::V6(_) => {
+            Ok(rustix::net::sockopt::ipv6_mtu(probe)? as usize
+                - (dmux_wire::ipv6::IPV6_LEN - dmux_wire::ipv4::IPV4_LEN))
+        }
+    }
 }
 
 /// Requests room for bursts. A refusal is no error, because the room only reduces loss under load.
@@ -354,7 +388,7 @@ mod tests {
 
     #[tokio::test]
     async fn datagrams_go_out_together_and_come_in_one_by_one() {
-        let local = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0);
+        let local = SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 0);
         let (near, far) = (UdpTransport::bind(local).await.unwrap(), UdpTransport::bind(local).await.unwrap());
         let SocketAddr::V4(to) = far.local_addr().unwrap() else { unreachable!("bound to IPv4") };
         // More than one batch, and less than a socket buffer.
@@ -396,7 +430,7 @@ mod tests {
 
     #[tokio::test]
     async fn datagrams_of_the_minimum_mtu_may_be_fragmented() {
-        let local = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0);
+        let local = SocketAddrV4::new(std::net::Ipv4Addr::LOCALHOST, 0);
         let far = UdpTransport::bind(local).await.unwrap();
         let SocketAddr::V4(to) = far.local_addr().unwrap() else { unreachable!("bound to IPv4") };
         let (client, router) = (UdpTransport::bind(local).await.unwrap(), UdpTransport::bind(local).await.unwrap());

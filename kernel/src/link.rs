@@ -1,7 +1,7 @@
 //! Network interfaces, as rtnetlink(7) describes them. Requires no privileges.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::unix::net::UnixDatagram;
 use std::sync::LazyLock;
 
@@ -75,27 +75,31 @@ impl Link {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Uplink {
     pub link: Link,
-    source: Option<Ipv4Addr>,
-    next_hop: Option<Ipv4Addr>,
+    pub source: Option<IpAddr>,
+    pub next_hop: Option<IpAddr>,
 }
 
 impl Uplink {
     /// As `ip route get`; `None` without a route.
-    pub fn to(socket: &Netlink, address: Ipv4Addr) -> Option<Self> {
+    pub fn to(socket: &Netlink, address: impl Into<IpAddr>) -> Option<Self> {
+        let address = address.into();
         let mut query = RouteMessage::default();
-        query.header.address_family = AddressFamily::Inet;
-        query.header.destination_prefix_length = Ipv4Addr::BITS as u8;
+        (query.header.address_family, query.header.destination_prefix_length) =
+            if address.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
         query.attributes = vec![RouteAttribute::Destination(address.into())];
         let answer = socket.get(&RouteNetlinkMessage::GetRoute(query)).ok()?;
         let route = RouteMessageBuffer::new_checked(&answer[..]).ok()?;
         let find = |kind| {
             let attribute = route.attributes().map_while(Result::ok).find(|attribute| attribute.kind() == kind)?;
-            word(attribute.value())
+            Some(attribute.value().to_vec())
+        };
+        let ip = |value: Vec<u8>| {
+            word(&value).map(IpAddr::from).or_else(|| value.first_chunk::<16>().copied().map(IpAddr::from))
         };
         Some(Self {
-            link: Link::get(socket, u32::from_ne_bytes(find(libc::RTA_OIF)?))?,
-            source: find(libc::RTA_PREFSRC).map(Ipv4Addr::from),
-            next_hop: find(libc::RTA_GATEWAY).map(Ipv4Addr::from),
+            link: Link::get(socket, u32::from_ne_bytes(word(&find(libc::RTA_OIF)?)?))?,
+            source: find(libc::RTA_PREFSRC).and_then(ip),
+            next_hop: find(libc::RTA_GATEWAY).and_then(ip),
         })
     }
 }
@@ -152,13 +156,15 @@ fn text(value: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[test]
     fn the_uplink_to_a_loopback_address_is_the_loopback_interface() {
         let socket = Netlink::open(libc::NETLINK_ROUTE).unwrap();
         let Uplink { link, source, next_hop } = Uplink::to(&socket, Ipv4Addr::LOCALHOST).unwrap();
-        assert_eq!((source, next_hop), (Some(Ipv4Addr::LOCALHOST), None));
+        assert_eq!((source, next_hop), (Some(Ipv4Addr::LOCALHOST.into()), None));
         assert!(link.name == "lo" && link.is_up && link.has_carrier && link.mtu.is_some(), "{link:?}");
         assert_eq!(Link::get(&socket, i32::MAX.cast_unsigned()), None);
     }

@@ -31,6 +31,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers each scrape with the current result of `render`, one request per connection. Runs until it is dropped.
 pub async fn serve(listener: TcpListener, render: impl Fn() -> String + Send + Sync + 'static) {
+    serve_async(listener, move || std::future::ready(render())).await
+}
+
+/// As [`serve`], for metrics that must be fetched.
+pub async fn serve_async<F: Future<Output = String> + Send>(
+    listener: TcpListener,
+    render: impl Fn() -> F + Send + Sync + 'static,
+) {
     let (permits, render) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(render));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
@@ -54,8 +62,8 @@ async fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
     listener.accept().await.map(|(connection, _)| connection)
 }
 
-async fn answer(connection: TcpStream, render: &(impl Fn() -> String + Sync)) {
-    let service = service_fn(async |request| Ok::<_, Infallible>(respond(&request, render)));
+async fn answer<F: Future<Output = String>>(connection: TcpStream, render: &(impl Fn() -> F + Sync)) {
+    let service = service_fn(|request| async move { Ok::<_, Infallible>(respond(&request, render).await) });
     let connection = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(MAX_REQUEST_BYTES)
@@ -64,9 +72,9 @@ async fn answer(connection: TcpStream, render: &(impl Fn() -> String + Sync)) {
     let _ = tokio::time::timeout(TIMEOUT, connection).await;
 }
 
-fn respond<B>(request: &Request<B>, render: &impl Fn() -> String) -> Response<String> {
+async fn respond<B, F: Future<Output = String>>(request: &Request<B>, render: &impl Fn() -> F) -> Response<String> {
     let (status, body) = match (request.method(), request.uri().path()) {
-        (&Method::GET, "/metrics") => (StatusCode::OK, render()),
+        (&Method::GET, "/metrics") => (StatusCode::OK, render().await),
         (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed\n".into()),
         _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".into()),
     };

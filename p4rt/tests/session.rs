@@ -476,3 +476,13 @@ async fn the_cookie_tells_which_program_runs() {
     let (_server, with, _events) = session(Script { cookie: Some(42), ..Default::default() }).await;
     assert_eq!(with.pipeline_cookie().await.unwrap(), Some(42));
 }
+
+#[tokio::test]
+async fn a_closed_session_ends_its_stream_while_a_clone_lives() {
+    let (server, session, _events) = session(Script::default()).await;
+    session.clone().close();
+    let mut arbitration = session.watch_arbitration();
+    let closed = arbitration.wait_for(|state| matches!(state, Arbitration::Closed { .. }));
+    tokio::time::timeout(Duration::from_secs(60), closed).await.unwrap().unwrap();
+    assert_eq!(server.seen.lock().closed, 1);
+}

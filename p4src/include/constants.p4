@@ -162,7 +162,12 @@ enum bit<8> DropReason {
     METALINK_RATE = 31,
     LAN_HAIRPIN = 32,
     FLOWS_FULL = 33,
-    UNKNOWN_FLOW = 34
+    UNKNOWN_FLOW = 34,
+    FILTERED = 35
+#ifdef WITH_IPV6
+    , NO_IPV6_ROUTE = 36,
+    BAD_NEIGHBOUR_DISCOVERY = 37
+#endif
 }
 
 /* Why a frame was sent to the controller: the index of the meter `punt_meter`, and the value of packet_in.reason. */

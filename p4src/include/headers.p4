@@ -1,4 +1,4 @@
-/* Wire formats (docs/formats.md), and the metadata of a packet in the pipeline. */
+/* Wire formats (docs/reference/formats.md), and the metadata of a packet in the pipeline. */
 
 #ifndef DMUX_HEADERS_P4
 #define DMUX_HEADERS_P4

@@ -7,7 +7,7 @@
 #ifndef DMUX_IDS_P4
 #define DMUX_IDS_P4
 
-/* Tables (0x02). Next free: 0x0200001E */
+/* Tables (0x02). Next free: 0x0200002A */
 #define TABLE_PORT_ROLE         0x02000001
 #define TABLE_SOURCE_GUARD      0x02000002
 #define TABLE_PUNT              0x02000003
@@ -37,8 +37,20 @@
 #define TABLE_GROUP_SCOPE       0x0200001B
 #define TABLE_CPU_PORT          0x0200001C
 #define TABLE_TRAFFIC_CLASS     0x0200001D
+#define TABLE_SECOND_CHANCE     0x0200001E
+#define TABLE_PROTOCOL_FILTER   0x0200001F
+#define TABLE_GROUP_FILTER      0x02000020
+#define TABLE_GROUP_PORTS       0x02000021
+#define TABLE_IPV6_PEER         0x02000022
+#define TABLE_IPV6_GUARD        0x02000023
+#define TABLE_IPV6_ADDRESS      0x02000024
+#define TABLE_IPV6_SOURCE       0x02000025
+#define TABLE_IPV6_ROUTE        0x02000026
+#define TABLE_IPV6_PROTOCOL_FILTER 0x02000027
+#define TABLE_IPV6_GROUP_FILTER 0x02000028
+#define TABLE_IPV6_SCOPE        0x02000029
 
-/* Actions (0x01). Next free: 0x01000033 */
+/* Actions (0x01). Next free: 0x0100003F */
 #define ACTION_DROP                 0x01000001
 #define ACTION_SET_ROLE             0x01000002
 #define ACTION_ALLOW                0x01000003
@@ -89,6 +101,18 @@
 #define ACTION_SET_CPU_PORT         0x01000030
 #define ACTION_SET_QUEUE            0x01000031
 #define ACTION_MARK                 0x01000032
+#define ACTION_TRY_GATEWAY          0x01000033
+#define ACTION_ALLOW_CLIENT         0x01000034
+#define ACTION_DENY_CLIENT          0x01000035
+#define ACTION_TO_FIRST_PORT        0x01000036
+#define ACTION_FROM_GATEWAY         0x01000037
+#define ACTION_FROM_DIRECT_MEMBER   0x01000038
+#define ACTION_ALLOW_IPV6           0x01000039
+#define ACTION_DENY_IPV6            0x0100003A
+#define ACTION_OWN_ADDRESS          0x0100003B
+#define ACTION_TO_TWIN              0x0100003C
+#define ACTION_FROM_TWIN            0x0100003D
+#define ACTION_VIA_IPV6             0x0100003E
 
 /* Controller headers (0x04). Next free: 0x04000003 */
 #define HEADER_PACKET_IN        0x04000001
@@ -99,12 +123,16 @@
 #define COUNTER_METALINK_RX_RED 0x12000002
 #define COUNTER_METALINK_TX_RED 0x12000003
 
-/* Direct counters (0x13). Next free: 0x13000006 */
+/* Direct counters (0x13). Next free: 0x1300000A */
 #define COUNTER_ROUTER          0x13000001
 #define COUNTER_RETURN_SOURCE   0x13000002
 #define COUNTER_METALINK_RX     0x13000003
 #define COUNTER_METALINK_TX     0x13000004
 #define COUNTER_MEMBER          0x13000005
+#define COUNTER_PROTOCOL_FILTER 0x13000006
+#define COUNTER_GROUP_FILTER    0x13000007
+#define COUNTER_IPV6_PROTOCOL_FILTER 0x13000008
+#define COUNTER_IPV6_GROUP_FILTER 0x13000009
 
 /* Meters (0x14). Next free: 0x14000002 */
 #define METER_PUNT              0x14000001
@@ -114,7 +142,7 @@
 #define METER_METALINK_TX       0x15000002
 #define METER_DISCOVERY         0x15000003
 
-/* Registers (0x16). Next free: 0x16000009 */
+/* Registers (0x16). Next free: 0x16000011 */
 #define REGISTER_CLIENT_SEEN    0x16000001
 #define REGISTER_LAST_REPORT    0x16000002
 #define REGISTER_FLOW_CLIENT    0x16000003
@@ -123,6 +151,14 @@
 #define REGISTER_FLOW_UNTIL     0x16000006
 #define REGISTER_FRAGMENT_PORTS 0x16000007
 #define REGISTER_MEMBER_ASKED   0x16000008
+#define REGISTER_RETURNED       0x16000009
+#define REGISTER_FLOW_IPV6_HIGH 0x1600000A
+#define REGISTER_FLOW_IPV6_LOW  0x1600000B
+#define REGISTER_IPV6_CLIENT_KEY 0x1600000C
+#define REGISTER_IPV6_CLIENT_HIGH 0x1600000D
+#define REGISTER_IPV6_CLIENT_LOW 0x1600000E
+#define REGISTER_IPV6_FRAGMENT_END 0x1600000F
+#define REGISTER_IPV6_EXIT      0x16000010
 
 /* Digests (0x17): p4c derives their identifiers from a hash of their names (lan_source_t, suspicion_t, violation_t). */
 

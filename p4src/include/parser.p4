@@ -37,6 +37,9 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
             ETHER_TYPE_VLAN: parse_vlan;
             ETHER_TYPE_SUBSTRATE: parse_substrate;
             ETHER_TYPE_ARP: parse_arp;
+#ifdef WITH_IPV6
+            ETHER_TYPE_IPV6: parse_ipv6;
+#endif
             default: accept;
         }
     }
@@ -77,6 +80,9 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
             (_, ETHER_TYPE_SUBSTRATE): parse_substrate;
             (0, ETHER_TYPE_IPV4): parse_ipv4;
             (0, ETHER_TYPE_ARP): parse_arp;
+#ifdef WITH_IPV6
+            (0, ETHER_TYPE_IPV6): parse_ipv6;
+#endif
             default: accept;
         }
     }
@@ -108,6 +114,9 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
             (4, 5, 1, 0, IP_PROTOCOL_UDP): parse_fragment_length;
             (4, 5, 0, 0, IP_PROTOCOL_TCP): parse_tcp_length;
             (4, 5, 0, 0, IP_PROTOCOL_IPV4): parse_inner_length;
+#ifdef WITH_IPV6
+            (4, 5, 0, 0, IP_PROTOCOL_IPV6): parse_ipv6_tunnel;
+#endif
             (4, 5, _, _, _): parse_other_length;
             (4, WORDS_0_TO_3, _, _, _): bad_length;
             (4, 4, _, _, _): bad_length;
@@ -173,6 +182,9 @@ parser FrameParser(packet_in packet, inout headers_t hdr, inout metadata_t meta)
     }
 
 #include GROUP_STATES
+#ifdef WITH_IPV6
+#include "../arch/v1model/ipv6/states.p4"
+#endif
 
     state parse_udp {
         packet.extract(hdr.udp);
@@ -303,7 +315,18 @@ control GatewayDeparser(packet_out packet, in headers_t hdr) {
         packet.emit(hdr.substrate);
         packet.emit(hdr.ipv4);
         packet.emit(hdr.inner);
+#ifdef WITH_IPV6
+        packet.emit(hdr.ipv6);
+        packet.emit(hdr.fragment);
+#endif
         packet.emit(hdr.icmp);
+#ifdef WITH_IPV6
+        packet.emit(hdr.target);
+        packet.emit(hdr.mac_option);
+        packet.emit(hdr.quoted_ipv6);
+        packet.emit(hdr.quoted_fragment);
+        packet.emit(hdr.quoted_ports);
+#endif
 #ifdef WITH_FLOWS
         packet.emit(hdr.quoted);
         packet.emit(hdr.tcp);

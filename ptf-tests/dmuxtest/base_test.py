@@ -105,6 +105,7 @@ class SwitchTest(BaseTest):
         self.punt_reasons = self.p4info.enum("PuntReason")
         self._inserted = []
         self._configured_meters = set()
+        self._metered = []
         self._digests = set()
         self._groups = set()
         self._fences = 0
@@ -121,6 +122,13 @@ class SwitchTest(BaseTest):
 
     def _undo(self):
         inserted, self._inserted = self._inserted, []
+        # BMv2 gives a deleted entry's meter to the next entry.
+        metered, self._metered = self._metered, []
+        for key in metered:
+            if key in map(self._key, inserted):
+                update = p4runtime_pb2.Update(type=MODIFY)
+                update.entity.direct_meter_entry.table_entry.CopyFrom(key)
+                self.client.write([update])
         if inserted:
             self.client.write([self._update(DELETE, self._key(e)) for e in reversed(inserted)])
         for name, index in self._configured_meters:
@@ -197,10 +205,11 @@ class SwitchTest(BaseTest):
         self._configured_meters.add((name, index))
 
     def set_direct_meter(self, table, match, rate, burst):
-        """Sets the rate of one entry in bytes per second. The setting is deleted with the entry."""
+        """Sets the rate of one entry in bytes per second."""
         update = p4runtime_pb2.Update(type=MODIFY)
         meter = update.entity.direct_meter_entry
         meter.table_entry.CopyFrom(self.entry(table, match))
+        self._metered.append(self.entry(table, match))
         meter.config.cir = meter.config.pir = rate
         meter.config.cburst = meter.config.pburst = burst
         self.client.write([update])

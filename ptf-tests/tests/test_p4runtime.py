@@ -66,7 +66,20 @@ class ReadBackIsWhatWasWritten(GatewayTest):
             e("group_scope", {"dst": 1, "protocol": 17, "dst_port": 0, "client": ("128.0.0.0", 1)}, "to_scope", dst=0xFFFFFFFF,
               dst_port=65535, mask=65535, affinity=1, first_proxied=65535, proxied_mask=65535),
             e("traffic_class", {"conforming": (1, 1), "dscp_ecn": (0xFC, 0xFC)}, "mark", priority=1, queue=7, dscp=63),
+            e("protocol_filter", {"protocol": 65535, "client": ("128.0.0.0", 1)}, "allow_client"),
+            e("group_filter", {"dst": 1, "protocol": 6, "dst_port": 0, "client": ("192.0.2.9", 32)}, "deny_client"),
+            e("group_ports", {"dst": 1, "protocol": 6, "dst_port": (0x8000, 1)}, "to_first_port", first=65535),
+            e("second_chance", {"dst": 1, "dst_port": 65535, "after": 0}, "try_gateway", dst=0xFFFFFFFF, number=65535),
             e("proxy_source", {"src": 0, "dst": 0xFFFFFFFF}, "accept_proxied"),
+            e("ipv6_peer", {"src": 0, "dst": 0xFFFFFFFF}, "from_gateway"),
+            e("ipv6_guard", {"src": (1 << 127, 1)}, "deny_ipv6", answers=1),
+            e("ipv6_address", {"dst": (1, 128)}, "to_twin", twin=0xFFFFFFFF, advertised=1),
+            e("ipv6_source", {"twin": 0}, "from_twin", src=(1 << 128) - 1, pieces=65535),
+            e("ipv6_route", {"share": 7, "dst": (1 << 63, 65)}, "via_ipv6", port=509, src_mac=1, dst_mac=2, mtu=65535),
+            e("ipv6_protocol_filter", {"protocol": 65535, "client": (1 << 64, 64)}, "allow_client"),
+            e("ipv6_group_filter", {"dst": 1, "protocol": 6, "dst_port": 0}, "deny_client"),
+            e("ipv6_scope", {"dst": 1, "protocol": 17, "dst_port": 0, "client": (2, 127)}, "to_scope", dst=2, dst_port=65535,
+              mask=65535, affinity=1, first_proxied=65535, proxied_mask=65535),
         ])
         for table in self.p4info.tables:
             with self.subTest(table=table):

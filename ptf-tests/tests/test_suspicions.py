@@ -13,7 +13,7 @@ UNDELIVERABLE = 0xFF
 MEMBER_SILENCE_S = 0.08
 # Codes of ICMP's "destination unreachable".
 PORT_UNREACHABLE, FRAGMENTATION_NEEDED = 3, 4
-SYN, RST_ACK = 0x02, 0x14
+SYN, ACK, RST_ACK = 0x02, 0x10, 0x14
 # A member of no other test, because BMv2 keeps the registers in which they leave theirs unanswered.
 ANSWERING = (MEMBER[0], MEMBER[1] + 77)
 
@@ -69,3 +69,16 @@ class SuspicionsAboutMembers(GroupTest):
         flow = self.ask(tcp, (CLIENT, 5903), payload=b"", flags=SYN)
         self.exchange(ROUTER_SIDE, into(ROUTER_SIDE, tcp(OTHER, flow, b"", flags=RST_ACK)))
         self.digests_until(DIGEST, suspicion(OTHER, True))
+
+        # An acknowledgement needs no answer, but a SYN does.
+        quiet = (MEMBER[0], MEMBER[1] + 78)
+        self.join(quiet)
+        self.lead_to(quiet, p.TCP)
+        flow = self.ask(tcp, (CLIENT, 5905), payload=b"", flags=SYN)
+        self.exchange(ROUTER_SIDE, into(ROUTER_SIDE, tcp(quiet, flow, b"", flags=SYN | ACK)))
+        self.ask(tcp, (CLIENT, 5905), payload=b"", flags=ACK)
+        time.sleep(2 * MEMBER_SILENCE_S)
+        self.ask(tcp, (CLIENT, 5905), payload=b"", flags=ACK)
+        self.lead_to(OTHER, p.TCP)
+        self.ask(tcp, (CLIENT, 5906), payload=b"", flags=SYN)
+        self.assertNotIn(suspicion(quiet, False), self.digests_until(DIGEST, suspicion(OTHER, False)))

@@ -20,6 +20,10 @@ pub(crate) const KEY_VOTE: &[u8] = b"v";
 pub(crate) const KEY_COMMITTED: &[u8] = b"c";
 pub(crate) const KEY_PURGED: &[u8] = b"p";
 pub(crate) const KEY_MEMBER: &[u8] = b"m";
+/// A node of the new cluster that has replaced this node's.
+pub(crate) const KEY_REPLACED: &[u8] = b"r";
+/// The recorded incarnation of a node that may never take part again. Real ones are odd.
+pub(crate) const RETIRED: u64 = 2;
 const PREFIX_LOG: u8 = b'l';
 const PREFIX_PEER: u8 = b'k';
 

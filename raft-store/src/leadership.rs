@@ -39,6 +39,7 @@ pub(crate) fn has_quorum(raft: &Raft, peers: &Peers, timeouts: ElectionTimeouts)
     let metrics = metrics.borrow();
     let contacts = peers.contacts();
     match metrics.state {
+        _ if peers.replaced_by.get().is_some() => false,
         ServerState::Leader => !contacts.lacks_majority(),
         ServerState::Shutdown => false,
         // openraft reports the last leader until there is another one.

@@ -120,6 +120,7 @@ mod member_server;
 mod members;
 mod open;
 mod own_address;
+mod replacement;
 mod request_handler;
 mod retry_backoff;
 mod runtime;

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use dmux_tls::internal::Recheck;
 use dmux_tls::{Acceptor, Refusals};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -113,11 +114,12 @@ pub(crate) struct RaftListener {
     listener: TcpListener,
     server: MemberServer,
     refusals: Refusals,
+    pub(crate) recheck: Recheck,
 }
 
 impl RaftListener {
     pub(crate) fn new(listener: TcpListener, server: MemberServer) -> RaftListener {
-        RaftListener { listener, server, refusals: Refusals::default() }
+        RaftListener { listener, server, refusals: Refusals::default(), recheck: Recheck::default() }
     }
 
     /// Serves until the returned sender is dropped. Then pending calls are answered, and connections are closed.
@@ -128,7 +130,10 @@ impl RaftListener {
         let acceptor =
             tls.map(|tls| Acceptor::new("the cluster", &server_identity(tls), self.refusals.clone())).transpose();
         let acceptor = acceptor.map_err(|e| StoreError::Tls(e.to_string()))?;
-        serve(listener, self.server.clone(), acceptor, stopped)?;
+        if let Some(tls) = tls {
+            self.recheck.set_authorities(&tls.ca_pem).map_err(|e| StoreError::Tls(e.to_string()))?;
+        }
+        serve(listener, self.server.clone(), acceptor, self.recheck.clone(), stopped)?;
         Ok(stop)
     }
 }
@@ -138,6 +143,7 @@ fn serve(
     listener: TcpListener,
     services: MemberServer,
     acceptor: Option<Acceptor>,
+    recheck: Recheck,
     stop: oneshot::Receiver<()>,
 ) -> Result<JoinHandle<()>, StoreError> {
     let failed = |e: &std::io::Error| StoreError::Config(format!("the listener cannot be used: {e}"));
@@ -164,6 +170,7 @@ fn serve(
         let served = match acceptor {
             Some(acceptor) => {
                 let incoming = acceptor.connections(incoming, Accepted::source);
+                let incoming = incoming.map(|stream| stream.map(|stream| recheck.guard(stream, true)));
                 server.serve_with_incoming_shutdown(services, incoming, stopped).await
             }
             None => server.serve_with_incoming_shutdown(services, incoming, stopped).await,

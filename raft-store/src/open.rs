@@ -21,6 +21,8 @@ pub(crate) struct Opened {
     /// The log entry of a membership that includes this node. If present, the node has joined, and may have been
     /// removed since.
     pub(crate) member_by: Option<LogId>,
+    /// A node of the new cluster that has replaced this node's.
+    pub(crate) replaced_by: Option<u64>,
     pub(crate) snapshot: Option<(format::Meta, Vec<u8>)>,
 }
 
@@ -46,7 +48,7 @@ pub(crate) fn open(
         let identity = Identity { node_id, incarnation: draw() };
         initialize(engine, identity).map_err(|e| StoreError::of_engine(e, OpenStep::Write, dir))?;
         let bounds = Bounds { vote: Some(Vote::default()), ..Bounds::default() };
-        return Ok(Opened { identity, bounds, peers: Vec::new(), member_by: None, snapshot: None });
+        return Ok(Opened { identity, bounds, peers: Vec::new(), member_by: None, replaced_by: None, snapshot: None });
     };
     if opened.identity.node_id != node_id {
         return Err(StoreError::WrongNode { dir: dir.to_owned(), found: opened.identity.node_id, wanted: node_id });
@@ -173,7 +175,9 @@ fn read_all(engine: &Arc<dyn Engine>, identity: Identity) -> Result<Opened, Engi
         peers.push((format::key_number(&key)?, format::decode(&key, &record)?));
     }
     let member_by = engine.get(KEY_MEMBER)?.map(|record| format::decode(KEY_MEMBER, &record)).transpose()?;
-    Ok(Opened { identity, bounds: Bounds { purged, last, vote: Some(vote) }, peers, member_by, snapshot })
+    let replaced_by =
+        engine.get(format::KEY_REPLACED)?.map(|record| format::decode(format::KEY_REPLACED, &record)).transpose()?;
+    Ok(Opened { identity, bounds: Bounds { purged, last, vote: Some(vote) }, peers, member_by, replaced_by, snapshot })
 }
 
 /// Reads the vote. Both copies must be present, and the file must not be newer than the record.

@@ -185,6 +185,12 @@ impl RaftService for Service {
             Err(status) => status.message().to_owned(),
         };
         let me = self.peers.me();
+        // A node with an empty directory may have taken a retired id by mistake. It has recorded no incarnation.
+        let is_retired = request
+            .get_ref()
+            .envelope
+            .is_some_and(|envelope| envelope.to_incarnation != 0 && self.peers.is_retired(envelope.from));
+        let of_both = self.peers.replaced_by.get().copied().filter(|_| refused.is_empty());
         let has_failed = self.failure.borrow().is_some();
         Ok(Response::new(HelloReply {
             id: me.node_id,
@@ -192,6 +198,7 @@ impl RaftService for Service {
             refused,
             ready: self.peers.ready(),
             serves_application: true,
+            replaced_by: if is_retired { me.node_id } else { of_both.unwrap_or(0) },
             lacks_quorum: has_failed || !leadership::has_quorum(&self.raft, &self.peers, self.timeouts),
         }))
     }

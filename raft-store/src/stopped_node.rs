@@ -9,6 +9,7 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use crate::app::Application;
 use crate::engine::{Engine, EngineError, Op, SledEngine};
 use crate::error::{OpenStep, StoreError};
+use crate::format::RETIRED;
 use crate::format::{
     self, FORMAT_WITHOUT_JOURNAL, Identity, KEY_COMMITTED, KEY_IDENTITY, KEY_MEMBER, KEY_VOTE, log_end, log_key,
     peer_key,
@@ -19,9 +20,6 @@ use crate::state::{self, StateMachine, restore_failed};
 use crate::status::Member;
 use crate::transport::check_addr;
 use crate::types::{Entry, LogId, Vote};
-
-/// The recorded incarnation of a node that may never take part again. Real ones are odd.
-const RETIRED: u64 = 2;
 
 /// A locked directory. Its state includes the whole log: entries that this node did not see committed may have been
 /// acknowledged by the others.
@@ -99,6 +97,27 @@ impl StoppedNode {
         written.and_then(|()| self.engine.sync()).map_err(|e| StoreError::of_engine(e, OpenStep::Write, &self.dir))
     }
 
+    /// Lets the application of a [new cluster](Self::force_new_cluster) know that it may have lost commands, as after a
+    /// restored backup. A snapshot replaces the log, so that joining nodes get the same state.
+    ///
+    /// # Errors
+    /// [`StoreError`]; call it again before the node starts.
+    pub fn mark_restored<A: Application>(self, initial: A) -> Result<(), StoreError> {
+        if self.membership().is_some_and(|membership| membership.nodes().count() > 1) {
+            return Err(StoreError::Config("the node has other members: make a new cluster of it first".to_owned()));
+        }
+        let failed = |e| StoreError::of_engine(e, OpenStep::Write, &self.dir);
+        let (meta, data) = format::decode_snapshot_file(&self.backup(initial)?).map_err(failed)?;
+        let data = state::restored::<A>(&data).map_err(|e| restore_failed(&self.dir, &e))?;
+
+        let write = || {
+            self.engine.write_file(format::SNAPSHOT_FILE, &format::encode_snapshot_file(&meta, &data)?)?;
+            self.engine.write(vec![put(format::KEY_PURGED, &meta.last_log_id.unwrap_or_default())?])?;
+            self.engine.sync()
+        };
+        write().map_err(failed)
+    }
+
     fn new_cluster(&self, addr: &str) -> Result<Vec<Op>, EngineError> {
         let id = self.id();
         let identity = Identity { node_id: id, incarnation: rand::random::<u64>() | 1 };
@@ -113,6 +132,7 @@ impl StoppedNode {
             put(KEY_VOTE, &Vote::new(term, id))?,
             put(KEY_COMMITTED, &Some(log_id))?,
             put(KEY_MEMBER, &log_id)?,
+            Op::Remove(format::KEY_REPLACED.to_vec()),
             put(&log_key(log_id.index), &Entry { log_id, payload: EntryPayload::Membership(alone) })?,
         ];
         if self.entries.is_empty() {

@@ -7,6 +7,7 @@ mod reachability;
 mod requests;
 mod status;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -159,6 +160,16 @@ impl<A: Application> Store<A> {
             }
             self.pause(deadline).await;
         }
+    }
+
+    /// Waits until this node would have the command with this index after a restart without a leader. Without this call,
+    /// that takes up to 200 ms. Returns false if the node has not applied it within `within`, or cannot write.
+    pub async fn persist(&self, index: u64, within: Duration) -> bool {
+        let persisted = async {
+            let is_applied = self.changed().wait_for(|&applied| applied >= index).await.is_ok();
+            is_applied && self.inner.flusher.durable().await.is_ok()
+        };
+        tokio::time::timeout(within, persisted).await.unwrap_or(false)
     }
 
     /// Pauses between two attempts. A new leader ends the pause.
@@ -314,6 +325,35 @@ impl<A: Application> Store<A> {
         *self.inner.serving.lock() = Some(serving);
         self.inner.remote.peers.renew_tls(tls);
         Ok(())
+    }
+
+    /// Ends the calls from and to members with a certificate (DER) for which this holds, also in open connections.
+    pub fn refuse_certificates(&self, is_revoked: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
+        let is_revoked: dmux_tls::internal::IsRevoked = Arc::new(is_revoked);
+        self.inner.remote.peers.refuse_certificates(&is_revoked);
+        if let Some(listener) = &*self.inner.entrance.lock() {
+            listener.recheck.set_revoked(is_revoked);
+        }
+    }
+
+    /// The certificates (DER) of the voters that this node has verified. Empty without TLS.
+    pub async fn voter_certificates(&self, within: Duration) -> BTreeMap<u64, Vec<Vec<u8>>> {
+        let peers = &self.inner.remote.peers;
+        let status = self.status();
+
+        // A follower has called only the leader. The handshake shows the certificates, whatever the answer is.
+        let mut calls = tokio::task::JoinSet::new();
+        for (id, voter) in status.voters.iter().filter(|_| peers.has_tls()) {
+            if *id == status.id {
+                peers.dialer.note_own(&voter.addr);
+            } else if let Ok(mut client) = peers.client(&voter.addr) {
+                let call = async move { drop(client.hello(tonic::Request::new(Default::default())).await) };
+                calls.spawn(tokio::time::timeout(within, call));
+            }
+        }
+        calls.join_all().await;
+
+        status.voters.iter().filter_map(|(id, voter)| Some((*id, peers.dialer.servers.chain(&voter.addr)?))).collect()
     }
 
     /// Stops all tasks and releases the directory. Idempotent.

@@ -66,6 +66,7 @@
 
 mod compat;
 mod entities;
+mod kernel_path;
 pub mod metrics;
 pub mod pipeline;
 pub mod ports;

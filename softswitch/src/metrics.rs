@@ -107,6 +107,8 @@ fn totals(text: &mut Text, switch: &Switch) {
     for (direction, n) in [("in", pipeline.received), ("out", pipeline.sent)] {
         packets.sample(&[("direction", &direction)], n);
     }
+    text.family("dmux_kernel_packets_total", "Received packets that took the kernel path.")
+        .sample(&[], switch.kernel_packets());
     let mut drops = text.family("dmux_drops_total", "Packets dropped, by reason.");
     let outside = [("no program is loaded", switched.no_pipeline), ("no such port", switched.no_such_port)];
     for (reason, n) in pipeline.drops().into_iter().chain(outside) {

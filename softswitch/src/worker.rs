@@ -16,6 +16,8 @@
 //! never overtakes another one of its flow.
 
 mod batch;
+mod busy_flows;
+mod long_connections;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -23,6 +25,7 @@ use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Duration;
 
 use self::batch::{BatchContext, FrameReceiver};
+use self::busy_flows::BusyFlows;
 use crate::entities::config::ForwardingPipeline;
 use crate::pipeline;
 use crate::ports::handoff::HandoffFrame;
@@ -159,6 +162,7 @@ pub(crate) struct PacketWorker {
     caching: pipeline::FlowCaching,
     /// Counters of pipelines that have been replaced.
     replaced_stats: pipeline::WorkerStats,
+    busy_flows: Option<BusyFlows>,
     rx: Vec<RxPort>,
     ports: Ports,
     poll: Vec<libc::pollfd>,
@@ -178,6 +182,7 @@ impl PacketWorker {
         let ports =
             Ports { tx: Vec::new(), index: Vec::new(), new: new_ports, arrived: Vec::new(), priority: Arc::default() };
         Self {
+            busy_flows: shared.kernel.clone().map(BusyFlows::new),
             shared,
             waker,
             replacements,
@@ -239,8 +244,15 @@ impl PacketWorker {
         }
         for port in &mut self.rx {
             let forward = BatchContext::new(&self.shared, &mut self.ports, &mut self.current);
-            let mut intake =
-                FrameReceiver { forward, port: port.number, index: port.index, bytes: 0, is_stamped: false };
+            let busy_flows = self.busy_flows.as_mut().filter(|flows| flows.has_port(port.number));
+            let mut intake = FrameReceiver {
+                forward,
+                busy_flows,
+                port: port.number,
+                index: port.index,
+                bytes: 0,
+                is_stamped: false,
+            };
             let count = port.device.receive(RECEIVE_BUDGET, &mut intake);
             if count > 0 {
                 port.counters.received(count as u64, intake.bytes);
@@ -257,8 +269,14 @@ impl PacketWorker {
         {
             self.shared.send_digests(pipeline, now);
         }
+        if let Some(flows) = &mut self.busy_flows {
+            flows.offer(self.current.as_mut().map(|(pipeline, worker)| (&pipeline.dataplane, worker)));
+        }
         for port in &mut self.ports.tx {
             port.drive(now);
+        }
+        if let Some(flows) = &mut self.busy_flows {
+            flows.end_round(frames == 0);
         }
         if frames > 0 {
             self.publish_stats();
@@ -276,6 +294,9 @@ impl PacketWorker {
             let losses = port.device.take_losses();
             port.counters.lost(&losses);
             port.watch.on_losses(&losses);
+            if let Some(flows) = &mut self.busy_flows {
+                flows.has_losses |= losses.overruns + losses.unusable > 0;
+            }
             if let Some(why) = losses.why {
                 tracing::warn!(port = port.number, frames = losses.unusable, %why, "received frames are unusable");
             }
@@ -348,6 +369,9 @@ impl PacketWorker {
                     counters: Arc::clone(&tx.counters),
                     watch: DropWatch::default(),
                 });
+            }
+            if let Some(flows) = &mut self.busy_flows {
+                flows.has_losses = true;
             }
             tx.counters.is_stalled.store(false, Ordering::Relaxed);
             self.update_poll_set();

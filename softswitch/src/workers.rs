@@ -43,6 +43,8 @@ pub(crate) struct AttachedPort {
     /// Numbers of the halves that the workers use.
     pub(crate) receive_halves: usize,
     pub(crate) transmit_halves: usize,
+    /// Whether it has neither an emulated link nor a capture.
+    pub(crate) is_plain: bool,
 }
 
 impl AttachedPort {
@@ -123,6 +125,7 @@ impl Workers {
         number: PortId,
         receive: Vec<Box<dyn Receive>>,
         transmit: Vec<Box<dyn Transmit>>,
+        line: crate::ports::shaper::Line,
         link: &LinkConfig,
         mut observer: Option<Box<Observer>>,
     ) -> Result<AttachedPort, PortError> {
@@ -134,7 +137,7 @@ impl Workers {
         let mut channels = Vec::new();
         let mut receivers = Vec::new();
         let (mut receive, mut transmit) = (receive.into_iter(), transmit.into_iter());
-        let line = Arc::default();
+        let line = Arc::new(line);
         let counters: Vec<_> = (0..workers).map(|_| PortCounters::on(&line)).collect();
         // The home worker first, because it must have the port before other workers hand frames to it.
         for worker in (0..workers).map(|n| (home + n) % workers) {
@@ -158,7 +161,15 @@ impl Workers {
             waker.wake();
             channels.push((replacements.clone(), Arc::clone(waker)));
         }
-        Ok(AttachedPort { number, counters, receivers, workers: channels, receive_halves, transmit_halves })
+        Ok(AttachedPort {
+            number,
+            counters,
+            receivers,
+            workers: channels,
+            receive_halves,
+            transmit_halves,
+            is_plain: everywhere,
+        })
     }
 
     /// Waits for the end of all workers. `stopping` must be set.

@@ -38,6 +38,9 @@ const NAMED: &[(&str, u32, &str)] = &[
     ("way", 8, "crate::ForwardingMethod"),
     ("other_way", 8, "crate::ForwardingMethod"),
     ("affinity", 1, "bool"),
+    ("answers", 1, "bool"),
+    ("advertised", 1, "bool"),
+    ("pieces", 16, "crate::MulticastGroup"),
     ("flood_group", 16, "crate::MulticastGroup"),
     ("copies", 16, "crate::MulticastGroup"),
     // Digest members have no annotations.
@@ -87,6 +90,7 @@ pub fn plain_type(of: &str, name: &str, bits: u32, annotations: &[String]) -> Re
     for annotation in annotations {
         match (annotation.trim(), bits) {
             ("@format(IPV4_ADDRESS)", 32) => return Ok("::std::net::Ipv4Addr".into()),
+            ("@format(IPV6_ADDRESS)", 128) => return Ok("::std::net::Ipv6Addr".into()),
             ("@format(MAC_ADDRESS)", 48) => return Ok("::dmux_wire::MacAddr".into()),
             (other, _) if other.starts_with("@format") => {
                 return Err(format!("{of}: {name} of {bits} bits has an unknown {other}").into());

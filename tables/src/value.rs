@@ -188,6 +188,18 @@ impl Value for Ipv4Addr {
     }
 }
 
+impl Value for std::net::Ipv6Addr {
+    const BITS: u32 = 128;
+
+    fn to_bits(self) -> u128 {
+        self.into()
+    }
+
+    fn from_bits(bits: u128) -> Option<Self> {
+        Some(bits.into())
+    }
+}
+
 impl Value for MacAddr {
     const BITS: u32 = 48;
 

@@ -282,11 +282,82 @@ def test_a_shutdown_without_dbus_withdraws_the_prefix(guest):
     berlin.check_services()
 
 
+def test_the_units_of_multicast_and_i3_across_their_restart(guest):
+    sh("dmux ca provider --ca authority --id 8 --protocol 256 --protocol 257 --name p8 --out p8")
+    sh("dmux ca router --ca p8 --address 203.0.113.100 --name r8 --out r8")
+    routers = {"frm": line("guide/multicast.md", "dmux frm --address"), "i3": line("guide/i3.md", "dmux i3 server")}
+    processes = [
+        SERVER.start(name, command.replace("7 --credentials r1", "8 --credentials r8"))
+        for name, command in routers.items()
+    ]
+    processes.append(LAPTOP.start("multicast", "dmux client --multicast --key multicast.key"))
+
+    units = "dmux-multicast dmux-i3@ssh"
+    guest.write("/etc/default/dmux-multicast", 'OPTIONS="--service 198.51.100.1"\n')
+    guest.write(
+        "/etc/default/dmux-i3-ssh", f'OPTIONS="listen --to 22 --allow {sh("dmux i3 name --dir desk").strip()}"\n'
+    )
+
+    def check(word):
+        send = f"echo {word} | socat -u - UDP4-DATAGRAM:239.1.2.3:5000,ip-multicast-ttl=32"
+        until("a datagram arrives", lambda: LAPTOP.sh(send) == "" and word in guest.sh("cat /run/received"))
+        name = guest.sh("dmux i3 name --dir /var/lib/dmux-i3").strip()
+        until("sshd greets", lambda: "SSH-2.0" in LAPTOP.sh(f"timeout 60 dmux i3 connect {name} --dir desk"))
+
+    with undone_by(guest, f"systemctl stop {units} receiver"):
+        guest.sh(f"systemctl start {units}")
+        guest.sh("systemd-run -u receiver socat -u UDP4-RECV:5000,ip-add-membership=239.1.2.3:0.0.0.0 /run/received")
+        check("before")
+        guest.sh(f"systemctl restart {units}")
+        check("after")
+    for process in processes:
+        process.terminate()
+
+
 @contextmanager
 def without_the_site(guest):
     guest.sh(f"systemctl stop {UNITS}")
     with undone_by(guest, f"systemctl start {UNITS}"):
         yield
+
+
+def test_one_command_for_each_machine_across_a_reboot(guest):
+    def command(start):
+        return (
+            line("guide/start.md", start).partition("$ ")[2].removeprefix("sudo ").replace("203.0.113.1", "10.0.1.10")
+        )
+
+    def check():
+        until("the client has IPv6", lambda: EDGE.sh("ping -c 1 -W 3 2001:db8:9::2"))
+        until(
+            "the server answers",
+            lambda: LAPTOP.sh("curl -sS -m 30 --noproxy '*' 10.0.1.10:8080/file | cmp - www/file") == "",
+        )
+        until("all is well", lambda: "all is well" in guest.sh("dmux status"))
+
+    kept = "/etc/dmux /var/lib/dmux /etc/default/dmux-*"
+    guest.sh(f"systemctl disable --now {UNITS}; tar cf site.tar {kept}; rm -r /etc/dmux/* /var/lib/dmux/*")
+    guest.write("/etc/default/dmux-switch", Path("../package/etc/default/dmux-switch").read_text())
+    guest.write("/etc/systemd/network/20-uplink.network.d/6.conf", "[Network]\nAddress=2001:db8:9::1/64\n")
+    guest.sh("networkctl reload")
+    sh("ip address add 2001:db8:9::2/64 dev site")
+    undo = f"dmux down; rm -r {kept}; tar xf site.tar -C /; systemctl enable --now {UNITS}"
+    with undone_by(guest, undo):
+        expect("is up", guest.sh(command("berlin$ sudo dmux up")))
+        joined = []
+        for host, kind in ((EDGE, "client"), (SERVER, "member")):
+            token = guest.sh(command(f"berlin$ dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
+            joined.append(host.start("join", f"dmux join --foreground --dir joined-{kind} {token}"))
+        check()
+        before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
+        guest.sh(command("berlin$ sudo dmux up"))
+        assert guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}") == before
+
+        guest.stop("reboot")
+        guest.boot()
+        check()
+        for process in joined:
+            process.terminate()
 
 
 def test_the_tests_of_ports(guest):

@@ -90,6 +90,11 @@ def browser() -> Step:
     )
 
 
+def ptf_as_root(name: str, option: str, *needs: str) -> Step:
+    command: list[str | Path] = [PYTHON, "ptf-tests/run.py", "--dmux", DMUX, option, "--target", "embedded"]
+    return Step(f"PTF, {name}", command, plain, needs=["root", *needs], prepare=tools.install_ptf)
+
+
 def package() -> Step:
     command: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", DMUX]
     return Step("package", command, plain, needs=["root", "cargo-deb", "debootstrap", "systemd-nspawn"])
@@ -107,8 +112,10 @@ def ignored_tests(report: Report, binaries: Iterable[rust.Binary], is_check: boo
     """The steps that run the tests which need root or other programs. Reports those that will not run."""
     for binary in binaries:
         if not is_check:
-            long = rust.SAMPLED.get(binary.name, [])
+            long = rust.SAMPLED.get(binary.name, []) + rust.ALONE.get(binary.name, [])
             report.add(binary.name, Counts(skipped=[Skipped(test, "long; in `make check`") for test in long]))
+        elif alone := rust.ALONE.get(binary.name):
+            yield binary.step(ROOT, f"{binary.name}, alone", ["--test-threads", "1", "--exact", *alone])
         runnable = []
         for test in binary.ignored_tests():
             needs = rust.needs(test)
@@ -160,7 +167,9 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
     run_all(report, selected(lints(), "check"))
     later = selected(tests(), "test")
     packaging = selected([package()], "check")
-    last = selected([browser()], "check")
+    last = selected(
+        [ptf_as_root("beside tayga", "--tayga", "tayga"), ptf_as_root("in the kernel", "--kernel"), browser()], "check"
+    )
     binaries: list[rust.Binary] | None = []
     if not only or only.startswith("Rust"):
         binaries = rust.build(report, BUILD_TESTS)

@@ -33,6 +33,9 @@ SAMPLED = {
     "Rust testing/conformance (lib)": ["generate::explore::tests::generated_frames_hit_the_entries_of_the_gateway"],
     "Rust testing/simtest (it)": [],
 }
+# The tests that `make check` runs by themselves. An unoptimised switch that shares the processors with other tests
+# returns its test frames too late under their load, and its gateway withdraws.
+ALONE = {"Rust dmux (it)": ["connections::thousands_of_groups_have_members"]}
 # Tests at once, for each processor, in the other binaries. Their tests mostly wait.
 WAITING_TESTS_PER_PROCESSOR = 3
 # The system tests that `make check` repeats on BMv2, without those that read registers or need exact meters.
@@ -40,7 +43,7 @@ ON_BMV2 = {
     "Rust dmux (it)": [
         *("attachment::", "endpoints::", "explain::", "gateway::", "groups::", "lan::", "metalinks::", "next_hops::"),
         *("outages::", "path_checks::", "ping::", "protocols::", "registry::", "watch::", "multicast::", "i3::"),
-        *("peering::", "real_lan::"),
+        *("peering::", "real_lan::", "ipv6::"),
         "--skip=explain::both_directions_of_a_metalink",
         "--skip=explain::the_router_of_a_client_during_draining",
         "--skip=groups::programs_share_an_address",
@@ -71,7 +74,8 @@ class Binary:
 
     def ordinary_tests(self, root: Path, is_whole: bool) -> Step:
         threads = len(os.sched_getaffinity(0)) * (1 if self.is_computing() else WAITING_TESTS_PER_PROCESSOR)
-        step = self.step(root, self.name, ["--test-threads", str(threads)])
+        alone = [f"--skip={test}" for test in ALONE.get(self.name, [])]
+        step = self.step(root, self.name, ["--test-threads", str(threads), *alone])
         if is_whole or self.name not in SAMPLED:
             return step
         command = [*step.command, *(f"--skip={test}" for test in SAMPLED[self.name])]

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 /// Interval of the checks. Changed files are loaded after one interval without another change, because key and
 /// certificate are not replaced atomically.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Modification time and length of a file; `None` if it is missing.
 type Stamp = Option<(SystemTime, u64)>;

@@ -4,8 +4,10 @@
 mod compat;
 mod files;
 mod handshakes;
+mod recheck;
 mod refusal_reason;
 mod refusals;
+mod servers;
 mod verifier;
 
 use std::io;
@@ -36,6 +38,8 @@ pub use compat::*;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::handshakes::handshakes;
+    pub use crate::recheck::{IsRevoked, Recheck};
+    pub use crate::servers::Servers;
     pub use crate::verifier::{Trust, Verifier};
 }
 
@@ -157,15 +161,10 @@ impl Acceptor {
 
 fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
     let provider = Arc::new(ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = match &identity.client_ca_pem {
         None => builder.with_no_client_auth(),
-        Some(authorities) => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(certificates("clients' authority", authorities)?);
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
-            builder.with_client_cert_verifier(verifier)
-        }
+        Some(authorities) => builder.with_client_cert_verifier(client_verifier(authorities)?),
     };
     let key = PrivateKeyDer::from_pem_slice(&identity.key_pem).map_err(|e| Unusable::Pem("key", e))?;
     let mut config = builder.with_single_cert(certificates("certificate", &identity.cert_pem)?, key)?;
@@ -176,6 +175,12 @@ fn config(identity: &TlsIdentity) -> Result<Arc<ServerConfig>, Unusable> {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
+}
+
+fn client_verifier(authorities: &[u8]) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>, Unusable> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates("clients' authority", authorities)?);
+    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider())).build()?)
 }
 
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {

@@ -20,6 +20,7 @@ pub mod icmpv4;
 mod ids;
 pub mod ipv4;
 pub mod ipv6;
+mod ipv6_prefix;
 pub mod metalink;
 pub mod ndp;
 mod now;
@@ -33,6 +34,7 @@ mod shim;
 pub mod splitmix;
 mod substrate;
 pub mod text;
+mod twin;
 pub mod udp;
 #[doc(hidden)]
 pub mod units;
@@ -55,9 +57,20 @@ pub use udp::Udp;
 
 /// For the crates of dmux: any release may change it.
 pub mod internal {
+    pub use crate::ipv6_prefix::{AnyPrefix, Ipv6Prefix};
     pub use crate::reason::DropReason;
+
+    pub mod twin {
+        pub use crate::twin::*;
+    }
 
     /// The UDP port by which a router asks its gateway to use its metalink. As a part of the registration it is signed
     /// and replicated.
     pub const METALINK_ROUTER_PORT: u16 = 51_704;
+
+    /// UDP port of the tunnels between agents.
+    pub const AGENT_PORT: u16 = 51_705;
+    /// The inner addresses of machines that have joined: a part of the range for benchmarks, which is never routed (RFC 6890).
+    pub const INNER_PREFIX: crate::Ipv4Prefix =
+        crate::Ipv4Prefix::containing(std::net::Ipv4Addr::new(198, 19, 0, 0), 16);
 }

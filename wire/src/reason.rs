@@ -119,6 +119,12 @@ reasons! {
         FlowsFull = 33, "flows_full";
         /// No flow uses this port, or the packet is not from the flow's group member.
         UnknownFlow = 34, "unknown_flow";
+        /// A filter of the group or protocol denies the client.
+        Filtered = 35, "filtered";
+        /// No IPv6 route leads to the destination.
+        NoIpv6Route = 36, "no_ipv6_route";
+        /// A neighbour solicitation or advertisement is invalid, or has passed a router.
+        BadNeighbourDiscovery = 37, "bad_neighbour_discovery";
     }
 }
 

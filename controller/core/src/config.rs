@@ -5,6 +5,7 @@ mod builder;
 mod check;
 mod file;
 mod first_start;
+mod issuer;
 mod peering;
 mod port_address;
 mod reload;
@@ -25,6 +26,7 @@ use crate::model::{Config, DEFAULT_ALL_PAIRS, Dampening, DrainTimers, Ipv4Prefix
 use crate::probing::ProbeTimers;
 use crate::site::SiteConfig;
 
+pub use self::issuer::IssuerConfig;
 pub use announce::{AnnounceConfig, AnnounceVia, Community, MAX_NEIGHBOURS, NeighbourConfig};
 pub use builder::ConfigBuilder;
 pub use file::{ConfigFile, RoutingConfig};
@@ -321,9 +323,10 @@ impl ControllerConfig {
     /// Parses and checks the text of a file without [`RoutingConfig`]; [`ConfigFile`] reads all files. `path` is for
     /// messages and is the base of relative paths.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
-        let ConfigFile { controller, routing, peering } = ConfigFile::parse(text, path)?;
-        if routing != RoutingConfig::default() || peering.is_some() {
-            let text = "this program uses neither [announce], [peering] nor `address` of next hops or ports".into();
+        let ConfigFile { controller, routing, peering, issuer } = ConfigFile::parse(text, path)?;
+        if routing != RoutingConfig::default() || peering.is_some() || issuer.is_some() {
+            let text =
+                "this program uses neither [announce], [peering], [issuer] nor `address` of next hops or ports".into();
             return Err(ConfigError::Value { path: path.to_owned(), text });
         }
         Ok(controller)

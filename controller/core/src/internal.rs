@@ -1,12 +1,18 @@
 //! For the crates of dmux: any release may change it.
 
 pub use crate::admission::Refused;
+pub use crate::admission::expiry::{SITE_AUTHORITY, SeenCertificate, is_of_site, warn_from};
 pub use crate::model::format::{decode, encode};
+pub use crate::model::ipv6::{Ipv6View, scope_command};
+pub use crate::next_hops::ipv6::Ipv6Resolver;
 pub use crate::observed::NOT_EXPIRED;
 pub use crate::probing::stamps::ClockUnit;
 pub use crate::provisional::Provisional;
+pub use crate::registration::diagnosis::{Diagnosis, Server};
+pub use crate::site::ipv6::{Ipv6Route, Ipv6Site};
 pub use crate::site::next_hop_cells::{Reachability, own_cells, routes_by};
 pub use crate::{explain, model, plan};
+pub use dmux_controller_routing::Ipv6Announcement;
 
 pub mod census {
     pub use crate::groups::census::*;
@@ -27,6 +33,7 @@ pub mod path_checks {
 pub mod members {
     pub use crate::groups::member_state::ServerReport;
     pub use crate::groups::records::reported_count;
+    pub use crate::groups::remote::{Contact, RemoteMembers};
 }
 
 pub mod statistics {
@@ -35,4 +42,8 @@ pub mod statistics {
 
 pub mod lines {
     pub use crate::site::lines::*;
+}
+
+pub mod icmpv6 {
+    pub use crate::arp_icmp::icmpv6::*;
 }

@@ -23,3 +23,15 @@ pub enum Announcement {
         draining: bool,
     },
 }
+
+/// The same for the IPv6 prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Ipv6Announcement {
+    #[default]
+    Undecided,
+    Withdrawn,
+    Prefix {
+        prefix: dmux_wire::internal::Ipv6Prefix,
+        draining: bool,
+    },
+}

@@ -20,6 +20,7 @@ use crate::internal::model::{Command, Model, RegistrationKey, Reply};
 use crate::known_state::KnownState;
 use crate::plan::{Delta, Planner, Reconciler};
 use crate::registration::ProposalFailed;
+use crate::replicated::PERSIST_WITHIN;
 use crate::replicated::Replicated;
 use crate::switch::io;
 use crate::switch::packets;
@@ -27,6 +28,8 @@ use crate::switch::session::PacketOutSink;
 
 /// Minimum time until a proposal fails. A stopped store refuses at once, and callers propose again at once.
 const MIN_FAILURE_TIME: Duration = Duration::from_millis(200);
+/// Entries from which an audit can delay packet-ins for longer than test frames and ARP requests wait.
+const LONG_AUDIT_ENTRIES: usize = 10_000;
 
 /// An argument of the subsystems' handlers.
 pub(crate) struct Context {
@@ -71,6 +74,13 @@ impl Context {
     /// Whether this controller owns the gateway, according to its replica of the state.
     pub fn owns_gateway(&self) -> bool {
         self.store.read(|r| r.is_held_by(self.gateway(), self.config.node))
+    }
+
+    /// Whether the switch is busy with a long audit, but answers the session's keepalives. Late packet-ins prove nothing then.
+    pub fn is_switch_busy(&self) -> bool {
+        self.reconciler.is_reading()
+            && self.planner.plan().table_entries().len() >= LONG_AUDIT_ENTRIES
+            && self.frames.silent_since().is_none()
     }
 
     /// Whether an operator drains a gateway.
@@ -120,8 +130,13 @@ impl Context {
     pub fn send_self_test(&mut self, nonce: u32) {
         let router = SocketAddrV4::new(self.config.gateway.address, DMUX_PORT);
         if let Some(check) = self.check(RegistrationKey { protocol: ProtocolId(0), router }, nonce.into()) {
-            self.send_packet_out(packets::as_received(check.frame));
+            self.send_as_received(check);
         }
+    }
+
+    /// Lets the switch handle a frame like a received one.
+    pub fn send_as_received(&mut self, outgoing: Outgoing) {
+        self.send_packet_out(packets::as_received(outgoing.frame));
     }
 
     fn check(&self, key: RegistrationKey, nonce: u64) -> Option<Outgoing> {
@@ -149,8 +164,9 @@ impl Context {
         tokio::spawn(async move {
             let earliest_failure = tokio::time::Instant::now() + MIN_FAILURE_TIME;
             let outcome = store.propose_as::<Reply>(command, within).await;
-            if outcome.is_err() {
-                tokio::time::sleep_until(earliest_failure).await;
+            match outcome {
+                Ok((index, _)) => drop(store.persist(index, PERSIST_WITHIN).await),
+                Err(_) => tokio::time::sleep_until(earliest_failure).await,
             }
             let outcome = outcome.map_err(|error| ProposalFailed(error.to_string()));
             // Fails only when the controller stops.

@@ -71,6 +71,15 @@ impl EventBus {
         self.publish_messages(happened.into_iter().filter_map(to_message));
     }
 
+    /// The same for a member, whose group has this name for users.
+    pub(crate) fn publish_member(&self, change: MemberChange, name: impl FnOnce() -> String) {
+        if self.has_subscribers()
+            && let Some(What::Member(event)) = to_message(ClusterEvent::Member(change))
+        {
+            self.publish_messages([What::Member(v1::MemberEvent { group: name(), ..event })]);
+        }
+    }
+
     fn publish_messages(&self, messages: impl IntoIterator<Item = What>) {
         if !self.has_subscribers() {
             return;

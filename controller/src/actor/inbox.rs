@@ -10,6 +10,7 @@ use prost::bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::access::metanet_owners::{MetanetOwnerId, OwnerMessage};
+use super::client_view::ClientView;
 use super::clock::SwitchClock;
 use super::groups::membership::Membership;
 use super::inspection::Inspection;
@@ -59,6 +60,10 @@ pub(crate) enum Input {
     Counted(Result<lending::ByteCounters, String>),
     /// The operator API requests this controller's observations of gateways and routers.
     Local(oneshot::Sender<LocalState>),
+    /// The operator API requests how this gateway's clients fare.
+    Clients(oneshot::Sender<ClientView>),
+    /// A request for the certificates of the routers, members and endpoints here.
+    Certificates(oneshot::Sender<Vec<dmux_controller_core::internal::SeenCertificate>>),
     /// Announcement: this machine shuts down, and its switch with it.
     ShutDown,
     /// Registration: the smallest tables among the cluster's switches.

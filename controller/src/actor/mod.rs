@@ -5,6 +5,7 @@
 //! plan, the replicated state and the outputs, and the other subsystems that they need.
 
 pub(crate) mod access;
+pub(crate) mod client_view;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 mod context;
@@ -14,27 +15,29 @@ pub(crate) mod inbox;
 pub(crate) mod inspection;
 mod observations;
 pub(crate) mod routers;
-pub(crate) mod simulated;
+
 pub(crate) mod site;
 mod status;
+mod switch_events;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_p4rt::client::Session;
 use dmux_raft_store::Store;
+use dmux_tables::internal::GroupFilterTable;
+use dmux_tables::internal::Ipv6AddressTable;
+use dmux_tables::internal::SecondChanceTable;
 use dmux_tables::{GroupTable, Table};
-use dmux_tables::{LanSourceDigest, SuspicionDigest, ViolationDigest};
-use dmux_wire::{DMUX_PORT, WireError};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 
 use self::access::attachment::EndpointAttachment;
 use self::access::lending::MetalinkLending;
 use self::access::mac_learning::MacLearning;
 use self::access::provisioning::Caller;
 use self::access::renewals::LeaseRenewals;
-use self::clock::{Clock, SwitchClock, WallClock};
+use self::client_view::ClientView;
+use self::clock::{Clock, WallClock};
 use self::cluster::probing::GatewayProbing;
 use self::context::Context;
 use self::event_bus::EventBus;
@@ -45,10 +48,11 @@ use self::inbox::{Input, PeerMessage, Snapshot};
 use self::inspection::ActorView;
 use self::observations::Observations;
 use self::routers::checks;
-use self::routers::checks::{CheckMessage, RouterChecking};
+use self::routers::checks::RouterChecking;
 use self::routers::probe_calls::Probes;
 use self::routers::registration::RouterRegistration;
 use self::site::announcement::{AnnouncementStatus, PrefixAnnouncement};
+use self::site::arp_takeover::ArpTakeover;
 use self::site::next_hops::NextHops;
 use self::site::punts::PuntReplies;
 use self::site::reconciliation::Reconciliation;
@@ -60,19 +64,18 @@ use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
 use crate::explain::all_not_programmed;
 use crate::internal::ClockUnit;
-use crate::internal::messages::is_unheard_request;
-use crate::internal::path_checks::frames::CheckReply;
+use crate::internal::Ipv6Announcement;
+use crate::internal::messages::decode_unheard_request;
 use crate::known_state::KnownState;
 use crate::plan::{Planner, Reconciler, ReconcilerOptions};
 use crate::random::random_u64;
-use crate::registration::{Authorities, LISTEN_EVERY, Now};
+use crate::registration::{Authorities, LISTEN_EVERY};
 use crate::replicated::Replicated;
 use crate::selection::{LocalState, Selection};
 use crate::speaker::Sessions;
 use crate::switch::io;
 use crate::switch::links::PortsDown;
-use crate::switch::packets::{Packet, Punt, PuntError};
-use crate::switch::session::{PacketOutSink, SwitchAction, SwitchEvent, SwitchInput};
+use crate::switch::session::{PacketOutSink, SwitchAction, SwitchInput};
 
 /// Maximum number of inputs between two runs of the state machines. It bounds the delay of a deadline.
 const MAX_INPUTS_PER_RUN: usize = 256;
@@ -117,6 +120,9 @@ pub(crate) struct Actor {
     clock_unit: ClockUnit,
     registration: RouterRegistration,
     probing: GatewayProbing,
+    arp_takeover: ArpTakeover,
+    /// The number of revoked keys at the last change of the state.
+    revocations: usize,
     router_checks: RouterChecking,
     observations: Observations,
     mac_learning: MacLearning,
@@ -141,7 +147,8 @@ impl Actor {
         channels: ActorChannels,
     ) -> Self {
         let ActorChannels { actions, inputs, frames, session, wall, hub, probes, renewals, .. } = channels;
-        let ActorChannels { sizes, choices, group_numbers, clock_unit, offered, routing, local_drain, .. } = channels;
+        let ActorChannels { sizes, choices, group_numbers, clock_unit, offered, mut routing, local_drain, .. } =
+            channels;
         let gateway = config.gateway_id();
         let options = ReconcilerOptions {
             audit_every: Duration::from_secs(config.timers.audit_s),
@@ -160,18 +167,30 @@ impl Actor {
         if let Some(classes) = site::reload::traffic_classes(&sizes, &routing) {
             store.read(|r| planner.set_traffic_classes(r, classes));
         }
+        if sizes.contains_key(&SecondChanceTable::TABLE_ID) {
+            planner.enable_second_chance();
+        }
+        if sizes.contains_key(&GroupFilterTable::TABLE_ID) {
+            store.read(|r| planner.enable_filters(r));
+        }
+        if !sizes.is_empty() && !sizes.contains_key(&Ipv6AddressTable::TABLE_ID) {
+            routing.ipv6 = None;
+        }
         if !group_numbers {
             planner.share_member_entries();
         }
         let port_addresses = routing.port_addresses.values().map(|own| own.address).collect();
         store.read(|r| planner.set_port_addresses(r, port_addresses));
+        let of_lan: Vec<_> = routing.arp_gateways.iter().copied().map(dmux_wire::GatewayId).collect();
         let reconciler = Reconciler::new(options);
         let clock = Clock::start(wall);
         let admission = AttachmentsConfig { gateway, authorities, secret };
         Self {
             clock_unit,
             registration: RouterRegistration::new(admission.clone()),
-            probing: GatewayProbing::new(gateway, config.timers.probes()),
+            probing: GatewayProbing::new(gateway, config.timers.probes(), of_lan.clone()),
+            arp_takeover: ArpTakeover::new(of_lan),
+            revocations: 0,
             router_checks: RouterChecking::new(session.clone()),
             observations: Observations::default(),
             mac_learning: MacLearning::new(&config.site),
@@ -210,6 +229,10 @@ impl Actor {
         }
     }
 
+    pub(crate) fn reconciler(&mut self) -> &mut Reconciler {
+        &mut self.cx.reconciler
+    }
+
     /// Receiver of the snapshots for the operator API.
     pub(crate) fn snapshot(&self) -> watch::Receiver<Snapshot> {
         self.status.subscribe()
@@ -223,6 +246,10 @@ impl Actor {
     /// Receivers of the prefixes for the neighbours, and of the state for the operator API.
     pub(crate) fn announcement(&self) -> (watch::Receiver<Announcement>, watch::Receiver<AnnouncementStatus>) {
         (self.announcement.announcement(), self.announcement.status())
+    }
+
+    pub(crate) fn ipv6_announcement(&self) -> watch::Receiver<Ipv6Announcement> {
+        self.announcement.ipv6.subscribe()
     }
 
     /// Sender for the states of the BGP sessions.
@@ -288,6 +315,7 @@ impl Actor {
             wake.add(router_checks.tick(cx, &registration.registrar, now.mono));
             wake.add(observations.tick(cx, &mut registration.registrar, probing, router_checks, peers, now.mono));
             wake.add(probing.select_watched(cx, now.mono));
+            wake.add(self.arp_takeover.tick(cx, now.mono));
             mac_learning.tick(cx);
             wake.add(attachment.tick(cx, now));
             wake.add(groups.tick(cx, &registration.registrar, peers, now.mono));
@@ -315,7 +343,9 @@ impl Actor {
                 self.registration.on_proposal(cx, &mut self.groups, now, (token, &command), outcome);
             }
             Input::Vouched(routers) => routers.iter().for_each(|key| self.router_checks.rounds.vouch(key)),
-            Input::RoutersCounted(counters, others) => self.router_checks.on_counted(now.mono, counters, others),
+            Input::RoutersCounted(counters, others) => {
+                self.router_checks.on_counted(&self.registration.registrar, now.mono, counters, others)
+            }
             Input::RegistryCall(kind, reply) => self.registration.on_call(cx, &mut self.groups, now, &kind, reply),
             Input::Claimed(token, outcome) => self.attachment.on_proposal(cx, now, token, outcome),
             Input::Renewed(outcomes) => {
@@ -332,8 +362,10 @@ impl Actor {
             Input::Membership(request) => {
                 self.groups.on(cx, self.registration.registrar.listening_clock(now.mono), request);
             }
-            Input::Controller(PeerMessage::Request { question, reply, .. }) if is_unheard_request(&question) => {
-                checks::answer_unheard(cx, &self.registration.registrar, now.mono, reply);
+            Input::Controller(PeerMessage::Request { question, reply, .. })
+                if let Some(in_doubt) = decode_unheard_request(&question) =>
+            {
+                checks::answer_unheard(cx, &self.registration.registrar, now.mono, in_doubt, reply);
             }
             Input::Controller(message) => self.peers.on(cx, now.mono, message, |query| self.groups.sample(query)),
             Input::Reported(peers, accepted) => {
@@ -349,6 +381,7 @@ impl Actor {
             Input::Authorities(authorities) => {
                 self.attachment.endpoints.set_authorities(authorities.clone());
                 self.registration.registrar.set_authorities(authorities);
+                self.end_distrusted();
             }
             Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
             Input::Reconcile => cx.reconciler.audit_now(),
@@ -363,6 +396,18 @@ impl Actor {
             }
             Input::Local(reply) => {
                 let _ = reply.send(cx.planner.local().clone());
+            }
+            Input::Clients(reply) => {
+                let _ = reply.send(self.client_view(now.mono));
+            }
+            Input::Certificates(reply) => {
+                let _ = reply.send(
+                    self.registration
+                        .registrar
+                        .certificates()
+                        .chain(self.attachment.endpoints.certificates())
+                        .collect(),
+                );
             }
             Input::ShutDown => self.announcement.shut_down(),
             Input::SmallestTables(sizes) => self.registration.smallest_tables = sizes,
@@ -380,94 +425,46 @@ impl Actor {
         }
     }
 
-    fn on_switch(&mut self, now: Now, generation: u64, event: SwitchEvent) {
-        let cx = &mut self.cx;
-        match event {
-            SwitchEvent::Reconcile(event) => {
-                if !self.reconciliation.accepts(cx, generation, &event) {
-                    return;
-                }
-                self.status.table_use_dirty = true;
-                self.attachment.provisioning.state_changed();
-                if let Some(read) = self.reconciliation.entries_to_adopt(&event) {
-                    let entries = read.entries.values();
-                    cx.replan(|planner, model| planner.adopt_entries(model, entries.clone()));
-                    self.mac_learning.restore(now.mono, entries.clone());
-                    self.groups.adopt(self.registration.registrar.listening_clock(now.mono), entries.clone());
-                    self.next_hops.adopt(&cx.config.site, now.mono, entries.clone());
-                    self.peers.adopt(cx, entries);
-                    self.mac_learning.tick(cx);
-                }
-                cx.reconciler.handle(now.mono, cx.planner.plan(), event);
-            }
-            SwitchEvent::Digest(list) => match list.digest_id {
-                LanSourceDigest::ID => self.mac_learning.on_digest(now.mono, &list),
-                SuspicionDigest::ID => self.groups.checks.on_digest(now.mono, &list),
-                ViolationDigest::ID => self.attachment.provisioning.on_violations(cx, &list),
-                _ => {}
-            },
-            SwitchEvent::Idle(idle) => self.mac_learning.on_idle(&idle),
-            SwitchEvent::PacketIn(packet) => {
-                self.status.packet_ins = self.status.packet_ins.saturating_add(1);
-                self.announcement.on_packet_in();
-                match Punt::decode(&packet, self.clock_unit) {
-                    Ok(punt) => {
-                        cx.switch_clock = Some(SwitchClock { us: punt.t_in_us, heard: Instant::now() });
-                        self.on_punt(now, punt);
-                    }
-                    Err(PuntError::Frame(WireError::BadChecksum { .. })) => {
-                        self.status.bad_checksums += 1;
-                        self.punts.on_bad_checksum(now.mono, &packet.payload);
-                    }
-                    Err(error) => tracing::debug!(%error, "a punted frame cannot be decoded"),
-                }
-            }
+    fn client_view(&self, now: Duration) -> ClientView {
+        let fails_at = |group, gateway| match gateway == self.cx.gateway() {
+            true => self.groups.has_failing(group),
+            false => self.peers.through_gateways.checks.failed().contains(&(group, gateway)),
+        };
+        ClientView {
+            local: self.cx.planner.local().clone(),
+            groups: self.cx.state.read(|model| client_view::group_faults(&self.cx.planner, model, fails_at)),
+            unrouted: self.punts.unrouted(now),
+            diagnosis: self.registration.registrar.diagnosis(),
         }
     }
 
-    fn on_punt(&mut self, now: Now, Punt { ingress_port, packet, .. }: Punt<'_>) {
-        let cx = &mut self.cx;
-        match packet {
-            Packet::Control { from, to, message } => match CheckMessage::decode(cx, from, message) {
-                Some(CheckMessage::Answer(router, nonce)) => {
-                    self.router_checks.on_answer(now.mono, router, nonce);
-                }
-                Some(CheckMessage::SelfTest(nonce)) => {
-                    self.router_checks.series.on_self_test(now.mono, nonce);
-                    self.groups.checks.on_self_test(now.mono, nonce);
-                }
-                None => self.registration.on_message(cx, &mut self.groups, now, (from, to), message),
-            },
-            Packet::CheckReply { reply: CheckReply::Undeliverable { from_port: DMUX_PORT, to, payload }, .. } => {
-                self.router_checks.on_undeliverable(now.mono, to, payload);
-            }
-            Packet::CheckReply { frame, reply } => self.groups.checks.on_reply(cx, now.mono, frame, reply),
-            Packet::ProbeReply { from, probe, .. } if from == cx.config.gateway.address => {
-                self.announcement.on_test_frame(&probe);
-            }
-            Packet::ProbeReply { from, probe, stamps } => self.probing.on_reply(cx, now.mono, from, &probe, &stamps),
-            Packet::Endpoint { reason, frame } => self.attachment.on_frame(cx, now, reason, ingress_port, frame),
-            Packet::Returned { router, ttl, client, packet } => {
-                self.punts.on_returned(cx, client, router, ttl, packet);
-            }
-            Packet::NoRoute { client, protocol, provider } => {
-                self.punts.on_no_route(cx, now.mono, client, protocol, provider);
-            }
-            Packet::Arp { frame } => {
-                if !self.next_hops.on_arp(now.mono, ingress_port, frame) {
-                    self.punts.on_arp(cx, ingress_port, frame);
-                }
-            }
-            Packet::Unreachable { frame } => self.punts.on_unreachable(cx, ingress_port, frame),
-            Packet::Icmp { frame, error } => {
-                if !self.observations.path_mtus.record(now.mono, frame, cx.config.gateway.address) {
-                    self.punts.on_icmp(cx, ingress_port, frame, error);
-                }
-            }
+    /// Ends the service of members and endpoints whose keys are revoked, or whose authorities are removed.
+    fn end_distrusted(&mut self) {
+        let cx = &self.cx;
+        for (group, member) in cx.store.read(|r| self.registration.registrar.distrusted_members(&r.0)) {
+            self.groups.remove(group, member);
+        }
+
+        let endpoints = self.attachment.endpoints.detach_distrusted();
+        let ended: Vec<_> = cx.store.read(|r| {
+            r.metalinks_of(cx.gateway())
+                .filter(|known| endpoints.contains(&known.endpoint))
+                .map(|known| known.id())
+                .collect()
+        });
+        for metalink in ended {
+            cx.propose_detached(
+                crate::model::Command::ReleaseMetalink { at: cx.clock.unix_ms(), metalink },
+                "a metalink of a removed authority ends only with its lease",
+            );
         }
     }
 
     fn replicated_changed(&mut self) {
+        let revocations = self.cx.store.read(|r| r.revocations().len());
+        if std::mem::replace(&mut self.revocations, revocations) != revocations {
+            self.end_distrusted();
+        }
         self.registration.provisional.replicated_changed(&self.cx);
         self.registration.follow_drains(&self.cx, self.cx.clock.mono());
         self.known_state_changed();

@@ -45,7 +45,7 @@ use crate::site::SiteConfig;
 /// The audit log, in the data directory.
 pub(super) const FILE: &str = "changes.jsonl";
 /// Calls that support a dry run: they propose one command and have no other effect. `Apply` has its own.
-const DRY_RUN_CALLS: [&str; 25] = [
+const DRY_RUN_CALLS: [&str; 27] = [
     "AdjustMetalink",
     "Apply",
     "ClaimMetalink",
@@ -69,8 +69,10 @@ const DRY_RUN_CALLS: [&str; 25] = [
     "RemovePeer",
     "Revoke",
     "RevokeMetalink",
+    "SetFilter",
     "SetMemberWeight",
     "Unrevoke",
+    "WithdrawInvitation",
 ];
 /// Calls that are not logged: routers, members and pings make them all the time, and they are not changes by an
 /// operator.
@@ -234,7 +236,7 @@ impl AuditLayer {
         AuditService { services, changing: self.clone() }
     }
 
-    fn record(&self, line: &LogEntry) {
+    pub(super) fn record(&self, line: &LogEntry) {
         let file = self.file.lock();
         let write = || -> std::io::Result<()> {
             if std::fs::metadata(&*file).is_ok_and(|known| known.len() > MAX_FILE) {

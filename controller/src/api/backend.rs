@@ -26,6 +26,11 @@ pub(crate) async fn up_to_date(store: &Store<Replicated>, within: Duration) -> R
 
 /// Waits for the end of an election. A change that fails here has reached no log, so it is never applied.
 pub(crate) async fn wait_for_quorum(store: &Store<Replicated>, within: Duration) -> Result<(), Status> {
+    if let Some(node) = store.replaced_by() {
+        return Err(Status::unavailable(format!(
+            "the new cluster of node {node} has replaced this one, so nothing is changed; ask that node"
+        )));
+    }
     if store.has_quorum() || store.wait_for(within.min(ELECTION_TIME), |status| status.leader.is_some()).await.is_some()
     {
         return Ok(());

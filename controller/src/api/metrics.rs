@@ -24,6 +24,7 @@ use crate::announce::{bfd, bgp};
 use crate::certificates::Expiry;
 use crate::config::ControllerConfig;
 use crate::disk;
+use crate::internal::Ipv6View;
 use crate::model::{LeaseKind, LinkKey, LinkUse, Model};
 use crate::plan::{SiteConfig, State};
 use crate::replicated::Replicated;
@@ -138,7 +139,7 @@ fn render(own: GatewayId, site: &SiteConfig, model: &Model, status: &Status, sna
     let help = "Routers that this gateway has accepted without a quorum, and the cluster has not recorded yet.";
     text.family("dmux_provisional_registrations", help).sample(&[], snapshot.provisional as u64);
     endpoints(&mut text, snapshot);
-    groups::groups(&mut text, &snapshot.groups);
+    groups::groups(&mut text, &snapshot.groups, |group| Ipv6View(model).revealed(group));
     access_links(&mut text, own, site, model, &snapshot.violations);
     dmux_metrics::build_info::write(&mut text);
     text.finish()
@@ -369,6 +370,7 @@ mod tests {
     #[test]
     fn sessions_are_reported_for_each_neighbour() {
         let status = AnnouncementStatus {
+            ipv6: None,
             state: AnnouncementState::Draining,
             reason: String::new(),
             since_ms: 0,
@@ -377,6 +379,7 @@ mod tests {
             lost_test_frames: 2,
         };
         let with_bfd = SessionStatus {
+            carries_ipv6: false,
             remote_as: 65_001,
             state: bgp::State::Established,
             since: tokio::time::Instant::now(),

@@ -8,6 +8,7 @@ mod audit;
 mod backend;
 pub(crate) mod cluster;
 pub(crate) mod groups;
+mod machines;
 pub(crate) mod metrics;
 mod names;
 mod operator;
@@ -20,7 +21,7 @@ pub(crate) mod routers;
 mod server;
 mod services;
 pub(crate) mod site;
-mod status;
+pub(crate) mod status;
 pub(crate) mod status_memory;
 
 pub use dmux_api::{DESCRIPTORS, Part, collect_stream, v1};

@@ -8,6 +8,7 @@ use tonic::Status;
 use super::refusals::status_with_name;
 use super::{audit, backend};
 use crate::internal::model::{Command, Reply};
+use crate::replicated::PERSIST_WITHIN;
 use crate::replicated::Replicated;
 
 /// The end of the message about a change that may or may not be applied.
@@ -28,7 +29,10 @@ pub(crate) async fn propose(
     backend::wait_for_quorum(store, within).await?;
     match store.propose_as::<Reply>(command, within).await {
         Ok((_, Reply::Refused(refusal))) => Err(store.read(|r| status_with_name(r, &refusal))),
-        Ok(applied) => Ok(applied),
+        Ok((index, reply)) => {
+            store.persist(index, PERSIST_WITHIN).await;
+            Ok((index, reply))
+        }
         Err(error @ ProposeError::Unknown { .. }) => Err(Status::unavailable(format!("{error}. {OUTCOME_UNKNOWN}"))),
         Err(error) => Err(Status::unavailable(format!("{error}; nothing is changed, now or later"))),
     }

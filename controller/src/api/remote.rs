@@ -3,15 +3,18 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use dmux_controller_core::internal::{SeenCertificate, is_of_site, warn_from};
 use dmux_raft_store::Store;
+use dmux_tls::internal::Recheck;
 use dmux_tls::{Acceptor, Refusals, TlsIdentity};
+use futures_util::TryStreamExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -22,6 +25,7 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tower_layer::layer_fn;
 
 use super::audit::{AuditLayer, CallerName};
+use super::status_memory::{MAX_CERTIFICATES, StatusMemory};
 use crate::certificates::{Operator, Role};
 use crate::replicated::Replicated;
 
@@ -33,6 +37,8 @@ pub(crate) struct Remote {
     pub listener: std::net::TcpListener,
     /// The current certificates, which may be renewed.
     pub shown: watch::Receiver<TlsIdentity>,
+    pub recheck: Recheck,
+    pub status: Arc<StatusMemory>,
 }
 
 impl Remote {
@@ -66,7 +72,14 @@ impl Remote {
         let listener = TcpListener::from_std(self.listener.try_clone()?)?;
         let acceptor = Acceptor::new("the remote operator API", shown, Refusals::default())?;
         let source = |stream: &TcpStream| stream.peer_addr().ok().map(|address| address.ip());
-        let connections = acceptor.connections(TcpListenerStream::new(listener), source);
+        let connections = acceptor
+            .connections(tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true)), source);
+        self.recheck.set_authorities(shown.client_ca_pem.as_deref().unwrap_or_default())?;
+        let (recheck, status) = (self.recheck.clone(), self.status.clone());
+        let connections = connections.map_ok(move |stream| {
+            remember_expiry(&status, &stream);
+            recheck.guard(stream, false)
+        });
         let refusals = Refusals::default();
         let mut server = Server::builder()
             .concurrency_limit_per_connection(MAX_CONCURRENT_CALLS)
@@ -84,6 +97,26 @@ impl Remote {
             }
         })
     }
+}
+
+/// Notes the certificate of an operator.
+fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream>) -> Option<()> {
+    let der = stream.get_ref().1.peer_certificates()?.first()?;
+    let operator = Operator::read(der)?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let not_after = certificate.validity().not_after.timestamp().try_into().ok()?;
+
+    let mut known = status.operators.lock();
+    known.insert(
+        operator.fingerprint,
+        SeenCertificate {
+            // A joined operator renews at the next use, even after the expiry.
+            warn_from: if is_of_site(&certificate) { not_after } else { warn_from(&certificate) },
+            not_after,
+            holder: format!("operator {}", operator.name),
+        },
+    );
+    (known.len() > MAX_CERTIFICATES).then(|| drop(known.pop_first()))
 }
 
 /// Middleware that checks the permissions of the client's certificate.

@@ -6,7 +6,9 @@ use std::time::Duration;
 use dmux_api::DESCRIPTORS;
 use dmux_api::v1::access_server::AccessServer;
 use dmux_api::v1::dmux_server::DmuxServer;
+use dmux_api::v1::filters_server::FiltersServer;
 use dmux_api::v1::groups_server::GroupsServer;
+use dmux_api::v1::machines_server::MachinesServer;
 use dmux_api::v1::metanet_service_server::MetanetServiceServer;
 use dmux_api::v1::nodes_server::NodesServer;
 use dmux_api::v1::peering_server::PeeringServer;
@@ -22,6 +24,7 @@ use super::audit::AuditLayer;
 use super::cluster::nodes::NodesService;
 use super::cluster::settings::{MAX_FILES, SettingsService};
 use super::groups::flow_census::FlowCensusTask;
+use super::machines::service::MachinesService;
 use super::peering::PeersService;
 use super::remote::Remote;
 use super::routers::registry::RegistryService;
@@ -29,12 +32,12 @@ use super::services::{AccessService, DmuxService, GroupsService};
 use super::site::table_sizes;
 use super::status;
 use crate::calls::PeerServices;
+use crate::machines::SiteIssuer;
 
 impl DmuxService {
     pub(crate) async fn serve(
         self,
-        listener: TcpListener,
-        remote: Option<Remote>,
+        (listener, remote, issuer): (TcpListener, Option<Remote>, Option<(TcpListener, SiteIssuer)>),
         offered: PeerServices,
         registry: RegistryService,
         access: AccessService,
@@ -50,6 +53,8 @@ impl DmuxService {
             wall: self.wall.clone(),
             within,
             endings: self.endings.clone(),
+            status: self.status.clone(),
+            inputs: self.inputs.clone(),
             clocks: self.clocks.clone(),
         };
         // Ends with this function.
@@ -58,12 +63,21 @@ impl DmuxService {
         let service = Arc::new(self);
         background.spawn(table_sizes::follow(service.clone()));
         background.spawn(status::refresh(service.clone()));
+        if let Some((socket, issuer)) = issuer {
+            background.spawn(super::machines::listener::serve(service.clone(), changing.clone(), socket, issuer));
+        }
         let groups = Arc::new(groups);
         let settings = SettingsServer::new(SettingsService::new(groups.clone())).max_decoding_message_size(MAX_FILES);
-        let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+        // With Nagle's algorithm, concurrent calls of a connection would wait for delayed acknowledgements.
+        let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));
         let reflect =
             || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
         let services = Routes::new(DmuxServer::from_arc(service.clone()))
+            .add_service(MachinesServer::new(MachinesService {
+                cluster: groups.clone(),
+                status: service.status.clone(),
+            }))
+            .add_service(FiltersServer::from_arc(groups.clone()))
             .add_service(PeeringServer::new(PeersService(service)))
             .add_service(RegistryServer::new(registry))
             .add_service(AccessServer::new(access))

@@ -1,17 +1,35 @@
 //! The state that `GetStatus` keeps between calls, and shares with the metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
 
 use dmux_api::states::FindingKind;
-use dmux_wire::ProviderId;
+use dmux_controller_core::internal::SeenCertificate;
+use dmux_raft_store::Store;
+use dmux_wire::{ProtocolId, ProviderId};
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use crate::actor::inbox::Input;
+use crate::certificates::Expiry;
 use crate::kernel_rules::MissingRule;
+use crate::machines::Report;
+use crate::model::Fingerprint;
 use crate::model::{Destination, Model};
+use crate::replicated::Replicated;
 
 /// Time for which a protocol is missed after its last router, ms. deploy/monitoring/alerts.yml has the same.
 const MISSED_FOR_MS: u64 = 3_600_000;
+
+/// The file in the data directory that keeps these protocols for a restart.
+const FILE: &str = "protocols";
+/// Maximum listed certificates of others.
+pub(super) const MAX_CERTIFICATES: usize = 1000;
+/// Deadline for the actor, after which the last list is used.
+const ACTOR_DEADLINE: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
 pub(crate) struct StatusMemory {
@@ -19,16 +37,75 @@ pub(crate) struct StatusMemory {
     /// The number of findings of each kind that need no other controller.
     pub(super) counts: Mutex<BTreeMap<FindingKind, u64>>,
     pub(crate) missing_rule: watch::Sender<Option<MissingRule>>,
+    /// The errors of the last reloads of the configuration and of the certificates.
+    pub(crate) failed_reload: Mutex<Option<String>>,
+    pub(crate) failed_renewal: Mutex<Option<String>>,
+    /// The certificates of remote operators, by their keys.
+    pub(super) operators: Mutex<BTreeMap<Fingerprint, SeenCertificate>>,
+    pub(crate) peers: crate::peering::PeerCertificates,
+    /// The last result of [`seen_certificates`](Self::seen_certificates), for the metrics.
+    pub(crate) certificates: Mutex<Vec<Expiry>>,
+    /// The last report of this site's agent.
+    pub(super) agent: Mutex<Option<(Instant, Report)>>,
+}
+
+impl StatusMemory {
+    /// The certificates of the routers, members, endpoints, operators and peers here, the most urgent first.
+    pub(super) async fn seen_certificates(
+        &self,
+        inputs: &mpsc::Sender<Input>,
+        store: &Store<Replicated>,
+        unix: Duration,
+    ) -> Vec<Expiry> {
+        let Ok(Ok(mut all)) =
+            tokio::time::timeout(ACTOR_DEADLINE, super::backend::actor(inputs, Input::Certificates)).await
+        else {
+            return self.certificates.lock().clone();
+        };
+        let mut operators = self.operators.lock();
+        operators.retain(|key, seen| seen.not_after > unix.as_secs() && store.read(|r| r.revoked(&[*key]).is_none()));
+        let mut peers = self.peers.lock();
+        peers.retain(|(peer, _), seen| seen.not_after > unix.as_secs() && store.read(|r| r.peer(*peer).is_some()));
+        all.extend(operators.values().chain(peers.values()).cloned());
+        all.sort_unstable();
+
+        let mut holders = BTreeSet::new();
+        let listed = all.into_iter().filter(|seen| holders.insert(seen.holder.clone())).take(MAX_CERTIFICATES);
+        let listed: Vec<_> = listed.map(Expiry::of_seen).collect();
+        self.certificates.lock().clone_from(&listed);
+        listed
+    }
+
+    pub fn open(data: &Path, now_ms: u64) -> Self {
+        let text = std::fs::read_to_string(data.join(FILE)).unwrap_or_default();
+        let protocols = text.lines().flat_map(str::parse).map(|number| (Destination::any(ProtocolId(number)), now_ms));
+        Self { protocols: Mutex::new(RecentProtocols(protocols.collect())), ..Self::default() }
+    }
 }
 
 /// The protocols that have had routers lately, with the last such time.
 #[derive(Debug, Default)]
-pub(super) struct RecentProtocols(pub BTreeMap<Destination, u64>);
+pub(crate) struct RecentProtocols(pub BTreeMap<Destination, u64>);
 
 impl RecentProtocols {
-    pub fn update(&mut self, model: &Model, now_ms: u64) {
+    /// A protocol also stays while its clients are `unrouted`. Returns the protocols if they have changed.
+    pub fn update(&mut self, model: &Model, unrouted: &BTreeSet<ProtocolId>, now_ms: u64) -> Option<Vec<ProtocolId>> {
+        let before = self.protocols();
+        self.0.iter_mut().filter(|(any, _)| unrouted.contains(&any.protocol)).for_each(|(_, seen)| *seen = now_ms);
         let served = model.destinations().map(|(destination, _)| destination);
         self.0.extend(served.filter(|destination| destination.provider == ProviderId::ANY).map(|any| (any, now_ms)));
         self.0.retain(|_, seen| now_ms.saturating_sub(*seen) < MISSED_FOR_MS);
+        Some(self.protocols()).filter(|now| *now != before)
+    }
+
+    fn protocols(&self) -> Vec<ProtocolId> {
+        self.0.keys().map(|any| any.protocol).collect()
+    }
+
+    pub fn save(data: &Path, protocols: &[ProtocolId]) {
+        let lines: Vec<_> = protocols.iter().map(|protocol| format!("{}\n", protocol.0)).collect();
+        if let Err(error) = std::fs::write(data.join(FILE), lines.concat()) {
+            tracing::debug!(%error, "the recent protocols are not stored");
+        }
     }
 }

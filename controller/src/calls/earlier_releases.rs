@@ -221,7 +221,7 @@ impl PeerChannel {
     }
 
     async fn ask(&self, what: question::What) -> Result<peers::Called, Status> {
-        let question = peers::Question { what: Some(what), unheard: false }.encode_to_vec().into();
+        let question = peers::Question { what: Some(what), ..Default::default() }.encode_to_vec().into();
         let within = self.within.unwrap_or(LONG_POLL_TIMEOUT + TRANSFER_GRACE);
         let answer = self.store.ask(self.node, question, within).await;
         let answer = answer.map_err(|why| Status::unavailable(why.to_string()))?;
@@ -305,8 +305,10 @@ mod tests {
     }
 
     async fn turn(services: &PeerServices, what: What) -> Result<peers::Called, String> {
-        let question =
-            peers::Question { what: Some(question::What::Turn(Turn { call: 7, what: Some(what) })), unheard: false };
+        let question = peers::Question {
+            what: Some(question::What::Turn(Turn { call: 7, what: Some(what) })),
+            ..Default::default()
+        };
         let answer = services.answer(&question.encode_to_vec().into()).unwrap().await?;
         Ok(peers::Called::decode(answer).unwrap())
     }

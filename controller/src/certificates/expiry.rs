@@ -3,17 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_controller_core::internal::{SeenCertificate, warn_from};
 use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{CertificateError, Pem, Span, certificates};
-
-/// Longest lead time of a warning, because issuing certificates by hand takes some weeks.
-const WARN_BEFORE: Duration = Duration::from_secs(30 * 86_400);
-/// A warning comes earliest when this fraction (one third) of the validity is left. Certificates that are valid for
-/// hours or days are renewed by a program, which is late by then.
-const WARN_AT_FRACTION: u32 = 3;
 
 /// The expiry of a certificate file: that of the certificate that expires first, since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,13 +26,15 @@ impl Expiry {
     pub fn of(pem: &Pem) -> Result<Self, CertificateError> {
         let ends = |der: &CertificateDer<'_>| {
             let (_, certificate) = X509Certificate::from_der(der).ok()?;
-            let validity = certificate.validity();
-            let [from, at] = [validity.not_before, validity.not_after]
-                .map(|time| Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0)));
-            Some((at, at.saturating_sub(WARN_BEFORE.min(at.saturating_sub(from) / WARN_AT_FRACTION))))
+            let at = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+            Some((Duration::from_secs(at), Duration::from_secs(warn_from(&certificate))))
         };
         let (at, soon) = certificates(pem)?.iter().filter_map(ends).min().unwrap_or_default();
         Ok(Self { file: pem.name.clone(), at, warn_from: soon })
+    }
+
+    pub(crate) fn of_seen(SeenCertificate { warn_from, not_after, holder }: SeenCertificate) -> Self {
+        Self { file: holder, at: Duration::from_secs(not_after), warn_from: Duration::from_secs(warn_from) }
     }
 
     /// A warning if the certificate expires soon or has expired.

@@ -31,7 +31,7 @@ impl Role {
 
     /// The role that a call requires, by its gRPC path. Unknown calls require the highest.
     pub fn needed_for(path: &str) -> Self {
-        const OPERATE: [&str; 25] = [
+        const OPERATE: [&str; 26] = [
             "AdjustMetalink",
             "AwaitMetalink",
             "ClaimMetalink",
@@ -55,6 +55,7 @@ impl Role {
             "RenewMetalink",
             "RevokeMetalink",
             "Serve",
+            "SetFilter",
             "SetMemberWeight",
             "SyncSwitch",
         ];

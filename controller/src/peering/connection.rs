@@ -6,7 +6,9 @@ use std::time::Duration;
 use dmux_controller_core::peering::{MAX_MESSAGE, wire};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
 
+use super::tls::Identity;
 use crate::model::peering::{PeeringRefusal, Reason};
 
 /// Timeout of one message for a peer that does not read.
@@ -33,22 +35,38 @@ pub struct Connection {
     stream: Box<dyn Stream>,
     received: Vec<u8>,
     /// The certificates that the other side has presented, in DER.
-    pub(super) chain: Vec<Vec<u8>>,
+    pub(crate) chain: Vec<Vec<u8>>,
+    pub(crate) source: Option<std::net::SocketAddr>,
     /// Counts the connections of one source address.
     pub(super) permit: Option<std::sync::Arc<()>>,
+    /// The own certificate of a dialled connection, which is marked as seen.
+    pub(super) identity: Option<watch::Receiver<Option<Identity>>>,
 }
 
 pub(super) fn unavailable(why: impl std::fmt::Display) -> PeeringRefusal {
     Reason::Unavailable.because(why.to_string())
 }
 
+fn malformed() -> PeeringRefusal {
+    Reason::Malformed.because("it does not speak the peering protocol")
+}
+
 impl Connection {
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, chain: Vec<Vec<u8>>) -> Self {
-        Self { stream: Box::new(stream), received: Vec::new(), chain, permit: None }
+        Self { stream: Box::new(stream), received: Vec::new(), chain, source: None, permit: None, identity: None }
+    }
+
+    /// Whether this side has another certificate by now. The other side would refuse the presented one at its end.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.identity.as_ref().is_some_and(|identity| identity.has_changed().unwrap_or(false))
     }
 
     pub async fn send(&mut self, message: &wire::Message) -> Result<(), PeeringRefusal> {
-        let frame = [&(message.encoded_len() as u32).to_be_bytes()[..], &message.encode_to_vec()].concat();
+        self.send_bytes(&message.encode_to_vec()).await
+    }
+
+    pub(crate) async fn send_bytes(&mut self, message: &[u8]) -> Result<(), PeeringRefusal> {
+        let frame = [&(message.len() as u32).to_be_bytes()[..], message].concat();
         let sent = async {
             self.stream.write_all(&frame).await?;
             self.stream.flush().await
@@ -58,17 +76,20 @@ impl Connection {
 
     /// The next message. A call may be cancelled without a loss.
     pub async fn receive(&mut self) -> Result<wire::Message, PeeringRefusal> {
-        let malformed = || Reason::Malformed.because("it does not speak the peering protocol");
+        wire::Message::decode(&*self.receive_bytes(MAX_MESSAGE).await?).map_err(|_| malformed())
+    }
+
+    pub(crate) async fn receive_bytes(&mut self, max_length: usize) -> Result<Vec<u8>, PeeringRefusal> {
         loop {
             if let Some((length, rest)) = self.received.split_first_chunk() {
                 let length = u32::from_be_bytes(*length) as usize;
-                if length > MAX_MESSAGE {
+                if length > max_length {
                     return Err(malformed());
                 }
                 if let Some(bytes) = rest.get(..length) {
-                    let message = wire::Message::decode(bytes).map_err(|_| malformed());
+                    let message = bytes.to_vec();
                     self.received.drain(..size_of::<u32>() + length);
-                    return message;
+                    return Ok(message);
                 }
             }
             self.received.reserve(READ_BYTES);

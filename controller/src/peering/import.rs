@@ -26,6 +26,13 @@ pub(super) struct Import {
     pause: Duration,
 }
 
+impl Drop for Import {
+    fn drop(&mut self) {
+        // A former leader would not see the renewal.
+        self.peering.certificates.lock().remove(&(self.peer, true));
+    }
+}
+
 impl Import {
     pub fn new(peering: Peering, peer: ClusterId) -> Self {
         Self { peering, peer, log: RefusalLog::default(), failures: 0, pause: PAUSE.min }
@@ -85,19 +92,23 @@ impl Import {
         failures.into_iter().fold(None, |earlier, (_, later)| Some(more_informative(earlier, later)))
     }
 
-    /// Follows the peer's updates. `Ok`: the connection no longer matches the settings.
+    /// Follows the peer's updates. `Ok`: the connection no longer matches the settings, or is too old.
     async fn import(&mut self, welcomed: Welcomed) -> Result<(), PeeringRefusal> {
         let Welcomed { mut connection, description, applied, subscription, .. } = welcomed;
         let Peering { store, clock, .. } = self.peering.clone();
         let importer = self.read(|peer| Importer::new(clock.now(), peer, subscription, description, applied));
         let Some(mut importer) = importer.transpose()? else { return Ok(()) };
         let mut changed = store.changed();
+        let opened = clock.mono();
         let mut heard = clock.mono();
         let mut authenticated = clock.mono();
         while self.read(|peer| importer.is_current(peer)) == Some(true) {
             changed.mark_unchanged();
             if clock.mono() > authenticated + AUTHENTICATE_EVERY {
-                self.peering.authenticate(&connection, self.peer, Side::Server)?;
+                let max_age = self.peering.authenticate(&connection, self.peer, Side::Server)?;
+                if connection.is_outdated() || max_age.is_some_and(|max_age| clock.mono() > opened + max_age) {
+                    break;
+                }
                 authenticated = clock.mono();
             }
             let wake = self.step(&mut importer).await;

@@ -19,4 +19,5 @@ pub(crate) mod tls;
 
 pub use connection::{Connection, Dial, Dialled};
 pub use dmux_controller_core::peering::*;
+pub(crate) use service::PeerCertificates;
 pub use service::Peering;

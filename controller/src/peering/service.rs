@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_controller_core::internal::{SeenCertificate, warn_from};
 use dmux_controller_core::peering::{self, Side, Subscription, Token};
 use dmux_raft_store::Store;
 use parking_lot::Mutex;
@@ -25,7 +26,9 @@ pub(super) const CLUSTER_WITHIN: Duration = Duration::from_secs(3);
 pub(super) const GREET_WITHIN: Duration = Duration::from_secs(7);
 
 /// Interval at which the certificate of an open connection is verified again, because it can expire or be revoked.
-pub(super) const AUTHENTICATE_EVERY: Duration = Duration::from_secs(10);
+pub(super) const AUTHENTICATE_EVERY: Duration = Duration::from_secs(3);
+/// Maximum age of a connection to a peer whose certificate ends soon.
+const MAX_AGE_BEFORE_EXPIRY: Duration = Duration::from_mins(10);
 
 /// The peering of one controller. A handle that is cheap to clone.
 #[derive(Clone)]
@@ -36,7 +39,11 @@ pub struct Peering {
     pub(super) exports: Arc<Mutex<BTreeMap<ClusterId, ExportSlot>>>,
     /// Refused connections and tokens. They are not replicated, because anybody can cause them.
     refused: Arc<Mutex<BTreeMap<Reason, u64>>>,
+    pub(crate) certificates: PeerCertificates,
 }
+
+/// The last certificate of each peer, on the connection that it has accepted (true) and on the one that it has made.
+pub(crate) type PeerCertificates = Arc<Mutex<BTreeMap<(ClusterId, bool), SeenCertificate>>>;
 
 /// The one connection on which a peer gets its exports from this controller.
 #[derive(Default)]
@@ -61,7 +68,14 @@ pub(super) struct Welcomed {
 
 impl Peering {
     pub fn new(store: Store<Replicated>, wall: WallClock, network: Arc<dyn Dial>) -> Self {
-        Self { store, clock: Clock::start(wall), network, exports: Arc::default(), refused: Arc::default() }
+        Self {
+            store,
+            clock: Clock::start(wall),
+            network,
+            exports: Arc::default(),
+            refused: Arc::default(),
+            certificates: Arc::default(),
+        }
     }
 
     /// The numbers of connections and tokens that this controller has refused.
@@ -95,19 +109,40 @@ impl Peering {
         }
     }
 
-    /// Verifies the certificate of a peer's controller.
+    /// Verifies the certificate of a peer's controller. Returns the age at which the connection has to be replaced, if
+    /// the certificate ends soon: only a new connection shows a renewed one.
     pub(super) fn authenticate(
         &self,
         connection: &Connection,
         peer: ClusterId,
         side: Side,
-    ) -> Result<(), PeeringRefusal> {
-        self.store.read(|r| match r.peer(peer).map(|peer| &peer.description.controller_authorities) {
-            Some(authorities) => {
-                peering::authenticate(r, self.clock.now(), &connection.chain, side, authorities).map(drop)
-            }
-            None => Ok(()),
-        })
+    ) -> Result<Option<Duration>, PeeringRefusal> {
+        let name = self.store.read(|r| {
+            let Some(known) = r.peer(peer) else { return Ok(None) };
+            peering::authenticate(
+                r,
+                self.clock.now(),
+                &connection.chain,
+                side,
+                &known.description.controller_authorities,
+            )
+            .map(|_| Some(known.name.clone()))
+        })?;
+        Ok(name.and_then(|name| self.note_certificate(connection, peer, &name, side)))
+    }
+
+    fn note_certificate(&self, connection: &Connection, peer: ClusterId, name: &str, side: Side) -> Option<Duration> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(connection.chain.first()?).ok()?;
+        let not_after: u64 = certificate.validity().not_after.timestamp().try_into().ok()?;
+        let is_late_from = warn_from(&certificate);
+        let max_age = MAX_AGE_BEFORE_EXPIRY.min(Duration::from_secs(not_after - is_late_from) / 10);
+
+        // A warning needs a connection from after that time, and only the caller can make one.
+        let is_called = matches!(side, Side::Server);
+        let warn_from = if is_called { is_late_from + (max_age + 2 * AUTHENTICATE_EVERY).as_secs() } else { not_after };
+        let seen = SeenCertificate { warn_from, not_after, holder: format!("peer {name}") };
+        self.certificates.lock().insert((peer, is_called), seen);
+        (self.clock.unix_ms() / 1000 >= is_late_from).then_some(max_age)
     }
 
     /// Connects to a cluster, and requests its exports or presents its token. Nothing is sent to another cluster.

@@ -43,6 +43,14 @@ pub(crate) struct Identity {
 impl Identity {
     /// `chain` ends with the certificates of the authorities.
     pub fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, Error> {
+        Self::for_protocol(PROTOCOL, chain, key)
+    }
+
+    pub fn for_protocol(
+        protocol: &[u8],
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<Self, Error> {
         let provider = Arc::new(ring::default_provider());
         let verifier = Arc::new(Verifier(KeyHolder));
         let versions = [&rustls::version::TLS13];
@@ -55,8 +63,8 @@ impl Identity {
             .with_protocol_versions(&versions)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key)?;
-        client.alpn_protocols = vec![PROTOCOL.to_vec()];
-        server.alpn_protocols = vec![PROTOCOL.to_vec()];
+        client.alpn_protocols = vec![protocol.to_vec()];
+        server.alpn_protocols = vec![protocol.to_vec()];
         // A resumed session would present the certificates of an earlier one.
         client.resumption = rustls::client::Resumption::disabled();
         server.send_tls13_tickets = 0;
@@ -70,7 +78,8 @@ pub(crate) struct Tls(pub watch::Receiver<Option<Identity>>);
 
 impl Dial for Tls {
     fn dial(&self, address: &str) -> Dialled {
-        let identity = self.0.borrow().clone();
+        let mut current = self.0.clone();
+        let identity = current.borrow_and_update().clone();
         let address = address.to_owned();
         Box::pin(async move {
             let identity = identity.ok_or("the connecting controller has no certificate; give its file [peering]")?;
@@ -81,7 +90,9 @@ impl Dial for Tls {
             };
             let stream = connected.await.map_err(|error| error.to_string())?;
             let chain = presented(stream.get_ref().1);
-            Ok(Connection::new(stream, chain))
+            let mut connection = Connection::new(stream, chain);
+            connection.identity = Some(current);
+            Ok(connection)
         })
     }
 }
@@ -114,7 +125,12 @@ impl Permits {
         self.0.retain(|_, permit| Arc::strong_count(permit) > 1);
         let open: usize = self.0.values().map(|permit| Arc::strong_count(permit) - 1).sum();
         let permit = self.0.entry(source).or_default();
-        if open < MAX_CONNECTIONS && Arc::strong_count(permit) <= MAX_PER_SOURCE { Some(permit.clone()) } else { None }
+        // A flood must not shut out this machine's agent.
+        if (open < MAX_CONNECTIONS || source.is_loopback()) && Arc::strong_count(permit) <= MAX_PER_SOURCE {
+            Some(permit.clone())
+        } else {
+            None
+        }
     }
 }
 
@@ -124,7 +140,9 @@ async fn accept(identity: Identity, tcp: TcpStream, permit: Arc<()>) -> Option<C
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(identity.server).accept(tcp)).await {
         Ok(Ok(stream)) => {
             let chain = presented(stream.get_ref().1);
+            let source = stream.get_ref().0.peer_addr().ok();
             let mut connection = Connection::new(stream, chain);
+            connection.source = source;
             connection.permit = Some(permit);
             return Some(connection);
         }

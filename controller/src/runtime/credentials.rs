@@ -9,6 +9,7 @@ use dmux_wire::text;
 
 use super::ControllerError;
 use super::own_certificates::OwnCertificates;
+use super::trust::FILES;
 use crate::actor::clock::WallClock;
 use crate::certificates::{self, CertificateError, Expiry, Pem};
 use crate::config::{ControllerConfig, RemoteApiConfig};
@@ -28,11 +29,14 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    pub(super) fn of(config: &ControllerConfig, wall: &WallClock) -> Result<Self, ControllerError> {
+    pub(super) fn of(config: &ControllerConfig, has_ipv6: bool, wall: &WallClock) -> Result<Self, ControllerError> {
         let prefix = &config.switch.pipeline;
         let wanted = config.gateway.flow_addresses.map_or(0, |flows| 1 << (32 - flows.length()));
-        let pipeline =
-            if prefix.as_os_str().is_empty() { Pipeline::built_in_for(wanted)? } else { Pipeline::read(prefix)? };
+        let pipeline = if prefix.as_os_str().is_empty() {
+            Pipeline::built_in_with(wanted, has_ipv6)?
+        } else {
+            Pipeline::read(prefix)?
+        };
         if wanted > pipeline.flow_addresses() {
             return Err(ControllerError::FlowAddresses { wanted, has: pipeline.flow_addresses() });
         }
@@ -64,7 +68,12 @@ pub(super) fn authorities(
     let authority = read_pem("authority", &config.authority)?;
     let expired = certificates::wrong_dates(&authority, wall.now())?;
     let warnings = expired.iter().map(|why| format!("{why}: no router and no endpoint of this authority is accepted"));
-    Ok((Authorities::from_pem(&authority.text)?, warnings.collect()))
+    Ok((Authorities::from_pem(&with_sites(authority.text, config, FILES[0]))?, warnings.collect()))
+}
+
+/// Appends the authorities of the sites that issue certificates.
+fn with_sites(pem: String, config: &ControllerConfig, file: &str) -> String {
+    pem + "\n" + &std::fs::read_to_string(config.data.join(file)).unwrap_or_default()
 }
 
 /// The certificate that this controller presents to its peers, and their authority.
@@ -75,7 +84,7 @@ pub(super) fn cluster_tls(config: &ControllerConfig) -> Result<Option<TlsConfig>
     Ok(Some(TlsConfig {
         cert_pem: certificate.text.into_bytes(),
         key_pem: key.text.into_bytes(),
-        ca_pem: authority.text.into_bytes(),
+        ca_pem: with_sites(authority.text, config, FILES[1]).into_bytes(),
         server_name: tls.name.clone(),
     }))
 }

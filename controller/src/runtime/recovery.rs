@@ -104,6 +104,8 @@ pub async fn force_new_cluster(config: &ControllerConfig) -> Result<(String, Vec
     let address = own_address(config).or(recorded.map(|member| member.addr));
     let address = address.unwrap_or_else(|| config.cluster.listen.to_string());
     node.force_new_cluster(&address)?;
+    // The survivor may lack revocations that peers have seen.
+    StoppedNode::open(dir)?.mark_restored(Replicated::default())?;
     Ok((address, others.into_keys().collect()))
 }
 

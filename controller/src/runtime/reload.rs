@@ -10,6 +10,7 @@ use super::credentials::{self, Loaded};
 use super::own_certificates::OwnCertificates;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
+use crate::api::status_memory::StatusMemory;
 use crate::config::{ConfigFile, Reload};
 use crate::speaker;
 
@@ -27,14 +28,20 @@ enum ReloadError {
 pub(super) struct Configuration {
     pub current: watch::Sender<Arc<ConfigFile>>,
     pub actor: mpsc::Sender<Input>,
+    pub status: Arc<StatusMemory>,
 }
 
 impl Configuration {
     /// Adopts what a running controller can change of a file, or nothing if it is unusable. Logs the outcome.
-    pub(super) async fn reload(&self, new: &ConfigFile) {
-        if let Err(error) = self.try_reload(new).await {
+    pub(super) async fn reload(&self, new: Result<ConfigFile, String>) {
+        let error = match new {
+            Ok(new) => self.try_reload(&new).await.err().map(|error| error.to_string()),
+            Err(unreadable) => Some(unreadable),
+        };
+        if let Some(error) = &error {
             tracing::error!("the configuration is not reloaded, and the previous one stays in use: {error}");
         }
+        *self.status.failed_reload.lock() = error;
     }
 
     async fn try_reload(&self, new: &ConfigFile) -> Result<(), ReloadError> {

@@ -13,6 +13,7 @@ use super::own_certificates::OwnCertificates;
 use super::{ControllerError, store_config};
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
+use crate::api::status_memory::StatusMemory;
 use crate::certificates::Endings;
 use crate::config::{ConfigFile, ControllerConfig};
 use crate::replicated::Replicated;
@@ -30,6 +31,7 @@ pub(super) struct Renewal {
     pub switch: watch::Sender<Target>,
     /// The actor, which checks the certificates of routers and endpoints.
     pub actor: mpsc::Sender<Input>,
+    pub status: Arc<StatusMemory>,
 }
 
 impl Renewal {
@@ -51,8 +53,10 @@ impl Renewal {
     /// Each part is independent: a bad certificate for the switch does not prevent the renewal of the cluster's.
     async fn renew(&self) -> Result<(), ControllerError> {
         let parts = [self.renew_cluster(), self.renew_remote(), self.renew_switch(), self.renew_authority().await];
-        *self.endings.write() = Loaded::expiries(&self.config)?;
-        parts.into_iter().collect()
+        let endings = Loaded::expiries(&self.config).map(|endings| *self.endings.write() = endings);
+        let outcome = endings.and(parts.into_iter().collect::<Result<(), _>>());
+        *self.status.failed_renewal.lock() = outcome.as_ref().err().map(ToString::to_string);
+        outcome
     }
 
     fn own(&self) -> MutexGuard<'_, OwnCertificates> {
@@ -99,5 +103,6 @@ pub(super) fn watch(config: &ControllerConfig) -> FileWatch {
     let cluster = config.cluster.tls.iter().flat_map(|tls| [&tls.cert, &tls.key, &tls.ca]);
     let switch = config.switch.tls.iter().flat_map(|tls| [&tls.cert, &tls.key, &tls.ca]);
     let remote = config.api.remote.iter().flat_map(|remote| [&remote.cert, &remote.key, &remote.ca]);
-    FileWatch::new(cluster.chain(switch).chain(remote).chain([&config.authority]).cloned().collect())
+    let of_sites = super::trust::FILES.map(|file| config.data.join(file));
+    FileWatch::new(cluster.chain(switch).chain(remote).chain([&config.authority]).cloned().chain(of_sites).collect())
 }

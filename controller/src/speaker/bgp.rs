@@ -18,6 +18,7 @@ use super::{Peer, SessionStatus, Sessions, off_link};
 use crate::announce::bgp::{Action, Session, SessionConfig, SessionError, State};
 use crate::announce::{Announcement, bfd};
 use crate::config::{ConfigFile, NeighbourConfig};
+use crate::internal::Ipv6Announcement;
 use crate::random::random_u64;
 
 /// Bytes that are read at once.
@@ -32,6 +33,7 @@ pub(super) async fn run(
     address: Ipv4Addr,
     mut config: watch::Receiver<Arc<ConfigFile>>,
     mut announcement: watch::Receiver<Announcement>,
+    mut ipv6: watch::Receiver<Ipv6Announcement>,
     mut bfd_states: BfdStates,
     sessions: watch::Sender<Sessions>,
 ) {
@@ -44,6 +46,7 @@ pub(super) async fn run(
     // The BFD session may have its state already.
     bfd_states.mark_changed();
     loop {
+        connected.session.announce_ipv6(connected.now(), *ipv6.borrow_and_update());
         connected.settle();
         status.update(&peer, &connected.session);
         sessions.send_if_modified(|all| all.insert(address, status.clone()).as_ref() != Some(&status));
@@ -57,6 +60,7 @@ pub(super) async fn run(
                 let next = announcement.borrow_and_update().clone();
                 connected.session.announce(connected.now(), next);
             }
+            Ok(()) = ipv6.changed() => {}
             changed = config.changed() => {
                 if changed.is_err() {
                     return;
@@ -103,6 +107,7 @@ impl SessionStatus {
             established: 0,
             rejected: 0,
             off_link: None,
+            carries_ipv6: false,
         };
         status.check_next_hop(peer);
         status
@@ -123,6 +128,7 @@ impl SessionStatus {
             tracing::warn!("BGP session with {address}: {last_error}");
             self.last_error = last_error;
         }
+        self.carries_ipv6 = session.carries_ipv6();
         (self.established, self.rejected) = (session.established(), session.rejected());
     }
 
@@ -166,6 +172,7 @@ impl ConnectedSession {
     fn to(peer: &Peer, announcement: Announcement) -> Self {
         let mut connected = Self::new(peer.session.clone(), Connection::Closed, Some(peer.neighbour.clone()));
         connected.session.announce(Duration::ZERO, announcement);
+        connected.session.offer_ipv6(peer.ipv6_next_hop);
         connected
     }
 

@@ -34,6 +34,7 @@ pub use self::collector::{CollectedRoutes, CollectorConfig, collect};
 use crate::announce::bgp::{PathConfig, SessionConfig, State};
 use crate::announce::{Announcement, bfd as bfd_session};
 use crate::config::{AnnounceVia, ConfigFile, NeighbourConfig};
+use crate::internal::Ipv6Announcement;
 
 /// The sessions of the site, by the neighbour's address.
 pub(crate) type Sessions = BTreeMap<Ipv4Addr, SessionStatus>;
@@ -55,6 +56,7 @@ pub(crate) struct SessionStatus {
     pub(crate) rejected: u64,
     /// A warning if the routes' next hop is not on the neighbour's link.
     pub(crate) off_link: Option<String>,
+    pub(crate) carries_ipv6: bool,
 }
 
 /// Runs the BGP and BFD sessions, or keeps the kernel's routes, until the sender of `announcement` is dropped. The
@@ -63,6 +65,7 @@ pub(crate) struct SessionStatus {
 pub(crate) async fn run(
     mut config: watch::Receiver<Arc<ConfigFile>>,
     mut announcement: watch::Receiver<Announcement>,
+    ipv6: watch::Receiver<Ipv6Announcement>,
     sessions: watch::Sender<Sessions>,
 ) {
     let first = config.borrow().clone();
@@ -77,7 +80,14 @@ pub(crate) async fn run(
         bfd.set_peers(neighbours(&file).filter_map(bfd_peer).collect());
         for address in neighbours(&file).map(|neighbour| neighbour.address) {
             if running.insert(address) {
-                let session = bgp::run(address, config.clone(), announcement.clone(), bfd.states(), sessions.clone());
+                let session = bgp::run(
+                    address,
+                    config.clone(),
+                    announcement.clone(),
+                    ipv6.clone(),
+                    bfd.states(),
+                    sessions.clone(),
+                );
                 tasks.spawn(async move {
                     session.await;
                     address
@@ -129,6 +139,7 @@ fn bfd_peer(neighbour: &NeighbourConfig) -> Option<bfd::BfdPeer> {
 struct Peer {
     neighbour: NeighbourConfig,
     session: SessionConfig,
+    ipv6_next_hop: Option<std::net::Ipv6Addr>,
 }
 
 impl Peer {
@@ -152,13 +163,16 @@ impl Peer {
             is_passive: false,
             accepts: None,
         };
-        Some(Self { neighbour, session })
+        let ipv6_next_hop = neighbour.ipv6_next_hop.or_else(|| file.routing.ipv6.as_ref()?.addresses.first().copied());
+        Some(Self { neighbour, session, ipv6_next_hop })
     }
 
     /// Whether a connection that was opened for `earlier` serves this configuration: sockets and OPEN are the same.
     fn can_continue(&self, earlier: &Self) -> bool {
         let socket = |n: &NeighbourConfig| (n.port, n.source, n.password_file.clone(), n.ttl_security);
         let with_earlier_path = SessionConfig { path: earlier.session.path.clone(), ..self.session.clone() };
-        socket(&self.neighbour) == socket(&earlier.neighbour) && with_earlier_path == earlier.session
+        socket(&self.neighbour) == socket(&earlier.neighbour)
+            && with_earlier_path == earlier.session
+            && self.ipv6_next_hop == earlier.ipv6_next_hop
     }
 }

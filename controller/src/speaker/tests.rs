@@ -42,7 +42,7 @@ impl Speaker {
         let config = watch::Sender::new(file(ROUTER, port, keys));
         let (announcement, receiver) = watch::channel(Announcement::Undecided);
         let (sender, sessions) = watch::channel(Sessions::new());
-        let task = tokio::spawn(run(config.subscribe(), receiver, sender));
+        let task = tokio::spawn(run(config.subscribe(), receiver, watch::channel(Default::default()).1, sender));
         Self { config, announcement, sessions, task }
     }
 

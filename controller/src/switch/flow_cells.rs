@@ -5,6 +5,9 @@ use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{Entity, Index, RegisterEntry, p4_data};
 use dmux_p4rt::register_cells::{self, Window};
 use dmux_tables::{Array, registers};
+use dmux_wire::internal::twin;
+use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use thiserror::Error;
 use tonic::Code;
 
@@ -105,6 +108,21 @@ pub(crate) async fn read(session: &Session, clock_us: impl Fn() -> u64) -> Resul
         }
     }
     Ok(used)
+}
+
+/// The addresses of the IPv6 clients in these cells.
+pub(crate) async fn ipv6_clients(session: &Session, cells: &[usize]) -> Result<Vec<Ipv6Addr>, ReadError> {
+    let halves = [&registers::FLOW_IPV6_HIGH, &registers::FLOW_IPV6_LOW];
+    let mut values = BTreeMap::new();
+    for batch in cells.chunks(BATCH) {
+        let wanted = batch.iter().flat_map(|cell| halves.map(|half| request(half, Some(*cell))));
+        read_values(session, wanted.collect(), &mut |register, cell, value| _ = values.insert((register, cell), value))
+            .await?;
+    }
+    Ok(cells
+        .iter()
+        .map(|cell| twin::from_halves(halves.map(|half| values.get(&(half.id, *cell)).copied().unwrap_or(0))))
+        .collect())
 }
 
 /// The cells that expire within the window, each with only `until`.

@@ -48,6 +48,8 @@ pub(crate) async fn read_back_where(session: &Session, has: impl Fn(u32) -> bool
     let mut read = ReadBack::default();
     for table in TABLES.iter().filter(|table| has(table.id)) {
         for entry in read_table(session, table.id).await? {
+            // A large table takes longer than a packet-in may wait for this thread.
+            tokio::task::coop::consume_budget().await;
             // Entries of the program itself (`const entries`) cannot be deleted.
             if entry.is_const {
                 continue;

@@ -6,6 +6,7 @@ use dmux_p4rt::p4::v1;
 use dmux_tables::{PacketInHeader, PacketOutHeader, PortId, Submit};
 use dmux_wire::frame::{Datagram, UdpFrame, udp_frame};
 use dmux_wire::icmpv4::Icmpv4Error;
+use dmux_wire::internal::twin;
 use dmux_wire::{
     DMUX_PORT, GatewayId, MacAddr, Origin, Probe, ProtocolId, ProviderId, PuntReason, Shim, ShimKind, WireError,
 };
@@ -13,6 +14,7 @@ use thiserror::Error;
 
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::internal::ClockUnit;
+use crate::internal::icmpv6;
 use crate::internal::path_checks::frames::CheckReply;
 use crate::model::Destination;
 use crate::probing::{ProbeRequest, Stamps};
@@ -119,6 +121,16 @@ impl<'a> Punt<'a> {
             PuntReason::TtlExpired => Packet::Icmp { frame, error: Icmpv4Error::TimeExceeded },
             PuntReason::TooBig => {
                 Packet::Icmp { frame, error: Icmpv4Error::FragmentationNeeded { mtu: header.path_mtu } }
+            }
+            PuntReason::NoRoute if let Some(packet) = icmpv6::packet(frame) => {
+                let (header, payload) = dmux_wire::Ipv6::parse(packet)?;
+                let (udp, payload) = dmux_wire::Udp::parse_v6(payload, header.src, header.dst)?;
+                let (Shim { protocol, provider, .. }, _) = Shim::parse(payload)?;
+                Packet::NoRoute {
+                    client: SocketAddrV4::new(twin::tunnel_client(header.src.into()), udp.src_port),
+                    protocol,
+                    provider,
+                }
             }
             PuntReason::NoRoute => {
                 let udp = UdpFrame::parse(frame)?;

@@ -122,15 +122,20 @@ impl Pipeline {
     /// The built-in program, with cells for the flows of this number of flow addresses. It is rounded up to a power of
     /// two, and limited to [`MAX_FLOW_ADDRESSES`].
     pub fn built_in_for(flow_addresses: u32) -> Result<Self, PipelineError> {
+        Self::built_in_with(flow_addresses, true)
+    }
+
+    /// Without IPv6, its registers have one cell.
+    pub(crate) fn built_in_with(flow_addresses: u32, has_ipv6: bool) -> Result<Self, PipelineError> {
         let mut program = Self::built_in()?;
         let cells = FLOWS_OF_AN_ADDRESS * flow_addresses.clamp(1, MAX_FLOW_ADDRESSES).next_power_of_two();
-        if cells == FLOWS_OF_AN_ADDRESS {
+        if cells == FLOWS_OF_AN_ADDRESS && has_ipv6 {
             return Ok(program);
         }
-        program.device_config = resize_program(&program.device_config, cells)
+        program.device_config = resize_program(&program.device_config, cells, has_ipv6)
             .map_err(|error| PipelineError::Foreign { path: BUILT_IN.into(), what: error.to_string() })?;
         let mut p4info = program.p4info.raw().clone();
-        resize_p4info(&mut p4info, cells);
+        resize_p4info(&mut p4info, cells, has_ipv6);
         program.p4info =
             P4Info::new(p4info).map_err(|source| PipelineError::P4Info { path: BUILT_IN.into(), source })?;
         program.cookie = cookie(&program.device_config, dmux_tables::P4INFO_TEXT);

@@ -1,10 +1,11 @@
-//! The switch's counters of packets to routers and from them.
+//! The switch's counters of packets to routers and from them, and those of filters.
 
 use std::collections::BTreeMap;
 
 use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::internal::codec::KeyReader;
+use dmux_tables::internal::{GroupFilterTable, ProtocolFilterTable};
 use dmux_tables::internal::{ReturnSourceKey, ReturnSourceTable, RouterKey, RouterTable, Table};
 
 use super::counters::of_entries;
@@ -38,11 +39,24 @@ pub(crate) async fn read(
     Ok((counters, others))
 }
 
+/// The packets that have matched these entries.
+pub(crate) async fn packets(session: &Session, keys: &[Key]) -> Result<BTreeMap<Key, u64>, SessionError> {
+    Ok(of_entries(session, keys)
+        .await?
+        .iter()
+        .filter_map(|(entry, counted)| Some((key_of(entry)?, counted.packets)))
+        .collect())
+}
+
 fn key_of(entry: &TableEntry) -> Option<Key> {
-    if entry.table_id == RouterTable::TABLE_ID {
-        let read = KeyReader::new(RouterTable::NAME, entry, RouterTable::FIELDS).ok()?;
-        return RouterTable::decode_key(&read).ok().map(Key::from);
+    fn decode<T: Table<Key: Into<Key>>>(entry: &TableEntry) -> Option<Key> {
+        T::decode_key(&KeyReader::new(T::NAME, entry, T::FIELDS).ok()?).ok().map(Into::into)
     }
-    let read = KeyReader::new(ReturnSourceTable::NAME, entry, ReturnSourceTable::FIELDS).ok()?;
-    ReturnSourceTable::decode_key(&read).ok().map(Key::from)
+
+    match entry.table_id {
+        RouterTable::TABLE_ID => decode::<RouterTable>(entry),
+        GroupFilterTable::TABLE_ID => decode::<GroupFilterTable>(entry),
+        ProtocolFilterTable::TABLE_ID => decode::<ProtocolFilterTable>(entry),
+        _ => decode::<ReturnSourceTable>(entry),
+    }
 }

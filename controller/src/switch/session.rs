@@ -127,7 +127,9 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
                     }
                     session.keep_alive();
                     self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
-                    let why = self.serve(generation, session, events).await;
+                    let why = self.serve(generation, session.clone(), events).await;
+                    // Other tasks may keep their clones, and the open stream would lock the next session out.
+                    session.close();
                     self.session.send_replace(None);
                     why
                 }

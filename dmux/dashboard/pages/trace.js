@@ -7,7 +7,7 @@ import { table } from "./table.js";
 
 /** Label and example of each field. */
 const FIELDS = {
-  client: ["Client's IPv4 address", "203.0.113.12"],
+  client: ["Client's IP address", "203.0.113.12"],
   protocol: ["Protocol", "41"],
   provider: ["Provider", "any"],
   group: ["Group", "198.51.100.20:80/tcp"],

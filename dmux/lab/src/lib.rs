@@ -6,6 +6,8 @@
 //! configurations and starts each daemon as a [`Process`]. Both need the feature `topology`.
 
 pub mod bgp_routers;
+#[doc(hidden)]
+pub mod cloud;
 mod error;
 mod icmp;
 pub mod namespace;

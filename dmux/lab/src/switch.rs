@@ -66,7 +66,7 @@ impl Switch {
     }
 
     /// The switch's command. `dmux` is a command that runs this program.
-    pub(crate) fn command(&self, mut dmux: Command, compiles_at_load: bool) -> Result<Command> {
+    pub fn command(&self, mut dmux: Command, compiles_at_load: bool) -> Result<Command> {
         let address = self.p4runtime.to_string();
         let device_id = DEVICE_ID.to_string();
         let cpu_port = CPU_PORT.to_string();

@@ -1,6 +1,7 @@
 //! `dmux backup` and `dmux restore`: the cluster's replicated state as a file, and a new cluster from it.
 
-use std::path::PathBuf;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
@@ -13,6 +14,9 @@ use crate::output::{print_line, print_warning};
 
 /// Maximum size of a backup, in bytes: several times that of the largest state.
 const MAX_BACKUP: u64 = 2 << 30;
+/// The length and the beginning of its header (raft-store/FORMAT.md).
+const HEADER: u64 = 16;
+const MAGIC: &[u8] = b"DMUXSNAP";
 
 /// Save the cluster's replicated state to a file.
 ///
@@ -79,6 +83,14 @@ async fn download(api: &ApiArgs) -> anyhow::Result<Vec<u8>> {
     Ok(backup)
 }
 
+/// The content of a backup. Of another file only the beginning, which is enough to refuse it.
+fn read_backup(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut file = std::fs::File::open(path)?;
+    let mut start = Vec::new();
+    file.by_ref().take(HEADER).read_to_end(&mut start)?;
+    if start.starts_with(MAGIC) { dmux_wire::text::read_bytes(start.chain(file), MAX_BACKUP) } else { Ok(start) }
+}
+
 /// Runs `dmux restore`.
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let config = ConfigFile::read(&args.config)?;
@@ -89,7 +101,7 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         args.config.display(),
         config.node
     );
-    let backup = std::fs::File::open(&args.file).and_then(|file| dmux_wire::text::read_bytes(file, MAX_BACKUP));
+    let backup = read_backup(&args.file);
     let backup = backup.with_context(|| format!("{}: cannot be read", args.file.display()))?;
     let address = runtime::restore(&config, &backup).with_context(|| args.file.display().to_string())?;
     print_line(format_args!(

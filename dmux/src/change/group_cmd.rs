@@ -6,14 +6,17 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 use dmux_api::v1::groups_client::GroupsClient;
 use dmux_api::v1::{DiscoverRequest, Group, GroupName, GroupPolicy, GroupScope};
-use dmux_controller::model::{GroupAddress, GroupPolicy as Defaults, Ipv4Prefix, Policy};
+use dmux_controller::model::{GroupAddress, GroupPolicy as Defaults, Policy};
+use dmux_wire::internal::AnyPrefix;
 use dmux_wire::units::{parse_millis, parse_yes_or_no};
 
 use crate::api_client::{ApiArgs, ChangeArgs, Connection, LINEARIZABLE_READ, status_error};
 use crate::names::GroupRef;
+use crate::names::GroupWithPorts;
 use crate::output::print_line;
+use crate::output::revealed;
 
-/// Manage anycast groups: IPv4 addresses that are load-balanced over many servers.
+/// Manage anycast groups: addresses that are load-balanced over many servers.
 ///
 /// `dmux get groups` lists them.
 #[derive(Debug, Args)]
@@ -37,7 +40,7 @@ enum GroupCommand {
         group: GroupRef,
         /// Prefix of the clients. The longest matching prefix applies.
         #[arg(long, value_name = "PREFIX")]
-        clients: Ipv4Prefix,
+        clients: AnyPrefix,
         /// Name or address of the group whose members get the flows.
         #[arg(long, value_name = "GROUP", required_unless_present = "remove")]
         to: Option<GroupRef>,
@@ -75,12 +78,17 @@ enum GroupCommand {
 #[derive(Debug, Args)]
 struct SetArgs {
     /// Address of the group to which clients send: an address in the dmux-prefix, a port, and tcp or udp, such as
-    /// 198.51.100.20:80/tcp. For an existing group, also its name.
+    /// 198.51.100.20:80/tcp. For an existing group, also its name. The port may be a range, as in :5000-5099/udp.
+    /// Without an address, as in 80/tcp, sites of `dmux up` offer the group at that of their machine.
+    /// A group at '[2001:db8::20]:80/tcp' has only IPv6 clients.
     #[arg(value_name = "GROUP")]
-    group: GroupRef,
+    group: GroupWithPorts,
     /// Display name, at most 64 bytes. Required for a new group.
     #[arg(long)]
     name: Option<String>,
+    /// Address in the IPv6 prefix for all groups at this IPv4 address, or `none`.
+    #[arg(long, value_name = "ADDRESS", value_parser = ipv6_or_none)]
+    ipv6: Option<String>,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -111,6 +119,14 @@ struct PolicyArgs {
 /// Maximum distance of members, ms; `None` is unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Within(Option<u32>);
+
+fn ipv6_or_none(text: &str) -> Result<String, std::net::AddrParseError> {
+    if text == "none" {
+        Ok(String::new())
+    } else {
+        text.trim_matches(['[', ']']).parse().map(|address: std::net::Ipv6Addr| address.to_string())
+    }
+}
 
 fn within(text: &str) -> Result<Within, String> {
     match text {
@@ -178,8 +194,9 @@ pub async fn group(args: GroupArgs) -> anyhow::Result<()> {
 }
 
 /// Changes the given options of a group, or creates it if `creates` allows that.
-async fn set(SetArgs { group, name, policy, api }: SetArgs, creates: bool) -> anyhow::Result<()> {
-    let has_options = name.is_some() || !policy.is_empty();
+async fn set(SetArgs { group, name, ipv6, policy, api }: SetArgs, creates: bool) -> anyhow::Result<()> {
+    let GroupWithPorts { group, last_port } = group;
+    let has_options = name.is_some() || ipv6.is_some() || last_port.is_some() || !policy.is_empty();
     ensure!(has_options || !creates, "a new group needs a name: give --name");
     ensure!(has_options, "nothing to change: give --name, --policy, --margin-ms, --within-ms, --affinity or --copies");
     let group = group.address(&api).await?;
@@ -192,10 +209,12 @@ async fn set(SetArgs { group, name, policy, api }: SetArgs, creates: bool) -> an
     );
     let before = before.unwrap_or_default();
     let wanted = Group {
-        address: group.to_string(),
+        address: revealed(group),
+        ipv6_address: ipv6,
         name: name.unwrap_or(before.name),
         // Without a policy, the controller keeps the group's own or uses the default.
         policy: (!policy.is_empty()).then(|| policy.change(before.policy.unwrap_or_else(defaults))),
+        last_port: last_port.map(u32::from),
         ..Group::default()
     };
     client.put_group(wanted).await.map_err(status_error)?;
@@ -208,7 +227,7 @@ async fn set(SetArgs { group, name, policy, api }: SetArgs, creates: bool) -> an
 
 /// A group of the cluster by its address.
 async fn known(client: &mut GroupsClient<Connection>, group: GroupAddress) -> anyhow::Result<Option<Group>> {
-    let address = group.to_string();
+    let address = revealed(group);
     let mut groups = client.stream_groups(LINEARIZABLE_READ).await.map_err(status_error)?.into_inner();
     while let Some(part) = groups.message().await.map_err(status_error)? {
         if let Some(known) = part.groups.into_iter().find(|known| known.address == address) {

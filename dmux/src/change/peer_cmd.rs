@@ -84,7 +84,7 @@ struct SetArgs {
 }
 
 /// A time with its unit.
-fn millis(text: &str) -> Result<u32, String> {
+pub fn millis(text: &str) -> Result<u32, String> {
     parse_time(text)?.as_millis().try_into().map_err(|_| "give 30 days at most".to_owned())
 }
 

@@ -4,14 +4,14 @@ use std::net::SocketAddrV4;
 
 use clap::{Args, Subcommand};
 use dmux_api::v1::AnycastPrefix;
-use dmux_controller::model::Ipv4Prefix;
+use dmux_wire::internal::{AnyPrefix, twin};
 
 use crate::api_client::{ChangeArgs, status_error};
 use crate::input::network_address;
 use crate::names::GatewayRef;
 use crate::output::print_line;
 
-/// Manage anycast prefixes that only some gateways announce, for anycast groups.
+/// Manage the IPv6 prefix, and anycast prefixes that only some gateways announce.
 ///
 /// `dmux get prefixes` lists them.
 #[derive(Debug, Args)]
@@ -25,15 +25,15 @@ enum PrefixCommand {
     /// Create or change a prefix: which gateways announce it.
     #[command(aliases = ["put", "set"])]
     Create {
-        /// Prefix, outside of the dmux-prefix or a part of it.
+        /// Prefix, outside of the dmux-prefix or a part of it. An IPv6 prefix needs no options.
         #[arg(value_name = "PREFIX")]
-        prefix: Ipv4Prefix,
+        prefix: AnyPrefix,
         /// Names or ids of the gateways that announce the prefix, separated by commas.
-        #[arg(long, value_name = "GATEWAY", value_delimiter = ',', required = true)]
+        #[arg(long, value_name = "GATEWAY", value_delimiter = ',', requires = "registration")]
         gateways: Vec<GatewayRef>,
         /// Address in the prefix at which servers join its groups: the `--registration` of `dmux member`.
-        #[arg(long, value_name = "ADDRESS", value_parser = network_address)]
-        registration: SocketAddrV4,
+        #[arg(long, value_name = "ADDRESS", value_parser = network_address, requires = "gateways")]
+        registration: Option<SocketAddrV4>,
         /// Let the other gateways serve the prefix's groups, too, while routes and members move.
         #[arg(long)]
         shared: bool,
@@ -45,7 +45,7 @@ enum PrefixCommand {
     Remove {
         /// The prefix.
         #[arg(value_name = "PREFIX")]
-        prefix: Ipv4Prefix,
+        prefix: AnyPrefix,
         #[command(flatten)]
         api: ChangeArgs,
     },
@@ -54,8 +54,21 @@ enum PrefixCommand {
 /// Runs `dmux prefix`.
 pub async fn run(args: PrefixArgs) -> anyhow::Result<()> {
     match args.command {
+        PrefixCommand::Create { prefix: AnyPrefix::V6(prefix), registration: None, api, .. } => {
+            api.groups()
+                .await?
+                .put_prefix(AnycastPrefix { prefix: prefix.into(), ..AnycastPrefix::default() })
+                .await
+                .map_err(status_error)?;
+            print_line(format_args!(
+                "{prefix} is served by all gateways with IPv6; its service address is {}",
+                prefix.nth(twin::SERVICE)
+            ))
+        }
         PrefixCommand::Create { prefix, gateways, registration, shared, api } => {
-            let registration = registration.ip();
+            let registration = *registration
+                .ok_or_else(|| anyhow::anyhow!("an IPv4 prefix needs --gateways and --registration"))?
+                .ip();
             let mut ids = Vec::new();
             for gateway in &gateways {
                 ids.push(gateway.id(&api).await?);

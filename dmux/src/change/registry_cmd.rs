@@ -29,11 +29,14 @@ use crate::output::print_line;
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
     /// PEM file whose first certificate has the key: router.crt for a router, ca.crt for a provider.
-    #[arg(long, value_name = "FILE", required_unless_present = "fingerprint", conflicts_with = "fingerprint")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["fingerprint", "machine"], conflicts_with = "fingerprint")]
     cert: Option<PathBuf>,
     /// SHA-256 fingerprint of the certificate's SubjectPublicKeyInfo (64 hexadecimal digits), instead of --cert.
     #[arg(long, value_name = "HEX")]
     fingerprint: Option<Fingerprint>,
+    /// Name of a machine in `dmux get machines`, instead of --cert.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["cert", "fingerprint"])]
+    machine: Option<String>,
     /// Note for other operators, at most 128 bytes [default: the certificate's name].
     #[arg(long, default_value = "", hide_default_value = true)]
     note: String,
@@ -110,7 +113,15 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
     let (fingerprint, subject) = match (&args.cert, args.fingerprint) {
         (Some(path), _) => named(path)?,
         (None, Some(fingerprint)) => (fingerprint, String::new()),
-        (None, None) => bail!("give --cert FILE or --fingerprint HEX"),
+        (None, None) => {
+            let request = dmux_api::v1::GetRequest { local: true, ..Default::default() };
+            let all =
+                args.api.machines().await?.get_machines(request).await.map_err(status_error)?.into_inner().machines;
+            let Some(machine) = all.into_iter().find(|machine| Some(&machine.name) == args.machine.as_ref()) else {
+                bail!("there is no such machine; `dmux get machines` lists all")
+            };
+            (machine.fingerprint.parse()?, machine.name)
+        }
     };
     let mut client = args.api.registry().await?;
     if args.undo {

@@ -3,7 +3,7 @@
 pub mod multicast;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
@@ -21,6 +21,7 @@ use dmux_host::tunnel::{
     DEFAULT_MTU, DeviceConfig, IPV6, IpPrefix, MAX_OPEN_PORTS, OpenPorts, PacketCounters, Programs, Tunnel,
     TunnelConfig,
 };
+use dmux_overlay::pipe::Pipe;
 use dmux_wire::metalink::{Lease, MetanetId};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId, Rate};
 use ed25519_dalek::SigningKey;
@@ -29,7 +30,8 @@ use tokio::sync::watch;
 use crate::credentials::Files;
 use crate::daemons::encryption::{Encrypt, of_client};
 use crate::daemons::endpoint_cmd;
-use crate::input::network_address;
+use crate::host_metrics::MetricsArgs;
+use crate::input::Services;
 use crate::{key_file, signals};
 
 /// Give this machine IPv6 through the dmux network. Address and route are configured automatically, and removed at the
@@ -50,9 +52,10 @@ pub struct ClientArgs {
     /// Send packets only to routers of this provider; 1 means any.
     #[arg(long, value_name = "ID", default_value_t = ProviderId::ANY)]
     provider: ProviderId,
-    /// Service address and port of the dmux network.
-    #[arg(long, value_name = "ADDRESS[:PORT]", default_value = "198.51.100.1:51700", value_parser = network_address)]
-    service: SocketAddrV4,
+    /// Service address (IPv4, IPv6 or a name) and port. Of several sites of `dmux up`, separated by commas or behind one
+    /// name, the nearest that answers is used.
+    #[arg(long, value_name = "ADDRESS[:PORT]", default_value = "198.51.100.1:51700")]
+    service: Services,
     /// Network interface on an access LAN. If the gateway there offers the protocol, packets use a metalink instead of
     /// the tunnel. Also requires CAP_NET_RAW.
     #[arg(long, value_name = "NAME")]
@@ -74,7 +77,7 @@ pub struct ClientArgs {
     #[arg(long, requires = "socket")]
     events: bool,
     /// Tunnel multicast instead of IPv6: programs join and send to groups as on a LAN (docs/guide/multicast.md).
-    #[arg(long, conflicts_with_all = ["protocol", "socket", "address", "route", "only", "lan", "inbound", "open", "encrypt", "authority", "mtu", "no_offload"])]
+    #[arg(long, conflicts_with_all = ["protocol", "socket", "address", "route", "inbound", "open", "encrypt", "authority", "mtu"])]
     multicast: bool,
     /// With --multicast: tunnel this group whatever its scope and its TTL, such as 239.255.0.1. Repeat for more.
     #[arg(long = "group", value_name = "GROUP", requires = "multicast", value_parser = multicast::group)]
@@ -90,11 +93,12 @@ pub struct ClientArgs {
     /// more.
     #[arg(long, value_name = "PREFIX")]
     route: Vec<IpPrefix>,
-    /// Send packets to this IPv6 prefix through dmux, and no others: 2001:db8::/32. Repeat for more.
+    /// Send packets to this IPv6 prefix through dmux, and no others: 2001:db8::/32. With --multicast, a prefix of groups:
+    /// 232.0.0.0/8. Repeat for more.
     #[arg(long, value_name = "PREFIX")]
     only: Vec<IpPrefix>,
     /// Also give this interface an address from the machine's prefix, so that the hosts of its LAN can have IPv6
-    /// (docs/guide/home-routers.md).
+    /// (docs/guide/home-routers.md). With --multicast, carry the groups of that LAN; this also requires CAP_NET_RAW.
     #[arg(long, value_name = "NAME")]
     lan: Option<String>,
     /// Accept connections from outside. With "no", only answers to packets of this machine get in, as behind a home
@@ -121,6 +125,8 @@ pub struct ClientArgs {
     /// Disable segmentation and receive offloads, for kernels and interfaces that corrupt offloaded packets. Slower.
     #[arg(long)]
     no_offload: bool,
+    #[command(flatten)]
+    metrics: MetricsArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -166,14 +172,29 @@ impl ClientArgs {
     }
 
     /// The program of `--multicast`, with its device.
-    async fn multicast(&self) -> anyhow::Result<MulticastDaemon> {
+    fn multicast(&self, client: Pipe) -> anyhow::Result<MulticastDaemon> {
+        let only: Vec<_> = self.only.iter().map(|prefix| (prefix.address, prefix.length)).collect();
+        for &(address, length) in &only {
+            let routes = Scope { only: vec![(address, length)], ..Scope::default() }.prefixes();
+            ensure!(
+                !routes.is_empty(),
+                "--only {address}/{length}: give a prefix of groups, such as 232.0.0.0/8; local ones need --group"
+            );
+        }
         ensure!(self.groups.len() <= MAX_NAMED_GROUPS, "--group: give at most {MAX_NAMED_GROUPS}");
         let key = match &self.key {
             Some(file) => key_file::load_or_create(file).context("--key")?,
             None => SigningKey::from_bytes(&rand::random()),
         };
-        let opened = MulticastDaemon::open(&self.tun, Identity::new(key), Scope { named: self.groups.clone() }).await;
-        opened.map_err(|error| device_error(&self.tun, error))
+        let opened =
+            MulticastDaemon::open(&self.tun, Identity::new(key), Scope { named: self.groups.clone(), only }, client);
+        let mut daemon = opened.map_err(|error| device_error(&self.tun, error))?;
+        if let Some(lan) = &self.lan {
+            daemon
+                .serve_lan(lan)
+                .with_context(|| format!("--lan {lan}: give an Ethernet interface, as root or with CAP_NET_RAW"))?;
+        }
+        Ok(daemon)
     }
 
     /// An endpoint that requests a metalink to the protocol's metanet.
@@ -215,18 +236,22 @@ pub async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
     let programs = args.programs()?;
     let stop = signals::terminated().context("signals cannot be waited for")?;
     let endpoint = args.interface.as_ref().map(|interface| args.endpoint(interface)).transpose()?;
-    let ClientArgs { protocol, provider, service, .. } = args;
+    let ClientArgs { protocol, provider, .. } = args;
+    let service = Services::NONE;
     let encryption = of_client(args.encrypt, args.authority.as_deref(), protocol, provider)?;
     let config = TunnelConfig { programs, service, protocol, provider };
-    let mut tunnel = Tunnel::open(&config).await.map_err(|error| explain(&config.programs, error))?;
+    let (mut tunnel, multicast) = if args.multicast {
+        let (tunnel, pipe) = Tunnel::piped(&config, !args.no_offload).await?;
+        (tunnel, Some(args.multicast(pipe)?))
+    } else {
+        (Tunnel::open(&config).await.map_err(|error| explain(&config.programs, error))?, None)
+    };
+    tunnel = tunnel.with_services(args.service.0.clone()).await?;
+    let service = tunnel.service();
     if let Some(encryption) = encryption {
         tunnel = tunnel.encrypted(encryption);
     }
-    let multicast = if args.multicast { Some(args.multicast().await?) } else { None };
-    if let Some(daemon) = &multicast {
-        daemon.client.connect(tunnel.connect_program(daemon.client.local_addr()?).await?).await?;
-    }
-    if args.events || args.multicast {
+    if args.events {
         tunnel = tunnel.with_events();
     }
     if !args.only.is_empty() {
@@ -245,6 +270,7 @@ pub async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
         Programs::Socket(at) if !args.multicast => at.to_string(),
         _ => args.tun.clone(),
     };
+    args.metrics.serve(&[("client", &name), (multicast::KIND, &name)]).await?;
     tunnel = tunnel.answering(status::listen(Daemon::Client, &name));
     if let Some(Endpoint { core, port, renewed }) = endpoint {
         tunnel = tunnel.on_lan(core, port);

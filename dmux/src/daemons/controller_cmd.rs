@@ -11,6 +11,7 @@ use dmux_controller::speaker;
 use dmux_raft_store::Start;
 use tokio::signal::unix::Signal;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 use crate::kernel_conflicts::{Conflicts, conflicts};
 use crate::output::print_line;
@@ -64,23 +65,15 @@ pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
     tokio::spawn(read_at_hangups(file, hangups, sender));
     let stop = crate::signals::terminated()?;
     crate::systemd::notify_ready();
-    controller.run_with_reloads(stop, files).await?;
+    controller.run_with_read_files(stop, ReceiverStream::new(files)).await?;
     Ok(())
 }
 
-/// Reads the file at each SIGHUP, and sends it to the controller if it is valid.
-async fn read_at_hangups(file: PathBuf, mut hangups: Signal, controller: mpsc::Sender<ConfigFile>) {
+/// Reads the file at each SIGHUP, and sends it to the controller.
+async fn read_at_hangups(file: PathBuf, mut hangups: Signal, controller: mpsc::Sender<Result<ConfigFile, String>>) {
     // The room comes first, so that a file does not grow stale in the queue.
     while let (Ok(room), Some(())) = (controller.reserve().await, hangups.recv().await) {
-        match ConfigFile::read(&file) {
-            Ok(config) => {
-                conflicts(&config).log();
-                room.send(config);
-            }
-            Err(error) => {
-                tracing::error!("the configuration is not reloaded, and the previous one stays in use: {error}")
-            }
-        }
+        room.send(ConfigFile::read(&file).inspect(|config| conflicts(config).log()).map_err(|error| error.to_string()));
     }
 }
 

@@ -149,7 +149,10 @@ fn client_rows(Client { tunnel: status, multicast }: &Client) -> Rows {
         vec![("client", format!("{name}, protocol {}", status.protocol)), ("state", connection(&status.path))];
     rows.extend(status.address.map(|address| ("address", address.to_string())));
     rows.extend(status.router.map(|router| ("router", router.to_string())));
-    rows.push(("gateway", format!("{gateway}; service address {}", status.service)));
+    rows.push((
+        "gateway",
+        format!("{gateway}; service address {}", status.ipv6_service.unwrap_or(status.service.into())),
+    ));
     rows.push(("encryption", status.encryption.as_ref().map_or_else(|| "no".into(), encryption)));
     rows.extend(status.inbound.as_ref().map(|state| ("inbound", inbound(state))));
     rows.extend(quality(&status.path, "probes"));

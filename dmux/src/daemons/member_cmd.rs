@@ -26,7 +26,8 @@ use self::health_args::{HealthArgs, HealthMonitor};
 use self::nearest::Nearest;
 use self::status::{Status, StatusLog};
 use crate::api_client::{ApiArgs, Connection, status_error};
-use crate::input::network_address;
+use crate::input::Gateways;
+use crate::names::GroupPorts;
 use crate::output::{print_line, print_warning};
 use crate::signals::{self, Termination};
 
@@ -56,14 +57,20 @@ pub struct MemberArgs {
     api: ApiArgs,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 struct JoinArgs {
-    /// Address of the group.
-    #[arg(long, value_name = "ADDRESS:PORT/PROTOCOL")]
-    group: GroupAddress,
+    /// Address of the group, with its range of ports if it has one. Repeat for more, each with a --server.
+    #[arg(long = "group", value_name = "ADDRESS:PORT/PROTOCOL", required = true)]
+    groups: Vec<GroupPorts>,
     /// Address and port on which the server listens.
-    #[arg(long = "server", alias = "serve", value_name = "ADDRESS:PORT")]
-    serve: SocketAddrV4,
+    #[arg(long = "server", alias = "serve", value_name = "ADDRESS:PORT", required = true)]
+    servers: Vec<SocketAddrV4>,
+    /// The position of one group among them.
+    #[arg(skip)]
+    position: usize,
+    /// The address of this machine, if a 1:1 NAT gives it that of --server.
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "direct")]
+    local_address: Option<std::net::Ipv4Addr>,
     /// Share of the group's new clients, relative to the other members.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     weight: u16,
@@ -91,15 +98,8 @@ struct JoinArgs {
     /// Registration address of the dmux network, or its name, for --credentials. The port is 51700 unless given. If a site has several gateways, give the
     /// address of each, separated by commas: the server joins at all of them. With --direct its connections then
     /// continue when one of them fails.
-    #[arg(
-        long,
-        default_value = "198.51.100.2:51700",
-        value_name = "ADDRESS[:PORT]",
-        value_delimiter = ',',
-        value_parser = network_address,
-        requires = "credentials"
-    )]
-    registration: Vec<SocketAddrV4>,
+    #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", requires = "credentials")]
+    registration: Vec<Gateways>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -111,6 +111,23 @@ enum OnFailure {
 }
 
 impl JoinArgs {
+    fn group(&self) -> GroupAddress {
+        self.groups[self.position].group
+    }
+
+    fn serve(&self) -> SocketAddrV4 {
+        self.servers[self.position]
+    }
+
+    /// The server, as this machine reaches it.
+    fn local(&self) -> SocketAddrV4 {
+        self.local_address.map_or(self.serve(), |local| SocketAddrV4::new(local, self.serve().port()))
+    }
+
+    fn tun(&self) -> String {
+        if self.position == 0 { self.tun.clone() } else { format!("{}{}", self.tun, self.position) }
+    }
+
     fn close_on_failure(&self) -> Option<bool> {
         self.on_failure.map(|action| action == OnFailure::Close)
     }
@@ -120,21 +137,26 @@ impl JoinArgs {
 pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
     match args {
         MemberArgs { command: Some(command), .. } => drain::run(command).await,
-        MemberArgs { join: Some(args), health, api, .. } => serve(args, &health, &api).await,
+        MemberArgs { join: Some(args), health, api, .. } => {
+            ensure!(args.groups.len() == args.servers.len(), "give one --server for each --group");
+            let each =
+                (0..args.groups.len()).map(|position| serve(JoinArgs { position, ..args.clone() }, &health, &api));
+            futures_util::future::try_join_all(each).await.map(drop)
+        }
         MemberArgs { .. } => bail!("give --group and --server, or see `dmux member --help`"),
     }
 }
 
 async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Result<()> {
     ensure!(!api.is_dry_run(), "--dry-run: joining a group has no dry run; omit it");
-    if args.direct && args.serve.port() != args.group.address.port() {
-        let (port, serve) = (args.group.address.port(), args.serve);
+    if args.direct && args.serve().port() != args.group().address.port() {
+        let (port, serve) = (args.group().address.port(), args.serve());
         bail!("--direct: the server must listen on the group's port {port}, not at {serve}");
     }
     let args = Arc::new(args);
     let mut terminated = std::pin::pin!(signals::termination().context("signals cannot be waited for")?);
-    let probe = health.probe(args.group, args.serve, args.direct)?;
-    let check = health.gateway_check(args.group);
+    let probe = health.probe(args.group(), args.local(), args.direct)?;
+    let check = health.gateway_check(args.group());
     let gateways: Vec<_> = match &args.credentials {
         Some(dir) => Nearest::at_each(&args, dir).await?.into_iter().map(|at| Gateway::Nearest(Box::new(at))).collect(),
         None => vec![Gateway::Api(api.groups().await?)],
@@ -147,11 +169,11 @@ async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Re
     let mut memberships = JoinSet::new();
     for gateway in gateways {
         let group = match &gateway {
-            Gateway::Nearest(at) if !is_one => format!("{} at {}", args.group, at.registration()),
-            _ => args.group.to_string(),
+            Gateway::Nearest(at) if !is_one => format!("{} at {}", args.group(), at.registration()),
+            _ => args.group().to_string(),
         };
-        let closes = args.close_on_failure().unwrap_or(args.group.transport == Transport::Udp);
-        let log = StatusLog::new(args.serve, group, closes);
+        let closes = args.close_on_failure().unwrap_or(args.group().transport == Transport::Udp);
+        let log = StatusLog::new(args.serve(), group, closes);
         let membership = Membership { args: args.clone(), gateway, check: check.clone(), lease_end: None };
         memberships.spawn(membership.run(health.clone(), log, stopped.clone()));
     }
@@ -309,7 +331,7 @@ impl Gateway {
         let client = match self {
             Self::Api(client) => client,
             Self::Nearest(nearest) => {
-                let lease = nearest.join(share, check).await?;
+                let lease = nearest.join(args, share, check).await?;
                 return Ok((lease, nearest.failed_checks()));
             }
         };
@@ -352,5 +374,5 @@ fn join_error(status: tonic::Status) -> JoinError {
 }
 
 fn name(args: &JoinArgs) -> MemberName {
-    MemberName { group: args.group.to_string(), member: args.serve.to_string() }
+    MemberName { group: args.group().to_string(), member: args.serve().to_string() }
 }

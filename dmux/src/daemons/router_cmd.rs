@@ -3,6 +3,7 @@
 mod built_in;
 mod forwarding;
 mod metalink;
+mod program;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
@@ -14,6 +15,7 @@ use clap::Args;
 use dmux_controller::certificates::Holder;
 use dmux_host::credentials::{CERTIFICATE_FILE, Credentials, KEY_FILE};
 use dmux_host::link::LinkSpec;
+use dmux_host::nearest::{self, ToNearest};
 use dmux_host::ping::ipv6_of;
 use dmux_host::privileges;
 use dmux_host::router::ipv6::{PEER_PORT, Peers, RouterPrefix, TunSink};
@@ -25,12 +27,14 @@ use dmux_host::secure::RouterEncryption;
 use dmux_host::silence_reports::find_cause;
 use dmux_host::status::{self, Daemon, RouterMonitor};
 use dmux_host::tunnel::{DEFAULT_MTU, DeviceConfig, IPV6};
+use dmux_wire::internal::INNER_PREFIX;
 use dmux_wire::{DMUX_PORT, MacAddr, ProtocolId, ProviderId};
 use tokio::sync::watch;
 
 use crate::credentials::Files;
 use crate::daemons::encryption::{Encrypt, of_router};
-use crate::input::network_address;
+use crate::host_metrics::MetricsArgs;
+use crate::input::Gateways;
 use crate::{signals, systemd};
 pub use built_in::{BuiltInRouter, RegistrationArgs, neighbour_rows};
 
@@ -69,9 +73,8 @@ pub struct RouterArgs {
     /// PEM file with the router's private key, instead of --credentials.
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Registration address of the dmux network, or its name. The port is 51700 unless given.
-    #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", value_parser = network_address)]
-    registration: SocketAddrV4,
+    #[command(flatten)]
+    reach: ReachArgs,
     /// Maximum interval between keepalives, in ms. The gateway may require a shorter one.
     #[arg(long, value_name = "MS", value_parser = crate::input::millis_up_to(u32::MAX))]
     keepalive_ms: Option<u32>,
@@ -98,6 +101,12 @@ pub struct RouterArgs {
     /// registered routers of the same provider.
     #[arg(long, value_name = "ADDRESS|auto", requires = "tun", value_parser = peer)]
     peer: Vec<Peer>,
+    /// Exchange nothing in the clear with peers, as those of earlier releases need.
+    #[arg(long, requires = "peer")]
+    only_encrypted_peers: bool,
+    /// Give the clients' connections this machine's own IPv6 address, for a --prefix that is not routed to it.
+    #[arg(long, requires = "tun")]
+    masquerade: bool,
     /// MTU of the --tun device. The default fits into Ethernet frames with the tunnel's headers.
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT_MTU, value_parser = clap::value_parser!(u16).range(1280..), requires = "tun")]
     mtu: u16,
@@ -131,6 +140,23 @@ pub struct RouterArgs {
     metalinks: metalink::MetalinkArgs,
 }
 
+// The options of all routers about their gateways and clients.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+struct ReachArgs {
+    /// Registration address of the dmux network, or its name. The port is 51700 unless given. Of several sites of `dmux up`,
+    /// separated by commas or behind one name, the nearest that answers is used.
+    #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]")]
+    registration: Gateways,
+    /// The address of this machine, if a 1:1 NAT gives it --address.
+    #[arg(long, value_name = "ADDRESS")]
+    local_address: Option<Ipv4Addr>,
+    /// Serve only clients that have joined by a token, and those on metalinks.
+    #[arg(long)]
+    only_joined: bool,
+    #[command(flatten)]
+    metrics: MetricsArgs,
+}
+
 /// A value of `--peer`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Peer {
@@ -147,6 +173,10 @@ fn peer(text: &str) -> Result<Peer, &'static str> {
 }
 
 impl RouterArgs {
+    fn local_address(&self) -> Ipv4Addr {
+        self.reach.local_address.unwrap_or(self.address)
+    }
+
     fn configs(&self) -> anyhow::Result<Vec<RouterConfig>> {
         let distinct: BTreeSet<_> = self.protocols.iter().collect();
         ensure!(distinct.len() == self.protocols.len(), "--protocol: give each protocol once");
@@ -165,7 +195,7 @@ impl RouterArgs {
             self.provider
         );
         Ok(RouterConfig {
-            registration: self.registration,
+            registration: self.reach.registration.first(),
             router: SocketAddrV4::new(self.address, self.port),
             protocol,
             provider: self.provider,
@@ -190,6 +220,7 @@ pub async fn run(mut args: RouterArgs) -> anyhow::Result<()> {
     ensure!(args.link.is_none() || args.metalinks == Default::default(), "--link: metalinks need the kernel's network");
     args.port = args.metalinks.port(args.port);
     let own = RouterState::new(&args)?;
+    args.reach.metrics.serve(&[("router", &format!("{}:{}", args.address, args.port))]).await?;
     let router = SocketAddrV4::new(args.address, args.port);
     if let (Some(link), Some(mac), Some(gateway_mac)) = (args.link, args.mac, args.gateway_mac) {
         let transport = FrameTransport::open(link, mac, gateway_mac, router)
@@ -205,11 +236,11 @@ pub async fn run(mut args: RouterArgs) -> anyhow::Result<()> {
 }
 
 async fn bind(args: &RouterArgs) -> anyhow::Result<UdpTransport> {
-    let router = SocketAddrV4::new(args.address, args.port);
+    let router = SocketAddrV4::new(args.local_address(), args.port);
     let transport = UdpTransport::bind(router).await.with_context(|| {
         format!(
             "{router} cannot be bound: --address must be an address of this machine and --port free on it (or attach to a \
-             switch with --link)"
+             switch with --link; behind a 1:1 NAT, give --local-address)"
         )
     })?;
     let transport = match args.metalinks.metalink_dscp {
@@ -224,6 +255,7 @@ async fn bind(args: &RouterArgs) -> anyhow::Result<UdpTransport> {
 /// State of a router before it starts.
 struct RouterState {
     cores: Vec<RouterCore>,
+    reach: ReachArgs,
     /// Renewed credentials.
     renewed: watch::Receiver<Credentials>,
     /// The registration address, if the kernel routes packets to it; `None` with `--link`.
@@ -241,10 +273,11 @@ impl RouterState {
         let configs = args.configs()?;
         let files = args.files()?;
         let credentials = files.load()?;
-        let routed_to = args.link.is_none().then_some(args.registration);
+        let routed_to = args.link.is_none().then_some(args.reach.registration.first());
         let requests = status::listen(Daemon::Router, &SocketAddrV4::new(args.address, args.port).to_string());
         Ok(Self {
             cores: configs.iter().map(|&config| RouterCore::new(config, credentials.clone(), rand::random())).collect(),
+            reach: args.reach.clone(),
             routed_to,
             monitor: RouterMonitor::new(requests, args.tun.clone(), routed_to.is_some()),
             encryption: of_router(args.encrypt, &args.protocols, &credentials)?,
@@ -257,7 +290,7 @@ impl RouterState {
 async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -> anyhow::Result<()> {
     let router = SocketAddrV4::new(args.address, args.port);
     for protocol in &args.protocols {
-        tracing::info!(%router, %protocol, registration = %args.registration, "registering");
+        tracing::info!(%router, %protocol, registration = %args.reach.registration.first(), "registering");
     }
     let stats = if let (Some(name), Some(prefix)) = (&args.tun, args.prefix) {
         let config = DeviceConfig { name: name.clone(), mtu: args.mtu, offload: !args.no_offload };
@@ -272,17 +305,24 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -
                 args.peer.iter().filter_map(|peer| if let Peer::At(address) = peer { Some(*address) } else { None });
             let fixed: Vec<_> = fixed.collect();
             ensure!(!fixed.contains(&args.address), "--peer {}: this is the router's own address", args.address);
-            let peers = Peers::open(args.address, &fixed)
+            let peers = Peers::open(args.local_address(), &[])
                 .await
                 .with_context(|| format!("--peer: UDP port {PEER_PORT} of {} cannot be bound", args.address))?;
             let is_auto = args.peer.contains(&Peer::Auto);
-            sink.share(if is_auto { peers.discovering(own.peers.subscribe(), args.provider) } else { peers });
+            let peers = peers.following(own.peers.subscribe(), is_auto.then_some(args.provider), &fixed);
+            sink.share(peers.encrypted(args.address, own.renewed.clone(), args.only_encrypted_peers));
         }
+        let _masquerade = args
+            .masquerade
+            .then(|| dmux_host::masquerade::Masquerade::new(name))
+            .transpose()
+            .context("--masquerade: this requires Linux 5.12 with nftables and NAT")?;
         privileges::keep_net_admin().context("privileges cannot be dropped")?;
         tokio::spawn(forwarding::watch(name.clone()));
         until_stopped(own, transport, sink).await?
     } else if let Some(program) = args.socket {
         let sink = SocketSink::open(program).await.with_context(|| format!("--socket {program}: cannot be reached"))?;
+        let sink = sink.answering_pings(args.address);
         let sink = if args.events { sink.with_events(own.peers.subscribe()) } else { sink };
         until_stopped(own, transport, sink).await?
     } else if args.echo {
@@ -304,7 +344,13 @@ async fn until_stopped(own: RouterState, transport: impl Transport, sink: impl S
     let stop = signals::terminated().context("signals cannot be waited for")?;
     let drain = signals::toggled().context("signals cannot be waited for")?;
     let sink = EncryptedSink::new(sink, own.encryption.map(|encryption| (encryption, own.renewed.clone())));
-    let daemon = RouterDaemon::new(own.cores, transport, sink).renewed_by(own.renewed).monitored_by(own.monitor);
+    let ReachArgs { registration, only_joined, .. } = own.reach;
+    let transport =
+        ToNearest { transport, registration: registration.first(), nearest: nearest::follow(registration.0).await? };
+    let daemon = RouterDaemon::new(own.cores, transport, sink)
+        .serving_only(only_joined.then_some(INNER_PREFIX))
+        .renewed_by(own.renewed)
+        .monitored_by(own.monitor);
     let daemon = if own.peers.is_closed() { daemon } else { daemon.listing_peers(own.peers) };
     let log = |protocol, event: &Event| log(protocol, event, own.routed_to);
     systemd::notify_ready();

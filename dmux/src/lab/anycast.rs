@@ -5,6 +5,8 @@
 //!                 └──20 ms─ oslo ──────── server3 ─┴─ 198.51.100.20: HTTP and DNS
 //! ```
 
+mod ipv6;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::path::PathBuf;
@@ -39,6 +41,7 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
         connect(lab, machine, lab.topology.host(name))?;
         serve(machine, name, lab.topology.host(name).address)?;
     }
+    let phone = ipv6::Phone::connect(lab)?;
     start(lab, report).await?;
     create_groups(lab)?;
     for (machine, name) in servers.iter().zip(SERVERS) {
@@ -53,6 +56,11 @@ pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     program(report, &laptop, &["curl", "--silent", "--show-error", "--max-time", "10", &web], SERVERS[0]).await?;
     let server = format!("@{GROUP}");
     program(report, &laptop, &["dig", "+short", "+time=1", &server, "who.example", "TXT"], SERVERS[0]).await?;
+
+    match phone {
+        Some(phone) => phone.steps(lab, report, &servers[0]).await?,
+        None => super::machines::skip(report, &["a phone"], "the kernel's IPv6"),
+    }
 
     let mut old = GroupConnection::begin(&laptop)?;
     let leaving = lab.process(&member(SERVERS[0], HTTP))?;
@@ -101,6 +109,7 @@ fn create_groups(lab: &Lab) -> anyhow::Result<()> {
     for (name, group) in ["web", "names"].into_iter().zip(&groups) {
         lab.testbed.run(&["group", "create", group, "--name", name, "--api", &api])?;
     }
+    let groups = [&groups[..], &[ipv6::QUIC.to_owned()]].concat();
     for server in SERVERS {
         lab.testbed.issue_member(server, &groups, lab.topology.host(server).address)?;
     }
@@ -142,8 +151,10 @@ fn serve(machine: &NetNamespace, name: &'static str, address: Ipv4Addr) -> anyho
         thread::spawn(move || {
             let mut question = [0; 512];
             while let Ok((length, from)) = names.recv_from(&mut question) {
+                let text =
+                    if question[12..].starts_with(b"\x04long") { "x".repeat(ipv6::LONG_TEXT) } else { name.to_owned() };
                 // The client may have closed its socket.
-                let _ = names.send_to(&text_record(&question[..length], name), from);
+                let _ = names.send_to(&text_record(&question[..length], &text), from);
             }
         });
         std::io::Result::Ok(())
@@ -181,7 +192,11 @@ struct GroupConnection {
 
 impl GroupConnection {
     fn begin(laptop: &NetNamespace) -> anyhow::Result<Self> {
-        let connect = || TcpStream::connect_timeout(&SocketAddr::from((GROUP, HTTP)), ATTEMPT);
+        Self::to(laptop, GROUP.into())
+    }
+
+    fn to(laptop: &NetNamespace, group: std::net::IpAddr) -> anyhow::Result<Self> {
+        let connect = move || TcpStream::connect_timeout(&SocketAddr::from((group, HTTP)), ATTEMPT);
         let mut stream = laptop.run(connect)??;
         stream.set_read_timeout(Some(ATTEMPT))?;
         stream.write_all(WORD)?;

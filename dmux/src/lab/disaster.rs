@@ -98,7 +98,7 @@ impl Disaster<'_> {
             format!("lost: {lost} of {sent} pings, {missing} of {} registrations", ROUTERS.len()),
         ];
         let measured = json!({ "ms": ms(took), "pings": sent, "lost": lost, "lost_registrations": missing });
-        self.report.step(name, lost == 0 && sent > 0, lines, measured);
+        self.report.step(name, lost == 0 && sent > 0 && missing == 0, lines, measured);
         Ok(())
     }
 

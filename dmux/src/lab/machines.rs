@@ -47,17 +47,27 @@ pub(super) async fn program(
     line: &[&str],
     expected: &str,
 ) -> anyhow::Result<()> {
+    program_on(report, ("laptop", laptop), line, expected).await
+}
+
+/// The same on a machine with this name.
+pub(super) async fn program_on(
+    report: &mut Report,
+    (name, machine): (&str, &NetNamespace),
+    line: &[&str],
+    expected: &str,
+) -> anyhow::Result<()> {
     if on_path(line[0]).is_none() {
         skip(report, line, line[0]);
         return Ok(());
     }
     let shown = line.join(" ");
-    let mut command = laptop.command(line[0]);
+    let mut command = machine.command(line[0]);
     command.args(&line[1..]);
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said).into_owned();
-    let mut lines = vec![format!("laptop$ {shown}")];
+    let mut lines = vec![format!("{name}$ {shown}")];
     lines.extend(said.lines().filter(|line| !line.is_empty()).map(str::to_owned));
     let is_expected = output.status.success() && said.contains(expected);
     report.step("program", is_expected, lines, json!({ "command": shown, "installed": true, "output": said }));
@@ -88,7 +98,10 @@ pub(super) fn text_record(question: &[u8], text: &str) -> Vec<u8> {
         header.copy_from_slice(&[0x84, 0, 0, 1, 0, 1, 0, 0, 0, 0]);
     }
     // Pointer to the question's name, type TXT, class IN, TTL 0.
-    answer.extend([0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 0, 0, text.len() as u8 + 1, text.len() as u8]);
-    answer.extend(text.as_bytes());
+    answer.extend([0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 0]);
+    let strings: Vec<u8> =
+        text.as_bytes().chunks(u8::MAX.into()).flat_map(|part| [&[part.len() as u8], part].concat()).collect();
+    answer.extend((strings.len() as u16).to_be_bytes());
+    answer.extend(strings);
     answer
 }

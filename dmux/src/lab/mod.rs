@@ -3,6 +3,7 @@
 
 mod anycast;
 mod client;
+mod cloud;
 mod control;
 mod disaster;
 mod explained;
@@ -20,9 +21,10 @@ mod showcase;
 mod sshd;
 mod steps;
 mod topology;
+mod web_server;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -106,6 +108,10 @@ pub struct LabArgs {
     /// operator, and one operator's cluster dies.
     #[arg(long, conflicts_with_all = ["pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "multicast", "rendezvous", "disaster", "metalinks"])]
     federation: bool,
+    /// Run another lab: `dmux up` and `dmux join` on three rented machines, and on a server and a laptop behind NATs.
+    /// Requires `ip`, `unshare` and `nft`.
+    #[arg(long, conflicts_with_all = ["switch", "pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "multicast", "rendezvous", "disaster", "federation", "metalinks"])]
+    cloud: bool,
     /// Kill a gateway of --internet this many more times, and check how long packets are lost.
     #[arg(long, value_name = "TIMES", requires = "internet", default_value_t = 0)]
     repeat: u32,
@@ -154,7 +160,8 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
         SwitchKind::CabledBmv2.check()?;
     }
     let privileges = if args.protocol.is_some() { Privileges::highest() } else { Privileges::UserNamespace };
-    if args.hosts || args.anycast || args.internet || args.multicast || args.rendezvous || args.protocol.is_some() {
+    let needs_tun = args.hosts || args.multicast || args.cloud;
+    if needs_tun || args.anycast || args.internet || args.rendezvous || args.protocol.is_some() {
         namespace::enter(privileges)?;
     }
     if args.rendezvous {
@@ -164,7 +171,7 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
             "this lab needs ssh, sshd and rsync: install openssh-client, openssh-server and rsync"
         );
     }
-    if args.hosts || args.multicast {
+    if needs_tun {
         open_tun().with_context(|| {
             format!("this lab needs {TUN}: `modprobe tun`, or start the container with `--device {TUN}`")
         })?;
@@ -182,6 +189,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     };
     let is_json = args.json || args.output == Format::Json;
     let mut report = Report::new(is_json);
+    if args.cloud {
+        return in_cloud(&dir, report, is_json, args.hold).await;
+    }
     if args.metalinks {
         let setup = metalinks::Setup { is_bmv2: args.switch != Switches::Embedded, from_hosts: args.from_hosts };
         let mut site = metalinks::run(&mut report, &dir, &args.svg, setup, args.quick).await?;
@@ -256,7 +266,41 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
             return Ok(());
         }
     };
-    if let Err(error) = &outcome {
+    let verdict = conclude(&mut report, &outcome, &lab.processes);
+    if let Some(pcap) = &args.pcap {
+        report.say(&format!("captures of every link: {}", pcap.display()));
+    }
+    if is_json {
+        print_line(report.json()?)?;
+    }
+    if args.hold && outcome.is_ok() {
+        hold(&mut lab, &report, clients.filter(|_| args.dashboard)).await?;
+    }
+    verdict
+}
+
+async fn in_cloud(dir: &Path, mut report: Report, is_json: bool, holds: bool) -> anyhow::Result<()> {
+    let mut cloud = cloud::network(dir)?;
+    let outcome = tokio::select! {
+        outcome = cloud::all(&mut cloud, &mut report) => outcome,
+        interrupted = interruption() => return interrupted,
+    };
+    let verdict = conclude(&mut report, &outcome, &cloud.processes);
+    if is_json {
+        print_line(report.json()?)?;
+    }
+    if holds && outcome.is_ok() {
+        let machines =
+            cloud.machines.iter().map(|(name, machine)| (name.clone(), machine.namespace.namespace())).collect();
+        let lab = HeldLab { dir, gateways: &[], processes: &mut cloud.processes, machines: &machines };
+        serve_until(lab, &report, interruption()).await?;
+    }
+    verdict
+}
+
+/// Ends a report with the number of passed steps. Fails, and prints the logs, if a step has failed.
+fn conclude(report: &mut Report, outcome: &anyhow::Result<()>, processes: &dmux_lab::Processes) -> anyhow::Result<()> {
+    if let Err(error) = outcome {
         let why = error_text(error);
         report.step("error", false, vec![why.clone()], serde_json::json!({ "error": why }));
     }
@@ -268,18 +312,9 @@ pub async fn run(args: LabArgs) -> anyhow::Result<()> {
     };
     report.say(&format!("{held} of {all} steps passed{skipped}, {:.1} s", report.elapsed().as_secs_f64()));
     if !report.ok() {
-        for line in lab.processes.tails(TAIL) {
+        for line in processes.tails(TAIL) {
             print_warning(line);
         }
-    }
-    if let Some(pcap) = &args.pcap {
-        report.say(&format!("captures of every link: {}", pcap.display()));
-    }
-    if is_json {
-        print_line(report.json()?)?;
-    }
-    if args.hold && outcome.is_ok() {
-        hold(&mut lab, &report, clients.filter(|_| args.dashboard)).await?;
     }
     anyhow::ensure!(report.ok(), "{} of {all} steps failed", all - held);
     Ok(())

@@ -14,7 +14,7 @@ use crate::api_client::{Connection, status_error};
 pub(super) fn groups(list: &[Group]) -> Columns {
     let mut t = Columns::new(
         &["GROUP", "NAME", "MEMBERS HERE", "ELSEWHERE", "CLIENTS GO TO"],
-        &["BACKUPS", "POLICY", "SCOPES"],
+        &["BACKUPS", "POLICY", "SCOPES", "IPV6"],
     );
     for g in list {
         let here = g.serving.len() < 2 && g.proxy.is_none() && g.members > 0;
@@ -26,7 +26,17 @@ pub(super) fn groups(list: &[Group]) -> Columns {
             _ => gateways.iter().map(u32::to_string).collect::<Vec<_>>().join(", "),
         };
         let [here, elsewhere, backups] = [g.members, g.elsewhere, g.backups].map(|n| n.to_string());
-        t.row([g.address.clone(), g.name.clone(), here, elsewhere, to, backups, policy(g), scopes(g)]);
+        t.row([
+            g.last_port.map_or_else(|| g.address.clone(), |last| g.address.replace('/', &format!("-{last}/"))),
+            g.name.clone(),
+            here,
+            elsewhere,
+            to,
+            backups,
+            policy(g),
+            scopes(g),
+            g.ipv6_address.clone().unwrap_or_else(|| "-".into()),
+        ]);
     }
     t
 }
@@ -41,7 +51,12 @@ pub(super) fn prefixes(list: &[AnycastPrefix]) -> Columns {
     for p in list {
         let gateways: Vec<_> = p.gateways.iter().map(u32::to_string).collect();
         let others = if p.shared { "also serve it" } else { "-" };
-        t.row([p.prefix.clone(), gateways.join(", "), others.into(), p.registration.clone()]);
+        t.row([
+            p.prefix.clone(),
+            if gateways.is_empty() { "all with IPv6".into() } else { gateways.join(", ") },
+            others.into(),
+            p.registration.clone(),
+        ]);
     }
     t
 }
@@ -69,7 +84,7 @@ pub async fn list_members(
     client: &mut GroupsClient<Connection>,
     request: ListMembersRequest,
 ) -> anyhow::Result<MemberList> {
-    let only = request.group.clone();
+    let only = request.group.parse::<dmux_controller::model::GroupAddress>().ok();
     let answer = match client.list_members(request).await {
         Err(status) if status.code() == Code::Unimplemented => client.stream_members(GetRequest::default()).await,
         answer => answer,
@@ -77,7 +92,8 @@ pub async fn list_members(
     let mut parts = answer.map_err(status_error)?.into_inner();
     let mut all = MemberList::default();
     while let Some(part) = parts.message().await.map_err(status_error)? {
-        all.members.extend(part.members.into_iter().filter(|member| only.is_empty() || member.group == only));
+        all.members
+            .extend(part.members.into_iter().filter(|member| only.is_none() || member.group.parse().ok() == only));
         all.silent.extend(part.silent);
         all.missing.extend(part.missing);
     }

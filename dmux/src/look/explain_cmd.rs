@@ -1,7 +1,7 @@
 //! `dmux explain`: which router or server a client's packets reach, and why, with the switch's entries.
 
 use std::fmt::Write;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 
 use clap::Args;
 use dmux_api::GatewayNames;
@@ -21,9 +21,9 @@ use crate::output::{print_line, table};
 /// Explain which router or server a client's packets reach, and why, with the entries read back from the switch.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
-    /// IPv4 address of the client.
-    #[arg(long, value_name = "A.B.C.D", required_unless_present = "metalink")]
-    client: Option<Ipv4Addr>,
+    /// IP address of the client.
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "metalink")]
+    client: Option<IpAddr>,
     /// Number of the protocol that the client uses.
     #[arg(long, value_name = "ID", required_unless_present_any = ["metalink", "group"])]
     protocol: Option<ProtocolId>,
@@ -54,6 +54,15 @@ pub struct ExplainArgs {
     output: Format,
 }
 
+/// The first lines about a client that a filter with this prefix denies.
+fn denial(prefix: &str) -> String {
+    if prefix.is_empty() {
+        String::new()
+    } else {
+        format!("The filter of {prefix} denies this client, so its packets are dropped. Without it:\n\n")
+    }
+}
+
 /// Runs `dmux explain`.
 pub async fn run(args: ExplainArgs) -> anyhow::Result<()> {
     if let (Some(group), Some(client)) = (&args.group, args.client) {
@@ -64,7 +73,7 @@ pub async fn run(args: ExplainArgs) -> anyhow::Result<()> {
         print_line(if args.output == Format::Json {
             to_json(&answer)?
         } else {
-            flow(&name, &answer, &names::gateways(&args.api).await?)
+            denial(&answer.denied_by) + &flow(&name, &answer, &names::gateways(&args.api).await?)
         })?;
         return Ok(());
     }
@@ -82,7 +91,7 @@ pub async fn run(args: ExplainArgs) -> anyhow::Result<()> {
     print_line(if args.output == Format::Json {
         to_json(&answer)?
     } else {
-        text(&answer, &names::gateways(&args.api).await?)
+        denial(&answer.denied_by) + &text(&answer, &names::gateways(&args.api).await?)
     })?;
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::api_client::{ApiArgs, to_json};
 use crate::listing::{Filter, Listing, Resource};
 use crate::look::status_cmd;
 use crate::names::{self, GatewayRef, GroupRef, HostRef};
+use crate::output::revealed;
 use crate::output::{error_text, print_line, print_warning};
 
 /// The lists with objects of a gateway.
@@ -84,7 +85,7 @@ pub async fn run(args: GetArgs) -> anyhow::Result<()> {
         Some(member) => Some(member.server(api, group).await?.to_string()),
         None => None,
     };
-    let group = group.map(|group| group.to_string());
+    let group = group.map(revealed);
     let mut listing = if *resource == Resource::Flows {
         let [group, member] = [&group, &member].map(|text| text.clone().unwrap_or_default());
         Listing::flows(api, ListFlowsRequest { group, member, local: *local, limit: 0 }).await?

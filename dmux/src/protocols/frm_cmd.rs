@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use dmux_frm::router::{Config, MAX_NEIGHBOURS, Router, Status};
 use dmux_overlay::daemon::Router as _;
-use dmux_wire::{ProtocolId, Rate};
+use dmux_wire::Rate;
 
 use crate::api_client::Format;
 use crate::daemons::router_cmd::{BuiltInRouter, RegistrationArgs, neighbour_rows};
@@ -58,7 +58,7 @@ pub async fn run(args: FrmArgs) -> anyhow::Result<()> {
     ensure!(!neighbours.contains(&address), "--neighbour {address}: this is the router's own address");
     ensure!(neighbours.len() <= MAX_NEIGHBOURS, "--neighbour: give at most {MAX_NEIGHBOURS}");
     ensure!(host_rate.0 > 0, "--host-rate: must be more than 0 bit/s");
-    let router = BuiltInRouter::new(router, ProtocolId(dmux_frm::PROTOCOL))?;
+    let router = BuiltInRouter::new::<Router>(router)?;
     let config = Config { address, key: router.key(), neighbours, host_rate: host_rate.0 };
     router.run(KIND, Router::new(config, rand::random())).await
 }

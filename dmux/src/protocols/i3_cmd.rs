@@ -1,13 +1,14 @@
 //! `dmux i3`: servers of i3, and connections to hosts by their names.
 
 mod connections;
+mod host;
 mod names;
 
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use dmux_i3::server::{Server, Status};
 use dmux_overlay::daemon::Router;
-use dmux_wire::{ProtocolId, Rate};
+use dmux_wire::Rate;
 
 use crate::api_client::Format;
 use crate::daemons::router_cmd::{BuiltInRouter, RegistrationArgs, neighbour_rows};
@@ -31,12 +32,19 @@ enum I3Command {
     Listen(ListenArgs),
     Connect(ConnectArgs),
     /// Print this host's name. Its key is created if it is missing.
-    Name(Folder),
+    Name {
+        #[command(flatten)]
+        network: host::ServiceArg,
+        #[command(flatten)]
+        folder: Folder,
+    },
     /// Save another host's name under a nickname, or list the nicknames.
     Save {
         /// The nickname.
         #[arg(requires = "name")]
         nickname: Option<String>,
+        #[command(flatten)]
+        network: host::ServiceArg,
         /// The other host's name, or a ticket with it.
         name: Option<String>,
         #[command(flatten)]
@@ -50,7 +58,7 @@ enum I3Command {
         #[arg(long, value_name = "RATE", default_value = "1G")]
         host_rate: Rate,
     },
-    /// Show the hosts, triggers and drops of running servers. `dmux router status` shows their registrations.
+    /// Show the servers, listeners and connections on this machine. `dmux router status` shows the servers' registrations.
     Status {
         /// Output format.
         #[arg(short, long, value_enum, default_value = "table")]
@@ -68,8 +76,12 @@ pub async fn run(args: I3Args) -> anyhow::Result<()> {
     match args.command {
         I3Command::Listen(args) => connections::listen(args).await,
         I3Command::Connect(args) => connections::connect(args).await,
-        I3Command::Name(folder) => print_line(names::of(&folder.key()?)),
-        I3Command::Save { nickname: Some(nickname), name: Some(name), folder } => folder.save(&nickname, &name),
+        I3Command::Name { network, folder } => {
+            print_line(names::Contact::of(names::of(&folder.key()?), network.service))
+        }
+        I3Command::Save { nickname: Some(nickname), name: Some(name), network, folder } => {
+            folder.save(&nickname, &name, network.service)
+        }
         I3Command::Save { folder, .. } => match &folder.nicknames()?[..] {
             [] => bail!("no nickname is saved: `dmux i3 save NICKNAME NAME` saves one"),
             all => all.iter().try_for_each(|(nickname, name)| print_line(format_args!("{name}  {nickname}"))),
@@ -77,15 +89,26 @@ pub async fn run(args: I3Args) -> anyhow::Result<()> {
         I3Command::Server { router, host_rate } => {
             ensure!(host_rate.0 > 0, "--host-rate: must be more than 0 bit/s");
             let address = router.address;
-            let router = BuiltInRouter::new(router, ProtocolId(dmux_i3::PROTOCOL))?;
+            let router = BuiltInRouter::new::<Server>(router)?;
             let server = Server::new(address, router.key(), host_rate.0, rand::random());
             router.run(KIND, server).await
         }
-        I3Command::Status { output } => status_rows::show_all(KIND, output, rows).await,
+        I3Command::Status { output } => status_rows::show_kinds(&[KIND, host::KIND], output, rows).await,
     }
 }
 
-fn rows(status: &Status) -> Rows {
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(untagged)]
+enum Daemon {
+    Server(Status),
+    Host(Box<host::Status>),
+}
+
+fn rows(daemon: &Daemon) -> Rows {
+    let status = match daemon {
+        Daemon::Server(status) => status,
+        Daemon::Host(host) => return host.rows(),
+    };
     let mut rows = vec![
         ("server", status.address.to_string()),
         ("hosts", status.hosts.to_string()),

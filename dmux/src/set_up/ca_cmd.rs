@@ -303,11 +303,17 @@ pub async fn run(args: CaArgs) -> anyhow::Result<()> {
             ))?;
         }
         CaCommand::Renew(args) => {
-            let days = renewal::renew(&args.ca, &args.certificate, args.days)?;
+            let (days, is_shortened) = renewal::renew(&args.ca, &args.certificate, args.days)?;
             print_line(format_args!(
                 "{}: valid for {days} days from now; its key is the same",
                 args.certificate.display()
             ))?;
+            if is_shortened {
+                print_line(format_args!(
+                    "it ends with its issuer's certificate; renew {}, and then this one again",
+                    args.ca.join(CA_CERTIFICATE_FILE).display()
+                ))?;
+            }
         }
         CaCommand::Switch(args) => {
             certify(&args, "switches", SWITCHES, "switch.key", "switch.crt")?;

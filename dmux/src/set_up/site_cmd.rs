@@ -1,7 +1,7 @@
 //! `dmux site new`: writes a controller's configuration from the network configuration of this machine's kernel.
 
-mod comments;
-mod package;
+pub mod comments;
+pub mod package;
 mod queues;
 
 use std::collections::BTreeMap;
@@ -32,12 +32,12 @@ use crate::set_up::ca_cmd::{
 const FILE: &str = "controller.toml";
 /// Configuration and state directories of the Debian package, whose systemd units can write to them.
 const ETC: &str = "/etc/dmux";
-const STATE: &str = "/var/lib/dmux";
+pub const STATE: &str = "/var/lib/dmux";
 /// Port on which controllers listen for each other.
-const CLUSTER_PORT: u16 = 51720;
+pub const CLUSTER_PORT: u16 = 51720;
 /// Loopback ports of the controller's API and of the switch's P4Runtime server.
-const API_PORT: u16 = 51710;
-const P4RUNTIME_PORT: u16 = 9559;
+pub const API_PORT: u16 = 51710;
+pub const P4RUNTIME_PORT: u16 = 9559;
 /// Maximum MTU of the next hop, because the Internet behind a LAN with jumbo frames does not carry them.
 const MAX_MTU: u16 = 1500;
 
@@ -66,6 +66,10 @@ struct NewArgs {
     /// may have it.
     #[arg(long)]
     address: Ipv4Addr,
+    /// IPv6 address of the gateway, which BGP needs as next hop. It also belongs to the switch. The next router for IPv6 is
+    /// that of the kernel's default route.
+    #[arg(long, value_name = "ADDRESS")]
+    ipv6_address: Option<Ipv6Addr>,
     /// Network interface towards the other networks, which becomes port 1 of the switch. For a test network:
     /// udp:LOCAL>REMOTE, with --next-hop.
     #[arg(long, value_name = "INTERFACE")]
@@ -186,6 +190,13 @@ pub fn run(args: SiteArgs) -> anyhow::Result<()> {
         NextHop::Mac(mac) => draft.next_hop(1, "upstream", mac, &everything),
     };
     draft = draft.set("site.next_hops.upstream.mtu", i64::from(uplink.mtu));
+    let ipv6 = kernel::Ipv6Uplink::find().filter(|ipv6| ipv6.interface == name_of(&args.interface));
+    if let Some(router) = ipv6.and_then(|ipv6| ipv6.router) {
+        draft = draft.ipv6_next_hop(1, "upstream", ("address", router.to_string()), uplink.mtu.into());
+    }
+    if let Some(address) = args.ipv6_address {
+        draft = draft.set("site.ipv6.addresses", vec![address.to_string()]);
+    }
     let ClusterStart { listed, join } = args.members(next_hop)?;
     for (id, address) in &listed {
         draft = draft.set(&format!("cluster.members.{id}"), address.as_str());

@@ -18,7 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-mechanisms", &[]),
     ("dmux-api", &[]),
     ("dmux-tables", &["dmux-p4rt", "dmux-wire"]),
-    ("dmux-softswitch-pipeline", &["dmux-wire"]),
+    ("dmux-softswitch-pipeline", &["dmux-kernel", "dmux-wire"]),
     (
         "dmux-softswitch",
         &["dmux-kernel", "dmux-lab", "dmux-metrics", "dmux-p4rt", "dmux-softswitch-pipeline", "dmux-tls", "dmux-wire"],
@@ -44,11 +44,21 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-overlay", &["dmux-kit"]),
     ("dmux-frm", &["dmux-kernel", "dmux-kit", "dmux-overlay", "dmux-wire"]),
     ("dmux-i3", &["dmux-kit", "dmux-overlay", "dmux-tls", "dmux-wire"]),
-    ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-tls", "dmux-wire"]),
+    ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-overlay", "dmux-tls", "dmux-wire"]),
     ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
     ("dmux-mdp", &["dmux-host", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
-    ("dmux-conformance", &["dmux-controller-core", "dmux-softswitch", "dmux-tables", "dmux-p4rt", "dmux-wire"]),
+    (
+        "dmux-conformance",
+        &[
+            "dmux-controller-core",
+            "dmux-softswitch",
+            "dmux-softswitch-pipeline",
+            "dmux-tables",
+            "dmux-p4rt",
+            "dmux-wire",
+        ],
+    ),
 ];
 const FREE: &[&str] = &["dmux", "dmux-bench"];
 

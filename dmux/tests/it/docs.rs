@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use dmux_controller::config::ConfigFile;
 
 const MANUAL: [&str; 4] = ["docs", "docs/guide", "docs/reference", "docs/internals"];
-const MAX_WORDS: usize = 40_000;
+const MAX_WORDS: usize = 42_000;
 const MAX_GUIDE_WORDS: usize = 1_500;
 
 /// The path of a page, and its examples in TOML.

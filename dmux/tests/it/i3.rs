@@ -1,5 +1,7 @@
 //! `dmux i3` on a gateway. `held_labs` runs the manual's commands.
 
+mod beside_tcp;
+
 #[expect(dead_code, reason = "its main")]
 #[path = "../../../protocols/i3/examples/private_triggers.rs"]
 mod private_triggers;
@@ -128,9 +130,8 @@ fn a_port_outlasts_restarts_of_the_server_and_of_the_listener() {
             listener.succeeds().unwrap();
             (listener, _) = network.listen(log, &options);
             assert!(talk(&mut streams[0]).is_err());
-            streams[0] = wait("a new connection passes", || {
-                Some(connect(&network.desk)).filter(|stream| talk(&mut stream.try_clone().unwrap()).is_ok())
-            });
+            streams[0] = connect(&network.desk);
+            talk(&mut streams[0]).unwrap();
         }
     });
 }
@@ -166,6 +167,11 @@ fn names_and_nicknames_are_checked() {
     }
     assert_eq!(succeed(&["i3", "save", "--dir", &own]), format!("{others}  laptop\n"));
     refused(&["i3", "save", "laptop", &name, "--dir", &own], &["is the nickname of", "remove"]);
+    let far = succeed(&["i3", "name", "--dir", &own, "--service", "192.0.2.1:5"]);
+    succeed(&["i3", "save", "far", &far, "--dir", &other]);
+    assert_eq!(succeed(&["i3", "save", "--dir", &other]), format!("{name}@192.0.2.1:5  far\n"));
+    refused(&["i3", "save", "odd", &format!("{name}@\u{1b}[2J"), "--dir", &other], &["no ticket"]);
+    refused(&["i3", "listen", "--to", "7", "--to", "127.0.0.2:7", "--dir", &own], &["each port once"]);
     refused(&["i3", "save", "../key", &name, "--dir", &own], &["no nickname"]);
     refused(&["i3", "save", &name, "laptop", "--dir", &own], &["no nickname", "and then the name"]);
     refused(&["i3", "connect", &name[1..], "--dir", &own], &["26 letters and digits"]);

@@ -73,7 +73,21 @@ fn clients_lose_nothing_in_the_lab_of_a_disaster() {
 
 #[test]
 fn every_step_of_the_lab_of_an_anycast_group_holds() {
-    let expected = ["start", "joined", "program", "program", "left", "full", "killed_gateway"];
+    let expected = [
+        "start",
+        "joined",
+        "program",
+        "program",
+        "ipv6",
+        "program",
+        "program",
+        "program",
+        "program",
+        "drained",
+        "left",
+        "full",
+        "killed_gateway",
+    ];
     assert_eq!(names(&steps_of(&["--anycast"])), expected);
 }
 
@@ -136,4 +150,11 @@ fn metalinks_precede_legacy_traffic(switch: &str) {
 #[ignore = "needs simple_switch_grpc"]
 fn the_lab_of_metalinks_runs_in_both_directions_on_both_switches() {
     ["embedded", "bmv2"].into_iter().for_each(metalinks_precede_legacy_traffic);
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn every_step_of_the_lab_of_rented_machines_holds() {
+    let expected = "up join join join join program pages killed_gateway renewal returned stranger revoked";
+    assert_eq!(names(&steps_of(&["--cloud"])).join(" "), expected);
 }

@@ -45,18 +45,21 @@ impl Network {
 
     /// Sends datagrams of this length to a group until the socket receives one. Returns its source.
     fn reaches(&self, socket: &UdpSocket, group: impl Into<IpAddr>, length: usize) -> IpAddr {
-        let group = group.into();
-        let sender = bind(&self.sender, group);
-        let sent: Vec<u8> = group.to_string().bytes().cycle().take(length).collect();
-        wait(&format!("{length} bytes to {group} arrive"), || {
-            sender.send_to(&sent, (group, socket.local_addr().unwrap().port())).ok()?;
-            let mut received = vec![0; length + 1];
-            let mut datagrams = std::iter::from_fn(|| {
-                socket.recv_from(&mut received).ok().map(|(n, from)| (received[..n] == sent, from))
-            });
-            datagrams.find(|(is_equal, _)| *is_equal).map(|(_, from)| from.ip())
-        })
+        reaches(&self.sender, socket, group, length)
     }
+}
+
+fn reaches(from: &Host, socket: &UdpSocket, group: impl Into<IpAddr>, length: usize) -> IpAddr {
+    let group = group.into();
+    let sender = bind(from, group);
+    let sent: Vec<u8> = group.to_string().bytes().cycle().take(length).collect();
+    wait(&format!("{length} bytes to {group} arrive"), || {
+        sender.send_to(&sent, (group, socket.local_addr().unwrap().port())).ok()?;
+        let mut received = vec![0; length + 1];
+        let mut datagrams =
+            std::iter::from_fn(|| socket.recv_from(&mut received).ok().map(|(n, from)| (received[..n] == sent, from)));
+        datagrams.find(|(is_equal, _)| *is_equal).map(|(_, from)| from.ip())
+    })
 }
 
 fn start(gateway: &Gateway, host: &Host, name: &str, line: &str) -> Process {
@@ -157,6 +160,7 @@ fn a_source_specific_join_follows_its_sender_through_restarts() {
         assert_eq!(multicast(&network.receiver)["received"], before + 1);
         assert_eq!(multicast(&network.sender)["received"], 0);
 
+        drop(own);
         sender.terminate().unwrap();
         assert!(sender.succeeds().unwrap());
         wait("the router forgets the sender", || (status(&network.domain, "frm")["hosts"] == 1).then_some(()));
@@ -193,8 +197,8 @@ fn the_lan_keeps_its_groups_and_lost_packets_are_named() {
         network.reaches(&join(&network.receiver, named), named, 10);
 
         network.reaches(&join(&network.receiver, GROUP), GROUP, 1332);
-        assert_eq!(multicast(&network.sender)["mtu"], 1280);
-        assert!(sender.log().contains("the path to the router loses packets of 1360 bytes"), "{}", sender.log());
+        assert_eq!(multicast(&network.sender)["mtu"], 1360);
+        assert!(sender.log().contains("sent in halves"), "{}", sender.log());
 
         let socket = bind(&network.receiver, GROUP);
         socket.set_multicast_ttl_v4(1).unwrap();
@@ -212,8 +216,73 @@ fn mistakes_are_named() {
     std::fs::write(&file, "no key").unwrap();
     refused(&["client", "--multicast", "--key", file.to_str().unwrap()], &["--key", "no Ed25519 key"]);
     refused(&["client", "--multicast", "--key", "/dev/full/key"], &["--key", "/dev/full/key"]);
+    for prefix in ["10.0.0.0/8", "224.0.0.0/24"] {
+        refused(&["client", "--multicast", "--only", prefix], &["a prefix of groups"]);
+    }
     let router = ["frm", "--address", "203.0.113.1", "--provider", "7", "--credentials", "missing"];
     refused(&router, &["dmux ca router"]);
     refused(&[&router[..], &["--neighbour", "203.0.113.1"]].concat(), &["own address"]);
     refused(&[&router[..], &["--host-rate", "0"]].concat(), &["--host-rate"]);
+}
+
+#[test]
+fn memberships_survive_restarts_of_the_client_with_other_options() {
+    inside(|| {
+        let network = Network::start();
+        let Network { gateway, receiver, .. } = &network;
+        let [_sender, mut client] = network.clients("");
+        let sockets = [IpAddr::from(GROUP), GROUP6.into()].map(|group| (join(receiver, group), group));
+        let is_tunnelled = |group: &str| receiver.ip(&format!("route get {group}")).contains(DEVICE);
+        for taken in [DEVICE, "cable2"] {
+            let mut second = start(gateway, receiver, taken, &format!("client --multicast --tun {taken}"));
+            assert!(!second.succeeds().unwrap() && second.log().contains("exists already"));
+        }
+
+        client.kill();
+        client = start(gateway, receiver, "only", "client --multicast --only 239.1.0.0/16 --only ff0e::/16");
+        sockets.iter().for_each(|(socket, group)| _ = network.reaches(socket, *group, 10));
+        assert_eq!(["239.1.9.9", "239.2.0.1", "ff3e::1"].map(is_tunnelled), [true, false, false]);
+        reaches(receiver, &join(&network.sender, GROUP), GROUP, 11);
+
+        client.terminate().unwrap();
+        assert!(client.succeeds().unwrap() && !is_tunnelled("239.1.9.9"));
+        client.restart().unwrap();
+        sockets.iter().for_each(|(socket, group)| _ = network.reaches(socket, *group, 12));
+    });
+}
+
+#[test]
+fn machines_without_dmux_send_and_receive_through_the_client_of_their_lan() {
+    inside(|| {
+        let network = Network::start();
+        let Network { gateway, sender, receiver, domain, .. } = &network;
+        let camera = Host::unplugged();
+        receiver.join("lan", &camera, "eth0");
+        receiver.ip("address add 192.168.1.1/24 dev lan");
+        camera.ip("address add 192.168.1.2/24 dev eth0");
+        camera.ip("route add default via 192.168.1.1");
+        let _clients = [
+            start(gateway, sender, "far", "client --multicast"),
+            start(gateway, receiver, "home", "client --multicast --lan lan"),
+        ];
+        let source: Ipv4Addr = wait("the source", || multicast(sender)["sources"]["ipv4"].as_str()?.parse().ok());
+
+        let channel = bind(&camera, GROUP);
+        SockRef::from(&channel).join_ssm_v4(&source, &GROUP, &ANY).unwrap();
+        network.reaches(&channel, GROUP, 10);
+        assert!(output(receiver, "client status").contains(&format!("{GROUP} from {source}\n")));
+        drop(channel);
+
+        for (igmp, mld) in [("3", "2"), ("2", "1")] {
+            set(&camera, "ipv4/conf/eth0/force_igmp_version", igmp);
+            set(&camera, "ipv6/conf/eth0/force_mld_version", mld);
+            for group in [IpAddr::from(GROUP), GROUP6.into()] {
+                for (from, to) in [(sender, &camera), (&camera, sender), (receiver, &camera)] {
+                    let socket = join(to, group);
+                    [11, 1316, 1450, 20_001].into_iter().for_each(|length| _ = reaches(from, &socket, group, length));
+                }
+            }
+            wait("the LAN has left", || (status(domain, "frm")["groups"] == 0).then_some(()));
+        }
+    });
 }

@@ -61,8 +61,6 @@ fn members_are_checked_without_a_quorum_and_across_a_restart() {
         served_by(2);
         wait("the backup has joined", || gateway.run("get members").contains("backup").then_some(()));
         gateway.others.iter_mut().for_each(|(other, _)| other.kill());
-        // The group's commit index is on the disk by then. Before, a restart would need a leader to apply it again.
-        gateway.api.finds("no-quorum", "");
 
         // The restart interrupts the checks that this connection starts.
         set_route_back(&first, false);

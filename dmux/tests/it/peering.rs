@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use dmux_host::link::LinkSpec;
 use dmux_lab::{Router, Testbed, far_end, free_link};
@@ -153,6 +154,7 @@ fn the_manual_begins_and_ends_a_peering() {
     north.until_peer("connected", 1);
     south.until_peer("connected", 1);
     assert!(north.run("get routers").contains("south/site"));
+    wait("its certificate is listed", || north.run("get certificates").contains("peer south").then_some(()));
     assert!(north.run("get gateway south/site").contains(&host_address(2).to_string()));
     wait("the peer's router is chosen", || {
         let explanation = north.run("explain --client 198.18.1.1 --protocol 41 --provider 8");
@@ -269,6 +271,47 @@ fn routers_of_an_untrusted_authority_are_refused_and_revoked_ones_leave() {
     south.until_peer("connected", 0);
 }
 
+/// Restarts a controller with a certificate that ends at this time. Returns its earlier one.
+fn shorten_certificate(north: &mut Operator, end: SystemTime) -> String {
+    let read = |file| fs::read_to_string(north.testbed.path(file)).unwrap();
+    let key = |file| rcgen::KeyPair::from_pem(&read(file)).unwrap();
+    let lasting = read("peering/controller.crt");
+    let authority = rcgen::Issuer::from_ca_cert_pem(&read("controllers/ca.crt"), key("controllers/ca.key")).unwrap();
+    let mut short = rcgen::CertificateParams::new(["controllers.dmux".to_owned()]).unwrap();
+    short.not_before = (SystemTime::now() - Duration::from_secs(300)).into();
+    short.not_after = end.into();
+    let short = short.signed_by(&key("peering/controller.key"), &authority).unwrap();
+
+    fs::write(north.testbed.path("peering/controller.crt"), short.pem()).unwrap();
+    north.controller.restart().unwrap();
+    lasting
+}
+
+#[test]
+fn a_renewal_replaces_the_connections_that_have_presented_the_old_certificate() {
+    let [mut north, south] = peers();
+    let end = SystemTime::now() + Duration::from_secs(40);
+    let lasting = shorten_certificate(&mut north, end);
+    Api::new(north.gateway.api).synced();
+    let _router = south.start_router(7);
+    north.until_peer("connected", 1);
+    fs::write(north.testbed.path("peering/controller.crt"), lasting).unwrap();
+
+    // Open connections are verified every 3 s.
+    std::thread::sleep(end.duration_since(SystemTime::now()).unwrap() + Duration::from_secs(6));
+    assert!(!north.controller.log().contains("has expired"));
+}
+
+#[test]
+fn a_peers_certificate_that_ends_soon_is_a_finding_until_it_is_renewed() {
+    let [mut north, south] = peers();
+    let lasting = shorten_certificate(&mut north, SystemTime::now() + Duration::from_secs(100));
+    south.finds("certificate", "peer north");
+    fs::write(north.testbed.path("peering/controller.crt"), lasting).unwrap();
+    Api::new(south.gateway.api).finds_no("certificate", "peer north");
+    south.until_peer("connected", 0);
+}
+
 #[test]
 fn imports_outlast_a_hanging_peer_and_a_restart_until_they_expire() {
     let [north, mut south] = peers();
@@ -333,6 +376,23 @@ fn a_restored_peer_is_refused_until_it_peers_again() {
     assert!(south.run(&format!("peer accept {}", north.run("peer invite"))).contains("a peer again"));
     south.until_peer("connected", 1);
     north.until_peer("connected", 0);
+
+    // The log of a survivor is as long as before, and may have missed changes all the same.
+    north.controller.kill();
+    succeed(&["node", "force-new-cluster", "--config", &north.testbed.write_config(&north.gateway).unwrap()]);
+    north.controller.restart().unwrap();
+    south.finds("peer-lost", "restored from a backup");
+}
+
+#[test]
+fn a_group_in_a_peers_prefix_is_refused_or_found() {
+    let [north, _south] = peers();
+    let create = "group create 198.51.100.200:80/tcp --name web";
+    refused(&create.split(' ').chain(["--api", &north.api]).collect::<Vec<_>>(), &["peer south", "dmux prefix create"]);
+    north.run("prefix create 198.51.100.128/25 --gateways 1 --registration 198.51.100.130");
+    north.run(create);
+    north.run("prefix remove 198.51.100.128/25");
+    north.finds("group-unserved", "refuses the clients of group web");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The program for peer discovery in docs/guide/groups.md. The test plays the group.
+//! The program with which members find each other, in docs/guide/groups.md. The test plays the group.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;

@@ -15,9 +15,10 @@ use dmux_lab::namespace::NetNamespace;
 use dmux_lab::network::{End, cable};
 use dmux_lab::{BMV2, SwitchKind};
 use dmux_wire::{MacAddr, Udp, ipv6};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::namespace::{inside, ip};
+use crate::support::namespace::{inside, inside_as_root, ip};
 use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
 
 const GUIDE: &str = include_str!("../../../docs/guide/access.md");
@@ -43,7 +44,7 @@ struct Site {
 }
 
 impl Site {
-    fn cabled() -> Self {
+    fn cabled(kind: SwitchKind) -> Self {
         let [gateway, cables, host, neighbour] = [(); 4].map(|()| NetNamespace::new().unwrap());
         for bridge in ["modem", "lan"] {
             cables.ip(&format!("link add {bridge} up type bridge")).unwrap();
@@ -58,12 +59,16 @@ impl Site {
             ip(&format!("route add {prefix} via 10.0.1.1"));
         }
 
-        let is_bmv2 = SwitchKind::of_tests() != SwitchKind::Embedded;
+        let is_bmv2 = kind != SwitchKind::Embedded;
         Self { running: Vec::new(), gateway, cables, host, neighbour, folder: tempfile::tempdir().unwrap(), is_bmv2 }
     }
 
     fn start() -> Self {
-        let mut site = Self::cabled();
+        Self::start_with(SwitchKind::of_tests())
+    }
+
+    fn start_with(kind: SwitchKind) -> Self {
+        let mut site = Self::cabled(kind);
         for interface in ["wan", "host"] {
             site.run(
                 Some(&site.cables),
@@ -215,35 +220,76 @@ fn echoes_beside(name: &str, program: &UdpSocket, flooder: &UdpSocket, sink: &Ud
 #[test]
 fn a_metalink_loses_nothing_on_full_lines() {
     let _processors = reserve_processors();
-    inside(|| {
-        let site = Site::start();
-        let _router = site.spawn(None, ROUTER);
-        let (_endpoint, program) = site.endpoint(&site.host, "--connect", "lease");
-        site.wait_for("dmux get routers", "live");
-        if site.is_bmv2 {
-            site.wait_for("dmux status", "dmux site queues --port 2@");
-            site.edit("role = \"access\"", &format!("role = \"access\"\n{}", line("rate = ")));
-            site.at_gateway(&line("dmux site queues --config"));
-        }
-        site.wait_for("dmux status", "all is well");
-        let mut alone: Vec<_> = (0..21).map(|_| echo(&program)).collect();
-        alone.sort();
-        println!("alone: median {:.1?}", alone[10]);
+    inside(fill_lines);
+}
 
-        let outside = UdpSocket::bind("10.0.1.254:0").unwrap();
-        echoes_beside("to the endpoint", &program, &outside, &socket(&site.host, "10.5.0.2:0"));
-        let neighbour = socket(&site.neighbour, "10.5.0.3:0");
-        echoes_beside("on the uplink", &program, &neighbour, &outside);
-        let lines = site.run(Some(&site.cables), "tc -s qdisc");
-        assert_eq!(lines.matches("dropped").count(), lines.matches("dropped 0").count(), "the gateway queues: {lines}");
+#[test]
+#[ignore = "needs root"]
+fn metalinks_keep_their_priority_beside_the_kernel_path() {
+    let _processors = reserve_processors();
+    inside_as_root(fill_lines);
+}
 
-        if !site.is_bmv2 {
-            site.at_gateway("tc qdisc add dev eth0 root tbf rate 100kbit burst 2k limit 2k");
-            wait("the status has a queue behind the switch", || {
-                (0..9).for_each(|_| drop(neighbour.send_to(&[0; 1200], "10.0.1.254:9")));
-                site.shows("dmux status", "no priority at port 1: its interface's queue").then_some(())
-            });
-        }
+fn fill_lines() {
+    let site = Site::start();
+    let _router = site.spawn(None, ROUTER);
+    let (_endpoint, program) = site.endpoint(&site.host, "--connect", "lease");
+    site.wait_for("dmux get routers", "live");
+    if site.is_bmv2 {
+        site.wait_for("dmux status", "dmux site queues --port 2@");
+        site.edit("role = \"access\"", &format!("role = \"access\"\n{}", line("rate = ")));
+        site.at_gateway(&line("dmux site queues --config"));
+    }
+    site.wait_for("dmux status", "all is well");
+    let mut alone: Vec<_> = (0..21).map(|_| echo(&program)).collect();
+    alone.sort();
+    println!("alone: median {:.1?}", alone[10]);
+
+    let outside = UdpSocket::bind("10.0.1.254:0").unwrap();
+    echoes_beside("to the endpoint", &program, &outside, &socket(&site.host, "10.5.0.2:0"));
+    let neighbour = socket(&site.neighbour, "10.5.0.3:0");
+    echoes_beside("on the uplink", &program, &neighbour, &outside);
+    let lines = site.run(Some(&site.cables), "tc -s qdisc");
+    assert_eq!(lines.matches("dropped").count(), lines.matches("dropped 0").count(), "the gateway queues: {lines}");
+
+    if !site.is_bmv2 {
+        site.at_gateway("tc qdisc add dev eth0 root tbf rate 100kbit burst 2k limit 2k");
+        wait("the status has a queue behind the switch", || {
+            (0..9).for_each(|_| drop(neighbour.send_to(&[0; 1200], "10.0.1.254:9")));
+            site.shows("dmux status", "no priority at port 1: its interface's queue").then_some(())
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_kernel_path_hides_no_hung_switch_and_ends_with_a_killed_one() {
+    inside_as_root(|| {
+        let mut site = Site::start_with(SwitchKind::Embedded);
+        let outside = UdpSocket::bind("10.0.1.254:9").unwrap();
+        // Towards the LAN, because its own frames pass a table with idle timeouts, and so stay with the workers.
+        let host = socket(&site.host, "10.5.0.2:9");
+        host.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        let mut number = 0u32;
+        let mut passes = || {
+            number += 1;
+            outside.send_to(&number.to_be_bytes(), "10.5.0.2:9").unwrap();
+            let mut received = [0; 4];
+            while received != number.to_be_bytes() && host.recv(&mut received).is_ok() {}
+            received == number.to_be_bytes()
+        };
+
+        wait("the kernel forwards without the workers", || {
+            site.running[0].signal(Signal::CONT).unwrap();
+            (0..200).all(|_| passes()).then_some(())?;
+            site.running[0].signal(Signal::STOP).unwrap();
+            (0..50).all(|_| passes()).then_some(())
+        });
+        site.wait_for("dmux status -o json", "switch-down");
+        wait("it still does", || passes().then_some(()));
+
+        site.running[0].kill();
+        assert!(!passes());
     });
 }
 

@@ -88,6 +88,7 @@ fn a_certificate_determines_an_operators_permissions() {
     wait("the new one is in use", || process.log().contains("new certificates are in use").then_some(()));
     assert!(fingerprint() != before && as_who("alice", &["get", "nodes"]).0);
 
+    assert!(as_who("alice", &["get", "certificates"]).1.contains("operator bob"));
     succeed(&["revoke", "--cert", &path("bob/operator.crt"), "--api", &controller.api.to_string()]);
     wait("his key is revoked", || as_who("bob", &["get", "groups"]).1.contains("is revoked").then_some(()));
 }

@@ -174,6 +174,14 @@ impl Sites {
                 let process = Process::spawn(self.folder.path(), &format!("{}-{daemon}", SITES[site]), &dmux).unwrap();
                 assert!(self.running.insert((site, daemon.to_owned()), process).is_none(), "{command}: it runs");
             }
+            ["dmux", "status"] => drop(wait("a status without critical findings", || {
+                self.machines[site]
+                    .command(DMUX)
+                    .arg("status")
+                    .output()
+                    .ok()
+                    .filter(|ran| matches!(ran.status.code(), Some(0 | 1)) && !ran.stdout.is_empty())
+            })),
             ["dmux", "get", what] => self.wait_until_healthy(site, what),
             ["dmux", "site", "new", ..] => {
                 run(dmux, &home, arguments);

@@ -13,7 +13,7 @@ const ROUTING: u8 = 43;
 const DESTINATION: u8 = 60;
 
 /// Splits a packet into fragments of at most `longest` bytes. Empty if the packet is not IPv6 or has extension headers.
-pub(super) fn split(packet: &[u8], longest: usize, identification: u32) -> Vec<Vec<u8>> {
+pub(crate) fn split(packet: &[u8], longest: usize, identification: u32) -> Vec<Vec<u8>> {
     let Ok((header, payload)) = Ipv6::parse(packet) else { return Vec::new() };
     // Offsets count in units of 8 bytes.
     let size = longest.saturating_sub(IPV6_LEN + FRAGMENT_LEN) / 8 * 8;

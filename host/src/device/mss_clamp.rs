@@ -27,17 +27,24 @@ pub(super) fn clamp(packet: &[u8], longest: usize) -> Option<Vec<u8>> {
     if tcp.get(FLAGS_AT)? & SYN == 0 {
         return None;
     }
+    let mut packet = packet.to_vec();
+    clamp_segment(&mut packet[IPV6_LEN..], u16::try_from(longest.saturating_sub(IPV6_LEN + TCP_LEN)).ok()?)
+        .map(|()| packet)
+}
+
+/// Reduces the MSS of a TCP segment. `None` if it needs no change.
+pub(crate) fn clamp_segment(tcp: &mut [u8], new: u16) -> Option<()> {
+    tcp.get(FLAGS_AT).filter(|flags| *flags & SYN != 0)?;
     let at = find_mss(tcp.get(..4 * usize::from(tcp[LENGTH_AT] >> 4))?)?;
-    let old = u16::from_be_bytes([tcp[at], tcp[at + 1]]);
-    let new = u16::try_from(longest.saturating_sub(IPV6_LEN + TCP_LEN)).ok().filter(|new| *new < old)?;
+    let old = Some(u16::from_be_bytes([tcp[at], tcp[at + 1]])).filter(|old| new < *old)?;
+
     let sum = u16::from_be_bytes([tcp[CHECKSUM_AT], tcp[CHECKSUM_AT + 1]]);
     // At an odd offset, each byte is in the other half of its word (RFC 1071 §2(B)).
     let word = |mss: u16| if at % 2 == 0 { mss } else { mss.swap_bytes() };
     let sum = checksum::update(sum, word(old), word(new));
-    let mut packet = packet.to_vec();
-    packet[IPV6_LEN + at..][..2].copy_from_slice(&new.to_be_bytes());
-    packet[IPV6_LEN + CHECKSUM_AT..][..2].copy_from_slice(&sum.to_be_bytes());
-    Some(packet)
+    tcp[at..][..2].copy_from_slice(&new.to_be_bytes());
+    tcp[CHECKSUM_AT..][..2].copy_from_slice(&sum.to_be_bytes());
+    Some(())
 }
 
 /// Offset of the MSS in a TCP header.

@@ -18,6 +18,8 @@ mod session;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use dmux_kit::router::Problem;
+use dmux_wire::control::RouterReport;
 use dmux_wire::control::{self, CheckAck, Kind};
 use dmux_wire::frame::Datagram;
 use dmux_wire::{GatewayId, ProtocolId, ProviderId, Shim, ShimKind};
@@ -67,6 +69,7 @@ pub struct RouterCore {
     /// The last refusal since a gateway has accepted the router, for the status.
     refusal: Option<String>,
     outage: Option<Outage>,
+    report: RouterReport,
     /// The router stops after its deregistration, and is not only suspended.
     is_stopping: bool,
 }
@@ -113,6 +116,8 @@ impl RouterCore {
     /// A router that has not started. `seed` must be random: nonces and jitter are derived from it.
     pub fn new(config: RouterConfig, credentials: Credentials, seed: [u8; 32]) -> Self {
         let random = StdRng::from_seed(seed);
+        let mut report = RouterReport::default();
+        report.answers_checks = true;
         Self {
             config,
             credentials,
@@ -129,6 +134,7 @@ impl RouterCore {
             path: PathStatistics::default(),
             refusal: None,
             outage: None,
+            report,
             is_stopping: false,
         }
     }
@@ -154,6 +160,12 @@ impl RouterCore {
         self.outage = reason.map(|reason| Outage { since, reason });
         let is_suspended = matches!(self.state, State::Leaving { .. } | State::Suspended) && !self.is_stopping;
         if is_suspended && self.outage.is_none() { self.send_first_registration(now) } else { Vec::new() }
+    }
+
+    /// Sets the problem that the next keepalives report.
+    pub(super) fn set_problem(&mut self, problem: Option<&Problem>) {
+        problem.map_or("", |problem| &problem.text).clone_into(&mut self.report.problem);
+        self.report.affects_clients = problem.is_some_and(|problem| problem.affects_clients);
     }
 
     /// Deregisters, if a registration may exist.
@@ -303,6 +315,9 @@ impl RouterCore {
             Ok((nonce, kind)) if from == self.config.registration && self.nonce == Some(nonce) => {
                 self.nonce = None;
                 self.path.returned(now.mono, KEEPALIVE_LENGTH);
+                if let Kind::KeepaliveAck(ack) = &kind {
+                    self.report.authority = ack.authority;
+                }
                 self.handle_answer(now, kind)
             }
             _ => Vec::new(),

@@ -31,6 +31,8 @@ pub struct RouterDaemon<T, S> {
     transport: T,
     sink: S,
     renewed: CredentialsWatch,
+    /// The addresses of the clients that are served; `None`: all.
+    clients: Option<dmux_wire::Ipv4Prefix>,
     stats: Stats,
     monitor: RouterMonitor,
     /// One for each core, if they are requested.
@@ -47,6 +49,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             transport,
             sink,
             renewed: CredentialsWatch::default(),
+            clients: None,
             stats: Stats::default(),
             monitor: RouterMonitor::default(),
             peer_lists: Vec::new(),
@@ -59,6 +62,12 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     #[must_use]
     pub fn renewed_by(self, credentials: watch::Receiver<Credentials>) -> Self {
         Self { renewed: CredentialsWatch::by(credentials), ..self }
+    }
+
+    /// Serves only the clients in a prefix, and those on metalinks.
+    #[must_use]
+    pub fn serving_only(self, clients: Option<dmux_wire::Ipv4Prefix>) -> Self {
+        Self { clients, ..self }
     }
 
     /// Answers requests for the status by this monitor.
@@ -161,6 +170,11 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             // All cores get the answer; only the one whose request has this nonce uses it.
             return self.each(tell, |core, now| core.datagram(now, from, payload)).await;
         };
+        if let (Some(served), dmux_wire::Origin::Client { address, .. }) = (self.clients, delivery.origin)
+            && !served.contains(address)
+        {
+            return Ok(());
+        }
         self.stats.delivered += 1;
         if let Some(answer) = self.sink.packet(&delivery) {
             self.stats.returned += 1;
@@ -197,6 +211,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     ) -> io::Result<()> {
         let now = self.now();
         for core in &mut self.cores {
+            core.set_problem(self.sink.problem());
             for action in step(core, now) {
                 match action {
                     Action::Send { to, bytes } => self.transport.send(to, &bytes).await?,

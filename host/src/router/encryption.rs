@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::time::Instant;
 
+use dmux_kit::router::Problem;
 use dmux_wire::frame::Datagram;
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 use tokio::sync::watch;
@@ -109,6 +110,10 @@ impl<S: Sink> Sink for EncryptedSink<S> {
 
     fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
         self.sink.outage()
+    }
+
+    fn problem(&self) -> Option<&Problem> {
+        self.sink.problem()
     }
 
     fn encryption(&self) -> Option<RouterEncryptionStatus> {

@@ -36,6 +36,7 @@ pub use encryption::EncryptedSink;
 #[doc(hidden)]
 pub use peer_list::PeersByProtocol;
 pub use sink::{Count, Echo, EchoAny, Outgoing, Sink};
+pub(crate) use socket::is_listed;
 pub use socket::{SocketSink, WAY_LEN};
 
 #[doc(hidden)]

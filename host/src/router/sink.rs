@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV4};
 
+use dmux_kit::router::Problem;
 use dmux_wire::ipv6;
 use tokio::sync::watch;
 
@@ -32,6 +33,11 @@ pub trait Sink: Send {
     /// For a sink that can fail: the reason why it cannot serve clients, or `None` while it can. During an outage the
     /// router answers no checks of gateways, and it deregisters if the outage lasts.
     fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
+        None
+    }
+
+    /// A problem for the cluster's `dmux status`. The router keeps its clients.
+    fn problem(&self) -> Option<&Problem> {
         None
     }
 

@@ -2,24 +2,34 @@
 
 mod peer_events;
 mod presence;
+mod program;
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
+use dmux_kit::router::Problem;
 use dmux_kit::router::{Event, ReturnPath, parse_copy_request};
-use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
-use tokio::net::UdpSocket;
+use dmux_overlay::pipe::Pipe;
+use dmux_wire::frame::Datagram;
+use dmux_wire::ipv6::{self, Ipv6};
+use dmux_wire::{ORIGIN_LEN, ProtocolId, SHIM_LEN};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::{Delivery, GATEWAY_LEN, Outgoing, PeersByProtocol, Sink, split_addressed};
+use crate::narrow::{Halves, Unwrapped, Width};
+use crate::ping;
 use crate::tickets::{Keepalive, TicketIssuer};
-use crate::udp::enlarge_receive_buffer;
 use peer_events::PeerEvents;
-use presence::Presence;
+pub(crate) use presence::is_listed;
+use program::ProgramSocket;
 
+const IPV6: ProtocolId = ProtocolId(41);
+/// Datagrams that are taken from a pipe together.
+const MAX_BATCH: usize = 256;
 /// Length of the return path before each packet. A program sends it back with its answers.
 pub const WAY_LEN: usize = GATEWAY_LEN + SHIM_LEN + ORIGIN_LEN;
 /// A probe for the program: a packet of one byte, as any client may send one, on a return path that leads nowhere.
@@ -33,54 +43,65 @@ const PROBE: [u8; WAY_LEN + 1] = [0; WAY_LEN + 1];
 /// ```
 #[derive(Debug)]
 pub struct SocketSink {
-    socket: UdpSocket,
-    buffer: Vec<u8>,
-    /// Copies of the program's last packet that are not sent yet.
-    copies: VecDeque<Outgoing>,
-    program: SocketAddr,
-    opened: Instant,
-    /// The socket's port, if the program has an address of this host.
-    local_port: Option<u16>,
-    presence: Presence,
-    tickets: TicketIssuer,
     /// The wrappers keep the sink unwind safe, as it has been in releases.
-    outage: AssertUnwindSafe<watch::Sender<Option<String>>>,
+    program: AssertUnwindSafe<Program>,
     /// `None` if the program gets no events.
     events: AssertUnwindSafe<Option<PeerEvents>>,
+    batches: Batches,
+    opened: Instant,
+    tickets: TicketIssuer,
+    /// The program's last problem, and when it was reported.
+    problem: Option<(Problem, Instant)>,
+    /// The source of the answers to `dmux ping`.
+    ping_address: Option<Ipv6Addr>,
+}
+
+#[derive(Debug)]
+enum Program {
+    Socket(ProgramSocket),
+    Pipe(Pipe),
+}
+
+impl Program {
+    fn send(&mut self, datagram: Vec<u8>) {
+        match self {
+            Self::Socket(socket) => socket.send(&datagram),
+            Self::Pipe(pipe) => pipe.send(datagram),
+        }
+    }
+
+    async fn receive(&mut self) -> Vec<u8> {
+        match self {
+            Self::Socket(socket) => socket.receive().await,
+            Self::Pipe(pipe) => pipe.receive().await,
+        }
+    }
 }
 
 impl SocketSink {
     /// For the program at this address and port. It may start and stop at any time; the sink has an
     /// [outage](Sink::outage) while it is missing.
     pub async fn open(program: SocketAddr) -> io::Result<Self> {
-        let local: SocketAddr = if program.is_ipv4() {
-            (Ipv4Addr::UNSPECIFIED, 0).into()
-        } else {
-            (std::net::Ipv6Addr::UNSPECIFIED, 0).into()
-        };
-        let socket = UdpSocket::bind(local).await?;
-        socket.connect(program).await?;
-        enlarge_receive_buffer(&socket);
-        // `try_send` works only after tokio has seen the socket writable.
-        socket.writable().await?;
-        let own = socket.local_addr()?;
-        // The kernel sends to an address of its own from the same one.
-        let is_local = program.ip().is_loopback() || program.ip().is_unspecified() || program.ip() == own.ip();
-        let mut sink = Self {
-            // The kernel has replaced an unspecified address.
-            program: socket.peer_addr()?,
-            socket,
-            buffer: vec![0; u16::MAX.into()],
-            copies: VecDeque::new(),
-            opened: Instant::now(),
-            local_port: is_local.then_some(own.port()),
-            presence: Presence::new(is_local),
-            tickets: TicketIssuer::new(rand::random(), rand::random()),
-            outage: AssertUnwindSafe(watch::Sender::new(None)),
+        Ok(Self::new(Program::Socket(ProgramSocket::open(program).await?)))
+    }
+
+    /// For a program in this process, which gets the pipe.
+    #[doc(hidden)]
+    pub fn piped() -> (Self, Pipe) {
+        let (near, far) = Pipe::pair();
+        (Self::new(Program::Pipe(near)), far)
+    }
+
+    fn new(program: Program) -> Self {
+        Self {
+            program: AssertUnwindSafe(program),
             events: AssertUnwindSafe(None),
-        };
-        sink.check_presence();
-        Ok(sink)
+            batches: Batches { halves: Halves::new(rand::random()), queue: VecDeque::new() },
+            opened: Instant::now(),
+            tickets: TicketIssuer::new(rand::random(), rand::random()),
+            problem: None,
+            ping_address: None,
+        }
     }
 
     /// Sends events to the program, in the format of `dmux-kit`: of hosts, and with these peers.
@@ -90,16 +111,32 @@ impl SocketSink {
         Self { events: AssertUnwindSafe(Some(PeerEvents::new(peers))), ..self }
     }
 
+    /// Answers `dmux ping` for protocols other than IPv6, from the 6to4 form of the router's address.
+    #[must_use]
+    pub fn answering_pings(self, router: Ipv4Addr) -> Self {
+        Self { ping_address: Some(ping::ipv6_of(router)), ..self }
+    }
+
+    fn is_missing(&self) -> bool {
+        matches!(&*self.program, Program::Socket(socket) if socket.presence.is_missing())
+    }
+
     /// The source of the datagrams to the program.
     #[doc(hidden)]
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        match &*self.program {
+            Program::Socket(program) => program.socket.local_addr(),
+            Program::Pipe(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
     }
 
     /// Handles a client's keepalive, with or without a ticket. Returns the answer.
-    fn keepalive(&mut self, delivery: &Delivery<'_>, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
-        let now = self.opened.elapsed();
-        let path = ReturnPath(delivery.way().addressed(&[]).try_into().ok()?);
+    fn keepalive(&mut self, now: Duration, path: ReturnPath, keepalive: Option<Keepalive>) -> Option<Vec<u8>> {
+        if let Program::Socket(socket) = &mut *self.program
+            && std::mem::take(&mut socket.has_changed)
+        {
+            self.tickets.restart();
+        }
         let (old, answer) = match keepalive {
             Some(Keepalive::Request(ticket)) => {
                 (self.tickets.path_of(now, &ticket), Some(self.tickets.answer(now, &path)))
@@ -109,106 +146,79 @@ impl SocketSink {
         if self.events.is_some() {
             let event =
                 old.filter(|old| *old != path).map_or(Event::Alive { path }, |old| Event::Moved { old, new: path });
-            self.send(&event.datagram());
+            self.program.send(event.datagram());
         }
-        answer.filter(|_| !self.presence.is_missing()).map(|answer| answer.packet())
+        answer.filter(|_| !self.is_missing()).map(|answer| answer.packet())
     }
 
-    fn check_presence(&mut self) {
-        let is_listed = self.local_port.is_some_and(|own| presence::is_listed(self.program, own));
-        if self.presence.check(self.opened.elapsed(), is_listed) {
-            self.send(&PROBE);
-            // This host refuses it at once, so a router without its program does not begin to register.
-            if let Ok(Some(error)) = self.socket.take_error() {
-                self.lost(&error);
-            }
-        }
-        self.report_presence();
+    fn ping_answer(&self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
+        let (header, _) = Ipv6::parse(delivery.packet).ok()?;
+        let is_ping =
+            header.dst == ping::ALL_ROUTERS && header.next_header == ipv6::ICMPV6 && delivery.shim.protocol != IPV6;
+        ipv6::echo_answer(delivery.packet, Some(self.ping_address.filter(|_| is_ping && !self.is_missing())?))
     }
 
-    /// Starts or ends the outage.
-    fn report_presence(&mut self) {
-        let program = self.program;
-        let is_missing = self.presence.is_missing();
-        if is_missing == self.outage.borrow().is_some() {
-            return;
-        }
-        let reason =
-            is_missing.then(|| format!("no program listens at {program}, so the router takes no clients: start it"));
-        match &reason {
-            Some(reason) => tracing::warn!("{reason}"),
-            None => tracing::info!(%program, "the program listens, so the router takes clients"),
-        }
-        self.tickets.restart();
-        self.outage.send_replace(reason);
-    }
-
-    fn send(&mut self, datagram: &[u8]) {
-        if let Err(error) = self.socket.try_send(datagram) {
-            self.lost(&error);
-        }
-    }
-
-    /// Handles the error of a datagram to the program.
-    fn lost(&mut self, error: &io::Error) {
-        tracing::debug!(%error, "cannot send a packet to the program");
-        if error.kind() == io::ErrorKind::ConnectionRefused {
-            self.presence.refused();
-            self.report_presence();
+    fn take(&mut self, datagram: &[u8]) {
+        if let Some(problem) = Problem::parse(datagram) {
+            self.problem = Some((problem, Instant::now()));
+        } else if self.batches.take(datagram).is_none() {
+            tracing::warn!(
+                length = datagram.len(),
+                "dropped a datagram of the program: it does not begin with the {WAY_LEN} bytes of a client's packet"
+            );
         }
     }
 }
 
 impl Sink for SocketSink {
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
-        let keepalive = Keepalive::parse(delivery.packet);
-        if keepalive.is_some() || delivery.packet.is_empty() {
-            return self.keepalive(delivery, keepalive);
+        let now = self.opened.elapsed();
+        let mut path = ReturnPath(delivery.way().addressed(&[]).try_into().ok()?);
+        let unwrapped = self.batches.halves.receive(now, path, delivery.packet);
+        let packet = match &unwrapped {
+            Unwrapped::Plain => delivery.packet,
+            Unwrapped::Packet(width, packet) => {
+                width.mark(&mut path);
+                packet
+            }
+            Unwrapped::Probe => return (!self.is_missing()).then(|| delivery.packet.to_vec()),
+            Unwrapped::Nothing => return None,
+        };
+
+        let keepalive = Keepalive::parse(packet);
+        if keepalive.is_some() || packet.is_empty() {
+            return self.keepalive(now, path, keepalive);
         }
-        self.send(&delivery.way().addressed(delivery.packet));
-        None
+        let answer = self.ping_answer(delivery);
+        if answer.is_none() {
+            self.program.send(path.datagram(packet));
+        }
+        answer
     }
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
         loop {
-            if let Some(copies) = self.copies.pop_front() {
-                return Ok(copies);
+            if let Some(batch) = self.batches.queue.pop_front() {
+                return Ok(batch);
             }
-            let received = tokio::select! {
-                received = self.socket.recv(&mut self.buffer) => received,
-                () = sleep_until(self.opened + self.presence.due()) => {
-                    self.check_presence();
-                    continue;
-                }
-                page = next_page(self.events.as_mut()) => {
-                    self.send(&page.datagram());
-                    continue;
-                }
-            };
-            let length = match received {
-                Ok(length) => length,
-                // ICMP "port unreachable" for an earlier packet.
-                Err(error) => {
-                    self.lost(&error);
-                    continue;
-                }
-            };
-            self.presence.received(self.opened.elapsed());
-            match outgoing(&self.buffer[..length]) {
-                Some(outgoing) => return Ok(outgoing),
-                None if self.buffer[..length].starts_with(&PROBE[..WAY_LEN]) => {
-                    self.copies = copies(&self.buffer[..length]);
-                }
-                None => tracing::warn!(
-                    length,
-                    "dropped a datagram of the program: it does not begin with the {WAY_LEN} bytes of a client's packet"
-                ),
+            tokio::select! {
+                datagram = self.program.receive() => self.take(&datagram),
+                page = next_page(self.events.as_mut()) => self.program.send(page.datagram()),
+            }
+            for _ in 0..MAX_BATCH {
+                let Program::Pipe(pipe) = &mut *self.program else { break };
+                let Some(datagram) = pipe.try_receive() else { break };
+                self.take(&datagram);
             }
         }
     }
 
+    fn problem(&self) -> Option<&Problem> {
+        self.problem.as_ref().filter(|(_, at)| at.elapsed() < Problem::LIFETIME).map(|(problem, _)| problem)
+    }
+
     fn outage(&self) -> Option<watch::Receiver<Option<String>>> {
-        Some(self.outage.subscribe())
+        if let Program::Socket(socket) = &*self.program { Some(socket.outage.subscribe()) } else { None }
     }
 }
 
@@ -219,32 +229,66 @@ async fn next_page(events: Option<&mut PeerEvents>) -> Event {
     }
 }
 
-fn outgoing(datagram: &[u8]) -> Option<Outgoing> {
-    let (gateway, _, payload) = split_addressed(datagram)?;
-    Some(Outgoing { gateway, payloads: payload.to_vec(), length: payload.len() })
+/// The program's packets that are not sent yet, in batches for one gateway.
+#[derive(Debug)]
+struct Batches {
+    halves: Halves<ReturnPath>,
+    queue: VecDeque<Outgoing>,
 }
 
-/// The copies that a datagram requests, in batches for one gateway.
-fn copies(datagram: &[u8]) -> VecDeque<Outgoing> {
-    let mut batches = VecDeque::<Outgoing>::new();
-    let Some((paths, packet)) = parse_copy_request(datagram) else { return batches };
-    for (gateway, _, headers) in paths.iter().filter_map(|path| split_addressed(path)) {
-        let length = headers.len() + packet.len();
-        if batches.back().is_none_or(|batch| batch.gateway != gateway) {
-            batches.push_back(Outgoing { gateway, payloads: Vec::new(), length });
+impl Batches {
+    /// `None` if the datagram has no return path.
+    fn take(&mut self, datagram: &[u8]) -> Option<()> {
+        let (path, packet) = datagram.split_first_chunk()?;
+        if *path != [0; WAY_LEN] {
+            return self.copy(ReturnPath(*path), packet);
         }
-        if let Some(batch) = batches.back_mut() {
-            batch.payloads.extend_from_slice(headers);
-            batch.payloads.extend_from_slice(packet);
-        }
+        let (paths, packet) = parse_copy_request(datagram).unwrap_or_default();
+        paths.iter().for_each(|path| _ = self.copy(ReturnPath(*path), packet));
+        Some(())
     }
-    batches
+
+    fn copy(&mut self, mut path: ReturnPath, packet: &[u8]) -> Option<()> {
+        let width = Width::take(&mut path);
+        if width == Width::FULL || packet.len() <= width.longest() {
+            return self.push(path, packet);
+        }
+        self.halves.wrap(width, packet).iter().try_for_each(|half| self.push(path, half))
+    }
+
+    fn push(&mut self, path: ReturnPath, packet: &[u8]) -> Option<()> {
+        let (gateway, Datagram { shim, .. }, headers) = split_addressed(&path.0)?;
+        let length = headers.len() + packet.len();
+        // The encryption of IPv6 uses one client's keys for a whole batch.
+        let fits = |batch: &&mut Outgoing| {
+            shim.protocol != IPV6
+                && batch.gateway == gateway
+                && length <= batch.length
+                && batch.payloads.len().is_multiple_of(batch.length)
+        };
+        match self.queue.back_mut().filter(fits) {
+            Some(batch) => {
+                batch.payloads.extend_from_slice(headers);
+                batch.payloads.extend_from_slice(packet);
+            }
+            None => self.queue.push_back(Outgoing { gateway, payloads: [headers, packet].concat(), length }),
+        }
+        Some(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+
+    use tokio::net::UdpSocket;
+
+    fn copies(datagram: &[u8]) -> VecDeque<Outgoing> {
+        let mut batches = Batches { halves: Halves::new(0), queue: VecDeque::new() };
+        batches.take(datagram);
+        batches.queue
+    }
 
     #[tokio::test]
     async fn a_program_gets_packets_and_sends_some_back() {

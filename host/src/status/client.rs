@@ -1,6 +1,6 @@
 //! The status of a client, fed by its run loop.
 
-use std::net::{Ipv6Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_wire::{ProtocolId, ProviderId};
@@ -31,6 +31,9 @@ pub struct ClientStatus {
     pub provider: u32,
     /// The service address and port, at which the nearest gateway receives the packets.
     pub service: SocketAddrV4,
+    /// The same while the tunnel runs over IPv6. `service` is unspecified then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ipv6_service: Option<SocketAddr>,
     /// Whether packets use a metalink instead of the tunnel.
     pub metalink: bool,
     /// Global IPv6 address of the device.
@@ -43,7 +46,7 @@ pub struct ClientStatus {
     pub encryption: Option<EncryptionStatus>,
     /// Which connections from outside are accepted; `None` with `--socket`.
     pub inbound: Option<InboundStatus>,
-    /// Quality of the path to the router and back. Only IPv6 routers return probes.
+    /// Quality of the path to the router and back. Only IPv6 and programs with events have probes.
     #[serde(flatten)]
     pub path: PathReport,
     /// Reason why the client does not work.
@@ -90,7 +93,7 @@ pub struct InboundStatus {
 #[derive(Debug)]
 pub(crate) struct ClientMonitor {
     requests: StatusRequests<ClientStatus>,
-    service: SocketAddrV4,
+    service: SocketAddr,
     protocol: ProtocolId,
     provider: ProviderId,
     device: Option<String>,
@@ -129,7 +132,7 @@ impl ClientMonitor {
     ) -> Self {
         Self {
             requests: StatusRequests::default(),
-            service,
+            service: service.into(),
             protocol,
             provider,
             device,
@@ -157,6 +160,15 @@ impl ClientMonitor {
     /// Records that only answers and connections to these ports are accepted.
     pub(crate) fn filters_inbound(&mut self, open: Vec<String>) {
         self.inbound = InboundStatus { filtered: true, open };
+    }
+
+    pub(crate) fn device(&self) -> Option<&String> {
+        self.device.as_ref()
+    }
+
+    pub(crate) fn set_service(&mut self, service: SocketAddr) {
+        self.service = service;
+        self.gateway = GatewayCheck::new(service);
     }
 
     /// Records that this interface gets addresses, too.
@@ -279,7 +291,7 @@ impl ClientMonitor {
         }
         let has_tried_new_port = self.new_port.is_some_and(|since| now >= since + NEW_PORT_TIMEOUT);
         match self.gateway.poll(now)? {
-            Finding::NoRouter if self.is_probed && !has_tried_new_port => Some(Finding::OldPort),
+            Finding::NoRouter if !has_tried_new_port => Some(Finding::OldPort),
             finding => Some(finding),
         }
     }
@@ -348,7 +360,12 @@ impl ClientMonitor {
             device: self.device.clone(),
             protocol: self.protocol.0,
             provider: self.provider.0,
-            service: self.service,
+            service: if let SocketAddr::V4(service) = self.service {
+                service
+            } else {
+                SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)
+            },
+            ipv6_service: Some(self.service).filter(SocketAddr::is_ipv6),
             metalink,
             address,
             router: self.notice.router,

@@ -18,4 +18,4 @@ pub(crate) use path_statistics::PathStatistics;
 pub use router::{RegistrationStatus, RouterEncryptionStatus, RouterMonitor, RouterStatus};
 pub use socket::{Daemon, Status, StatusError, StatusRequests, listen, query, running};
 #[doc(hidden)]
-pub use socket::{Json, listen_as, query_all};
+pub use socket::{Json, listen_as, query_all, query_as};

@@ -194,19 +194,21 @@ pub async fn query<T: DeserializeOwned>(daemon: Daemon, name: &str) -> Result<T,
 
 /// The daemons of [`listen_as`] in this network namespace, by name.
 pub async fn query_all<T: DeserializeOwned>(daemon: &str) -> io::Result<Vec<(String, io::Result<T>)>> {
-    let query = async |name: &str| {
-        let (user, document) = timeout(ANSWER_TIMEOUT, read(&socket_path(daemon, name))).await??;
-        if !is_trusted(user, geteuid().as_raw()) {
-            return Err(io::Error::other(format!("it is a process of user {user}; run this command as that user")));
-        }
-        Ok(serde_json::from_slice(&document)?)
-    };
     let mut all = Vec::new();
     for name in names(daemon)? {
-        let status = query(&name).await;
+        let status = query_as(daemon, &name).await;
         all.push((name, status));
     }
     Ok(all)
+}
+
+/// The status of one daemon of [`listen_as`].
+pub async fn query_as<T: DeserializeOwned>(daemon: &str, name: &str) -> io::Result<T> {
+    let (user, document) = timeout(ANSWER_TIMEOUT, read(&socket_path(daemon, name))).await??;
+    if !is_trusted(user, geteuid().as_raw()) {
+        return Err(io::Error::other(format!("it is a process of user {user}; run this command as that user")));
+    }
+    Ok(serde_json::from_slice(&document)?)
 }
 
 /// The user of a socket's process, and its answer if that user is trusted.

@@ -1,9 +1,7 @@
-//! The client's own IPv6 packets: router solicitations, and probes of the path MTU.
+//! The client's own packets: router solicitations, and probes of the path MTU.
 
 use std::io;
 use std::time::Duration;
-
-use dmux_wire::SHIM_LEN;
 
 use super::Tunnel;
 use crate::endpoint::Event;
@@ -58,8 +56,8 @@ impl Tunnel {
             }
         }
         for length in lengths {
-            let mut packet = shim.to_vec();
-            packet.resize(SHIM_LEN + usize::from(length), 0);
+            let probe = if self.ipv6.is_some() { vec![0; length.into()] } else { crate::narrow::probe(length.into()) };
+            let packet = [shim, &probe].concat();
             self.send(&packet, packet.len(), tell).await?;
         }
         Ok(())

@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use dmux_wire::ProtocolId;
 
 use super::ipv6::{Ipv6Client, ipv6_prefix};
-use super::program::ProgramSocket;
+use super::program::{Port, Program};
 use super::routes::IpPrefix;
+use super::shared_socket::SharedSocket;
 use super::{IPV6, kernel_config};
 use crate::device::{Device, DeviceConfig, Settings, Sysctl};
 
@@ -29,7 +30,7 @@ pub enum Programs {
 #[derive(Debug)]
 pub(super) enum Local {
     Device(Device),
-    Socket(ProgramSocket),
+    Socket(Program),
 }
 
 impl Local {
@@ -37,7 +38,9 @@ impl Local {
     pub(super) async fn open(programs: &Programs, protocol: ProtocolId) -> io::Result<(Self, Option<Ipv6Client>)> {
         let (config, address, routes) = match programs {
             Programs::Kernel { device, address, routes } => (device, address, routes),
-            Programs::Socket(at) => return Ok((Self::Socket(ProgramSocket::bind(*at).await?), None)),
+            Programs::Socket(at) => {
+                return Ok((Self::Socket(Program::new(Port::Socket(SharedSocket::bind(*at).await?.into()))), None));
+            }
         };
         if protocol == IPV6 {
             kernel_config::check_ipv6()?;
@@ -58,11 +61,11 @@ impl Local {
     }
 
     /// Waits for packets and passes each to `each`: one, or many of one length except for the last. Cancel safe.
-    pub(super) async fn receive(&mut self, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    pub(super) async fn receive(&mut self, each: impl FnMut(&[u8])) -> io::Result<()> {
         match self {
             Self::Device(device) => device.receive(each).await,
             Self::Socket(program) => {
-                each(program.receive().await);
+                program.receive(each).await;
                 Ok(())
             }
         }
@@ -76,7 +79,7 @@ impl Local {
         }
     }
 
-    pub(super) fn program(&mut self) -> Option<&mut ProgramSocket> {
+    pub(super) fn program(&mut self) -> Option<&mut Program> {
         if let Self::Socket(program) = self { Some(program) } else { None }
     }
 
@@ -90,7 +93,7 @@ impl Local {
     pub(super) fn reduce_mtu(&mut self, longest: usize) {
         match self {
             Self::Device(device) => device.reduce_mtu(longest),
-            Self::Socket(_) => tracing::debug!(longest, "a packet of the program exceeds the path MTU"),
+            Self::Socket(program) => program.set_mtu(longest),
         }
     }
 }

@@ -16,6 +16,7 @@
 mod autoconf;
 mod control_packets;
 mod encryption;
+mod families;
 mod handshakes;
 mod inbound;
 mod ipv6;
@@ -32,11 +33,12 @@ mod reachability;
 mod requests;
 mod router_advertisements;
 mod routes;
+mod shared_socket;
 mod stable_address;
 
 use std::future::Future;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -54,7 +56,6 @@ use crate::link::MAX_FRAME;
 use crate::secure::{ClientEncryption, RequirementQuery};
 use crate::silence_reports::Silence;
 use crate::status::{ClientMonitor, ClientStatus, StatusRequests};
-use crate::transport::Transport;
 use crate::udp::UdpTransport;
 use inbound::InboundFilter;
 #[doc(hidden)]
@@ -110,13 +111,17 @@ pub struct PacketCounters {
 pub struct Tunnel {
     programs: Local,
     transport: UdpTransport,
-    service: SocketAddrV4,
+    /// The addresses of the service, and the one in use.
+    services: Vec<SocketAddr>,
+    service: SocketAddr,
+    /// Later values of `service`.
+    nearest: std::panic::AssertUnwindSafe<watch::Receiver<SocketAddr>>,
     shim: Shim,
     /// The access LAN, if configured.
     metalink: Option<Metalink>,
     /// Whether packets use the metalink.
     uses_metalink: bool,
-    /// Path MTU discovery, if the protocol's routers echo probes (IPv6).
+    /// Path MTU discovery, if the protocol's routers echo probes.
     path: Option<PathMtuDiscovery>,
     /// Configuration of the device, with IPv6.
     ipv6: Option<Ipv6Client>,
@@ -138,6 +143,10 @@ impl Tunnel {
     /// Creates the device or binds the socket. Must be called within a tokio runtime.
     pub async fn open(config: &TunnelConfig) -> io::Result<Self> {
         let (programs, ipv6) = Local::open(&config.programs, config.protocol).await?;
+        Self::with_local(config, programs, ipv6).await
+    }
+
+    async fn with_local(config: &TunnelConfig, programs: Local, ipv6: Option<Ipv6Client>) -> io::Result<Self> {
         // Unspecified, so that the kernel selects the source address for each route.
         let transport = UdpTransport::bind(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0)).await?;
         let transport = match &config.programs {
@@ -149,7 +158,7 @@ impl Tunnel {
             Programs::Kernel { device, .. } if config.protocol == IPV6 => Some(PathMtuDiscovery::new(device.mtu)),
             _ => None,
         };
-        let network = NetworkMonitor::open(*config.service.ip())
+        let network = NetworkMonitor::open((*config.service.ip()).into())
             .inspect_err(|error| tracing::debug!(%error, "cannot watch this host's links and routes"))
             .ok();
         let device = match &config.programs {
@@ -161,7 +170,9 @@ impl Tunnel {
         Ok(Self {
             programs,
             transport,
-            service: config.service,
+            services: vec![service.into()],
+            service: service.into(),
+            nearest: std::panic::AssertUnwindSafe(watch::channel(service.into()).1),
             shim,
             metalink: None,
             uses_metalink: false,
@@ -287,20 +298,28 @@ impl Tunnel {
                 let control_due = self.ipv6.as_ref().map(Ipv6Client::due);
                 tokio::select! {
                     received = self.programs.receive(each) => received?,
-                    received = self.transport.receive(&mut back) => {
+                    received = self.transport.receive_from(&mut back) => {
                         let mut received = Some(received?);
                         let now = self.started.elapsed();
                         while let Some((from, at)) = received {
                             self.deliver(now, from, &back[at]);
-                            received = self.transport.next(&mut back);
+                            received = self.transport.next_from(&mut back);
                         }
                         patience = KEEPALIVE_INTERVAL;
                         silence = Silence::reported(now);
                         self.programs.flush();
                         continue;
                     }
+                    Ok(()) = self.nearest.changed() => {
+                        self.service = *self.nearest.borrow();
+                        self.monitor.set_service(self.service);
+                        self.renew_encryption();
+                        has_moved = true;
+                        continue;
+                    }
                     change = network_change(self.network.as_mut()) => {
-                        has_moved = self.on_network_change(change);
+                        let has_new_family = self.has_lost_its_route() && self.try_family(self.service.is_ipv4()).await.unwrap_or(false);
+                        has_moved = self.on_network_change(NetworkChange { has_new_uplink: change.has_new_uplink || has_new_family, ..change });
                         continue;
                     }
                     () = until(self.started, control_due) => {
@@ -347,11 +366,17 @@ impl Tunnel {
             }
             quiet_since = Instant::now();
             if out.is_empty() {
+                self.serve_further_program();
+                if self.programs.program().is_some_and(|program| !program.has_full_width()) {
+                    continue;
+                }
                 out.extend_from_slice(&shim);
-            } else if let Some(ipv6) = &mut self.ipv6 {
+            } else {
                 let now = self.started.elapsed();
-                // Packets of one read are of one stream.
-                ipv6.sent(now, &out[SHIM_LEN..length]);
+                if let Some(ipv6) = &mut self.ipv6 {
+                    // Packets of one read are of one stream.
+                    ipv6.sent(now, &out[SHIM_LEN..length]);
+                }
                 if let Some(path) = &mut self.path {
                     path.carried(now, length - SHIM_LEN);
                 }
@@ -388,7 +413,7 @@ impl Tunnel {
     /// Handles a packet for this machine.
     fn take(&mut self, now: Duration, packet: &[u8]) {
         self.monitor.received(now, packet);
-        if self.programs.program().is_some_and(|program| program.takes_keepalive(now, packet)) {
+        if self.takes_for_program(now, packet) {
             return;
         }
         let was_reachable = self.ipv6.as_ref().is_none_or(Ipv6Client::is_reachable);
@@ -398,24 +423,30 @@ impl Tunnel {
         if has_returned && let Some(path) = &mut self.path {
             path.probe_now(now);
         }
-        if packet.len() >= MIN_PROBE.into() && packet.iter().all(|byte| *byte == 0) {
-            if let Some(path) = &mut self.path {
-                path.returned(packet.len());
-                self.fit_path();
-            }
-            self.monitor.returned(now, packet.len());
-            return;
-        }
-        if is_for_programs {
-            if let Some(path) = &mut self.path {
-                path.carried(now, packet.len());
-            }
-            self.carried.delivered += 1;
-            self.programs.send(packet);
+        if self.ipv6.is_some() && packet.len() >= MIN_PROBE.into() && packet.iter().all(|byte| *byte == 0) {
+            self.probe_returned(now, packet.len());
+        } else if is_for_programs {
+            self.pass_to_programs(now, packet);
         }
     }
 
-    fn deliver(&mut self, now: Duration, from: SocketAddrV4, datagram: &[u8]) {
+    fn probe_returned(&mut self, now: Duration, length: usize) {
+        if let Some(path) = &mut self.path {
+            path.returned(length);
+            self.fit_path();
+        }
+        self.monitor.returned(now, length);
+    }
+
+    fn pass_to_programs(&mut self, now: Duration, packet: &[u8]) {
+        if let Some(path) = &mut self.path {
+            path.carried(now, packet.len());
+        }
+        self.carried.delivered += 1;
+        self.programs.send(packet);
+    }
+
+    fn deliver(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
         match Shim::parse(datagram) {
             Ok((shim, packet))
                 if from == self.service && (shim.kind, shim.protocol) == (ShimKind::Deliver, self.shim.protocol) =>

@@ -2,7 +2,7 @@
 //! or another program has removed what the client configured.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dmux_kernel::link::Uplink;
@@ -33,7 +33,7 @@ pub(super) struct NetworkChange {
 pub(super) struct NetworkMonitor {
     notifications: Notifications,
     queries: Netlink,
-    service: Ipv4Addr,
+    service: IpAddr,
     /// `None` without a route.
     uplink: Option<Uplink>,
     /// Earliest time of the next change.
@@ -42,7 +42,7 @@ pub(super) struct NetworkMonitor {
 
 impl NetworkMonitor {
     /// Must be called within a tokio runtime.
-    pub(super) fn open(service: Ipv4Addr) -> io::Result<Self> {
+    pub(super) fn open(service: IpAddr) -> io::Result<Self> {
         let notifications = Notifications::subscribe(GROUPS)?;
         let queries = Netlink::open(libc::NETLINK_ROUTE)?;
         let uplink = Uplink::to(&queries, service);

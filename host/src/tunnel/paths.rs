@@ -1,7 +1,7 @@
 //! Selection of the path for a client's packets: a metalink of the access LAN, or the tunnel.
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use dmux_wire::SHIM_LEN;
@@ -9,7 +9,6 @@ use dmux_wire::SHIM_LEN;
 use super::metalink::Metalink;
 use super::{IPV6, Tunnel};
 use crate::endpoint::{Event, WakeReason};
-use crate::transport::Transport;
 use crate::udp::UdpTransport;
 
 impl Tunnel {
@@ -88,11 +87,21 @@ impl Tunnel {
 
     /// Binds another port for the next solicitation of an unreachable router, if that is due.
     pub(super) async fn change_port(&mut self) {
-        let is_silent = !self.uses_metalink && self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable());
+        let tickets = self.programs.program().and_then(|program| program.tickets());
+        // Routers of early releases deliver packets, and answer no keepalives.
+        let state = tickets
+            .filter(|tickets| tickets.has_ticket() || self.carried.delivered == 0)
+            .and_then(|tickets| tickets.state());
+        let is_lost = state == Some(dmux_kit::host::Event::NoRouter)
+            || self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable());
+        let is_silent = is_lost && !self.uses_metalink;
         if !is_silent || !self.port_changes.is_due(self.started.elapsed()) {
             return;
         }
-        match self.transport.rebind().await {
+        if self.try_family(self.service.is_ipv4()).await.unwrap_or(false) {
+            tracing::info!(service = %self.service, "nothing comes back, so packets go to the other family");
+        }
+        match self.transport.rebind(self.service).await {
             Ok(local) => {
                 tracing::debug!(port = local.port(), "nothing comes back, so packets leave from another port");
                 self.monitor.port_changed(self.started.elapsed());
@@ -127,11 +136,11 @@ impl Tunnel {
 /// Sends datagrams by the tunnel. Returns the maximum packet length if they exceed it.
 async fn send_by_tunnel(
     transport: &UdpTransport,
-    service: SocketAddrV4,
+    service: SocketAddr,
     packets: &[u8],
     length: usize,
 ) -> io::Result<Option<usize>> {
-    match transport.send_many(service, packets, length).await {
+    match transport.send_to(service, packets, length).await {
         Ok(longest) => Ok(longest.map(|longest| longest.saturating_sub(SHIM_LEN))),
         Err(error) if is_broken(&error) => Err(error),
         Err(error) => {

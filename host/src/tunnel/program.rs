@@ -1,17 +1,18 @@
-//! The socket of `dmux client --socket`, with the events for its program.
+//! The program of `dmux client --socket`, with its events.
 
+use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use dmux_kit::host::{self, Event};
-use tokio::net::UdpSocket;
+use dmux_overlay::pipe::Pipe;
 
-use super::{Local, Tunnel};
+use super::path_mtu::PathMtuDiscovery;
+use super::shared_socket::SharedSocket;
+use super::{DEFAULT_MTU, Local, Tunnel, TunnelConfig};
 use crate::endpoint;
-use crate::link::MAX_FRAME;
+use crate::narrow::{Halves, Unwrapped, Width};
 use crate::tickets::{Keepalive, TicketHolder};
-use crate::udp::enlarge_receive_buffer;
 
 /// Time after a change of the path in which a program without events may send a packet itself.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -26,72 +27,128 @@ enum Recovery {
 }
 
 #[derive(Debug)]
-pub(super) struct ProgramSocket {
-    socket: UdpSocket,
-    /// Source of the last datagram.
-    program: Option<SocketAddr>,
-    buffer: Vec<u8>,
-    /// Length of the program's last packet, which is still in the buffer.
-    last_length: usize,
-    recovery: Recovery,
+pub(super) enum Port {
+    Socket(Box<SharedSocket>),
+    Pipe(Pipe),
 }
 
-impl ProgramSocket {
-    pub async fn bind(at: SocketAddr) -> io::Result<Self> {
-        let socket = UdpSocket::bind(at).await?;
-        enlarge_receive_buffer(&socket);
-        let recovery = Recovery::Repetition(None);
-        Ok(Self { socket, program: None, buffer: vec![0; MAX_FRAME], last_length: 0, recovery })
+#[derive(Debug)]
+pub(super) struct Program {
+    pub port: Port,
+    /// The last packet of a program without events.
+    last: Vec<u8>,
+    recovery: Recovery,
+    width: Width,
+    halves: Halves<()>,
+    /// Packets and halves for the router.
+    outgoing: VecDeque<Vec<u8>>,
+}
+
+impl Program {
+    pub fn new(port: Port) -> Self {
+        Self {
+            port,
+            last: Vec::new(),
+            recovery: Recovery::Repetition(None),
+            width: Width::FULL,
+            halves: Halves::new(0),
+            outgoing: VecDeque::new(),
+        }
     }
 
-    /// Waits for a packet. Cancel safe.
-    pub async fn receive(&mut self) -> &[u8] {
-        loop {
-            // The error is an ICMP "port unreachable" for an earlier packet.
-            let Ok((length, from)) = self.socket.recv_from(&mut self.buffer).await else { continue };
-            let is_new = self.program.replace(from) != Some(from);
-            if is_new || length > 0 {
-                self.last_length = length;
+    pub fn tickets(&self) -> Option<&TicketHolder> {
+        if let Recovery::Events(tickets) = &self.recovery { Some(tickets) } else { None }
+    }
+
+    /// Waits for packets, which have one length except for the last. There are none if a further program has come. Cancel safe.
+    pub async fn receive(&mut self, mut each: impl FnMut(&[u8])) {
+        while self.outgoing.is_empty() {
+            let datagram = match &mut self.port {
+                Port::Socket(socket) => socket.receive().await,
+                Port::Pipe(pipe) => Some(pipe.receive().await),
+            };
+            let Some(datagram) = datagram else { return };
+            self.take(datagram);
+            while let Port::Pipe(pipe) = &mut self.port
+                && let Some(datagram) = pipe.try_receive()
+            {
+                self.take(datagram);
             }
-            match &mut self.recovery {
-                Recovery::Repetition(due) => *due = due.filter(|_| length == 0),
-                Recovery::Events(tickets) => {
-                    let state = tickets.state().filter(|_| is_new);
-                    self.report(state);
-                    if length == 0 {
-                        continue;
-                    }
-                }
+        }
+
+        let length = self.outgoing[0].len();
+        while let Some(packet) = self.outgoing.pop_front_if(|packet| packet.len() <= length) {
+            each(&packet);
+            if packet.len() < length {
+                break;
             }
-            return &self.buffer[..length];
+        }
+    }
+
+    fn take(&mut self, packet: Vec<u8>) {
+        if let Port::Socket(socket) = &mut self.port
+            && std::mem::take(&mut socket.is_new)
+        {
+            self.last.clear();
+            self.report(self.tickets().and_then(TicketHolder::state));
+        }
+        match &mut self.recovery {
+            Recovery::Repetition(due) if !packet.is_empty() => {
+                *due = None;
+                self.last.clone_from(&packet);
+            }
+            Recovery::Events(_) if packet.is_empty() => return,
+            _ => {}
+        }
+        if self.width == Width::FULL {
+            self.outgoing.push_back(packet);
+        } else {
+            self.outgoing.extend(self.halves.wrap(self.width, &packet));
         }
     }
 
     /// Passes a packet to the program. It gets none before it has sent a datagram.
     pub fn send(&self, packet: &[u8]) {
-        match self.recovery {
-            Recovery::Repetition(_) => self.send_datagram(packet),
-            Recovery::Events(_) => self.send_datagram(&host::packet_datagram(packet)),
-        }
+        self.send_datagram(if self.tickets().is_some() { host::packet_datagram(packet) } else { packet.to_vec() });
     }
 
     fn report(&self, event: Option<Event>) {
         if let Some(event) = event {
-            self.send_datagram(&host::event_datagram(event));
+            self.send_datagram(host::event_datagram(event));
         }
     }
 
-    fn send_datagram(&self, datagram: &[u8]) {
-        if let Some(program) = self.program
-            && let Err(error) = self.socket.try_send_to(datagram, program)
-        {
-            tracing::debug!(%error, "cannot send a datagram to the program");
+    fn send_datagram(&self, datagram: Vec<u8>) {
+        match &self.port {
+            Port::Socket(socket) => socket.send(&datagram),
+            Port::Pipe(pipe) => pipe.send(datagram),
+        }
+    }
+
+    /// Whether an empty keepalive has the return path of the program's packets.
+    pub fn has_full_width(&self) -> bool {
+        self.width == Width::FULL
+    }
+
+    pub fn set_mtu(&mut self, longest: usize) {
+        let width = Width::fitting(longest);
+        match &mut self.recovery {
+            Recovery::Events(tickets) if tickets.takes_halves() => {
+                if std::mem::replace(&mut self.width, width) != width {
+                    tracing::info!(
+                        mtu = width.longest(),
+                        "the path MTU has changed; longer packets are sent in halves"
+                    );
+                    tickets.path_changed(Duration::ZERO);
+                }
+            }
+            _ => tracing::debug!(longest, "a packet of the program exceeds the path MTU"),
         }
     }
 
     pub fn path_changed(&mut self, now: Duration) {
         match &mut self.recovery {
-            Recovery::Repetition(due) => *due = Some(now + REPEAT_AFTER).filter(|_| self.last_length > 0),
+            Recovery::Repetition(due) => *due = Some(now + REPEAT_AFTER).filter(|_| !self.last.is_empty()),
             Recovery::Events(tickets) => tickets.path_changed(now),
         }
     }
@@ -128,12 +185,40 @@ impl Tunnel {
         self
     }
 
-    /// Accepts only the datagrams of the program at this address. Returns the address to which it sends.
+    /// A tunnel with events for a program in this process, which gets the pipe. The address of its socket is ignored.
     #[doc(hidden)]
-    pub async fn connect_program(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let program = self.programs.program().ok_or(io::ErrorKind::Unsupported)?;
-        program.socket.connect(address).await?;
-        program.socket.local_addr()
+    pub async fn piped(config: &TunnelConfig, offload: bool) -> io::Result<(Self, Pipe)> {
+        let (near, far) = Pipe::pair();
+        let mut tunnel =
+            Self::with_local(config, Local::Socket(Program::new(Port::Pipe(near))), None).await?.with_events();
+        if !offload {
+            tunnel.transport = tunnel.transport.one_by_one();
+        }
+        Ok((tunnel, far))
+    }
+
+    /// Handles a packet from the router. Returns whether it was the tunnel's own: a keepalive, a probe or a half.
+    pub(super) fn takes_for_program(&mut self, now: Duration, packet: &[u8]) -> bool {
+        let Some(program) = self.programs.program().filter(|program| program.tickets().is_some()) else { return false };
+        match program.halves.receive(now, (), packet) {
+            Unwrapped::Plain if program.takes_keepalive(now, packet) => self.follow_router(),
+            Unwrapped::Plain => return false,
+            Unwrapped::Packet(_, packet) => self.pass_to_programs(now, &packet),
+            Unwrapped::Probe => self.probe_returned(now, packet.len()),
+            Unwrapped::Nothing => {}
+        }
+        true
+    }
+
+    /// Probes the path only while its router takes halves, because the next one may be of an earlier release.
+    fn follow_router(&mut self) {
+        let Some(program) = self.programs.program() else { return };
+        if program.tickets().is_some_and(TicketHolder::takes_halves) {
+            self.path.get_or_insert_with(|| PathMtuDiscovery::new(DEFAULT_MTU));
+        } else {
+            program.width = Width::FULL;
+            self.path = None;
+        }
     }
 
     /// Sends the keepalive or the repetition that is due.
@@ -147,15 +232,19 @@ impl Tunnel {
         let datagram = match &mut program.recovery {
             Recovery::Repetition(due) => {
                 *due = None;
-                [shim, &program.buffer[..program.last_length]].concat()
+                [shim, &program.last].concat()
             }
             Recovery::Events(tickets) => {
                 let (request, event) = tickets.request(now);
                 program.report(event);
                 self.monitor.solicited(now);
-                [shim, &request.packet()].concat()
+                let request = request.packet();
+                let is_plain = program.has_full_width() || event.is_some();
+                [shim, &if is_plain { request } else { program.halves.wrap(program.width, &request).concat() }].concat()
             }
         };
+        self.follow_router();
+        self.change_port().await;
         self.send(&datagram, datagram.len(), tell).await
     }
 }

@@ -1,7 +1,7 @@
 //! Routes on which datagrams are sent one by one, because a switch on this machine would lose a batch.
 
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use dmux_kernel::link::{Uplink, packet_sockets_have_udp_gso};
@@ -12,12 +12,12 @@ const LIFETIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct GsoRoutes {
-    takes_batches: HashMap<Ipv4Addr, bool>,
+    takes_batches: HashMap<IpAddr, bool>,
     expires: Option<Instant>,
 }
 
 impl GsoRoutes {
-    pub(super) fn takes_batches(&mut self, to: Ipv4Addr) -> bool {
+    pub(super) fn takes_batches(&mut self, to: IpAddr) -> bool {
         if packet_sockets_have_udp_gso() {
             return true;
         }
@@ -31,7 +31,7 @@ impl GsoRoutes {
     }
 }
 
-fn look_up(to: Ipv4Addr) -> bool {
+fn look_up(to: IpAddr) -> bool {
     let uplink = Netlink::open(libc::NETLINK_ROUTE).ok().and_then(|socket| Uplink::to(&socket, to));
     uplink.is_some_and(|uplink| !uplink.link.loses_udp_gso())
 }

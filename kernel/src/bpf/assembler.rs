@@ -108,7 +108,17 @@ impl Assembler {
     }
 
     pub fn atomic_add(&mut self, base: Register, value: Register) {
-        self.push(BPF_STX | BPF_ATOMIC | BPF_DW, base as u8, value as u8, 0, BPF_ADD.into());
+        self.atomic(BPF_ADD, (base, 0), value);
+    }
+
+    /// An atomic operation on 64 bits. `BPF_CMPXCHG` compares with R0, and loads it.
+    pub fn atomic(&mut self, operation: u8, (base, offset): (Register, i16), value: Register) {
+        self.push(BPF_STX | BPF_ATOMIC | BPF_DW, base as u8, value as u8, offset, operation.into());
+    }
+
+    pub fn constant(&mut self, to: Register, value: u64) {
+        self.push(BPF_LD | BPF_IMM | BPF_DW, to as u8, 0, 0, value as i32);
+        self.push(0, 0, 0, 0, (value >> 32) as i32);
     }
 
     /// Loads the address of a place on the stack.

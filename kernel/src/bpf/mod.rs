@@ -1,6 +1,8 @@
 //! eBPF: maps, programs, and their links to network devices (bpf(2)). Each object ends with its descriptor.
 
 pub mod assembler;
+pub mod program;
+pub mod shared;
 pub mod uapi;
 
 use std::io;
@@ -51,6 +53,19 @@ impl Map<4, 4> {
     pub fn xdp_sockets(queues: u32) -> io::Result<Self> {
         Self::new(BPF_MAP_TYPE_XSKMAP, queues, 0)
     }
+
+    /// A map from numbers to the descriptors of programs, for tail calls.
+    pub fn programs(capacity: u32) -> io::Result<Self> {
+        Self::new(BPF_MAP_TYPE_PROG_ARRAY, capacity, 0)
+    }
+}
+
+/// An array with one value for each processor, which only programs use.
+pub fn per_processor(value_size: u32) -> io::Result<OwnedFd> {
+    let attributes =
+        MapCreate { map_type: BPF_MAP_TYPE_PERCPU_ARRAY, key_size: 4, value_size, max_entries: 1, map_flags: 0 };
+    // SAFETY: the attributes contain no pointer.
+    unsafe { create(BPF_MAP_CREATE, &attributes) }
 }
 
 impl<const K: usize, const V: usize> Map<K, V> {

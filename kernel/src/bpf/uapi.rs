@@ -7,15 +7,20 @@ pub(super) const BPF_MAP_LOOKUP_ELEM: i32 = 1;
 pub(super) const BPF_MAP_UPDATE_ELEM: i32 = 2;
 pub(super) const BPF_MAP_DELETE_ELEM: i32 = 3;
 pub(super) const BPF_PROG_LOAD: i32 = 5;
+pub(super) const BPF_PROG_TEST_RUN: i32 = 10;
 pub(super) const BPF_LINK_CREATE: i32 = 28;
 pub(super) const BPF_LINK_DETACH: i32 = 34;
 
 pub(super) const BPF_MAP_TYPE_HASH: u32 = 1;
 pub(super) const BPF_MAP_TYPE_ARRAY: u32 = 2;
+pub(super) const BPF_MAP_TYPE_PROG_ARRAY: u32 = 3;
+pub(super) const BPF_MAP_TYPE_PERCPU_ARRAY: u32 = 6;
 pub(super) const BPF_MAP_TYPE_XSKMAP: u32 = 17;
+pub(super) const BPF_F_MMAPABLE: u32 = 1 << 10;
 /// The flag of a map whose memory grows with its entries.
 pub(super) const BPF_F_NO_PREALLOC: u32 = 1;
 
+pub(super) const BPF_PROG_TYPE_SOCKET_FILTER: u32 = 1;
 pub(super) const BPF_PROG_TYPE_SCHED_CLS: u32 = 3;
 pub(super) const BPF_PROG_TYPE_XDP: u32 = 6;
 
@@ -57,6 +62,7 @@ pub const BPF_A: u8 = 0x10;
 // Arithmetic (§4.1) and byte swaps (§4.2).
 pub const BPF_ADD: u8 = 0x00;
 pub const BPF_SUB: u8 = 0x10;
+pub const BPF_MUL: u8 = 0x20;
 pub const BPF_DIV: u8 = 0x30;
 pub const BPF_OR: u8 = 0x40;
 pub const BPF_AND: u8 = 0x50;
@@ -76,9 +82,18 @@ pub const BPF_JGT: u8 = 0x20;
 pub const BPF_JGE: u8 = 0x30;
 pub const BPF_JSET: u8 = 0x40;
 pub const BPF_JNE: u8 = 0x50;
+pub const BPF_JSGT: u8 = 0x60;
+pub const BPF_JSGE: u8 = 0x70;
 pub const BPF_CALL: u8 = 0x80;
 pub const BPF_EXIT: u8 = 0x90;
+pub const BPF_JLT: u8 = 0xa0;
 pub const BPF_JLE: u8 = 0xb0;
+pub const BPF_JSLT: u8 = 0xc0;
+pub const BPF_JSLE: u8 = 0xd0;
+
+// Atomic operations (§5.3).
+pub const BPF_FETCH: u8 = 0x01;
+pub const BPF_CMPXCHG: u8 = 0xf0 | BPF_FETCH;
 
 // Moves between the registers of classic BPF.
 pub const BPF_TAX: u8 = 0x00;
@@ -93,10 +108,16 @@ pub(super) const BPF_PSEUDO_MAP_VALUE: u8 = 2;
 /// The mode of [`Helper::SkbAdjustRoom`] that adds or removes bytes after the Ethernet header.
 pub const BPF_ADJ_ROOM_MAC: i32 = 1;
 
+// Flags of `SkbStoreBytes` and `L4CsumReplace`.
+pub const BPF_F_RECOMPUTE_CSUM: i32 = 1;
+pub const BPF_F_PSEUDO_HDR: i32 = 1 << 4;
+pub const BPF_F_MARK_MANGLED_0: i32 = 1 << 5;
+
 // Results of programs.
 pub const TCX_NEXT: i32 = -1;
 pub const TCX_PASS: i32 = 0;
 pub const TCX_DROP: i32 = 2;
+pub const TCX_REDIRECT: i32 = 7;
 pub const XDP_PASS: i32 = 2;
 pub const XDP_FLAGS_SKB_MODE: u32 = 1 << 1;
 
@@ -129,7 +150,10 @@ pub const fn bpf_src(code: u8) -> u8 {
 #[derive(Debug, Clone, Copy)]
 pub enum Helper {
     MapLookupElem = 1,
+    KtimeGetNs = 5,
     SkbStoreBytes = 9,
+    L4CsumReplace = 11,
+    TailCall = 12,
     SkbVlanPush = 18,
     SkbVlanPop = 19,
     Redirect = 23,
@@ -144,10 +168,12 @@ pub enum Helper {
 /// Offsets in `struct __sk_buff`, the context of a tcx program.
 pub mod sk_buff {
     pub const LEN: i16 = 0;
+    pub const PKT_TYPE: i16 = 4;
     pub const PROTOCOL: i16 = 16;
     pub const VLAN_PRESENT: i16 = 20;
     pub const VLAN_TCI: i16 = 24;
     pub const PRIORITY: i16 = 32;
+    pub const GSO_SIZE: i16 = 176;
 }
 
 /// Offsets in `struct xdp_md`, the context of an XDP program.

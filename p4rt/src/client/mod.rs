@@ -177,7 +177,10 @@ impl Session {
         // Queue the claim before the stream opens: some switches send nothing, not even headers, before they have read
         // it.
         outbound.try_send(claim(&target, election_id)).map_err(|_| SessionError::Busy)?;
-        let open = client.stream_channel(tokio_stream::wrappers::ReceiverStream::new(requests));
+        // An empty message is that of `close`.
+        let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
+        let open =
+            client.stream_channel(tokio_stream::StreamExt::take_while(requests, |request| request.update.is_some()));
         let responses = tokio::time::timeout(target.call_timeout, open)
             .await
             .map_err(|_| target.timeout("StreamChannel", target.call_timeout))?
@@ -278,6 +281,12 @@ impl Session {
             self.send(claim(&self.shared.target, election_id)).await?;
         }
         self.verdict().await
+    }
+
+    /// Ends the stream for all clones, so that the switch accepts its election id from another session.
+    pub fn close(&self) {
+        let outbound = self.shared.outbound.clone();
+        tokio::spawn(async move { outbound.send(StreamMessageRequest::default()).await.is_ok() });
     }
 
     /// Sends a packet-out. Waits while the queue is full.

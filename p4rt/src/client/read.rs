@@ -31,6 +31,8 @@ pub struct EntityStream {
 impl EntityStream {
     /// The next message of the answer. `None` at its end. Each message has the timeout of a call.
     pub async fn next(&mut self) -> Result<Option<Vec<Entity>>, SessionError> {
+        // Buffered messages are always ready, and would keep the thread from the connection's packet-ins.
+        tokio::task::yield_now().await;
         let limit = self.session.shared.target.call_timeout;
         let response = self.session.answer("Read", limit, self.responses.message()).await?;
         Ok(response.map(|r| r.entities))

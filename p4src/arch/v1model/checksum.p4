@@ -15,12 +15,19 @@
 #define IPV4_CHECKSUM_WORDS(H) { H.version, H.ihl, H.dscp_ecn, H.total_len, H.identification, H.reserved, H.dont_fragment, \
     H.more_fragments, H.fragment_offset, H.ttl, H.protocol, H.src, H.dst }
 
+#define IPV6_ADDRESSES(H) H.src_high, H.src_low, H.dst_high, H.dst_low
+/* The pseudo header, and the header of ICMPv6. */
+#define ICMPV6_WORDS(HDR) IPV6_ADDRESSES(HDR.ipv6), HDR.ipv6.payload_len, 8w0, HDR.ipv6.next_header, HDR.icmp.type, HDR.icmp.code, \
+    HDR.icmp.rest
+
 control GatewayVerifyChecksum(inout headers_t hdr, inout metadata_t meta) {
     apply {
         /* With options, the checksum would include bytes that the parser has not extracted; such packets are dropped
          * anyway. */
         verify_checksum(hdr.ipv4.isValid() && hdr.ipv4.ihl == 5, IPV4_CHECKSUM_WORDS(hdr.ipv4), hdr.ipv4.checksum,
                         HashAlgorithm.csum16);
+        verify_checksum_with_payload(hdr.target.isValid() && !hdr.ipv4.isValid(),
+            { ICMPV6_WORDS(hdr), hdr.target.high, hdr.target.low }, hdr.icmp.checksum, HashAlgorithm.csum16);
     }
 }
 
@@ -94,7 +101,7 @@ control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
         update_checksum(meta.udp_changed,
             { meta.arch.delta.checksum, meta.arch.delta.src, meta.arch.delta.dst, meta.arch.delta.src_port, meta.arch.delta.dst_port,
               meta.arch.delta.len, meta.arch.delta.len, meta.arch.delta.shim, meta.arch.delta.origin_client, meta.arch.delta.origin_rest,
-              hdr.ipv4.src, hdr.ipv4.dst, hdr.udp.src_port, hdr.udp.dst_port, hdr.udp.len, hdr.udp.len,
+              meta.arch.delta.ipv6, hdr.ipv4.src, hdr.ipv4.dst, hdr.udp.src_port, hdr.udp.dst_port, hdr.udp.len, hdr.udp.len,
               hdr.shim.version, hdr.shim.kind, hdr.shim.flags },
             hdr.udp.checksum, HashAlgorithm.csum16);
 
@@ -108,11 +115,11 @@ control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
 
         update_checksum(meta.arch.udp_translated,
             { meta.arch.delta.checksum, meta.arch.delta.src, meta.arch.delta.dst, meta.arch.delta.src_port, meta.arch.delta.dst_port,
-              hdr.ipv4.src, hdr.ipv4.dst, hdr.udp.src_port, hdr.udp.dst_port },
+              meta.arch.delta.ipv6, hdr.ipv4.src, hdr.ipv4.dst, hdr.udp.src_port, hdr.udp.dst_port },
             hdr.udp.checksum, HashAlgorithm.csum16);
         update_checksum(meta.arch.tcp_translated,
             { meta.arch.delta.checksum, meta.arch.delta.src, meta.arch.delta.dst, meta.arch.delta.src_port, meta.arch.delta.dst_port,
-              hdr.ipv4.src, hdr.ipv4.dst, hdr.tcp.src_port, hdr.tcp.dst_port },
+              meta.arch.delta.ipv6, hdr.ipv4.src, hdr.ipv4.dst, hdr.tcp.src_port, hdr.tcp.dst_port },
             hdr.tcp.checksum, HashAlgorithm.csum16);
 
         /* The quoted IPv4 checksum compensates the changes of the quoted addresses, so only the ports affect the ICMP
@@ -124,8 +131,24 @@ control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
             { meta.arch.delta.checksum, meta.arch.delta.src_port, meta.arch.delta.dst_port, hdr.quoted.src_port, hdr.quoted.dst_port },
             hdr.icmp.checksum, HashAlgorithm.csum16);
 
+        /* IPv6 requires the checksum that IPv4 may omit. Fields of an invalid header do not count. */
+        update_checksum_with_payload(meta.arch.ipv6.sum == SUM_UDP,
+            { IPV6_ADDRESSES(hdr.ipv6), 8w0, IP_PROTOCOL_UDP, hdr.udp.len, hdr.udp.src_port, hdr.udp.dst_port, hdr.udp.len,
+              hdr.shim.version, hdr.shim.kind, hdr.shim.flags, hdr.shim.protocol, hdr.shim.provider },
+            hdr.udp.checksum, HashAlgorithm.csum16);
+        /* The quoted IPv4 header sums to zero. */
+        update_checksum_with_payload(meta.arch.ipv6.sum == SUM_ICMP,
+            { hdr.icmp.type, hdr.icmp.code, hdr.icmp.rest, hdr.quoted.src_port, hdr.quoted.dst_port },
+            hdr.icmp.checksum, HashAlgorithm.csum16);
+        update_checksum_with_payload(meta.arch.ipv6.sum == SUM_ICMPV6,
+            { ICMPV6_WORDS(hdr), hdr.quoted_ipv6.version, hdr.quoted_ipv6.dscp_ecn, hdr.quoted_ipv6.flow_label,
+              hdr.quoted_ipv6.payload_len, hdr.quoted_ipv6.next_header, hdr.quoted_ipv6.hop_limit,
+              IPV6_ADDRESSES(hdr.quoted_ipv6), hdr.quoted_ports.src_port, hdr.quoted_ports.dst_port },
+            hdr.icmp.checksum, HashAlgorithm.csum16);
+
         /* The checksum of the word 0 is 0xFFFF, as which a computed 0 is sent. */
-        update_checksum(hdr.udp.checksum == 0 && (meta.udp_changed || meta.arch.udp_translated || meta.stamp != Stamp.NONE), { 16w0 },
+        update_checksum(hdr.udp.checksum == 0 && (meta.udp_changed || meta.arch.udp_translated || meta.stamp != Stamp.NONE ||
+                                                  meta.arch.ipv6.sum == SUM_UDP), { 16w0 },
             hdr.udp.checksum, HashAlgorithm.csum16);
     }
 }

@@ -4,9 +4,9 @@
  *   cell index: number of the gateway's address (4 bits), TCP or UDP (1), port (16) ── address and port identify the flow to the member
  *     flow_client   the client's address and port, the group's port
  *     flow_group    the group's address
+ *     flow_ipv6_…   the address of an IPv6 client, whose stand-in is in flow_client
  *     flow_member   the member's address and port, the number of its group
- *     flow_until    UDP: unanswered packets (8 bits); state (8), expiry time (24), by a clock that wraps around every 203 days;
- *                   0: never used
+ *     flow_until    UDP: unanswered packets, TCP: second chance (8 bits); state (8), expiry time (24); 0: unused
  *
  *   state:  closing (TCP) │ half-open │ number of the copy (2) │ ended │ TCP: reset │ member's FIN │ client's FIN
  *                                                                      │ UDP: talks
@@ -23,6 +23,8 @@
  *
  * A flow keeps its member while that is in its group. If the member has joined at another gateway, the cell contains that
  * gateway's address instead, and no port is needed. A packet's accesses to a cell are atomic.
+ *
+ * The clock wraps around every 203 days. Long before that, a packet of the controller sweeps each set of expired flows.
  *
  * Later fragments use the flow of their datagram's first one (fragments.p4), and neither begin nor change a flow.
  */
@@ -58,8 +60,12 @@ const bit<24> HALF_OPEN_AGE = 5;
 /* Time since the expiry of a UDP flow in which the member may still send to its client, as a remaining lifetime below zero:
  * 256 ticks, 4 1/2 minutes. */
 const bit<24> LATE_ANSWERS = 0xFFFF00;
+/* The same after which a sweep clears a cell: 19 hours. */
+const bit<24> SWEPT = 0xFF0000;
 
 /* States in flow_until. */
+const bit<40> SECOND_CHANCE = 0x100000000;
+const bit<40> BOTH_FINS = 0x03000000;
 const bit<40> HALF_OPEN = 0x40000000;
 const bit<40> ENDED = 0x08000000;
 /* UDP: the member has sent more packets than the client, or far fewer, so the flow is not a series of questions and
@@ -98,6 +104,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     FlowSet() second_set;
     SelectMember() select_member;
     WatchMember() watch_member;
+    ReturnToGateway() return_to_gateway;
 
     @name(".flow_client")
     @id(REGISTER_FLOW_CLIENT)
@@ -111,6 +118,10 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     @name(".flow_until")
     @id(REGISTER_FLOW_UNTIL)
     register<bit<40>, bit<32>>(FLOW_CELLS) flow_until;
+    @name(".flow_ipv6_high") @id(REGISTER_FLOW_IPV6_HIGH)
+    register<bit<64>, bit<32>>(FLOW_CELLS) flow_ipv6_high;
+    @name(".flow_ipv6_low") @id(REGISTER_FLOW_IPV6_LOW)
+    register<bit<64>, bit<32>>(FLOW_CELLS) flow_ipv6_low;
 
     @name(".member_counter")
     @id(COUNTER_MEMBER)
@@ -155,6 +166,8 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     bool there;
     bool keep;
     bool begins;
+    /* The packet goes back to the gateway that has tried this one. */
+    bool returns;
     /* All possible cells are in use. This only matters to the gateway that translates addresses. */
     bool full;
 
@@ -188,6 +201,13 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 (left & same_member & ONES_IF(until & ENDED == 0 && left >= LATE_ANSWERS))) ++ (first_slot + N); \
         best = best - (best |-| rank);
         EACH(RANK)
+    }
+
+    @hidden
+    action sweep() {
+#define SWEEP(N) cell = set + N; flow_until.read(until, cell); left = until[23:0] - now; \
+        flow_until.write(cell, until & (40w0 - (39w0 ++ (bit<1>)(left <= FLOW_TCP + 1 || left >= SWEPT))));
+        EACH(SWEEP)
     }
 
     @name(".known_member")
@@ -237,6 +257,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         full = false;
         copy = 0;
         until = 0;
+        to = 0;
         known = false;
         from_client = meta.path == Path.GROUP;
         if (meta.protocol == IP_PROTOCOL_TCP) {
@@ -248,6 +269,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         }
         begins = hdr.tcp.isValid() && hdr.tcp.flags & (TCP_SYN | TCP_ACK) == TCP_SYN;
         if (from_client) {
+            returns = false;
             client = address ++ meta.src_port ++ meta.dst_port;
             if (meta.arch.copy != 0) {
                 copy = meta.arch.copy[1:0] - 1;
@@ -271,8 +293,14 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
             if (slot != NO_SLOT) {
                 flow_until.read(until, cell);
                 left = until[23:0] - now;
-                /* A client that uses its port again after the end of a connection begins a new flow in the same cell. */
-                known = (until != 0 && left <= FLOW_TCP && !(begins && until & ENDED != 0)) || hdr.quoted.isValid();
+                known = until != 0 && left <= FLOW_TCP;
+                /* A client that uses its port again after the end of a connection begins a new flow in the same cell. It may
+                 * have sent its SYN to another gateway. */
+                if (until & ENDED != 0 && (begins || (until & BOTH_FINS == BOTH_FINS && left < FLOW_CLOSING - TCP_ENDED_AGE))) {
+                    known = false;
+                }
+                known = known || hdr.quoted.isValid();
+                flow_member.read(to, cell);
             } else if (hdr.quoted.isValid()) {
                 meta.drop_reason = DropReason.UNKNOWN_FLOW;
                 if (!meta.arch.from_proxy) {
@@ -280,18 +308,39 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                     meta.punt_reason = PuntReason.TOO_BIG;
                 }
             }
+            if (meta.arch.mark != 0) {
+                /* A returned segment is that of a client here. Earlier ones may have moved the cell on. */
+                meta.arch.from_proxy = IS_TRY(meta.arch.mark);
+                if (meta.arch.mark == MARK_QUERY || (known && to[63:32] == meta.arch.peer && until & SECOND_CHANCE != 0)) {
+                    known = false;
+                }
+            }
             if (known) {
-                flow_member.read(to, cell);
                 meta.dst = to[63:32];
                 meta.new_dst_port = to[31:16];
                 meta.arch.group = to[15:0];
+                if (meta.arch.ipv6.enters) {
+                    /* Another client may have the same stand-in and port. */
+                    flow_ipv6_high.read(client0, cell);
+                    flow_ipv6_low.read(client1, cell);
+                    if (client0 != meta.arch.ipv6.client_high || client1 != meta.arch.ipv6.client_low) {
+                        meta.drop_reason = DropReason.FLOWS_FULL;
+                    }
+                }
             } else if (hdr.ipv4.fragment_offset != 0) {
                 /* The first fragment was dropped. */
                 meta.drop_reason = DropReason.FRAGMENT;
+            } else if (IS_TRY(meta.arch.mark) && meta.arch.mark != MARK_QUERY) {
+                returns = true;
             } else if (meta.drop_reason == DropReason.NONE) {
                 until = 0;
                 select_member.apply(hdr, meta);
-                if (slot == NO_SLOT) {
+                if (meta.arch.mark == MARK_QUERY) {
+                    returns = meta.drop_reason == DropReason.NONE && meta.arch.way != Way.PROXY;
+                    if (!returns) {
+                        meta.drop_reason = DropReason.NO_SERVICE;
+                    }
+                } else if (slot == NO_SLOT) {
                     replaceable = FLOW_ASKED - UDP_ENDED_AGE + 1;
                     if (is_tcp == 1) {
                         replaceable = FLOW_CLOSING - TCP_ENDED_AGE + 1;
@@ -319,16 +368,18 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                     cell = set + (29w0 ++ best[2:0]);
                 }
             }
-            if (meta.drop_reason == DropReason.NONE) {
+            if (meta.drop_reason == DropReason.NONE && !returns) {
                 there = false;
                 member.apply();
-                if (known && !there) {
+                if (known && (!there || (begins && meta.arch.from_proxy && meta.arch.way == Way.PROXY))) {
                     if (hdr.quoted.isValid()) {
                         meta.drop_reason = DropReason.UNKNOWN_FLOW;
                     } else if (hdr.ipv4.fragment_offset != 0) {
                         meta.drop_reason = DropReason.FRAGMENT;
                     } else {
-                        /* The member has left: the packet starts a new flow, and later ones of the member are refused. */
+                        /* The member has left, or the client has moved to another gateway. The packet starts a new flow, and
+                         * later ones of the member are refused. */
+                        meta.arch.way = Way.TRANSLATED;
                         flow_until.write(cell, 0);
                         meta.path = Path.LAN;
                         meta.arch.again = true;
@@ -339,6 +390,10 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                         flow_client.write(cell, client);
                         flow_group.write(cell, hdr.ipv4.dst);
                         flow_member.write(cell, meta.dst ++ meta.new_dst_port ++ meta.arch.group);
+                        if (meta.arch.ipv6.enters) {
+                            flow_ipv6_high.write(cell, meta.arch.ipv6.client_high);
+                            flow_ipv6_low.write(cell, meta.arch.ipv6.client_low);
+                        }
                     }
                     /* A SYN neither extends nor ends an existing flow, unless the client has sent a FIN. */
                     keep = !full && !(begins && known && until[24:24] == 0);
@@ -352,21 +407,34 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 } else {
                     meta.growth = GROWTH_PROXY;
                     if (meta.arch.from_proxy && meta.arch.way == Way.PROXY) {
-                        /* The last member here has just left, and a packet must not be tunnelled twice. */
-                        meta.drop_reason = DropReason.NO_SERVICE;
+                        /* The flow's member is not here, and the packet must not go to a third gateway. */
                         keep = false;
+                        returns = IS_TRY(meta.arch.mark);
+                        if (!returns) {
+                            meta.drop_reason = DropReason.NO_SERVICE;
+                        }
+                    } else if (until & SECOND_CHANCE != 0 && IS_MID_CONNECTION(hdr)) {
+                        meta.arch.new_mark = meta.arch.mark + 1;
                     }
                 }
             }
+            if (returns) {
+                return_to_gateway.apply(meta);
+            }
+        } else if (meta.role == ROLE_CPU) {
+            set = 11w0 ++ meta.arch.flow_number ++ is_tcp ++ meta.dst_port[15:3] ++ 3w0;
+            sweep();
+            meta.punt_reason = PuntReason.CONTROL;
         } else {
             /* From the member, or an error about a packet that the gateway has sent to it. */
             cell = 11w0 ++ meta.arch.flow_number ++ is_tcp ++ meta.dst_port;
             flow_until.read(until, cell);
             flow_member.read(to, cell);
-            if (until == 0 || to[63:16] != address ++ meta.src_port) {
+            flow_client.read(client, cell);
+            /* In a range of ports, the member answers from the one that the client has used. */
+            if (until == 0 || to[63:32] != address || (meta.src_port != to[31:16] && meta.src_port != client[15:0])) {
                 meta.drop_reason = DropReason.UNKNOWN_FLOW;
             } else {
-                flow_client.read(client, cell);
                 flow_group.read(meta.new_src, cell);
                 meta.path = Path.GROUP;
                 meta.dst = client[63:32];
@@ -374,6 +442,10 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 meta.new_src_port = client[15:0];
                 known = true;
                 copy = until[29:28];
+                if (IS_STAND_IN(meta.dst)) {
+                    flow_ipv6_high.read(meta.arch.ipv6.client_high, cell);
+                    flow_ipv6_low.read(meta.arch.ipv6.client_low, cell);
+                }
                 /* Members also answer packets with forged sources. So they extend a flow only with the end of a connection
                  * and, by UDP, with answers to questions. */
                 if (hdr.tcp.isValid()) {
@@ -385,9 +457,13 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         }
         /* One call: p4c makes a list for each `digest`, and BMv2 acknowledges only one list of a name. */
         if ((from_client && keep && meta.arch.way != Way.PROXY) || (!from_client && known)) {
-            watch_member.apply(meta, from_client ? meta.dst ++ meta.new_dst_port : address ++ meta.src_port, from_client,
+            watch_member.apply(hdr, meta, from_client ? meta.dst ++ meta.new_dst_port : address ++ meta.src_port, from_client,
                                IS_UNDELIVERABLE(hdr) || (hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST != 0 && until & HALF_OPEN != 0));
         }
+        if (from_client && meta.arch.group_port != meta.dst_port) {
+            meta.new_dst_port = meta.dst_port;
+        }
+
         if (keep) {
             closing = 0;
             ended = 0;
@@ -421,7 +497,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 if (reset == 1 || fins == 3 || (fins != 0 && meta.arch.way != Way.TRANSLATED)) {
                     ended = 1;
                 }
-                until = 13w0 ++ reset ++ fins ++ 24w0;
+                until = 7w0 ++ meta.arch.new_mark[0:0] ++ 5w0 ++ reset ++ fins ++ 24w0;
             } else {
                 unanswered = until[39:32];
                 talks = until[26:26];

@@ -6,7 +6,11 @@
 /* The parser has the states of group_states.p4, which extract these headers. */
 #define WITH_FLOWS
 #define GROUP_STATES "../arch/v1model/group_states.p4"
-#define ARCH_HEADERS tcp_h tcp; mss_h mss; quoted_h quoted; ipv4_h inner;
+#define ARCH_HEADERS tcp_h tcp; mss_h mss; quoted_h quoted; ipv4_h inner; ipv6_h ipv6; fragment_h fragment; target_h target; \
+    mac_option_h mac_option; ipv6_h quoted_ipv6; fragment_h quoted_fragment; ports_h quoted_ports;
+
+/* The program has the stages of ipv6/. */
+#define WITH_IPV6
 
 #define NEGATIVE(LENGTH) (LENGTH[31:31] == 1)
 

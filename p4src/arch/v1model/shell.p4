@@ -16,15 +16,23 @@
 #include "objects.p4"
 #include "checksum.p4"
 #include "packet_io.p4"
+#include "second_chance.p4"
 #include "../../select_member.p4"
 #include "fragments.p4"
 #include "suspicions.p4"
+#include "filters.p4"
 #include "flows.p4"
 #include "../../group.p4"
 
 #include "../../gateway.p4"
 #include "decisions.p4"
 #include "verdict.p4"
+
+#include "ipv6/errors.p4"
+#include "ipv6/fragments.p4"
+#include "ipv6/tunnel_clients.p4"
+#include "ipv6/enter.p4"
+#include "ipv6/leave.p4"
 
 /* Headers are invalid until they are extracted; setting each to invalid, as p4c's warning suggests, would cost time for
  * every packet. */
@@ -69,8 +77,12 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
     CheckHop() check_hop;
     ReportSource() report_source;
     Verdict() verdict;
+    ProtocolFilter() protocol_filter;
     Group() group;
     Unreachable() unreachable;
+    EnterIpv6() enter_ipv6;
+    RouteIpv6() route_ipv6;
+    Ipv6Rewrite() ipv6_rewrite;
 
     apply {
         if (!meta.arch.again) {
@@ -93,10 +105,16 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
             if (meta.role != ROLE_CPU) {
                 source_guard.apply(hdr, meta);
             }
+        } else if (hdr.vlan.isValid() && hdr.ipv6.isValid()) {
+            meta.ether_type = ETHER_TYPE_IPV6;
+            meta.frame_len = meta.frame_len - VLAN_BYTES;
         }
         admit.apply(hdr, meta);
+        if (hdr.ipv6.isValid()) {
+            enter_ipv6.apply(hdr, meta);
+        }
 
-        if (meta.drop_reason == DropReason.NONE) {
+        if (meta.drop_reason == DropReason.NONE && !meta.arch.ipv6.leaves) {
             if (meta.path == Path.ACCESS) {
                 access_link.apply(hdr, meta);
                 if (meta.vlan_use == VLAN_PROVISIONED) {
@@ -120,9 +138,11 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
                     meta.drop_reason = DropReason.UNSUPPORTED_ETHERTYPE;
                 }
             } else if (meta.path == Path.TRANSIT || meta.path == Path.ARP) {
-                mark_undeliverable.apply(hdr, meta);
-                punt.apply(hdr, meta);
-                meta.punt_reason = meta.punt_rule;
+                if (!meta.arch.ipv6.enters) {
+                    mark_undeliverable.apply(hdr, meta);
+                    punt.apply(hdr, meta);
+                    meta.punt_reason = meta.punt_rule;
+                }
                 if (meta.path == Path.TRANSIT && meta.punt_reason == PuntReason.NONE) {
                     if (hdr.ipv4.isValid()) {
                         service.apply(hdr, meta);
@@ -131,6 +151,8 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
                         meta.drop_reason = meta.service_fault;
                         if (meta.service == SERVICE_NONE) {
                             group.apply(hdr, meta);
+                        } else if (meta.path == Path.TUNNEL && meta.role != ROLE_CPU) {
+                            protocol_filter.apply(hdr, meta);
                         }
                     } else {
                         meta.drop_reason = DropReason.UNSUPPORTED_ETHERTYPE;
@@ -162,6 +184,11 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
             } else if (meta.path == Path.REFLECT) {
                 probe.apply(hdr, meta);
             }
+            if (meta.drop_reason == DropReason.NONE &&
+                ((meta.arch.ipv6.enters && meta.path != Path.ARP && meta.path != Path.LAN) ||
+                 (IS_STAND_IN(meta.dst) && (meta.path == Path.GROUP || meta.path == Path.BACK) && !meta.to_metalink))) {
+                route_ipv6.apply(hdr, meta);
+            }
         }
         if (meta.drop_reason == DropReason.NONE && (meta.punt_reason == PuntReason.NONE || meta.path == Path.ARP) &&
             meta.path != Path.PACKET_OUT && meta.path != Path.LAN) {
@@ -171,6 +198,8 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
                 if (meta.drop_reason == DropReason.NONE) {
                     check_hop.apply(hdr, meta);
                 }
+            } else if (meta.arch.ipv6.leaves && meta.arch.ipv6.tunnel_src == 0) {
+                check_hop.apply(hdr, meta);
             } else {
                 route.apply(hdr, meta);
                 if (meta.path == Path.ARP || meta.drop_reason == DropReason.NO_SERVICE) {
@@ -187,6 +216,9 @@ control V1Ingress(inout headers_t hdr, inout metadata_t meta, inout standard_met
             }
         }
         verdict.apply(hdr, meta, intrinsic);
+        if (meta.arch.ipv6.enters || meta.arch.ipv6.leaves) {
+            ipv6_rewrite.apply(hdr, meta);
+        }
     }
 }
 
@@ -198,6 +230,9 @@ control V1Egress(inout headers_t hdr, inout metadata_t meta, inout standard_meta
             /* In this multicast group the egress ports are only numbers of copies. */
             meta.arch.copy = intrinsic.egress_port[7:0];
             meta.arch.again = true;
+            if (meta.arch.ipv6.leaves) {
+                meta.arch.piece = meta.arch.copy;
+            }
             /* Number 0 is the original, which would be copied again, without end. */
             if (meta.arch.copy == 0) {
                 mark_to_drop(intrinsic);

@@ -32,7 +32,7 @@ struct suspicion_t {
 }
 
 /* Follows the packets of a member's flows in both directions, and reports the member by a digest. */
-control WatchMember(in metadata_t meta, in bit<48> member, in bool from_client, in bool is_refusal) {
+control WatchMember(in headers_t hdr, in metadata_t meta, in bit<48> member, in bool from_client, in bool is_refusal) {
     /* The time of the first packet to the member since its last one, or since the last digest. 0: none. */
     @name(".member_asked")
     @id(REGISTER_MEMBER_ASKED)
@@ -46,7 +46,10 @@ control WatchMember(in metadata_t meta, in bit<48> member, in bool from_client, 
     apply {
         cell = 18w0 ++ (member[29:16] ^ (member[5:0] ++ member[13:6]));
         is_suspect = is_refusal;
-        if (from_client) {
+        if (hdr.tcp.isValid() && hdr.tcp.flags & TCP_SYN == 0) {
+            /* Only handshakes count, because a connection cannot move. So a stream changes no register here, and can take the
+             * embedded switch's kernel path. */
+        } else if (from_client) {
             now = meta.t_in[41:10] | 1;
             member_asked.read(asked, cell);
             is_suspect = asked != 0 && now - asked > MEMBER_SILENCE;

@@ -4,6 +4,7 @@
 #define DMUX_V1MODEL_TYPES_P4
 
 #include "../../include/way.p4"
+#include "ipv6/types.p4"
 
 /* The verdict writes the frame's egress port there. */
 typedef standard_metadata_t intrinsic_t;
@@ -28,6 +29,8 @@ struct checksum_delta_t {
     /* Origin header: plain when it was added, complemented when it was removed. */
     bit<32> origin_client;
     bit<32> origin_rest;
+    /* The same for the addresses of an IPv6 header. */
+    bit<48> ipv6;
 }
 
 /* Fields that a resubmitted packet keeps. */
@@ -44,6 +47,12 @@ struct arch_metadata_t {
     bit<9> ingress_port;
     @field_list(FIELDS_AGAIN)
     bit<48> t_in;
+    /* HEAD or TAIL of a packet that is split, and the multicast group that splits it (ipv6/fragments.p4). */
+    @field_list(FIELDS_AGAIN)
+    bit<8> piece;
+    @field_list(FIELDS_AGAIN)
+    bit<16> pieces;
+    ipv6_metadata_t ipv6;
     bit<16> bucket_mask;
     checksum_delta_t delta;
     /* Size of the ECMP group minus one. */
@@ -54,6 +63,12 @@ struct arch_metadata_t {
     bit<16> group;
     /* The packet came through another gateway's tunnel. */
     bool from_proxy;
+    /* That gateway, and the marks of its tunnel and of the one that the packet leaves in (second_chance.p4). */
+    bit<32> peer;
+    bit<8> mark;
+    bit<8> new_mark;
+    /* The port in the group's entries: the first, if it has a range. */
+    bit<16> group_port;
     /* Forwarding method to the member. */
     Way way;
     /* Source addresses of translated flows: the first, and the number of the last. For packets from a member: the

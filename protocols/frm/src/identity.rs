@@ -7,6 +7,8 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
+use crate::scope::covers;
+
 /// The IPv4 sources: the half of the reserved class E that lacks the broadcast address.
 pub const IPV4_SOURCES: (Ipv4Addr, u8) = (Ipv4Addr::new(240, 0, 0, 0), 5);
 /// The IPv6 sources: a unique local prefix (RFC 4193).
@@ -15,6 +17,11 @@ pub const IPV6_SOURCES: (Ipv6Addr, u8) = (Ipv6Addr::new(0xfd9c, 0x51e7, 0x0f43, 
 const WORK_BITS: u32 = 16;
 /// Start of all signed and hashed bytes, so that they mean nothing in other protocols.
 const CONTEXT: &[u8] = b"dmux frm host";
+
+/// Whether an address may be a host's source.
+pub fn is_source(address: IpAddr) -> bool {
+    covers((IPV4_SOURCES.0.into(), IPV4_SOURCES.1), address) || covers((IPV6_SOURCES.0.into(), IPV6_SOURCES.1), address)
+}
 
 /// The source addresses of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,8 @@ use dmux_wire::checksum::Sum;
 use crate::DropReason;
 use crate::ip::{self, HOP_BY_HOP, ICMPV6, IGMP, Packet};
 
+pub const ALL_SYSTEMS: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 1);
+pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const IGMP_QUERY: u8 = 0x11;
 const IGMPV1_REPORT: u8 = 0x12;
 const IGMPV2_REPORT: u8 = 0x16;
@@ -26,14 +28,20 @@ const ROBUSTNESS: u8 = 3;
 /// Interval of queries, in seconds.
 pub const QUERY_INTERVAL_S: u8 = 10;
 
-/// The types of group records (RFC 3376 §4.2.12). A host's current state and a change of its mode have the same effect,
-/// because it is alone on its link.
+/// The types of group records (RFC 3376 §4.2.12), and the reports of earlier versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
+    /// The current state, as the answer to a query.
+    IsInclude = 1,
+    IsExclude = 2,
+    /// A change of the mode.
     Include = 3,
     Exclude = 4,
     Allow = 5,
     Block = 6,
+    /// A report of IGMPv1, and one of IGMPv2 or MLDv1.
+    OldestJoin,
+    OlderJoin,
 }
 
 /// A group record of a report.
@@ -63,12 +71,11 @@ pub fn records(packet: &Packet<'_>) -> Result<Vec<Record>, DropReason> {
     let whole = |change, group: Option<IpAddr>| Some(vec![Record { change, group: group?, sources: Vec::new() }]);
     let records = match (packet.source, packet.payload) {
         _ if sum.bytes(packet.payload).finish() != 0 => None,
-        (IpAddr::V4(_), [IGMPV1_REPORT | IGMPV2_REPORT, _, _, _, rest @ ..]) => {
-            whole(Change::Exclude, first::<4>(rest))
-        }
+        (IpAddr::V4(_), [IGMPV1_REPORT, _, _, _, rest @ ..]) => whole(Change::OldestJoin, first::<4>(rest)),
+        (IpAddr::V4(_), [IGMPV2_REPORT, _, _, _, rest @ ..]) => whole(Change::OlderJoin, first::<4>(rest)),
         (IpAddr::V4(_), [IGMPV2_LEAVE, _, _, _, rest @ ..]) => whole(Change::Include, first::<4>(rest)),
         (IpAddr::V4(_), [IGMPV3_REPORT, _, _, _, _, _, rest @ ..]) => group_records::<4>(rest),
-        (IpAddr::V6(_), [MLDV1_REPORT, _, _, _, _, _, _, _, rest @ ..]) => whole(Change::Exclude, first::<16>(rest)),
+        (IpAddr::V6(_), [MLDV1_REPORT, _, _, _, _, _, _, _, rest @ ..]) => whole(Change::OlderJoin, first::<16>(rest)),
         (IpAddr::V6(_), [MLDV1_DONE, _, _, _, _, _, _, _, rest @ ..]) => whole(Change::Include, first::<16>(rest)),
         (IpAddr::V6(_), [MLDV2_REPORT, _, _, _, _, _, rest @ ..]) => group_records::<16>(rest),
         _ => None,
@@ -95,8 +102,10 @@ where
         let (addresses, after) = body.split_at_checked((1 + usize::from(u16::from_be_bytes([high, low]))) * N)?;
         rest = after.get(usize::from(auxiliary_words) * 4..)?;
         let change = match kind {
-            1 | 3 => Change::Include,
-            2 | 4 => Change::Exclude,
+            1 => Change::IsInclude,
+            2 => Change::IsExclude,
+            3 => Change::Include,
+            4 => Change::Exclude,
             5 => Change::Allow,
             6 => Change::Block,
             // Unknown types must be ignored.
@@ -108,20 +117,32 @@ where
     Some(records)
 }
 
-/// The general queries of IGMPv3 and of MLDv2.
+/// The general queries of IGMPv3 and of MLDv2, for a host's own kernel.
 pub fn queries() -> [Vec<u8>; 2] {
+    // Hosts accept the unspecified source whatever their `rp_filter`.
+    [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1).into()]
+        .map(|from| query(from, None, MAX_RESPONSE_MS))
+}
+
+/// A query for a group of the sender's family, or for all.
+pub fn query(from: IpAddr, group: Option<IpAddr>, response_ms: u16) -> Vec<u8> {
     let intervals = [ROBUSTNESS, QUERY_INTERVAL_S, 0, 0];
-    let igmp = [&[IGMP_QUERY, (MAX_RESPONSE_MS / 100) as u8, 0, 0][..], &[0; 4], &intervals].concat();
-    let igmp = with_checksum(Sum::default(), igmp);
-    let querier = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-    let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-    let mld = [&[MLD_QUERY, 0, 0, 0][..], &MAX_RESPONSE_MS.to_be_bytes(), &[0; 2 + 16], &intervals].concat();
-    let mld = with_checksum(Sum::default().pseudo_v6(querier, all_nodes, ICMPV6, mld.len() as u32), mld);
-    [
-        // Hosts accept the unspecified source whatever their `rp_filter`.
-        ip::ipv4(Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(224, 0, 0, 1), &ROUTER_ALERT, IGMP, &igmp),
-        ip::ipv6(querier, all_nodes, HOP_BY_HOP, &[&MLD_OPTIONS[..], &mld].concat()),
-    ]
+    match from {
+        IpAddr::V4(from) => {
+            let (group, to) =
+                if let Some(IpAddr::V4(group)) = group { (group, group) } else { (Ipv4Addr::UNSPECIFIED, ALL_SYSTEMS) };
+            let igmp = [&[IGMP_QUERY, (response_ms / 100) as u8, 0, 0][..], &group.octets(), &intervals].concat();
+            ip::ipv4(from, to, &ROUTER_ALERT, IGMP, &with_checksum(Sum::default(), igmp))
+        }
+        IpAddr::V6(from) => {
+            let (group, to) =
+                if let Some(IpAddr::V6(group)) = group { (group, group) } else { (Ipv6Addr::UNSPECIFIED, ALL_NODES) };
+            let mld =
+                [&[MLD_QUERY, 0, 0, 0][..], &response_ms.to_be_bytes(), &[0; 2], &group.octets(), &intervals].concat();
+            let mld = with_checksum(Sum::default().pseudo_v6(from, to, ICMPV6, mld.len() as u32), mld);
+            ip::ipv6(from, to, HOP_BY_HOP, &[&MLD_OPTIONS[..], &mld].concat())
+        }
+    }
 }
 
 /// An IGMPv3 report with one record, for simulations and benchmarks.

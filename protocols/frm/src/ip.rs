@@ -10,6 +10,9 @@ pub const HOP_BY_HOP: u8 = 0;
 pub const IGMP: u8 = 2;
 pub const ICMPV6: u8 = 58;
 const UDP: u8 = 17;
+const FRAGMENT: u8 = 44;
+const FRAGMENT_LEN: usize = 8;
+const UDP_CHECKSUM: usize = 6;
 const IPV4_TTL: usize = 8;
 const IPV4_CHECKSUM: std::ops::Range<usize> = 10..12;
 const IPV6_HOP_LIMIT: usize = 7;
@@ -31,8 +34,21 @@ pub struct Packet<'a> {
 impl<'a> Packet<'a> {
     /// `None` unless the bytes are exactly one packet, of at most [`MTU`](crate::MTU) bytes.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
+        Self::parse_any(bytes).filter(|_| bytes.len() <= crate::MTU.into())
+    }
+
+    /// The packet in a frame of a LAN, which may be longer, and padded.
+    pub fn in_frame(bytes: &'a [u8]) -> Option<Self> {
+        let length = if bytes.first()? >> 4 == 4 {
+            usize::from(word(bytes, 2)?)
+        } else {
+            IPV6_LEN + usize::from(word(bytes, 4)?)
+        };
+        Self::parse_any(bytes.get(..length)?)
+    }
+
+    fn parse_any(bytes: &'a [u8]) -> Option<Self> {
         match bytes.first()? >> 4 {
-            _ if bytes.len() > crate::MTU.into() => None,
             4 => Self::parse_ipv4(bytes),
             6 => Self::parse_ipv6(bytes),
             _ => None,
@@ -61,6 +77,69 @@ impl<'a> Packet<'a> {
         let destination = (*addresses.last_chunk::<16>()?).into();
         let packet = Self { source, destination, ttl, protocol, payload, bytes, header_len: IPV6_LEN };
         (usize::from(u16::from_be_bytes([high, low])) == rest.len()).then_some(packet)
+    }
+
+    /// The identification, the offset in units of 8 bytes, whether more fragments follow, and the data. `None` unless it is UDP.
+    fn as_fragment(&self, next_id: u32) -> Option<(u32, u16, bool, &'a [u8])> {
+        match (self.source, self.protocol, self.payload) {
+            (IpAddr::V4(_), UDP, data) => {
+                let bits = word(self.bytes, 6)?;
+                let id = if bits & 0x3fff == 0 { next_id } else { word(self.bytes, 4)?.into() };
+                Some((id, bits & 0x1fff, bits & 0x2000 != 0, data))
+            }
+            (IpAddr::V6(_), UDP, data) => Some((next_id, 0, false, data)),
+            (IpAddr::V6(_), FRAGMENT, &[UDP, _, high, low, a, b, c, d, ref data @ ..]) => {
+                Some((u32::from_be_bytes([a, b, c, d]), u16::from_be_bytes([high, low]) >> 3, low & 1 != 0, data))
+            }
+            _ => None,
+        }
+    }
+
+    /// This UDP datagram or fragment from another source, in packets of at most `mtu` bytes. `next_id` is for new fragments.
+    pub fn translated(&self, source: IpAddr, ttl: u8, mtu: usize, next_id: u32) -> Option<Vec<Vec<u8>>> {
+        let (id, offset, has_more, data) = self.as_fragment(next_id)?;
+        let is_whole = offset == 0 && !has_more;
+        let mut data = data.to_vec();
+        if offset == 0
+            && let before @ 1.. = word(&data, UDP_CHECKSUM)?
+        {
+            let sum = Sum::default().bytes(&octets(source));
+            // A sender on a virtual LAN leaves the checksum of a whole datagram to its interface.
+            let sum = if is_whole {
+                sum.bytes(&octets(self.destination)).word(UDP.into()).word(data.len() as u16).bytes(&data)
+            } else {
+                sum.word(Sum::default().bytes(&octets(self.source)).finish())
+            };
+            let checksum = Some(sum.word(!before).finish()).filter(|checksum| *checksum != 0).unwrap_or(u16::MAX);
+            data[UDP_CHECKSUM..][..2].copy_from_slice(&checksum.to_be_bytes());
+        }
+
+        let fits = is_whole && self.header_len + data.len() <= mtu;
+        let parts = data.chunks(if fits { data.len() } else { (mtu - IPV6_LEN - FRAGMENT_LEN) / 8 * 8 });
+        let mut rest = data.len();
+        let packet = |part: &[u8]| {
+            let offset = Some(offset + ((data.len() - rest) / 8) as u16).filter(|offset| *offset <= 0x1fff)?;
+            rest -= part.len();
+            let more = u16::from(has_more || rest > 0);
+            let bytes = match (source, self.destination) {
+                (IpAddr::V4(from), IpAddr::V4(to)) => {
+                    let mut bytes = ipv4(from, to, &[], UDP, part);
+                    bytes[4..8].copy_from_slice([id as u16, more << 13 | offset].map(u16::to_be_bytes).as_flattened());
+                    set_checksum(&mut bytes[..IPV4_LEN]);
+                    bytes
+                }
+                (IpAddr::V6(from), IpAddr::V6(to)) if fits => ipv6(from, to, UDP, part),
+                (IpAddr::V6(from), IpAddr::V6(to)) => ipv6(
+                    from,
+                    to,
+                    FRAGMENT,
+                    &[&[UDP, 0][..], &(offset << 3 | more).to_be_bytes(), &id.to_be_bytes(), part].concat(),
+                ),
+                _ => return None,
+            };
+            Some(Packet::parse(&bytes)?.with_ttl(ttl))
+        };
+        parts.map(packet).collect()
     }
 
     /// A copy with another TTL.
@@ -106,4 +185,15 @@ fn set_checksum(header: &mut [u8]) {
     header[IPV4_CHECKSUM].fill(0);
     let checksum = Sum::default().bytes(header).finish();
     header[IPV4_CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
+}
+
+fn word(bytes: &[u8], at: usize) -> Option<u16> {
+    bytes.get(at..)?.first_chunk().copied().map(u16::from_be_bytes)
+}
+
+fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
 }

@@ -6,7 +6,8 @@
 //!                          └──────── message: packets, IGMP, MLD ──────────┘      mesh: routes, packets with trees
 //! ```
 //!
-//! Only `host::daemon` and the daemon of `dmux-overlay` know dmux, through `dmux-kit`. They and `host::device` have all IO.
+//! Only `host::daemon` and `dmux frm` know dmux, through `dmux-kit`. All IO is in
+//! `host::daemon`, `host::device` and `host::lan`.
 
 #![doc(hidden)]
 
@@ -16,6 +17,7 @@ pub mod igmp;
 pub mod ip;
 pub mod membership;
 pub mod message;
+mod querier;
 pub mod router;
 pub mod scope;
 pub mod simulation;

@@ -1,5 +1,5 @@
-//! The groups of one host, from its reports. The host is alone on its link, so each report is the whole truth, and a
-//! leave needs no query for other members (explicit tracking, RFC 3376 appendix A.2).
+//! The groups of one host, from its reports. The host is alone on its link, so a leave needs
+//! no query for other members (explicit tracking, RFC 3376 appendix A.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,8 +11,8 @@ use crate::igmp::{Change, Record};
 
 /// Maximum number of a host's groups and sources together.
 pub const MAX_ENTRIES: usize = 1024;
-/// Maximum number of sources of a group. They fit one report, so that no answer to a query is split.
-const MAX_SOURCES: usize = 64;
+/// Maximum number of sources of a group.
+pub const MAX_SOURCES: usize = 64;
 /// Number of consecutive queries that a group outlives without a report. Queries are counted, not seconds, so a host
 /// that was cut off for a while keeps its groups.
 const MAX_UNANSWERED: u8 = 6;
@@ -38,8 +38,13 @@ impl SourceFilter {
     fn after(&self, record: &Record) -> Self {
         let named = record.sources.iter().copied().collect();
         match (record.change, self.excludes) {
-            (Change::Include, _) => Self { excludes: false, sources: named },
-            (Change::Exclude, _) => Self { excludes: true, sources: named },
+            // A host splits a long list over several reports, so only a `Block` or its silence removes a source.
+            (Change::Include, false) if record.sources.is_empty() => Self::default(),
+            (Change::IsInclude | Change::Include, false) => Self { excludes: false, sources: &self.sources | &named },
+            (Change::IsInclude | Change::Include, true) => Self { excludes: false, sources: named },
+            (Change::IsExclude | Change::Exclude | Change::OlderJoin | Change::OldestJoin, _) => {
+                Self { excludes: true, sources: named }
+            }
             (Change::Allow, excludes @ false) | (Change::Block, excludes @ true) => {
                 Self { excludes, sources: &self.sources | &named }
             }
@@ -54,6 +59,8 @@ struct Group {
     /// Sequence number of its last report.
     sequence: u64,
     unanswered: u8,
+    /// The same for each included source that the last query has not confirmed.
+    unconfirmed: BTreeMap<IpAddr, u8>,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +80,14 @@ impl Membership {
             return Ok(None);
         }
         let before = known.map_or(&none, |group| &group.filter);
-        let filter = before.after(record);
+        let mut filter = before.after(record);
+        let mut unconfirmed =
+            known.filter(|_| !filter.excludes).map(|group| group.unconfirmed.clone()).unwrap_or_default();
+        unconfirmed.retain(|source, _| !record.sources.contains(source));
+        unconfirmed
+            .extract_if(.., |_, queries| *queries > MAX_UNANSWERED)
+            .for_each(|(source, _)| _ = filter.sources.remove(&source));
+
         let entries = self.entries - before.entries() + filter.entries();
         if filter.sources.len() > MAX_SOURCES || entries > MAX_ENTRIES.min(self.entries.saturating_add(room)) {
             return Err(DropReason::TooManyGroups);
@@ -83,7 +97,7 @@ impl Membership {
         if filter == none {
             self.groups.remove(&record.group);
         } else {
-            self.groups.insert(record.group, Group { filter, sequence, unanswered: 0 });
+            self.groups.insert(record.group, Group { filter, sequence, unanswered: 0, unconfirmed });
         }
         Ok(changed)
     }
@@ -92,6 +106,9 @@ impl Membership {
     pub fn queried(&mut self) -> Vec<IpAddr> {
         let is_expired = |_: &IpAddr, group: &mut Group| {
             group.unanswered += 1;
+            for source in group.filter.sources.iter().filter(|_| !group.filter.excludes) {
+                *group.unconfirmed.entry(*source).or_default() += 1;
+            }
             group.unanswered > MAX_UNANSWERED
         };
         let expired: Vec<_> = self.groups.extract_if(.., is_expired).collect();

@@ -23,6 +23,9 @@ const IPV6_FLAGS: [u16; 4] = [0x0, 0x1, 0x3, 0x7];
 pub struct Scope {
     /// Groups that are tunnelled whatever their scope and their TTL.
     pub named: Vec<IpAddr>,
+    /// Prefixes to which the other groups are limited, if there are any. Routers need not know them.
+    #[serde(skip)]
+    pub only: Vec<(IpAddr, u8)>,
 }
 
 impl Scope {
@@ -31,7 +34,8 @@ impl Scope {
             IpAddr::V4(group) => !has(IPV4_LINK_LOCAL, group) && !has(IPV4_LOCAL_SCOPE, group),
             IpAddr::V6(group) => ipv6_prefixes().any(|prefix| prefix == group.segments()[0]),
         };
-        group.is_multicast() && (is_wide || self.named.contains(&group))
+        let is_selected = self.only.is_empty() || self.only.iter().any(|prefix| covers(*prefix, group));
+        group.is_multicast() && (is_wide && is_selected || self.named.contains(&group))
     }
 
     pub fn check(&self, group: IpAddr) -> Result<(), DropReason> {
@@ -56,6 +60,14 @@ impl Scope {
             }
         }
         prefixes.extend(ipv6_prefixes().map(|first| (Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0).into(), 16)));
+        if !self.only.is_empty() {
+            let pairs =
+                prefixes.iter().flat_map(|wide| self.only.iter().flat_map(|only| [(*wide, *only), (*only, *wide)]));
+            prefixes = pairs
+                .filter(|(outer, inner)| outer.1 <= inner.1 && covers(*outer, inner.0))
+                .map(|(_, inner)| masked(inner))
+                .collect();
+        }
         prefixes.extend(self.named.iter().map(|group| (*group, if group.is_ipv4() { 32 } else { 128 })));
         prefixes
     }
@@ -67,6 +79,22 @@ pub fn is_link_local(group: IpAddr) -> bool {
         IpAddr::V4(group) => has(IPV4_LINK_LOCAL, group),
         IpAddr::V6(group) => group.segments()[0] & 0xf <= IPV6_LINK_LOCAL,
     }
+}
+
+/// A prefix without its host bits.
+fn masked((address, length): (IpAddr, u8)) -> (IpAddr, u8) {
+    match address {
+        IpAddr::V4(address) => {
+            (Ipv4Addr::from(address.to_bits() & !u32::MAX.unbounded_shr(length.into())).into(), length)
+        }
+        IpAddr::V6(address) => {
+            (Ipv6Addr::from(address.to_bits() & !u128::MAX.unbounded_shr(length.into())).into(), length)
+        }
+    }
+}
+
+pub fn covers(prefix: (IpAddr, u8), address: IpAddr) -> bool {
+    masked(prefix) == masked((address, prefix.1))
 }
 
 fn has((prefix, length): (Ipv4Addr, u8), address: Ipv4Addr) -> bool {
@@ -82,18 +110,13 @@ mod tests {
     use super::*;
 
     fn is_routed(scope: &Scope, group: IpAddr) -> bool {
-        scope.prefixes().into_iter().any(|(prefix, length)| match (prefix, group) {
-            (IpAddr::V4(prefix), IpAddr::V4(group)) => has((prefix, length), group),
-            (IpAddr::V6(prefix), IpAddr::V6(group)) => {
-                (prefix.to_bits() ^ group.to_bits()).leading_zeros() >= length.into()
-            }
-            _ => false,
-        })
+        scope.prefixes().into_iter().any(|prefix| covers(prefix, group))
     }
 
     #[test]
     fn local_groups_are_neither_routed_nor_tunnelled_unless_they_are_named() {
-        let scope = Scope { named: vec!["224.0.0.252".parse().unwrap(), "ff05::9".parse().unwrap()] };
+        let scope =
+            Scope { named: vec!["224.0.0.252".parse().unwrap(), "ff05::9".parse().unwrap()], ..Scope::default() };
         let wide = "224.0.1.0 224.0.0.252 232.1.1.1 239.254.255.255 ff0e::1 ff3e::8000:1 ff18::1 ff05::9";
         let local = "224.0.0.251 224.0.0.255 239.255.0.0 239.255.255.250 10.0.0.1 240.0.0.1 ff02::fb ff05::c fe0e::1";
         for (groups, expected) in [(wide, true), (local, false)] {

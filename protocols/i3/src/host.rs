@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use dmux_kit::host::{Event as PathEvent, Message};
+use dmux_overlay::pipe::Pipe;
 use dmux_overlay::socket::{MAX_DATAGRAM, bind, log_loss};
 use ed25519_dalek::SigningKey;
 use parking_lot::Mutex;
@@ -65,13 +66,20 @@ impl Host {
             loop {
                 // The error is an ICMP "port unreachable" while the client does not run.
                 let Ok(length) = socket.recv(&mut buffer).await else { continue };
-                match Message::parse(&buffer[..length]) {
-                    Some(Message::Packet(message)) => shared.receive(&message),
-                    Some(Message::Event(PathEvent::Connected | PathEvent::PathChanged)) => {
-                        shared.with(|client, _| client.path_changed())
-                    }
-                    _ => {}
-                }
+                shared.take(&buffer[..length]);
+            }
+        });
+        host
+    }
+
+    /// A host with a client in this process.
+    #[doc(hidden)]
+    pub fn piped(mut pipe: Pipe, key: SigningKey) -> Self {
+        let sender = pipe.sender.clone();
+        let (mut host, shared) = Self::over(key, move |message| drop(sender.try_send(message)));
+        host.tasks.spawn(async move {
+            loop {
+                shared.take(&pipe.receive().await);
             }
         });
         host
@@ -175,6 +183,17 @@ impl Shared {
             self.is_due_earlier.notify_one();
         }
         result
+    }
+
+    /// Handles a datagram of `dmux client`.
+    fn take(&self, datagram: &[u8]) {
+        match Message::parse(datagram) {
+            Some(Message::Packet(message)) => self.receive(&message),
+            Some(Message::Event(PathEvent::Connected | PathEvent::PathChanged)) => {
+                self.with(|client, _| client.path_changed())
+            }
+            _ => {}
+        }
     }
 
     pub fn receive(&self, message: &[u8]) {

@@ -7,7 +7,7 @@
 //!  Host ── dmux client ── gateway ── nearest server ── the identifier's server ── gateway ── dmux client ── Host
 //! ```
 //!
-//! Only `Host::connect` and the daemon of `dmux-overlay` know dmux, through `dmux-kit`.
+//! Only `Host::connect` and `dmux i3` know dmux, through `dmux-kit`.
 
 #[doc(hidden)]
 pub mod client;

@@ -116,6 +116,11 @@ class Router:
             some, rest = rest[:_MAX_COPIES], rest[_MAX_COPIES:]
             self._socket.sendto(_NO_PATH + bytes([len(some)]) + b"".join(some) + data, self._adaptor)
 
+    def report(self, problem: str, *, affects_clients: bool = False) -> None:
+        """Reports a problem for `dmux status`. Repeat this every second while it lasts."""
+        if self._adaptor:
+            self._socket.sendto(_NO_PATH + bytes([0, 1 + affects_clients]) + problem.encode(), self._adaptor)
+
     def receive(self, timeout: float | None = None) -> RouterMessage | None:
         """Waits for a packet or an event. Returns None after the timeout, in seconds."""
         end = None if timeout is None else time.monotonic() + timeout

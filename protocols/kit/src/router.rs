@@ -77,6 +77,36 @@ impl fmt::Debug for ReturnPath {
     }
 }
 
+/// A problem of a router's program, which the cluster's `dmux status` shows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// The cause and the remedy. The first 256 bytes are shown.
+    pub text: String,
+    /// The finding is critical, and not a warning.
+    pub affects_clients: bool,
+}
+
+impl Problem {
+    /// Time after which a problem has ended unless it is reported again.
+    pub const LIFETIME: Duration = Duration::from_secs(5);
+
+    pub fn new(text: impl Into<String>, affects_clients: bool) -> Self {
+        Self { text: text.into(), affects_clients }
+    }
+
+    /// The datagram for `dmux router`. To earlier releases it is a request for no copies.
+    pub fn datagram(&self) -> Vec<u8> {
+        [&NO_PATH[..], &[0, 1 + u8::from(self.affects_clients)], self.text.as_bytes()].concat()
+    }
+
+    /// The problem in such a datagram.
+    pub fn parse(datagram: &[u8]) -> Option<Self> {
+        let [0, severity @ (1 | 2), text @ ..] = datagram.strip_prefix(&NO_PATH)? else { return None };
+        Some(Self::new(String::from_utf8_lossy(text), *severity == 2))
+    }
+}
+
 /// Another registered router of the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -208,6 +238,11 @@ impl Router {
     pub fn send_to_all(&self, paths: &[ReturnPath], packet: &[u8]) -> io::Result<()> {
         let Some(adaptor) = self.adaptor else { return Ok(()) };
         copy_requests(paths, packet).try_for_each(|datagram| self.socket.send_to(&datagram, adaptor).map(drop))
+    }
+
+    /// Reports a problem. Repeat this every second while it lasts.
+    pub fn report(&self, problem: &Problem) -> io::Result<()> {
+        self.adaptor.map_or(Ok(()), |adaptor| self.socket.send_to(&problem.datagram(), adaptor).map(drop))
     }
 
     /// Waits for a packet or an event. Returns `None` after the timeout.

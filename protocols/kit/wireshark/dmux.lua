@@ -126,7 +126,11 @@ local function origin(bytes, is_metalink, item)
         tree:add(field.mli, bytes(1, 3))
         tree:add(field.gateway, bytes(4, 2))
     else
-        tree:add(field.client, bytes(0, 4))
+        local client = tree:add(field.client, bytes(0, 4))
+        -- 240.0.0.0/5
+        if bytes(0, 1):bitfield(0, 5) == 30 then
+            client:append_text(" (the stand-in of an IPv6 /64)")
+        end
         tree:add(field.port, bytes(4, 2))
         tree:add(field.service, bytes(6, 2))
     end

@@ -3,16 +3,19 @@
 //! | module | content |
 //! | --- | --- |
 //! | [`hosts`] | the hosts that have returned a cookie |
-//! | [`mesh`], `link` | sessions with the other certified routers |
-//! | [`daemon`], [`socket`] | a router on its sockets; all other modules are pure |
+//! | [`mesh`], `link`, `handshake` | sessions with the other certified routers |
+//! | [`daemon`] | the interface of a router |
+//! | [`pipe`], [`socket`] | the ways to `dmux router` and `dmux client`; all other modules are pure |
 
 #![doc(hidden)]
 
 pub mod daemon;
 pub mod encoding;
+mod handshake;
 pub mod hosts;
 mod link;
 pub mod mesh;
+pub mod pipe;
 pub mod socket;
 
 use std::collections::BTreeMap;

@@ -1,30 +1,21 @@
 //! The session with a neighbour: authenticated and encrypted datagrams, and updates that arrive in order.
 //!
 //! ```text
-//!  hello    0 │ own nonce (8) │ the neighbour's nonce, or 0 (8) │ HMAC-SHA256 (32)
-//!  sealed   1 │ counter (8)   │ frame                           │ ChaCha20-Poly1305 tag (16)
+//!  1 │ counter (8) │ frame │ tag (16)
 //! ```
-//!
-//! The secret is the Diffie-Hellman value of the keys in both routers' certificates, so only these two have it. Each
-//! session has new nonces, and with them new keys.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_mechanisms::ReplayWindow;
-use ed25519_dalek::{SigningKey, VerifyingKey};
-use ring::aead::{self, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce};
-use ring::{hkdf, hmac};
+use ed25519_dalek::SigningKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::{decode, encode};
+use crate::handshake::{Handshake, Keys, SEALED};
 
-const HELLO: u8 = 0;
-const SEALED: u8 = 1;
-const HELLO_LEN: usize = 1 + 8 + 8;
-const SEALED_HEADER_LEN: usize = 1 + 8;
 /// Intervals of silence after which a session ends.
 const HOLD_INTERVALS: u32 = 6;
 /// Time after which a link without a session is replaced.
@@ -70,7 +61,7 @@ pub enum Received<'a, Update> {
     Nothing,
     /// A hello, to be sent back.
     Answer(Vec<u8>),
-    /// The session has begun. The hello is to be sent back.
+    /// The session has begun. The datagram is to be sent back.
     Established(Vec<u8>),
     Updates(Vec<Update>),
     Packet(&'a [u8]),
@@ -79,10 +70,7 @@ pub enum Received<'a, Update> {
 #[derive(Debug)]
 pub struct Link<Update> {
     interval: Duration,
-    own: Ipv4Addr,
-    neighbour: Ipv4Addr,
-    secret: hkdf::Prk,
-    nonce: u64,
+    handshake: Handshake,
     session: Option<Session<Update>>,
     /// Time of the next hello or acknowledgement.
     send_at: Duration,
@@ -92,10 +80,7 @@ pub struct Link<Update> {
 
 #[derive(Debug)]
 struct Session<Update> {
-    /// The neighbour's nonce.
-    nonce: u64,
-    sealing: LessSafeKey,
-    opening: LessSafeKey,
+    keys: Keys,
     sent: u64,
     received: ReplayWindow,
     /// Sequence number of the next updates from the neighbour, and of the first unacknowledged ones to it.
@@ -115,16 +100,9 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         neighbour: (Ipv4Addr, &[u8; 32]),
         nonce: u64,
     ) -> Option<Self> {
-        let public_key = VerifyingKey::from_bytes(neighbour.1).ok().filter(|key| !key.is_weak())?;
-        let shared = public_key.to_montgomery().mul_clamped(own.1.to_scalar_bytes());
-        let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, format!("dmux {} link", protocol.name).as_bytes())
-            .extract(shared.as_bytes());
         Some(Self {
             interval: protocol.interval,
-            own: own.0,
-            neighbour: neighbour.0,
-            secret,
-            nonce,
+            handshake: Handshake::new(protocol.name, own, neighbour, nonce)?,
             session: None,
             send_at: now,
             received_at: now,
@@ -147,10 +125,14 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
     }
 
     pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a, Update>, Rejection> {
-        if datagram.first() == Some(&HELLO) {
-            return self.receive_hello(now, datagram).ok_or(Rejection::NotANeighbour);
+        let Some(session) = &mut self.session else {
+            return self.shake_hands(now, datagram).ok_or(Rejection::NotANeighbour);
+        };
+        if datagram.first() != Some(&SEALED) {
+            // The datagram may be a replay. If the neighbour has restarted, the session expires.
+            return Handshake::is_message(datagram).then_some(Received::Nothing).ok_or(Rejection::NotANeighbour);
         }
-        let session = self.session.as_mut().ok_or(Rejection::NotANeighbour)?;
+
         let (frame, packet) =
             decode(session.open(datagram).ok_or(Rejection::NotANeighbour)?).map_err(|_| Rejection::Malformed)?;
         self.received_at = now;
@@ -173,49 +155,26 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         })
     }
 
-    fn receive_hello(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static, Update>> {
-        let (hello, tag) = datagram.split_first_chunk::<HELLO_LEN>()?;
-        hmac::verify(&self.key(hmac::HMAC_SHA256, self.neighbour, [0; 2])?, hello, tag).ok()?;
-        let nonce = u64::from_be_bytes(*hello[1..].first_chunk()?);
-        let is_answer = u64::from_be_bytes(*hello.last_chunk()?) == self.nonce;
-        Some(match &self.session {
-            // The hello may be a replay. If the neighbour has restarted, the session expires.
-            Some(session) if is_answer || session.nonce != nonce => Received::Nothing,
-            None if is_answer => {
-                let key = |sender, nonces| self.key(&CHACHA20_POLY1305, sender, nonces).map(LessSafeKey::new);
-                self.session = Some(Session {
-                    nonce,
-                    sealing: key(self.own, [self.nonce, nonce])?,
-                    opening: key(self.neighbour, [nonce, self.nonce])?,
-                    sent: 0,
-                    received: ReplayWindow::default(),
-                    expected: 0,
-                    acknowledged: 0,
-                    unacknowledged: VecDeque::new(),
-                    round_at: None,
-                });
-                self.received_at = now;
-                Received::Established(self.hello(nonce)?)
-            }
-            _ => Received::Answer(self.hello(nonce)?),
-        })
+    fn shake_hands(&mut self, now: Duration, datagram: &[u8]) -> Option<Received<'static, Update>> {
+        let (answer, keys) = self.handshake.receive(now, datagram)?;
+        let Some(keys) = keys else { return Some(answer.map_or(Received::Nothing, Received::Answer)) };
+
+        self.received_at = now;
+        let session = self.session.insert(Session {
+            keys,
+            sent: 0,
+            received: ReplayWindow::default(),
+            expected: 0,
+            acknowledged: 0,
+            unacknowledged: VecDeque::new(),
+            round_at: None,
+        });
+        answer.or_else(|| session.seal(&Frame::<Update>::Ack(0), &[])).map(Received::Established)
     }
 
-    fn hello(&self, echoed: u64) -> Option<Vec<u8>> {
-        let hello = [&[HELLO][..], &self.nonce.to_be_bytes(), &echoed.to_be_bytes()].concat();
-        let tag = hmac::sign(&self.key(hmac::HMAC_SHA256, self.own, [0; 2])?, &hello);
-        Some([&hello, tag.as_ref()].concat())
-    }
-
-    /// The key of one direction, with the sender's nonce first.
-    fn key<A: hkdf::KeyType, K: for<'a> From<hkdf::Okm<'a, A>>>(
-        &self,
-        algorithm: A,
-        sender: Ipv4Addr,
-        nonces: [u64; 2],
-    ) -> Option<K> {
-        let nonces = nonces.map(u64::to_be_bytes);
-        self.secret.expand(&[&sender.octets(), nonces.as_flattened()], algorithm).ok().map(K::from)
+    /// Whether the session has the handshake of release 4118787.
+    pub fn lacks_forward_secrecy(&self) -> bool {
+        matches!(self.session, Some(Session { keys: Keys::Earlier { .. }, .. }))
     }
 
     /// The datagram with a packet. `None` without a session.
@@ -234,10 +193,11 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         let mut datagrams = Vec::new();
         if now >= self.send_at {
             self.send_at = now + self.interval;
-            datagrams.extend(match &mut self.session {
-                Some(session) => session.seal(&Frame::<Update>::Ack(session.expected), &[]),
-                None => self.hello(0).filter(|_| active),
-            });
+            match &mut self.session {
+                Some(session) => datagrams.extend(session.seal(&Frame::<Update>::Ack(session.expected), &[])),
+                None if active => datagrams.extend(self.handshake.calls().into_iter().flatten()),
+                None => {}
+            }
         }
         if let Some(session) = &mut self.session
             && session.round_due(self.interval, true).is_some_and(|due| now >= due)
@@ -266,32 +226,19 @@ impl<Update> Session<Update> {
 
     fn seal(&mut self, frame: &impl Serialize, packet: &[u8]) -> Option<Vec<u8>> {
         self.sent += 1;
-        let mut datagram = encode(&(SEALED, self.sent.to_be_bytes(), frame), packet);
-        let body = &mut datagram[SEALED_HEADER_LEN..];
-        let tag = self.sealing.seal_in_place_separate_tag(nonce(self.sent), Aad::empty(), body).ok()?;
-        datagram.extend_from_slice(tag.as_ref());
-        Some(datagram)
+        self.keys.seal(self.sent, &encode(frame, packet))
     }
 
     /// `None` if the datagram is forged or replayed.
     fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Option<&'a [u8]> {
-        let ([SEALED, counter @ ..], body) = datagram.split_first_chunk_mut::<SEALED_HEADER_LEN>()? else {
-            return None;
-        };
-        let counter = u64::from_be_bytes(*counter);
+        let (counter, body) = self.keys.open(datagram)?;
         if !self.received.is_new(counter) {
             return None;
         }
-        let body = self.opening.open_in_place(nonce(counter), Aad::empty(), body).ok()?;
+
         self.received.receive(counter);
         Some(body)
     }
-}
-
-fn nonce(counter: u64) -> Nonce {
-    let mut nonce = [0; aead::NONCE_LEN];
-    nonce[aead::NONCE_LEN - size_of::<u64>()..].copy_from_slice(&counter.to_be_bytes());
-    Nonce::assume_unique_for_key(nonce)
 }
 
 #[cfg(test)]
@@ -311,17 +258,46 @@ mod tests {
             .unwrap()
     }
 
-    /// Passes hellos back and forth. Returns those of `a`.
-    fn handshake(a: &mut Link, b: &mut Link) -> Vec<Vec<u8>> {
-        let mut hellos = a.poll(NOW, true, std::iter::empty());
-        let answer = |link: &mut Link, mut hello: Vec<u8>| match link.receive(NOW, &mut hello) {
-            Ok(Received::Answer(hello) | Received::Established(hello)) => Some(hello),
+    /// Passes the datagrams of a handshake that `a` begins, if their first bytes are allowed. Returns those of `a`.
+    fn exchange(a: &mut Link, b: &mut Link, allowed: &[u8]) -> Vec<Vec<u8>> {
+        let answer = |link: &mut Link, mut datagram: Vec<u8>| match allowed
+            .contains(&datagram[0])
+            .then(|| link.receive(NOW, &mut datagram))
+        {
+            Some(Ok(Received::Answer(answer) | Received::Established(answer))) => Some(answer),
             _ => None,
         };
-        while let Some(hello) = answer(b, hellos[hellos.len() - 1].clone()).and_then(|hello| answer(a, hello)) {
-            hellos.push(hello);
+        let mut sent = a.poll(NOW, true, std::iter::empty());
+        for n in 0.. {
+            let Some(datagram) = sent.get(n).cloned() else { break };
+            sent.extend(answer(b, datagram).and_then(|datagram| answer(a, datagram)));
         }
-        hellos
+        sent
+    }
+
+    fn handshake(a: &mut Link, b: &mut Link) -> Vec<Vec<u8>> {
+        exchange(a, b, &[0, 1, 2, 3])
+    }
+
+    #[test]
+    fn the_earlier_handshake_cannot_be_forced_on_two_routers_with_noise() {
+        for earlier in [None, Some(0), Some(1)] {
+            let mut links = [link(1, 1, 2, 10), link(2, 2, 1, 20)];
+            earlier.into_iter().for_each(|n| links[n].handshake.earlier.forget_noise());
+            let [a, b] = &mut links;
+            exchange(a, b, &[0, 1]);
+            assert_eq!([a.is_established(), b.lacks_forward_secrecy()], [earlier.is_some(); 2]);
+            assert!(a.seal_packet(&(), b"news").is_none_or(|mut sealed| b.receive(NOW, &mut sealed).is_ok()));
+        }
+    }
+
+    #[test]
+    fn the_keys_of_both_certificates_do_not_open_a_recorded_session() {
+        let mut a = link(1, 1, 2, 10);
+        let recorded = handshake(&mut a, &mut link(2, 2, 1, 20));
+        let mut thief = link(2, 2, 1, 20);
+        recorded.into_iter().for_each(|mut datagram| drop(thief.receive(NOW, &mut datagram)));
+        assert!(thief.receive(NOW, &mut a.seal_packet(&(), b"news").unwrap()).is_err());
     }
 
     #[test]
@@ -336,7 +312,8 @@ mod tests {
         let mut restarted = link(2, 2, 1, 21);
         let mut reflected = link(1, 1, 2, 20);
         for hello in hellos {
-            assert!(matches!(restarted.receive(NOW, &mut hello.clone()), Ok(Received::Answer(_))));
+            drop(restarted.receive(NOW, &mut hello.clone()));
+            assert!(!restarted.is_established());
             assert!(reflected.receive(NOW, &mut hello.clone()).is_err());
         }
     }

@@ -156,7 +156,9 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
             Received::Updates(received) => updates = received,
             Received::Answer(hello) => self.output.push((from, hello)),
             Received::Established(hello) => {
-                tracing::info!(neighbour = %from, "the session with a neighbour is established");
+                let forward_secrecy =
+                    self.neighbours.get(&from).is_some_and(|known| !known.link.lacks_forward_secrecy());
+                tracing::info!(neighbour = %from, forward_secrecy, "the session with a neighbour is established");
                 listener.changed(from, true);
                 self.output.push((from, hello));
             }
@@ -190,6 +192,15 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
     /// The neighbours with a session.
     pub fn established(&self) -> impl Iterator<Item = Ipv4Addr> {
         self.neighbours.iter().filter(|(_, neighbour)| neighbour.link.is_established()).map(|(address, _)| *address)
+    }
+
+    /// The wanted neighbours that are registered, and have no session.
+    pub fn unreachable(&self) -> Vec<Ipv4Addr> {
+        let is_registered =
+            |address: &Ipv4Addr| self.certified.get(address).is_some_and(|known| known.left_at.is_none());
+        let has_session =
+            |address: &Ipv4Addr| self.neighbours.get(address).is_some_and(|neighbour| neighbour.link.is_established());
+        self.wanted.iter().copied().filter(|address| is_registered(address) && !has_session(address)).collect()
     }
 
     /// Time of the next [`poll`](Self::poll).

@@ -23,6 +23,7 @@ use crate::member_runtime::MemberRuntime;
 use crate::member_server::{MemberServer, MountSlot, RaftListener, serve_on};
 use crate::members::Members;
 use crate::open::{begin_writing, open};
+use crate::replacement;
 use crate::request_handler::HandlerSlot;
 use crate::service::Service;
 use crate::simulated::Simulated;
@@ -158,6 +159,9 @@ impl<A: Application> Store<A> {
         let (identity, known) = (opened.identity, opened.peers);
         let peers = Peers::new(identity, engine.clone(), flusher.clone(), dialer, known, levels.clone());
         let peers = Arc::new(peers);
+        if let Some(by) = opened.replaced_by {
+            peers.replaced_by.get_or_init(|| by);
+        }
         peers.set_ready(has_history || !start::must_exchange_incarnations(&config.start, &peers));
         let pace = simulated.as_ref().map(|s| s.sync_time.clone());
         let (machine, shared) = StateMachine::new(engine.clone(), pace, initial, opened.snapshot, levels)
@@ -276,9 +280,13 @@ impl<A: Application> Store<A> {
                 )
             };
             tokio::select! {
-                ended = run_election_task(raft.clone(), remote.clone(), patience, member_by) => ended,
-                _ = upkeep => Ok(()),
+                biased;
+                () = replacement::detect(&raft, &remote, patience) => {}
+                ended = run_election_task(raft.clone(), remote.clone(), patience, member_by) => return ended,
+                _ = upkeep => return Ok(()),
             }
+            replacement::retire(&raft, &remote).await;
+            Ok(())
         };
         let task = async move {
             let mut failed = failure.subscribe();

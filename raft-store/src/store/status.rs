@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::Store;
 use crate::app::Application;
 use crate::error::StoreError;
+use crate::replacement::STOPPED_AFTER;
 use crate::status::{Contact, Role, Status};
 use crate::types::Metrics;
 use crate::{leadership, members};
@@ -117,6 +118,18 @@ impl<A: Application> Store<A> {
                 "not a member of a cluster with a leader after {within:?}: a first start needs every member up, any other a majority"
             ))),
         }
+    }
+
+    /// A node of the [new cluster](crate::StoppedNode::force_new_cluster) that has replaced this node's. This node then
+    /// keeps its copy of the state, and never has a quorum again.
+    pub fn replaced_by(&self) -> Option<u64> {
+        self.inner.remote.peers.replaced_by.get().copied()
+    }
+
+    /// The nodes of a cluster that this one has replaced, as far as they still run and call this node.
+    pub fn retired_nodes(&self) -> Vec<u64> {
+        let calls = self.inner.remote.peers.retired_calls.lock();
+        calls.iter().filter(|(_, at)| at.elapsed() < STOPPED_AFTER).map(|(id, _)| *id).collect()
     }
 
     /// The error that stopped this node, if any.

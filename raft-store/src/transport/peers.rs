@@ -1,10 +1,12 @@
 //! The other members: their incarnations, and channels to them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use dmux_tls::internal::IsRevoked;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::link::Link;
@@ -36,7 +38,7 @@ pub(crate) struct Peers {
     me: Identity,
     engine: Arc<dyn Engine>,
     flusher: Flusher,
-    dialer: Dialer,
+    pub(crate) dialer: Dialer,
     known: Mutex<BTreeMap<u64, u64>>,
     channels: Mutex<HashMap<String, Link>>,
     /// Connections for the application's calls, by member. Raft has connections of its own, because a service that
@@ -46,6 +48,10 @@ pub(crate) struct Peers {
     contacts: PeerActivity,
     /// False until a bootstrapping node has the incarnation of every other member. Until then it must not vote.
     ready: AtomicBool,
+    /// A node of the new cluster that has replaced this node's.
+    pub(crate) replaced_by: OnceLock<u64>,
+    /// The last call of each node of a cluster that this one has replaced.
+    pub(crate) retired_calls: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl Peers {
@@ -70,6 +76,8 @@ impl Peers {
             application_links: Mutex::default(),
             contacts: PeerActivity::new(),
             ready: AtomicBool::new(true),
+            replaced_by: OnceLock::new(),
+            retired_calls: Mutex::default(),
         }
     }
 
@@ -86,6 +94,13 @@ impl Peers {
         self.dialer.renew(tls);
         self.channels.lock().clear();
         self.application_links.lock().clear();
+    }
+
+    /// Ends the connections to members with such a certificate, and opens no new ones.
+    pub(crate) fn refuse_certificates(&self, is_revoked: &IsRevoked) {
+        let refused = self.dialer.servers.set_revoked(is_revoked);
+        self.channels.lock().retain(|addr, _| !refused.contains(addr));
+        self.application_links.lock().retain(|_, link| !refused.contains(&link.addr));
     }
 
     pub(crate) fn contacts(&self) -> &PeerActivity {
@@ -130,6 +145,9 @@ impl Peers {
     /// Checks the sender and the receiver of an incoming message, and records the sender.
     pub(crate) async fn check(&self, envelope: Option<Envelope>) -> Result<u64, Status> {
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("the envelope is missing"))?;
+        if self.is_retired(envelope.from) {
+            self.retired_calls.lock().insert(envelope.from, Instant::now());
+        }
         if envelope.to != self.me.node_id {
             return Err(Status::failed_precondition(format!(
                 "this is node {}, not node {}: is an address in the membership wrong?",
@@ -148,6 +166,18 @@ impl Peers {
         self.levels.note(envelope.from, envelope.level);
         self.contacts.heard(envelope.from);
         Ok(envelope.from)
+    }
+
+    /// Whether a node belongs to a cluster that this one has replaced.
+    pub(crate) fn is_retired(&self, id: u64) -> bool {
+        self.incarnation_of(id) == format::RETIRED
+    }
+
+    /// Records durably that a new cluster has replaced this node's.
+    pub(crate) async fn record_replacement(&self, by: u64) -> Result<(), EngineError> {
+        self.replaced_by.get_or_init(|| by);
+        self.engine.write(vec![Op::Put(format::KEY_REPLACED.to_vec(), format::encode(format::KEY_REPLACED, &by)?)])?;
+        self.flusher.durable().await
     }
 
     /// Checks that a caller is not a former member.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tls::TlsIdentity;
+use dmux_tls::internal::Servers;
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
 use tonic::Status;
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
 use super::address::check_addr;
 use super::link::{Link, Transport};
@@ -22,7 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates channels to members.
 pub(crate) struct Dialer {
-    tls: RwLock<Option<ClientTlsConfig>>,
+    tls: RwLock<Option<TlsConfig>>,
+    pub(crate) servers: Servers,
     /// The transport of a simulation, instead of TCP.
     wire: Option<Arc<dyn Transport>>,
     /// The runtime of the connections' tasks, whichever task connects.
@@ -31,21 +33,22 @@ pub(crate) struct Dialer {
 
 impl Dialer {
     pub(crate) fn new(tls: Option<&TlsConfig>, wire: Option<Arc<dyn Transport>>) -> Dialer {
-        let tls = RwLock::new(tls.map(client_tls));
-        Dialer { tls, wire, home: Handle::current() }
-    }
-
-    fn tls(&self) -> Option<ClientTlsConfig> {
-        self.tls.read().clone()
+        let tls = RwLock::new(tls.cloned());
+        Dialer { tls, servers: Servers::default(), wire, home: Handle::current() }
     }
 
     pub(crate) fn has_tls(&self) -> bool {
         self.tls.read().is_some()
     }
 
+    /// Records this node's certificates, because a NAT may not pass a call to its own address.
+    pub(crate) fn note_own(&self, addr: &str) {
+        self.tls.read().iter().for_each(|tls| self.servers.set_chain(addr, &tls.cert_pem));
+    }
+
     /// Replaces the certificates for future connections.
     pub(crate) fn renew(&self, tls: &TlsConfig) {
-        *self.tls.write() = Some(client_tls(tls));
+        *self.tls.write() = Some(tls.clone());
     }
 
     /// A channel to `addr`. It connects at the first call, and reconnects after a failure.
@@ -60,8 +63,14 @@ impl Dialer {
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        let endpoint = match self.tls() {
-            Some(tls) => endpoint.tls_config(tls).map_err(|e| StoreError::Tls(chain(&e)))?,
+        let endpoint = match &*self.tls.read() {
+            Some(tls) => {
+                let verifier = self
+                    .servers
+                    .verifier(addr, &tls.server_name, &tls.ca_pem)
+                    .map_err(|e| StoreError::Tls(chain(&e)))?;
+                endpoint.tls_config_with_verifier(client_tls(tls), verifier).map_err(|e| StoreError::Tls(chain(&e)))?
+            }
             None => endpoint,
         };
         let _home = self.home.enter();
@@ -85,7 +94,6 @@ fn tcp() -> HttpConnector {
 
 fn client_tls(tls: &TlsConfig) -> ClientTlsConfig {
     ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(&tls.ca_pem))
         .identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem))
         .domain_name(tls.server_name.clone())
         // A handshake needs a timeout, because the kernel accepts connections for a hanging process.

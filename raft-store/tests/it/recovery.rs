@@ -51,6 +51,7 @@ async fn a_survivor_becomes_a_new_cluster_that_the_old_nodes_cannot_enter() {
         let mut cluster = survivor(snapshots).await;
         cluster.stop(1).await;
         StoppedNode::open(&cluster.path(1)).unwrap().force_new_cluster(&cluster.members[&1]).unwrap();
+        StoppedNode::open(&cluster.path(1)).unwrap().mark_restored(Kv::default()).unwrap();
         cluster.restart(1).await;
         let new = cluster.nodes[&1].clone();
         new.propose(put("new", ""), SOON).await.unwrap();
@@ -64,12 +65,29 @@ async fn a_survivor_becomes_a_new_cluster_that_the_old_nodes_cannot_enter() {
         assert!(new.is_leader() && new.read(|kv| !kv.map.contains_key("stale")));
         assert!([2, 3].iter().all(|id| cluster.nodes[id].read(|kv| !kv.map.contains_key("new"))));
 
+        for id in [2, 3] {
+            cluster.nodes[&id].wait_for(SOON, |status| status.role == dmux_raft_store::Role::Stopped).await;
+            assert_eq!((cluster.nodes[&id].replaced_by(), cluster.nodes[&id].has_quorum()), (Some(1), false));
+        }
+        assert_eq!(new.retired_nodes(), [2, 3]);
+
         let join = Start::Join { seeds: vec![cluster.members[&1].clone()], replaces: Some(2) };
         let config = cluster.config(4, Listen::Bound(TcpListener::bind("127.0.0.1:0").unwrap()), join);
         let joined = Store::open(config, Kv::default()).await.unwrap();
         joined.wait_for(SOON, |status| status.voters.len() == 2).await.expect("node 4 has a vote");
         joined.linearizable(SOON).await.unwrap();
         assert_eq!(joined.read(|kv| kv.map.len()), KEYS + 1);
+
+        // An old node remembers its end, and can begin a cluster of its own.
+        for id in [1, 2, 3] {
+            cluster.stop(id).await;
+        }
+        cluster.restart(2).await;
+        assert_eq!(cluster.nodes[&2].replaced_by(), Some(1));
+        cluster.stop(2).await;
+        StoppedNode::open(&cluster.path(2)).unwrap().force_new_cluster(&cluster.members[&2]).unwrap();
+        cluster.restart(2).await;
+        cluster.nodes[&2].propose(put("again", ""), SOON).await.unwrap();
     }
 }
 

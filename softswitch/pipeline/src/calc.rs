@@ -158,7 +158,7 @@ impl InternetChecksum {
         self.constant
     }
 
-    fn new(inputs: &[Input]) -> Option<Self> {
+    pub(crate) fn new(inputs: &[Input]) -> Option<Self> {
         let mut fast =
             Self { valid: Vec::new(), terms: Box::default(), plain: Box::default(), constant: 0, odd: false };
         let (mut terms, mut plain) = (Vec::new(), Vec::new());

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use crate::{ActionCall, Dataplane, Program, TableIx, Worker};
 
+pub use crate::exec::kernel;
 pub use crate::exec::train::process_train;
 pub use crate::numbers::cut_number;
 pub use crate::prefetch::{CACHE_LINE, prefetch, prefetch_address};
@@ -47,4 +48,14 @@ pub fn initial_default_action(program: &Program, table: TableIx) -> Option<&Acti
 /// The priority of the frame that a worker is passing to `out`, whose released signature has no room for it.
 pub fn sent_priority(worker: &Worker) -> Arc<AtomicU8> {
     Arc::clone(&worker.sent_priority)
+}
+
+/// Lets packets of both data planes use the same cells of each unchanged register.
+pub fn share_registers(new: &mut Dataplane, old: &Dataplane) {
+    new.share_registers(old);
+}
+
+/// Whether `new` has the cells of this register of `old`.
+pub fn shares_register(new: &Dataplane, old: &Dataplane, register: usize) -> bool {
+    old.registers.get(register).is_some_and(|old| new.registers.iter().any(|new| Arc::ptr_eq(old, new)))
 }

@@ -78,6 +78,12 @@ pub struct ForwardingPipeline {
     pub(crate) carried: OnceLock<Arc<AllPortCounters>>,
 }
 
+impl AsRef<Dataplane> for ForwardingPipeline {
+    fn as_ref(&self) -> &Dataplane {
+        &self.dataplane
+    }
+}
+
 impl ForwardingPipeline {
     /// Compiles the program and matches it with the P4Info.
     ///

@@ -4,7 +4,8 @@
 //! with ids translated by name. The caller commits it only if everything fits, so packets never see a partial state.
 //! All state written by controllers (entries, default entries, members, groups, meters, multicast groups, clone
 //! sessions, digests, value sets) must fit, or nothing is changed. State written by packets (counters, registers) is
-//! copied where the new program has the same object. Changes by packets during the copy are lost.
+//! copied where the new program has the same object. Changes by packets during the copy are lost, except in registers of
+//! the same size and width: a switch gives both pipelines the same cells.
 
 use std::collections::HashMap;
 
@@ -17,6 +18,7 @@ use dmux_p4rt::p4::v1::update::Type;
 use super::config::ForwardingPipeline;
 use super::error::Refused;
 use super::{read, write};
+use crate::pipeline::internal::shares_register;
 
 /// Maximum entities copied at once, which limits the memory for the copy.
 const BATCH: usize = 1024;
@@ -41,8 +43,11 @@ pub(crate) fn copy_state(old: &ForwardingPipeline, new: &ForwardingPipeline) -> 
     // The copied entries replace the initial entries of the new program.
     clear_initial_entries(old, new)?;
     let mut copy = StateCopier { names, new, batch: Vec::new(), kept: Kept::default(), failure: None };
+    let registers = old.binding.registers.iter().filter(|r| !shares_register(&new.dataplane, &old.dataplane, r.ix));
+    let registers =
+        registers.map(|r| Entity::RegisterEntry(v1::RegisterEntry { register_id: r.id, ..Default::default() }));
     // In the order of references: members before groups, groups before entries.
-    for wildcard in wildcards() {
+    for wildcard in registers.chain(wildcards()) {
         let outcome = read::read(old, &v1::Entity { entity: Some(wildcard) }, &mut |entity| copy.take(entity));
         // An unsupported kind of entity has no state to copy.
         if let Err(refused) = outcome
@@ -70,14 +75,13 @@ pub(crate) fn copy_state(old: &ForwardingPipeline, new: &ForwardingPipeline) -> 
     }
 }
 
-/// Wildcard reads of all entities except for default entries.
+/// Wildcard reads of all entities except for default entries and registers.
 fn wildcards() -> Vec<Entity> {
     let replication =
         |r#type| Entity::PacketReplicationEngineEntry(v1::PacketReplicationEngineEntry { r#type: Some(r#type) });
     vec![
         Entity::CounterEntry(v1::CounterEntry::default()),
         Entity::MeterEntry(v1::MeterEntry::default()),
-        Entity::RegisterEntry(v1::RegisterEntry::default()),
         Entity::ValueSetEntry(v1::ValueSetEntry::default()),
         Entity::DigestEntry(v1::DigestEntry::default()),
         replication(Replication::MulticastGroupEntry(v1::MulticastGroupEntry::default())),
@@ -95,7 +99,7 @@ fn wildcards() -> Vec<Entity> {
 /// Calls `found` with all entities that may contain translated values, in the program's representation.
 pub(super) fn for_each_translated_entity(pipeline: &ForwardingPipeline, found: &mut dyn FnMut(v1::Entity)) {
     let defaults = Entity::TableEntry(v1::TableEntry { is_default_action: true, ..v1::TableEntry::default() });
-    for wildcard in wildcards().into_iter().chain([defaults]) {
+    for wildcard in wildcards().into_iter().chain([defaults, Entity::RegisterEntry(v1::RegisterEntry::default())]) {
         // An unsupported kind of entity has no values.
         let _ = read::read(pipeline, &v1::Entity { entity: Some(wildcard) }, found);
     }

@@ -83,6 +83,16 @@ impl Carrier {
         self.xdp = Some(xdp);
     }
 
+    /// Lets the kernel forward the busy flows of an AF_PACKET port.
+    pub(crate) fn open_kernel_path(&mut self, path: &Arc<crate::kernel_path::KernelPath>, port: PortId) {
+        let Some(socket) = self.kernel.sockets().first().filter(|_| self.xdp.is_none()) else { return };
+        let opened = bound_index(socket).and_then(|index| path.open(port, index, socket));
+        if let Err(error) = opened.and_then(|opened| self.kernel.set_path(opened)) {
+            let why = "it needs the modules sch_ingress and cls_bpf, and preference 1 of the ingress filters";
+            tracing::warn!(port, %error, "the port has no kernel path: {why}");
+        }
+    }
+
     /// Sets the open file of a TAP port.
     pub(super) fn set_tap(&mut self, file: Arc<File>) {
         self.tap = Some(file);
@@ -149,6 +159,9 @@ impl Carrier {
             Err(error) => !is_missing(&error) && !self.outlet.is_down(),
         };
         last.down.store(!is_up, Ordering::Relaxed);
+        if let Some(path) = &self.kernel.path {
+            path.set_longest_frame(if is_up { super::packet::ETHERNET_LEN + self.outlet.longest() } else { 0 });
+        }
         is_up
     }
 }

@@ -9,21 +9,30 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use super::fanout;
 use super::interface::interface_request;
+use crate::kernel_path::KernelPort;
 
 /// Maximum addresses of one interface in the filter, which compares packets with all of them.
 const MAX_ADDRESSES: usize = 256;
 
 /// The receiving sockets of an interface, and the addresses in their filters.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct LocalAddressFilter {
     sockets: Vec<OwnedFd>,
     addresses: Vec<Ipv4Addr>,
+    /// The kernel path, which has filters of its own.
+    pub(super) path: Option<KernelPort>,
 }
 
 impl LocalAddressFilter {
     /// For sockets that have no address filter yet.
     pub(super) fn new(sockets: Vec<OwnedFd>) -> Self {
-        Self { sockets, addresses: Vec::new() }
+        Self { sockets, addresses: Vec::new(), path: None }
+    }
+
+    pub(super) fn set_path(&mut self, path: KernelPort) -> io::Result<()> {
+        path.filter(&self.sockets, &self.addresses)?;
+        self.path = Some(path);
+        Ok(())
     }
 
     pub(super) fn sockets(&self) -> &[OwnedFd] {
@@ -44,7 +53,10 @@ impl LocalAddressFilter {
         let addresses = addresses(control, interface)?;
         let have_changed = addresses != self.addresses;
         if have_changed {
-            self.sockets.iter().try_for_each(|socket| fanout::accept_incoming(socket, &addresses))?;
+            match &self.path {
+                Some(path) => path.filter(&self.sockets, &addresses)?,
+                None => self.sockets.iter().try_for_each(|socket| fanout::accept_incoming(socket, &addresses))?,
+            }
             self.addresses = addresses;
         }
         Ok(have_changed)

@@ -78,6 +78,9 @@ pub trait Deliver {
         false
     }
 
+    /// Marks the next frame as the first of a packet, which may have several.
+    fn begin_packet(&mut self) {}
+
     /// Marks all frames delivered until the next call as already received, so that they share one timestamp. Without
     /// this call, each frame costs a clock reading.
     fn arrived(&mut self) {}

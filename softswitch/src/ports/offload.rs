@@ -31,6 +31,7 @@ pub(super) fn deliver_wire_frames(
     deliver: &mut dyn Deliver,
     losses: &mut RxErrors,
 ) -> usize {
+    deliver.begin_packet();
     wire_frames(bytes, tag, deliver).unwrap_or_else(|error| {
         losses.count_unusable(error);
         0

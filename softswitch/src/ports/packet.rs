@@ -37,6 +37,8 @@ const SEGMENTS_PER_FRAME: usize = 4;
 /// Length of an Ethernet header.
 pub(super) const ETHERNET_LEN: usize = 14;
 
+const _: () = assert!((SLOTS as u64) <= crate::pipeline::internal::kernel::MAX_PENDING);
+
 /// `PACKET_IGNORE_OUTGOING` of linux/if_packet.h. The libc crate does not have it for every target.
 const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
 const ON: libc::c_int = 1;

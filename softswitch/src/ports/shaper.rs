@@ -11,16 +11,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use dmux_kernel::bpf::shared::Words;
 use dmux_p4rt::port_shaping::{INTERFACE_SPEED, PortShaping};
 use parking_lot::Mutex;
 
 use crate::pipeline::MAX_PRIORITIES;
+use crate::pipeline::internal::kernel::port::{self, FRAME_OVERHEAD, LEAD, MIN_FRAME};
 
-/// Bytes of preamble, check sequence and gap, and the length to which Ethernet pads a frame.
-const FRAME_OVERHEAD: usize = 24;
-const MIN_FRAME: usize = 60;
-/// Lead of the lowest priority over the line, which bridges a worker's wake-up, and what each higher one adds.
-const LEAD: u64 = 2_000_000;
+/// What each higher priority adds to [`LEAD`].
 const LEAD_PER_PRIORITY: u64 = 250_000;
 /// How much of the line's idle time a late worker makes up for: no more than the queue behind the port surely holds.
 const CATCH_UP: u64 = 8_000_000;
@@ -55,15 +53,30 @@ struct Settings {
 }
 
 /// The line behind a port.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Line {
-    /// The rate in effect, bit/s. 0: none.
-    rate: AtomicU64,
-    free_at: AtomicU64,
+    /// The words of [`port`] from `first` on, which the kernel path may share.
+    words: Arc<Words>,
+    first: usize,
     settings: Mutex<Settings>,
 }
 
+impl Default for Line {
+    fn default() -> Self {
+        Self::among(Arc::new(Words::new(port::WORDS)), 0)
+    }
+}
+
 impl Line {
+    pub(crate) fn among(words: Arc<Words>, number: u16) -> Self {
+        Self { words, first: usize::from(number) * port::WORDS, settings: Mutex::default() }
+    }
+
+    #[inline]
+    fn word(&self, number: usize) -> &AtomicU64 {
+        &self.words[self.first + number]
+    }
+
     pub(crate) fn request(&self, rate: u64) {
         self.change(|settings| settings.requested = rate);
     }
@@ -86,8 +99,8 @@ impl Line {
             _ if settings.requested == INTERFACE_SPEED => 0,
             _ => settings.requested,
         };
-        if self.rate.swap(rate, Relaxed) != rate {
-            self.free_at.store(0, Relaxed);
+        if self.word(port::RATE).swap(rate, Relaxed) != rate {
+            self.word(port::FREE_AT).store(0, Relaxed);
             settings.interface_drops = None;
             settings.last_overflow = None;
         }
@@ -110,7 +123,7 @@ impl Line {
         let settings = self.settings.lock();
         let mut state = PortShaping::default();
         state.rate = settings.requested;
-        state.effective_rate = settings.egress_link.unwrap_or(self.rate.load(Relaxed));
+        state.effective_rate = settings.egress_link.unwrap_or(self.word(port::RATE).load(Relaxed));
         state.lacks_speed = settings.speed == Speed::Unknown;
         state.last_overflow_ms = settings.last_overflow.map(|at| at.elapsed().as_millis() as u64);
         state
@@ -118,14 +131,14 @@ impl Line {
 
     fn duration(&self, length: usize) -> u64 {
         let bits = 8 * (length.max(MIN_FRAME) + FRAME_OVERHEAD) as u64;
-        (bits * 1_000_000_000).checked_div(self.rate.load(Relaxed)).unwrap_or(0)
+        (bits * 1_000_000_000).checked_div(self.word(port::RATE).load(Relaxed)).unwrap_or(0)
     }
 
     /// Takes the line for some time, if it is free for this priority. The time may begin up to `catch_up` ago.
     fn take(&self, now: u64, priority: usize, duration: u64, catch_up: u64) -> bool {
         let earliest = now.saturating_sub(catch_up);
         let taken = |free_at: u64| (free_at <= now + lead(priority)).then(|| free_at.max(earliest) + duration);
-        self.free_at.fetch_update(Relaxed, Relaxed, taken).is_ok()
+        self.word(port::FREE_AT).fetch_update(Relaxed, Relaxed, taken).is_ok()
     }
 }
 
@@ -146,11 +159,13 @@ pub(crate) struct Shaper {
     queues: [Queue; MAX_PRIORITIES as usize],
     /// The highest priority with a frame.
     highest: Option<usize>,
+    /// Whether this shaper is counted in [`port::WAITING`].
+    is_waiting: bool,
 }
 
 impl Shaper {
     pub(crate) fn new(line: Arc<Line>) -> Self {
-        Self { line, queues: Default::default(), highest: None }
+        Self { line, queues: Default::default(), highest: None, is_waiting: false }
     }
 
     /// Whether a number of frames of this length may leave at once. If so, they count as sent.
@@ -160,7 +175,7 @@ impl Shaper {
         if self.highest >= Some(priority) {
             return false;
         }
-        if self.line.rate.load(Relaxed) == 0 {
+        if self.line.word(port::RATE).load(Relaxed) == 0 {
             return true;
         }
 
@@ -172,7 +187,7 @@ impl Shaper {
     pub(crate) fn push(&mut self, priority: u8, frame: &[u8]) -> bool {
         let priority = queue_of(priority);
         let ms = if priority == 0 { BEST_EFFORT_MS } else { PRIORITY_MS };
-        let limit = (self.line.rate.load(Relaxed) / 8_000 * ms).clamp(MIN_QUEUE_BYTES, MAX_QUEUE_BYTES);
+        let limit = (self.line.word(port::RATE).load(Relaxed) / 8_000 * ms).clamp(MIN_QUEUE_BYTES, MAX_QUEUE_BYTES);
         let queue = &mut self.queues[priority];
         // A fixed limit would let one sender lock the others out (RFC 2309, section 2).
         queue.dice = queue.dice.wrapping_add(DICE_STEP);
@@ -201,6 +216,15 @@ impl Shaper {
         Some(frame)
     }
 
+    /// Tells the kernel path whether frames wait here, after all others have been sent.
+    pub(crate) fn publish(&mut self) {
+        match (std::mem::replace(&mut self.is_waiting, self.highest.is_some()), self.is_waiting) {
+            (false, true) => _ = self.line.word(port::WAITING).fetch_add(1, Relaxed),
+            (true, false) => _ = self.line.word(port::WAITING).fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+
     /// A line that is idle while frames wait shows that the worker is late.
     fn catch_up(&self) -> u64 {
         self.highest.map_or(0, |_| CATCH_UP.min(self.line.duration(CATCH_UP_BYTES)))
@@ -209,7 +233,7 @@ impl Shaper {
     /// The time of the next [`pop`](Self::pop).
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         let lead = lead(self.highest?);
-        Some(self.line.free_at.load(Relaxed).saturating_sub(lead))
+        Some(self.line.word(port::FREE_AT).load(Relaxed).saturating_sub(lead))
     }
 }
 

@@ -15,6 +15,8 @@ use super::observer::Observer;
 use super::shaper::{Line, Shaper};
 use super::watchdog::Progress;
 use super::{PortId, RxErrors, Transmit, TxReport};
+use crate::kernel_path::KernelPath;
+use crate::pipeline::internal::kernel::PortTotals;
 
 /// Maximum time that a read of statistics waits for frames that are being sent. The limit is needed because a busy
 /// worker always has some.
@@ -55,21 +57,38 @@ impl AddAssign for PortStatistics {
 
 /// Counters of all ports, one set for each worker.
 #[derive(Debug, Default)]
-pub(crate) struct AllPortCounters(Mutex<BTreeMap<PortId, Vec<Arc<PortCounters>>>>);
+pub(crate) struct AllPortCounters {
+    workers: Mutex<BTreeMap<PortId, Vec<Arc<PortCounters>>>>,
+    /// Weak, because the kernel path has the pipeline, which has these counters.
+    kernel: std::sync::Weak<KernelPath>,
+}
 
 impl AllPortCounters {
-    pub(crate) fn ports(&self) -> MutexGuard<'_, BTreeMap<PortId, Vec<Arc<PortCounters>>>> {
-        self.0.lock()
+    pub(crate) fn with(kernel: Option<&Arc<KernelPath>>) -> Self {
+        Self { workers: Mutex::default(), kernel: kernel.map(Arc::downgrade).unwrap_or_default() }
     }
 
-    /// Statistics of each port, summed over workers.
+    pub(crate) fn ports(&self) -> MutexGuard<'_, BTreeMap<PortId, Vec<Arc<PortCounters>>>> {
+        self.workers.lock()
+    }
+
+    /// Statistics of each port, summed over workers and the kernel path.
     pub(crate) fn statistics(&self) -> BTreeMap<PortId, PortStatistics> {
-        let sum = |counters: &Vec<Arc<PortCounters>>| {
-            let mut sum = PortStatistics::default();
+        let kernel = self.kernel.upgrade().map(|path| path.collect()).unwrap_or_default();
+        let sum = |number, counters: &Vec<Arc<PortCounters>>| {
+            let PortTotals { received: [received_frames, received_bytes], sent: [sent_frames, sent_bytes] } =
+                kernel.get(&number).copied().unwrap_or_default();
+            let mut sum = PortStatistics {
+                received_frames,
+                received_bytes,
+                sent_frames,
+                sent_bytes,
+                ..PortStatistics::default()
+            };
             counters.iter().for_each(|worker| sum += worker.read());
             sum
         };
-        self.ports().iter().map(|(number, counters)| (*number, sum(counters))).collect()
+        self.ports().iter().map(|(number, counters)| (*number, sum(*number, counters))).collect()
     }
 
     /// For each port, received frames with invalid offload metadata.
@@ -273,6 +292,7 @@ impl TxPort {
             self.counters.sent(self.device.flush_counted());
             self.counters.sending.store(false, Ordering::Release);
         }
+        self.shaper.publish();
     }
 
     /// Continues on another device, and returns the previous one. Frames on the emulated link stay there.

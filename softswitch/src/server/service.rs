@@ -24,6 +24,7 @@ use super::control::{Control, role_name};
 use super::idle;
 use super::listener::{Connection, connections};
 use crate::entities::error::{Refused, batch_status};
+use crate::pipeline::internal::share_registers;
 
 /// The version of the specification that Capabilities reports.
 const API_VERSION: &str = "1.4.0";
@@ -135,6 +136,7 @@ impl P4Runtime for Service {
         let gate = Arc::clone(&self.0.gate).read_owned().await;
         let pipeline = self.0.pipeline()?;
         let filter = self.0.read_filter(&request.role)?;
+        self.0.shared.collect_from_kernel();
         Ok(Response::new(answer(pipeline, filter, request.entities, gate, room, Arc::clone(&self.0.waiting_bytes))))
     }
 
@@ -242,6 +244,7 @@ fn write(control: &Control, request: v1::WriteRequest) -> Result<(), Status> {
     let pipeline = control.pipeline()?;
     let atomicity = Atomicity::try_from(request.atomicity)
         .map_err(|_| Status::invalid_argument("the atomicity is not a value of P4Runtime"))?;
+    let _pause = control.shared.pause_kernel();
     let results = pipeline.write(&access, &request.updates, atomicity)?;
     control.updates.add_all(&results);
     batch_status("update", &results)
@@ -262,15 +265,15 @@ fn set_pipeline(
         let pipeline = control.shared.load(config)?;
         // Entries written before the commit may refer to ports, too.
         pipeline.dataplane.set_ports(control.shared.ports());
-        Ok::<_, Refused>(Arc::new(pipeline))
+        Ok::<_, Refused>(pipeline)
     };
     match action {
         Action::Verify => {
             verified()?;
         }
-        Action::VerifyAndSave => *saved() = Some(verified()?),
+        Action::VerifyAndSave => *saved() = Some(Arc::new(verified()?)),
         Action::VerifyAndCommit => {
-            let pipeline = verified()?;
+            let pipeline = Arc::new(verified()?);
             *saved() = None;
             control.shared.commit(pipeline);
         }
@@ -286,12 +289,14 @@ fn set_pipeline(
         Action::ReconcileAndCommit => {
             let adopted = control.shared.live.load_full().zip(config.as_ref());
             if !adopted.is_some_and(|(live, config)| live.adopt(config)) {
-                let pipeline = verified()?;
+                let mut pipeline = verified()?;
                 if let Some(live) = control.shared.live.load_full() {
+                    control.shared.collect_from_kernel();
+                    share_registers(&mut pipeline.dataplane, &live.dataplane);
                     let kept = pipeline.take_over(&live)?;
                     tracing::info!(entries = kept.entries, others = kept.others, "state carried over");
                 }
-                control.shared.commit(pipeline);
+                control.shared.commit(Arc::new(pipeline));
             }
             *saved() = None;
         }

@@ -21,6 +21,7 @@ use crate::entities::config::{Compile, ForwardingPipeline};
 use crate::entities::digest;
 use crate::entities::error::Refused;
 use crate::entities::role::Access;
+use crate::kernel_path::{KernelPath, Pause};
 use crate::pipeline::{EgressQueues, Target, WorkerStats};
 use crate::ports::tx::AllPortCounters;
 use crate::ports::wake::Waker;
@@ -93,6 +94,7 @@ pub(crate) struct Shared {
     /// The target options for programs.
     pub(crate) target: Target,
     compile: Compile,
+    pub(crate) kernel: Option<Arc<KernelPath>>,
     /// The packet tracer, if tracing is enabled.
     pub(crate) tracer: Option<Mutex<Tracer>>,
     /// One for each worker, by its index.
@@ -127,11 +129,19 @@ impl Shared {
         compile: Compile,
         trace: Option<TraceConfig>,
         workers: usize,
+        kernel_path: bool,
     ) -> io::Result<(Arc<Self>, Receiver<Vec<u8>>)> {
         let (injected, injected_out) = mpsc::sync_channel(INJECT_QUEUE);
         let wakers = (0..workers).map(|_| Waker::new().map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
+        let started = Instant::now();
+        let why = "it needs CAP_BPF and CAP_NET_ADMIN outside of a user namespace";
+        let kernel = kernel_path.then(|| KernelPath::new(|| started.elapsed().as_nanos() as u64));
+        let kernel = kernel
+            .and_then(|path| path.inspect_err(|error| tracing::info!(%error, "no kernel path: {why}")).ok())
+            .map(Arc::new);
+
         let shared = Arc::new(Self {
-            started: Instant::now(),
+            started,
             cpu_port,
             live: ArcSwapOption::empty(),
             entries_changed: Notify::new(),
@@ -142,7 +152,8 @@ impl Shared {
             worker_stats: (0..workers).map(|_| Mutex::default()).collect(),
             wakers,
             port_states: Arc::default(),
-            carried: Arc::default(),
+            carried: Arc::new(AllPortCounters::with(kernel.as_ref())),
+            kernel,
             port_update_lock: Mutex::default(),
             counters: SwitchCounters::default(),
             queues: Arc::new(EgressQueues::new(target.priority_queues)),
@@ -183,10 +194,23 @@ impl Shared {
         pipeline.dataplane.set_ports(self.ports());
         // Already set if the pipeline was live before. There is one value per switch.
         let _ = pipeline.carried.set(self.carried.clone());
+        if let Some(kernel) = &self.kernel {
+            kernel.set_pipeline(pipeline.clone());
+        }
         self.live.store(Some(pipeline));
         drop(telling);
         self.entries_changed.notify_one();
         self.wake_all();
+    }
+
+    /// Keeps all packets with the workers while something changes that the kernel's records rest on.
+    pub(crate) fn pause_kernel(&self) -> Option<Pause<'_>> {
+        self.kernel.as_deref().map(KernelPath::pause)
+    }
+
+    /// Brings counters up to date. Returns the number of packets that the kernel has forwarded.
+    pub(crate) fn collect_from_kernel(&self) -> u64 {
+        self.kernel.iter().flat_map(|path| path.collect().into_values()).map(|totals| totals.received[0]).sum()
     }
 
     /// All ports, and whether each is up. The CPU port always is.

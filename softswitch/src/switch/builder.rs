@@ -24,6 +24,7 @@ pub struct SwitchBuilder {
     target: Target,
     compile: Compile,
     count_tables: bool,
+    kernel_path: bool,
     caching: FlowCaching,
     trace: Option<TraceConfig>,
 }
@@ -39,6 +40,7 @@ impl SwitchBuilder {
             target: Target::default(),
             compile: Program::compile_tiered,
             count_tables: false,
+            kernel_path: false,
             caching: FlowCaching::On,
             trace: None,
         }
@@ -104,6 +106,14 @@ impl SwitchBuilder {
         self
     }
 
+    /// Lets the kernel forward busy flows between interfaces, if the process may use eBPF. Tables and counters must then be
+    /// accessed by P4Runtime, and not through [`Switch::pipeline`].
+    #[must_use]
+    pub fn kernel_path(mut self) -> Self {
+        self.kernel_path = true;
+        self
+    }
+
     /// Traces packets. This slows down all packets, not only the traced ones.
     #[must_use]
     pub fn trace(mut self, trace: TraceConfig) -> Self {
@@ -130,7 +140,8 @@ impl SwitchBuilder {
         };
         self.observe.check()?;
         let workers = self.workers.clamp(1, MAX_WORKERS);
-        let (shared, packet_outs) = Shared::new(self.cpu_port, target, self.compile, self.trace, workers)?;
+        let kernel_path = self.kernel_path && self.trace.is_none() && self.caching == FlowCaching::On;
+        let (shared, packet_outs) = Shared::new(self.cpu_port, target, self.compile, self.trace, workers, kernel_path)?;
         let switch = Switch {
             control: Arc::new(Control::new(self.device_id, Arc::clone(&shared))),
             workers: Workers::start(&shared, packet_outs, self.caching)?,

@@ -118,6 +118,17 @@ impl LinkPoller {
     fn poll(&self, mut carrier: Carrier) -> PollEnd {
         let port = self.port.number;
         let interface = self.device.interface();
+        let kernel = self.shared.kernel.as_ref().filter(|_| self.port.is_plain);
+        if let Some(path) = kernel {
+            carrier.open_kernel_path(path, port);
+        }
+        let progress = || {
+            let mut progress = progress(&self.port.receivers);
+            progress.frames +=
+                kernel.and_then(|path| path.collect().remove(&port)).map_or(0, |totals| totals.received[0]);
+            progress
+        };
+
         let mut polls = 0u32;
         let mut silence = SilenceWatch::default();
         while !self.is_stopping() {
@@ -146,7 +157,7 @@ impl LinkPoller {
                     Ok(false) => {}
                     Err(error) => tracing::debug!(port, interface, %error, "the interface's addresses cannot be read"),
                 }
-                if silence.poll(&carrier, || progress(&self.port.receivers)) {
+                if silence.poll(&carrier, progress) {
                     return PollEnd::Stalled;
                 }
             }

@@ -23,6 +23,7 @@ use crate::pipeline::queue::{QueueConfig, QueueStatistics};
 use crate::pipeline::{MAX_PRIORITIES, WorkerStats};
 use crate::ports::files::Replay;
 use crate::ports::observer::Observer;
+use crate::ports::shaper::Line;
 use crate::ports::tx::PortCounters;
 use crate::ports::{
     self, LinkConfig, MemoryPort, Observe, PortError, PortId, PortSpec, PortStates, PortStatistics, Receive, Transmit,
@@ -123,6 +124,7 @@ impl Switch {
     /// Creates a port's egress queues, one for each priority, or changes their depth and rate. Packets for a port
     /// without this call are never queued. Queues cannot be removed, but without a rate, packets pass at once.
     pub fn set_egress_queues(&self, port: PortId, config: QueueConfig) {
+        let _pause = self.shared.pause_kernel();
         self.shared.queues.configure(port, config);
     }
 
@@ -162,7 +164,9 @@ impl Switch {
         if ports.contains_key(&number) {
             return Err(PortError::Duplicate(number));
         }
-        let port = self.workers.attach(number, receive, transmit, link, observer)?;
+        let maps = self.shared.kernel.as_ref().map(|path| &path.maps).filter(|maps| maps.port(number).is_some());
+        let line = maps.map_or_else(Line::default, |maps| Line::among(Arc::clone(&maps.ports), number));
+        let port = self.workers.attach(number, receive, transmit, line, link, observer)?;
         ports.insert(number, port.counters.clone());
         Ok(port)
     }
@@ -192,11 +196,18 @@ impl Switch {
     /// The pipeline's packet counters, over all workers and all programs since the start.
     #[must_use]
     pub fn pipeline_statistics(&self) -> WorkerStats {
-        let mut sum = WorkerStats::default();
+        let in_kernel = self.shared.collect_from_kernel();
+        let mut sum = WorkerStats { received: in_kernel, sent: in_kernel, ..WorkerStats::default() };
         for worker in &self.shared.worker_stats {
             sum += *worker.lock();
         }
         sum
+    }
+
+    /// The packets among them that took the [kernel path](SwitchBuilder::kernel_path).
+    #[must_use]
+    pub fn kernel_packets(&self) -> u64 {
+        self.shared.collect_from_kernel() + crate::pipeline::internal::kernel::forced_packets()
     }
 
     /// Statistics of the P4Runtime server.

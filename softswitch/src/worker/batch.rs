@@ -14,6 +14,8 @@ use crate::shared::Shared;
 /// The consumer of a port's received frames.
 pub(super) struct FrameReceiver<'a> {
     pub forward: BatchContext<'a>,
+    /// `None` for a port without the kernel path.
+    pub busy_flows: Option<&'a mut super::BusyFlows>,
     pub port: PortId,
     /// The port's index in `Ports::tx`.
     pub index: usize,
@@ -31,6 +33,9 @@ impl Deliver for FrameReceiver<'_> {
         self.bytes += frame.len() as u64;
         if let Some(observer) = self.forward.ports.tx.get_mut(self.index).and_then(|tx| tx.observer.as_mut()) {
             observer.received(frame);
+        }
+        if let Some(flows) = &mut self.busy_flows {
+            flows.count(self.port, frame, 1);
         }
         self.forward.process(self.port, frame);
     }
@@ -52,9 +57,18 @@ impl Deliver for FrameReceiver<'_> {
         };
         let has_passed = pipeline::internal::process_train(batch, self.port, train, *now / 1000, &mut out);
         if has_passed {
+            if let Some(flows) = &mut self.busy_flows {
+                flows.count(self.port, train.first(), train.frames());
+            }
             self.bytes += (train.frames() * train.first().len()) as u64;
         }
         has_passed
+    }
+
+    fn begin_packet(&mut self) {
+        if let Some(flows) = &mut self.busy_flows {
+            flows.is_first = true;
+        }
     }
 
     fn arrived(&mut self) {

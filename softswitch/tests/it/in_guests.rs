@@ -6,6 +6,7 @@
 mod p4runtime_support;
 mod ports_errors;
 mod ports_hosts;
+mod ports_kernel;
 mod ports_packet;
 mod ports_recreated;
 mod ports_stalls;

@@ -1,6 +1,7 @@
 //! Integration tests of this crate. They are one program, because linking each file separately takes minutes.
 #![allow(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
+mod kernel_offloads;
 mod metrics;
 mod p4runtime_atomic;
 mod p4runtime_clients;
@@ -37,6 +38,7 @@ mod pipeline_wide;
 mod ports_errors;
 mod ports_files;
 mod ports_hosts;
+mod ports_kernel;
 mod ports_packet;
 mod ports_recreated;
 mod ports_spec;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Table lookups of a client's packet that is tunnelled to a router.
-const LOOKUPS: u64 = 8;
+const LOOKUPS: u64 = 9;
 
 /// A packet of a client to a router.
 fn packet(client: u32, router: u32, len: usize) -> Vec<u8> {

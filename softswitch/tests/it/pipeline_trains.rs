@@ -25,24 +25,24 @@ const IP: [(&str, u32); 8] = [
 const TCP: [(&str, u32); 6] = [("ports", 32), ("seq", 32), ("ack", 32), ("flags", 32), ("tcp_sum", 16), ("urgent", 16)];
 const TCP_SUM_AT: usize = 50;
 
-fn expression(name: &str, left: Value, right: Value) -> Value {
+pub fn expression(name: &str, left: Value, right: Value) -> Value {
     json!({"type": "expression", "value": {"op": name, "left": left, "right": right}})
 }
 
-fn complement(value: Value, mask: u64) -> Value {
+pub fn complement(value: Value, mask: u64) -> Value {
     expression("&", expression("~", Value::Null, value), num(mask))
 }
 
-fn register() -> Value {
+pub fn register() -> Value {
     json!({"type": "register_array", "value": "r"})
 }
 
-fn count(index: Value) -> Value {
+pub fn count(index: Value) -> Value {
     op("count", &[json!({"type": "counter_array", "value": "c"}), index])
 }
 
 /// A program that translates the destination address as the gateway does, and then runs `extra` if `condition` holds.
-fn translator(condition: Value, extra: &[Value]) -> Value {
+pub fn translator(condition: Value, extra: &[Value]) -> Value {
     let translate = [
         set(meta("sum"), complement(h("tcp_sum"), 0xffff)),
         set(meta("old"), complement(h("dst"), 0xffff_ffff)),
@@ -70,12 +70,12 @@ fn translator(condition: Value, extra: &[Value]) -> Value {
     program
 }
 
-fn always(extra: &[Value]) -> Value {
+pub fn always(extra: &[Value]) -> Value {
     translator(eq(h("protocol"), num(6)), extra)
 }
 
 /// A packet with PSH and FIN, whose identification and sequence number wrap around after a few segments.
-fn large_packet(payload: usize) -> Vec<u8> {
+pub fn large_packet(payload: usize) -> Vec<u8> {
     let ip = [0x45, 0, 0, 0, 0xff, 0xf8, 0x40, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
     let tcp = [0, 80, 9, 9, 0xff, 0xff, 0xfc, 0, 0, 0, 0, 1, 0x50, 0x19, 1, 0, 0, 0, 0, 0];
     let payload: Vec<_> = (0..payload).map(|n| mix(n as u64) as u8).collect();
@@ -142,7 +142,7 @@ fn compare(json: &Value, size: u16, payload: usize) -> bool {
 }
 
 /// The translator after a table with a counter, and with an entry for the value 64 of a field.
-fn with_table(field: &str) -> Value {
+pub fn with_table(field: &str) -> Value {
     let mut program = always(&[]);
     let entry = json!({"match_key": [{"match_type": "exact", "key": "0x40"}], "priority": 1,
         "action_entry": {"action_id": 1, "action_data": []}});

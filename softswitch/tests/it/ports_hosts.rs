@@ -50,14 +50,14 @@ fn hosts_reach_each_other_through_af_xdp_as_root() {
 }
 
 /// A host with the addresses 10.0.0.NUMBER and fd00::NUMBER, in a network namespace.
-struct Host {
+pub struct Host {
     number: u8,
     namespace: File,
 }
 
 impl Host {
     /// Connects a new host to a new port. `options` are those of a port description.
-    fn behind(switch: &Switch, number: u8, options: &str) -> Self {
+    pub fn behind(switch: &Switch, number: u8, options: &str) -> Self {
         Self::behind_by(switch, number, "", options)
     }
 
@@ -99,7 +99,7 @@ impl Host {
     }
 
     /// Runs `f` in the host's namespace. Sockets opened by `f` stay there.
-    fn inside<T: Send>(&self, f: impl FnOnce() -> T + Send) -> T {
+    pub fn inside<T: Send>(&self, f: impl FnOnce() -> T + Send) -> T {
         let enter = || {
             move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
             f()
@@ -108,7 +108,7 @@ impl Host {
     }
 
     /// The host's address, with port 0 for an automatic one.
-    fn address(&self, v6: bool) -> SocketAddr {
+    pub fn address(&self, v6: bool) -> SocketAddr {
         let ip: IpAddr = if v6 {
             Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, self.number.into()).into()
         } else {
@@ -124,7 +124,7 @@ fn namespace() -> File {
 }
 
 /// Sends [`STREAM`] bytes from one host to the other.
-fn stream(from: &Host, to: &Host, v6: bool) {
+pub fn stream(from: &Host, to: &Host, v6: bool) {
     let listener = to.inside(|| TcpListener::bind(to.address(v6)).unwrap());
     let address = listener.local_addr().unwrap();
     let mut sender = from.inside(|| TcpStream::connect_timeout(&address, PATIENCE).unwrap());
@@ -144,7 +144,7 @@ fn stream(from: &Host, to: &Host, v6: bool) {
 }
 
 /// Sends one packet that the interface splits into datagrams, and checks that all arrive.
-fn datagrams(from: &Host, to: &Host) {
+pub fn datagrams(from: &Host, to: &Host) {
     const UDP_SEGMENT: libc::c_int = 103;
     let [sender, receiver] = [from, to].map(|host| host.inside(|| UdpSocket::bind(host.address(false)).unwrap()));
     let size = DATAGRAMS[0] as libc::c_int;
@@ -170,7 +170,7 @@ fn cable(workers: usize) -> Switch {
 }
 
 /// Checks that the program saw single frames, not coalesced packets.
-fn check_statistics(switch: &Switch) {
+pub fn check_statistics(switch: &Switch) {
     for (port, statistics) in switch.port_statistics() {
         let longest = statistics.received_frames * LONGEST_FRAME as u64;
         assert!(statistics.received_bytes <= longest, "port {port}: {statistics:?}");

@@ -24,11 +24,11 @@ const CONNECTIONS: usize = 8;
 
 /// `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct PutRequest {
+pub struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    pub key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
+    pub value: Vec<u8>,
 }
 
 /// `etcdserverpb.ResponseHeader`.
@@ -42,9 +42,15 @@ struct ResponseHeader {
 
 /// `etcdserverpb.PutResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct PutResponse {
+pub struct PutResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
+}
+
+impl PutResponse {
+    pub fn at(revision: u64) -> Self {
+        Self { header: Some(ResponseHeader { member_id: 0, revision: revision.cast_signed() }) }
+    }
 }
 
 /// `etcdserverpb.StatusRequest`.
@@ -85,7 +91,7 @@ async fn put(channel: Channel, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
 /// Three members, and connections to their leader.
 pub struct Cluster {
     _members: Processes,
-    leader: Vec<Channel>,
+    pub leader: Vec<Channel>,
 }
 
 impl Cluster {
@@ -129,30 +135,41 @@ impl Cluster {
         let leader = until_async(READY_WITHIN, "the etcd members elect a leader", elected).await?;
         Ok(Self { _members: members, leader })
     }
+}
 
-    /// Runs clients that put values of `bytes` bytes, each under another key. `run` must differ from call to call.
-    pub async fn writes(&self, run: u64, clients: usize, length: Duration, bytes: usize) -> Result<LoadResult> {
-        let channels = self.leader.clone();
-        closed_loop(clients, length, move |client, n| {
-            let channel = channels[client % channels.len()].clone();
-            put(channel, new_key(run, client, n), vec![b'x'; bytes])
-        })
-        .await
+/// Runs clients that put values of `bytes` bytes, each under another key. `run` must differ from call to call.
+pub async fn writes(
+    leader: &[Channel],
+    run: u64,
+    clients: usize,
+    length: Duration,
+    bytes: usize,
+) -> Result<LoadResult> {
+    let channels = leader.to_vec();
+    closed_loop(clients, length, move |client, n| {
+        let channel = channels[client % channels.len()].clone();
+        put(channel, new_key(run, client, n), vec![b'x'; bytes])
+    })
+    .await
+}
+
+/// Connections for the clients.
+pub async fn connect(url: String) -> Result<Vec<Channel>> {
+    let endpoint = Endpoint::from_shared(url)?.timeout(CALL_TIMEOUT).connect_timeout(CALL_TIMEOUT).tcp_nodelay(true);
+    let mut channels = Vec::new();
+    while channels.len() < CONNECTIONS {
+        channels.push(endpoint.connect().await?);
     }
+    Ok(channels)
 }
 
 /// Connections to this member if it is the leader.
 async fn connect_if_leader(url: &str) -> Result<Vec<Channel>> {
-    let endpoint =
-        Endpoint::from_shared(url.to_owned())?.timeout(CALL_TIMEOUT).connect_timeout(CALL_TIMEOUT).tcp_nodelay(true);
-    let first = endpoint.connect().await?;
-    let status: StatusResponse = call(first.clone(), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
+    let channels = connect(url.to_owned()).await?;
+    let status: StatusResponse =
+        call(channels[0].clone(), "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
     if status.leader == 0 || status.header.is_none_or(|h| h.member_id != status.leader) {
         bail!("not the leader");
-    }
-    let mut channels = vec![first];
-    while channels.len() < CONNECTIONS {
-        channels.push(endpoint.connect().await?);
     }
     Ok(channels)
 }

@@ -4,13 +4,12 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use crate::table::percentile;
 
 /// Result of a run.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy)]
 pub struct LoadResult {
     /// Requests per second, over all clients.
     pub per_second: f64,

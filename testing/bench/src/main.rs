@@ -16,6 +16,7 @@
 //! | `churn`, `keepalives`, `flood`, `meters_live` | parts of the sections veth, registrations and meters |
 //! | `table`, `page`, `machine` | the results, their page, and the conditions of a run |
 //! | `stretch`, `federation`, `anycast`, `rocketfuel`, `learners`, `multicast`, `triggers` | research runs, with their results in docs/evaluation.md |
+//! | `soak` | two hours of all services under faults |
 //! | `flow_lifetime_tests` | tests of the lifetime of flows in the switch |
 //!
 //! No time makes a run fail: figures are medians with their spread, and ratios to a peer that was measured in the same
@@ -38,6 +39,7 @@ mod generator;
 mod groups;
 mod health;
 mod hosts;
+mod ipv6;
 mod joining;
 mod keepalives;
 mod learners;
@@ -63,6 +65,7 @@ mod routing;
 mod scale;
 mod search;
 mod services;
+mod soak;
 mod sockets;
 mod startup;
 mod stretch;
@@ -170,6 +173,17 @@ enum Command {
         #[arg(long, default_value_t = 4)]
         load: usize,
     },
+    /// All services under traffic and seeded faults; fails if one does not recover, or a daemon grows (needs root, nft and BIRD)
+    Soak {
+        /// A new folder for the logs and the machines' files
+        dir: PathBuf,
+        /// Duration in minutes
+        #[arg(long, default_value_t = 120, value_parser = clap::value_parser!(u64).range(1..))]
+        minutes: u64,
+        /// Seed of the faults
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Parts of a run that need a separate process.
     #[command(subcommand, hide = true)]
     Internal(Internal),
@@ -273,6 +287,8 @@ enum Name {
     Pipeline,
     /// The programs in memory, with and without the flow cache
     FlowCache,
+    /// The gateway in memory, over IPv6 beside IPv4.
+    Ipv6,
     /// Lookups among up to a million entries, and their memory
     Scale,
     /// Accuracy of meters
@@ -326,10 +342,7 @@ enum Name {
 impl Name {
     /// Whether a whole run has the section. The others are for work on their subject.
     fn is_on_page(self) -> bool {
-        !matches!(
-            self,
-            Self::FlowCache | Self::Scale | Self::Meters | Self::VethRouter | Self::Capacity | Self::Dashboard
-        )
+        !matches!(self, Self::FlowCache | Self::Scale | Self::Meters | Self::VethRouter | Self::Dashboard)
     }
 }
 
@@ -373,6 +386,7 @@ fn main() -> Result<()> {
         Some(Command::Federation) => federation::run(),
         Some(Command::Learners { most }) => learners::run(most),
         Some(Command::Multicast) => multicast::run(&cli.options.pipeline, cli.options.quick),
+        Some(Command::Soak { dir, minutes, seed }) => soak::run(&process::dmux_binary()?, &dir, minutes, seed),
         Some(Command::Triggers) => triggers::run(),
         Some(Command::Quiet { minutes, load }) => failover::no_false_alarms(&cli.options.pipeline, minutes, load),
     }
@@ -420,6 +434,7 @@ fn bench(options: &Options) -> Result<()> {
             |subject, pipeline: &Path| (capacity::title(subject), capacity::measure(options, subject, pipeline));
         let (title, measured) = match name {
             Name::Pipeline => ("pipeline in memory", pipeline::measure(options, &pipeline, &plain)),
+            Name::Ipv6 => (ipv6::TITLE, ipv6::measure(options, &pipeline)),
             Name::FlowCache => (flow_cache::TITLE, flow_cache::measure(options, &pipeline, &plain)),
             Name::Scale => ("table lookups by table size", scale::measure(options)),
             Name::Meters => ("meters", meters::measure(options)),

@@ -22,6 +22,7 @@ use crate::gateway::{
 };
 use crate::generator::{Generator, Rate, Sink};
 use crate::netns;
+use crate::process::machine_cpu_time;
 use crate::search::{TOLERATED_LOSS, Trial, search};
 use crate::switches::{Kind, Switch};
 use crate::table::{Better, Cell, Row, Section, number};
@@ -32,9 +33,10 @@ const FRAME_BYTES: usize = 128;
 /// Next hops towards the clients and towards the members.
 const HOPS: [&str; 2] = ["10.254.0.2", "10.254.1.2"];
 
-/// Output of the measuring child process: packets per second without loss and under a flood, or the error.
+/// Output of the measuring child process: packets per second without loss and under a flood, and
+/// nanoseconds of the machine for each packet of the flood; or the error.
 #[derive(Debug, Serialize, Deserialize)]
-struct Measured([Result<[Vec<f64>; 2], String>; 2]);
+struct Measured([Result<[Vec<f64>; 3], String>; 2]);
 
 /// Measures the section in a child process, because entering a namespace affects the whole process.
 pub fn measure(options: &Options) -> Result<Section> {
@@ -50,19 +52,26 @@ pub fn measure(options: &Options) -> Result<Section> {
     }
     let Measured(sides) = serde_json::from_slice(&output.stdout).context("the child's answer")?;
     let mut section = Section::new("packets over veth, anycast group", "nftables DNAT and SNAT");
-    for (n, what) in [format!("loss < {} %", TOLERATED_LOSS * 100.0), "under a flood".to_owned()].iter().enumerate() {
+    let lossless = format!("loss < {} %", TOLERATED_LOSS * 100.0);
+    let figures = [
+        (&lossless[..], "packets/s", Better::Higher),
+        ("under a flood", "packets/s", Better::Higher),
+        ("CPU of the machine", "ns/packet", Better::Lower),
+    ];
+    for (n, (what, unit, better)) in figures.into_iter().enumerate() {
         let [ours, peer] = sides.each_ref().map(|side| match side {
             Ok(found) if found[n].is_empty() => Cell::Absent("none: every rate loses more".to_owned()),
             Ok(found) => Cell::samples(found[n].clone()),
             Err(why) => Cell::Absent(why.clone()),
         });
-        let (what, unit) = (format!("{FRAME_BYTES} bytes, {what}"), "packets/s".to_owned());
-        section.rows.push(Row { what, unit, better: Better::Higher, ours, peer });
+        let what = format!("{FRAME_BYTES} bytes, {what}");
+        let unit = unit.to_owned();
+        section.rows.push(Row { what, unit, better, ours, peer });
     }
     section.notes.push(format!(
         "{FLOWS} established flows, to 64 members in the switch and to one in the kernel, which translates both \
-         addresses of each packet, too. The kernel translates in the sender's CPU time, the switch on another \
-         processor. A rate counts when a trial of {} s loses less.",
+         addresses of each packet, too. The CPU time includes that of the \
+         generator. A rate counts when a trial of {} s loses less.",
         number(long(options.quick).as_secs_f64())
     ));
     Ok(section)
@@ -92,13 +101,11 @@ fn measure_here(pipeline: &Pipeline, quick: bool) -> Result<Measured> {
     runtime.block_on(switch.install(&entries()?))?;
     let kernel = Line::lay(1).and_then(|way| translate_in_kernel().map(|()| way));
     let sides = [Ok(ours), kernel.map_err(|why| format!("{why:#}"))];
-    let mut found = sides.each_ref().map(|side| side.as_ref().map(|_| [Vec::new(), Vec::new()]).map_err(Clone::clone));
+    let mut found = sides.each_ref().map(|side| side.as_ref().map(|_| [const { Vec::new() }; 3]).map_err(Clone::clone));
     for _ in 0..if quick { 1 } else { 3 } {
         for (side, found) in sides.iter().zip(&mut found) {
-            if let (Ok(way), Ok([paced, flood])) = (side, found) {
-                let rates = way.rate(quick)?;
-                paced.extend(rates[0]);
-                flood.extend(rates[1]);
+            if let (Ok(way), Ok(found)) = (side, found) {
+                found.iter_mut().zip(way.rate(quick)?).for_each(|(samples, figure)| samples.extend(figure));
             }
         }
         switch.process.check()?;
@@ -120,7 +127,7 @@ impl Line {
         Ok(Self { generator: Generator::open(&name("gen"))?, sink: name("sink") })
     }
 
-    fn rate(&self, quick: bool) -> Result<[Option<f64>; 2]> {
+    fn rate(&self, quick: bool) -> Result<[Option<f64>; 3]> {
         let frames = (0..FLOWS)
             .map(|flow| Ok(exchange(ForwardingPath::Group, flow, FRAME_BYTES)?.sent))
             .collect::<Result<Vec<_>>>()?;
@@ -139,11 +146,12 @@ impl Line {
             let (rate, length) = trial_of(ask, quick);
             self.trial(&frames, rate, length)
         })?;
-        Ok([found.at.map(|at| at.delivered), Some(found.flood.delivered)])
+        Ok([found.at.map(|at| at.delivered), Some(found.flood.delivered), Some(found.flood.cpu_ns)])
     }
 
     fn trial(&self, frames: &[Vec<u8>], rate: Rate, length: Duration) -> Result<Trial> {
         let before = netns::received(&self.sink)?;
+        let cpu_before = machine_cpu_time()?;
         let sent = self.generator.send(frames, rate, length)?;
         let delivered = (drain(&self.sink)? - before) as f64;
         let seconds = sent.took.as_secs_f64();
@@ -151,8 +159,7 @@ impl Line {
             offered: sent.frames as f64 / seconds,
             delivered: delivered / seconds,
             loss: 1.0 - delivered / sent.frames as f64,
-            // CPU time of the kernel cannot be attributed to the translation.
-            cpu_ns: f64::NAN,
+            cpu_ns: machine_cpu_time()?.saturating_sub(cpu_before).as_nanos() as f64 / delivered,
         })
     }
 }

@@ -10,12 +10,22 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The first line that `program --version` prints.
 pub fn version(program: &Path) -> String {
-    let output = Command::new(program).arg("--version").stdin(Stdio::null()).output();
+    let output = Command::new(program)
+        .arg(if program.ends_with("haproxy") { "-v" } else { "--version" })
+        .stdin(Stdio::null())
+        .output();
     let line = output.ok().and_then(|o| {
         let text = String::from_utf8_lossy(if o.stdout.is_empty() { &o.stderr } else { &o.stdout }).into_owned();
         text.lines().next().map(str::to_owned)
     });
     line.unwrap_or_else(|| "version unknown".to_owned())
+}
+
+/// The name and version of a program, without what follows them.
+pub fn version_on_path(name: &str) -> String {
+    let line = dmux_lab::on_path(name).map(|program| version(&program)).unwrap_or_default();
+    let number = line.split(' ').find(|word| word.contains(|c: char| c.is_ascii_digit()));
+    format!("{name} {}", number.unwrap_or("(missing)"))
 }
 
 /// The `dmux` binary beside this one, as `cargo build --release --bins` leaves it.
@@ -42,6 +52,17 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
     let ticks = stat_ticks(&stat).context("/proc/PID/stat is not as expected")?;
     let per_second = rustix::param::clock_ticks_per_second();
     Ok(Duration::from_nanos(ticks * 1_000_000_000 / per_second))
+}
+
+/// CPU time that the whole machine has used since its start.
+pub fn machine_cpu_time() -> Result<Duration> {
+    let stat = std::fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<u64> =
+        stat.lines().next().unwrap_or("").split_whitespace().skip(1).filter_map(|n| n.parse().ok()).collect();
+    // user, nice, system, idle, waiting, interrupts, soft interrupts
+    let [user, nice, system, _, _, hard, soft, ..] = ticks[..] else { bail!("/proc/stat is not as expected") };
+    let per_second = rustix::param::clock_ticks_per_second();
+    Ok(Duration::from_millis((user + nice + system + hard + soft) * 1000 / per_second))
 }
 
 /// CPU time of the calling thread. Unlike wall-clock time, it excludes time in which other threads run.

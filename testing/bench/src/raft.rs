@@ -1,10 +1,4 @@
 //! Durable replicated writes: three dmux Raft nodes, and three etcd members, in turn on one disk.
-//!
-//! ```text
-//!   clients ─▶ leader ─┬▶ follower      "at the leader": as a controller that leads proposes
-//!                      └▶ follower
-//!   clients ─▶ follower ─gRPC─▶ leader  "over gRPC": one hop to the leader, as for an etcd client
-//! ```
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -46,26 +40,26 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     };
     let length = Duration::from_secs_f64(if options.quick { 0.5 } else { 1.0 });
     let repetitions = if options.quick { 1 } else { 3 };
+    let leader = runtime.block_on(etcd::connect(format!("http://{}", ours.leader()?.address)))?;
     let mut run = 0;
     for clients in CLIENTS {
-        let mut samples = [const { Vec::new() }; 3];
+        let mut samples = [const { Vec::new() }; 2];
         for repetition in 0..=repetitions {
             // Repetition 0 only warms up.
             let length = if repetition == 0 { WARM_UP } else { length };
-            let mut results =
-                vec![ours.write(true, run, clients, length)?, ours.write(false, run + 1, clients, length)?];
-            if let Some(theirs) = &theirs {
-                results.push(runtime.block_on(theirs.writes(run, clients, length, VALUE_BYTES))?);
-            }
-            run += 2;
+            let leaders = [&leader].into_iter().chain(theirs.as_ref().map(|theirs| &theirs.leader));
+            let results: Vec<_> = leaders
+                .map(|leader| runtime.block_on(etcd::writes(leader, run, clients, length, VALUE_BYTES)))
+                .collect::<Result<_>>()?;
+            run += 1;
             if repetition > 0 {
                 for (samples, result) in samples.iter_mut().zip(results) {
                     samples.push(result);
                 }
             }
         }
-        let [leader, grpc, theirs] = samples;
-        rows(&mut section, clients, &leader, &grpc, program.is_some().then_some(&theirs));
+        let [grpc, theirs] = samples;
+        rows(&mut section, clients, &grpc, program.is_some().then_some(&theirs));
     }
     ours.check_equal()?;
     section.notes.push(format!(
@@ -74,12 +68,9 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
          (fdatasync).",
         number(length.as_secs_f64())
     ));
-    section.notes.push(
-        "Over gRPC: the clients of dmux are connected to a follower, which forwards to the leader. Those of etcd call \
-         KV/Put on its leader, over 8 open connections. At the leader: no forwarding, as when the proposing controller \
-         leads."
-            .to_owned(),
-    );
+    section
+        .notes
+        .push("One client process calls KV/Put of each leader for each write, over 8 open connections.".to_owned());
     section.notes.push(format!(
         "4 KiB append and fdatasync on the same disk just before: p50 {} µs, p99 {} µs. All six processes share one \
          disk and the processors.",
@@ -89,13 +80,7 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
     Ok(section)
 }
 
-fn rows(
-    section: &mut Section,
-    clients: usize,
-    leader: &[LoadResult],
-    grpc: &[LoadResult],
-    theirs: Option<&Vec<LoadResult>>,
-) {
+fn rows(section: &mut Section, clients: usize, grpc: &[LoadResult], theirs: Option<&Vec<LoadResult>>) {
     let cell = |results: &[LoadResult], f: fn(&LoadResult) -> f64| Cell::samples(results.iter().map(f).collect());
     let figures: [Figure<'_, LoadResult, f64>; 3] = [
         ("writes", "1/s", Better::Higher, |r| r.per_second),
@@ -111,14 +96,6 @@ fn rows(
             ours: cell(grpc, figure),
             peer: theirs.map_or_else(|| Cell::Absent("not on PATH".to_owned()), |t| cell(t, figure)),
         });
-    }
-    for (what, unit, better, figure) in figures {
-        section.rows.push(Row::alone(
-            format!("{what}, {clients} {plural}, at the leader"),
-            unit,
-            better,
-            cell(leader, figure),
-        ));
     }
 }
 
@@ -140,24 +117,14 @@ impl DmuxCluster {
         }
         for node in &mut nodes {
             match node.answer()? {
-                NodeAnswer::Ready => {}
+                NodeAnswer::Ready(clients) => node.address = clients.to_string(),
                 other => bail!("a Raft node did not start: {other:?}"),
             }
         }
         Ok(Self { nodes })
     }
 
-    /// Runs clients at the leader or at a follower.
-    fn write(&mut self, at_leader: bool, run: u64, clients: usize, length: Duration) -> Result<LoadResult> {
-        let node = self.find(at_leader)?;
-        node.ask(&NodeRequest::Write { run, clients, seconds: length.as_secs_f64(), bytes: VALUE_BYTES })?;
-        match node.answer()? {
-            NodeAnswer::Wrote(result) => Ok(result),
-            other => bail!("clients of our Raft nodes failed: {other:?}"),
-        }
-    }
-
-    fn find(&mut self, leader: bool) -> Result<&mut Remote> {
+    fn leader(&mut self) -> Result<&mut Remote> {
         let mut position = || -> Result<Option<usize>> {
             let mut leads = Vec::new();
             for node in &mut self.nodes {
@@ -165,7 +132,7 @@ impl DmuxCluster {
                 leads.push(matches!(node.answer()?, NodeAnswer::Leads(true)));
             }
             let is_agreed = leads.iter().filter(|l| **l).count() == 1;
-            Ok(leads.iter().position(|l| *l == leader).filter(|_| is_agreed))
+            Ok(leads.iter().position(|l| *l).filter(|_| is_agreed))
         };
         let at = until(LEADER_WITHIN, "our Raft nodes agree on a leader", || position().transpose())??;
         self.nodes.get_mut(at).context("no such node")
@@ -195,6 +162,7 @@ struct Remote {
     daemon: Process,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
+    /// That for the other nodes until it is ready, and then that for clients.
     address: String,
 }
 

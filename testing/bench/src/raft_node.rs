@@ -8,11 +8,14 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use dmux_raft_store::{Application, Listen, RestoreError, Role, Start, Store, StoreConfig};
 use serde::{Deserialize, Serialize};
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::transport::server::{Server, TcpIncoming};
 
-use crate::load::{LoadResult, closed_loop, new_key};
+use crate::etcd::{PutRequest, PutResponse};
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
 const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
@@ -27,16 +30,6 @@ pub enum NodeRequest {
     },
     /// Report whether this node is the leader.
     Leads,
-    /// Run clients inside this process.
-    Write {
-        /// Part of the keys; must differ from request to request.
-        run: u64,
-        clients: usize,
-        /// Duration.
-        seconds: f64,
-        /// Size of the values, bytes.
-        bytes: usize,
-    },
     /// Count the keys in the local state.
     Keys,
 }
@@ -46,12 +39,10 @@ pub enum NodeRequest {
 pub enum NodeAnswer {
     /// First line: the node's address.
     Listening(String),
-    /// The store is open and has a leader.
-    Ready,
+    /// The store is open and has a leader. Clients call this address.
+    Ready(SocketAddr),
     /// Whether the node is the leader.
     Leads(bool),
-    /// Result of the clients.
-    Wrote(LoadResult),
     /// Number of keys.
     Keys(usize),
     /// The request failed.
@@ -83,6 +74,43 @@ impl Application for Map {
 
     fn restore(_version: u16, bytes: &[u8]) -> Result<Self, RestoreError> {
         postcard::from_bytes(bytes).map(Self).map_err(|e| RestoreError(e.to_string()))
+    }
+}
+
+/// etcd's call `Put`, so that both sides have the same client.
+#[derive(Clone)]
+struct PutService(Store<Map>);
+
+impl tonic::server::UnaryService<PutRequest> for PutService {
+    type Response = PutResponse;
+    type Future = BoxFuture<tonic::Response<PutResponse>, tonic::Status>;
+
+    fn call(&mut self, request: tonic::Request<PutRequest>) -> Self::Future {
+        let store = self.0.clone();
+        let PutRequest { key, value } = request.into_inner();
+        Box::pin(async move {
+            match store.propose(Put { key, value }, PROPOSE_WITHIN).await {
+                Ok((index, ())) => Ok(tonic::Response::new(PutResponse::at(index))),
+                Err(error) => Err(tonic::Status::unavailable(error.to_string())),
+            }
+        })
+    }
+}
+
+impl Service<http::Request<Body>> for PutService {
+    type Response = http::Response<Body>;
+    type Error = std::convert::Infallible;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        Ok(()).into()
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let service = self.clone();
+        Box::pin(async move {
+            Ok(tonic::server::Grpc::new(tonic_prost::ProstCodec::default()).unary(service, request).await)
+        })
     }
 }
 
@@ -125,26 +153,17 @@ impl Node {
             let config = StoreConfig::new(self.id, &self.dir, Listen::Bound(listener), start);
             let store = Store::open(config, Map::default()).await?;
             store.wait_ready(READY_WITHIN).await?;
+            let clients = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into())?.with_nodelay(Some(true));
+            let address = clients.local_addr()?;
+            tokio::spawn(Server::builder().serve_with_incoming(PutService(store.clone()), clients));
             self.store = Some(store);
-            return Ok(NodeAnswer::Ready);
+            return Ok(NodeAnswer::Ready(address));
         }
         let store = self.store.as_ref().context("the store is not open")?;
         match ask {
             NodeRequest::Open { .. } => bail!("the store is open already"),
             NodeRequest::Leads => Ok(NodeAnswer::Leads(store.status().role == Role::Leader)),
             NodeRequest::Keys => Ok(NodeAnswer::Keys(store.read(|map| map.0.len()))),
-            NodeRequest::Write { run, clients, seconds, bytes } => {
-                let store = store.clone();
-                let length = Duration::try_from_secs_f64(seconds)?;
-                let result = closed_loop(clients, length, move |client, n| {
-                    let store = store.clone();
-                    let put = Put { key: new_key(run, client, n), value: vec![b'x'; bytes] };
-                    async move {
-                        store.propose(put, PROPOSE_WITHIN).await.map(|_| ()).map_err(|e| anyhow!("a write failed: {e}"))
-                    }
-                });
-                Ok(NodeAnswer::Wrote(result.await?))
-            }
         }
     }
 }

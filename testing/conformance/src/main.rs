@@ -26,6 +26,8 @@ enum FlowCache {
     On,
     /// Compile the path of each packet as a hot one.
     Forced,
+    /// Have eBPF run each packet that it can. Needs root.
+    Kernel,
 }
 
 #[derive(Debug, Subcommand)]
@@ -65,6 +67,7 @@ fn main() -> Result<std::process::ExitCode> {
         FlowCache::Off => FlowCaching::Off,
         FlowCache::On => FlowCaching::On,
         FlowCache::Forced => FlowCaching::Forced,
+        FlowCache::Kernel => FlowCaching::Kernel,
     });
     // One thread, because BMv2 ends with the thread that started it.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -73,5 +76,8 @@ fn main() -> Result<std::process::ExitCode> {
         Command::Diff(options) => runtime.block_on(commands::diff::run(&options))?,
         Command::Fuzz(options) => commands::fuzz::run(&options)?,
     };
+    if matches!(options.flow_cache, FlowCache::Kernel) {
+        println!("{} packets took the kernel path", dmux_softswitch_pipeline::internal::kernel::forced_packets());
+    }
     Ok(if fine { std::process::ExitCode::SUCCESS } else { std::process::ExitCode::FAILURE })
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use dmux_controller::model::Command;
 
 use crate::access;
+use crate::endpoint::Endpoint;
 use crate::faults::Fault;
 use crate::node::Node;
 use crate::quorum_loss;
@@ -14,6 +15,7 @@ use crate::scenarios::{SITES, command, settled_cluster, settled_cluster_in, sett
 use crate::setup::Setup;
 use crate::topology::Site;
 use crate::world::World;
+use crate::{faults, topology};
 
 /// One-way latencies between Europe, America and Asia, ms.
 const CONTINENTS: [(Site, Site, u64); 3] = [(0, 1, 110), (1, 2, 130), (2, 0, 150)];
@@ -135,14 +137,28 @@ async fn hung(run: &mut Run) -> Result<(), String> {
 /// # Errors
 /// The condition that did not hold.
 pub async fn the_quorum_is_lost(seed: u64, time: Duration) -> Result<(), Failure> {
-    let mut run = settled_cluster_with(seed, Setup { buckets: 16, ..Setup::PLAIN }).await?;
+    let mut run = settled_cluster_with(
+        seed,
+        Setup { buckets: 16, group: Some(topology::group(seed.is_multiple_of(2))), ..Setup::PLAIN },
+    )
+    .await?;
     let outcome = without_quorum(&mut run, seed, time).await;
     with_log(seed, &run, outcome).await
 }
 
 async fn without_quorum(run: &mut Run, seed: u64, time: Duration) -> Result<(), String> {
+    for site in 0..SITES {
+        run.endpoints.push(Endpoint::new(run.world.clone(), site, access::mac(site)));
+        run.perform(Fault::EndpointStart(site)).await?;
+    }
+    run.create_services();
     let end = run.world.now() + time;
     let max_pause = OUTAGE.max(time / 100);
+    for (at, fault) in faults::of_servers(seed, run.world.now()..end, max_pause) {
+        run.plan(at, ScheduledEvent::Fault(fault));
+    }
+    run.settle().await?;
+
     for (at, fault) in quorum_loss::draw(seed, SITES, run.routers.len(), run.world.now()..end, max_pause) {
         run.plan(at, ScheduledEvent::Fault(fault));
     }

@@ -22,6 +22,7 @@ pub struct EndpointView {
     pub events: Vec<Event>,
     /// The endpoint has released everything, or has timed out doing so.
     pub stopped: bool,
+    was_held: bool,
 }
 
 /// The machine of an endpoint.
@@ -46,6 +47,12 @@ impl Endpoint {
     /// The endpoint's own view.
     pub fn belief(&self) -> EndpointView {
         lock(&self.belief).clone()
+    }
+
+    /// Whether it has its metalink, and whether it ever had since its start.
+    pub fn holds(&self) -> (bool, bool) {
+        let view = lock(&self.belief);
+        (view.held.is_some(), view.was_held)
     }
 
     /// Whether the endpoint runs and is not leaving.
@@ -146,6 +153,8 @@ impl Machine {
                 }
             }
         }
-        lock(&self.belief).held = self.core.held(0).copied();
+        let mut view = lock(&self.belief);
+        view.held = self.core.held(0).copied();
+        view.was_held |= view.held.is_some();
     }
 }

@@ -1,5 +1,6 @@
 //! Faults of a run, generated from its seed.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -9,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use crate::net::DatagramFaults;
 use crate::setup::Setup;
 use crate::topology::Site;
+use crate::topology::{CLUSTER_SITES, SERVERS};
 use crate::world::Clock;
 
 /// A fault, or its end.
@@ -66,6 +68,8 @@ pub enum Fault {
     FillDisk(Site, bool),
     /// Cuts the connections between a cluster and its peers, or restores them.
     Isolate(usize, bool),
+    /// A server of the group runs and joins at this site from now on, or loses its power.
+    Server(usize, Option<Site>),
 }
 
 impl Fault {
@@ -294,4 +298,19 @@ fn one(
             out.push((at, fault));
         }
     }
+}
+
+/// Generates the starts of the group's servers at the start of `time`, and then their failures and moves, at most `max_pause`
+/// apart.
+pub fn of_servers(seed: u64, time: Range<Duration>, max_pause: Duration) -> Vec<(Duration, Fault)> {
+    let mut random = StdRng::seed_from_u64(seed ^ 0x5e4);
+    let mut drawn: Vec<_> =
+        SERVERS.map(|n| (time.start, Fault::Server(n, Some(random.random_range(0..CLUSTER_SITES))))).collect();
+    let mut at = time.start;
+    while at < time.end {
+        at += max_pause.mul_f64(random.random_range(0.0..1.0));
+        let site = random.random_bool(0.4).then(|| random.random_range(0..CLUSTER_SITES));
+        drawn.push((at, Fault::Server(random.random_range(SERVERS), site)));
+    }
+    drawn
 }

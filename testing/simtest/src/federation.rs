@@ -93,7 +93,7 @@ fn at_start(seed: u64, world: &World, what: String) -> Failure {
 /// The violated condition.
 pub async fn run_federation(seed: u64, aloud: bool) -> Result<Report, Failure> {
     let clusters = 2 + usize::from(seed % 2 == 1);
-    let setup = Setup { clusters, endpoints: false, upgrade: None, buckets: 16, ..Setup::draw(seed) };
+    let setup = Setup { clusters, endpoints: false, group: None, upgrade: None, buckets: 16, ..Setup::draw(seed) };
     let world = World::new(seed, clusters * CLUSTER_SITES, setup, aloud);
     world.log(|| format!("{:?}", world.setup()));
     let mut run = peered(&world).await.map_err(|what| at_start(seed, &world, what))?;

@@ -77,6 +77,7 @@ async fn add_member(run: &Run, group: GroupAddress, n: usize) -> Result<Member, 
         close_on_failure: pick(run, &[None, Some(true), Some(false)]),
         is_failing: one_in(run, 5),
         is_unreachable: one_in(run, 5),
+        is_checked: false,
     };
     let member = address(n);
     run.world.log(|| format!("{member} at site {home}: {options:?}"));

@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupAddress};
-use dmux_tables::internal::{AnyEntry, GroupAction, GroupBucketAction};
 
 use crate::faults::Fault;
+use crate::group_paths;
 use crate::run::{Failure, Run};
 use crate::scenarios::{command, settled_cluster, wait, with_log};
 use crate::server::Server;
@@ -57,20 +57,7 @@ pub async fn a_group_outlives_its_parts(seed: u64) -> Result<FailoverTimes, Fail
 
 /// Destinations of a group's new flows at a site's switch.
 fn leads(run: &Run, site: Site) -> BTreeSet<Ipv4Addr> {
-    let switch = run.world.switch(site);
-    let last_bucket = |entry: &AnyEntry| match entry {
-        AnyEntry::Group(_, GroupAction::ToMembersBy { mask, .. }) => Some(*mask),
-        _ => None,
-    };
-    // No hash selects the buckets after it: members are there that get no new flows.
-    let last_bucket = switch.entries().find_map(last_bucket).unwrap_or_default();
-    let to = |entry: &AnyEntry| match entry {
-        AnyEntry::GroupBucket(key, GroupBucketAction::ToMemberBy { dst, .. }) if key.bucket <= last_bucket => {
-            Some(*dst)
-        }
-        _ => None,
-    };
-    switch.entries().filter_map(to).collect()
+    group_paths::targets(&run.world, site, false)
 }
 
 /// Waits until new flows at a site go to exactly these destinations. Returns the duration.

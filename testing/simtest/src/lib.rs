@@ -24,6 +24,7 @@ mod endpoint;
 pub mod entropy;
 mod faults;
 mod federation;
+mod group_paths;
 mod group_restarts;
 mod groups;
 mod histories;

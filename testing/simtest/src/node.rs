@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dmux_controller::config::{ConfigBuilder, ControllerConfig};
+use dmux_controller::config::{ConfigBuilder, ConfigFile};
 use dmux_controller::internal::plan::{Action, Event, Update};
 use dmux_controller::model::{Level, Model, RegistrationKey};
 use dmux_controller::peering::Peering;
@@ -68,7 +68,7 @@ fn address(id: u64) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, 7000 + u16::try_from(id).unwrap_or(0)))
 }
 
-fn config(world: &World, site: Site, id: u64) -> Result<ControllerConfig, String> {
+fn config(world: &World, site: Site, id: u64) -> Result<ConfigFile, String> {
     let (number, nowhere) = (site + 1, SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
     let mac = |a, b| MacAddr([2, 0, 0, 0, a, b]);
     let own = mac(1, number as u8);
@@ -78,8 +78,13 @@ fn config(world: &World, site: Site, id: u64) -> Result<ControllerConfig, String
         .set("timers.audit_s", world.audits() as i64)
         .neighbour(1, own, "upstream", mac(0xff, 1), &["0.0.0.0/0"])
         .access_lan(ACCESS_LINK, ACCESS_PORTS, own, 7);
+    let draft = if world.setup().has_ipv6() {
+        draft.ipv6_next_hop(1, "upstream", ("mac", mac(0xff, 1).to_string()), 1500)
+    } else {
+        draft
+    };
     let text = world.setup().dmux(draft).to_string();
-    ControllerConfig::parse(&text, Path::new("simulated.toml")).map_err(|e| e.to_string())
+    ConfigFile::parse(&text, Path::new("simulated.toml")).map_err(|e| e.to_string())
 }
 
 impl Node {
@@ -187,6 +192,11 @@ impl Node {
         self.running.as_ref()?.bare.inspect(f).await
     }
 
+    /// The causes for which its `dmux status` reports failing clients of its gateway.
+    pub async fn failing_clients(&self) -> Option<Vec<String>> {
+        self.running.as_ref()?.bare.failing_clients(self.world.now().as_millis() as u64).await
+    }
+
     /// Starts the process, if it does not run.
     pub async fn start(&mut self) -> Result<(), String> {
         if self.running.is_some() {
@@ -229,15 +239,16 @@ impl Node {
             }
         };
         let connected = Arc::new(AtomicBool::new(false));
+        let config = config(&world, site, id)?;
         let parts = Parts {
-            config: config(&world, site, id)?,
+            config: config.controller,
             store: store.clone(),
             authorities: certs::authorities(topology::cluster(site))?,
             secret: world.net.bytes(),
             wall: world.wall_of(site),
             frames: Arc::new(ToSwitch { world: world.clone(), site, connected: connected.clone() }),
         };
-        let (bare, actions) = SimulatedController::spawn(parts, |_| ());
+        let (bare, actions) = SimulatedController::spawn_with(parts, config.routing, |_| ());
         let session = Session {
             world: world.clone(),
             site,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_controller::internal::model::{Command, Reply};
+use dmux_controller::model::{Group, GroupPolicy, Policy};
 use dmux_wire::metalink::Lease;
 
 use crate::access;
@@ -17,6 +18,7 @@ use crate::histories::{AppliedStates, MOVED_SERVICE};
 use crate::node::Node;
 use crate::quorum_loss;
 use crate::router::Router;
+use crate::server::{Server, ServerOptions};
 use crate::setup::Setup;
 use crate::topology::{self, CLUSTER_SITES, MAX_ROUTERS, Site};
 use crate::world::{Clock, World};
@@ -93,6 +95,8 @@ pub struct Run {
     pub routers: Vec<Router>,
     /// One endpoint at each site, or none.
     pub endpoints: Vec<Endpoint>,
+    /// The running servers of the group.
+    servers: BTreeMap<usize, Server>,
     due: BTreeMap<(Duration, u64), ScheduledEvent>,
     /// Orders events that are due at the same time.
     count: u64,
@@ -127,6 +131,7 @@ impl Run {
             replaced_nodes: Vec::new(),
             routers: Vec::new(),
             endpoints: Vec::new(),
+            servers: BTreeMap::new(),
             due: BTreeMap::new(),
             count: 0,
             moved: 0,
@@ -161,14 +166,17 @@ impl Run {
                 let at = Duration::from_millis(self.world.net.pick(500..3_500));
                 self.plan(at, ScheduledEvent::Fault(Fault::EndpointStart(site)));
             }
-            self.plan(PROMISES_AT, ScheduledEvent::Promises);
         }
+        self.plan(begin + PROMISES_AT, ScheduledEvent::Promises);
         let mut drawn = faults::draw(seed, self.world.setup(), self.nodes.len(), routers, FAULTS_FROM, FAULTS_UNTIL);
         let mut heal_at = FAULTS_UNTIL;
         if self.world.setup().quorum_loss {
             heal_at = QUORUM_LOST_UNTIL;
             let lost_at = FAULTS_FROM + Duration::from_millis(self.world.net.pick(0..16_000));
             drawn.extend(quorum_loss::draw(seed, self.nodes.len(), routers, lost_at..heal_at, MAX_PAUSE));
+        }
+        if self.world.setup().group.is_some() {
+            drawn.extend(faults::of_servers(seed, PROMISES_AT..heal_at, MAX_PAUSE));
         }
         if drawn.iter().any(|(_, fault)| matches!(fault, Fault::Forget(..))) {
             self.world.set_audits(4);
@@ -216,7 +224,7 @@ impl Run {
             match due {
                 ScheduledEvent::Look => {
                     self.checks.note_replaced(&self.world, &self.replaced_nodes);
-                    self.checks.during(&self.world, &self.nodes, &self.routers).await?;
+                    self.checks.during(&self.world, &self.nodes, &self.routers, &self.endpoints).await?;
                     self.plan(at + LOOK, ScheduledEvent::Look);
                 }
                 ScheduledEvent::Churn => {
@@ -224,7 +232,7 @@ impl Run {
                     let pause = Duration::from_millis(self.world.net.pick(300..1_500));
                     self.plan(at + pause, ScheduledEvent::Churn);
                 }
-                ScheduledEvent::Promises => self.create_access_links(),
+                ScheduledEvent::Promises => self.create_services(),
                 ScheduledEvent::Fault(fault) => {
                     self.world.log(|| format!("{fault:?}"));
                     self.perform(fault).await?;
@@ -291,6 +299,13 @@ impl Run {
             Fault::ClosePort(site, closed) => world.net.close_port(site, closed),
             Fault::FillDisk(site, is_full) => self.nodes[site].set_disk_full(is_full).await?,
             Fault::Isolate(cluster, is_isolated) => world.net.isolate(cluster, is_isolated),
+            Fault::Server(n, None) => self.servers.remove(&n).iter_mut().for_each(Server::pull),
+            Fault::Server(n, Some(site)) if self.servers.contains_key(&n) => self.servers[&n].route(site),
+            Fault::Server(n, Some(site)) => {
+                let group = world.setup().group.ok_or("the run has no group")?;
+                let options = ServerOptions { is_checked: true, ..ServerOptions::DEFAULT };
+                self.servers.insert(n, Server::start_with(world, n, site, group, options)?);
+            }
             Fault::Wipe(site) => {
                 self.nodes[site].crash();
                 self.nodes[site].wipe();
@@ -299,8 +314,26 @@ impl Run {
         Ok(())
     }
 
-    /// Creates access links and metanets. Existing ones stay unchanged.
-    fn create_access_links(&self) {
+    /// Creates access links, metanets and the group. Existing ones stay unchanged.
+    pub fn create_services(&self) {
+        if let Some(address) = self.world.setup().group {
+            let by =
+                if self.world.setup().policies[0] == Policy::Weighted { Policy::Weighted } else { Policy::Closest };
+            let group = Group {
+                address,
+                name: "g".into(),
+                policy: GroupPolicy { by, margin_ms: 1000, ..GroupPolicy::default() },
+            };
+            self.propose_at(0, |at| Command::PutGroup { at, group });
+            if self.world.setup().has_ipv6() {
+                self.propose_at(0, |at| Command::SetIpv6Prefix { at, prefix: "2001:db8::/48".parse().ok() });
+                self.propose_at(0, |at| Command::SetIpv6Address {
+                    at,
+                    twin: *address.address.ip(),
+                    address: "2001:db8::20".parse().ok(),
+                });
+            }
+        }
         for site in 0..if self.endpoints.is_empty() { 0 } else { self.nodes.len() } {
             self.propose(|at| Command::PutAccessLink { at, link: access::link(site, access::SHORT_LEASE_MS) });
         }

@@ -30,16 +30,19 @@ pub struct ServerOptions {
     pub is_failing: bool,
     /// It asks for the gateway's checks, and answers none.
     pub is_unreachable: bool,
+    /// It asks for them, and answers.
+    pub is_checked: bool,
 }
 
 impl ServerOptions {
-    const DEFAULT: Self = Self {
+    pub const DEFAULT: Self = Self {
         weight: 1,
         backup: false,
         direct: false,
         close_on_failure: None,
         is_failing: false,
         is_unreachable: false,
+        is_checked: false,
     };
 }
 
@@ -77,7 +80,10 @@ impl Server {
         let mut core = MemberCore::new(config, certs::server(n, group)?);
         core.set_draining(options.is_failing);
         core.set_close_on_failure(options.close_on_failure);
-        core.set_check(options.is_unreachable.then(|| b"?".to_vec()));
+        if !options.is_unreachable {
+            world.answering.lock().insert(*address(n).ip());
+        }
+        core.set_check((options.is_unreachable || options.is_checked).then(|| b"?".to_vec()));
         let direct = options.direct.then(|| (*group.address.ip(), DirectReturn::default()));
         let serving = serve(world.clone(), n, core, direct, server.is_stopping.clone(), datagrams);
         server.running = Some(tokio::spawn(serving).abort_handle());
@@ -93,6 +99,7 @@ impl Server {
     pub fn pull(&mut self) {
         if let Some(running) = self.running.take() {
             running.abort();
+            self.world.answering.lock().remove(address(self.n).ip());
         }
     }
 

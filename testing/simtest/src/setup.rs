@@ -1,10 +1,13 @@
 //! Configuration of a run's cluster, generated from its seed.
 
 use dmux_controller::config::ConfigBuilder;
+use dmux_controller::model::GroupAddress;
 use dmux_controller::model::{Level, Policy};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+
+use crate::topology::group;
 
 /// Newest format version of the previous release.
 pub(crate) const PREVIOUS_FORMAT: Level = Level(Level::NEWEST.0 - 1);
@@ -36,6 +39,8 @@ pub struct Setup {
     pub quorum_loss: bool,
     /// Number of clusters. Several peer under one prefix, and share all routers.
     pub clusters: usize,
+    /// An anycast group, whose servers die, return and move.
+    pub group: Option<GroupAddress>,
 }
 
 impl Setup {
@@ -50,6 +55,7 @@ impl Setup {
         buckets: 256,
         upgrade: None,
         quorum_loss: false,
+        group: None,
         clusters: 1,
     };
 
@@ -72,8 +78,14 @@ impl Setup {
             buckets: if random.random_bool(0.2) { 256 } else { 16 },
             upgrade: random.random_bool(0.2).then_some(PREVIOUS_FORMAT),
             quorum_loss: random.random_bool(0.3),
+            group: random.random_bool(0.5).then(|| group(random.random_bool(0.5))),
             clusters: 1,
         }
+    }
+
+    /// Whether the group has an IPv6 address, too.
+    pub fn has_ipv6(&self) -> bool {
+        self.group.is_some() && self.upgrade.is_none()
     }
 
     /// The cluster whose authority has certified the `n`th router.

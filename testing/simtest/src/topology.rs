@@ -1,8 +1,10 @@
 //! Topology: addresses of sites, gateways and routers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Range;
 
 use dmux_controller::model::RegistrationKey;
+use dmux_controller::model::{GroupAddress, Transport};
 use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 
 /// Number of a site, from 0.
@@ -57,4 +59,15 @@ pub fn provider(n: usize) -> ProviderId {
 /// Registration key of the `n`th router.
 pub fn key(n: usize) -> RegistrationKey {
     RegistrationKey { protocol: protocol(n), router: address(n) }
+}
+
+/// Numbers of the servers of the group, for [`address`].
+pub const SERVERS: Range<usize> = MAX_ROUTERS..MAX_ROUTERS + 3;
+
+/// The group of a run.
+pub fn group(is_tcp: bool) -> GroupAddress {
+    GroupAddress {
+        address: SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 10), 80),
+        transport: if is_tcp { Transport::Tcp } else { Transport::Udp },
+    }
 }

@@ -1,6 +1,6 @@
 //! Shared state of a simulated cluster: time, switches, and the paths of frames between all components.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +43,8 @@ pub struct World {
     pub net: Arc<Net>,
     /// Crash points.
     pub traps: Arc<CrashPoints>,
+    /// The servers of groups that answer clients.
+    pub answering: Mutex<BTreeSet<Ipv4Addr>>,
     setup: Setup,
     start: Instant,
     switches: Vec<Mutex<Switch>>,
@@ -83,6 +85,7 @@ impl World {
         Arc::new(Self {
             net: Net::new(seed, sites),
             traps: Arc::default(),
+            answering: Mutex::default(),
             setup,
             start: Instant::now(),
             switches: (0..sites).map(|_| switch()).collect(),
@@ -212,6 +215,9 @@ impl World {
         if let Some(station) = self.station(site, frame) {
             return self.over_lan(station, frame);
         }
+        if self.answer_check(site, frame).is_some() {
+            return;
+        }
         let Ok(udp) = UdpFrame::parse(frame) else { return };
         let port = self.port(udp.to);
         if let Some(port) = port {
@@ -232,7 +238,7 @@ impl World {
         }
     }
 
-    fn site_of(&self, address: Ipv4Addr) -> Option<Site> {
+    pub fn site_of(&self, address: Ipv4Addr) -> Option<Site> {
         (0..self.sites()).find(|&site| unicast(site) == address)
     }
 
@@ -340,7 +346,7 @@ impl World {
         }
     }
 
-    fn punt(&self, site: Site, reason: PuntReason, frame: Vec<u8>) {
+    pub fn punt(&self, site: Site, reason: PuntReason, frame: Vec<u8>) {
         self.punt_from(site, PortId::of::<1>(), reason, frame);
     }
 

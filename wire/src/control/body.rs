@@ -133,6 +133,7 @@ impl SessionBody {
             sequence: self.sequence,
             cookie: self.cookie.clone(),
             rtt_us: self.rtt_us,
+            ..Default::default()
         }
         .encode_to_vec()
     }
@@ -147,6 +148,42 @@ impl SessionBody {
             cookie: cookie(raw.cookie)?,
             rtt_us: raw.rtt_us,
         })
+    }
+}
+
+/// The fields that later releases have added to a [`SessionBody`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RouterReport {
+    pub answers_checks: bool,
+    /// The first bytes of the fingerprint of the router's authority. 0: unknown.
+    pub authority: u64,
+    /// A problem of the router's program. Empty: none.
+    pub problem: String,
+    pub affects_clients: bool,
+}
+
+impl RouterReport {
+    /// Maximum length of a problem, in bytes. Longer ones are cut.
+    pub const MAX_PROBLEM: usize = 256;
+
+    /// The bytes that follow those of the [`SessionBody`].
+    pub fn encode(&self) -> Vec<u8> {
+        let Self { answers_checks, authority, problem, affects_clients } = self.clone().cut();
+        generated::SessionBody { answers_checks, authority, problem, affects_clients, ..Default::default() }
+            .encode_to_vec()
+    }
+
+    /// Decodes the report in a whole body.
+    pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
+        let raw = generated::SessionBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
+        let generated::SessionBody { answers_checks, authority, problem, affects_clients, .. } = raw;
+        Ok(Self { answers_checks, authority, problem, affects_clients }.cut())
+    }
+
+    fn cut(mut self) -> Self {
+        self.problem.truncate(self.problem.floor_char_boundary(Self::MAX_PROBLEM));
+        self
     }
 }
 
@@ -234,6 +271,8 @@ pub struct MemberBody {
     pub stopping: bool,
     /// The server's requests for DSR get no answer. An existing member only renews its lease by this one.
     pub standby: bool,
+    /// The server has joined at another gateway, and stays at this one for its flows.
+    pub moved: bool,
 }
 
 impl MemberBody {
@@ -242,29 +281,46 @@ impl MemberBody {
 
     /// A body with the default of each added field.
     pub fn new(join: JoinBody) -> Self {
-        Self { join, draining: false, check: None, close_on_failure: None, stopping: false, standby: false }
+        Self {
+            join,
+            draining: false,
+            check: None,
+            close_on_failure: None,
+            stopping: false,
+            standby: false,
+            moved: false,
+        }
     }
 
     /// Encodes the body, for signing and sending. Gateways of earlier releases ignore `draining`, so a draining server
     /// is a backup, too. They ignore `stopping`, so a stopping server is draining.
     pub fn encode(&self) -> Vec<u8> {
         let join = self.join.to_message();
-        let Self { close_on_failure, stopping, standby, .. } = *self;
+        let Self { close_on_failure, stopping, standby, moved, .. } = *self;
         let draining = self.draining || stopping;
         let backup = join.backup || draining;
-        generated::JoinBody { backup, draining, close_on_failure, stopping, standby, check: self.check.clone(), ..join }
-            .encode_to_vec()
+        generated::JoinBody {
+            backup,
+            draining,
+            close_on_failure,
+            stopping,
+            standby,
+            moved,
+            check: self.check.clone(),
+            ..join
+        }
+        .encode_to_vec()
     }
 
     /// Decodes and validates a body.
     pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
         let mut raw = generated::JoinBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
-        let generated::JoinBody { draining, close_on_failure, stopping, standby, .. } = raw;
+        let generated::JoinBody { draining, close_on_failure, stopping, standby, moved, .. } = raw;
         let check = raw.check.take();
         if check.as_ref().is_some_and(|question| question.len() > Self::MAX_QUESTION) {
             return Err(BodyError::Malformed(format!("a question has at most {} bytes", Self::MAX_QUESTION)));
         }
-        Ok(Self { join: JoinBody::from_message(raw)?, draining, check, close_on_failure, stopping, standby })
+        Ok(Self { join: JoinBody::from_message(raw)?, draining, check, close_on_failure, stopping, standby, moved })
     }
 }
 
@@ -299,7 +355,7 @@ impl JoinBody {
     fn from_message(raw: generated::JoinBody) -> Result<Self, BodyError> {
         let transport = u8::try_from(raw.group_protocol).ok().filter(|number| [6, 17].contains(number));
         Ok(Self {
-            group: router(raw.group_address, raw.group_port)?,
+            group: group(raw.group_address, raw.group_port)?,
             transport: transport.ok_or(BodyError::Transport(raw.group_protocol))?,
             member: router(raw.member_address, raw.member_port)?,
             weight: u16::try_from(raw.weight).ok().filter(|&w| w > 0).ok_or(BodyError::Weight(raw.weight))?,
@@ -314,6 +370,13 @@ impl JoinBody {
 
 fn protocol(raw: u32) -> Result<ProtocolId, BodyError> {
     u16::try_from(raw).ok().filter(|&p| p > 0).map(ProtocolId).ok_or(BodyError::Protocol(raw))
+}
+
+fn group(address: u32, port: u32) -> Result<SocketAddrV4, BodyError> {
+    match router(address, port) {
+        Err(BodyError::Address(twin)) if crate::twin::HIDDEN.contains(twin) => Ok(SocketAddrV4::new(twin, port as u16)),
+        checked => checked,
+    }
 }
 
 fn router(address: u32, port: u32) -> Result<SocketAddrV4, BodyError> {

@@ -10,7 +10,7 @@ use thiserror::Error;
 
 #[doc(hidden)]
 pub use body::ListPeersBody;
-pub use body::{BodyError, JoinBody, MemberBody, RegisterBody, SessionBody};
+pub use body::{BodyError, JoinBody, MemberBody, RegisterBody, RouterReport, SessionBody};
 pub use generated::control_message::Kind;
 pub use generated::{
     Accepted, Challenge, Check, CheckAck, ControlMessage, Deregister, DeregisterAck, Join, Joined, Keepalive,
@@ -111,11 +111,19 @@ mod tests {
             }),
             Kind::Refused(Refused { code: RefusalCode::Busy.into(), text: "later".into(), retry_after_ms: 500 }),
             Kind::Keepalive(Keepalive { body: vec![6], signature: vec![7; 64] }),
-            Kind::KeepaliveAck(KeepaliveAck { sequence: 8, gateway: 9 }),
+            Kind::KeepaliveAck(KeepaliveAck { sequence: 8, gateway: 9, authority: 0 }),
             Kind::Deregister(Deregister { body: vec![], signature: vec![] }),
             Kind::DeregisterAck(DeregisterAck { sequence: 10 }),
             Kind::Join(Join { body: vec![1], chain: vec![vec![2; 400]], signature: vec![4; 64] }),
-            Kind::Joined(Joined { lease_ms: 10_000, gateway: 9, failed_checks_from: 7, checks_refused: true }),
+            Kind::Joined(Joined {
+                ipv6_high: 1,
+                ipv6_low: 2,
+                lease_ms: 10_000,
+                gateway: 9,
+                failed_checks_from: 7,
+                checks_refused: true,
+                gateway_address: 1,
+            }),
         ];
         for kind in kinds {
             let bytes = encode(11, kind.clone()).unwrap();

@@ -162,6 +162,7 @@ pub(crate) struct Identity {
     pub(crate) name: String,
     /// The earliest expiry in the path, seconds since the Unix epoch.
     pub(crate) not_after: u64,
+    pub(crate) warn_from: u64,
     /// The keys of the certificates in the path, the router's first.
     pub(crate) chain: Vec<Fingerprint>,
     /// The key of the authority at which the path ends.
@@ -197,15 +198,21 @@ impl Authorities {
         Ok(Self { anchors: certificates.iter().enumerate().map(anchor).collect::<Result<_, _>>()? })
     }
 
+    /// Whether the fingerprint of an authority [begins so](Fingerprint::short).
+    pub(crate) fn has(&self, short: u64) -> bool {
+        self.anchors.iter().any(|anchor| anchor.fingerprint.short() == short)
+    }
+
     /// Checks that the chain permits the claim.
     pub(crate) fn verify(&self, unix: Duration, chain: &[Vec<u8>], claim: Claim) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf: router, top: provider, not_after, keys, authority } = self.verify_path(unix, chain)?;
+        let VerifiedPath { leaf: router, top: provider, not_after, warn_from, keys, authority } =
+            self.verify_path(unix, chain)?;
         if !router.addresses.contains(&claim.address) {
             return Err(ChainError::Address(claim.address));
         }
         provider.check_permission(claim.provider, claim.protocol)?;
         let public_key = router.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: router.name, not_after, chain: keys, authority })
+        Ok(Identity { public_key, name: router.name, not_after, warn_from, chain: keys, authority })
     }
 
     /// Checks that the chain belongs to a router of this provider and protocol, for clients. [`ProviderId::ANY`] accepts
@@ -230,7 +237,7 @@ impl Authorities {
         chain: &[Vec<u8>],
         mac: MacAddr,
     ) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf, not_after, keys, authority, .. } = self.verify_path(unix, chain)?;
+        let VerifiedPath { leaf, not_after, warn_from, keys, authority, .. } = self.verify_path(unix, chain)?;
         if keys.len() > 1 {
             return Err(ChainError::NotByAuthority);
         }
@@ -238,7 +245,7 @@ impl Authorities {
             return Err(ChainError::Endpoint(mac));
         }
         let public_key = leaf.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: leaf.name, not_after, chain: keys, authority })
+        Ok(Identity { public_key, name: leaf.name, not_after, warn_from, chain: keys, authority })
     }
 
     /// Checks that the chain permits a server at this address to serve the group.
@@ -249,7 +256,7 @@ impl Authorities {
         address: Ipv4Addr,
         group: GroupAddress,
     ) -> Result<Identity, ChainError> {
-        let VerifiedPath { leaf, not_after, keys, authority, .. } = self.verify_path(unix, chain)?;
+        let VerifiedPath { leaf, not_after, warn_from, keys, authority, .. } = self.verify_path(unix, chain)?;
         if keys.len() > 1 {
             return Err(ChainError::MemberNotByAuthority);
         }
@@ -260,7 +267,7 @@ impl Authorities {
             return Err(ChainError::Group(group));
         }
         let public_key = leaf.public_key.ok_or(ChainError::Key)?;
-        Ok(Identity { public_key, name: leaf.name, not_after, chain: keys, authority })
+        Ok(Identity { public_key, name: leaf.name, not_after, warn_from, chain: keys, authority })
     }
 
     /// Builds and verifies the path from the first certificate to an authority.
@@ -299,13 +306,15 @@ impl Authorities {
         let leaf = Certificate::read(&leaf, 1)?;
         let top = Certificate::read(&top, chain.len())?;
         let mut not_after = anchor.not_after.min(leaf.not_after);
+        let mut warn_from = leaf.warn_from;
         let mut keys = vec![leaf.fingerprint];
         for (n, der) in used.iter().enumerate() {
             let issuer = Certificate::read(der, n + 2)?;
             not_after = not_after.min(issuer.not_after);
+            warn_from = warn_from.min(issuer.warn_from);
             keys.push(issuer.fingerprint);
         }
-        Ok(VerifiedPath { leaf, top, not_after, keys, authority: anchor.fingerprint })
+        Ok(VerifiedPath { leaf, top, not_after, warn_from, keys, authority: anchor.fingerprint })
     }
 }
 
@@ -316,6 +325,7 @@ struct VerifiedPath {
     top: Certificate,
     /// The earliest expiry in the path, seconds since the Unix epoch.
     not_after: u64,
+    warn_from: u64,
     /// Fingerprint of the leaf's key, then of its issuers' keys.
     keys: Vec<Fingerprint>,
     authority: Fingerprint,
@@ -375,6 +385,7 @@ pub fn certificate_fingerprint(der: &[u8]) -> Result<(Fingerprint, String), Chai
 pub struct Certificate {
     name: String,
     not_after: u64,
+    warn_from: u64,
     /// `None` if the key is not Ed25519.
     pub public_key: Option<[u8; 32]>,
     fingerprint: Fingerprint,
@@ -405,6 +416,7 @@ impl Certificate {
         Ok(Self {
             name: printable(common_name.unwrap_or("unnamed")),
             not_after: seconds(cert.validity().not_after.timestamp()),
+            warn_from: super::expiry::warn_from(&cert),
             fingerprint: fingerprint(spki.raw),
             public_key: spki.subject_public_key.data.as_ref().try_into().ok().filter(|_| is_ed25519),
             addresses,

@@ -4,6 +4,7 @@
 //! all state about senders is bounded.
 
 pub mod chain;
+pub(crate) mod expiry;
 mod pending;
 mod refusal;
 

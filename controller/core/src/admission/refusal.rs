@@ -33,7 +33,7 @@ impl Refused {
         Self { retry_after: RETRY_AFTER, ..Self::new(code, text) }
     }
 
-    pub(crate) fn busy() -> Self {
+    pub fn busy() -> Self {
         Self::retry(RefusalCode::Busy, "the gateway is overloaded; try again later")
     }
 

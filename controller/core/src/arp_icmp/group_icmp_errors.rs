@@ -4,6 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_wire::icmpv4::Icmpv4Message;
+use dmux_wire::internal::twin;
 use dmux_wire::{Ethernet, Ipv4, WireError, ipv4};
 
 use super::Outgoing;
@@ -27,7 +28,8 @@ pub fn group_of_icmp_error(frame: &[u8]) -> Option<GroupAddress> {
 /// Encapsulates the frame's packet in a tunnel from this gateway to another one.
 pub fn encapsulate(frame: &[u8], own: Ipv4Addr, to: Ipv4Addr) -> Result<Outgoing, WireError> {
     let (_, packet) = Ethernet::parse(frame)?;
-    Ok(Outgoing::routed(&Ipv4::new(own, to, TUNNEL).packet(packet)?))
+    let (protocol, packet) = super::icmpv6::packet(frame).map_or((TUNNEL, packet), |packet| (twin::TUNNEL, packet));
+    Ok(Outgoing::routed(&Ipv4::new(own, to, protocol).packet(packet)?))
 }
 
 #[cfg(test)]

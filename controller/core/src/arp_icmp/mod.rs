@@ -3,6 +3,7 @@
 //! (p4src/answer.p4).
 
 mod group_icmp_errors;
+pub(crate) mod icmpv6;
 mod path_mtu;
 mod refusal;
 

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_wire::icmpv4::{Icmpv4Error, Icmpv4Message};
+use dmux_wire::internal::twin;
 use dmux_wire::{Ethernet, Ipv4, ipv4};
 
 /// The path may have changed to a larger MTU by then.
@@ -43,7 +44,8 @@ fn about_tunnel(frame: &[u8], own: Ipv4Addr) -> Option<(Ipv4Addr, u16)> {
     let message = Icmpv4Message::parse(packet.payload).ok()?;
     let Icmpv4Error::FragmentationNeeded { mtu } = message.error else { return None };
     let (quoted, _) = Ipv4::parse_header(message.quoted).ok()?;
-    (quoted.header.src == own && quoted.header.protocol == TUNNEL).then_some((quoted.header.dst, mtu))
+    (quoted.header.src == own && [TUNNEL, twin::TUNNEL].contains(&quoted.header.protocol))
+        .then_some((quoted.header.dst, mtu))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use dmux_wire::{Ethernet, Ipv4, WireError, ipv4};
 use super::{Outgoing, Unanswered};
 
 /// IP protocol number of TCP.
-const TCP: u8 = 6;
+pub(super) const TCP: u8 = 6;
 /// Length of a TCP header without options.
 const TCP_LEN: usize = 20;
 const FIN: u8 = 0x01;
@@ -50,7 +50,8 @@ fn port_unreachable(mut packet: Vec<u8>) -> Vec<u8> {
 }
 
 /// A reset that the sender of this segment accepts (RFC 9293, 3.10.7.1).
-fn reset(from: Ipv4Addr, to: Ipv4Addr, segment: &[u8]) -> Result<Outgoing, Unanswered> {
+/// Its checksum is zero.
+pub(super) fn reset_segment(segment: &[u8]) -> Result<[u8; TCP_LEN], Unanswered> {
     let truncated = WireError::Truncated { what: "TCP header", need: TCP_LEN, have: segment.len() };
     let (header, _) = segment.split_first_chunk::<TCP_LEN>().ok_or(truncated)?;
     let [s0, s1, d0, d1, q0, q1, q2, q3, a0, a1, a2, a3, offset, flags, ..] = *header;
@@ -73,6 +74,11 @@ fn reset(from: Ipv4Addr, to: Ipv4Addr, segment: &[u8]) -> Result<Outgoing, Unans
     answer[4..8].copy_from_slice(&sequence.to_be_bytes());
     answer[8..12].copy_from_slice(&acknowledged.to_be_bytes());
     answer[12..14].copy_from_slice(&[(TCP_LEN as u8 / 4) << 4, flags]);
+    Ok(answer)
+}
+
+fn reset(from: Ipv4Addr, to: Ipv4Addr, segment: &[u8]) -> Result<Outgoing, Unanswered> {
+    let mut answer = reset_segment(segment)?;
     let sum = Sum::default().pseudo_v4(from, to, TCP, TCP_LEN as u16).bytes(&answer).finish();
     answer[16..18].copy_from_slice(&sum.to_be_bytes());
     Ok(Outgoing::routed(&Ipv4::new(from, to, TCP).packet(&answer)?))

@@ -21,6 +21,8 @@ pub(super) struct EndpointIdentity {
     pub(super) keys: Vec<Fingerprint>,
     /// Seconds since the Unix epoch.
     pub(super) not_after: u64,
+    pub(super) warn_from: u64,
+    pub(super) authority: Fingerprint,
 }
 
 #[derive(Debug)]
@@ -100,6 +102,10 @@ impl AttachedEndpoints {
             }
         }
         self.changed(*endpoint, false);
+    }
+
+    pub(super) fn identities(&self) -> impl Iterator<Item = (Endpoint, &EndpointIdentity)> {
+        self.members.iter().filter_map(|(endpoint, member)| Some((*endpoint, member.proof.as_ref()?)))
     }
 
     pub(super) fn remove_port(&mut self, port: u16) {

@@ -40,6 +40,10 @@ impl Attachments {
             return self.refuse(&asker, Refused::new(RefusalCode::BadRate, text));
         }
         let owner = Owner { gateway: self.gateway, endpoint: asker.endpoint, metanet };
+        // The endpoint's lease may have run out while this controller restarted, and only a quorum can make a claim.
+        if let Some(kept) = model.metalink_of(&owner).filter(|kept| !self.has_quorum && kept.rate == connect.rate) {
+            return self.renew(now, model, asker, kept.mli.0);
+        }
         let in_time = |metalink: &&Metalink| metalink.request == connect.request && now.unix_ms() < metalink.until;
         if let Some(metalink) = model.metalink_of(&owner).filter(in_time).cloned() {
             // The metalink was claimed for the endpoint, so the metanet owner need not decide.

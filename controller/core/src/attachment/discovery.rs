@@ -10,6 +10,7 @@ use super::answers::{Recipient, destination, metanet_id, millis};
 use super::attached::{EndpointIdentity, IDLE};
 use super::{Attachments, Dropped, Effect};
 use crate::admission::Refused;
+use crate::admission::expiry::SeenCertificate;
 use crate::model::{Endpoint, Model};
 use crate::registration::is_signed;
 
@@ -124,7 +125,13 @@ impl Attachments {
             let text = "the signature does not verify: another key, or another message was signed";
             return Err(Refused::new(RefusalCode::BadSignature, text));
         }
-        let proof = EndpointIdentity { name: identity.name, keys: identity.chain, not_after: identity.not_after };
+        let proof = EndpointIdentity {
+            name: identity.name,
+            keys: identity.chain,
+            not_after: identity.not_after,
+            warn_from: identity.warn_from,
+            authority: identity.authority,
+        };
         check(now, model, &proof)?;
         Ok(Some(proof))
     }
@@ -170,4 +177,22 @@ fn check(now: Now, model: &Model, proof: &EndpointIdentity) -> Result<(), Refuse
         return Err(Refused::new(RefusalCode::ChainExpired, "the endpoint's certificate has expired; renew it"));
     }
     Ok(())
+}
+
+#[doc(hidden)]
+impl Attachments {
+    pub fn certificates(&self) -> impl Iterator<Item = SeenCertificate> {
+        self.members.identities().map(|(endpoint, known)| SeenCertificate {
+            warn_from: known.warn_from,
+            not_after: known.not_after,
+            holder: format!("endpoint {} ({})", known.name, endpoint.mac),
+        })
+    }
+
+    /// Detaches and returns the endpoints of removed authorities.
+    pub fn detach_distrusted(&mut self) -> std::collections::BTreeSet<crate::model::Endpoint> {
+        let distrusted = self.members.identities().filter(|(_, known)| !self.authorities.has(known.authority.short()));
+        let endpoints: Vec<_> = distrusted.map(|(endpoint, _)| endpoint).collect();
+        endpoints.into_iter().inspect(|endpoint| self.members.remove(endpoint)).collect()
+    }
 }

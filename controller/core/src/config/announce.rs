@@ -90,6 +90,8 @@ pub struct NeighbourConfig {
     /// Number of times that the own AS number is added to the path.
     #[serde(default)]
     pub prepend: u8,
+    /// The gateway's IPv6 address on the neighbour's link; if absent, its first.
+    pub ipv6_next_hop: Option<std::net::Ipv6Addr>,
 }
 
 /// A BGP community (RFC 1997), written `AS:VALUE`.

@@ -81,6 +81,14 @@ impl ConfigBuilder {
         prefixes.iter().fold(draft, |draft, prefix| draft.route(prefix.as_ref(), &[name]))
     }
 
+    /// Adds a default router for IPv6 behind an existing port, by the key `address` or `mac`.
+    pub fn ipv6_next_hop(self, port: u16, name: &str, (key, value): (&str, String), mtu: i64) -> Self {
+        let hop = format!("site.ipv6.next_hops.{name}");
+        self.set(&format!("{hop}.port"), i64::from(port))
+            .set(&format!("{hop}.{key}"), value)
+            .set(&format!("{hop}.mtu"), mtu)
+    }
+
     /// Adds an ECMP route over these next hops.
     pub fn route(self, prefix: &str, next_hops: &[&str]) -> Self {
         let next_hops = next_hops.iter().map(|&name| name.into()).collect();

@@ -11,11 +11,13 @@ use dmux_tables::Dscp;
 use dmux_wire::{MacAddr, PuntReason, Rate};
 use serde::Deserialize;
 
+use super::IssuerConfig;
 use super::announce::AnnounceConfig;
 use super::{
     ApiSection, ClusterConfig, ConfigError, ControllerConfig, DmuxConfig, GatewaySection, MetricsConfig, PeeringConfig,
     PeeringTls, PortAddress, SwitchSection, TimerConfig,
 };
+use crate::site::ipv6::Ipv6Site;
 use crate::site::lines::MIN_LINE_RATE;
 use crate::site::{AccessLan, NextHop, Port, PortRole, PuntRate, Route, SiteConfig, default_cpu_port};
 
@@ -41,6 +43,11 @@ pub struct RoutingConfig {
     pub metalink_dscp: Option<Dscp>,
     /// The operator has given the ports' queues their priorities, where the controller cannot see it.
     pub has_priority_queues: bool,
+    /// The gateways of this LAN, of which the first that works answers ARP for the dmux-prefix.
+    pub arp_gateways: Vec<u16>,
+    /// `None`: the gateway has no IPv6.
+    #[doc(hidden)]
+    pub ipv6: Option<Ipv6Site>,
 }
 
 /// A configuration file.
@@ -51,11 +58,13 @@ pub struct ConfigFile {
     pub routing: RoutingConfig,
     /// `None`: peers cannot connect to this controller.
     pub peering: Option<PeeringConfig>,
+    /// `None`: machines cannot join at this controller.
+    pub issuer: Option<IssuerConfig>,
 }
 
 impl From<ControllerConfig> for ConfigFile {
     fn from(controller: ControllerConfig) -> Self {
-        Self { controller, routing: RoutingConfig::default(), peering: None }
+        Self { controller, routing: RoutingConfig::default(), peering: None, issuer: None }
     }
 }
 
@@ -84,6 +93,9 @@ impl ConfigFile {
         if let Some(announce) = &mut file.routing.announce {
             announce.resolve_paths(base);
         }
+        if let Some(issuer) = &mut file.issuer {
+            issuer.authorities = base.join(&issuer.authorities);
+        }
         if let Some(peering) = &mut file.peering {
             peering.resolve_paths(base);
         }
@@ -106,6 +118,26 @@ impl ConfigFile {
     pub(super) fn check(&self) -> Result<(), String> {
         if let Some(peering) = &self.peering {
             peering.check(self).map_err(|why| format!("peering.{why}"))?;
+        }
+        if let Some(issuer) = &self.issuer {
+            issuer.check().map_err(|why| format!("issuer.{why}"))?;
+        }
+        if !self.routing.arp_gateways.is_empty() && !self.routing.arp_gateways.contains(&self.gateway.id) {
+            return Err(format!("site.arp_gateways: list all gateways of the LAN, also this one, {}", self.gateway.id));
+        }
+        if let Some(ipv6) = &self.routing.ipv6 {
+            ipv6.check(&self.site).map_err(|why| format!("site.ipv6.{why}"))?;
+        }
+        let mut next_hops = self
+            .routing
+            .announce
+            .iter()
+            .flat_map(|announce| &announce.neighbours)
+            .filter_map(|neighbour| neighbour.ipv6_next_hop);
+        if let Some(other) =
+            next_hops.find(|hop| self.routing.ipv6.as_ref().is_none_or(|ipv6| !ipv6.addresses.contains(hop)))
+        {
+            return Err(format!("announce.neighbours: add the ipv6_next_hop {other} to site.ipv6.addresses"));
         }
         let gateway = self.gateway.address;
         if let Some(announce) = &self.routing.announce {
@@ -183,6 +215,8 @@ struct Keys {
     announce: Option<AnnounceConfig>,
     #[serde(default)]
     peering: Option<PeeringConfig>,
+    #[serde(default)]
+    issuer: Option<IssuerConfig>,
 }
 
 #[derive(Deserialize)]
@@ -203,6 +237,9 @@ struct SiteKeys {
     metalink_dscp: Option<u8>,
     #[serde(default)]
     has_priority_queues: bool,
+    #[serde(default)]
+    arp_gateways: Vec<u16>,
+    ipv6: Option<Ipv6Site>,
 }
 
 #[derive(Deserialize)]
@@ -267,6 +304,8 @@ impl Keys {
         routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
         routing.port_rates = ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect();
         routing.has_priority_queues = site.has_priority_queues;
+        routing.arp_gateways = site.arp_gateways;
+        routing.ipv6 = site.ipv6;
         if let Some(dscp) = site.metalink_dscp.filter(|dscp| *dscp != 0) {
             let invalid = || format!("site.metalink_dscp: {dscp} is above {}; expedited forwarding is 46", Dscp::MAX);
             routing.metalink_dscp = Some(Dscp::new(dscp).ok_or_else(invalid)?);
@@ -299,7 +338,7 @@ impl Keys {
         let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };
-        Ok(ConfigFile { controller, routing, peering: self.peering })
+        Ok(ConfigFile { controller, routing, peering: self.peering, issuer: self.issuer })
     }
 }
 

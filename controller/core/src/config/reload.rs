@@ -34,6 +34,9 @@ impl Reload {
             file.peering.clone_from(&new.peering);
         }
         file.routing.clone_from(&new.routing);
+        if running.routing.ipv6.is_some() != new.routing.ipv6.is_some() {
+            file.routing.ipv6.clone_from(&running.routing.ipv6);
+        }
         if via(running) != via(new) {
             file.routing.announce.clone_from(&running.routing.announce);
         }
@@ -77,6 +80,9 @@ fn restart_keys(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
         ("api.remote.listen", remote(old) != remote(new)),
         ("metrics.listen", metrics(old) != metrics(new)),
         ("peering.listen", peering_listener(old) != peering_listener(new)),
+        ("issuer", old.issuer != new.issuer),
+        ("site.arp_gateways", old.routing.arp_gateways != new.routing.arp_gateways),
+        ("site.ipv6", old.routing.ipv6.is_some() != new.routing.ipv6.is_some()),
         ("timers", old.timers != new.timers),
         ("site.cpu_port", old.site.cpu_port != new.site.cpu_port),
         ("announce", via(old).is_some() != via(new).is_some()),

@@ -44,7 +44,7 @@ pub struct Question {
 pub enum Ingress {
     /// Tunnelled, from the network: `source_guard` checks its source.
     Outside,
-    /// Tunnelled, from the controller: skips `source_guard`.
+    /// Tunnelled, from the controller or translated from IPv6: skips `source_guard`.
     Controller,
     /// From a metalink.
     Metalink(Metaframe),

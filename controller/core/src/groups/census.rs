@@ -42,8 +42,9 @@ pub struct CellUse {
 /// The result of a reading.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FlowCounts {
-    /// By group, and the member's address and port in the switch ([`Share::end`](super::Share::end)).
-    members: HashMap<(GroupAddress, SocketAddrV4), MemberFlows>,
+    /// By the member's group, which differs from the flow's with a scope or a range of ports; and by
+    /// the member's address and port in the switch ([`Share::end`](super::Share::end)).
+    members: HashMap<(u16, Transport, SocketAddrV4), MemberFlows>,
     pub tcp: CellUse,
     pub udp: CellUse,
     /// Time since the reading before; zero for the first.
@@ -52,7 +53,7 @@ pub struct FlowCounts {
 
 impl FlowCounts {
     pub fn of(&self, group: GroupAddress, end: SocketAddrV4) -> MemberFlows {
-        self.members.get(&(group, end)).copied().unwrap_or_default()
+        self.members.get(&(Cell::group_number(group), group.transport, end)).copied().unwrap_or_default()
     }
 
     /// New flows a second, rounded up: zero only if there was none.
@@ -88,7 +89,8 @@ impl FlowCensus {
         for &(index, cell) in used.cells.iter().filter(|(_, cell)| cell.left(clock_us).is_some()) {
             while before.next_if(|(earlier, _)| *earlier < index).is_some() {}
             let group = cell.flow(index).group;
-            let flows = counts.members.entry((group, cell.member())).or_default();
+            let number = cell.serving_group().unwrap_or_else(|| Cell::group_number(group));
+            let flows = counts.members.entry((number, group.transport, cell.member())).or_default();
             let flow = mix(cell.client ^ mix(u64::from(cell.group)) ^ cell.member.rotate_left(16)) as u32;
             if before.peek() != Some(&(index, flow)) && !elapsed.is_zero() {
                 flows.new += 1;

@@ -168,10 +168,15 @@ impl Cell {
     /// Programs of earlier releases do not store that group.
     #[doc(hidden)]
     pub fn is_served_by(&self, index: usize, group: GroupAddress) -> bool {
-        match self.member >> MEMBER_BITS {
-            0 => self.flow(index).group == group,
-            _ => self.member as u16 == Self::group_number(group) && self.flow(index).group.transport == group.transport,
+        match self.serving_group() {
+            None => self.flow(index).group == group,
+            Some(number) => number == Self::group_number(group) && self.flow(index).group.transport == group.transport,
         }
+    }
+
+    /// The number of that group.
+    pub(super) fn serving_group(&self) -> Option<u16> {
+        (self.member >> MEMBER_BITS != 0).then_some(self.member as u16)
     }
 
     /// The gateway's address and port for the flow in the cell with this index. `first` is its first flow address.

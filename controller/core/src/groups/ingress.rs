@@ -6,6 +6,7 @@ use dmux_tables::internal::AnyEntry;
 use dmux_wire::GatewayId;
 
 use super::records;
+use super::rendezvous::NOWHERE;
 use super::rendezvous::{MembersByGateway, MembershipDelta, rendezvous_proxies};
 use crate::model::GroupAddress;
 
@@ -78,6 +79,11 @@ impl IngressProxy {
     pub fn mark_all_changed(&mut self) {
         let heard = self.heard.values().flat_map(|heard| heard.groups.keys());
         self.changed.extend(heard.chain(self.adopted.keys()));
+    }
+
+    /// The locations of a group according to a proxy, if that answers.
+    pub(super) fn report(&self, by: GatewayId, group: GroupAddress) -> Option<&MembersByGateway> {
+        self.heard.get(&by).filter(|heard| heard.answers).map(|heard| heard.groups.get(&group).unwrap_or(NOWHERE))
     }
 
     pub(super) fn set_unreachable(&mut self, gateways: BTreeSet<GatewayId>) {

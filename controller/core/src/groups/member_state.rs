@@ -23,6 +23,8 @@ pub enum MemberState {
     Unreachable,
     /// `dmux member` has ended. The member is removed unless it starts again.
     Stopping,
+    /// It has joined at another gateway, and stays at this one while it has flows here.
+    Moved,
 }
 
 impl MemberState {
@@ -31,7 +33,7 @@ impl MemberState {
 
     /// Every state.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().chain([Self::Unreachable, Self::Stopping])
+        Self::ALL.into_iter().chain([Self::Unreachable, Self::Stopping, Self::Moved])
     }
 }
 
@@ -45,6 +47,7 @@ impl fmt::Display for MemberState {
             Self::Silent => "silent",
             Self::Unreachable => "unreachable",
             Self::Stopping => "stopping",
+            Self::Moved => "moved",
         })
     }
 }
@@ -75,11 +78,20 @@ pub struct ServerReport {
     pub is_stopping: bool,
     /// The server's requests for DSR get no answer. An existing member only renews its lease by this one.
     pub is_standby: bool,
+    /// The server has joined at another gateway.
+    pub has_moved: bool,
 }
 
 impl ServerReport {
     pub const fn healthy(share: Share) -> Self {
-        Self { share, is_failing: false, close_on_failure: None, is_stopping: false, is_standby: false }
+        Self {
+            share,
+            is_failing: false,
+            close_on_failure: None,
+            is_stopping: false,
+            is_standby: false,
+            has_moved: false,
+        }
     }
 }
 

@@ -66,6 +66,7 @@ impl Renewal {
         match self.flags {
             MemberFlags { is_stopping: true, .. } => MemberState::Stopping,
             MemberFlags { is_silent: true, .. } => MemberState::Silent,
+            MemberFlags { has_moved: true, .. } => MemberState::Moved,
             MemberFlags { is_failing: true, .. } => MemberState::Failing,
             _ if settings.draining => MemberState::Drained,
             MemberFlags { is_unreachable: true, .. } => MemberState::Unreachable,
@@ -84,7 +85,8 @@ impl Renewal {
     fn update(&mut self, report: ServerReport, transport: Transport) {
         let is_known = self.state.is_some();
         self.flags.is_silent = false;
-        if is_known && report.is_standby {
+        self.flags.has_moved = report.has_moved;
+        if is_known && (report.is_standby || report.has_moved) {
             return;
         }
         self.flags.is_stopping = report.is_stopping;

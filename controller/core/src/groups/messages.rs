@@ -11,6 +11,7 @@ use self::peers::question::What;
 use super::MAX_SAMPLED_MEMBERS;
 use super::count::Count;
 use super::join::MemberReport;
+use super::remote::GROUPS_PER_POLL;
 use super::rendezvous::{MembersByGateway, MembershipDelta};
 use crate::model::{GroupAddress, RegistrationKey, Transport};
 
@@ -59,7 +60,7 @@ impl PeerRequest {
                 exclude: exclude.iter().copied().map(host_message).collect(),
             }),
         };
-        peers::Question { what: Some(what), unheard: false }.encode_to_vec().into()
+        peers::Question { what: Some(what), ..Default::default() }.encode_to_vec().into()
     }
 
     /// The error is a sentence for the sender of the request.
@@ -87,26 +88,55 @@ impl PeerRequest {
 }
 
 /// The request for a gateway's routers that have sent nothing since its last outage.
-pub fn unheard_request() -> Bytes {
-    peers::Question { what: None, unheard: true }.encode_to_vec().into()
+pub fn unheard_request(in_doubt: &[RegistrationKey]) -> Bytes {
+    peers::Question { what: None, unheard: true, in_doubt: in_doubt.iter().copied().map(router_message).collect() }
+        .encode_to_vec()
+        .into()
 }
 
-pub fn is_unheard_request(bytes: &Bytes) -> bool {
-    peers::Question::decode(bytes.clone()).is_ok_and(|question| question.unheard)
+/// The routers in doubt, if this is such a request.
+pub fn decode_unheard_request(bytes: &Bytes) -> Option<Vec<RegistrationKey>> {
+    peers::Question::decode(bytes.clone())
+        .ok()
+        .filter(|question| question.unheard)?
+        .in_doubt
+        .into_iter()
+        .map(router)
+        .collect()
 }
 
 /// The reply to [`unheard_request`].
 pub fn encode_unheard(routers: impl Iterator<Item = RegistrationKey>) -> Bytes {
-    let router =
-        |key: RegistrationKey| peers::Router { protocol: key.protocol.0.into(), host: Some(host_message(key.router)) };
-    peers::Unheard { routers: routers.map(router).collect() }.encode_to_vec().into()
+    peers::Unheard { routers: routers.map(router_message).collect() }.encode_to_vec().into()
 }
 
 pub fn decode_unheard(bytes: Bytes) -> Option<BTreeSet<RegistrationKey>> {
-    let key = |router: peers::Router| {
-        Some(RegistrationKey { protocol: ProtocolId(router.protocol.try_into().ok()?), router: host(router.host?)? })
-    };
-    peers::Unheard::decode(bytes).ok()?.routers.into_iter().map(key).collect()
+    peers::Unheard::decode(bytes).ok()?.routers.into_iter().map(router).collect()
+}
+
+/// A poll for a gateway's own counts; with `news`, its answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Poll {
+    pub nonce: u64,
+    pub seen: (u64, u64),
+    pub news: Option<MembershipDelta>,
+}
+
+impl Poll {
+    /// The most bytes of an answer's groups.
+    const PADDING: usize = 46 * GROUPS_PER_POLL;
+
+    pub fn encode(self) -> Vec<u8> {
+        let Self { nonce, seen: (era, seen), news } = self;
+        let padding = vec![0; if news.is_none() { Self::PADDING } else { 0 }];
+        peers::Poll { nonce, era, seen, news: encode_news(news).into(), padding }.encode_to_vec()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let peers::Poll { nonce, era, seen, news, padding } = peers::Poll::decode(bytes).ok()?;
+        let news = decode_news(news.into()).ok()?;
+        (news.is_some() || padding.len() >= Self::PADDING).then_some(Self { nonce, seen: (era, seen), news })
+    }
 }
 
 /// The reply to [`PeerRequest::Joined`].
@@ -166,6 +196,14 @@ pub fn decode_drawn(bytes: Bytes) -> Result<Vec<SocketAddrV4>, String> {
     drawn.members.into_iter().map(host).collect::<Option<_>>().ok_or_else(|| "a port is not between 1 and 65535".into())
 }
 
+fn router_message(key: RegistrationKey) -> peers::Router {
+    peers::Router { protocol: key.protocol.0.into(), host: Some(host_message(key.router)) }
+}
+
+fn router(message: peers::Router) -> Option<RegistrationKey> {
+    Some(RegistrationKey { protocol: ProtocolId(message.protocol.try_into().ok()?), router: host(message.host?)? })
+}
+
 fn host_message(host: SocketAddrV4) -> peers::Host {
     peers::Host { address: host.ip().to_bits(), port: host.port().into() }
 }
@@ -218,7 +256,7 @@ mod tests {
         assert!(PeerRequest::decode(Bytes::new()).unwrap_err().contains("does not support the request"));
         assert!(PeerRequest::decode("nonsense".into()).is_err());
         let nameless = peers::Joined { all: false, counts: vec![peers::Count::default()] };
-        let question = peers::Question { what: Some(What::Joined(nameless)), unheard: false }.encode_to_vec();
+        let question = peers::Question { what: Some(What::Joined(nameless)), ..Default::default() }.encode_to_vec();
         assert!(PeerRequest::decode(question.into()).unwrap_err().contains("address"));
         let nowhere = peers::At { gateway: 1 << 16, members: 1, ..Default::default() };
         let group = Some(peers::Group { address: 1, port: 80, protocol: 6 });

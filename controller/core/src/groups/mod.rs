@@ -23,6 +23,7 @@
 //! | `flow`, `census` | the switch's flow cells; number of flows of each member |
 //! | `change_log`, `statistics` | limits log lines about members; figures for the metrics |
 //! | `count`, `join`, `rendezvous`, `ingress`, `proxies` | exchange of member counts between gateways |
+//! | `remote` | the counts of gateways with which that exchange fails |
 
 pub(crate) mod census;
 pub(crate) mod change_log;
@@ -35,6 +36,7 @@ mod members;
 pub(crate) mod messages;
 mod proxies;
 pub(crate) mod records;
+pub(crate) mod remote;
 mod rendezvous;
 pub(crate) mod statistics;
 

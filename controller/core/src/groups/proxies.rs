@@ -38,6 +38,9 @@ pub struct Proxies {
     ingress: IngressProxy,
     /// The last processed change of its own rendezvous proxy.
     seen: u64,
+    era: u64,
+    /// The groups whose last locations were not empty.
+    listed: BTreeSet<GroupAddress>,
     told_at: Duration,
     is_told: bool,
     /// The members in the switch have been restored.
@@ -54,6 +57,8 @@ impl Proxies {
             rendezvous: RendezvousProxy::new(era),
             ingress: IngressProxy::default(),
             seen: 0,
+            era,
+            listed: BTreeSet::new(),
             told_at: now + STARTUP_DELAY,
             is_told: false,
             is_restored: false,
@@ -161,6 +166,10 @@ impl Proxies {
             self.is_told = true;
             self.ingress.mark_all_changed();
         }
+        // A new era may have dropped changes.
+        if std::mem::replace(&mut self.era, self.rendezvous.era()) != self.era {
+            self.listed.iter().for_each(|group| self.ingress.mark_changed(*group));
+        }
         for group in self.rendezvous.changed_since(self.seen) {
             self.ingress.mark_changed(group);
         }
@@ -170,7 +179,27 @@ impl Proxies {
             let own = (self.own, self.rendezvous.at(group), self.is_told);
             self.ingress.at(group, self.candidates.of(group), own)
         };
-        changed.into_iter().map(|group| (group, at(group))).collect()
+        let changes: BTreeMap<_, _> = changed.into_iter().map(|group| (group, at(group))).collect();
+        for (group, at) in &changes {
+            if at.is_empty() {
+                self.listed.remove(group)
+            } else {
+                self.listed.insert(*group)
+            };
+        }
+        changes
+    }
+
+    /// The gateways about whose members the group's answering rendezvous proxies disagree, because one misses reports.
+    pub(super) fn disputed(&self, group: GroupAddress) -> BTreeSet<GatewayId> {
+        let report =
+            |proxy| if proxy == self.own { Some(self.rendezvous.at(group)) } else { self.ingress.report(proxy, group) };
+        let reports: Vec<_> = self.candidates.proxies(group).into_iter().filter_map(report).collect();
+        let class = |count: &Count| (count.members > 0, count.silent() > 0);
+        let differs = |(at, count): &(&GatewayId, &Count)| {
+            reports.iter().any(|other| other.get(at).map(class) != Some(class(count)))
+        };
+        reports.iter().copied().flatten().filter(differs).map(|(at, _)| *at).collect()
     }
 
     /// The next time at which something changes without a message.

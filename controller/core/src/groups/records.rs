@@ -33,6 +33,7 @@ const UNREACHABLE: u32 = 1 << 1;
 const STOPPING: u32 = 1 << 2;
 const CLOSED: u32 = 1 << 3;
 const WAS_TRANSLATED: u32 = 1 << 4;
+const MOVED: u32 = 1 << 5;
 
 /// The state of a member beyond its [`Share`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -51,6 +52,8 @@ pub struct MemberFlags {
     pub is_closed: bool,
     /// It has changed from SNAT to DSR, and its translated flows continue.
     pub was_translated: bool,
+    /// It has joined at another gateway.
+    pub has_moved: bool,
 }
 
 /// The flags of those members of a group that have any.
@@ -103,6 +106,7 @@ pub(crate) fn of_member(
         (STOPPING, flags.is_stopping),
         (CLOSED, flags.is_closed),
         (WAS_TRANSLATED, flags.was_translated),
+        (MOVED, flags.has_moved),
     ]);
     let way = if share.direct { ForwardingMethod::Direct } else { ForwardingMethod::Translated };
     Some(record(share.end(group, member), way, bits, share.weight))
@@ -178,6 +182,7 @@ impl HeldGroup {
             is_shedding: has(SHEDDING),
             is_closed: has(CLOSED),
             was_translated: has(WAS_TRANSLATED),
+            has_moved: has(MOVED),
         };
         let share = Share { weight: weight.max(1), backup: has(BACKUP), direct, silent: false };
         self.members.entry(member).or_insert((share, flags));

@@ -28,6 +28,8 @@ pub const MAX_INACCURACY: u32 = 50;
 /// The gateways at which a group's members have joined, with their number.
 pub type MembersByGateway = BTreeMap<GatewayId, Count>;
 
+pub(super) const NOWHERE: &MembersByGateway = &MembersByGateway::new();
+
 /// The rendezvous proxies of a group among these gateways, in order of precedence. Every gateway computes the same
 /// ones, and a gateway that is added or removed affects only its own groups (rendezvous hashing).
 pub fn rendezvous_proxies(group: GroupAddress, gateways: impl IntoIterator<Item = GatewayId>) -> Vec<GatewayId> {
@@ -91,8 +93,7 @@ pub struct RendezvousProxy {
     changes: u64,
     /// Groups without members, by their last change.
     empty: BTreeSet<u64>,
-    /// Changes up to this one may have been dropped.
-    forgotten: u64,
+
     /// Time of the last message from each join proxy.
     heard: BTreeMap<GatewayId, Duration>,
     /// Start of the current second, and the number of messages in it and in the second before.
@@ -108,7 +109,7 @@ impl RendezvousProxy {
             by_change: BTreeMap::new(),
             changes: 0,
             empty: BTreeSet::new(),
-            forgotten: 0,
+
             heard: BTreeMap::new(),
             busy: (Duration::ZERO, 0, 0),
         }
@@ -159,12 +160,12 @@ impl RendezvousProxy {
         self.by_change.insert(self.changes, group);
         if known.at.is_empty() {
             self.empty.insert(self.changes);
-            if self.empty.len() > MAX_EMPTY
-                && let Some(change) = self.empty.pop_first()
-                && let Some(group) = self.by_change.remove(&change)
-            {
-                self.groups.remove(&group);
-                self.forgotten = change;
+            if self.empty.len() > MAX_EMPTY {
+                // A gateway that lacks these removals needs the complete list.
+                self.era = self.era.wrapping_add(1);
+                for group in std::mem::take(&mut self.empty).iter().filter_map(|change| self.by_change.remove(change)) {
+                    self.groups.remove(&group);
+                }
             }
         }
     }
@@ -183,15 +184,20 @@ impl RendezvousProxy {
 
     /// The changes after number `seen` of an era; `None` if there are none.
     pub fn news(&self, era: u64, seen: u64) -> Option<MembershipDelta> {
-        let all = era != self.era || seen < self.forgotten;
+        self.first_changes(era, seen, MAX_NEWS)
+    }
+
+    /// The same for at most this number of groups.
+    pub(super) fn first_changes(&self, era: u64, seen: u64, most: usize) -> Option<MembershipDelta> {
+        let all = era != self.era;
         let from = if all { 0 } else { seen };
         if !all && from >= self.changes {
             return None;
         }
         let mut news = MembershipDelta { era: self.era, seen: self.changes, all, groups: Vec::new() };
         for (&change, &group) in self.by_change.range(from + 1..) {
-            if news.groups.len() == MAX_NEWS {
-                break;
+            if news.groups.len() == most {
+                return Some(news);
             }
             let at = self.at(group);
             if !all || !at.is_empty() {
@@ -199,18 +205,21 @@ impl RendezvousProxy {
             }
             news.seen = change;
         }
-        Some(news)
+        Some(MembershipDelta { seen: self.changes, ..news })
     }
 
     /// The reported locations of a group's members.
     pub fn at(&self, group: GroupAddress) -> &MembersByGateway {
-        const NOWHERE: &MembersByGateway = &MembersByGateway::new();
         self.groups.get(&group).map_or(NOWHERE, |known| &known.at)
     }
 
     /// The groups with changed locations after a change number.
     pub fn changed_since(&self, seen: u64) -> impl Iterator<Item = GroupAddress> {
         self.by_change.range(seen + 1..).map(|(_, group)| *group)
+    }
+
+    pub(super) fn era(&self) -> u64 {
+        self.era
     }
 
     /// The number of the last change.
@@ -318,12 +327,14 @@ mod tests {
             proxy.joined(seconds(0), GatewayId(1), false, [(many(port), members(1))]);
             proxy.joined(seconds(0), GatewayId(1), false, [(many(port), Count::NONE)]);
         }
-        assert_eq!((proxy.groups.len(), proxy.by_change.len(), proxy.empty.len()), (MAX_EMPTY, MAX_EMPTY, MAX_EMPTY));
+        assert_eq!((proxy.groups.len(), proxy.by_change.len(), proxy.empty.len()), (4, 4, 4));
         assert!(proxy.news(9, 1).is_some_and(|news| news.all && news.groups.is_empty()));
         // In parts, each starting at the end of the previous one.
-        let part = proxy.news(9, proxy.forgotten).unwrap();
-        assert!(part.groups.len() == MAX_NEWS && !part.all);
-        assert_eq!(proxy.news(9, part.seen), None);
+        proxy.joined(seconds(0), GatewayId(1), false, (1..=last).map(|port| (many(port), members(1))));
+        let part = proxy.news(9, 1).unwrap();
+        let rest = proxy.news(part.era, part.seen).unwrap();
+        assert_eq!((part.groups.len(), rest.groups.len(), rest.all), (MAX_NEWS, 5, false));
+        assert_eq!(proxy.news(rest.era, rest.seen), None);
     }
 
     #[test]

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_wire::GatewayId;
+use dmux_wire::internal::twin;
 use serde::{Deserialize, Serialize};
 
+use super::ipv6::Ipv6View;
 use super::{Change, Config, GroupAddress, Ipv4Prefix, Model, Refusal, Reply, Transport};
 
 /// Maximum anycast prefixes besides the dmux-prefix.
@@ -59,6 +61,9 @@ impl AnycastPrefix {
         if let Some(inside) = model.gateways().find(|gateway| prefix.contains(gateway.unicast)) {
             return Err(format!("{prefix} holds {}, the unicast address of gateway {}", inside.unicast, inside.id));
         }
+        if let Some(twin) = Ipv6View(model).given().keys().find(|twin| prefix.contains(**twin)) {
+            return Err(format!("{prefix} holds {twin}, whose IPv6 address every gateway serves"));
+        }
         self.check_common_addresses(config)
     }
 
@@ -85,7 +90,9 @@ impl Model {
 
     /// Whether groups may use the address.
     pub fn is_for_groups(&self, address: Ipv4Addr) -> bool {
-        self.config().dmux_prefix.contains(address) || self.anycast_prefix(address).is_some()
+        self.config().dmux_prefix.contains(address)
+            || self.anycast_prefix(address).is_some()
+            || twin::HIDDEN.contains(address) && Ipv6View(self).announced_prefix().is_some()
     }
 
     /// Whether the gateway announces the address.
@@ -101,7 +108,7 @@ impl Model {
         let address = *group.address.ip();
         match self.anycast_prefix(address) {
             Some(known) => known.is_served_by(gateway),
-            None => self.config().dmux_prefix.contains(address),
+            None => self.is_for_groups(address),
         }
     }
 

@@ -62,6 +62,12 @@ impl Model {
             Command::SetMemberWeight { group, member, weight, .. } => self.set_member_weight(*group, *member, *weight),
             Command::RegisterSigned { at, registration, signed } => self.register_signed(*at, registration, signed),
             Command::Peering { at, change } => self.change_peering(*at, change),
+            Command::Machines { at, change } => self.change_machines(*at, change),
+            Command::SetFilter { service, clients, is_allowed, .. } => self.set_filter(*service, *clients, *is_allowed),
+            Command::SetLastPort { group, last_port, .. } => self.set_last_port(*group, *last_port),
+            Command::SetIpv6Prefix { prefix, .. } => self.set_ipv6_prefix(*prefix),
+            Command::SetIpv6Address { twin, address, .. } => self.set_ipv6_address(*twin, *address),
+            Command::SetIpv6Scope { group, clients, to, .. } => self.set_ipv6_scope(*group, *clients, *to),
         };
         outcome.unwrap_or_else(Reply::Refused)
     }
@@ -137,6 +143,7 @@ impl Model {
         if let Some(removed) = self.state.gateways.remove(&id) {
             self.index.move_gateway(id, Some(removed.unicast), None);
             self.remove_listener(at, id);
+            self.state.machines.remove_site(id);
             // Keep the switch's owner: if epochs restarted, a deposed controller could write again.
             self.state.latencies.retain(|&(from, to), _| from != id && to != id);
             self.state.coordinates.remove(&id);

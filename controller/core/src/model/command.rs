@@ -3,9 +3,12 @@
 use std::net::SocketAddrV4;
 
 use dmux_wire::GatewayId;
+use dmux_wire::internal::{AnyPrefix, Ipv6Prefix};
 use serde::{Deserialize, Serialize};
 
+use super::filters::Service;
 use super::format::encode;
+use super::machines::MachineChange;
 use super::peering::{PeeringChange, SignedRegistration};
 use super::{
     AccessLink, AnycastPrefix, Cell, Claim, Config, Destination, Fingerprint, Gateway, Group, GroupAddress, Ipv4Prefix,
@@ -238,6 +241,22 @@ pub enum Command {
     /// Changes the peers or their imports.
     #[doc(hidden)]
     Peering { at: u64, change: Box<PeeringChange> },
+    /// Changes the machines or their invitations.
+    #[doc(hidden)]
+    Machines { at: u64, change: Box<MachineChange> },
+    /// Allows or denies some clients of a service. `None` removes the filter.
+    #[doc(hidden)]
+    SetFilter { at: u64, service: Service, clients: AnyPrefix, is_allowed: Option<bool> },
+    /// Gives a group all ports from its own to this one.
+    SetLastPort { at: u64, group: GroupAddress, last_port: u16 },
+    /// Sets the IPv6 prefix of all gateways, or removes it.
+    #[doc(hidden)]
+    SetIpv6Prefix { at: u64, prefix: Option<Ipv6Prefix> },
+    /// Gives the groups at an IPv4 address an IPv6 address, or removes it.
+    SetIpv6Address { at: u64, twin: std::net::Ipv4Addr, address: Option<std::net::Ipv6Addr> },
+    /// Sets the scope of some IPv6 clients, or removes it.
+    #[doc(hidden)]
+    SetIpv6Scope { at: u64, group: GroupAddress, clients: Ipv6Prefix, to: Option<GroupAddress> },
 }
 
 impl PeeringChange {

@@ -4,11 +4,12 @@
 //! The replicated state has the groups. Their members are known only to the gateways at which they joined.
 
 use std::fmt;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::ops::Bound;
 use std::str::FromStr;
 
 use dmux_wire::DMUX_PORT;
+use dmux_wire::internal::twin;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -44,7 +45,8 @@ impl Transport {
     }
 }
 
-/// The transport address of a group, to which clients send. Written `198.51.100.20:80/tcp`.
+/// The transport address of a group, to which clients send. Written `198.51.100.20:80/tcp`. An IPv6
+/// address is read as an address in 248.0.0.0/6 that represents it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupAddress {
     /// An address in the dmux-prefix or an anycast prefix, and a port.
@@ -55,7 +57,7 @@ pub struct GroupAddress {
 /// The text is not the address of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "`{0}` is not the address of a group; write an IPv4 address, a port and tcp or udp, such as 198.51.100.20:80/tcp"
+    "`{0}` is not the address of a group; write an address, a port and tcp or udp, such as 198.51.100.20:80/tcp or [2001:db8::20]:80/tcp"
 )]
 pub struct NoGroupAddress(String);
 
@@ -79,7 +81,11 @@ impl FromStr for GroupAddress {
                 "udp" => Transport::Udp,
                 _ => return None,
             };
-            Some(Self { address: address.parse().ok()?, transport })
+            let address = match address.parse().ok()? {
+                SocketAddr::V4(address) => address,
+                SocketAddr::V6(address) => SocketAddrV4::new(twin::hidden(*address.ip()), address.port()),
+            };
+            Some(Self { address, transport })
         });
         parts.ok_or_else(|| NoGroupAddress(text.to_owned()))
     }
@@ -133,6 +139,9 @@ impl Group {
         if address.port() == 0 || (transport, address.port()) == (Transport::Udp, DMUX_PORT) {
             return Err(format!("port {} cannot be used for groups", address.port()));
         }
+        if let Some(other) = model.group_around(self.address) {
+            return Err(format!("its port is in the range of {other}"));
+        }
         if self.name.is_empty() || self.name.len() > MAX_GROUP_NAME {
             return Err(format!("its name has {} bytes; give 1 to {MAX_GROUP_NAME}", self.name.len()));
         }
@@ -183,6 +192,8 @@ impl Model {
     pub(super) fn remove_group(&mut self, address: GroupAddress) -> Result<Reply, Refusal> {
         if self.state.groups.remove(&address).is_some() {
             self.forget_scopes(address);
+            self.forget_filters(address);
+            self.forget_ipv6(address);
             self.state.members.remove(&address);
             self.note(Change::Group(address));
         }

@@ -31,6 +31,10 @@ pub enum Change {
     AccessLinks(GatewayId),
     /// An anycast group was added, changed or removed.
     Group(GroupAddress),
+    /// A filter, or a group's range of ports, has changed.
+    Filters,
+    /// The IPv6 prefix, or an address in it, has changed.
+    Ipv6,
 }
 
 /// A bounded list of (log index, change). Not part of the state: controllers with equal states may have different

@@ -16,14 +16,19 @@ mod capacity;
 mod command;
 mod config;
 mod dampening;
+#[doc(hidden)]
+pub mod filters;
 mod fingerprint;
 pub(crate) mod format;
 mod gateway;
 mod group;
 mod id_allocator;
 mod index;
+pub(crate) mod ipv6;
 mod journal;
 mod lease;
+#[doc(hidden)]
+pub mod machines;
 mod member_settings;
 mod metalink;
 mod metanet;

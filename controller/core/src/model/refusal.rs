@@ -189,6 +189,10 @@ pub enum Refusal {
     BadPrefix(String),
     #[error(transparent)]
     Peering(#[from] PeeringRefusal),
+    #[error(transparent)]
+    Machine(#[from] super::machines::MachineRefusal),
+    #[error("there are {0} filters already; remove one, or join some in a shorter prefix")]
+    TooManyFilters(usize),
 }
 
 fn rate(bits: &u64) -> Rate {

@@ -98,7 +98,11 @@ impl Model {
         let says_the_same = match was_imported {
             // As an adoption: only a further move within the hold time is a change.
             true => !self.moved_recently(&key, at),
-            false => old.is_none_or(|old| old.registration.has_same_attributes(new)),
+            false => old.map(|old| &old.registration).is_none_or(|old| {
+                let is_renewed = self.level() >= super::Level::V23 && new.not_after > old.not_after;
+                old.has_same_attributes(new)
+                    || is_renewed && old.has_same_attributes(&Registration { not_after: old.not_after, ..new.clone() })
+            }),
         };
         let has_same_chain = old.is_some_and(|old| old.registration.chain == new.chain);
         let needed = Destination::served_by(new).iter().filter(|d| !self.state.sets.contains_key(d)).count();

@@ -1,5 +1,6 @@
 //! Scopes of anycast groups: the members of one group serve some clients of another.
 
+use dmux_wire::internal::Ipv6Prefix;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -30,12 +31,7 @@ impl Model {
         scopes.max_by_key(|(clients, _)| clients.length()).map(|(_, to)| *to)
     }
 
-    pub(super) fn put_scope(
-        &mut self,
-        group: GroupAddress,
-        clients: Ipv4Prefix,
-        to: GroupAddress,
-    ) -> Result<Reply, Refusal> {
+    fn check_scope(&self, group: GroupAddress, to: GroupAddress) -> Result<(), Refusal> {
         if self.group(group).is_none() || self.group(to).is_none() {
             return Err(Refusal::NoSuchGroup);
         }
@@ -44,6 +40,32 @@ impl Model {
                 "its clients cannot go to {to}: give another group of its protocol"
             )));
         }
+        Ok(())
+    }
+
+    pub(super) fn set_ipv6_scope(
+        &mut self,
+        group: GroupAddress,
+        clients: Ipv6Prefix,
+        to: Option<GroupAddress>,
+    ) -> Result<Reply, Refusal> {
+        to.map_or(Ok(()), |to| self.check_scope(group, to))?;
+        let scopes = &mut self.state.ipv6.scopes;
+        if scopes.remove(&(group, clients)).is_none() && to.is_some() && scopes.len() >= MAX_SCOPES {
+            return Err(Refusal::BadGroup(format!("there are {MAX_SCOPES} scopes already; remove one first")));
+        }
+        scopes.extend(to.map(|to| ((group, clients), to)));
+        self.note(Change::Group(group));
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn put_scope(
+        &mut self,
+        group: GroupAddress,
+        clients: Ipv4Prefix,
+        to: GroupAddress,
+    ) -> Result<Reply, Refusal> {
+        self.check_scope(group, to)?;
         let count: usize = self.state.scopes.values().map(BTreeMap::len).sum();
         let scopes = self.state.scopes.entry(group).or_default();
         if count >= MAX_SCOPES && !scopes.contains_key(&clients) {
@@ -80,6 +102,6 @@ impl Model {
 
     /// Whether scopes of other groups refer to this one.
     pub fn is_scope(&self, group: GroupAddress) -> bool {
-        self.state.scopes.values().any(|scopes| scopes.values().any(|to| *to == group))
+        super::ipv6::Ipv6View(self).all_scopes().any(|(_, _, to)| to == group)
     }
 }

@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::access::Access;
 use super::capacity::CapacityTotals;
 use super::dampening::Flaps;
+use super::filters::Filters;
 use super::index::Index;
 use super::journal::Journal;
+use super::machines::MachinesState;
 use super::peering::PeeringState;
 use super::register::Tombstones;
 use super::revocation::Revocations;
@@ -127,6 +129,14 @@ pub(super) struct State {
     pub(super) members: BTreeMap<GroupAddress, BTreeMap<SocketAddrV4, MemberSettings>>,
     #[serde(default)]
     pub(super) peering: PeeringState,
+    #[serde(default)]
+    pub(super) machines: MachinesState,
+    #[serde(default)]
+    pub(super) filters: Filters,
+    #[serde(default)]
+    pub(super) last_ports: BTreeMap<GroupAddress, u16>,
+    #[serde(default)]
+    pub(super) ipv6: super::ipv6::Ipv6State,
 }
 
 /// The replicated state, its indexes, the capacity totals of its access links, and a journal of recent changes. Models

@@ -13,6 +13,8 @@
 //! Time without a session to the switch, or without a link at the port, does not count: no requests are sent, and the
 //! entry stays as it is.
 
+pub(crate) mod ipv6;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -100,13 +102,13 @@ struct Port {
 }
 
 #[derive(Debug, Clone)]
-struct Neighbour {
+struct Neighbour<A = Ipv4Addr> {
     name: String,
-    address: Ipv4Addr,
+    address: A,
     port: PortId,
     port_mac: MacAddr,
     /// The gateway's address at the port, from which requests are sent.
-    own: Ipv4Addr,
+    own: A,
     /// Time for an answer before a request is repeated.
     answer_timeout: Duration,
     mac: Option<MacAddr>,
@@ -179,12 +181,8 @@ impl Resolver {
     /// Adopts the MAC address that the switch held when the controller started, until an answer differs.
     pub fn adopt(&mut self, now: Duration, name: &str, mac: MacAddr) {
         let known = self.neighbours.iter_mut().find(|neighbour| neighbour.name == name);
-        if let Some(neighbour) = known.filter(|known| known.mac.is_none() && is_unicast(mac)) {
-            neighbour.mac = Some(mac);
-            neighbour.state = State::Reachable;
-            neighbour.since = now;
-            neighbour.unanswered = 0;
-            neighbour.due = None;
+        if let Some(neighbour) = known {
+            neighbour.adopt(now, mac);
         }
     }
 
@@ -204,12 +202,13 @@ impl Resolver {
         }
         for neighbour in &mut self.neighbours {
             if !is_usable(neighbour.port) {
-                (neighbour.due, neighbour.unanswered, neighbour.candidate) = (None, 0, None);
+                neighbour.pause();
                 continue;
             }
             let before = neighbour.resolution();
             let mut is_absent = false;
-            if let Some(frame) = neighbour.request(now) {
+            if let Some(to) = neighbour.request(now) {
+                let frame = request(neighbour.port_mac, neighbour.own, neighbour.address, to);
                 frames.push(Outgoing { egress: Egress::Port(neighbour.port), frame });
                 is_absent = neighbour.state == State::Resolving && neighbour.unanswered == MAX_UNANSWERED + 1;
             }
@@ -242,7 +241,13 @@ impl Resolver {
         });
         for neighbour in asked {
             let before = neighbour.resolution();
-            let answered = neighbour.on_reply(now, reply.sender_mac);
+            let answered = neighbour.on_reply(now, reply.sender_mac).map_err(|both| {
+                both.map_or(Ignored::Unsolicited, |[mac, other]| Ignored::Duplicate {
+                    address: reply.sender,
+                    mac,
+                    other,
+                })
+            });
             if before != neighbour.resolution() {
                 self.changed.push(neighbour.status());
             }
@@ -281,7 +286,14 @@ impl Resolver {
 }
 
 impl Neighbour {
-    fn new(name: String, address: Ipv4Addr, port: PortId, port_mac: MacAddr, own: Ipv4Addr) -> Self {
+    fn status(&self) -> Status {
+        let Self { name, address, mac, state, since, .. } = self;
+        Status { name: name.clone(), address: *address, mac: *mac, state: *state, since: *since }
+    }
+}
+
+impl<A> Neighbour<A> {
+    fn new(name: String, address: A, port: PortId, port_mac: MacAddr, own: A) -> Self {
         Self {
             name,
             address,
@@ -304,13 +316,23 @@ impl Neighbour {
         (self.state, self.mac)
     }
 
-    fn status(&self) -> Status {
-        let Self { name, address, mac, state, since, .. } = self;
-        Status { name: name.clone(), address: *address, mac: *mac, state: *state, since: *since }
+    fn adopt(&mut self, now: Duration, mac: MacAddr) {
+        if self.mac.is_none() && is_unicast(mac) {
+            self.mac = Some(mac);
+            self.state = State::Reachable;
+            self.since = now;
+            self.pause();
+        }
     }
 
-    /// Returns the next request if it is due.
-    fn request(&mut self, now: Duration) -> Option<Vec<u8>> {
+    fn pause(&mut self) {
+        self.due = None;
+        self.unanswered = 0;
+        self.candidate = None;
+    }
+
+    /// Returns the destination of the next request if it is due.
+    fn request(&mut self, now: Duration) -> Option<MacAddr> {
         let due = *self.due.get_or_insert(now);
         if now < due {
             return None;
@@ -328,11 +350,12 @@ impl Neighbour {
         let to = self.mac.filter(|_| self.state == State::Reachable && self.unanswered < UNICAST_REQUESTS);
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = Some(now + if self.unanswered <= MAX_UNANSWERED { self.answer_timeout } else { REQUEST_INTERVAL });
-        Some(request(self.port_mac, self.own, self.address, to.unwrap_or(MacAddr::BROADCAST)))
+        Some(to.unwrap_or(MacAddr::BROADCAST))
     }
 
     /// Handles a well-formed reply from the next hop's address to this gateway.
-    fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), Ignored> {
+    /// The error has the held station and another one, the first time that both answer.
+    fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), Option<[MacAddr; 2]>> {
         let is_pending = self.unanswered > 0 && self.due.is_some();
         let is_broadcast = self.state != State::Reachable || self.unanswered > UNICAST_REQUESTS;
         match self.mac {
@@ -345,7 +368,7 @@ impl Neighbour {
                 }
                 Err(self.duplicate(held, mac))
             }
-            _ if !is_pending => Err(Ignored::Unsolicited),
+            _ if !is_pending => Err(None),
             _ => {
                 let other = self.candidate.take();
                 self.answered(now, mac);
@@ -363,11 +386,8 @@ impl Neighbour {
         self.due = Some(now + REQUEST_INTERVAL);
     }
 
-    fn duplicate(&mut self, mac: MacAddr, other: MacAddr) -> Ignored {
-        if std::mem::replace(&mut self.is_duplicate_reported, true) {
-            return Ignored::Unsolicited;
-        }
-        Ignored::Duplicate { address: self.address, mac, other }
+    fn duplicate(&mut self, mac: MacAddr, other: MacAddr) -> Option<[MacAddr; 2]> {
+        (!std::mem::replace(&mut self.is_duplicate_reported, true)).then_some([mac, other])
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use dmux_wire::Ipv4Prefix;
 use dmux_wire::checksum::Sum;
 use dmux_wire::frame::udp_frame;
 use dmux_wire::ipv4::{self, Ipv4};
 use dmux_wire::{DMUX_PORT, Ethernet, MacAddr, WireError};
 
 use crate::arp_icmp::{Egress, Outgoing};
+use crate::model::{GroupAddress, Transport};
 
 /// Source port of the checks of members. No flow has it (`FlowSet` of p4src/arch/v1model/flows.p4).
 pub const CHECK_PORT: u16 = DMUX_PORT + 1;
@@ -24,21 +26,63 @@ const WINDOW: u16 = 64_240;
 const SHORT_HEADER: usize = 8;
 const ICMP_UNREACHABLE: u8 = 3;
 
-/// A SYN with the nonce as its sequence number. With `tunnel_to` it goes there in a tunnel, as for direct server return.
-pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
+/// Identifications of tunnels with a query and with its answer (p4src/arch/v1model/second_chance.p4).
+pub const QUERY: u16 = 0x8100;
+pub const ANSWER: u16 = 0x8200;
+/// Flow cells in a set, and sets of a transport at one address.
+const SET: u64 = 8;
+const SETS: u64 = (1 << 16) / SET;
+
+fn segment(from: Ipv4Addr, to: SocketAddrV4, sequence: u32, flags: u8) -> Result<Vec<u8>, WireError> {
     let mut segment = [0; TCP_LEN];
     segment[..2].copy_from_slice(&CHECK_PORT.to_be_bytes());
     segment[2..4].copy_from_slice(&to.port().to_be_bytes());
-    segment[4..8].copy_from_slice(&nonce.to_be_bytes());
-    segment[12..14].copy_from_slice(&[(TCP_LEN as u8 / 4) << 4, SYN]);
+    segment[4..8].copy_from_slice(&sequence.to_be_bytes());
+    segment[12..14].copy_from_slice(&[(TCP_LEN as u8 / 4) << 4, flags]);
     segment[14..16].copy_from_slice(&WINDOW.to_be_bytes());
     let sum = Sum::default().pseudo_v4(from, *to.ip(), TCP, TCP_LEN as u16).bytes(&segment).finish();
     segment[16..18].copy_from_slice(&sum.to_be_bytes());
-    let mut packet = Ipv4::new(from, *to.ip(), TCP).packet(&segment)?;
+    Ipv4::new(from, *to.ip(), TCP).packet(&segment)
+}
+
+/// A SYN with the nonce as its sequence number. With `tunnel_to` it goes there in a tunnel, as for direct server return.
+pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
+    let mut packet = segment(from, to, nonce, SYN)?;
     if let Some(member) = tunnel_to {
         packet = Ipv4::new(from, member, TUNNEL).packet(&packet)?;
     }
     Ok(Outgoing::routed(&packet))
+}
+
+/// A client's SYN to a group, in the tunnel between two gateways, and its reset. The reset ends the flow even if no answer
+/// comes, so that the next check gets the member of a new client.
+pub fn through_gateway(
+    [own, gateway]: [Ipv4Addr; 2],
+    from: Ipv4Addr,
+    group: SocketAddrV4,
+    nonce: u32,
+) -> Result<[Outgoing; 2], WireError> {
+    let tunnel =
+        |packet: Vec<u8>| Ipv4::new(own, gateway, TUNNEL).packet(&packet).map(|packet| Outgoing::routed(&packet));
+    Ok([tunnel(segment(from, group, nonce, SYN)?)?, tunnel(segment(from, group, nonce.wrapping_add(1), RST)?)?])
+}
+
+/// A packet that another gateway's switch returns if the group has a member there.
+pub fn query([own, gateway]: [Ipv4Addr; 2], group: GroupAddress, nonce: u32) -> Result<Outgoing, WireError> {
+    let packet = match group.transport {
+        Transport::Tcp => segment(own, group.address, nonce, SYN)?,
+        Transport::Udp => Ethernet::parse(&question(own, group.address, &nonce.to_be_bytes())?.frame)?.1.to_vec(),
+    };
+    Ok(Outgoing::routed(&Ipv4 { identification: QUERY, ..Ipv4::new(own, gateway, TUNNEL) }.packet(&packet)?))
+}
+
+/// The packet that sweeps a set of flow cells. Consecutive steps reach all sets of these flow addresses.
+pub fn sweep(addresses: Ipv4Prefix, step: u64) -> Result<Outgoing, WireError> {
+    let number = step / (2 * SETS) % (1 << (32 - addresses.length()));
+    let address = Ipv4Addr::from_bits(addresses.address().to_bits() + number as u32);
+    // The last port of a set is neither 0 nor one of dmux.
+    let to = SocketAddrV4::new(address, (step % SETS * SET + SET - 1) as u16);
+    if (step / SETS).is_multiple_of(2) { question(address, to, &[]) } else { syn(address, to, 0, None) }
 }
 
 /// A server's own question by UDP.
@@ -58,11 +102,23 @@ pub enum CheckReply<'a> {
     Segment,
     /// A datagram to [`CHECK_PORT`], with its source.
     Datagram(SocketAddrV4),
+    /// A returned [`query`].
+    HasMember { gateway: Ipv4Addr, group: GroupAddress, nonce: u32 },
+    /// A returned [`sweep`].
+    Swept,
     /// An ICMP error about a packet of this gateway. `payload` is the quoted part of a datagram's.
     Undeliverable { from_port: u16, to: SocketAddrV4, payload: &'a [u8] },
 }
 
 impl<'a> CheckReply<'a> {
+    fn has_member(gateway: Ipv4Addr, query: &[u8]) -> Option<Self> {
+        let query = Ipv4::parse(query).ok()?;
+        let transport = Transport::numbered(query.header.protocol)?;
+        let address = SocketAddrV4::new(query.header.dst, ports(query.payload)?.1);
+        let nonce = query.payload.get(if transport == Transport::Tcp { 4 } else { SHORT_HEADER }..)?.first_chunk()?;
+        Some(Self::HasMember { gateway, group: GroupAddress { address, transport }, nonce: u32::from_be_bytes(*nonce) })
+    }
+
     pub fn parse(frame: &'a [u8]) -> Option<Self> {
         let (_, packet) = Ethernet::parse(frame).ok()?;
         let packet = Ipv4::parse(packet).ok()?;
@@ -73,6 +129,13 @@ impl<'a> CheckReply<'a> {
             let payload = quoted.payload.get(SHORT_HEADER..).unwrap_or_default();
             return Some(Self::Undeliverable { from_port, to: SocketAddrV4::new(quoted.header.dst, to_port), payload });
         }
+        if packet.header.protocol == TUNNEL {
+            return Self::has_member(packet.header.src, packet.payload);
+        }
+        if packet.header.src == packet.header.dst && ports(packet.payload)?.0 == CHECK_PORT {
+            return Some(Self::Swept);
+        }
+
         let (from_port, _) = ports(packet.payload).filter(|(_, to_port)| *to_port == CHECK_PORT)?;
         match packet.header.protocol {
             ipv4::UDP => Some(Self::Datagram(SocketAddrV4::new(packet.header.src, from_port))),

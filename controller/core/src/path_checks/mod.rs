@@ -52,8 +52,8 @@ const RETURN_INTERVAL: Duration = Duration::from_millis(250);
 /// Indices of the queues. Routine checks of many targets must not delay a series.
 const SERIES: usize = 0;
 const ROUTINE: usize = 1;
-/// Mean time between two checks of each queue: 500 a second for series, 100 for routine and failed targets.
-const SPACING: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
+/// Mean time between two checks of all series: 500 a second.
+const SERIES_SPACING: Duration = Duration::from_millis(2);
 /// The bits of a nonce that identify its target. The others number the series.
 const TARGET_BITS: u32 = (1 << 24) - 1;
 /// Checks of a queue that may be sent together.
@@ -88,6 +88,8 @@ pub enum Outbound<K> {
 pub struct CheckPolicy {
     /// Interval between checks without a suspicion.
     pub routine: Duration,
+    /// Mean time between two routine checks of all targets, including failed ones.
+    pub routine_spacing: Duration,
     /// Whether a target that has never answered can fail. Routers of earlier releases answer no checks.
     pub must_answer: bool,
 }
@@ -117,6 +119,7 @@ struct Target {
     round_trip: Option<Duration>,
     next_series: Duration,
     doubts_errors_until: Duration,
+    must_answer: bool,
 }
 
 impl Target {
@@ -180,10 +183,18 @@ impl<K: Ord + Copy> PathChecks<K> {
             round_trip: None,
             next_series: Duration::ZERO,
             doubts_errors_until: Duration::ZERO,
+            must_answer: self.policy.must_answer,
         };
         self.queues[ROUTINE].insert((now, key));
         self.by_nonce.insert(nonce & TARGET_BITS, key);
         self.targets.insert(key, target);
+    }
+
+    /// Lets a target fail although it has never answered, whatever the policy.
+    pub fn expect_answers(&mut self, key: &K) {
+        if let Some(target) = self.targets.get_mut(key) {
+            target.must_answer = true;
+        }
     }
 
     pub fn remove(&mut self, key: &K) {
@@ -281,16 +292,20 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
+    fn spacings(&self) -> [Duration; 2] {
+        [SERIES_SPACING, self.policy.routine_spacing]
+    }
+
     /// The time from which the rate limit of a queue allows a check.
     fn available_at(&self, queue: usize) -> Duration {
-        self.limiters[queue].available_at(SPACING[queue] * BURST)
+        self.limiters[queue].available_at(self.spacings()[queue] * BURST)
     }
 
     /// The frames to send now, and the time of the next call.
     pub fn tick(&mut self, now: Duration) -> (Vec<Outbound<K>>, Option<Duration>) {
         let mut frames = Vec::new();
         let mut self_test = None;
-        for (queue, spacing) in SPACING.into_iter().enumerate().rev() {
+        for (queue, spacing) in self.spacings().into_iter().enumerate().rev() {
             while let Some(&(due, key)) = self.queues[queue].first()
                 && due.max(self.available_at(queue)) <= now
             {
@@ -317,7 +332,7 @@ impl<K: Ord + Copy> PathChecks<K> {
                 return Some(nonce);
             }
         };
-        if sent == CHECKS && !self.policy.must_answer && target.round_trip.is_none() {
+        if sent == CHECKS && !target.must_answer && target.round_trip.is_none() {
             target.next_series = now + MUTE_INTERVAL;
             self.set(key, State::Up, now + MUTE_INTERVAL.max(self.policy.routine));
             return None;

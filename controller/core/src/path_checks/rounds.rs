@@ -6,7 +6,7 @@
 //! fail and return together, and so keep their shares of the clients.
 //!
 //! Routers of earlier releases answer no checks. So a router that has never answered fails only if its gateway cannot
-//! vouch for it: that needs a quorum, and a keepalive since that gateway's last outage.
+//! vouch for it: that needs a quorum, and a keepalive of such a release since that gateway's last outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -21,7 +21,10 @@ struct Rig {
 
 impl Rig {
     fn new(targets: u32, must_answer: bool, round_trip: Option<Duration>) -> Self {
-        let mut checks = PathChecks::new(CheckPolicy { routine: ms(2_000), must_answer }, 7);
+        let mut checks = PathChecks::new(
+            CheckPolicy { routine_spacing: Duration::from_millis(10), routine: ms(2_000), must_answer },
+            7,
+        );
         (0..targets).for_each(|key| checks.add(Duration::ZERO, key));
         let zero = Duration::ZERO;
         let mut rig =

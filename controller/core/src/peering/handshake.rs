@@ -145,6 +145,7 @@ pub fn admit(model: &Model, now: Now, chain: &[Vec<u8>], message: wire::Message)
         let invitation = fingerprint(&hello.secret);
         let name = model.check_invitation(now.unix_ms(), &invitation, cluster, authority)?;
         model.check_new_peer(cluster, &[authority].into(), &description.name, name)?;
+        model.check_prefix_of(&description)?;
         return Ok(Request::Redeem(cluster, Box::new(PeeringChange::Redeem { invitation, description, authority })));
     }
     let peer = model.peer(cluster).ok_or_else(|| Reason::NotPeer.because("this cluster is not among its peers"))?;
@@ -183,5 +184,6 @@ pub fn welcomed(model: &Model, from: ClusterId, message: wire::Message) -> Resul
     if description.cluster != from {
         return Err(Reason::Conflict.because(format!("another cluster, {}, has its address", description.name)));
     }
+    model.check_prefix_of(&description)?;
     Ok((description, welcome.applied))
 }

@@ -48,7 +48,15 @@ impl Token {
         fingerprint(&self.secret)
     }
 
+    pub fn invitation_of(secret: &[u8; 32]) -> Fingerprint {
+        fingerprint(secret)
+    }
+
     pub fn text(&self) -> String {
+        self.text_after(PREFIX)
+    }
+
+    pub fn text_after(&self, prefix: &str) -> String {
         let mut bytes = wire::Token {
             cluster: self.cluster.0,
             name: self.name.clone(),
@@ -59,18 +67,23 @@ impl Token {
         }
         .encode_to_vec();
         bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
-        format!("{PREFIX}{VERSION}.{}", URL_SAFE_NO_PAD.encode(bytes))
+        format!("{prefix}{VERSION}.{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// Reads a token. White space is ignored, because mail programs break long lines.
     pub fn parse(text: &str) -> Result<Self, PeeringRefusal> {
+        Self::parse_after(PREFIX, "dmux peer invite", text)
+    }
+
+    /// The same for the tokens of any `command`.
+    pub fn parse_after(prefix: &str, command: &str, text: &str) -> Result<Self, PeeringRefusal> {
         let text: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT).collect();
-        let Some((version, content)) = text.strip_prefix(PREFIX).and_then(|rest| rest.split_once('.')) else {
-            let why = format!("this is not a token; give the line from `dmux peer invite` that begins with {PREFIX}");
+        let Some((version, content)) = text.strip_prefix(prefix).and_then(|rest| rest.split_once('.')) else {
+            let why = format!("this is not a token; give the line from `{command}` that begins with {prefix}");
             return Err(Reason::TokenInvalid.because(why));
         };
         if version.parse().is_ok_and(|version: u32| version > VERSION) {
-            return Err(Reason::LaterRelease.because("the token is of a later release; upgrade this cluster"));
+            return Err(Reason::LaterRelease.because("the token is of a later release; upgrade dmux here"));
         }
         let token = Self::decode(content).filter(|_| version == VERSION.to_string());
         token.ok_or_else(|| Reason::TokenInvalid.because("the token is mistyped or cut off; copy it again"))

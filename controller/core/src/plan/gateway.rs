@@ -48,6 +48,14 @@ pub(super) fn gateway_entries(planned: &PlannedSite, model: &Model, local: &Loca
     }
     section.extend(planned.classes.and_then(|classes| classes.entries(site, model, local.gateway)).unwrap_or_default());
     section.dmux_prefix(model);
+    if planned.is_arp_standby {
+        // The switch answers ARP requests for the addresses of such entries.
+        section.entries.remove(&entries::drop_local(model.config().dmux_prefix).key());
+    }
+    if planned.has_filters {
+        section.extend(super::filters::entries(model, planned.ipv6.is_some()));
+    }
+    section.extend(super::ipv6::entries(planned, model, local.gateway));
     section.anycast_prefixes(model, local.gateway);
     if let Some(gateway) = model.gateway(local.gateway) {
         section.own_services(model, gateway.unicast);

@@ -12,8 +12,10 @@ mod destinations;
 mod diff;
 mod endpoint_numbers;
 mod entries;
+mod filters;
 mod gateway;
 mod groups;
+mod ipv6;
 mod metalink_routers;
 mod metalinks;
 mod planner;
@@ -35,6 +37,7 @@ pub use crate::site::{
 pub use diff::{Difference, Update, diff};
 pub use dmux_tables::internal::{AnyEntry as Entry, AnyKey as Key};
 pub use endpoint_numbers::MAX_ENDPOINTS;
+pub use filters::filter_entry;
 pub use metalinks::PlanError;
 pub use planner::Planner;
 pub use reconcile::{Action, Event, ReadBack, Reconciler, ReconcilerOptions, State, Status, UnknownEntry, UpdateError};

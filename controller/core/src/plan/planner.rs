@@ -420,7 +420,7 @@ impl AffectedParts {
                 }
                 Change::Coordinate(_) => work.distances = true,
                 Change::Latency(from, to) => work.distances |= from == own || to == own,
-                Change::SharedMlis => work.section = true,
+                Change::SharedMlis | Change::Filters | Change::Ipv6 => work.section = true,
                 Change::Metalink(id) if id.gateway == own => {
                     work.metalinks.insert(id.mli);
                 }

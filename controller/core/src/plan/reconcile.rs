@@ -30,7 +30,7 @@ pub use types::{Action, Event, ReadBack, ReconcilerOptions, State, Status, Unkno
 
 /// Refusals of one update after which it counts as permanent, for any error.
 const MAX_REFUSALS: u32 = 10;
-/// Maximum pause before a retry while all refused updates fit one write. That costs little, and clients may wait for it.
+/// Maximum pause before a retry while all failed updates fit one write. That costs little, and clients may wait for it.
 const MAX_CHEAP_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// google.rpc.Code values that show that the known state of the switch is wrong.
 const NOT_FOUND: i32 = 5;
@@ -137,6 +137,11 @@ impl Reconciler {
     /// serve.
     pub fn is_fully_programmed(&self) -> bool {
         self.fully_programmed
+    }
+
+    /// Whether a read-back is under way.
+    pub fn is_reading(&self) -> bool {
+        matches!(self.pending_action, Some(PendingAction::Read(_)))
     }
 
     /// Requests an immediate audit, and a retry of the refused updates.
@@ -377,6 +382,14 @@ impl Reconciler {
         Failure { attempts: attempts.saturating_add(1), retry_at: now + wait, why, permanent: false }
     }
 
+    fn item_failure(&self, now: Duration, attempts: u32, why: String) -> Failure {
+        let mut failure = self.failure(now, attempts, why);
+        if self.failures.len() < self.options.batch {
+            failure.retry_at = failure.retry_at.min(now + MAX_CHEAP_RETRY_PAUSE);
+        }
+        failure
+    }
+
     fn read(&mut self, now: Duration, plan: &Plan, read: ReadBack, look: &PendingReadBack) {
         let verifying = look.verifies;
         self.step = None;
@@ -429,7 +442,7 @@ impl Reconciler {
         }
         for item in items {
             let why = "the switch lost it after accepting it, or another client changed it".into();
-            let failure = self.failure(now, self.unexpected_rounds, why);
+            let failure = self.item_failure(now, self.unexpected_rounds, why);
             self.failures.insert(item, failure);
         }
         self.unexpected_rounds = self.unexpected_rounds.saturating_add(1);
@@ -465,10 +478,7 @@ impl Reconciler {
                 Err(error) => {
                     surprised |= matches!(error.code, NOT_FOUND | ALREADY_EXISTS);
                     let attempts = self.failures.get(&item).map_or(0, |failure| failure.attempts);
-                    let mut failure = self.failure(now, attempts, error.to_string());
-                    if self.failures.len() < self.options.batch {
-                        failure.retry_at = failure.retry_at.min(now + MAX_CHEAP_RETRY_PAUSE);
-                    }
+                    let failure = self.item_failure(now, attempts, error.to_string());
                     let permanent = error.is_permanent() || failure.attempts >= MAX_REFUSALS;
                     self.failures.insert(item, Failure { permanent, ..failure });
                 }

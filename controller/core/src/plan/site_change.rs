@@ -34,6 +34,14 @@ pub(super) struct PlannedSite {
     pub(super) has_suspicions: bool,
     /// The program has tables for anycast groups.
     pub(super) has_groups: bool,
+    /// The program has the table `second_chance`.
+    pub(super) has_second_chance: bool,
+    /// The program has tables for filters, and for ranges of ports.
+    pub(super) has_filters: bool,
+    /// `None` if the site or the program has no IPv6.
+    pub(super) ipv6: Option<super::ipv6::PlannedIpv6>,
+    /// Another gateway of the LAN answers ARP for the dmux-prefix.
+    pub(super) is_arp_standby: bool,
     /// `None` if the program has no table for them.
     pub(super) classes: Option<TrafficClasses>,
     /// Added to the numbers of all `nexthop` cells.
@@ -61,6 +69,10 @@ impl From<SiteConfig> for PlannedSite {
             port_addresses: BTreeSet::new(),
             has_suspicions: false,
             has_groups: true,
+            has_second_chance: false,
+            has_filters: false,
+            ipv6: None,
+            is_arp_standby: false,
             classes: None,
             cell_offset: 0,
             link_offset: 0,
@@ -86,6 +98,28 @@ impl Planner {
     /// Adapts the planner to a program without anycast groups. To be called before there are members.
     pub fn disable_groups(&mut self) {
         self.site.has_groups = false;
+    }
+
+    /// Adapts the planner to a program with the table `second_chance`. To be called before there are members.
+    pub fn enable_second_chance(&mut self) {
+        self.site.has_second_chance = true;
+    }
+
+    /// Adapts the planner to a program with filters. To be called before the plan is in use.
+    pub fn enable_filters(&mut self, model: &Model) {
+        self.site.has_filters = true;
+        self.plan_gateway_entries(model);
+    }
+
+    pub fn is_arp_standby(&self) -> bool {
+        self.site.is_arp_standby
+    }
+
+    /// Returns the changed keys.
+    pub fn set_arp_standby(&mut self, model: &Model, is_standby: bool) -> Delta {
+        self.site.is_arp_standby = is_standby;
+        self.plan_gateway_entries(model);
+        std::mem::take(&mut self.delta)
     }
 
     /// Plans queues and DSCP, for a program with the table `traffic_class`. Returns the changed keys.

@@ -8,8 +8,7 @@ use dmux_mechanisms::smoothed_rtt;
 
 use super::loss::{Loss, distance_us};
 use super::{
-    ISOLATION_TIMEOUT, MAX_ALLOWANCE, MAX_FALSE_ALARM_PROBABILITY, MAX_MISSES, MAX_OUTSTANDING, MIN_ALLOWANCE,
-    PeerView, RECOVERY_REPLIES,
+    MAX_ALLOWANCE, MAX_FALSE_ALARM_PROBABILITY, MAX_MISSES, MAX_OUTSTANDING, MIN_ALLOWANCE, PeerView, RECOVERY_REPLIES,
 };
 
 /// Minimum samples before a round trip is used.
@@ -23,6 +22,7 @@ const MIN_DISTANCE_CHANGE_US: u64 = 250;
 pub(super) struct ProbeSchedule {
     pub interval: Duration,
     pub misses: u32,
+    pub isolation_timeout: Duration,
 }
 
 /// A probe whose reply is still accepted.
@@ -225,7 +225,7 @@ impl Peer {
         }
         let misses = self.required_misses(pace.misses);
         let silent = self.unanswered_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        let blind = silent >= ISOLATION_TIMEOUT.max(pace.interval * (misses + 1));
+        let blind = silent >= pace.isolation_timeout.max(pace.interval * (misses + 1));
         if self.missed >= misses || (blind && self.missed.saturating_add(self.missed_without_reference) >= misses) {
             self.reachable = false;
             return true;

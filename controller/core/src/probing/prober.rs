@@ -17,6 +17,7 @@ use crate::model::{Latency, LatencySample};
 /// Sends probes to every peer in turn and evaluates the replies. See the [module](super).
 #[derive(Debug)]
 pub struct Prober {
+    isolation_timeout: Duration,
     timers: ProbeTimers,
     peers: BTreeMap<GatewayId, Peer>,
     sequence: u64,
@@ -35,6 +36,7 @@ impl Prober {
     /// forging replies.
     pub fn new(timers: ProbeTimers, seed: u64) -> Self {
         Self {
+            isolation_timeout: super::ISOLATION_TIMEOUT,
             timers,
             peers: BTreeMap::new(),
             sequence: seed,
@@ -44,6 +46,11 @@ impl Prober {
             stretch: 1000,
             version: 0,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn set_isolation_timeout(&mut self, timeout: Duration) {
+        self.isolation_timeout = timeout;
     }
 
     /// Replaces the set of peers. Remaining peers keep their history unless their address changed.
@@ -153,7 +160,7 @@ impl Prober {
     /// Maximum time from a watched peer's failure until it counts as unreachable, if the prober is not late and other
     /// peers answer: the misses, and the allowance of the last.
     pub fn detects_within(&self, peer: GatewayId) -> Option<Duration> {
-        let ProbeSchedule { interval, misses } = self.pace(true);
+        let ProbeSchedule { interval, misses, .. } = self.pace(true);
         self.peers.get(&peer).map(|peer| interval * peer.required_misses(misses) + peer.allowance())
     }
 
@@ -194,7 +201,11 @@ impl Prober {
     fn pace(&self, watched: bool) -> ProbeSchedule {
         let t = &self.timers;
         let (interval, misses) = if watched { (t.watch_interval, t.watch_misses) } else { (t.interval, t.misses) };
-        ProbeSchedule { interval: interval.saturating_mul(self.stretch) / 1000, misses }
+        ProbeSchedule {
+            interval: interval.saturating_mul(self.stretch) / 1000,
+            misses,
+            isolation_timeout: self.isolation_timeout,
+        }
     }
 
     fn set_stretch(&mut self) {

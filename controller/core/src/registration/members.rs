@@ -2,22 +2,26 @@
 //! replicated.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_mechanisms::COOKIE_WINDOW;
+use dmux_wire::control::JoinBody;
 use dmux_wire::control::{Domain, Join, Joined, Kind, MemberBody, RefusalCode};
 use dmux_wire::failed_checks::FailedChecks;
+use dmux_wire::internal::twin;
 
+use super::diagnosis::Server;
 use super::pending::Requester;
 use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
 use super::requests::{bad_body, check_sequence, revoked_key};
 use super::sessions::is_signed;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
+use crate::admission::chain::Identity;
 use crate::groups::member_state::ServerReport;
 use crate::groups::{MAX_MEMBERS, Share};
-use crate::model::{Fingerprint, GroupAddress, Transport};
+use crate::model::{GroupAddress, Transport};
 
 /// A verified request of a server to join or leave a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,17 +37,20 @@ pub struct MemberRequest {
     pub check: Option<Vec<u8>>,
     /// The subject of its certificate.
     pub name: String,
+    /// The group's IPv6 address, which the caller sets for the answer.
+    pub ipv6: Option<std::net::Ipv6Addr>,
     close_on_failure: Option<bool>,
     is_stopping: bool,
     is_standby: bool,
+    has_moved: bool,
     pub(super) asker: Requester,
 }
 
 impl MemberRequest {
     #[doc(hidden)]
     pub fn report(&self) -> ServerReport {
-        let &Self { share, is_failing, close_on_failure, is_stopping, is_standby, .. } = self;
-        ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby }
+        let &Self { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved, .. } = self;
+        ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved }
     }
 }
 
@@ -51,11 +58,9 @@ impl MemberRequest {
 /// by its sequence number.
 #[derive(Debug, Clone)]
 struct VerifiedServer {
-    public_key: [u8; 32],
-    name: String,
-    chain: Vec<Fingerprint>,
-    /// Seconds since the Unix epoch.
-    not_after: u64,
+    identity: Identity,
+    /// Shows a renewal, and proves nothing.
+    chain_hash: u32,
     sequence: u64,
     until: Duration,
 }
@@ -68,12 +73,21 @@ pub(super) struct VerifiedServers {
 }
 
 impl VerifiedServers {
-    fn drop_expired(&mut self, now: Duration) {
+    pub fn identities(&self) -> impl Iterator<Item = ((GroupAddress, SocketAddrV4), &Identity)> {
+        self.by_member.iter().map(|(key, known)| (*key, &known.identity))
+    }
+
+    pub fn drop_expired(&mut self, now: Duration) {
         if now >= self.next_cleanup {
             self.next_cleanup = now + COOKIE_WINDOW;
             self.by_member.retain(|_, known| known.until > now);
         }
     }
+}
+
+fn group_of(body: &JoinBody) -> GroupAddress {
+    // `MemberBody` decodes only known transports.
+    GroupAddress { address: body.group, transport: Transport::numbered(body.transport).unwrap_or(Transport::Tcp) }
 }
 
 impl Registrar {
@@ -92,7 +106,7 @@ impl Registrar {
         let asker = if body.direct && asker.from.ip() == body.group.ip() {
             // Reply to the member's own address. The cookie proves that address.
             Requester { from: SocketAddrV4::new(*body.member.ip(), asker.from.port()), ..asker }
-        } else if body.direct && !body.leaves {
+        } else if body.direct && !body.leaves && !twin::HIDDEN.contains(*body.group.ip()) {
             let text = format!(
                 "{} requests packets with the group's address, so its messages have to come from {}",
                 body.member,
@@ -104,7 +118,7 @@ impl Registrar {
         };
         if body.member.ip() != asker.from.ip() {
             let text = format!(
-                "the server is at {}, and its message came from {}; let `dmux member` run on the server, without a NAT between",
+                "a NAT is in the way: the server is at {}, and its message came from {}",
                 body.member.ip(),
                 asker.from.ip()
             );
@@ -115,7 +129,10 @@ impl Registrar {
         }
         match self.check_member(now, view, asker, request, &received) {
             Ok(effects) => effects,
-            Err(refusal) => self.refuse(now, asker, &refusal, Proven::Yes),
+            Err(refusal) => {
+                self.notes.on_refusal(now.mono, Server::Member(group_of(body), body.member), &refusal);
+                self.refuse(now, asker, &refusal, Proven::Yes)
+            }
         }
     }
 
@@ -126,11 +143,9 @@ impl Registrar {
         view: &dyn RegistrationView,
         asker: Requester,
         request: &Join,
-        MemberBody { join: body, draining: is_failing, check, close_on_failure, stopping, standby, .. }: &MemberBody,
+        MemberBody { join: body, draining: is_failing, check, close_on_failure, stopping, standby, moved, .. }: &MemberBody,
     ) -> Result<Vec<Effect>, Refused> {
-        // `MemberBody` decodes only known transports.
-        let transport = Transport::numbered(body.transport).unwrap_or(Transport::Tcp);
-        let group = GroupAddress { address: body.group, transport };
+        let group = group_of(body);
         let key = (group, body.member);
         if self.throttle.is_on_probation(now.mono, asker.from) {
             return Ok(Vec::new());
@@ -140,8 +155,14 @@ impl Registrar {
         if let Some(known) = known {
             check_sequence(now, known.sequence, body.sequence)?;
         }
+        let chain_hash = crc32fast::hash(&request.chain.concat());
         let signed = |key: &_| is_signed(key, Domain::Join, &request.body, &request.signature);
-        let known = known.filter(|known| known.not_after > now.unix.as_secs()).cloned();
+        // A renewed certificate may have the same key.
+        let known = known
+            .map(|known| known.identity.clone())
+            .filter(|known| known.not_after > now.unix.as_secs() && self.authorities.has(known.authority.short()));
+        let is_same_chain =
+            self.verified_servers.by_member.get(&key).is_some_and(|known| known.chain_hash == chain_hash);
         let cost = u32::try_from(request.chain.len()).unwrap_or(u32::MAX).saturating_add(1);
         // Renewals by members do not use up the limit for joins and registrations.
         let admitted = match known {
@@ -151,26 +172,29 @@ impl Registrar {
         if !admitted {
             return Err(Refused::busy());
         }
-        let (public_key, name, chain, not_after) = match known.filter(|known| signed(&known.public_key)) {
-            Some(VerifiedServer { public_key, name, chain, not_after, .. }) => (public_key, name, chain, not_after),
+        let identity = match known.filter(|known| is_same_chain && signed(&known.public_key)) {
+            Some(known) => known,
             None => {
                 let identity = self.authorities.verify_member(now.unix, &request.chain, *body.member.ip(), group)?;
                 if !signed(&identity.public_key) {
                     let text = "the signature does not verify: the server's key is not that of its certificate";
                     return Err(Refused::new(RefusalCode::BadSignature, text));
                 }
-                (identity.public_key, identity.name, identity.chain, identity.not_after)
+                identity
             }
         };
-        if let Some(key) = view.revoked(&chain) {
+        if let Some(key) = view.revoked(&identity.chain) {
             return Err(revoked_key(key));
         }
         if self.verified_servers.by_member.len() >= MAX_MEMBERS && !self.verified_servers.by_member.contains_key(&key) {
             return Err(Refused::busy());
         }
         let until = now.mono + 2 * COOKIE_WINDOW;
-        let known = VerifiedServer { public_key, name: name.clone(), chain, not_after, sequence: body.sequence, until };
-        self.verified_servers.by_member.insert(key, known);
+        let name = identity.name.clone();
+        self.notes.on_verified(now.mono, Server::Member(group, body.member), &identity, false);
+        self.verified_servers
+            .by_member
+            .insert(key, VerifiedServer { identity, chain_hash, sequence: body.sequence, until });
         let share = Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false };
         let (member, is_failing, leaves) = (body.member, *is_failing, body.leaves);
         Ok(vec![Effect::Join(MemberRequest {
@@ -184,6 +208,8 @@ impl Registrar {
             close_on_failure: *close_on_failure,
             is_stopping: *stopping,
             is_standby: *standby,
+            has_moved: *moved,
+            ipv6: None,
             asker,
         })])
     }
@@ -194,14 +220,19 @@ impl Registrar {
         &mut self,
         now: Now,
         joining: &MemberRequest,
+        gateway_address: Ipv4Addr,
         outcome: Result<(Duration, Option<FailedChecks>), Refused>,
     ) -> Vec<Effect> {
         match outcome {
             Ok((lease, failed)) => {
                 let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
+                let [ipv6_high, ipv6_low] = joining.ipv6.map(twin::halves).unwrap_or_default();
                 let joined = Joined {
+                    ipv6_high,
+                    ipv6_low,
                     lease_ms: lease.as_millis() as u32,
                     gateway: self.gateway.0.into(),
+                    gateway_address: gateway_address.to_bits(),
                     failed_checks_from,
                     checks_refused,
                 };

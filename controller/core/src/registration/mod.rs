@@ -53,6 +53,7 @@
 //! | the controllers lose their state (wiped) | keepalives are refused as not registered; the router registers again by itself |
 
 mod changes;
+pub(crate) mod diagnosis;
 mod exports;
 mod foreign_keepalives;
 mod gateway_drains;

@@ -11,6 +11,7 @@ use dmux_wire::control::{
 };
 
 use super::changes::POSTPONED_CHECK_INTERVAL;
+use super::diagnosis::Notes;
 use super::exports::RENEWALS_PER_SECOND;
 use super::foreign_keepalives::ForeignKeepalives;
 use super::gateway_drains::GatewayDrains;
@@ -61,6 +62,7 @@ pub struct Registrar {
     pub(super) gateway_drains: GatewayDrains,
     pub(super) has_provisional: bool,
     pub(super) peer_lists: PeerLists,
+    pub(super) notes: Notes,
     /// Limits the routers that are asked to register again.
     pub(super) renewals: SourceLimiter<RegistrationKey>,
 }
@@ -84,11 +86,12 @@ impl Registrar {
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
             peer_lists: PeerLists::default(),
+            notes: Notes::default(),
             renewals: SourceLimiter::new(1, RENEWALS_PER_SECOND),
         }
     }
 
-    /// Replaces the trusted authorities. Registrations stay until their certificates expire.
+    /// Replaces the trusted authorities. The registrations of a removed one expire.
     pub fn set_authorities(&mut self, authorities: Authorities) {
         self.authorities = authorities;
     }
@@ -220,6 +223,8 @@ impl Registrar {
             let unknown = ProposalFailed(format!("no answer within {} s", PROPOSAL_DEADLINE.as_secs()));
             effects.extend(self.on_proposal_result(now, purpose, Err(unknown)));
         }
+        self.notes.drop_old(now.mono);
+        self.verified_servers.drop_expired(now.mono);
         let due = self.sessions.due(now.mono);
         for key in self.without_grace_period(now, view, due) {
             effects.extend(self.expire(now, view, key));
@@ -363,8 +368,9 @@ impl Registrar {
                 let text = format!("adopted router {} from gateway {}", describe(&registration), registration.gateway);
                 let adopted = model::Registration { gateway, sequence, ..*registration };
                 self.foreign_keepalives.forget(&adopted.key);
+                let authority = self.notes.authority_of(&adopted.key);
                 self.sessions.committed(now, adopted, Duration::from_millis(expire_ms.into()));
-                let ack = KeepaliveAck { sequence, gateway: gateway.0.into() };
+                let ack = KeepaliveAck { sequence, gateway: gateway.0.into(), authority };
                 effects.extend(reply_effects(asker, Kind::KeepaliveAck(ack), Proven::Yes));
                 effects.push(Effect::Log { level: Level::Info, text });
             }

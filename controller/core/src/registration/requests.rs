@@ -9,6 +9,7 @@ use dmux_wire::control::{
 };
 
 use super::changes::recently_moved;
+use super::diagnosis::Server;
 use super::exports::signed_request;
 use super::pending::{Purpose, Requester, SlotStatus};
 use super::registrar::{Proven, Registrar, cookie_source, reply_effects};
@@ -38,7 +39,11 @@ impl Registrar {
         }
         match self.check_registration(now, view, asker, request, &body) {
             Ok(effects) => effects,
-            Err(refusal) => self.refuse(now, asker, &refusal, Proven::Yes),
+            Err(refusal) => {
+                let key = RegistrationKey { protocol: body.protocol, router: body.router };
+                self.notes.on_refusal(now.mono, Server::Router(key), &refusal);
+                self.refuse(now, asker, &refusal, Proven::Yes)
+            }
         }
     }
 
@@ -126,6 +131,7 @@ impl Registrar {
         if let Some(key) = view.revoked(&identity.chain) {
             return Err(revoked_key(key));
         }
+        self.notes.on_verified(now.mono, Server::Router(key), &identity, guest_of.is_some());
         let destination = Destination { protocol: body.protocol, provider: body.provider };
         let signed = signed_request(view, destination, request, &identity, guest_of);
         let at = now.unix_ms();
@@ -203,9 +209,12 @@ impl Registrar {
             Ok(None) => {
                 let key = SessionBody::decode(&request.body)
                     .map(|body| RegistrationKey { protocol: body.protocol, router: body.router });
-                let revoked = key.ok().and_then(|key| self.sessions.revoked(&key));
+                let key = key.ok();
+                let revoked = key.and_then(|key| self.sessions.revoked(&key));
                 // The revocation may have been undone.
-                if let Some(fingerprint) = revoked.and_then(|fingerprint| view.revoked(&[fingerprint])) {
+                if let Some((key, fingerprint)) = key.zip(revoked.and_then(|fingerprint| view.revoked(&[fingerprint])))
+                {
+                    self.notes.on_refusal(now.mono, Server::Router(key), &revoked_key(fingerprint));
                     return self.refuse(now, asker, &revoked_key(fingerprint), Proven::No);
                 }
                 let text = "the router is not registered; it registers again automatically";
@@ -216,11 +225,21 @@ impl Registrar {
         };
         let timers = view.config().timers;
         let key = known.key;
+        let authority = self.notes.on_keepalive(now.mono, key, &request.body);
+        if authority != 0 && !self.authorities.has(authority) {
+            // The router registers again, which succeeds if it has a new certificate. Otherwise it expires.
+            return self.refuse(
+                now,
+                asker,
+                &Refused::new(RefusalCode::NotRegistered, "its authority is removed"),
+                Proven::No,
+            );
+        }
         let expire = Duration::from_millis(timers.expire_after_ms.into());
         if self.sessions.get(&key).is_some() {
             let revived = self.sessions.record_message(now, &key, body.sequence, expire);
             self.rtts.record(view, key, body.rtt_us);
-            let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into() };
+            let ack = KeepaliveAck { sequence: body.sequence, gateway: self.gateway.0.into(), authority };
             // Programs that call the API may not register again by themselves.
             let renewal = if asker.is_call() { None } else { self.renewal_request(now, view, &key) };
             let mut effects = reply_effects(asker, renewal.unwrap_or(Kind::KeepaliveAck(ack)), Proven::No);
@@ -293,6 +312,7 @@ impl Registrar {
             return Ok(None);
         };
         if let Some(fingerprint) = view.revoked(&known.chain) {
+            self.notes.on_refusal(now.mono, Server::Router(key), &revoked_key(fingerprint));
             // A registration that the cluster still has keeps its session, because this gateway has to expire it.
             if view.registration(&key).is_none() {
                 self.sessions.revoke(key, fingerprint);
@@ -333,6 +353,7 @@ impl Registrar {
         }
         if known.not_after <= now.unix.as_secs() {
             let late = now.unix.as_secs() - known.not_after;
+            self.notes.on_refusal(now.mono, Server::Router(key), &ChainError::Expired(late).into());
             return Err(self.refuse(now, asker, &ChainError::Expired(late).into(), proven));
         }
         let admitted = match (fresh_since, proven) {
@@ -390,10 +411,7 @@ pub(super) fn bad_signature() -> Refused {
 }
 
 pub(super) fn address_mismatch(asker: Requester, claimed: std::net::SocketAddrV4) -> Refused {
-    let text = format!(
-        "the message names {claimed} but came from {}; register from the address and port that serve, without NAT",
-        asker.from
-    );
+    let text = format!("a NAT is in the way: the message names {claimed} but came from {}", asker.from);
     Refused::new(RefusalCode::AddressMismatch, text)
 }
 

@@ -29,6 +29,7 @@
 //! ```
 
 mod access;
+pub(crate) mod ipv6;
 pub(crate) mod lines;
 pub(crate) mod next_hop_cells;
 mod rates;

@@ -64,7 +64,12 @@ pub(super) fn append_end_of_rib(output: &mut Vec<u8>) {
     append_update(output, &[], &[], &[]);
 }
 
-fn append_update(output: &mut Vec<u8>, withdrawn: &[Ipv4Prefix], attributes: &[u8], announced: &[Ipv4Prefix]) {
+pub(super) fn append_update(
+    output: &mut Vec<u8>,
+    withdrawn: &[Ipv4Prefix],
+    attributes: &[u8],
+    announced: &[Ipv4Prefix],
+) {
     message::append(output, MessageType::Update, |body| {
         let start = body.len();
         body.extend_from_slice(&[0, 0]);

@@ -14,6 +14,7 @@ const CAPABILITIES: u8 = 2;
 const EXTENDED: u8 = 255;
 /// Address family and subsequent family (RFC 4760).
 pub(super) const IPV4_UNICAST: (u16, u8) = (1, 1);
+pub(super) const IPV6_UNICAST: (u16, u8) = (2, 1);
 /// The capability for IPv4 unicast routes, as code, length and value.
 pub(super) const IPV4_UNICAST_CAPABILITY: [u8; 6] = [MULTIPROTOCOL, 4, 0, 1, 0, 1];
 
@@ -42,7 +43,7 @@ pub(super) struct Open {
     pub(super) restart: Option<GracefulRestart>,
 }
 
-/// RFC 4724 §3, for IPv4 unicast.
+/// RFC 4724 §3, for all families of the speaker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GracefulRestart {
     /// The speaker has restarted.
@@ -90,7 +91,9 @@ impl Open {
         if let Some(GracefulRestart { restarting, time_s, forwarding }) = self.restart {
             let [high, low] = (time_s & RESTART_TIME | if restarting { RESTARTING } else { 0 }).to_be_bytes();
             let flags = if forwarding { FORWARDING } else { 0 };
-            list.extend_from_slice(&[GRACEFUL_RESTART, 6, high, low, 0, 1, 1, flags]);
+            let of_ipv6: &[u8] = if self.families.contains(&IPV6_UNICAST) { &[0, 2, 1, flags] } else { &[] };
+            list.extend_from_slice(&[GRACEFUL_RESTART, 6 + of_ipv6.len() as u8, high, low, 0, 1, 1, flags]);
+            list.extend_from_slice(of_ipv6);
         }
         list
     }

@@ -20,7 +20,7 @@ pub(super) const GRACEFUL_SHUTDOWN: u32 = 0xffff_0000;
 /// Maximum AS numbers in a segment of a path.
 const MAX_SEGMENT: usize = 255;
 
-const OPTIONAL: u8 = 0x80;
+pub(super) const OPTIONAL: u8 = 0x80;
 const TRANSITIVE: u8 = 0x40;
 pub(super) const EXTENDED_LENGTH: u8 = 0x10;
 
@@ -52,11 +52,24 @@ impl PathConfig {
     /// The attributes as they stand in an UPDATE. `external_as` is the own AS number towards another AS, and `None`
     /// within the own one.
     pub(super) fn encode(&self, external_as: Option<u32>, draining: bool, four_octet_as: bool) -> Vec<u8> {
+        self.encode_with(Some(self.next_hop), external_as, draining, four_octet_as)
+    }
+
+    /// An IPv6 route has its next hop in another attribute.
+    pub(super) fn encode_with(
+        &self,
+        next_hop: Option<Ipv4Addr>,
+        external_as: Option<u32>,
+        draining: bool,
+        four_octet_as: bool,
+    ) -> Vec<u8> {
         let mut list = Vec::new();
         append(&mut list, TRANSITIVE, ORIGIN, &[0]);
         let path = external_as.map_or_else(Vec::new, |own| self.path(own, draining));
         append(&mut list, TRANSITIVE, AS_PATH, &segment(&path, four_octet_as));
-        append(&mut list, TRANSITIVE, NEXT_HOP, &self.next_hop.octets());
+        if let Some(next_hop) = next_hop {
+            append(&mut list, TRANSITIVE, NEXT_HOP, &next_hop.octets());
+        }
         if let Some(med) = self.med {
             append(&mut list, OPTIONAL, MED, &med.to_be_bytes());
         }
@@ -104,7 +117,7 @@ fn segment(path: &[u32], four_octet_as: bool) -> Vec<u8> {
     value
 }
 
-fn append(list: &mut Vec<u8>, flags: u8, kind: u8, value: &[u8]) {
+pub(super) fn append(list: &mut Vec<u8>, flags: u8, kind: u8, value: &[u8]) {
     match u8::try_from(value.len()) {
         Ok(length) => list.extend_from_slice(&[flags, kind, length]),
         Err(_) => {

@@ -12,8 +12,8 @@ use dmux_wire::Ipv4Prefix;
 const AS_SET: u8 = 1;
 const ATOMIC_AGGREGATE: u8 = 6;
 const AGGREGATOR: u8 = 7;
-const MP_REACH_NLRI: u8 = 14;
-const MP_UNREACH_NLRI: u8 = 15;
+pub(super) const MP_REACH_NLRI: u8 = 14;
+pub(super) const MP_UNREACH_NLRI: u8 = 15;
 /// Optional and transitive: the flags that a known attribute has to have.
 const KIND_FLAGS: u8 = 0xc0;
 

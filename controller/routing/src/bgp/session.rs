@@ -2,6 +2,7 @@
 //! events of the connection, performs the [`Action`]s, and calls [`Session::tick`] at [`Session::deadline`].
 
 mod input;
+mod ipv6;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,7 +11,7 @@ use std::time::Duration;
 pub use self::types::{Action, SessionConfig, State};
 use super::adj_rib_out::{AdjRibOut, append_end_of_rib};
 use super::message::{self, MessageType};
-use super::open::{GracefulRestart, IPV4_UNICAST, Open};
+use super::open::{GracefulRestart, IPV4_UNICAST, IPV6_UNICAST, Open};
 use super::{Notification, PathConfig, ReceivedRoute, SessionError};
 use crate::Announcement;
 use dmux_mechanisms::Backoff;
@@ -20,7 +21,8 @@ use dmux_wire::splitmix;
 /// Time for the TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for BFD before the first attempt. Some neighbours begin BFD only with a BGP session.
-const PATH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Its handshake has three packets, and a session that is down may send only one a second.
+const PATH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for OPEN and KEEPALIVE, however slowly their bytes arrive.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the next attempt.
@@ -77,6 +79,7 @@ pub struct Session {
     /// End of the time for which an undecided announcement keeps the routes of the previous process.
     decide_until: Duration,
     advertised: AdjRibOut,
+    ipv6: ipv6::Ipv6Routes,
     has_sent_end_of_rib: bool,
     routes: BTreeMap<Ipv4Prefix, ReceivedRoute>,
 }
@@ -110,6 +113,7 @@ impl Session {
             announcement: Announcement::Undecided,
             decide_until,
             advertised: AdjRibOut::default(),
+            ipv6: ipv6::Ipv6Routes::default(),
             has_sent_end_of_rib: false,
             routes: BTreeMap::new(),
         }
@@ -166,7 +170,8 @@ impl Session {
 
     /// Time at which [`Self::tick`] is due, if there is no event before.
     pub fn deadline(&self) -> Option<Duration> {
-        let decision = (self.state == State::Established && self.awaits_decision()).then_some(self.decide_until);
+        let decision = (self.state == State::Established && (self.awaits_decision() || self.ipv6.awaits_decision()))
+            .then_some(self.decide_until);
         let send_hold = self.blocked_since.map(|since| since + SEND_HOLD);
         [self.expires, self.next_keepalive, decision, send_hold].into_iter().flatten().min()
     }
@@ -209,7 +214,7 @@ impl Session {
             router_id: self.config.router_id,
             four_octet_as: true,
             route_refresh: true,
-            families: vec![IPV4_UNICAST],
+            families: [IPV4_UNICAST].into_iter().chain(self.ipv6.next_hop.map(|_| IPV6_UNICAST)).collect(),
             restart,
         };
         self.append(now, |output| open.append(output));
@@ -248,6 +253,7 @@ impl Session {
         if self.config.path != path {
             self.config.path = path;
             self.advertised.refresh();
+            self.ipv6.is_requested = true;
             self.send_routes(now);
         }
     }
@@ -335,6 +341,7 @@ impl Session {
         self.established_at = Some(now);
         self.has_been_established = true;
         self.advertised = AdjRibOut::default();
+        self.ipv6.sent = crate::Ipv6Announcement::Undecided;
         self.has_sent_end_of_rib = false;
         self.has_received_end_of_rib = false;
         self.restart_hold_timer(now);
@@ -357,6 +364,7 @@ impl Session {
     /// Sends the missing UPDATEs. While nothing is decided, the neighbour keeps the routes of the previous process,
     /// because it receives no End-of-RIB marker.
     fn send_routes(&mut self, now: Duration) {
+        self.send_ipv6_routes(now);
         let is_blocked = self.output.len() >= OUTPUT_TARGET;
         if self.state != State::Established || is_blocked || self.awaits_decision() && now < self.decide_until {
             return;

@@ -18,6 +18,8 @@ use crate::switch::packets;
 
 /// Minimum interval between selections of the gateways to watch, because a selection reads all destinations.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
+/// One of two gateways of a LAN has no third to compare with, and must take over ARP within a second.
+const LAN_ISOLATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Measures round-trip times and reachability of other gateways.
 #[derive(Debug)]
@@ -29,15 +31,22 @@ pub(crate) struct GatewayProbing {
     watched: BTreeSet<GatewayId>,
     /// The earliest time of the next selection of `watched`.
     next_watch: Duration,
+    /// Gateways that are watched in any case.
+    of_lan: Vec<GatewayId>,
 }
 
 impl GatewayProbing {
-    pub fn new(gateway: GatewayId, timers: ProbeTimers) -> Self {
+    pub fn new(gateway: GatewayId, timers: ProbeTimers, of_lan: Vec<GatewayId>) -> Self {
+        let mut prober = Prober::new(timers, random_u64());
+        if !of_lan.is_empty() {
+            prober.set_isolation_timeout(LAN_ISOLATION_TIMEOUT);
+        }
         Self {
-            prober: Prober::new(timers, random_u64()),
+            prober,
             mapper: Mapper::new(gateway, random_u64()),
             watched: BTreeSet::new(),
             next_watch: Duration::ZERO,
+            of_lan,
         }
     }
 
@@ -99,6 +108,7 @@ impl GatewayProbing {
             (cx.watch_selection_dirty, self.next_watch) = (false, now + WATCH_EVERY);
             let proxies = cx.planner.proxies_in_use();
             self.watched = selection::watched_with(cx.gateway(), cx.planner.selection(), proxies);
+            self.watched.extend(self.of_lan.iter().filter(|other| **other != cx.gateway()));
             self.select_peers(cx, now);
         }
         cx.watch_selection_dirty.then_some(self.next_watch)

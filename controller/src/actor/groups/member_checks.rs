@@ -7,6 +7,7 @@ use std::time::Duration;
 use dmux_p4rt::p4::v1::DigestList;
 use dmux_tables::SuspicionDigest;
 use dmux_wire::failed_checks::FailedChecks;
+use dmux_wire::internal::twin;
 
 use crate::actor::context::Context;
 use crate::arp_icmp;
@@ -16,7 +17,9 @@ use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, S
 use crate::model::{GroupAddress, Transport};
 use crate::random::random_u64;
 
-const POLICY: CheckPolicy = CheckPolicy { routine: Duration::from_secs(2), must_answer: true };
+/// The interval holds up to 2,000 members. Their answers take a fifth of the default rate of punted control messages.
+const POLICY: CheckPolicy =
+    CheckPolicy { routine: Duration::from_secs(2), must_answer: true, routine_spacing: Duration::from_millis(1) };
 /// Time after which a server is informed of a failure. Its own check names the cause better, and has failed by then.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 /// Maximum number of servers that get the reset for one segment of an unknown connection.
@@ -63,7 +66,8 @@ impl MemberChecking {
     ) -> bool {
         // An answer by UDP has no nonce, so only its source identifies the server.
         let is_possible = |question: &&[u8]| group.transport == Transport::Tcp || !(question.is_empty() || is_direct);
-        let check = check.filter(is_possible);
+        // No network passes answers from a hidden twin.
+        let check = check.filter(is_possible).filter(|_| !(is_direct && twin::HIDDEN.contains(*group.address.ip())));
         let path = ServerPath { server, transport: group.transport, direct: is_direct.then_some(group.address) };
         if self.paths.get(&(group, server)) != check.map(|_| &path) {
             self.remove(group, server);
@@ -130,6 +134,7 @@ impl MemberChecking {
             }
             CheckReply::Undeliverable { to, .. } => self.suspect(now, to, Suspicion::Error),
             CheckReply::Segment => self.reset(cx, frame, None),
+            CheckReply::HasMember { .. } | CheckReply::Swept => {}
         }
     }
 

@@ -5,18 +5,20 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_mechanisms::RateLimiter;
 use dmux_tables::internal::{GroupTable, Table};
 use dmux_wire::control::RefusalCode;
 use dmux_wire::failed_checks::FailedChecks;
 
+use super::flow_sweep::FlowSweep;
 use super::member_checks::MemberChecking;
 use super::membership::MemberNames;
 use super::membership::ONLY_DIRECT;
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
 use super::peer_exchange::PeerExchange;
 use crate::actor::context::Context;
-use crate::events::ClusterEvent;
 use crate::groups::{MemberState, MemberStatus, Members, Share};
+use crate::internal::Ipv6View;
 use crate::internal::Refused;
 use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
@@ -31,6 +33,10 @@ use crate::registration::{MemberRequest, Registrar};
 /// Time after a restart in which members stay unreachable as they were, because the new checks have no result yet.
 const FIRST_CHECKS: Duration = Duration::from_secs(6);
 const CLOCK_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// Mean time between two plans of changed members, and their burst. Each plan costs calls and a write at every gateway.
+/// One for each member would delay renewals, whose members would fall silent and cause more plans.
+const PLAN_SPACING: Duration = Duration::from_millis(50);
+const PLAN_BURST: Duration = Duration::from_secs(2);
 
 /// Anycast groups' members at this gateway. `listening` is the registrar's clock that stands still while no messages can
 /// arrive.
@@ -47,7 +53,11 @@ pub(crate) struct AnycastGroups {
     /// Earliest time for the next frame that fetches the switch's clock.
     next_clock_request: Duration,
     flows: Option<Arc<FlowCounts>>,
+    /// The members that had moved at that count.
+    moved: BTreeSet<(GroupAddress, SocketAddrV4)>,
+    sweep: FlowSweep,
     log: ChangeLog,
+    plans: RateLimiter,
     statistics: Statistics,
 }
 
@@ -56,6 +66,8 @@ impl AnycastGroups {
     pub fn adopt<'a>(&mut self, listening: Duration, entries: impl Iterator<Item = &'a Entry>) {
         self.members.adopt_entries(listening, entries);
         self.restored_until = listening + FIRST_CHECKS;
+        // The first plan for the switch has to be complete.
+        self.plans = RateLimiter::default();
     }
 
     /// Handles a request of the operator API.
@@ -84,6 +96,7 @@ impl AnycastGroups {
             Membership::FlowsCounted(flows) => {
                 self.flows = flows;
                 self.statistics.mark_counted();
+                cx.state.read(|r| self.remove_moved(r));
             }
             Membership::Planned(keys, reply) => {
                 let entries = cx.planner.plan().table_entries();
@@ -101,6 +114,10 @@ impl AnycastGroups {
         }
     }
 
+    pub fn remove(&mut self, group: GroupAddress, member: SocketAddrV4) {
+        self.members.leave(group, member);
+    }
+
     /// Carries out an authenticated server's request to join or leave.
     pub fn on_request(
         &mut self,
@@ -109,7 +126,11 @@ impl AnycastGroups {
         request: &MemberRequest,
     ) -> Result<(Duration, Option<FailedChecks>), Refused> {
         let &MemberRequest { group, member, leaves, .. } = request;
-        if leaves {
+        let has_moved = request.report().has_moved;
+        if has_moved && self.restored_until.is_zero() {
+            return Err(Refused::busy());
+        }
+        if leaves || has_moved && !(cx.has_flows && self.is_member(group, member)) {
             self.members.leave(group, member);
             return Ok((Duration::ZERO, None));
         }
@@ -131,8 +152,30 @@ impl AnycastGroups {
         })
     }
 
+    /// Removes the moved members without flows. The first count after a move may lack their last new flows.
+    fn remove_moved(&mut self, model: &Model) {
+        let before = std::mem::take(&mut self.moved);
+        if self.members.statuses().all(|(.., status)| status.state != MemberState::Moved) {
+            return;
+        }
+
+        for listed in self.list(model).into_iter().filter(|listed| listed.status.state == MemberState::Moved) {
+            let ListedMember { group, member, flows, .. } = listed;
+            if before.contains(&(group, member)) && flows.is_some_and(|(flows, _)| flows.running == 0) {
+                self.members.leave(group, member);
+            } else {
+                self.moved.insert((group, member));
+            }
+        }
+    }
+
     fn is_member(&self, group: GroupAddress, server: SocketAddrV4) -> bool {
         self.members.groups().get(&group).is_some_and(|shares| shares.contains_key(&server))
+    }
+
+    /// Whether a member that may get flows fails its own checks or the gateway's.
+    pub fn has_failing(&self, group: GroupAddress) -> bool {
+        self.members.flags(group).values().any(|flags| !flags.is_closed && (flags.is_failing || flags.is_unreachable))
     }
 
     /// A random sample of the members here.
@@ -197,12 +240,26 @@ impl AnycastGroups {
         let checks_due = self.checks.tick(cx, &mut self.members, now);
         self.report_events(cx, now);
         self.request_clock(cx, now);
+        self.sweep.tick(cx);
         if self.statistics.due().is_some_and(|due| due <= now) {
             let members = cx.state.read(|r| self.list(r));
             self.statistics.update(now, &members, self.flows.as_deref());
         }
+        let plan_due = self.plan_changes(cx, peers, now);
+        let reports = self.log.due().into_iter().chain(self.statistics.due());
+        due.into_iter().chain(plan_due).chain(reports).chain(checks_due).min()
+    }
+
+    /// Plans the changes that are due. Returns the time of the next call.
+    fn plan_changes(&mut self, cx: &mut Context, peers: &mut PeerExchange, now: Duration) -> Option<Duration> {
+        let earliest = self.plans.available_at(PLAN_BURST);
+        if now < earliest {
+            return Some(earliest);
+        }
+
         let changes = self.members.changes_due(now);
         if !changes.is_empty() {
+            self.plans.spend(now, PLAN_SPACING);
             for (group, shares) in &changes {
                 let flags = self.members.flags(*group);
                 peers.report_member_count(now, *group, reported_count(shares, &flags));
@@ -211,8 +268,7 @@ impl AnycastGroups {
             cx.replan(|planner, model| planner.update_members(model, changes));
             cx.watch_selection_dirty = true;
         }
-        let reports = self.log.due().into_iter().chain(self.statistics.due());
-        due.into_iter().chain(self.members.next_change()).chain(reports).chain(checks_due).min()
+        self.members.next_change()
     }
 
     /// Sends a frame that the switch returns with its time, by which flows expire. Nothing else is punted at a single
@@ -270,6 +326,7 @@ impl AnycastGroups {
             if !self.log.admits(now) {
                 continue;
             }
+            let group = cx.store.read(|r| Ipv6View(r).revealed(group));
             match change.now {
                 Some(MemberState::Failing | MemberState::Silent | MemberState::Unreachable) => {
                     tracing::warn!(%group, %member, "member {change}")
@@ -277,17 +334,17 @@ impl AnycastGroups {
                 _ => tracing::info!(%group, %member, "member {change}"),
             }
         }
-        cx.hub.publish(changes.into_iter().map(ClusterEvent::Member));
+        for change in changes {
+            cx.hub.publish_member(change, || cx.store.read(|r| Ipv6View(r).revealed(change.group)));
+        }
     }
 
     /// The members here, by group, with their flows.
     fn list(&self, model: &Model) -> Vec<ListedMember> {
         // Clients of other groups whose scopes lead to a group have flows to their own group's address.
         let mut scoped: BTreeMap<GroupAddress, BTreeSet<GroupAddress>> = BTreeMap::new();
-        for (group, scopes) in model.scoped_groups() {
-            for to in scopes.values() {
-                scoped.entry(*to).or_default().insert(group);
-            }
+        for (group, _, to) in Ipv6View(model).all_scopes() {
+            scoped.entry(to).or_default().insert(group);
         }
         let listed = |(group, member, status): (GroupAddress, SocketAddrV4, MemberStatus)| {
             let flows = self.flows.as_ref().map(|counts| {

@@ -1,5 +1,7 @@
 //! Anycast groups: their members here and at other gateways.
 
+mod flow_sweep;
+mod gateway_checks;
 pub(crate) mod member_checks;
 pub(crate) mod members;
 pub(crate) mod membership;

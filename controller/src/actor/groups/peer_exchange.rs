@@ -4,21 +4,29 @@
 //! [`LONG_POLL_TIMEOUT`]. So changes arrive at once, and idle gateways cost little. Nothing is sent while no group is defined.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_controller_core::internal::members::{Contact, RemoteMembers};
+use dmux_controller_core::internal::messages::Poll;
+use dmux_controller_core::internal::path_checks::frames::CheckReply;
 use dmux_tables::internal::{AnyEntry, GroupScopeTable, ProxySourceTable, Table};
+use dmux_wire::DMUX_PORT;
 use dmux_wire::GatewayId;
 use tokio::sync::oneshot;
 
+use super::gateway_checks::GatewayChecking;
 use crate::actor::context::Context;
 use crate::actor::inbox::{Input, PeerMessage, PeerReply};
 use crate::calls::PeerServices;
+use crate::groups::STARTUP_DELAY;
 use crate::groups::{Count, Proxies};
 use crate::internal::messages::{self, MemberQuery, PeerRequest};
 use crate::model::{GroupAddress, NodeId};
+use crate::random::random_u64;
 use crate::switch::io::Sizes;
+use crate::switch::packets;
 
 /// Maximum time for which a long poll waits for a change.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +35,11 @@ const ANSWER_GRACE: Duration = Duration::from_secs(5);
 /// Pause before the next request to a gateway that did not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// Delay of a long poll or its answer after which the contact with a controller fails.
+const MAX_DELAY: Duration = Duration::from_secs(2);
+/// Interval at which contacts and polls are due.
+const CONTACTS_EVERY: Duration = Duration::from_millis(500);
+
 /// Requests in flight to one other gateway.
 #[derive(Debug, Default)]
 struct PeerState {
@@ -34,6 +47,20 @@ struct PeerState {
     report_pending: bool,
     long_poll_pending: bool,
     not_before: Duration,
+    has_answered: bool,
+    /// The latest times of its next answer, and of its next long poll.
+    answer_due: Duration,
+    long_poll_due: Duration,
+}
+
+impl PeerState {
+    fn contact(&self, now: Duration) -> Contact {
+        match (now < self.answer_due.min(self.long_poll_due), self.has_answered) {
+            (true, true) => Contact::Working,
+            (true, false) => Contact::Awaited,
+            (false, _) => Contact::Failing,
+        }
+    }
 }
 
 /// A long-polling peer.
@@ -48,6 +75,17 @@ struct LongPoll {
 #[derive(Debug)]
 pub(crate) struct PeerExchange {
     proxies: Proxies,
+    remote: RemoteMembers,
+    pub through_gateways: GatewayChecking,
+    /// The gateways, by their addresses.
+    addresses: BTreeMap<Ipv4Addr, GatewayId>,
+    /// The secret that answers to polls repeat.
+    nonce: u64,
+    /// The members in the switch have been restored.
+    is_restored: bool,
+    /// Their counts have followed.
+    has_own_counts: bool,
+    next_sync: Duration,
     peers: BTreeMap<GatewayId, PeerState>,
     followers: BTreeMap<GatewayId, LongPoll>,
     /// gRPC services offered to peer controllers.
@@ -75,6 +113,13 @@ impl PeerExchange {
         Self {
             // Not 0, which a peer sends in its first long poll.
             proxies: Proxies::new(own, now, era | 1),
+            remote: RemoteMembers::new(own, era | 1),
+            through_gateways: GatewayChecking::new(),
+            addresses: BTreeMap::new(),
+            nonce: random_u64(),
+            is_restored: false,
+            has_own_counts: false,
+            next_sync: now,
             peers: BTreeMap::new(),
             followers: BTreeMap::new(),
             offered,
@@ -117,14 +162,22 @@ impl PeerExchange {
         self.peers.retain(|gateway, _| all.contains(gateway));
         self.followers.retain(|gateway, _| all.contains(gateway));
         for (gateway, node) in nodes.into_iter().filter(|(gateway, _)| *gateway != cx.gateway()) {
-            self.peers.entry(gateway).or_default().node = node;
+            let due = now + STARTUP_DELAY + MAX_DELAY;
+            self.peers
+                .entry(gateway)
+                .or_insert(PeerState { answer_due: due, long_poll_due: due, ..PeerState::default() })
+                .node = node;
         }
+        self.addresses = cx.store.read(|r| r.gateways().map(|gateway| (gateway.unicast, gateway.id)).collect());
+        self.follow_contacts(cx, now);
         self.is_dirty = true;
     }
 
     /// Adopts the entries, found in the switch, that forward clients to other gateways.
-    pub fn adopt<'a>(&mut self, cx: &Context, entries: impl Iterator<Item = &'a AnyEntry>) {
+    pub fn adopt<'a>(&mut self, cx: &Context, entries: impl Iterator<Item = &'a AnyEntry> + Clone) {
         let gateways: BTreeMap<_, _> = cx.store.read(|r| r.gateways().map(|g| (g.unicast, g.id)).collect());
+        self.is_restored = true;
+        self.remote.adopt_entries(entries.clone(), |address| gateways.get(&address).copied());
         self.proxies.adopt_entries(entries, |address| gateways.get(&address).copied());
         self.is_dirty = true;
     }
@@ -132,7 +185,35 @@ impl PeerExchange {
     /// Updates the member count of a group that other gateways receive.
     pub fn report_member_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
         self.proxies.count(now, group, count);
+        self.remote.set_own_count(now, group, count);
         self.is_dirty = true;
+    }
+
+    fn follow_contacts(&mut self, cx: &Context, now: Duration) {
+        let contacts =
+            self.peers.iter().filter(|_| self.is_enabled).map(|(gateway, peer)| (*gateway, peer.contact(now)));
+        self.remote.set_contacts(now, &contacts.collect(), &cx.planner.local().unreachable);
+    }
+
+    /// Handles a control datagram. Returns whether it is another gateway's poll, or an answer to one.
+    pub fn on_datagram(&mut self, cx: &mut Context, now: Duration, from: SocketAddrV4, message: &[u8]) -> bool {
+        let Some(&gateway) = self.addresses.get(from.ip()) else { return false };
+        match Poll::decode(message) {
+            Some(Poll { nonce, seen, news: Some(news) }) if nonce == self.nonce => {
+                self.remote.on_answer(now, gateway, seen, news);
+                self.is_dirty = true;
+            }
+            Some(poll @ Poll { seen, news: None, .. }) if self.has_own_counts => {
+                send_poll(cx, gateway, Poll { news: Some(self.remote.answer(seen)), ..poll });
+            }
+            other => return other.is_some(),
+        }
+        true
+    }
+
+    /// Returns whether the reply belongs to a check through another gateway.
+    pub fn on_check_reply(&mut self, cx: &Context, now: Duration, reply: CheckReply<'_>) -> bool {
+        self.through_gateways.on_reply(cx, &mut self.remote, now, reply)
     }
 
     /// Handles a message from another gateway's controller. `sample` draws members at this gateway.
@@ -155,6 +236,9 @@ impl PeerExchange {
                         let _ = reply.send(Ok(messages::encode_inaccuracy(inaccuracy)));
                     }
                     Ok((asker, PeerRequest::Follow(seen))) => {
+                        self.peers
+                            .entry(asker)
+                            .and_modify(|peer| peer.long_poll_due = now + LONG_POLL_TIMEOUT + MAX_DELAY);
                         self.followers.insert(asker, LongPoll { seen, until: now + LONG_POLL_TIMEOUT, reply });
                     }
                     Ok((_, PeerRequest::Draw(query))) => {
@@ -179,10 +263,15 @@ impl PeerExchange {
                 let Some(peer) = self.peers.get_mut(&by) else { return };
                 peer.long_poll_pending = false;
                 match answer.and_then(messages::decode_news) {
-                    Ok(news) => self.proxies.handle_changes(by, news),
+                    Ok(news) => {
+                        peer.has_answered = true;
+                        peer.answer_due = now + LONG_POLL_TIMEOUT + MAX_DELAY;
+                        self.proxies.handle_changes(by, news);
+                    }
                     Err(why) => {
                         tracing::debug!(gateway = %by, %why, "a gateway has not answered the request for member counts");
                         self.proxies.silent(by);
+                        peer.answer_due = now;
                         peer.not_before = now + RETRY_PAUSE;
                     }
                 }
@@ -192,18 +281,28 @@ impl PeerExchange {
 
     /// Sends due requests and answers, and plans the changes. Returns the time of the next call.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
-        if !self.is_dirty && now < self.next_run {
-            return Some(self.next_run);
+        self.has_own_counts = self.is_restored;
+        let checks_due = self.through_gateways.tick(cx, &self.remote, now);
+        self.is_dirty |= !self.through_gateways.checks.take_changes().is_empty();
+        if self.is_dirty || now >= self.next_run {
+            self.exchange(cx, now);
         }
-        if now >= self.next_run {
+        checks_due.into_iter().chain([self.next_run]).min()
+    }
+
+    fn exchange(&mut self, cx: &mut Context, now: Duration) {
+        if now >= self.next_sync {
+            self.next_sync = now + LONG_POLL_TIMEOUT;
             // Also forgets the members of gateways that have been silent for too long.
             self.sync(cx, now);
         }
         self.is_dirty = false;
-        self.next_run = now + LONG_POLL_TIMEOUT;
+        self.next_run = if self.is_enabled { now + CONTACTS_EVERY } else { self.next_sync };
         let requests = self.due_requests(now);
         self.answer_long_polls(now);
-        let changes = self.proxies.take_changes(now);
+        self.follow_contacts(cx, now);
+        self.remote.set_failed(self.through_gateways.checks.failed());
+        let changes = self.remote.take_changes(now, &mut self.proxies);
         self.next_run = self.proxies.due().map_or(self.next_run, |due| self.next_run.min(due));
         if !changes.is_empty() {
             cx.replan(|planner, model| planner.update_members_elsewhere(model, changes));
@@ -212,7 +311,9 @@ impl PeerExchange {
         for (gateway, node, request) in requests {
             send_request(cx, gateway, node, &request);
         }
-        Some(self.next_run)
+        for (gateway, seen) in self.remote.due_polls(now) {
+            send_poll(cx, gateway, Poll { nonce: self.nonce, seen, news: None });
+        }
     }
 
     /// The requests to send now, each with the gateway and its node.
@@ -250,6 +351,12 @@ impl PeerExchange {
             }
         }
     }
+}
+
+fn send_poll(cx: &mut Context, gateway: GatewayId, poll: Poll) {
+    let Some(to) = cx.state.read(|model| Some(model.gateway(gateway)?.unicast)) else { return };
+    let [from, to] = [cx.config.gateway.address, to].map(|address| SocketAddrV4::new(address, DMUX_PORT));
+    packets::control(from, to, &poll.encode()).iter().for_each(|frame| cx.send(frame));
 }
 
 fn send_request(cx: &Context, gateway: GatewayId, node: NodeId, request: &PeerRequest) {

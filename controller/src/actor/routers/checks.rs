@@ -30,7 +30,8 @@ const MAX_UNHEARD: usize = 400;
 /// Entries of a whole table that count as one router in the pace of readings: a full Tofino is read every five seconds.
 const ENTRIES_PER_ROUTER: usize = 32;
 /// Routine checks only keep the round trip up to date, because keepalives watch idle routers.
-const POLICY: CheckPolicy = CheckPolicy { routine: Duration::from_mins(1), must_answer: false };
+const POLICY: CheckPolicy =
+    CheckPolicy { routine: Duration::from_mins(1), must_answer: false, routine_spacing: Duration::from_millis(10) };
 
 pub(crate) struct RouterChecking {
     pub rounds: Rounds,
@@ -83,10 +84,13 @@ impl RouterChecking {
     }
 
     /// Handles a reading of the counters, which is empty if it has failed.
-    pub fn on_counted(&mut self, now: Duration, counters: RouterCounters, other_entries: usize) {
+    pub fn on_counted(&mut self, registrar: &Registrar, now: Duration, counters: RouterCounters, other_entries: usize) {
         let routers = counters.len() + other_entries / ENTRIES_PER_ROUTER;
         for (key, has_answered) in self.traffic.on_reading(now, counters) {
             self.series.add(now, key);
+            if registrar.answers_checks(&key) {
+                self.series.expect_answers(&key);
+            }
             if !has_answered {
                 self.series.suspect(now, key, Suspicion::Silence);
             }
@@ -133,7 +137,7 @@ impl RouterChecking {
         }
         if self.next_reading.is_some_and(|due| due <= now) {
             self.forget_unused(cx);
-            self.start_reading(cx, now);
+            self.start_reading(cx, registrar, now);
         }
         for key in self.series.take_changes() {
             match self.series.failed().contains(&key) {
@@ -165,10 +169,10 @@ impl RouterChecking {
         unused.iter().for_each(|key| self.series.remove(key));
     }
 
-    fn start_reading(&mut self, cx: &Context, now: Duration) {
+    fn start_reading(&mut self, cx: &Context, registrar: &Registrar, now: Duration) {
         let session = self.session.borrow().clone();
         let Some(session) = session.filter(|_| !self.in_use.is_empty()) else {
-            return self.on_counted(now, RouterCounters::new(), 0);
+            return self.on_counted(registrar, now, RouterCounters::new(), 0);
         };
         let routers: Vec<_> = cx
             .state
@@ -228,7 +232,7 @@ impl RouterChecking {
             tokio::spawn(async move {
                 let has_quorum = store.member_has_quorum(node, interval);
                 let (has_quorum, unheard) =
-                    tokio::join!(has_quorum, store.ask(node, messages::unheard_request(), interval));
+                    tokio::join!(has_quorum, store.ask(node, messages::unheard_request(&routers), interval));
                 // Earlier releases refuse the request.
                 let unheard = unheard.ok().and_then(messages::decode_unheard).unwrap_or_default();
                 routers.retain(|key| !unheard.contains(key));
@@ -242,8 +246,17 @@ impl RouterChecking {
 }
 
 /// Names the routers for which this gateway does not vouch to another one.
-pub(crate) fn answer_unheard(cx: &Context, registrar: &Registrar, now: Duration, reply: PeerReply) {
-    let unheard = cx.state.read(|model| messages::encode_unheard(registrar.unheard(now, model).take(MAX_UNHEARD)));
+pub(crate) fn answer_unheard(
+    cx: &Context,
+    registrar: &Registrar,
+    now: Duration,
+    mut in_doubt: Vec<RegistrationKey>,
+    reply: PeerReply,
+) {
+    in_doubt.retain(|key| registrar.answers_checks(key));
+    let unheard = cx
+        .state
+        .read(|model| messages::encode_unheard(registrar.unheard(now, model).take(MAX_UNHEARD).chain(in_doubt)));
     // The receiver may have been dropped.
     let _ = reply.send(Ok(unheard));
 }

@@ -12,6 +12,7 @@ use crate::actor::context::Context;
 use crate::actor::groups::members::AnycastGroups;
 use crate::actor::inbox::Input;
 use crate::events::ClusterEvent;
+use crate::internal::Ipv6View;
 use crate::internal::Refused;
 use crate::internal::model::table_sizes::TableSizes;
 use crate::internal::model::{Command, Reply};
@@ -165,10 +166,11 @@ impl RouterRegistration {
                     tracing::info!(router = %key.router, alive, "liveness");
                     cx.hub.publish([ClusterEvent::Liveness(key, alive)]);
                 }
-                Effect::Join(request) => {
+                Effect::Join(mut request) => {
+                    request.ipv6 = cx.store.read(|r| Ipv6View(r).address_of(*request.group.address.ip()));
                     let now = cx.clock.now();
                     let outcome = groups.on_request(cx, self.registrar.listening_clock(now.mono), &request);
-                    let answers = self.registrar.joined(now, &request, outcome);
+                    let answers = self.registrar.joined(now, &request, cx.config.gateway.address, outcome);
                     self.perform(cx, groups, answers);
                 }
                 Effect::Log { level, text } => match level {

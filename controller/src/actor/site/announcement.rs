@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_wire::frame::{Datagram, udp_frame};
+use dmux_wire::internal::Ipv6Prefix;
 use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, Probe, ProbeType, Shim, ShimKind, WireError};
 use tokio::sync::watch;
 
@@ -14,6 +15,7 @@ use crate::announce::health::{Conditions, Health, State};
 use crate::announce::{Announcement, bgp};
 use crate::config::AnnounceVia;
 use crate::events::ClusterEvent;
+use crate::internal::{Ipv6Announcement, Ipv6View};
 use crate::model::{Ipv4Prefix, Model};
 use crate::plan;
 use crate::random::random_u64;
@@ -39,6 +41,8 @@ pub(crate) struct AnnouncementStatus {
     pub is_drained: bool,
     /// Test frames that were lost since the start.
     pub lost_test_frames: u64,
+    /// The IPv6 prefix, if the gateway serves it, and why it alone is not announced.
+    pub ipv6: Option<(Ipv6Prefix, Option<&'static str>)>,
 }
 
 impl AnnouncementStatus {
@@ -61,6 +65,9 @@ impl AnnouncementStatus {
 #[derive(Debug)]
 pub(crate) struct PrefixAnnouncement {
     health: Health,
+    /// The health of the IPv6 next hops. Paths to routers and members are IPv4, so the IPv6 prefix needs both.
+    ipv6_health: Health,
+    pub ipv6: watch::Sender<Ipv6Announcement>,
     /// `None`: the configuration has no `[announce]`, and the state is computed for operators only.
     via: Option<AnnounceVia>,
     /// States of the BGP sessions. Their changes do not wake the actor: test frames do so ten times a second.
@@ -86,9 +93,12 @@ impl PrefixAnnouncement {
             prefixes: BTreeSet::new(),
             is_drained: false,
             lost_test_frames: 0,
+            ipv6: None,
         };
         Self {
             health,
+            ipv6_health: Health::new(now, None),
+            ipv6: watch::Sender::default(),
             via,
             sessions: watch::Sender::default(),
             announcement: watch::channel(Announcement::Undecided).0,
@@ -141,7 +151,7 @@ impl PrefixAnnouncement {
         let is_programmed = cx.reconciler.is_fully_programmed();
         let (site, local) = (&cx.config.site, cx.planner.local());
         let conditions = Conditions {
-            owns_gateway,
+            owns_gateway: owns_gateway && cx.store.replaced_by().is_none(),
             is_connected: cx.frames.is_connected()
                 && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
             is_programmed,
@@ -150,12 +160,46 @@ impl PrefixAnnouncement {
             is_drained,
             shuts_down: self.shuts_down,
         };
+        if cx.is_switch_busy() && self.health.state() != State::Withdrawn {
+            self.health.on_packet_in();
+        }
         let step = self.health.tick(now, &conditions);
         if let Some(sequence) = step.test_frame {
             send_test_frame(cx, sequence);
         }
+        let has_next_hop = cx.planner.ipv6().is_some_and(|(_, routes)| !routes.is_empty());
+        let ipv6_step =
+            cx.planner.ipv6().map(|_| self.ipv6_health.tick(now, &Conditions { has_next_hop, ..conditions }));
         self.publish(cx, is_drained, prefixes);
-        step.due
+        step.due.into_iter().chain(ipv6_step.and_then(|step| step.due)).min()
+    }
+
+    /// Returns the state for operators.
+    fn announce_ipv6(&self, cx: &Context) -> Option<(Ipv6Prefix, Option<&'static str>)> {
+        let prefix = cx.planner.ipv6().and_then(|_| cx.store.read(|r| Ipv6View(r).announced_prefix()));
+        let states = [self.health.state(), self.ipv6_health.state()];
+        let announcement = match prefix.filter(|_| !states.contains(&State::Withdrawn)) {
+            None if states[0] != State::Starting => Ipv6Announcement::Withdrawn,
+            Some(prefix) if !states.contains(&State::Starting) => {
+                Ipv6Announcement::Prefix { prefix, draining: states.contains(&State::Draining) }
+            }
+            _ => Ipv6Announcement::Undecided,
+        };
+        self.ipv6.send_if_modified(|known| std::mem::replace(known, announcement) != announcement);
+
+        let (addresses, _) = cx.planner.ipv6()?;
+        let fault = match self.via {
+            _ if states[0] != State::Announced => None,
+            None => None,
+            Some(AnnounceVia::Kernel) => Some("via = \"kernel\" has only IPv4 routes"),
+            _ if addresses.is_empty() => Some("site.ipv6.addresses has no address for the route's next hop"),
+            _ if states[1] == State::Withdrawn => Some("no IPv6 next hop answers, or one has only just returned"),
+            _ if !self.sessions.borrow().values().any(|session| session.carries_ipv6) => {
+                Some("no BGP neighbour has the address family IPv6 unicast")
+            }
+            _ => None,
+        };
+        Some((prefix?, fault))
     }
 
     /// Publishes the state if it has changed. `prefixes`: new ones.
@@ -168,6 +212,7 @@ impl PrefixAnnouncement {
             prefixes: prefixes.unwrap_or_else(|| before.prefixes.clone()),
             is_drained,
             lost_test_frames: self.health.lost_test_frames(),
+            ipv6: self.announce_ipv6(cx),
         };
         if self.via == Some(AnnounceVia::Bgp) {
             status.account_for(&self.sessions.borrow(), before.state);
@@ -293,6 +338,7 @@ mod tests {
                 established: 0,
                 rejected: 0,
                 off_link: None,
+                carries_ipv6: false,
             };
             let sessions = (1..).map(Ipv4Addr::from_bits).zip(sessions.iter().map(session)).collect();
             let first = PrefixAnnouncement::new(None, Duration::ZERO, 0).status.borrow().clone();

@@ -9,6 +9,7 @@ use dmux_api::v1;
 use dmux_tables::internal::{NexthopAction, PortId};
 use dmux_wire::MacAddr;
 
+use super::ipv6::Ipv6NextHops;
 use crate::actor::context::Context;
 use crate::actor::observations::Observations;
 use crate::config::{ConfigFile, ControllerConfig, RoutingConfig};
@@ -24,11 +25,17 @@ pub(crate) struct NextHops {
     resolver: Resolver,
     /// The resolver of a reloaded configuration. It runs beside the other one until the plan has that configuration.
     prepared: Option<Resolver>,
+    /// `None` if the site or the program has no IPv6.
+    pub ipv6: Option<Ipv6NextHops>,
 }
 
 impl NextHops {
     pub fn new(config: &ControllerConfig, routing: &RoutingConfig) -> Self {
-        Self { resolver: Resolver::with_routing(&config.site, routing, config.gateway.address), prepared: None }
+        Self {
+            resolver: Resolver::with_routing(&config.site, routing, config.gateway.address),
+            prepared: None,
+            ipv6: routing.ipv6.clone().map(|ipv6| Ipv6NextHops::new(&config.site, ipv6)),
+        }
     }
 
     /// Begins to resolve the next hops of a reloaded configuration.
@@ -36,6 +43,9 @@ impl NextHops {
         let mut resolver = Resolver::with_routing(&file.site, &file.routing, file.gateway.address);
         resolver.inherit(&self.resolver);
         self.prepared = Some(resolver);
+        if let Some((hops, ipv6)) = self.ipv6.as_mut().zip(file.routing.ipv6.clone()) {
+            hops.reload(&file.site, ipv6);
+        }
     }
 
     /// Whether each new next hop has answered, or has left its first requests unanswered.
@@ -71,6 +81,9 @@ impl NextHops {
 
     /// Handles a punted ARP frame. Returns `false` if it is not a reply, so that a different handler answers it.
     pub fn on_arp(&mut self, now: Duration, ingress: PortId, frame: &[u8]) -> bool {
+        if let Some(ipv6) = &mut self.ipv6 {
+            ipv6.on_advertisement(now, ingress, frame);
+        }
         if let Some(prepared) = &mut self.prepared {
             // The other resolver reports the frames that are ignored.
             let _ = prepared.on_arp(now, ingress, frame);
@@ -93,9 +106,9 @@ impl NextHops {
     pub fn tick(&mut self, cx: &mut Context, observations: &mut Observations, now: Duration) -> Option<Duration> {
         // Otherwise the switch may not punt replies.
         let is_answering = cx.frames.is_connected() && cx.frames.silent_since().is_none();
-        let is_ready = is_answering && cx.reconciler.is_fully_programmed();
+        let is_ready = is_answering && cx.reconciler.is_fully_programmed() && !cx.is_switch_busy();
         let ports_down = &observations.ports_down;
-        let mut due = None;
+        let mut due = self.ipv6.as_mut().and_then(|ipv6| ipv6.tick(cx, ports_down, is_ready, now));
         for resolver in self.prepared.iter_mut().chain([&mut self.resolver]) {
             let (frames, next) = resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
             frames.iter().for_each(|frame| cx.send(frame));
@@ -125,6 +138,7 @@ impl NextHops {
                 gateway: cx.gateway().0.into(),
                 name: name.clone(),
                 port: hop.port.into(),
+                ipv6: false,
                 address: status.map(|status| status.address.to_string()).unwrap_or_default(),
                 mac: mac.map(|mac| mac.to_string()).unwrap_or_default(),
                 state: match status.map(|status| status.state) {
@@ -138,7 +152,7 @@ impl NextHops {
                 since_ms: since.map_or(0, |age| unix_ms.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX))),
             }
         });
-        hops.collect()
+        hops.chain(self.ipv6.iter().flat_map(|ipv6| ipv6.list(cx, &observations.ports_down, now))).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Answers to punted frames: ARP requests, ICMP errors, packets without a route, and results of `Probe` calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
@@ -12,13 +12,17 @@ use dmux_wire::{Ethernet, Ipv4, ProtocolId, ProviderId};
 use crate::actor::context::Context;
 use crate::actor::routers::probe_calls::{ProbeResult, Probes};
 use crate::arp_icmp::{self, Outgoing, Unanswered};
+use crate::internal::{Ipv6View, icmpv6};
 use crate::model::GroupAddress;
+use crate::model::Transport;
 use crate::switch::packets;
 
 /// Minimum interval between log lines about packets without a route.
 const NO_ROUTE_LOG: Duration = Duration::from_secs(10);
 /// The same for packets with a wrong checksum.
 const BAD_CHECKSUM_LOG: Duration = Duration::from_mins(1);
+/// Time after a packet without a route in which its protocol counts as having clients.
+const UNROUTED_FOR: Duration = Duration::from_mins(1);
 /// Maximum number of gateways to which an ICMP error is forwarded.
 const MAX_ICMP_TARGETS: usize = 16;
 
@@ -30,11 +34,18 @@ pub(crate) struct PuntReplies {
     /// The earliest time of the next log line about packets without a route.
     next_no_route_log: Duration,
     next_bad_checksum_log: Duration,
+    /// The time of the last packet without a route, by its protocol.
+    unrouted: BTreeMap<ProtocolId, Duration>,
 }
 
 impl PuntReplies {
     pub fn new(probes: Probes) -> Self {
-        Self { probes, next_no_route_log: Duration::ZERO, next_bad_checksum_log: Duration::ZERO }
+        Self {
+            probes,
+            next_no_route_log: Duration::ZERO,
+            next_bad_checksum_log: Duration::ZERO,
+            unrouted: BTreeMap::new(),
+        }
     }
 
     /// Handles an answer to the operator API's probe, if `client` is this gateway.
@@ -55,10 +66,19 @@ impl PuntReplies {
     ) {
         if *client.ip() == cx.config.gateway.address {
             self.probes.deliver(client.port(), ProbeResult::Dropped(DropReason::NoRoute));
-        } else if now >= self.next_no_route_log {
+            return;
+        }
+
+        self.unrouted.insert(protocol, now);
+        if now >= self.next_no_route_log {
             self.next_no_route_log = now + NO_ROUTE_LOG;
             tracing::info!(%protocol, %provider, "clients send to a destination that no router serves (sampled)");
         }
+    }
+
+    /// The protocols whose clients have found no router lately.
+    pub fn unrouted(&self, now: Duration) -> BTreeSet<ProtocolId> {
+        self.unrouted.iter().filter(|(_, at)| now < **at + UNROUTED_FOR).map(|(protocol, _)| *protocol).collect()
     }
 
     /// Logs a punted packet with a wrong checksum.
@@ -80,18 +100,28 @@ impl PuntReplies {
         let port = cx.config.site.ports.iter().find(|port| port.number == ingress.get());
         let Some(mac) = port.map(|port| port.mac) else { return };
         let is_own = |address| address == cx.config.gateway.address || cx.planner.is_port_address(address);
-        let is_ours = |address| is_own(address) || cx.store.read(|r| r.is_announced(cx.gateway(), address));
+        let is_left_to_other =
+            |address| cx.planner.is_arp_standby() && cx.store.read(|r| r.anycast_prefix(address).is_none());
+        let is_ours = |address| {
+            is_own(address) || !is_left_to_other(address) && cx.store.read(|r| r.is_announced(cx.gateway(), address))
+        };
         let answer = arp_icmp::answer_arp(frame, ingress, mac, is_ours);
         send_answer(cx, ingress, answer);
     }
 
     /// Answers a packet that nothing receives with a reset or "port unreachable".
     pub fn on_unreachable(&self, cx: &mut Context, ingress: PortId, frame: &[u8]) {
-        send_answer(cx, ingress, arp_icmp::refuse(frame));
+        match icmpv6::packet(frame) {
+            Some(packet) => icmpv6::refuse(packet).iter().for_each(|answer| cx.send(answer)),
+            None => send_answer(cx, ingress, arp_icmp::refuse(frame)),
+        }
     }
 
     /// Handles a frame that needs an ICMP error.
     pub fn on_icmp(&self, cx: &mut Context, ingress: PortId, frame: &[u8], error: Icmpv4Error) {
+        if let Some(packet) = icmpv6::packet(frame) {
+            return answer_ipv6(cx, frame, packet, error);
+        }
         let own = cx.config.gateway.address;
         match (arp_icmp::group_of_icmp_error(frame), packets::sent_from(frame, own)) {
             (Some(group), _) => forward_icmp_error(cx, frame, group),
@@ -106,6 +136,18 @@ impl PuntReplies {
             (None, None) => send_answer(cx, ingress, arp_icmp::answer_icmp(frame, own, error)),
         }
     }
+}
+
+fn answer_ipv6(cx: &mut Context, frame: &[u8], packet: &[u8], error: Icmpv4Error) {
+    if let Some((address, protocol, port)) = icmpv6::quoted_source(packet)
+        && let Some((twin, transport)) =
+            cx.store.read(|r| Ipv6View(r).twin_of(address)).zip(Transport::numbered(protocol))
+    {
+        return forward_icmp_error(cx, frame, GroupAddress { address: SocketAddrV4::new(twin, port), transport });
+    }
+    let own = cx.planner.ipv6().and_then(|(addresses, _)| addresses.first().copied());
+    let own = own.or_else(|| cx.store.read(|r| Some(Ipv6View(r).prefix()?.address())));
+    icmpv6::error(packet, own, error).iter().for_each(|answer| cx.send(answer));
 }
 
 fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unanswered>) {

@@ -9,10 +9,12 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::api::names::GatewayNames;
+use crate::internal::Ipv6View;
 use crate::internal::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
 use crate::internal::model::{
     AnycastPrefix, Command, Destination, Endpoint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
 };
+use crate::machines::{Grant, MachineChange};
 
 /// Fields that hold a rate, in bit/s.
 const RATES: [&str; 3] = ["capacity", "endpoint_maximum", "admit_up_to"];
@@ -21,6 +23,10 @@ const SKIPPED: [&str; 6] = ["address", "id", "key", "prefix", "request", "versio
 
 /// Describes the effect of a command on a model.
 pub(in crate::api) fn describe(model: &Model, command: &Command) -> String {
+    Ipv6View(model).revealed(with_twins(model, command))
+}
+
+fn with_twins(model: &Model, command: &Command) -> String {
     let gateway_name = |gateway: &GatewayId| GatewayNames::of(model).name(*gateway);
     match command {
         Command::PutConfig { config, .. } => {
@@ -93,6 +99,32 @@ pub(in crate::api) fn describe(model: &Model, command: &Command) -> String {
         }
         Command::RemovePrefix { prefix, .. } => format!("prefix {prefix}: deleted"),
         Command::Peering { change, .. } => peering(model, change),
+        Command::Machines { change, .. } => match &**change {
+            MachineChange::Invite { id, invitation } => format!(
+                "invitation {:.8}: new for {}: {}",
+                id.to_string(),
+                dmux_wire::units::counted(invitation.uses_left, "machine"),
+                Grant::list(&invitation.grants)
+            ),
+            MachineChange::Withdraw { id } => format!("invitation {:.8}: withdrawn", id.to_string()),
+            other => format!("{other:?}"),
+        },
+        Command::SetFilter { service, clients, is_allowed, .. } => {
+            let what = is_allowed.map_or("filter removed", |is_allowed| if is_allowed { "allowed" } else { "denied" });
+            format!("clients {clients} of {service}: {what}")
+        }
+        Command::SetLastPort { group, last_port, .. } => format!("group {group}: ports up to {last_port}"),
+        Command::SetIpv6Prefix { prefix, .. } => {
+            format!("IPv6 prefix: {}", prefix.map_or("deleted".into(), String::from))
+        }
+        Command::SetIpv6Address { twin, address: Some(address), .. } => {
+            format!("groups at {twin}: IPv6 address {address}")
+        }
+        Command::SetIpv6Address { twin, .. } => format!("groups at {twin}: no IPv6 address"),
+        Command::SetIpv6Scope { group, clients, to, .. } => format!(
+            "group {group}: clients {clients} are served by {}",
+            to.map_or("its own members".into(), |to| to.to_string())
+        ),
         // Commands of controllers, which are not changes by an operator.
         other => format!("{other:?}"),
     }

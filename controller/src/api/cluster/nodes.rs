@@ -13,6 +13,7 @@ use dmux_metrics::build_info;
 use dmux_raft_store::{MemberError, Role, Store};
 use dmux_wire::GatewayId;
 use dmux_wire::units::counted;
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status};
@@ -50,6 +51,8 @@ pub(crate) struct NodesService {
     pub within: Duration,
     /// Expiry of this controller's certificates.
     pub endings: Endings,
+    pub status: Arc<crate::api::status_memory::StatusMemory>,
+    pub inputs: tokio::sync::mpsc::Sender<crate::actor::inbox::Input>,
     pub clocks: watch::Receiver<Comparison>,
 }
 
@@ -77,7 +80,19 @@ impl NodesService {
         {
             return answer.into_inner();
         }
-        self.own_view().await
+        if request.local || self.store.status().leader.is_some() || self.store.replaced_by().is_some() {
+            return self.own_view().await;
+        }
+
+        // The others may have a leader whose calls do not reach this node.
+        let voters = self.store.status().voters.into_keys().filter(|id| *id != self.config.node);
+        let view_of = async |id| {
+            self.store.member_has_quorum(id, ANSWER_WITHIN).await.then_some(())?;
+            let mut voter = NodesClient::new(PeerChannel::at(&self.store, id, 2 * ANSWER_WITHIN));
+            Some(voter.get_nodes(GetRequest { local: true, ..request }).await.ok()?.into_inner())
+        };
+        let (own, others) = tokio::join!(self.own_view(), join_all(voters.map(&view_of)));
+        others.into_iter().flatten().find(|list| list.quorum).unwrap_or(own)
     }
 
     async fn builds(&self) -> BTreeMap<NodeId, Option<v1::Build>> {
@@ -131,7 +146,7 @@ impl NodesService {
             })
             .collect();
         let own = NodeReport {
-            certificates: self.own_certificates(),
+            certificates: self.own_certificates().await,
             clock: Some(clock_offsets::read_own(&self.wall)),
             disk: Some(self.own_disk()),
         };
@@ -155,9 +170,10 @@ impl NodesService {
         answer.is_ok_and(|answer| answer.get_ref().announcements.iter().any(|own| own.gateway != u32::from(gateway.0)))
     }
 
-    fn own_certificates(&self) -> Vec<v1::Certificate> {
+    async fn own_certificates(&self) -> Vec<v1::Certificate> {
+        let seen = self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()).await;
         let endings = self.endings.read();
-        let told = endings.iter().map(|ending| v1::Certificate {
+        let told = endings.iter().chain(&seen).map(|ending| v1::Certificate {
             file: ending.file.clone(),
             ends_at_ms: ending.at.as_millis() as u64,
             warning: ending.warning(self.wall.now()).unwrap_or_default(),
@@ -261,7 +277,7 @@ impl Nodes for NodesService {
         &self,
         _: Request<v1::GetCertificatesRequest>,
     ) -> Result<Response<v1::Certificates>, Status> {
-        Ok(Response::new(v1::Certificates { certificates: self.own_certificates() }))
+        Ok(Response::new(v1::Certificates { certificates: self.own_certificates().await }))
     }
 
     async fn get_clock(&self, _: Request<v1::GetClockRequest>) -> Result<Response<v1::Clock>, Status> {

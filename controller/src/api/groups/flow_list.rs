@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dmux_api::v1;
 use dmux_api::v1::groups_client::GroupsClient;
+use dmux_wire::internal::twin;
 use tonic::{Response, Status};
 
 use super::members::peer_error;
@@ -110,6 +111,7 @@ impl GroupsService {
                 self.store.read(|r| r.gateway(self.gateway).map(|own| own.unicast)).ok_or("it is not registered")?
             }
         };
+        let mut of_ipv6 = Vec::new();
         for (index, cell) in cells.into_iter().filter(|(_, cell)| cell.is_running(clock_us)) {
             let mut candidates = by_end.get(&cell.member()).into_iter().flatten();
             let Some(listed) = candidates.find(|listed| cell.is_served_by(index, listed.group)) else { continue };
@@ -119,9 +121,12 @@ impl GroupsService {
             }
             list.total += 1;
             if list.flows.len() < filter.limit {
+                if twin::STAND_INS.contains(*flow.client.ip()) {
+                    of_ipv6.push((index, (list.flows.len(), flow.client.port())));
+                }
                 let is_translated = cell.member() == listed.member;
                 list.flows.push(v1::MemberFlow {
-                    group: flow.group.to_string(),
+                    group: self.revealed(flow.group),
                     client: flow.client.to_string(),
                     gateway: self.gateway.0.into(),
                     source: if is_translated { Cell::source(index, first_source).to_string() } else { String::new() },
@@ -130,6 +135,15 @@ impl GroupsService {
                     ends_in_ms: cell.left(clock_us).unwrap_or_default().as_millis() as u64,
                 });
             }
+        }
+
+        let (cells, places): (Vec<_>, Vec<_>) = of_ipv6.into_iter().unzip();
+        let session = self.session.borrow().clone().ok_or("its switch is not connected")?;
+        let clients = tokio::time::timeout(READ_WITHIN, flow_cells::ipv6_clients(&session, &cells)).await;
+        for (client, (place, port)) in
+            clients.ok().and_then(Result::ok).ok_or("its switch cannot be read")?.into_iter().zip(places)
+        {
+            list.flows[place].client = format!("[{client}]:{port}");
         }
         Ok(list)
     }

@@ -1,13 +1,15 @@
 //! `ExplainFlow` of the `Groups` service: how a switch forwards a flow to an anycast group.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use dmux_api::v1;
+use dmux_controller_core::model::filters::Service;
 use dmux_p4rt::client::Session;
 use dmux_tables::internal::{
     AnycastAddressKey, GroupAction, GroupBucketAction, GroupBucketKey, GroupKey, GroupScopeAction, GroupScopeKey,
-    MemberKey,
+    Ipv6AddressKey, Ipv6ScopeAction, Ipv6ScopeKey, MemberKey, Prefix,
 };
+use dmux_wire::internal::twin;
 use tonic::Status;
 
 use super::messages::group;
@@ -16,6 +18,7 @@ use crate::api::refusals::status_of;
 use crate::api::routers::explain::action;
 use crate::api::services::GroupsService;
 use crate::groups::{Cell, Flow, tunnel_number};
+use crate::internal::Ipv6View;
 use crate::internal::explain::Lookup;
 use crate::internal::model::{GroupAddress, Refusal};
 use crate::internal::plan::{Entry, Key};
@@ -57,23 +60,38 @@ impl FlowTrace {
 impl GroupsService {
     pub(crate) async fn explain(&self, name: v1::FlowName) -> Result<v1::ExplainedFlow, Status> {
         let group = group(&name.group)?;
-        let client: Option<Ipv4Addr> = name.client.parse().ok();
+        let client: Option<IpAddr> = name.client.parse().ok();
         let client =
-            client.ok_or_else(|| Status::invalid_argument(format!("`{}` is not an IPv4 address", name.client)))?;
+            client.ok_or_else(|| Status::invalid_argument(format!("`{}` is not an IP address", name.client)))?;
         let port = u16::try_from(name.client_port);
         let port = port.map_err(|_| Status::invalid_argument(format!("{} is not a port", name.client_port)))?;
         let (is_known, scopes) = self.store.read(|r| (r.group(group).is_some(), !r.scopes(group).is_empty()));
         if !is_known {
             return Err(status_of(&Refusal::NoSuchGroup));
         }
+        let ipv6 = match client {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(client) => {
+                Some(self.store.read(|r| Ipv6Keys::of(Ipv6View(r), group, client)).ok_or_else(|| {
+                    Status::failed_precondition(
+                        "the group has no IPv6 address; `dmux group create --ipv6` gives it one",
+                    )
+                })?)
+            }
+        };
         let mut answer = v1::ExplainedFlow { gateway: self.gateway.0.into(), ..Default::default() };
+        answer.denied_by = self
+            .store
+            .read(|r| r.denied_by(Service::Group(group), client))
+            .map(|prefix| prefix.to_string())
+            .unwrap_or_default();
         let session = self.session.borrow().clone();
         let Some(session) = session else {
             answer.no_proof = "the switch is not connected".into();
             return Ok(answer);
         };
-        let flow = Flow { client: SocketAddrV4::new(client, port), group };
-        let walked = match walk(&session, flow, scopes).await {
+        let flow = Flow { client: SocketAddrV4::new(twin::group_client(client), port), group };
+        let walked = match walk(&session, flow, scopes, ipv6).await {
             Ok(walked) => walked,
             Err(why) => {
                 answer.no_proof = format!("the switch cannot be read: {why}");
@@ -128,9 +146,37 @@ impl GroupsService {
     }
 }
 
-async fn walk(session: &Session, Flow { client, group }: Flow, scopes: bool) -> Result<FlowTrace, String> {
+/// The further entries for an IPv6 client.
+#[derive(Clone, Copy)]
+struct Ipv6Keys {
+    address: Ipv6AddressKey,
+    scope: Option<Ipv6ScopeKey>,
+}
+
+impl Ipv6Keys {
+    fn of(view: Ipv6View<'_>, group: GroupAddress, client: std::net::Ipv6Addr) -> Option<Self> {
+        let (dst, dst_port, protocol) = (*group.address.ip(), group.address.port(), group.transport.number());
+        let clients = view.scopes(group).map(|(clients, _)| clients).filter(|clients| clients.contains(client)).max();
+        let scope = clients.and_then(|clients| {
+            Some(Ipv6ScopeKey { dst, protocol, dst_port, client: Prefix::new(client, clients.length())? })
+        });
+        Some(Self { address: Ipv6AddressKey { dst: Prefix::host(view.address_of(dst)?) }, scope })
+    }
+}
+
+async fn walk(
+    session: &Session,
+    Flow { client, group }: Flow,
+    scopes: bool,
+    ipv6: Option<Ipv6Keys>,
+) -> Result<FlowTrace, String> {
     let (dst, dst_port, protocol) = (*group.address.ip(), group.address.port(), group.transport.number());
     let mut walked = FlowTrace::default();
+    if let Some(keys) = ipv6
+        && walked.look(session, keys.address).await?.is_none()
+    {
+        return Ok(walked);
+    }
     walked.look(session, AnycastAddressKey { dst }).await?;
     let found = walked.look(session, GroupKey { dst, protocol, dst_port }).await?;
     if let Some(Entry::Group(_, action)) = found {
@@ -155,6 +201,12 @@ async fn walk(session: &Session, Flow { client, group }: Flow, scopes: bool) -> 
                 let GroupScopeAction::ToScope { dst: to, dst_port: port, mask: its, affinity: sticks, .. } = action;
                 (dst, dst_port, mask, affinity) = (to, port, its, sticks);
             }
+        }
+        if let Some(key) = ipv6.and_then(|keys| keys.scope)
+            && let Some(Entry::Ipv6Scope(_, action)) = walked.look(session, key).await?
+        {
+            let Ipv6ScopeAction::ToScope { dst: to, dst_port: port, mask: its, affinity: sticks, .. } = action;
+            (dst, dst_port, mask, affinity) = (to, port, its, sticks);
         }
         let bucket = mask & if affinity { client_hash(*client.ip()) } else { flow.hash() };
         // With copies to several members, show the first one.

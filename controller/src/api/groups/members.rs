@@ -19,6 +19,7 @@ use crate::api::services::GroupsService;
 use crate::api::site::switches::no_packet_counts;
 use crate::api::{audit, backend, parts};
 use crate::calls::PeerChannel;
+use crate::internal::Ipv6View;
 use crate::internal::statistics::ListedMember;
 use crate::model::{Command, GroupAddress, Level, MemberSettings};
 use crate::switch::io;
@@ -55,7 +56,7 @@ impl GroupsService {
         let members = members.map(move |ListedMember { group, member, status, flows }| {
             let counted = counted.of(group, status.share.end(group, member));
             v1::Member {
-                group: group.to_string(),
+                group: store.read(|r| Ipv6View(r).revealed(group)),
                 member: member.to_string(),
                 weight: status.share.weight.into(),
                 backup: status.share.backup,
@@ -233,7 +234,11 @@ async fn members_of(
     let mut parts = answer.map_err(|status| status.message().to_owned())?.into_inner();
     let mut all = v1::MemberList::default();
     while let Some(part) = parts.message().await.map_err(|status| status.message().to_owned())? {
-        all.members.extend(part.members.into_iter().filter(|listed| only.is_empty() || listed.group == only));
+        all.members.extend(
+            part.members
+                .into_iter()
+                .filter(|listed| only.is_empty() || listed.group.parse::<GroupAddress>().ok() == only.parse().ok()),
+        );
         all.silent.extend(part.silent);
     }
     for listed in &mut all.members {

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddrV4;
 
-use dmux_api::v1;
 use tonic::Status;
 
 use crate::model::{GroupAddress, Ipv4Prefix};
@@ -13,10 +12,6 @@ pub(crate) fn group(address: &str) -> Result<GroupAddress, Status> {
 
 pub(crate) fn prefix(text: &str) -> Result<Ipv4Prefix, Status> {
     text.parse().map_err(|error: crate::model::PrefixError| Status::invalid_argument(error.to_string()))
-}
-
-pub(crate) fn scope(group: GroupAddress, clients: Ipv4Prefix, to: GroupAddress) -> v1::GroupScope {
-    v1::GroupScope { group: group.to_string(), clients: clients.to_string(), to: to.to_string() }
 }
 
 /// Parses a member's address, which must be a unicast address and a port.

@@ -1,8 +1,10 @@
 //! Calls about anycast groups, their members and their flows.
 
+mod filters;
 pub(crate) mod flow_census;
 pub(crate) mod flow_list;
 pub(crate) mod flows;
+mod ipv6;
 pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod service;

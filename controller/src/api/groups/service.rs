@@ -10,10 +10,11 @@ use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
 use dmux_wire::control::MemberBody;
 use dmux_wire::failed_checks::FailedChecks;
+use dmux_wire::internal::{AnyPrefix, twin};
 use tonic::{Request, Response, Status};
 
 use super::members::{READ_WITHIN, to_parts};
-use super::messages::{group, member, prefix, scope};
+use super::messages::{group, member, prefix};
 use crate::actor::groups::membership::ONLY_DIRECT;
 use crate::actor::groups::membership::{JoinError, Membership, wrong_gateway_text};
 use crate::api::names::check_name;
@@ -26,6 +27,7 @@ use crate::groups::{MAX_SAMPLED_MEMBERS, Share};
 use crate::internal::members::ServerReport;
 use crate::internal::messages::{MemberQuery, PeerRequest, decode_drawn};
 use crate::internal::model::{AnycastPrefix, Command, Group, GroupAddress, GroupPolicy, Ipv4Prefix, Refusal};
+use crate::internal::{Ipv6View, scope_command};
 
 /// Maximum number of known members that a client may exclude from a search.
 const MAX_EXCLUDED: usize = 1024;
@@ -71,10 +73,16 @@ impl GroupsService {
 #[tonic::async_trait]
 impl Groups for GroupsService {
     async fn put_group(&self, request: Request<v1::Group>) -> Result<Response<v1::PutGroupReply>, Status> {
-        let v1::Group { address, name, policy, .. } = request.into_inner();
-        let address = group(&address)?;
+        let address = group(&request.get_ref().address)?;
+        let ipv6 = self.wanted_ipv6(address, request.get_ref()).await?;
+        let v1::Group { name, policy, last_port, .. } = request.into_inner();
         let checked = self.store.read(|r| check_name(&name, r.group(address).map(|before| before.name.as_str())));
         checked.map_err(Status::invalid_argument)?;
+        if self.store.read(|r| r.check_new_group(address)).is_err() {
+            // Its prefix may just have been created at another controller.
+            backend::up_to_date(&self.store, self.within).await?;
+            self.store.read(|r| r.check_new_group(address)).map_err(Status::failed_precondition)?;
+        }
         let policy = match policy {
             Some(policy) => GroupPolicy {
                 by: policy.by.parse().map_err(Status::invalid_argument)?,
@@ -92,8 +100,36 @@ impl Groups for GroupsService {
                 self.store.read(|r| r.group(address).map(|group| group.policy)).unwrap_or_default()
             }
         };
-        let group = Group { address, name, policy };
-        propose(&self.store, Command::PutGroup { at: self.wall.unix_ms(), group }, self.within).await?;
+        let last_port = last_port
+            .map(u16::try_from)
+            .transpose()
+            .map_err(|_| Status::invalid_argument("a port is 65535 at most"))?;
+        if let Some(last_port) = last_port {
+            backend::require_format(&self.store, crate::model::Level::V23).await?;
+            self.store.read(|r| r.check_last_port(address, last_port)).map_err(|refusal| status_of(&refusal))?;
+        }
+
+        let at = self.wall.unix_ms();
+        let mut commands = vec![Command::PutGroup { at, group: Group { address, name, policy } }];
+        let mut change = self.store.read(|r| audit::describe(r, &commands[0]));
+        if let Some(ipv6) = ipv6 {
+            change = format!(
+                "{}; IPv6 address {}",
+                twin::revealed(&change, |_| ipv6),
+                ipv6.map_or("none".into(), |new| new.to_string())
+            );
+            commands.push(Command::SetIpv6Address { at, twin: *address.address.ip(), address: ipv6 });
+        }
+        if let Some(last_port) = last_port {
+            change += &format!("; ports up to {last_port}");
+            commands.push(Command::SetLastPort { at, group: address, last_port });
+        }
+        if commands.len() > 1 {
+            audit::describe_change(&change);
+        }
+        for command in commands {
+            propose(&self.store, command, self.within).await?;
+        }
         Ok(Response::new(v1::PutGroupReply {}))
     }
 
@@ -123,12 +159,26 @@ impl Groups for GroupsService {
             *backups += u32::from(listed.status.share.backup);
         }
         let serving = self.request_members(Membership::Serving).await?;
-        let (groups, scopes): (Vec<_>, BTreeMap<_, _>) = self.store.read(|r| {
-            let scopes = r.scoped_groups().map(|(group, scopes)| (group, scopes.clone()));
-            (r.groups_from(Bound::Unbounded).cloned().collect(), scopes.collect())
+        let mut scopes = BTreeMap::<_, Vec<_>>::new();
+        let (groups, ipv6): (Vec<_>, BTreeMap<_, _>) = self.store.read(|r| {
+            let view = Ipv6View(r);
+            for (group, clients, to) in view.all_scopes() {
+                scopes.entry(group).or_default().push(v1::GroupScope {
+                    group: view.revealed(group),
+                    clients: clients.into(),
+                    to: view.revealed(to),
+                });
+            }
+            (
+                r.groups_from(Bound::Unbounded).cloned().collect(),
+                view.addresses().filter(|_| view.announced_prefix().is_some()).collect(),
+            )
         });
+        let last_ports = self.store.read(|r| r.last_ports().clone());
         let groups = groups.into_iter().map(move |Group { address, name, policy }| v1::Group {
-            address: address.to_string(),
+            last_port: last_ports.get(&address).map(|port| (*port).into()),
+            address: twin::revealed(&address.to_string(), |twin| ipv6.get(&twin).copied()),
+            ipv6_address: ipv6.get(address.address.ip()).map(ToString::to_string),
             name,
             members: members.get(&address).map_or(0, |(all, _)| *all),
             backups: members.get(&address).map_or(0, |(_, backups)| *backups),
@@ -142,12 +192,7 @@ impl Groups for GroupsService {
                 copies: policy.copies.into(),
             }),
             serving: serving.get(&address).into_iter().flat_map(|at| &at.gateways).map(|at| at.0.into()).collect(),
-            scopes: scopes
-                .get(&address)
-                .into_iter()
-                .flatten()
-                .map(|(clients, to)| scope(address, *clients, *to))
-                .collect(),
+            scopes: scopes.remove(&address).unwrap_or_default(),
         });
         Ok(parts::stream(parts::split_list(groups, |groups| v1::GroupList { groups })))
     }
@@ -171,7 +216,8 @@ impl Groups for GroupsService {
             return Err(Status::invalid_argument(format!("a question has at most {} bytes", MemberBody::MAX_QUESTION)));
         }
         let share = Share { weight, backup, direct, silent: false };
-        let report = ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby: false };
+        let report =
+            ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby: false, has_moved: false };
         match self.request_members(|reply| Membership::Join { group, member, report, check, reply }).await? {
             Ok((lease, failed)) => {
                 let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
@@ -205,22 +251,30 @@ impl Groups for GroupsService {
 
     async fn put_scope(&self, request: Request<v1::GroupScope>) -> Result<Response<v1::PutScopeReply>, Status> {
         let v1::GroupScope { group: of, clients, to } = request.into_inner();
-        let (group, clients, to) = (group(&of)?, prefix(&clients)?, group(&to)?);
+        let (group, clients, to) = (group(&of)?, self.clients(&clients).await?, group(&to)?);
         let at = self.wall.unix_ms();
-        propose(&self.store, Command::PutScope { at, group, clients, to }, self.within).await?;
+        propose(&self.store, scope_command(at, group, clients, Some(to)), self.within).await?;
         Ok(Response::new(v1::PutScopeReply {}))
     }
 
     async fn delete_scope(&self, request: Request<v1::GroupScope>) -> Result<Response<v1::DeleteScopeReply>, Status> {
         let v1::GroupScope { group: of, clients, .. } = request.into_inner();
-        let (group, clients) = (group(&of)?, prefix(&clients)?);
+        let (group, clients) = (group(&of)?, self.clients(&clients).await?);
         let at = self.wall.unix_ms();
-        propose(&self.store, Command::RemoveScope { at, group, clients }, self.within).await?;
+        propose(&self.store, scope_command(at, group, clients, None), self.within).await?;
         Ok(Response::new(v1::DeleteScopeReply {}))
     }
 
     async fn put_prefix(&self, request: Request<v1::AnycastPrefix>) -> Result<Response<v1::PutPrefixReply>, Status> {
         let v1::AnycastPrefix { prefix: text, gateways, registration, shared } = request.into_inner();
+        if let AnyPrefix::V6(prefix) = self.clients(&text).await? {
+            if !gateways.is_empty() || !registration.is_empty() || shared {
+                return Err(Status::invalid_argument(
+                    "all gateways with IPv6 serve an IPv6 prefix; give only the prefix",
+                ));
+            }
+            return self.set_ipv6_prefix(prefix, true).await.map(|()| Response::new(v1::PutPrefixReply {}));
+        }
         let gateway = |id: u32| {
             let id = u16::try_from(id).map(GatewayId);
             id.map_err(|_| Status::invalid_argument("a gateway's id is 65535 at most"))
@@ -244,7 +298,12 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::AnycastPrefix>,
     ) -> Result<Response<v1::DeletePrefixReply>, Status> {
-        let prefix = prefix(&request.into_inner().prefix)?;
+        let prefix = match self.clients(&request.into_inner().prefix).await? {
+            AnyPrefix::V4(prefix) => prefix,
+            AnyPrefix::V6(prefix) => {
+                return self.set_ipv6_prefix(prefix, false).await.map(|()| Response::new(v1::DeletePrefixReply {}));
+            }
+        };
         let command = Command::RemovePrefix { at: self.wall.unix_ms(), prefix };
         audit::describe_command(&self.store, &command);
         backend::up_to_date(&self.store, self.within).await?;
@@ -264,7 +323,11 @@ impl Groups for GroupsService {
             registration: known.registration.to_string(),
             shared: known.shared,
         };
-        let prefixes = self.store.read(|r| r.anycast_prefixes().map(shown).collect());
+        let ipv6 = self
+            .store
+            .read(|r| Ipv6View(r).announced_prefix())
+            .map(|prefix| v1::AnycastPrefix { prefix: prefix.into(), ..Default::default() });
+        let prefixes = self.store.read(|r| r.anycast_prefixes().map(shown).chain(ipv6).collect());
         Ok(Response::new(v1::AnycastPrefixes { prefixes }))
     }
 

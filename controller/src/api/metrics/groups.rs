@@ -3,33 +3,34 @@
 use dmux_metrics::Text;
 
 use crate::internal::statistics::GroupStatistics;
+use crate::model::GroupAddress;
 
 /// There are samples of flows only if the switch shows them.
-pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics) {
+pub(super) fn groups(text: &mut Text, statistics: &GroupStatistics, name: impl Fn(&GroupAddress) -> String) {
     let GroupStatistics { groups, members, cells } = statistics;
     let help = "Members of an anycast group at this gateway, by state.";
     let mut states = text.family("dmux_group_members", help);
     for (group, figures) in groups {
         for (state, count) in &figures.states {
-            states.sample(&[("group", group), ("state", state)], count);
+            states.sample(&[("group", &name(group)), ("state", state)], count);
         }
     }
     let is_counted = cells.is_some();
     let mut running = text.family("dmux_group_flows", "Flows to the group's members at this gateway.");
     for (group, figures) in groups.iter().filter(|_| is_counted) {
-        running.sample(&[("group", group)], figures.flows.running);
+        running.sample(&[("group", &name(group))], figures.flows.running);
     }
     let mut new = text.family("dmux_group_new_flows_total", "New flows to the group's members at this gateway.");
     for (group, figures) in groups.iter().filter(|_| is_counted) {
-        new.sample(&[("group", group)], figures.flows.total);
+        new.sample(&[("group", &name(group))], figures.flows.total);
     }
     let mut running = text.family("dmux_member_flows", "Flows to a member of an anycast group.");
     for ((group, member), flows) in members.iter().filter(|_| is_counted) {
-        running.sample(&[("group", group), ("member", member)], flows.running);
+        running.sample(&[("group", &name(group)), ("member", member)], flows.running);
     }
     let mut new = text.family("dmux_member_new_flows_total", "New flows to a member of an anycast group.");
     for ((group, member), flows) in members.iter().filter(|_| is_counted) {
-        new.sample(&[("group", group), ("member", member)], flows.total);
+        new.sample(&[("group", &name(group)), ("member", member)], flows.total);
     }
     let cells = cells.iter().flat_map(|cells| ["tcp", "udp"].into_iter().zip(cells));
     let help = "Flow cells of anycast groups that new flows cannot use.";
@@ -62,7 +63,7 @@ mod tests {
         };
         let render = |statistics: &GroupStatistics| {
             let mut text = Text::default();
-            groups(&mut text, statistics);
+            groups(&mut text, statistics, ToString::to_string);
             text.finish()
         };
         let text = render(&statistics);

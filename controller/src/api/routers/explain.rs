@@ -3,13 +3,15 @@
 
 mod metalinks;
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, ExplainRequest};
+use dmux_controller_core::model::filters::Service;
 use dmux_p4rt::client::Session;
+use dmux_wire::internal::twin;
 use dmux_wire::{DMUX_PORT, GatewayId, ProtocolId, ProviderId};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
@@ -20,6 +22,7 @@ use crate::actor::routers::explain::{PacketPath, PathQuestion, PlannedPath};
 use crate::api::site::switches;
 use crate::calls::PeerChannel;
 use crate::config::ConfigFile;
+use crate::internal::Ipv6View;
 use crate::internal::explain::{self, ClientSeen, Hop, Ingress, Outcome, Presence, Question, Walk};
 use crate::internal::plan::Entry;
 use crate::messages::to_considered;
@@ -76,6 +79,13 @@ impl Explainer<'_> {
                 continue;
             }
             let mut answer = self.state.read(|r| explanation(r, own, question, &decision));
+            if let Ok(client) = request.client.parse::<Ipv6Addr>() {
+                answer.client = client.to_string();
+            }
+            let denied = self
+                .state
+                .read(|r| r.denied_by(Service::Protocol(question.destination.protocol), request.client.parse().ok()?));
+            answer.denied_by = denied.map(|prefix| prefix.to_string()).unwrap_or_default();
             let back = proof.split_off(walked.as_ref().map_or(0, |ways| ways.there.hops().len()));
             if self.snapshot.silent_since.is_some() {
                 answer.switch_state = switches::state(&self.snapshot);
@@ -181,11 +191,19 @@ pub(crate) fn question(model: &Model, own: Ipv4Addr, request: &ExplainRequest) -
     let config = model.config();
     let (client, way) = match request.client.as_str() {
         "" => (Ok(own), Ingress::Controller),
+        client if client.parse::<Ipv6Addr>().is_ok() => {
+            if Ipv6View(model).prefix().is_none() {
+                let why = "the service has no IPv6 address; `dmux prefix create` with an IPv6 prefix gives it one";
+                return Err(Status::failed_precondition(why));
+            }
+            // The stand-in is made after `source_guard`, which would refuse it.
+            (client.parse().map(twin::tunnel_client), Ingress::Controller)
+        }
         client => (client.parse(), Ingress::Outside),
     };
     let Ok(client): Result<Ipv4Addr, _> = client else {
         let given: String = request.client.chars().take(64).collect();
-        return invalid(format!("client {given:?} is not an IPv4 address; write it as 203.0.113.9"));
+        return invalid(format!("client {given:?} is not an IP address; write it as 203.0.113.9"));
     };
     if config.dmux_prefix.contains(client) {
         let prefix = config.dmux_prefix;

@@ -19,6 +19,7 @@ use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::api::backend::require_format;
 use crate::api::backend::stopping;
+use crate::api::cluster::gateways::ANSWER_WITHIN;
 use crate::api::proposal::propose;
 use crate::config::ControllerConfig;
 use crate::internal::model::{Command, Fingerprint, Level, Model, RegistrationKey, Reply};
@@ -134,6 +135,7 @@ impl Registry for RegistryService {
             None => return Err(Status::invalid_argument("give a fingerprint or a certificate")),
         };
         let note = if note.is_empty() { subject } else { note };
+        check_quorum_without(&self.store, fingerprint).await?;
         match self.propose(Command::Revoke { at: self.wall.unix_ms(), fingerprint, note }).await? {
             Reply::Revoked { registrations, metalinks } => {
                 Ok(Response::new(v1::RevokeReply { fingerprint: fingerprint.to_string(), registrations, metalinks }))
@@ -272,4 +274,27 @@ fn refusal_status(refused: &Refused) -> Status {
         status.metadata_mut().insert(RETRY_AFTER_KEY, MetadataValue::from(refused.retry_after_ms));
     }
     status
+}
+
+/// Refuses the revocation of a key that the cluster needs for its quorum, because nobody could undo it.
+async fn check_quorum_without(store: &Store<Replicated>, key: Fingerprint) -> Result<(), Status> {
+    let mut nodes = Vec::new();
+    let mut remaining = 0;
+    for (node, chain) in store.voter_certificates(ANSWER_WITHIN).await {
+        let keys: Vec<_> = chain.iter().flat_map(|der| certificate_fingerprint(der)).map(|(key, _)| key).collect();
+        if keys.contains(&key) {
+            nodes.push(format!("node {node}"));
+        } else if store.read(|r| r.revoked(&keys).is_none()) {
+            remaining += 1;
+        }
+    }
+
+    let voters = store.status().voters.len();
+    if nodes.is_empty() || voters == 1 || 2 * remaining > voters {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "the cluster would have no quorum without {}; run `dmux node remove` first, or install new keys there",
+        nodes.join(" and ")
+    )))
 }

@@ -22,7 +22,12 @@ pub(crate) struct OwnAnnouncement {
 
 impl OwnAnnouncement {
     pub(crate) fn to_message(&self, gateway: GatewayId, wall: &WallClock) -> v1::Announcement {
-        let AnnouncementStatus { state, reason, since_ms, prefixes, is_drained, .. } = self.status.borrow().clone();
+        let AnnouncementStatus { state, reason, since_ms, prefixes, is_drained, ipv6, .. } =
+            self.status.borrow().clone();
+        let reason = match ipv6 {
+            Some((prefix, Some(fault))) if reason.is_empty() => format!("without {prefix}: {fault}"),
+            _ => reason,
+        };
         let (state, detail) = match self.via {
             Some(_) => (state.to_string(), reason),
             None => (AnnouncementState::NotConfigured.into(), not_configured(&reason)),
@@ -36,7 +41,11 @@ impl OwnAnnouncement {
         let sessions = sessions.iter().map(|(address, status)| session(address.to_string(), status, wall.unix_ms()));
         v1::Announcement {
             gateway: gateway.0.into(),
-            prefixes: prefixes.iter().map(ToString::to_string).collect(),
+            prefixes: prefixes
+                .iter()
+                .map(ToString::to_string)
+                .chain(ipv6.map(|(prefix, _)| prefix.to_string()))
+                .collect(),
             state,
             since_ms,
             detail,

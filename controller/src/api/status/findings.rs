@@ -32,11 +32,27 @@ impl Findings {
         });
     }
 
-    /// Adds another controller's findings.
+    /// Adds another controller's findings. One that both have is listed once, with the worse severity and the fuller cause.
     pub fn extend(&mut self, findings: Vec<Finding>) {
-        for finding in findings {
+        for mut finding in findings {
+            if let Some(known) = self.take_same(&finding) {
+                let severity = finding.severity().max(known.severity()).into();
+                let more = finding.more.max(known.more);
+                let fuller = if known.cause.len() > finding.cause.len() { known } else { finding };
+                finding = Finding { severity, more, ..fuller };
+            }
             self.insert((finding.severity(), finding.kind()), finding.more, || finding);
         }
+    }
+
+    fn take_same(&mut self, finding: &Finding) -> Option<Finding> {
+        let explains = |long: &str, short: &str| {
+            long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with(": "))
+        };
+        let is_same =
+            |known: &Finding| explains(&known.cause, &finding.cause) || explains(&finding.cause, &known.cause);
+        let mut lists = self.by_kind.iter_mut().filter(|((_, kind), _)| *kind == finding.kind());
+        lists.find_map(|(_, listed)| Some(listed.remove(listed.iter().position(is_same)?)))
     }
 
     fn insert(&mut self, key: (Severity, FindingKind), more: u64, finding: impl FnOnce() -> Finding) {
@@ -44,6 +60,13 @@ impl Findings {
         match listed.get_mut(MAX_LISTED - 1) {
             Some(last) => last.more = last.more.saturating_add(more).saturating_add(1),
             None => listed.push(finding()),
+        }
+    }
+
+    pub fn rewrite(&mut self, change: impl Fn(&str) -> String) {
+        for finding in self.by_kind.values_mut().flatten() {
+            finding.cause = change(&finding.cause);
+            finding.remedy = change(&finding.remedy);
         }
     }
 
@@ -72,8 +95,10 @@ mod tests {
     fn many_findings_are_counted_across_controllers() {
         let many = |count| {
             let mut findings = Findings::default();
-            for _ in 0..count {
-                findings.add(Severity::Warning, FindingKind::Disk, None, || Problem::new(String::new(), String::new()));
+            for n in 0..count {
+                findings.add(Severity::Warning, FindingKind::Disk, None, || {
+                    Problem::new(format!("{n} of {count}"), String::new())
+                });
             }
             findings
         };

@@ -3,37 +3,45 @@
 //! | module | content |
 //! | --- | --- |
 //! | `own` | a controller, its switch, announcement, next hops and members |
+//! | `clients` | the routers and members that this gateway's clients get |
 //! | `priorities` | ports that cannot keep the promises of metalinks |
 //! | `services` | routers, groups and peers of the whole cluster |
 //! | `findings` | the list |
 
+mod clients;
 mod findings;
+mod ipv6;
 mod own;
 mod priorities;
 mod services;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_api::v1::dmux_client::DmuxClient;
-use dmux_api::v1::{GetRequest, StatusReport};
+use dmux_api::v1::{Finding, GetRequest, StatusReport};
 use dmux_p4rt::port_faults::PortFaults;
-use dmux_wire::GatewayId;
+use dmux_wire::{GatewayId, ProtocolId};
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
+use self::clients::Clients;
 use self::findings::Findings;
 use self::own::OwnChecks;
 use super::backend;
 use super::names::GatewayNames;
 use super::services::DmuxService;
+use super::status_memory::RecentProtocols;
+use crate::actor::client_view::ClientView;
 use crate::actor::groups::membership::Membership;
 use crate::actor::inbox::Input;
 use crate::calls::PeerChannel;
-use crate::model::NodeId;
+use crate::internal::Ipv6View;
+use crate::model::{Model, NodeId};
 use crate::problem::Problem;
 
 /// Deadline for the other controllers, and for this one's actor. `dmux status` ends within 2 s.
@@ -48,7 +56,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn refresh(service: Arc<DmuxService>) {
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;
-        service.state.read(|model| service.status.protocols.lock().update(model, service.wall.unix_ms()));
+        service.remember_protocols(&BTreeSet::new());
         if service.config.metrics.is_some() {
             let names = service.store.read(|r| GatewayNames::of(r));
             let (findings, _) = service.own_findings(&names, true).await;
@@ -99,47 +107,81 @@ impl DmuxService {
         own.kernel_rules();
         let is_announcing = own.announcement();
         let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
-        own.switch(outage);
+        own.replacement(outage);
+        let is_switch_down = own.switch(outage);
         own.groups(outage);
+        own.filters(outage);
+        own.agent(outage);
         let observed = async {
             tokio::try_join!(
                 backend::actor(&self.inputs, Input::NextHops),
                 backend::actor(&self.inputs, |reply| Input::Membership(Membership::ListMembers(reply))),
-                backend::actor(&self.inputs, Input::Local),
+                backend::actor(&self.inputs, Input::Clients),
             )
         };
-        let (observed, ports, queues) = tokio::join!(
+        let (certificates, is_left_out, observed, ports, queues) = tokio::join!(
+            self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
+            self.is_left_out(),
             tokio::time::timeout(ACTOR_DEADLINE, observed),
-            self.port_faults(),
+            tokio::time::timeout(SWITCH_DEADLINE, self.port_faults()),
             tokio::time::timeout(SWITCH_DEADLINE, priorities::problems(self))
         );
         for problem in queues.unwrap_or_default() {
             own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
         }
-        own.ports(&ports.unwrap_or_default());
-        let Ok(Ok((hops, members, local))) = observed else {
+        for cause in certificates.iter().filter_map(|certificate| certificate.cause(self.wall.now())) {
+            own.warn(Kind::Certificate, &cause, "`dmux ca renew --ca DIR --cert FILE` for it or its provider; on a machine that has joined, see `journalctl -u dmux-agent`");
+        }
+        own.quorum(is_left_out);
+        let is_switch_silent = ports.is_err();
+        own.ports(&ports.ok().flatten().unwrap_or_default());
+        let Ok(Ok((hops, members, view))) = observed else {
             own.unanswered(ACTOR_DEADLINE);
             return (findings, is_announcing);
         };
-        own.next_hops(&hops, outage);
-        own.members(&members);
+        // A switch that is down passes neither ARP nor checks, so it is the only cause.
+        if !is_switch_down {
+            let (of_ipv6, hops): (Vec<_>, Vec<_>) = hops.into_iter().partition(|hop| hop.ipv6);
+            own.next_hops(&hops, is_switch_silent, outage);
+            own.ipv6(&of_ipv6, &members);
+        }
+        own.members(&members, &view.diagnosis);
+
+        self.remember_protocols(&view.unrouted);
         self.state.read(|model| {
-            services::groups(&mut findings, model, &local, answers);
+            if !is_switch_down {
+                Clients { model, view: &view, names, outage }.check(&mut findings, &self.status.protocols.lock());
+            }
+            services::groups_at_peers(&mut findings, model);
             if answers {
                 let now_ms = self.wall.unix_ms();
-                let mut recent = self.status.protocols.lock();
-                recent.update(model, now_ms);
-                services::routers(&mut findings, model, &local, &recent, now_ms);
+                services::routers(&mut findings, model, now_ms);
                 services::drained_members(&mut findings, model);
                 services::peers(&mut findings, model, now_ms);
             }
+            findings.rewrite(|text| Ipv6View(model).revealed(text));
         });
         (findings, is_announcing)
     }
 
-    /// `None` if the switch does not report them in time.
+    fn remember_protocols(&self, unrouted: &BTreeSet<ProtocolId>) {
+        let changed =
+            self.state.read(|model| self.status.protocols.lock().update(model, unrouted, self.wall.unix_ms()));
+        if let Some(protocols) = changed {
+            RecentProtocols::save(&self.config.data, &protocols);
+        }
+    }
+
+    /// Whether other voters have a quorum, and this node has none.
+    async fn is_left_out(&self) -> bool {
+        let voters =
+            self.store.status().voters.into_keys().filter(|node| *node != self.config.node && !self.store.has_quorum());
+        join_all(voters.map(|node| self.store.member_has_quorum(node, ACTOR_DEADLINE))).await.contains(&true)
+    }
+
+    /// `None` if the switch does not report them.
     async fn port_faults(&self) -> Option<BTreeMap<u32, PortFaults>> {
-        tokio::time::timeout(SWITCH_DEADLINE, self.session()?.read_port_faults()).await.ok()?.ok()?
+        self.session()?.read_port_faults().await.ok()?
     }
 
     /// The reports of all other nodes, and of the gateways' nodes that have left the cluster.
@@ -167,6 +209,15 @@ impl DmuxService {
             removed.into_iter().filter(|node| *node != raft.id).map(|node| (node, Err(Status::not_found(""))));
         // The answers of members replace these entries.
         removed.chain(calls.join_all().await).collect()
+    }
+
+    fn silence_remedy(&self, node: NodeId) -> &'static str {
+        match self.store.status().contacts.get(&node).and_then(|contact| contact.heard_ms) {
+            Some(ms) if Duration::from_millis(ms) < PEER_DEADLINE => {
+                "its own calls arrive, so open its cluster port, or check its load"
+            }
+            _ => "start it (`systemctl restart dmux-controller`), or open its cluster port",
+        }
     }
 
     fn add_peer(
@@ -202,14 +253,17 @@ impl DmuxService {
                         Severity::Warning,
                         Kind::ControllerSilent,
                         format!("its node {node} has left the cluster"),
-                        format!("`dmux gateway hand-over {name} --to NODE`, or `dmux gateway remove {name}`"),
+                        format!(
+                            "let a new machine join with `--replaces {node}`, `dmux gateway hand-over {name} --to NODE`, or `dmux gateway remove {name}`"
+                        ),
                     ),
                     _ => (
                         Severity::Warning,
                         Kind::ControllerSilent,
                         "its controller does not answer".to_owned(),
                         format!(
-                            "start it (`systemctl restart dmux-controller`); if it is lost for good, `dmux node remove {node}`"
+                            "{}; if it is lost for good, let a new machine join with `dmux controller --join … --replaces {node}`",
+                            self.silence_remedy(*node)
                         ),
                     ),
                 };
@@ -226,6 +280,19 @@ impl DmuxService {
             });
         }
     }
+}
+
+/// The critical findings about the clients of a gateway that announces, for simulated clusters.
+pub(crate) fn failing_clients(
+    model: &Model,
+    view: &ClientView,
+    recent: &mut RecentProtocols,
+    now_ms: u64,
+) -> Vec<Finding> {
+    let mut findings = Findings::default();
+    recent.update(model, &view.unrouted, now_ms);
+    Clients { model, view, names: &GatewayNames::of(model), outage: Severity::Critical }.check(&mut findings, recent);
+    findings.into_list().into_iter().filter(|finding| finding.severity() == Severity::Critical).collect()
 }
 
 /// Another controller.

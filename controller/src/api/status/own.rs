@@ -10,12 +10,15 @@ use dmux_p4rt::port_faults::PortFaults;
 use dmux_tables::{GroupScopeTable, GroupTable, Table};
 use dmux_wire::units::counted;
 
+use super::clients::AFTER_REFUSAL;
 use super::findings::Findings;
 use crate::actor::inbox::Snapshot;
+use crate::announce::health::Fault;
 use crate::api::services::DmuxService;
 use crate::disk;
 use crate::groups::MemberState;
 use crate::internal::statistics::ListedMember;
+use crate::internal::{Diagnosis, Server};
 use crate::kernel_rules::MissingRule;
 use crate::plan::State;
 use crate::problem::Problem;
@@ -31,6 +34,9 @@ const PORT_FAULT_MS: u64 = 600_000;
 
 /// Age of a BGP session from which BFD should be up. Its first packets are a second apart.
 const BFD_WITHIN_MS: u64 = 5000;
+/// Time without a report after which the agent counts as stopped.
+const AGENT_SILENCE: Duration = Duration::from_secs(10);
+const RESTART_SWITCH: &str = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
 
 /// Whether a BGP session is established without the BFD that is configured for it.
 fn lacks_bfd(session: &v1::RoutingSession, now_ms: u64) -> bool {
@@ -47,7 +53,7 @@ pub(super) struct OwnChecks<'a> {
 }
 
 impl OwnChecks<'_> {
-    fn add(&mut self, severity: Severity, kind: Kind, cause: &str, remedy: &str) {
+    pub fn add(&mut self, severity: Severity, kind: Kind, cause: &str, remedy: &str) {
         let gateway = Some(self.service.config.gateway_id());
         self.findings
             .add(severity, kind, gateway, || Problem::new(format!("{}: {cause}", self.name), remedy.to_owned()));
@@ -62,15 +68,61 @@ impl OwnChecks<'_> {
         self.add(Severity::Unknown, Kind::Unchecked, &cause, "repeat the command; check the load of its machine");
     }
 
-    /// Quorum, disk, clock and certificates.
-    pub fn controller(&mut self) {
-        let DmuxService { store, config, clocks, endings, wall, .. } = self.service;
-        if !store.has_quorum() {
-            self.warn(
-                Kind::NoQuorum,
+    /// `is_left_out`: other voters have a quorum.
+    pub fn quorum(&mut self, is_left_out: bool) {
+        let DmuxService { store, config, .. } = self.service;
+        if store.has_quorum() || store.replaced_by().is_some() {
+            return;
+        }
+        let (cause, remedy) = match (store.failure(), is_left_out) {
+            (Some(_), _) => ("its controller has left the quorum after a failed write", "mend its disk".to_owned()),
+            (None, true) => (
+                "the other controllers have a quorum, but this one and their leader cannot call each other",
+                format!("open TCP port {} between them in both directions", config.cluster.listen.port()),
+            ),
+            (None, false) => (
                 "its controller reaches no majority of the voters; gateways go on serving, and changes fail",
-                "start the missing controllers; if most are lost for good, `dmux node force-new-cluster`",
+                "start the missing controllers; if most are lost for good, `dmux node force-new-cluster`".to_owned(),
+            ),
+        };
+        self.warn(Kind::NoQuorum, cause, &remedy);
+    }
+
+    /// Both sides of a cluster that `force-new-cluster` has replaced.
+    pub fn replacement(&mut self, outage: Severity) {
+        let store = &self.service.store;
+        let remedy = |node| {
+            format!(
+                "stop its switch and controller, and let it join with an empty directory, a new node id and `--replaces {node}`"
+            )
+        };
+        if let Some(by) = store.replaced_by() {
+            let cause = format!(
+                "the new cluster of node {by} has replaced this one, which neither announces nor takes changes"
             );
+            self.add(outage, Kind::OldCluster, &cause, &remedy(store.id()));
+        }
+        for node in store.retired_nodes() {
+            self.findings.add(Severity::Warning, Kind::OldCluster, None, || {
+                Problem::new(format!("node {node} of the replaced cluster runs again"), remedy(node))
+            });
+        }
+    }
+
+    /// Reloads, disk, clock and certificates.
+    pub fn controller(&mut self) {
+        let DmuxService { store, config, clocks, endings, wall, status, .. } = self.service;
+        for (what, failed, remedy) in [
+            ("configuration", &status.failed_reload, "correct the file, and `systemctl reload dmux-controller`"),
+            ("certificate", &status.failed_renewal, "correct the file; the controller then loads it"),
+        ] {
+            if let Some(error) = failed.lock().clone() {
+                self.warn(
+                    Kind::Reload,
+                    &format!("its new {what} is unusable, so the previous one stays in use: {error}"),
+                    remedy,
+                );
+            }
         }
         for (node, contact) in store.status().contacts {
             if let Some(behind) = contact.behind.filter(|behind| *behind > MAX_LAG) {
@@ -122,19 +174,19 @@ impl OwnChecks<'_> {
         !is_withdrawn
     }
 
-    /// The switch and its tables. `outage` is the severity of a gateway that forwards nothing.
-    pub fn switch(&mut self, outage: Severity) {
+    /// The switch and its tables. `outage` is the severity of a gateway that forwards nothing. Returns whether the
+    /// switch is down.
+    pub fn switch(&mut self, outage: Severity) -> bool {
         let Snapshot { switch, silent_since, tables, groups, .. } = self.service.snapshot.borrow().clone();
         let at = &self.service.config.switch.p4runtime;
-        let restart = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
+        let loses_frames = self.service.announcement.status.borrow().reason.starts_with(&Fault::Hangs.to_string());
+        let hangs = silent_since.is_some() || loses_frames;
         let detail = if switch.detail.is_empty() { String::new() } else { format!(": {}", switch.detail) };
         match switch.state {
-            _ if silent_since.is_some() => {
-                self.add(outage, Kind::SwitchDown, &format!("its switch at {at} hangs"), restart)
-            }
+            _ if hangs => self.hung_switch(outage),
             State::Disconnected => {
                 let cause = format!("its switch at {at} is disconnected{detail}");
-                self.add(outage, Kind::SwitchDown, &cause, restart);
+                self.add(outage, Kind::SwitchDown, &cause, RESTART_SWITCH);
             }
             State::Pipeline | State::Reading => {
                 let cause = format!("its switch at {at} is being programmed{detail}");
@@ -144,7 +196,8 @@ impl OwnChecks<'_> {
         }
         if switch.refused > 0 {
             let cause = format!("its switch refuses {}: {}", counted(switch.refused, "update"), switch.detail);
-            self.warn(
+            self.add(
+                outage,
                 Kind::SwitchRefuses,
                 &cause,
                 &format!("`dmux switch validate --gateway {}` lists them", self.name),
@@ -162,6 +215,16 @@ impl OwnChecks<'_> {
                 self.warn(Kind::TableFull, &cause, "give the gateway more `flow_addresses`");
             }
         }
+        hangs || matches!(switch.state, State::Disconnected | State::Pipeline)
+    }
+
+    fn hung_switch(&mut self, outage: Severity) {
+        self.add(
+            outage,
+            Kind::SwitchDown,
+            &format!("its switch at {} hangs", self.service.config.switch.p4runtime),
+            RESTART_SWITCH,
+        );
     }
 
     pub fn ports(&mut self, ports: &BTreeMap<u32, PortFaults>) {
@@ -191,8 +254,11 @@ impl OwnChecks<'_> {
         }
     }
 
-    pub fn next_hops(&mut self, hops: &[v1::NextHop], outage: Severity) {
+    pub fn next_hops(&mut self, hops: &[v1::NextHop], is_switch_silent: bool, outage: Severity) {
         let is_dead = |hop: &&v1::NextHop| matches!(hop.state(), NextHopState::Unreachable | NextHopState::NoLink);
+        if is_switch_silent && hops.iter().any(|hop| is_dead(&hop)) {
+            return self.hung_switch(outage);
+        }
         let severity = if hops.iter().all(|hop| is_dead(&hop)) { outage } else { Severity::Warning };
         for hop in hops.iter().filter(is_dead) {
             let v1::NextHop { name, address, port, .. } = hop;
@@ -207,12 +273,15 @@ impl OwnChecks<'_> {
         }
     }
 
-    pub fn members(&mut self, members: &[ListedMember]) {
+    pub fn members(&mut self, members: &[ListedMember], diagnosis: &Diagnosis) {
         let gateway = Some(self.service.config.gateway_id());
         for ListedMember { group, member, status, .. } in members {
+            let refusal =
+                diagnosis.refused.get(&Server::Member(*group, *member)).map(|why| format!("is refused: {why}"));
             let (fault, remedy) = match status.state {
                 MemberState::Failing => ("fails its health checks", "the log of its `dmux member` has the reason"),
                 MemberState::Unreachable => ("fails the gateway's checks", "check its firewall, and its route back"),
+                MemberState::Silent if let Some(refusal) = &refusal => (refusal.as_str(), AFTER_REFUSAL),
                 MemberState::Silent => ("has stopped its renewals", "start its `dmux member` again"),
                 _ => continue,
             };
@@ -241,6 +310,39 @@ impl OwnChecks<'_> {
                 }
             }
         });
+    }
+
+    pub fn filters(&mut self, outage: Severity) {
+        let DmuxService { store, tables, .. } = self.service;
+        let (has_filters, has_ranges) = store.read(|r| (!r.filters().is_empty(), !r.last_ports().is_empty()));
+        if (has_filters || has_ranges) && !tables.contains(&dmux_tables::internal::GroupFilterTable::TABLE_ID) {
+            let severity = if has_ranges { outage } else { Severity::Warning };
+            self.add(
+                severity,
+                Kind::GroupUnserved,
+                "its switch's program ignores filters and ranges of ports",
+                "load the built-in program, or drain the gateway",
+            );
+        }
+    }
+
+    pub fn agent(&mut self, outage: Severity) {
+        if self.service.current.borrow().issuer.is_none() {
+            return;
+        }
+        let last =
+            self.service.status.agent.lock().as_ref().map(|(at, report)| (at.elapsed(), report.problems.clone()));
+        match last {
+            Some((age, problems)) if age < AGENT_SILENCE => problems.iter().for_each(|problem| {
+                self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`")
+            }),
+            _ => self.add(
+                outage,
+                Kind::Agent,
+                "its agent does not report",
+                "`dmux up` there starts it; see `journalctl -u dmux-agent`",
+            ),
+        }
     }
 
     pub fn access_links(&mut self) {

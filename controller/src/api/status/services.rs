@@ -1,47 +1,20 @@
-//! The findings about routers and groups, from the replicated state and this gateway's observations. Pure.
+//! The findings about routers, groups and peers that follow from the replicated state. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use dmux_api::states::{FindingKind as Kind, Severity};
-use dmux_wire::ProviderId;
 use dmux_wire::units::date;
 
 use super::findings::Findings;
-use crate::api::status_memory::RecentProtocols;
 use crate::model::peering::{Lost, PeerCluster, RefusalCount};
-use crate::model::{Destination, Group, Model, Registered, RegistrationKey};
+use crate::model::{Group, Model, Registered, RegistrationKey};
 use crate::problem::Problem;
-use crate::selection::LocalState;
 
 /// Time for which a refusal of a peer is a finding.
 const REFUSAL_SHOWN_MS: u64 = 600_000;
 
-/// Destinations without a router, and routers that are drained or suppressed.
-pub(super) fn routers(
-    findings: &mut Findings,
-    model: &Model,
-    local: &LocalState,
-    recent: &RecentProtocols,
-    now_ms: u64,
-) {
-    let configured = model.config().protocols.keys().map(|protocol| Destination::any(*protocol));
-    let metanets = model.metanets().map(|metanet| metanet.id);
-    let wanted: BTreeSet<_> = configured.chain(metanets).chain(recent.0.keys().copied()).collect();
-    for destination in wanted {
-        let mut routers = model.gateways_serving(destination).flat_map(|at| model.serving(destination, at));
-        if routers.any(|router| local.is_live(&router.registration)) {
-            continue;
-        }
-        let has_clients = recent.0.contains_key(&destination) || model.metanet_use(destination).metalinks > 0;
-        let severity = if has_clients { Severity::Critical } else { Severity::Warning };
-        findings.add(severity, Kind::NoRouter, None, || {
-            let Destination { protocol, provider } = destination;
-            let of = if provider == ProviderId::ANY { String::new() } else { format!(" of provider {provider}") };
-            let remedy = format!("start one with `dmux router --protocol {protocol}`; `dmux router status` there shows why one is not registered");
-            Problem::new(format!("protocol {protocol} has no live router{of}"), remedy)
-        });
-    }
+/// Routers that are drained or suppressed.
+pub(super) fn routers(findings: &mut Findings, model: &Model, now_ms: u64) {
     for (key @ RegistrationKey { protocol, router }, _) in model.suppressed(now_ms) {
         let registration = model.registration(&key).map(|known| &known.registration);
         findings.add(Severity::Warning, Kind::RouterSuppressed, registration.map(|known| known.gateway), || {
@@ -62,36 +35,6 @@ pub(super) fn routers(
             };
             Problem::new(format!("router {} ({router}) of protocol {protocol} is drained", registration.name), remedy)
         });
-    }
-}
-
-/// Groups without a healthy member. Each is judged by one controller: by the first gateway of its prefix, because only
-/// those gateways have its members, or else by the one that `answers` the operator.
-pub(super) fn groups(findings: &mut Findings, model: &Model, local: &LocalState, answers: bool) {
-    for Group { address, name, .. } in model.groups_from(Bound::Unbounded) {
-        let is_judge = match model.anycast_prefix(*address.address.ip()).filter(|prefix| !prefix.shared) {
-            Some(prefix) => prefix.gateways.first() == Some(&local.gateway),
-            None => answers,
-        };
-        if !is_judge {
-            continue;
-        }
-        let here = local.members.get(address).into_iter().flat_map(BTreeMap::values).map(|share| !share.silent);
-        let elsewhere = local.elsewhere.get(address).into_iter().flat_map(BTreeMap::values);
-        let is_healthy = here.chain(elsewhere.map(|count| count.silent() == 0)).max();
-        let is_served_by_scope = model.scopes(*address).keys().any(|clients| clients.length() == 0);
-        if is_healthy != Some(true) && !is_served_by_scope {
-            findings.add(Severity::Critical, Kind::NoMember, None, || match is_healthy {
-                None => Problem::new(
-                    format!("group {name} ({address}) has no members"),
-                    format!("`dmux member --group {address} --server ADDRESS:PORT …` on a server"),
-                ),
-                Some(_) => Problem::new(
-                    format!("all members of group {name} ({address}) are drained or fail"),
-                    format!("`dmux get members --group {address}` shows the state of each"),
-                ),
-            });
-        }
     }
 }
 
@@ -128,6 +71,21 @@ pub(super) fn drained_members(findings: &mut Findings, model: &Model) {
                 let name = model.group(group).map_or("", |group| &group.name);
                 let cause = format!("member {member} of group {name} ({group}) is drained");
                 Problem::new(cause, format!("`dmux member undrain {group} {member}`"))
+            });
+        }
+    }
+}
+
+/// Groups whose clients a peer gets, and refuses.
+pub(super) fn groups_at_peers(findings: &mut Findings, model: &Model) {
+    for Group { address, name, .. } in model.groups_from(Bound::Unbounded) {
+        if let Some((peer, remedy)) = model.peer_at_group(*address) {
+            findings.add(Severity::Critical, Kind::GroupUnserved, None, || {
+                let cause = format!(
+                    "peer {} announces {}, too, and refuses the clients of group {name} ({address})",
+                    peer.name, peer.description.prefix
+                );
+                Problem::new(cause, remedy.to_owned())
             });
         }
     }

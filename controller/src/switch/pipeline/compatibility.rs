@@ -43,6 +43,50 @@ pub(super) const SCOPE_OBJECTS: [&str; 3] = ["group_scope", "to_scope", "to_copi
 /// Objects for suspicions about members. Without them, only routine checks find a dead one.
 pub(super) const SUSPICION_OBJECTS: [&str; 2] = ["suspicion_t", "member_asked"];
 
+/// Objects for connections that arrive at another gateway. Without them, those begin new flows.
+pub(super) const SECOND_CHANCE_OBJECTS: [&str; 3] = ["second_chance", "try_gateway", "returned"];
+
+/// Objects for filters of clients, and for ranges of ports. Without them, `dmux status` reports each use.
+pub(super) const FILTER_OBJECTS: [&str; 8] = [
+    "protocol_filter",
+    "group_filter",
+    "protocol_filter_counter",
+    "group_filter_counter",
+    "allow_client",
+    "deny_client",
+    "group_ports",
+    "to_first_port",
+];
+
+/// Objects for IPv6. Without them, as on Tofino, a gateway announces no IPv6 prefix.
+pub(super) const IPV6_OBJECTS: [&str; 25] = [
+    "ipv6_peer",
+    "ipv6_guard",
+    "ipv6_address",
+    "ipv6_source",
+    "ipv6_route",
+    "ipv6_protocol_filter",
+    "ipv6_group_filter",
+    "ipv6_scope",
+    "ipv6_protocol_filter_counter",
+    "ipv6_group_filter_counter",
+    "ipv6_client_key",
+    "ipv6_client_high",
+    "ipv6_client_low",
+    "ipv6_fragment_end",
+    "ipv6_exit",
+    "flow_ipv6_high",
+    "flow_ipv6_low",
+    "from_gateway",
+    "from_direct_member",
+    "allow_ipv6",
+    "deny_ipv6",
+    "own_address",
+    "to_twin",
+    "from_twin",
+    "via_ipv6",
+];
+
 /// Objects that the controller does not use. Without `fragment_ports`, as in older releases, groups get no fragments.
 const UNUSED_OBJECTS: [&str; 1] = ["fragment_ports"];
 
@@ -71,6 +115,15 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
     }
     if p4info.table_named("group_scope").is_none() {
         without.extend(SCOPE_OBJECTS);
+    }
+    if p4info.table_named("second_chance").is_none() {
+        without.extend(SECOND_CHANCE_OBJECTS);
+    }
+    if p4info.table_named("group_filter").is_none() {
+        without.extend(FILTER_OBJECTS);
+    }
+    if p4info.table_named("ipv6_address").is_none() {
+        without.extend(IPV6_OBJECTS);
     }
     if !has_group_policies(p4info) {
         without.extend(POLICY_OBJECTS);

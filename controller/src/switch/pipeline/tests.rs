@@ -186,7 +186,7 @@ fn only_the_sizes_of_the_flow_registers_depend_on_the_flow_addresses() {
     let [mut program, enlarged] =
         [&small, &large].map(|config| serde_json::from_slice::<Value>(&config.p4_device_config).unwrap());
     let mut p4info = small.p4info.unwrap();
-    for name in ["flow_client", "flow_group", "flow_member", "flow_until"] {
+    for name in ["flow_client", "flow_group", "flow_member", "flow_until", "flow_ipv6_high", "flow_ipv6_low"] {
         let registers = program["register_arrays"].as_array_mut().unwrap();
         let register = registers.iter_mut().find(|register| register["name"] == name).unwrap();
         assert_eq!(register["size"], 131_072);
@@ -277,6 +277,7 @@ fn a_program_may_lack_anycast_groups_but_not_a_part_of_them() {
     assert_eq!(without(&[&POLICY_OBJECTS[..], &SCOPE_OBJECTS].concat()), None, "and after that");
     assert_eq!(without(&SCOPE_OBJECTS), None, "and then");
     assert_eq!(without(&SUSPICION_OBJECTS), None);
+    assert_eq!(without(&super::compatibility::FILTER_OBJECTS), None);
     assert_eq!(without(&["traffic_class", "set_queue", "mark"]), None);
     assert!(without(&["to_proxy"]).is_some());
     let but_a_table = without(&["member", "member_counter"]);

@@ -62,7 +62,7 @@ export function usability(lab) {
       assert(reached.size > 1);
 
       await press("link", "Trace a packet from here");
-      await tabTo(page, page.getByLabel("Client's IPv4 address"));
+      await tabTo(page, page.getByLabel("Client's IP address"));
       await keyboard.type("203.0.113.12");
       await tabTo(page, page.getByLabel("Protocol", { exact: true }));
       await keyboard.type("41\n");

@@ -31,9 +31,12 @@ const COLUMNS = {
   flows: ["CLIENT", (o) => o.client],
   prefixes: ["PREFIX", (o) => o.prefix],
   peers: ["NAME", (o) => o.name],
+  machines: ["NAME", (o) => o.name],
+  invitations: ["INVITATION", (o) => o.id],
+  filters: ["CLIENTS", (o) => o.clients],
 };
-/** A gateway publishes its coordinates only after minutes, no client of a group has a running flow, and the lab has no peer. */
-const MAY_BE_EMPTY = ["coordinates", "flows", "peers"];
+/** A gateway publishes its coordinates only after minutes, no client of a group has a running flow, and the lab has none of the rest. */
+const MAY_BE_EMPTY = ["coordinates", "flows", "peers", "machines", "invitations", "filters"];
 
 /** Each stage of a trace: its name, its key, and its values in the switch and in the plan. */
 function stagesOf(page) {
@@ -157,7 +160,7 @@ export function views(lab) {
     lab.visit(
       async (page) => {
         await page.getByRole("link", { name: "Trace", exact: true }).click();
-        await page.getByLabel("Client's IPv4 address").fill("203.0.113.96");
+        await page.getByLabel("Client's IP address").fill("203.0.113.96");
         await page.getByLabel("Protocol", { exact: true }).fill("41");
         await page.getByLabel("Provider").fill("8");
         await page.getByLabel("Gateway").fill("2");
@@ -191,7 +194,7 @@ export function views(lab) {
     lab.visit(async (page, go) => {
       await go("#/trace");
       await page.getByLabel("Packet to").selectOption("group");
-      await page.getByLabel("Client's IPv4 address").fill("203.0.113.13");
+      await page.getByLabel("Client's IP address").fill("203.0.113.13");
       await page.getByLabel("Group", { exact: true }).fill(GROUP);
       await page.getByLabel("Client's port").fill("40000");
       const words = ["--client", "203.0.113.13", "--group", GROUP, "--client-port", "40000"];
@@ -206,7 +209,8 @@ export function views(lab) {
       await traced(page, ["--metalink", `${id.mli}`], both);
 
       for (const [query, reason] of [
-        ["client=2001:db8::1&protocol=41", /^client "2001:db8::1": invalid IPv4/],
+        ["client=203.0.113&protocol=41", /^client "203.0.113": invalid IP address/],
+        ["client=2001:db8::1&protocol=41", /has no IPv6 address/],
         ["client=203.0.113.12&protocol=41&gateway=9", /gateway 9/],
         ["client=203.0.113.12&group=198.51.100.21:80/tcp", /no such group/],
       ]) {

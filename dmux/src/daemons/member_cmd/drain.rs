@@ -16,6 +16,7 @@ use tonic::Code;
 use crate::api_client::{ApiArgs, ChangeArgs, Connection, status_error};
 use crate::listing::list_members;
 use crate::names::{GroupRef, HostRef};
+use crate::output::revealed;
 use crate::output::{print_line, print_warning};
 
 /// Interval between two queries of the remaining flows.
@@ -144,7 +145,7 @@ async fn set_draining(client: &mut GroupsClient<Connection>, id: &MemberId, drai
 }
 
 async fn members(client: &mut GroupsClient<Connection>, id: &MemberId) -> anyhow::Result<MemberList> {
-    let mut list = list_members(client, ListMembersRequest { group: id.of.to_string(), local: false }).await?;
+    let mut list = list_members(client, ListMembersRequest { group: revealed(id.of), local: false }).await?;
     let server = id.member.to_string();
     list.members.retain(|listed| listed.member == server);
     Ok(list)

@@ -1,28 +1,30 @@
 //! Membership by datagrams to a registration address: the anycast address, which leads to the nearest gateway, or the
 //! unicast address of a gateway.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::ErrorKind;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::credentials::{Credentials, MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
-use dmux_host::dsr::DsrInterface;
+use dmux_host::dsr::{DsrInterface, Joins};
 use dmux_host::member::direct_return::DirectReturn;
 use dmux_host::member::mss_clamp::MssClamp;
 use dmux_host::member::{Answer, MemberConfig, MemberCore};
 use dmux_host::silence_reports::find_cause;
+use dmux_wire::DMUX_PORT;
 use dmux_wire::failed_checks::FailedChecks;
+use dmux_wire::internal::twin;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{JoinArgs, JoinError, Share};
+use super::{JoinArgs, JoinError, RENEWALS, RETRY, Share};
 use crate::credentials::Files;
 use crate::input::unix_now;
 use crate::output::print_warning;
@@ -31,6 +33,10 @@ use crate::output::print_warning;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Consecutive unanswered requests after which the gateway counts as unreachable.
 const ATTEMPTS: u32 = 4;
+/// Maximum former gateways at which the server keeps flows.
+const MAX_FORMER: usize = 8;
+/// Time for which a former gateway may be silent. Its switch keeps the flows while its controller is down.
+const MAX_FORMER_SILENCE: Duration = Duration::from_hours(7 * 24);
 
 /// A server's membership at the gateway that a registration address leads to.
 pub(super) struct Nearest {
@@ -40,14 +46,18 @@ pub(super) struct Nearest {
     socket: UdpSocket,
     registration: SocketAddrV4,
     direct: Option<GroupSocket>,
+    /// Gateways that the registration address has led to before, each with the task that renews the lease there.
+    former: VecDeque<(Ipv4Addr, JoinSet<()>)>,
 }
 
 /// A socket at the group's address, for `--direct`.
 struct GroupSocket {
     /// Bound to the group's address and the port of `Nearest::socket`, which receives the answers.
     socket: UdpSocket,
-    _host: Arc<GroupHost>,
+    host: Arc<GroupHost>,
     path: DirectReturn,
+    /// The group has only an IPv6 address, so all answers take the tunnel.
+    is_hidden: bool,
 }
 
 /// The group's address on this host. Memberships at several gateways share it.
@@ -55,12 +65,13 @@ struct GroupHost {
     /// Task that forwards packets from the gateways to the kernel.
     _carrying: JoinSet<()>,
     _clamp: Option<MssClamp>,
+    joins: watch::Sender<Joins>,
 }
 
 impl GroupHost {
     fn open(args: &JoinArgs) -> anyhow::Result<Arc<Self>> {
-        let GroupAddress { address: group, transport } = args.group;
-        let direct = DsrInterface::open(&args.tun, group, transport.number(), *args.serve.ip());
+        let GroupAddress { address: group, transport } = args.group();
+        let direct = DsrInterface::open(&args.tun(), group, transport.number(), *args.serve().ip());
         let direct = direct.map_err(|error| {
             let advice = match error.kind() {
                 ErrorKind::ResourceBusy | ErrorKind::AlreadyExists => {
@@ -71,16 +82,19 @@ impl GroupHost {
                 }
                 _ => "give --tun an unused name of at most 15 characters",
             };
-            anyhow::Error::new(error).context(format!("--direct: device {} cannot be created; {advice}", args.tun))
+            anyhow::Error::new(error).context(format!("--direct: device {} cannot be created; {advice}", args.tun()))
         })?;
-        let clamp = if transport == Transport::Tcp { Some(MssClamp::new(&args.tun, *group.ip())) } else { None };
+        let clamp = if transport == Transport::Tcp { Some(MssClamp::new(&args.tun(), *group.ip())) } else { None };
         let warn = |error: &std::io::Error| {
             print_warning(format_args!(
                 "--direct: the MSS of TCP connections cannot be limited, so clients that receive no ICMP errors cannot send large requests: {error}"
             ));
         };
         let clamp = clamp.and_then(|clamp| clamp.inspect_err(warn).ok());
+        let direct = direct.with_last_port(args.groups[args.position].last);
         let mut carrying = JoinSet::new();
+        let joins = watch::Sender::default();
+        carrying.spawn(direct.ipv6(ipv6_device(&args.tun()), *args.serve().ip(), joins.subscribe()));
         carrying.spawn(async move {
             if let Err(error) = direct.run().await {
                 print_warning(format_args!(
@@ -88,17 +102,28 @@ impl GroupHost {
                 ));
             }
         });
-        Ok(Arc::new(Self { _carrying: carrying, _clamp: clamp }))
+        Ok(Arc::new(Self { _carrying: carrying, _clamp: clamp, joins }))
     }
+}
+
+/// The name of the device for IPv6. A long name loses its start, because its end tells the groups apart.
+fn ipv6_device(tun: &str) -> String {
+    const ROOM: usize = 13;
+    format!("{}-6", &tun[tun.ceil_char_boundary(tun.len().saturating_sub(ROOM))..])
 }
 
 impl GroupSocket {
     async fn new(args: &JoinArgs, other: &UdpSocket, host: Arc<GroupHost>) -> anyhow::Result<Self> {
         let port = other.local_addr().context("a socket has no address")?.port();
-        let socket = UdpSocket::bind((*args.group.address.ip(), port))
+        let socket = UdpSocket::bind((*args.group().address.ip(), port))
             .await
             .context("--direct: the group's address cannot be used")?;
-        Ok(Self { socket, _host: host, path: DirectReturn::default() })
+        Ok(Self {
+            socket,
+            host,
+            path: DirectReturn::default(),
+            is_hidden: twin::HIDDEN.contains(*args.group().address.ip()),
+        })
     }
 }
 
@@ -111,10 +136,10 @@ enum MemberRequest {
 
 /// A socket for requests to a registration address.
 async fn connect(args: &JoinArgs, registration: SocketAddrV4) -> anyhow::Result<UdpSocket> {
-    let address = args.serve.ip();
-    let socket = UdpSocket::bind((*address, 0))
+    let address = *args.local().ip();
+    let socket = UdpSocket::bind((address, 0))
         .await
-        .with_context(|| format!("{address} is not an address of this host; run this command on the server"))?;
+        .with_context(|| format!("{address} is not an address of this host; run this command on the server, behind a 1:1 NAT with --local-address"))?;
     socket.connect(registration).await.with_context(|| format!("there is no route to {registration}"))?;
     Ok(socket)
 }
@@ -125,11 +150,11 @@ impl Nearest {
         let files = Files {
             certificate: dir.join(MEMBER_CERTIFICATE_FILE),
             key: dir.join(MEMBER_KEY_FILE),
-            holder: Holder::Member(*args.serve.ip(), args.group),
+            holder: Holder::Member(*args.serve().ip(), args.group()),
         };
         let credentials = files.load()?;
         // Two memberships at one gateway would replace each other.
-        let registrations: BTreeSet<_> = args.registration.iter().copied().collect();
+        let registrations: BTreeSet<_> = args.registration.iter().flat_map(|named| named.0.clone()).collect();
         let mut sockets = Vec::with_capacity(registrations.len());
         for registration in registrations {
             sockets.push((registration, connect(args, registration).await?));
@@ -137,9 +162,9 @@ impl Nearest {
         let host = if args.direct { Some(GroupHost::open(args)?) } else { None };
         let renewed = files.follow(credentials.clone());
         let config = MemberConfig {
-            group: args.group.address,
-            transport: args.group.transport.number(),
-            member: args.serve,
+            group: args.group().address,
+            transport: args.group().transport.number(),
+            member: args.serve(),
             weight: args.weight,
             backup: args.backup,
         };
@@ -151,7 +176,7 @@ impl Nearest {
             };
             let mut core = MemberCore::new(config, credentials.clone());
             core.set_close_on_failure(args.close_on_failure());
-            all.push(Self { core, renewed: renewed.clone(), socket, registration, direct });
+            all.push(Self { core, renewed: renewed.clone(), socket, registration, direct, former: VecDeque::new() });
         }
         Ok(all)
     }
@@ -168,12 +193,11 @@ impl Nearest {
     /// Joins or renews the membership. Returns the duration of the lease.
     pub async fn join(
         &mut self,
+        args: &JoinArgs,
         Share { backup, draining, stopping }: Share,
         check: Option<Vec<u8>>,
     ) -> Result<Duration, JoinError> {
-        if self.renewed.has_changed().unwrap_or(false) {
-            self.core.renew(self.renewed.borrow_and_update().clone());
-        }
+        let gateway = self.core.gateway();
         self.core.set_backup(backup);
         self.core.set_draining(draining);
         self.core.set_check(check);
@@ -192,15 +216,64 @@ impl Nearest {
             }
             _ => {}
         }
+
+        if let Some(direct) = self.direct.as_ref().filter(|_| joined.is_ok()) {
+            direct.host.joins.send_modify(|joins| {
+                joins.address = self.core.ipv6_address();
+                joins.gateways.extend(self.core.gateway());
+            });
+        }
+        self.former.retain(|(former, _)| Some(*former) != self.core.gateway());
+        if let Some(former) = gateway.filter(|_| gateway != self.core.gateway()) {
+            self.keep_flows_at(args, former).await;
+        }
         joined
     }
 
+    async fn keep_flows_at(&mut self, args: &JoinArgs, gateway: Ipv4Addr) {
+        let registration = SocketAddrV4::new(gateway, DMUX_PORT);
+        if args.registration.iter().any(|named| named.0.contains(&registration)) {
+            return;
+        }
+        let socket = match connect(args, registration).await {
+            Ok(socket) => socket,
+            Err(error) => return print_warning(format_args!("the flows at the former gateway end: {error:#}")),
+        };
+
+        let core = self.core.for_former_gateway();
+        let former =
+            Self { core, renewed: self.renewed.clone(), socket, registration, direct: None, former: VecDeque::new() };
+        let mut renewing = JoinSet::new();
+        renewing.spawn(former.renew_while_needed());
+        self.former.push_front((gateway, renewing));
+        self.former.truncate(MAX_FORMER);
+    }
+
+    async fn renew_while_needed(mut self) {
+        let mut answered = Instant::now();
+        while answered.elapsed() < MAX_FORMER_SILENCE {
+            match self.request(MemberRequest::Joins).await {
+                Ok(Duration::ZERO) | Err(JoinError::Refused(_)) => return,
+                Ok(lease) => {
+                    answered = Instant::now();
+                    tokio::time::sleep(lease / RENEWALS).await;
+                }
+                Err(JoinError::Transient(_)) => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+
     pub async fn leave(&mut self) -> Result<(), JoinError> {
+        self.former.clear();
         self.request(MemberRequest::Leaves).await.map(drop)
     }
 
     /// Sends a request until it is answered. Returns the duration of the lease.
     async fn request(&mut self, request: MemberRequest) -> Result<Duration, JoinError> {
+        if self.renewed.has_changed().unwrap_or(false) {
+            self.core.renew(self.renewed.borrow_and_update().clone());
+        }
+
         let mut buffer = [0; 2048];
         let mut direct = self.direct.as_mut().filter(|_| request == MemberRequest::Joins);
         let mut unanswered = 0;
@@ -211,7 +284,7 @@ impl Nearest {
                 None => self.core.ask(now, nonce, request == MemberRequest::Leaves),
             };
             // A send error is ignored: no answer comes, and the request times out.
-            let _ = match direct.as_ref().filter(|direct| direct.path.is_from_group()) {
+            let _ = match direct.as_ref().filter(|direct| direct.path.is_from_group() && !direct.is_hidden) {
                 Some(direct) => direct.socket.send_to(&message, self.registration).await,
                 None => self.socket.send(&message).await,
             };

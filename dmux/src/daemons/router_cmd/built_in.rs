@@ -1,6 +1,6 @@
 //! `dmux router --socket --events` in the process of its program, for the protocols that come with dmux.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::Context;
@@ -8,14 +8,15 @@ use clap::Args;
 use dmux_host::router::SocketSink;
 use dmux_host::status::{self, Json};
 use dmux_host::tunnel::DEFAULT_MTU;
-use dmux_overlay::daemon::{Daemon, Router};
+use dmux_overlay::daemon::Router;
 use dmux_overlay::mesh::{NeighbourState, NeighbourStatus};
 use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId};
 use ed25519_dalek::SigningKey;
 
+use super::ReachArgs;
+use super::program::Program;
 use super::{RouterArgs, RouterState, bind, metalink, until_stopped};
 use crate::daemons::encryption::Encrypt;
-use crate::input::network_address;
 use crate::status_rows::Rows;
 
 // Without a doc comment, so that the help is that of the command.
@@ -26,18 +27,20 @@ pub struct RegistrationArgs {
     /// IPv4 address of the router. Its certificate must contain it.
     #[arg(long)]
     pub address: Ipv4Addr,
-    /// UDP port at which gateways reach the router.
-    #[arg(long, default_value_t = DMUX_PORT, value_parser = clap::value_parser!(u16).range(1..))]
-    port: u16,
+    /// UDP port at which gateways reach the router [default: 51700; if that is taken, 51708 for multicast and 51709 for i3].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Send datagrams one by one, for interfaces that corrupt offloaded packets. Slower.
+    #[arg(long)]
+    no_offload: bool,
     /// Number of the provider that issued the router's certificate.
     #[arg(long, value_name = "ID")]
     provider: ProviderId,
     /// Directory with router.crt and router.key, as written by `dmux ca router`.
     #[arg(long, value_name = "DIR")]
     credentials: PathBuf,
-    /// Registration address of the dmux network, or its name. The port is 51700 unless given.
-    #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", value_parser = network_address)]
-    registration: SocketAddrV4,
+    #[command(flatten)]
+    reach: ReachArgs,
     #[command(flatten)]
     metalinks: metalink::MetalinkArgs,
 }
@@ -49,17 +52,23 @@ pub struct BuiltInRouter {
 }
 
 impl BuiltInRouter {
-    pub fn new(options: RegistrationArgs, protocol: ProtocolId) -> anyhow::Result<Self> {
+    pub fn new<R: Router>(options: RegistrationArgs) -> anyhow::Result<Self> {
+        let port = options.port.unwrap_or_else(|| {
+            let is_free =
+                std::net::UdpSocket::bind((options.reach.local_address.unwrap_or(options.address), DMUX_PORT)).is_ok();
+            if is_free { DMUX_PORT } else { R::OWN_PORT }
+        });
         let args = RouterArgs {
             address: options.address,
-            port: options.metalinks.port(options.port),
-            protocols: vec![protocol],
+            port: options.metalinks.port(port),
+            protocols: vec![ProtocolId(R::PROTOCOL)],
             provider: options.provider,
             weight: 1,
             credentials: Some(options.credentials),
             cert: None,
             key: None,
-            registration: options.registration,
+            reach: options.reach,
+            masquerade: false,
             keepalive_ms: None,
             link: None,
             mac: None,
@@ -68,7 +77,8 @@ impl BuiltInRouter {
             prefix: None,
             peer: Vec::new(),
             mtu: DEFAULT_MTU,
-            no_offload: false,
+            no_offload: options.no_offload,
+            only_encrypted_peers: false,
             socket: None,
             events: true,
             fragments: true,
@@ -88,20 +98,20 @@ impl BuiltInRouter {
     /// Runs the router with its program until SIGTERM or SIGINT. `command` names its status socket.
     pub async fn run<R: Router>(self, command: &str, program: R) -> anyhow::Result<()> {
         let address = self.args.address;
-        let mut daemon = Daemon::open(address, program).await.with_context(|| {
+        let (sink, adaptor) = SocketSink::piped();
+        let mut daemon = Program::open(self.args.local_address(), program, adaptor, !self.args.no_offload).await.with_context(|| {
             format!("{address}:{} cannot be bound: --address must be an address of this machine that no other `dmux {command}` has", R::PORT)
         })?;
         let transport = bind(&self.args).await?;
-        // Both sockets are connected, so that no other process can send to either.
-        let sink = SocketSink::open(daemon.adaptor.local_addr()?).await?;
-        daemon.adaptor.connect(sink.local_addr()?).await?;
-        let sink = sink.with_events(self.state.peers.subscribe());
+        let router = format!("{address}:{}", self.args.port);
+        self.args.reach.metrics.serve(&[("router", &router), (command, &address.to_string())]).await?;
+        let sink = sink.answering_pings(address).with_events(self.state.peers.subscribe());
         let mut credentials = self.state.renewed.clone();
         let mut requests = status::listen_as(command, &address.to_string());
         let program = tokio::spawn(async move {
             loop {
                 tokio::select! {
-                    () = daemon.step() => {}
+                    input = daemon.next() => daemon.handle(input).await,
                     Ok(()) = credentials.changed() => daemon.router.set_key(credentials.borrow().key.clone()),
                     // The command that requested it may have ended.
                     request = requests.next() => drop(request.send(Json(daemon.router.status()))),

@@ -90,6 +90,12 @@ pub struct SwitchArgs {
     /// Turn off the flow cache and the compilation of hot paths. Affects speed only.
     #[arg(long)]
     no_flow_cache: bool,
+    /// Keep all packets with the workers. By default eBPF forwards busy flows, if the switch has CAP_BPF.
+    #[arg(long)]
+    no_kernel_path: bool,
+    /// For tests: have eBPF run each packet that it can, by a system call.
+    #[arg(long, hide = true, conflicts_with_all = ["no_kernel_path", "no_flow_cache"])]
+    force_kernel_path: bool,
     /// Compile a program to machine code while it is loaded. Affects speed only.
     ///
     /// By default a program is interpreted at once, and compiled in the background after some thousand packets.
@@ -162,6 +168,11 @@ pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     if args.compile_at_load {
         builder = builder.compile_at_load();
     }
+    if args.force_kernel_path {
+        builder = builder.flow_cache(FlowCaching::Kernel);
+    } else if !args.no_kernel_path {
+        builder = builder.kernel_path();
+    }
     let ports = args.ports.len();
     for port in args.ports {
         builder = builder.port(if args.use_files.is_some() { port_of_files(port)? } else { port });
@@ -214,7 +225,7 @@ pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
             "port"
         );
     }
-    tracing::info!("switch stopped");
+    tracing::info!(kernel_packets = switch.kernel_packets(), "switch stopped");
     Ok(())
 }
 

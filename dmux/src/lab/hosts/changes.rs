@@ -18,11 +18,12 @@ use dmux_lab::network::{End, cable};
 use dmux_lab::on_path;
 use serde_json::json;
 
-use super::{CLIENTS, EchoConnection, FILE_SIZE, Lab, Machines, Report, SERVER, human, ms};
+use super::{CLIENTS, EchoConnection, Lab, Machines, Report, SERVER, human, ms};
 use crate::lab::machines::{attach, program, skip, text_record};
 use crate::lab::operator::until_synced;
 use crate::lab::sshd;
 use crate::lab::topology::LAPTOP;
+use crate::lab::web_server::FILE_SIZE;
 
 /// Path of the QUIC server of ngtcp2, and its port.
 const QUIC_SERVER: &str = "/usr/sbin/gtlsserver";

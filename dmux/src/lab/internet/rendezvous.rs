@@ -44,6 +44,8 @@ const RSYNC_RATE: &str = "--bwlimit=500k";
 /// Echoes and time of a measurement.
 const ECHOES: usize = 200;
 const DOWNLOAD_TIME: Duration = Duration::from_secs(2);
+/// Measurements of each way, in turns. The best one counts, because the switches compile their program in the first.
+const ROUNDS: usize = 3;
 
 /// State shared by the steps.
 struct Rendezvous<'a> {
@@ -183,10 +185,18 @@ impl Rendezvous<'_> {
             let configured = async || crate::lab::machines::address(machine);
             address = until_async(LOAD_PATIENCE, "a host has IPv6", configured).await?.to_string();
         }
+        let mut ways = [("i3", "laptop"), ("IPv6", &address)].map(|(way, host)| (way, host, Duration::MAX, 0.0));
+        for _ in 0..ROUNDS {
+            for (_, host, shortest, fastest) in &mut ways {
+                let (round_trip, mbit) = self.measure(host).await?;
+                *shortest = round_trip.min(*shortest);
+                *fastest = mbit.max(*fastest);
+            }
+        }
+
         let mut lines = vec!["ssh through i3, beside ssh over IPv6 by `dmux client`:".to_owned()];
         let mut measured = json!({});
-        for (way, host) in [("i3", "laptop"), ("IPv6", &address)] {
-            let (round_trip, mbit) = self.measure(host).await?;
+        for (way, _, round_trip, mbit) in ways {
             lines.push(format!("{way}: echo in {}, download at {mbit:.0} Mbit/s", human(round_trip)));
             measured[way] = json!({ "echo_ms": ms(round_trip), "mbit": mbit });
         }

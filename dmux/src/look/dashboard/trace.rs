@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::str::FromStr;
 
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::api_client::{ApiArgs, status_error};
 use crate::look::explain_cmd::{draining_text, metalink_text};
 use crate::names::{self, GatewayRef, GroupRef, Named};
+use crate::output::revealed;
 
 /// The fields of the form, named like the options of `dmux explain`. Empty: not given.
 #[derive(Debug, Default, Deserialize)]
@@ -49,10 +50,10 @@ impl TraceRequest {
         if let Some(mli) = field::<NonZeroU32>("metalink", &self.metalink)? {
             return Ok(Question::Router(ExplainRequest { gateway, mli: mli.get(), ..ExplainRequest::default() }));
         }
-        let client = field::<Ipv4Addr>("client", &self.client)?.context("give the client's IPv4 address")?.to_string();
+        let client = field::<IpAddr>("client", &self.client)?.context("give the client's IP address")?.to_string();
         let client_port = number("client port", &self.client_port)?;
         if let Some(group) = field::<GroupAddress>("group", &self.group)? {
-            return Ok(Question::Member(FlowName { client, client_port, group: group.to_string() }));
+            return Ok(Question::Member(FlowName { client, client_port, group: revealed(group) }));
         }
         let protocol = field::<ProtocolId>("protocol", &self.protocol)?.context("give a protocol or a group")?.0.into();
         let provider = field::<ProviderId>("provider", &self.provider)?.map_or(0, |provider| provider.0);
@@ -110,8 +111,8 @@ mod tests {
     #[test]
     fn an_invalid_field_is_named() {
         for (form, words) in [
-            (json!({}), "give the client's IPv4 address"),
-            (json!({ "client": "2001:db8::1" }), "client \"2001:db8::1\""),
+            (json!({}), "give the client's IP address"),
+            (json!({ "client": "2001:db8::x" }), "client \"2001:db8::x\""),
             (json!({ "client": "203.0.113.9" }), "give a protocol or a group"),
             (json!({ "client": "203.0.113.9", "protocol": "ipv6" }), "protocol \"ipv6\""),
             (json!({ "client": "203.0.113.9", "group": "198.51.100.20" }), "group \"198.51.100.20\""),

@@ -30,7 +30,7 @@ const MAX_COUNT: u32 = 10_000;
 /// Send IPv6 echo requests through the tunnel, and show which router answers and the round-trip times.
 #[derive(Debug, Args)]
 pub struct PingArgs {
-    /// Number of the protocol. Its routers must answer IPv6 echo requests, as `dmux router` does with --tun or --echo.
+    /// Number of the protocol. For others than IPv6, `dmux router` answers while its program runs.
     #[arg(long, value_name = "ID")]
     protocol: ProtocolId,
     /// Number of the provider whose routers should answer; 1 means any.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dmux_i3::InvalidName;
 use dmux_i3::Name;
 use dmux_i3::quic::Address;
 use ed25519_dalek::SigningKey;
@@ -23,6 +24,39 @@ pub struct Folder {
     /// Directory with this host's key and the nicknames [default: ~/.config/dmux/i3].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+}
+
+/// A name or a ticket, with the service address unless that is the default: `NAME@ADDRESS`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Contact {
+    pub address: Address,
+    pub service: Option<String>,
+}
+
+impl Contact {
+    pub fn of(name: Name, service: Option<String>) -> Self {
+        Self { address: Address { name, secret: None }, service }
+    }
+
+    fn parse(text: &str) -> Result<Self, InvalidName> {
+        let text = text.trim();
+        let (address, service) = text.split_once('@').filter(|(_, service)| self::service(service).is_ok()).unzip();
+        Ok(Self { address: address.unwrap_or(text).parse()?, service: service.map(str::to_owned) })
+    }
+}
+
+impl std::fmt::Display for Contact {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.address)?;
+        self.service.iter().try_for_each(|service| write!(f, "@{service}"))
+    }
+}
+
+/// Checks the text of `--service`. Names in it are resolved at each use.
+pub fn service(text: &str) -> Result<String, String> {
+    let is_plain = text.trim().chars().all(|c| c.is_ascii_alphanumeric() || "-_.:,/[]".contains(c));
+    text.split(',').try_for_each(|one| crate::input::host_and_port(one).map(drop))?;
+    is_plain.then(|| text.trim().to_owned()).ok_or_else(|| "give addresses or names, separated by commas".into())
 }
 
 pub fn of(key: &SigningKey) -> Name {
@@ -57,39 +91,42 @@ impl Folder {
         key_file::load_or_create(&self.create("")?.join("key"))
     }
 
+    /// Reserves the key for one listener, while the file is open. `None` if another one has it.
+    pub fn lock_key(&self) -> anyhow::Result<Option<fs::File>> {
+        let file = fs::File::open(self.path()?.join("key"))?;
+        // Some network file systems have no locks.
+        Ok((!matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))).then_some(file))
+    }
+
     /// The address in a ticket, a name or a nickname.
-    pub fn resolve(&self, text: &str) -> anyhow::Result<Address> {
-        let invalid = match text.trim().parse() {
+    pub fn resolve(&self, text: &str) -> anyhow::Result<Contact> {
+        let invalid = match Contact::parse(text) {
             Ok(address) => return Ok(address),
             Err(invalid) => invalid,
         };
         let file = self.file(text)?;
         ensure!(is_nickname(text) && file.exists(), "{text:?} is no name, no ticket and no saved nickname: {invalid}");
         let saved = read_text(&file).with_context(|| format!("{} cannot be read", file.display()))?;
-        saved.trim().parse().with_context(|| file.display().to_string())
+        Contact::parse(&saved).with_context(|| file.display().to_string())
     }
 
-    pub fn save(&self, nickname: &str, name: &str) -> anyhow::Result<()> {
+    pub fn save(&self, nickname: &str, name: &str, service: Option<String>) -> anyhow::Result<()> {
         ensure!(
             is_nickname(nickname) && nickname.parse::<Address>().is_err(),
             "{nickname:?} is no nickname: give up to {MAX_NICKNAME} letters, digits, dots and hyphens, and then the name"
         );
-        let name = self.resolve(name)?.name;
+        let given = self.resolve(name)?;
+        let name = Contact::of(given.address.name, service.or(given.service));
         self.create("names")?;
         let file = self.file(nickname)?;
         if let Ok(saved) = self.resolve(nickname) {
-            ensure!(
-                saved.name == name,
-                "{nickname} is the nickname of {}; remove {} to change that",
-                saved.name,
-                file.display()
-            );
+            ensure!(saved == name, "{nickname} is the nickname of {}; remove {} to change that", saved, file.display());
             return Ok(());
         }
         write_new(&file, &format!("{name}\n"), 0o644)
     }
 
-    pub fn nicknames(&self) -> anyhow::Result<Vec<(String, Name)>> {
+    pub fn nicknames(&self) -> anyhow::Result<Vec<(String, Contact)>> {
         let folder = self.path()?.join("names");
         let files = match fs::read_dir(&folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -97,8 +134,8 @@ impl Folder {
         };
         let nicknames = files.flatten().filter_map(|file| file.file_name().into_string().ok());
         let mut all: Vec<_> =
-            nicknames.filter_map(|nickname| Some((nickname.clone(), self.resolve(&nickname).ok()?.name))).collect();
-        all.sort();
+            nicknames.filter_map(|nickname| Some((nickname.clone(), self.resolve(&nickname).ok()?))).collect();
+        all.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(all)
     }
 }

@@ -24,7 +24,7 @@ use super::{CA_CERTIFICATE_FILE, CA_KEY_FILE};
 use crate::input::{read_text, unix_now};
 
 /// Certificates are valid from this long before now, because other clocks may be behind.
-const BACKDATED: Duration = Duration::from_secs(3600);
+pub(super) const BACKDATED: Duration = Duration::from_secs(3600);
 /// Maximum length of a name in bytes, because a certificate chain must fit one datagram.
 const MAX_NAME: usize = 64;
 
@@ -156,7 +156,10 @@ pub(super) fn params(name: &str, days: u32, issuer_not_after: u64) -> anyhow::Re
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     let epoch = date_time_ymd(1970, 1, 1);
     let now = unix_now();
-    let end = (now.as_secs() + u64::from(days) * 86_400).min(issuer_not_after);
+    let wanted = now.as_secs() + u64::from(days) * 86_400;
+    let end = wanted.min(issuer_not_after);
+    // A shortened certificate must not seem to have whole days, by which a renewal recognises the others.
+    let now = now - Duration::from_secs((end < wanted && end.abs_diff(now.as_secs()).is_multiple_of(86_400)).into());
     params.not_before = epoch + Duration::from_secs(now.saturating_sub(BACKDATED).as_secs());
     params.not_after = epoch + Duration::from_secs(end);
     Ok(params)

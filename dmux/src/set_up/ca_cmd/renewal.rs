@@ -19,8 +19,8 @@ use crate::input::read_text;
 /// Seconds of a day.
 const DAY: i64 = 86_400;
 
-/// Renews a certificate file. Returns its new validity in days, by default the same as before.
-pub(super) fn renew(ca: &Path, path: &Path, days: Option<u32>) -> anyhow::Result<u32> {
+/// Renews a certificate file. Returns its new validity in days, and whether its issuer has shortened that.
+pub(super) fn renew(ca: &Path, path: &Path, days: Option<u32>) -> anyhow::Result<(u64, bool)> {
     let issuer = CertificateIssuer::load(ca)?;
     let text = read_text(path).with_context(|| format!("--cert {}: cannot be read", path.display()))?;
     let der = CertificateDer::from_pem_slice(text.as_bytes())
@@ -36,14 +36,18 @@ pub(super) fn renew(ca: &Path, path: &Path, days: Option<u32>) -> anyhow::Result
     let is_own = old.public_key().subject_public_key.data == issuer.public_key();
     let (from, to) = (old.validity().not_before.timestamp(), old.validity().not_after.timestamp());
     let had = u32::try_from((to - from) / DAY).unwrap_or(u32::MAX).clamp(1, super::MAX_DAYS);
-    let days = days.unwrap_or(had);
+    // An issuer's end shortens a certificate, so only whole days show the validity that was asked for.
+    let is_whole = (to - from) % DAY == super::issuer::BACKDATED.as_secs().cast_signed() || (to - from) % DAY <= 1;
+    let usual = if old.is_ca() { super::PROVIDER_DAYS } else { super::ROUTER_DAYS };
+    let days = days.unwrap_or(if is_whole { had } else { had.max(usual) });
     let name = old.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
     // A root CA's own certificate has no issuer that limits its validity.
     let mut params = params(name, days, if is_own { u64::MAX } else { issuer.not_after })?;
     params.custom_extensions = old.extensions().iter().filter_map(copy).collect();
     let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)?;
     replace(path, &issuer.sign(&params, &key)?)?;
-    Ok(days)
+    let left = (params.not_after - params.not_before).whole_days().unsigned_abs();
+    Ok((left, left < u64::from(days)))
 }
 
 fn is_signed_by(certificate: &X509Certificate<'_>, issuer: &CertificateIssuer) -> bool {

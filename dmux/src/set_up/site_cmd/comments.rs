@@ -6,7 +6,7 @@ const INTRODUCTION: &str = "\
 ";
 
 /// The start of a line, and the comment above it.
-const COMMENTS: [(&str, &str); 15] = [
+const COMMENTS: [(&str, &str); 19] = [
     ("authority =", "The CA that certifies router providers, the same at all sites."),
     ("data =", "The Raft log and state of this node. Never copy it to another machine."),
     ("node =", "The id of this controller in the cluster. A lost node returns under a new one."),
@@ -20,6 +20,10 @@ const COMMENTS: [(&str, &str); 15] = [
     ),
     ("[dmux.services]", "The addresses to which clients tunnel their packets."),
     ("[gateway]", "This gateway. Its address belongs to the switch: no kernel may have it."),
+    ("[api.remote]", "The API for operators on other machines, with mutual TLS."),
+    ("[issuer]", "This site issues the certificates of machines that join (docs/guide/start.md)."),
+    ("[site.ipv6.next_hops.", "The way to IPv6 clients (docs/guide/ipv6.md)."),
+    ("[site.next_hops.agent]", "The agent of this machine, which has the tunnels to other machines."),
     (
         "[site.next_hops.",
         "The next router. Add [announce] to announce the prefix to it by BGP (docs/guide/routing.md).",
@@ -31,7 +35,7 @@ const COMMENTS: [(&str, &str); 15] = [
 ];
 
 /// The text of a configuration with comments.
-pub(super) fn commented(text: &str) -> String {
+pub fn commented(text: &str) -> String {
     let with_comment = |line: &str| match COMMENTS.iter().find(|(start, _)| line.starts_with(start)) {
         Some((_, comment)) => format!("# {comment}\n{line}\n"),
         None => format!("{line}\n"),

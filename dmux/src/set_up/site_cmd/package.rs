@@ -23,7 +23,7 @@ AmbientCapabilities=CAP_NET_ADMIN
 CapabilityBoundingSet=CAP_NET_ADMIN
 ";
 
-pub(super) fn is_installed() -> bool {
+pub fn is_installed() -> bool {
     [SWITCH_OPTIONS, CONTROLLER_OPTIONS].iter().all(|file| Path::new(file).exists())
 }
 
@@ -41,6 +41,18 @@ pub(super) fn configure(ports: &str, join: Option<&str>, shares_mac: bool) -> an
         written.with_context(|| format!("{file}: cannot be written"))?;
         print_line(format_args!("{file} lets the controller set routing rules"))?;
     }
+    Ok(())
+}
+
+/// Replaces the options that are still the package's defaults.
+pub fn replace_defaults(port: &str, start: &str) -> anyhow::Result<()> {
+    for (file, default, option) in [(SWITCH_OPTIONS, DEFAULT_PORT, port), (CONTROLLER_OPTIONS, DEFAULT_START, start)] {
+        if fs::read_to_string(file).is_ok_and(|text| text.ends_with(default)) {
+            set_option(file, default, option);
+        }
+    }
+    let has_port = fs::read_to_string(SWITCH_OPTIONS).is_ok_and(|text| text.contains(port));
+    anyhow::ensure!(has_port, "{SWITCH_OPTIONS} has been edited: add `{port}` to its OPTIONS, and run `dmux up` again");
     Ok(())
 }
 

@@ -2,8 +2,10 @@
 
 mod api;
 pub mod bgp;
+pub mod cloud;
 pub mod namespace;
 pub mod prometheus;
+pub mod sites;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;

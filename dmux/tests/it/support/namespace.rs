@@ -12,6 +12,10 @@ use super::{GATEWAY, GATEWAY_MAC, host_address, host_mac};
 pub struct Host(NetNamespace);
 
 impl Host {
+    pub fn unplugged() -> Self {
+        Self(NetNamespace::new().expect("a machine"))
+    }
+
     /// A host on a port of the gateway, connected to the interface `port_name`.
     pub fn on(port: u16, port_name: &str) -> Self {
         let host = Self(NetNamespace::new().expect("a machine"));

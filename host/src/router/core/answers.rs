@@ -7,7 +7,7 @@ use dmux_wire::control::{self, Accepted, KeepaliveAck, Kind, RefusalCode, Refuse
 
 use super::session::Session;
 use super::{RouterCore, State};
-use crate::retry_policy::printable;
+use crate::retry_policy::refusal_text;
 use crate::router::sequence::ClockWatch;
 use crate::router::{Action, Event, Now};
 
@@ -114,7 +114,7 @@ impl RouterCore {
             code,
             RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::NotRegistered
         );
-        let text = printable(&refused.text);
+        let text = refusal_text(refused);
         self.refusal = Some(text.clone());
         if code == RefusalCode::NotRegistered {
             (self.confirmed, self.unconfirmed) = (None, None);

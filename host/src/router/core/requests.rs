@@ -47,7 +47,7 @@ impl RouterCore {
     }
 
     pub(super) fn send_keepalive(&mut self, now: Now, cookie: Vec<u8>) -> Vec<Action> {
-        let body = self.session_body(now, cookie);
+        let body = [self.session_body(now, cookie), self.report.encode()].concat();
         let signature = self.sign(Domain::Keepalive, &body);
         if let State::Registered(session) = &mut self.state {
             session.sent = Some(now.mono);

@@ -6,22 +6,29 @@
 //!  shim │ origin │ packet for an encrypted client, from the port of the peer's router (`relay.rs`)
 //! ```
 //!
-//! Routers authenticate each other by IPv4 address only, as routers and gateways do for tunnelled packets.
+//! `peer_sessions.rs` encrypts them. Without it, routers authenticate each other by IPv4 address only.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dmux_overlay::socket::log_loss;
 use dmux_wire::frame::Datagram;
 use dmux_wire::{ProviderId, ShimKind};
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
+use super::peer_sessions::PeerSessions;
+use crate::credentials::Credentials;
 use crate::link::MAX_FRAME;
+use crate::router::Outgoing;
 use crate::router::{PeersByProtocol, ReturnPath, WAY_LEN, relay, split_addressed};
 
 /// UDP port of the routers.
@@ -115,16 +122,38 @@ pub struct Peers {
     buffer: Vec<u8>,
     /// The wrapper keeps the type unwind safe, as it has been in releases.
     discovery: AssertUnwindSafe<Option<Discovery>>,
+    encryption: AssertUnwindSafe<Option<Encryption>>,
+}
+
+#[derive(Debug, Clone)]
+struct Encryption {
+    /// The tasks of [`Peers::answer`] share them.
+    sessions: Arc<Mutex<PeerSessions>>,
+    credentials: watch::Receiver<Credentials>,
+    started: Instant,
+}
+
+fn ipv4(address: &SocketAddr) -> Option<Ipv4Addr> {
+    if let IpAddr::V4(address) = address.ip() { Some(address) } else { None }
+}
+
+/// The datagram with a message for a peer, if it can get one.
+fn seal(encryption: Option<&Encryption>, peer: SocketAddr, message: &[u8]) -> Option<Vec<u8>> {
+    match encryption {
+        Some(encryption) => encryption.sessions.lock().seal(ipv4(&peer)?, message),
+        None => Some(message.to_vec()),
+    }
 }
 
 /// Peers that the gateway lists.
 #[derive(Debug)]
 struct Discovery {
     listed: watch::Receiver<PeersByProtocol>,
-    provider: ProviderId,
+    /// The provider whose routers are all peers.
+    provider: Option<ProviderId>,
     /// The configured peers, which stay.
     fixed: Vec<SocketAddr>,
-    /// New peers that lack this router's clients.
+    /// Peers that lack this router's clients. Their sessions may have outlasted a gap in their registration.
     new: Vec<SocketAddr>,
 }
 
@@ -140,43 +169,113 @@ impl Peers {
             // A peer that is not running yet sends its own request when it starts.
             let _ = socket.send_to(&[VERSION, HELLO], peer).await;
         }
-        Ok(Self { socket: Arc::new(socket), own, peers, buffer: vec![0; MAX_FRAME], discovery: AssertUnwindSafe(None) })
+        Ok(Self {
+            socket: Arc::new(socket),
+            own,
+            peers,
+            buffer: vec![0; MAX_FRAME],
+            discovery: AssertUnwindSafe(None),
+            encryption: AssertUnwindSafe(None),
+        })
     }
 
     /// Also takes the listed routers of this provider as peers.
     #[doc(hidden)]
     #[must_use]
     pub fn discovering(self, listed: watch::Receiver<PeersByProtocol>, provider: ProviderId) -> Self {
-        let discovery = Discovery { listed, provider, fixed: self.peers.clone(), new: Vec::new() };
+        let discovery = Discovery { listed, provider: Some(provider), fixed: self.peers.clone(), new: Vec::new() };
         Self { discovery: AssertUnwindSafe(Some(discovery)), ..self }
     }
 
-    /// Takes over the gateway's list, and requests the clients of new peers.
+    /// Takes `fixed` and the listed routers of `provider` as peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn following(
+        self,
+        listed: watch::Receiver<PeersByProtocol>,
+        provider: Option<ProviderId>,
+        fixed: &[Ipv4Addr],
+    ) -> Self {
+        let fixed: Vec<_> = fixed.iter().map(|peer| (*peer, PEER_PORT).into()).collect();
+        Self {
+            peers: fixed.clone(),
+            discovery: AssertUnwindSafe(Some(Discovery { listed, provider, fixed, new: Vec::new() })),
+            ..self
+        }
+    }
+
+    /// Encrypts all messages, with the listed keys. `own` is the address in the certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encrypted(self, own: Ipv4Addr, credentials: watch::Receiver<Credentials>, is_required: bool) -> Self {
+        let mut sessions = PeerSessions::new(own, credentials.borrow().key.clone(), is_required, rand::random());
+        sessions.mesh.wanted = self.peers.iter().filter_map(ipv4).collect();
+        let encryption = Encryption { sessions: Arc::new(Mutex::new(sessions)), credentials, started: Instant::now() };
+        Self { own: SocketAddrV4::new(own, PEER_PORT), encryption: AssertUnwindSafe(Some(encryption)), ..self }
+    }
+
+    /// Takes over the gateway's list.
     fn follow_list(&mut self) {
-        let Some(Discovery { listed, provider, fixed, new }) = &mut *self.discovery else { return };
-        let listed = listed.borrow_and_update();
-        let routers = listed.values().flat_map(|peers| peers.iter());
-        let others = routers.filter(|peer| peer.provider == provider.0 && peer.address != *self.own.ip());
+        let Some(Discovery { listed, provider, fixed, new }) = &mut *self.discovery else {
+            return;
+        };
+        let routers: Vec<_> = listed.borrow_and_update().values().flat_map(|peers| peers.to_vec()).collect();
+        let others = routers
+            .iter()
+            .filter(|peer| Some(ProviderId(peer.provider)) == *provider && peer.address != *self.own.ip());
         let all: BTreeSet<SocketAddr> =
             others.map(|peer| (peer.address, PEER_PORT).into()).chain(fixed.clone()).collect();
+
         for peer in all.iter().filter(|peer| !self.peers.contains(peer)) {
             tracing::info!(peer = %peer.ip(), "a router of the same provider is a peer now");
-            // A peer that does not know this router yet ignores both, and does the same when it does.
-            let _ = self.socket.try_send_to(&[VERSION, HELLO], *peer);
             new.push(*peer);
         }
+        if let Some(encryption) = &*self.encryption {
+            let mut sessions = encryption.sessions.lock();
+            sessions.set_registered(encryption.started.elapsed(), &routers);
+            sessions.mesh.wanted = all.iter().filter_map(ipv4).collect();
+        }
         self.peers = all.into_iter().collect();
+    }
+
+    /// Keeps the sessions. Returns a peer that lacks this router's clients.
+    fn poll_sessions(&mut self) -> Option<SocketAddr> {
+        let Encryption { sessions, credentials, started } = self.encryption.as_mut()?;
+        let mut sessions = sessions.lock();
+        if credentials.has_changed().unwrap_or(false) {
+            sessions.mesh.key = credentials.borrow_and_update().key.clone();
+        }
+        for (to, datagram) in sessions.poll(started.elapsed()) {
+            log_loss(self.socket.try_send_to(&datagram, (to, PEER_PORT).into()));
+        }
+        Some((sessions.states.new.pop()?, PEER_PORT).into())
+    }
+
+    /// Sends packets to the peer that has their client's keys. Returns `false` for all other packets.
+    pub(super) fn relay(&self, outgoing: &Outgoing) -> bool {
+        let Outgoing { gateway, payloads, length } = outgoing;
+        let origin = Datagram::parse(payloads).ok().and_then(|datagram| datagram.origin);
+        let is_for_session =
+            self.encryption.is_some() && origin.is_some_and(|origin| relay::is_relayed(*gateway, &origin));
+        if is_for_session {
+            payloads.chunks(*length).for_each(|payload| self.send_to((*gateway).into(), payload));
+        }
+        is_for_session
     }
 
     /// The next message and its sender. Cancel safe.
     pub(super) async fn receive(&mut self) -> (SocketAddr, PeerMessage) {
         loop {
-            if let Some(new) = self.discovery.as_mut().and_then(|discovery| discovery.new.pop()) {
+            if let Some(new) = self.poll_sessions().or_else(|| self.discovery.as_mut()?.new.pop()) {
+                self.send_to(new, &[VERSION, HELLO]);
                 return (new, PeerMessage::Hello);
             }
+            let due =
+                self.encryption.as_ref().map(|encryption| encryption.started + encryption.sessions.lock().mesh.due());
             let changed = async { self.discovery.as_mut()?.listed.changed().await.ok() };
             let received = tokio::select! {
                 received = self.socket.recv_from(&mut self.buffer) => received,
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => continue,
                 Some(()) = changed => {
                     self.follow_list();
                     continue;
@@ -184,7 +283,15 @@ impl Peers {
             };
             // An ICMP error from a peer that is not running.
             let Ok((length, from)) = received else { continue };
-            match parse(&self.buffer[..length]).filter(|message| self.is_from_peer(from, message)) {
+            let datagram = &mut self.buffer[..length];
+            let message = match self.encryption.as_ref().zip(ipv4(&from)) {
+                Some((Encryption { sessions, started, .. }, peer)) => {
+                    sessions.lock().open(started.elapsed(), peer, datagram)
+                }
+                None => Some(&*datagram),
+            };
+            let Some(message) = message else { continue };
+            match parse(message).filter(|message| self.is_from_peer(from, message)) {
                 Some(said) => return (from, said),
                 None => tracing::debug!(%from, "ignored a datagram from an unknown peer or in an unknown format"),
             }
@@ -209,22 +316,26 @@ impl Peers {
     }
 
     fn send(&self, datagram: &[u8]) {
-        for peer in &self.peers {
-            if let Err(error) = self.socket.try_send_to(datagram, *peer) {
-                tracing::debug!(%peer, %error, "cannot send clients to a peer");
-            }
+        self.peers.iter().for_each(|peer| self.send_to(*peer, datagram));
+    }
+
+    fn send_to(&self, peer: SocketAddr, message: &[u8]) {
+        if let Some(datagram) = seal(self.encryption.as_ref(), peer, message) {
+            log_loss(self.socket.try_send_to(&datagram, peer));
         }
     }
 
     /// Sends clients to a peer that has started, in a separate task.
     pub(super) fn answer(&self, peer: SocketAddr, clients: &[ClientLocation]) {
         let socket = self.socket.clone();
+        let encryption = self.encryption.clone();
         let datagrams: Vec<_> = datagrams(self.own, clients).collect();
         tokio::spawn(async move {
             for piece in datagrams.chunks(DATAGRAMS_PER_BURST) {
-                for datagram in piece {
+                for message in piece {
+                    let Some(datagram) = seal(encryption.as_ref(), peer, message) else { return };
                     // The peer may have stopped.
-                    let _ = socket.send_to(datagram, peer).await;
+                    let _ = socket.send_to(&datagram, peer).await;
                 }
                 tokio::time::sleep(PAUSE).await;
             }

@@ -2,6 +2,7 @@
 
 mod path_mtus;
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::time::Instant;
@@ -10,6 +11,7 @@ use dmux_wire::{Ipv6, ORIGIN_LEN, SHIM_LEN};
 
 use super::peers::PeerMessage;
 use super::{FirstHop, Peers, RouterPrefix};
+use crate::device::fragment;
 use crate::device::{Device, DeviceConfig, MIN_MTU, MIN_PROBE, Settings, Sysctl, packet_too_big};
 use crate::router::{Delivery, Outgoing, ReturnPath, Sink};
 use path_mtus::PathMtus;
@@ -26,6 +28,8 @@ pub struct TunSink {
     path_mtus: PathMtus,
     /// The gateway of the last outgoing packets.
     last_gateway: Option<SocketAddrV4>,
+    /// Packets for a path below the minimum MTU of IPv6, whose hops may not fragment them.
+    fragments: VecDeque<Outgoing>,
     started: Instant,
 }
 
@@ -42,6 +46,7 @@ impl TunSink {
             peers: None,
             path_mtus: PathMtus::default(),
             last_gateway: None,
+            fragments: VecDeque::new(),
             started: Instant::now(),
         })
     }
@@ -118,7 +123,11 @@ impl Sink for TunSink {
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
         loop {
+            if let Some(fragments) = self.fragments.pop_front() {
+                return Ok(fragments);
+            }
             let (mut outgoing, mut too_big) = (None, None);
+            let mut mtu = u16::MAX;
             let (first_hop, path_mtus, started) = (&mut self.first_hop, &self.path_mtus, self.started);
             let each = |packet: &[u8]| match &mut outgoing {
                 // Packets that arrive together are of one stream, so the first one's return path is valid for all.
@@ -128,7 +137,7 @@ impl Sink for TunSink {
                 }
                 none => {
                     let Some(way) = first_hop.routed(packet) else { return };
-                    let mtu = path_mtus.to(started.elapsed(), destination(first_hop, packet), way.gateway);
+                    mtu = path_mtus.to(started.elapsed(), destination(first_hop, packet), way.gateway);
                     *none = fitting(&way, packet, mtu, &mut too_big);
                 }
             };
@@ -136,7 +145,7 @@ impl Sink for TunSink {
                 received = self.device.receive(each) => received?,
                 (from, said) = next_peer_message(self.peers.as_mut()) => {
                     let Some((way, packet)) = self.handle_peer_message(from, said) else { continue };
-                    let mtu = self.path_mtus.to(started.elapsed(), destination(&self.first_hop, &packet), way.gateway);
+                    mtu = self.path_mtus.to(started.elapsed(), destination(&self.first_hop, &packet), way.gateway);
                     outgoing = fitting(&way, &packet, mtu, &mut too_big);
                 }
             }
@@ -146,9 +155,16 @@ impl Sink for TunSink {
                 self.device.send(&error);
                 self.device.flush();
             }
-            if let Some(outgoing) = outgoing {
+            if let Some(outgoing) = outgoing
+                && !self.peers.as_ref().is_some_and(|peers| peers.relay(&outgoing))
+            {
                 self.last_gateway = Some(outgoing.gateway);
-                return Ok(outgoing);
+                if outgoing.length <= HEADERS + usize::from(mtu) {
+                    return Ok(outgoing);
+                }
+                self.fragments.extend(
+                    outgoing.payloads.chunks(outgoing.length).map(|payload| fragmented(outgoing.gateway, payload, mtu)),
+                );
             }
         }
     }
@@ -193,9 +209,21 @@ async fn next_peer_message(peers: Option<&mut Peers>) -> (SocketAddr, PeerMessag
     }
 }
 
+fn fragmented(gateway: SocketAddrV4, payload: &[u8], mtu: u16) -> Outgoing {
+    let (headers, packet) = payload.split_at(HEADERS);
+    match &fragment::split(packet, mtu.into(), rand::random())[..] {
+        [first, second] => {
+            Outgoing { gateway, payloads: [headers, first, headers, second].concat(), length: HEADERS + first.len() }
+        }
+        _ => Outgoing { gateway, payloads: payload.to_vec(), length: payload.len() },
+    }
+}
+
 /// The payload for a packet that fits the path. Otherwise sets the error for its sender: one for all packets of a stream
 /// that arrive together.
 fn fitting(way: &ReturnPath, packet: &[u8], mtu: u16, too_big: &mut Option<Vec<u8>>) -> Option<Outgoing> {
+    // Senders ignore smaller MTUs.
+    let mtu = mtu.max(MIN_MTU);
     if packet.len() > mtu.into() {
         if too_big.is_none() {
             *too_big = packet_too_big::answer(packet, mtu);

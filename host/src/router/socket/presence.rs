@@ -74,7 +74,7 @@ impl Presence {
 }
 
 /// Whether a socket of this host receives the datagrams from port `own` to `program`.
-pub(super) fn is_listed(program: SocketAddr, own: u16) -> bool {
+pub(crate) fn is_listed(program: SocketAddr, own: u16) -> bool {
     let mut tables = SOCKET_TABLES.iter().filter_map(|path| std::fs::read_to_string(path).ok());
     tables.any(|table| table.lines().filter_map(endpoints).any(|socket| receives(socket, program, own)))
 }

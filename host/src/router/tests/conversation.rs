@@ -308,7 +308,7 @@ fn another_gateway_challenges_and_takes_over() {
     check(Domain::Keepalive, &signed.body, &signed.signature);
     let body = SessionBody::decode(&signed.body).unwrap();
     assert_eq!(body.cookie, COOKIE);
-    let ack = Kind::KeepaliveAck(KeepaliveAck { sequence: body.sequence, gateway: 2 });
+    let ack = Kind::KeepaliveAck(KeepaliveAck { sequence: body.sequence, gateway: 2, authority: 0 });
     assert_eq!(bench.reply(*nonce, ack), []);
     assert_eq!(bench.events, [Event::Moved { from: GatewayId(1), to: GatewayId(2) }]);
 }
@@ -323,7 +323,7 @@ fn keepalives_contain_the_smoothed_round_trip_time() {
         let body = SessionBody::decode(&signed.body).unwrap();
         told.push(body.rtt_us);
         bench.now.mono += Duration::from_micros(round_trip);
-        let ack = Kind::KeepaliveAck(KeepaliveAck { sequence: body.sequence, gateway });
+        let ack = Kind::KeepaliveAck(KeepaliveAck { sequence: body.sequence, gateway, authority: 0 });
         assert_eq!(bench.reply(*nonce, ack), []);
     }
     // 8 ms, then 7/8 of that and 1/8 of 16. The first answer of a gateway that had to adopt the registration does not
@@ -413,7 +413,7 @@ proptest! {
                 0 => Kind::Challenge(Challenge { cookie: noise.clone() }),
                 1 => Gateway::accept(u64::MAX),
                 2 => refuse(RefusalCode::try_from(i32::from(noise.first().copied().unwrap_or(0) % 23)).unwrap(), u32::MAX),
-                3 => Kind::KeepaliveAck(KeepaliveAck { sequence: 0, gateway: u32::MAX }),
+                3 => Kind::KeepaliveAck(KeepaliveAck { sequence: 0, gateway: u32::MAX, authority: 0 }),
                 4 => Kind::DeregisterAck(DeregisterAck { sequence: 0 }),
                 _ => Kind::Accepted(Accepted { keepalive_interval_ms: 0, expires_after_ms: u32::MAX, gateway: 9, sequence: 0, held_ms: 0, provisional: false }),
             };

@@ -82,7 +82,7 @@ impl Gateway {
             Kind::Keepalive(keepalive) => {
                 check(Domain::Keepalive, &keepalive.body, &keepalive.signature);
                 let sequence = SessionBody::decode(&keepalive.body).unwrap().sequence;
-                Kind::KeepaliveAck(KeepaliveAck { sequence, gateway: 1 })
+                Kind::KeepaliveAck(KeepaliveAck { sequence, gateway: 1, authority: 0 })
             }
             Kind::Deregister(farewell) => {
                 check(Domain::Deregister, &farewell.body, &farewell.signature);

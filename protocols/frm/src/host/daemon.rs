@@ -1,15 +1,15 @@
 //! A host on its device: the program of `dmux client --socket --events`.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_kit::host::{Event, Message};
-use dmux_overlay::socket::{MAX_BATCH, MAX_DATAGRAM, bind, log_loss};
-use tokio::net::UdpSocket;
+use dmux_overlay::pipe::Pipe;
+use dmux_overlay::socket::{MAX_BATCH, MAX_DATAGRAM, log_loss};
 use tokio::time::{Instant, sleep_until};
 
 use super::device::Device;
+use super::lan::Lan;
 use super::{Host, Status};
 use crate::MTU;
 use crate::identity::Identity;
@@ -20,8 +20,9 @@ const CONFIGURE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Daemon {
     host: Host,
-    /// The socket for `dmux client`, to which the caller connects it.
-    pub client: UdpSocket,
+    client: Pipe,
+    /// Before the device, so that its groups are left first.
+    lan: Option<Lan>,
     device: Device,
     mtu: u16,
     configure_at: Duration,
@@ -31,11 +32,12 @@ pub struct Daemon {
 
 impl Daemon {
     /// Creates the device with this name.
-    pub async fn open(name: &str, identity: Identity, scope: Scope) -> io::Result<Self> {
+    pub fn open(name: &str, identity: Identity, scope: Scope, client: Pipe) -> io::Result<Self> {
         Ok(Self {
             device: Device::create(name, identity.sources, scope.clone())?,
             host: Host::new(identity, scope, rand::random()),
-            client: bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).await?,
+            client,
+            lan: None,
             mtu: MTU,
             configure_at: CONFIGURE_INTERVAL,
             buffer: vec![0; MAX_DATAGRAM],
@@ -43,17 +45,25 @@ impl Daemon {
         })
     }
 
+    /// Also carries the groups of the LAN at this interface.
+    pub fn serve_lan(&mut self, interface: &str) -> io::Result<()> {
+        self.lan = Some(Lan::open(interface)?);
+        Ok(())
+    }
+
     /// Waits for packets or a timer, and handles them. Cancel safe. Fails if the device was removed.
     pub async fn step(&mut self) -> io::Result<()> {
-        tokio::select! {
-            _ = self.client.readable() => {}
-            _ = self.device.tun.readable() => {}
-            () = sleep_until(self.started + self.host.due()) => {}
-        }
+        let due = self.lan.as_ref().map_or(Duration::MAX, |lan| lan.poll_at).min(self.host.due());
+        let mut first = tokio::select! {
+            datagram = self.client.receive() => Some(datagram),
+            _ = self.device.tun.readable() => None,
+            Some(()) = async { self.lan.as_ref()?.readable().await } => None,
+            () = sleep_until(self.started + due) => None,
+        };
         let now = self.started.elapsed();
         for _ in 0..MAX_BATCH {
-            let Ok(length) = self.client.try_recv(&mut self.buffer) else { break };
-            match Message::parse(&self.buffer[..length]) {
+            let Some(datagram) = first.take().or_else(|| self.client.try_receive()) else { break };
+            match Message::parse(&datagram) {
                 Some(Message::Packet(message)) => self.host.receive_from_router(now, &message),
                 Some(Message::Event(Event::Connected | Event::PathChanged)) => self.host.path_changed(now),
                 _ => {}
@@ -61,9 +71,18 @@ impl Daemon {
         }
         for _ in 0..MAX_BATCH {
             match self.device.tun.try_recv(&mut self.buffer) {
-                Ok(length) => self.host.receive_from_kernel(now, &self.buffer[..length]),
+                Ok(length) => {
+                    self.host.receive_from_kernel(now, &self.buffer[..length]);
+                    self.lan.iter().for_each(|lan| lan.forward(&self.buffer[..length]));
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
+            }
+        }
+        if let Some(lan) = &mut self.lan {
+            let _none_waits = (0..MAX_BATCH).try_for_each(|_| lan.receive(now, &mut self.buffer, &mut self.host));
+            if now >= lan.poll_at {
+                lan.poll(now, self.device.tun.if_index()?, &mut self.host);
             }
         }
         if now >= self.host.due() {
@@ -93,8 +112,11 @@ impl Daemon {
     }
 
     fn flush(&mut self) {
-        self.host.output.to_router.drain(..).for_each(|message| log_loss(self.client.try_send(&message)));
-        self.host.output.to_kernel.drain(..).for_each(|packet| log_loss(self.device.tun.try_send(&packet)));
+        self.host.output.to_router.drain(..).for_each(|message| self.client.send(message));
+        for packet in self.host.output.to_kernel.drain(..) {
+            log_loss(self.device.tun.try_send(&packet));
+            self.lan.iter().for_each(|lan| lan.forward(&packet));
+        }
     }
 
     /// Ends the host's streams.

@@ -1,25 +1,36 @@
-//! The TUN device, with the addresses and routes that make the kernel use it for groups. All end with the process.
+//! The TUN device, with the addresses and routes that make the kernel use it for groups.
+//!
+//! The kernel keeps memberships in the device, so it outlasts the process while programs have some.
 
 use std::ffi::c_int;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::AsRawFd;
 
+use dmux_kernel::link::index_of;
 use dmux_kernel::netlink::{self, Netlink};
+use netlink_packet_core::Parseable;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE};
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType};
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressMessageBuffer};
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteMessage, RouteMessageBuffer, RouteProtocol, RouteScope, RouteType,
+};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use crate::MTU;
-use crate::identity::{IPV4_SOURCES, IPV6_SOURCES, Sources};
+use crate::identity::{IPV4_SOURCES, IPV6_SOURCES, Sources, is_source};
 use crate::scope::Scope;
 
 /// The route that the kernel gives each device, with its metric, and the metric of the one that replaces it.
 const ALL_IPV6_GROUPS: (IpAddr, u8) = (IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);
 const KERNEL_METRIC: u32 = 256;
 const LAST_RESORT_METRIC: u32 = 4096;
+
+/// The alias by which the next process recognises the device.
+const MARK: &str = "dmux client --multicast";
 
 pub struct Device {
     pub tun: AsyncDevice,
@@ -31,14 +42,93 @@ pub struct Device {
 impl Device {
     /// Requires CAP_NET_ADMIN.
     pub fn create(name: &str, sources: Sources, scope: Scope) -> io::Result<Self> {
-        let is_named = |line: &str| line.trim_start().strip_prefix(name).is_some_and(|rest| rest.starts_with(':'));
-        if fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default().lines().any(is_named) {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "an interface with this name exists already"));
+        let exists = || io::Error::new(io::ErrorKind::AlreadyExists, "an interface with this name exists already");
+        if let Some(index) = index_of(name)
+            && !has_mark(index as u32)?
+        {
+            return Err(exists());
         }
-        let tun = DeviceBuilder::new().name(name).mtu(MTU).build_async()?;
+        let tun = DeviceBuilder::new()
+            .name(name)
+            .mtu(MTU)
+            .build_async()
+            .map_err(|error| if error.raw_os_error() == Some(libc::EBUSY) { exists() } else { error })?;
         let device = Self { tun, name: name.to_owned(), sources, scope };
+
+        let mut link = LinkMessage::default();
+        link.header.index = device.tun.if_index()?;
+        link.attributes.push(LinkAttribute::IfAlias(MARK.into()));
+        Netlink::open(libc::NETLINK_ROUTE)?
+            .request(&netlink::encode(&RouteNetlinkMessage::SetLink(link), NLM_F_ACK))?;
+        // Any user may open a device without an owner.
+        device.control(libc::TUNSETOWNER, 0)?;
+        device.control(libc::TUNSETPERSIST, 1)?;
+
+        // The last process may have had other options.
+        device.remove_routes()?;
+        device.remove_other_sources()?;
         device.configure()?;
         Ok(device)
+    }
+
+    fn control(&self, request: libc::Ioctl, value: libc::c_ulong) -> io::Result<()> {
+        // SAFETY: the requests of this file take their argument by value.
+        if unsafe { libc::ioctl(self.tun.as_raw_fd(), request, value) } == 0 {
+            Ok(())
+        } else {
+            Err(io::Error::last_os_error())
+        }
+    }
+
+    /// Whether the kernel lists a tunnelled group for the device. Lines without a device belong to the one above.
+    fn has_members(&self) -> bool {
+        let index = self.tun.if_index().unwrap_or_default().to_string();
+        let tables = ["igmp", "igmp6"]
+            .map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default());
+        let group = |word: &str| match word.len() {
+            8 => Some(IpAddr::from(u32::from_str_radix(word, 16).ok()?.to_ne_bytes())),
+            _ => Some(IpAddr::from(u128::from_str_radix(word, 16).ok()?.to_be_bytes())),
+        };
+        let mut is_own = false;
+        tables.concat().lines().any(|line| {
+            let mut words = line.split_whitespace();
+            if !line.starts_with('\t') {
+                is_own = words.next() == Some(&index);
+            }
+            is_own && words.take(2).filter_map(group).any(|group| self.scope.contains(group))
+        })
+    }
+
+    fn remove_other_sources(&self) -> io::Result<()> {
+        let index = self.tun.if_index()?;
+        let is_other = |attribute: &_| matches!(*attribute, AddressAttribute::Address(address) if is_source(address) && !self.sources.contains(address));
+        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let mut addresses = Vec::new();
+        socket.dump(&RouteNetlinkMessage::GetAddress(AddressMessage::default()), |payload| {
+            let address =
+                AddressMessageBuffer::new_checked(&payload).and_then(|buffer| AddressMessage::parse(&buffer)).ok();
+            addresses.extend(
+                address.filter(|address| address.header.index == index && address.attributes.iter().any(is_other)),
+            );
+        })?;
+        addresses.into_iter().try_for_each(|address| {
+            socket.request(&netlink::encode(&RouteNetlinkMessage::DelAddress(address), NLM_F_ACK))
+        })
+    }
+
+    fn remove_routes(&self) -> io::Result<()> {
+        let own = RouteAttribute::Oif(self.tun.if_index()?);
+        let socket = Netlink::open(libc::NETLINK_ROUTE)?;
+        let mut routes = Vec::new();
+        socket.dump(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), |payload| {
+            let route = RouteMessageBuffer::new_checked(&payload).and_then(|buffer| RouteMessage::parse(&buffer)).ok();
+            routes.extend(
+                route.filter(|route| route.header.protocol == RouteProtocol::Static && route.attributes.contains(&own)),
+            );
+        })?;
+        routes
+            .into_iter()
+            .try_for_each(|route| socket.request(&netlink::encode(&RouteNetlinkMessage::DelRoute(route), NLM_F_ACK)))
     }
 
     /// Adds the addresses and routes that are missing. The kernel removes them when the device goes down.
@@ -67,6 +157,22 @@ impl Device {
         }
         Ok(())
     }
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        let released = if self.has_members() { self.remove_routes() } else { self.control(libc::TUNSETPERSIST, 0) };
+        released.unwrap_or_else(
+            |error| tracing::warn!(%error, "the device cannot be released: run `ip link del {}`", self.name),
+        );
+    }
+}
+
+fn has_mark(index: u32) -> io::Result<bool> {
+    let mut link = LinkMessage::default();
+    link.header.index = index;
+    let answer = Netlink::open(libc::NETLINK_ROUTE)?.get(&RouteNetlinkMessage::GetLink(link))?;
+    Ok(answer.windows(MARK.len()).any(|bytes| bytes == MARK.as_bytes()))
 }
 
 fn family(address: IpAddr) -> AddressFamily {

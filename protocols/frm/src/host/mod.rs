@@ -1,8 +1,9 @@
 //! A host's end of the tunnel: it passes the kernel's reports and packets to the router, and the router's queries and
-//! packets to the kernel. Pure, except for [`daemon`] and its device.
+//! packets to the kernel. Pure, except for [`daemon`], its device and its LAN.
 
 pub mod daemon;
 mod device;
+mod lan;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -28,7 +29,7 @@ const MAX_UNANSWERED: u8 = 8;
 /// Interval of MTU probes while they are answered, and the number of lost ones that show a smaller path MTU.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_LOST_PROBES: u8 = 4;
-/// The MTU on such a path: the minimum of IPv6.
+/// The MTU on such a path, to a router of release 4118787. With later ones the tunnel halves long packets.
 const SMALL_MTU: u16 = 1280;
 /// Length of a packet's header.
 const HEADER_LEN: usize = 9;
@@ -165,6 +166,19 @@ impl Host {
         }
         self.sent += 1;
         Ok(())
+    }
+
+    /// Sends the packet of a machine on the LAN from this host's address, because routers accept no other.
+    fn receive_from_lan(&mut self, now: Duration, packet: &Packet<'_>) {
+        if packet.ttl <= 1 && !self.scope.named.contains(&packet.destination) {
+            return count(&mut self.dropped, Err(DropReason::TtlExpired));
+        }
+        let Sources { ipv4, ipv6 } = self.identity.sources;
+        let source = if packet.source.is_ipv4() { ipv4.into() } else { ipv6.into() };
+        match packet.translated(source, packet.ttl.saturating_sub(1), self.mtu.into(), self.sent as u32) {
+            Some(parts) => parts.iter().for_each(|part| self.receive_from_kernel(now, part)),
+            None => count(&mut self.dropped, Err(DropReason::Malformed)),
+        }
     }
 
     /// Handles a message that has come through the tunnel.

@@ -111,6 +111,7 @@ impl Backbone {
             self.salt = dmux_wire::splitmix::finalise(self.salt);
             tree::encode(
                 routes.paths_to_members([None, Some(source)].map(|source| Key::new(group, source))),
+                &routes.some_domains(tree::MAX_CHECKED),
                 !self.salt,
             )
         });

@@ -118,7 +118,13 @@ impl Router {
 impl daemon::Router for Router {
     const PROTOCOL: u16 = crate::PROTOCOL;
     const PORT: u16 = 51702;
+    const OWN_PORT: u16 = 51708;
     type Status = Status;
+
+    /// Routes may lead around a missing neighbour, unless it is the last.
+    fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
+        (self.backbone.mesh.unreachable(), self.backbone.mesh.established().next().is_none())
+    }
 
     fn set_key(&mut self, key: SigningKey) {
         self.backbone.mesh.key = key;

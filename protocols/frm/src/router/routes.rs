@@ -206,6 +206,11 @@ impl Routes {
         routes.filter(|route| keys.iter().any(|key| route.filter.contains(*key))).map(|route| &route.path[..]).collect()
     }
 
+    /// This domain and others, up to a number.
+    pub fn some_domains(&self, most: usize) -> Vec<Domain> {
+        [self.own].into_iter().chain(self.best.keys().copied()).take(most).collect()
+    }
+
     /// The number of other domains with a route.
     pub fn domains(&self) -> usize {
         self.best.len()

@@ -22,6 +22,9 @@ const MAX_FILTER: usize = 64;
 /// The last edge of each path, to the domain's own hosts. It is no address of a domain.
 const TO_HOSTS: u64 = 1 << 32;
 
+/// Maximum number of domains against which a tree is checked. With many more, almost no tree would pass.
+pub const MAX_CHECKED: usize = 256;
+
 /// The header of a packet between routers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tree {
@@ -71,12 +74,23 @@ impl Tree {
         Self { trail, hops: 1, filter }
     }
 
-    /// Whether a false positive makes a transit domain pass the packet to its hosts. They may get it from another tree.
-    fn has_duplicates(&self, paths: &[&[Domain]]) -> bool {
-        let mut transit = paths.iter().flat_map(|path| (0..path.len()).map(|length| &path[..length]));
-        transit.any(|path| {
-            self.contains(finalise(path.iter().fold(self.trail, step) ^ TO_HOSTS)) && !paths.contains(&path)
-        })
+    /// Whether false positives could take the packet to hosts beside those at the ends of the paths, which may get it twice then.
+    /// Only their ends know the links off the tree, so each domain counts as a neighbour of all these `domains`.
+    fn has_duplicates(&self, paths: &[&[Domain]], domains: &[Domain]) -> bool {
+        let trail_of = |path: &[Domain]| path.iter().fold(self.trail, step);
+        let ends: BTreeSet<_> = paths.iter().copied().map(trail_of).collect();
+        let mut seen: BTreeSet<_> =
+            paths.iter().flat_map(|path| (0..=path.len()).map(|length| trail_of(&path[..length]))).collect();
+        let mut open = Vec::from_iter(seen.iter().copied());
+        while let Some(trail) = open.pop() {
+            if self.contains(finalise(trail ^ TO_HOSTS)) && !ends.contains(&trail) {
+                return true;
+            }
+            open.extend(
+                domains.iter().map(|next| step(trail, next)).filter(|edge| self.contains(*edge) && seen.insert(*edge)),
+            );
+        }
+        false
     }
 }
 
@@ -102,8 +116,8 @@ fn bits(edge: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
 }
 
 /// Merges paths into trees, each with the neighbour that gets it. A neighbour gets several if its edges exceed one
-/// filter. `salt` varies the false positives.
-pub fn encode(mut paths: Vec<&[Domain]>, mut salt: u64) -> Vec<(Domain, Tree)> {
+/// filter. `salt` varies the false positives, none of which gives one of `domains` a second copy.
+pub fn encode(mut paths: Vec<&[Domain]>, domains: &[Domain], mut salt: u64) -> Vec<(Domain, Tree)> {
     // Neighbours in this order share the longest beginnings.
     paths.sort_unstable();
     let mut parts: Vec<(Domain, usize, Vec<&[Domain]>)> = Vec::new();
@@ -124,7 +138,7 @@ pub fn encode(mut paths: Vec<&[Domain]>, mut salt: u64) -> Vec<(Domain, Tree)> {
     let mut tree = |part: &[&[Domain]]| loop {
         salt = finalise(salt.wrapping_add(1));
         let tree = Tree::of(part, salt);
-        if !tree.has_duplicates(part) {
+        if !tree.has_duplicates(part, domains) {
             return tree;
         }
     };
@@ -170,9 +184,9 @@ mod tests {
             }
             let members = paths[1..].iter().zip(&parents).filter(|(_, (_, is_member))| *is_member);
             let members: Vec<&[Domain]> = members.map(|(path, _)| &path[..]).collect();
-            let children = |at| paths.iter().filter_map(|path| path.last_chunk().filter(|[from, _]| *from == at)).map(|[_, to]| *to).collect();
-            let trees = encode(members.clone(), salt).into_iter();
-            let mut reached: Vec<_> = trees.flat_map(|(first, tree)| flood(children, first, tree).0).collect();
+            let domains: Vec<_> = (0..paths.len() as u32).map(Domain::from_bits).collect();
+            let trees = encode(members.clone(), &domains, salt).into_iter();
+            let mut reached: Vec<_> = trees.flat_map(|(first, tree)| flood(|_| domains.clone(), first, tree).0).collect();
             reached.sort_unstable();
             prop_assert_eq!(reached, members.iter().map(|path| path[path.len() - 1]).collect::<Vec<_>>());
         }

@@ -101,7 +101,7 @@ fn a_local_group_reaches_only_the_hosts_that_name_it() {
     let mdns = Ipv4Addr::new(224, 0, 0, 251);
     let mut network = network(2, &[(0, 1)], &[1]);
     for (domain, identity) in [(0, 1), (1, 2)] {
-        network.add_host(domain, &IDENTITIES[identity], Scope { named: vec![mdns.into()] });
+        network.add_host(domain, &IDENTITIES[identity], Scope { named: vec![mdns.into()], ..Scope::default() });
     }
     (0..3).for_each(|host| network.listen(host, mdns, Change::Exclude, &[]));
     network.run(SECOND);

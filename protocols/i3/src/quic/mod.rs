@@ -3,6 +3,7 @@
 //! A dialler sends its ticket's secret on a unidirectional stream, and data on bidirectional ones, all without waiting.
 //! The listener reads no data before it has admitted the dialler, and closes the connection with a [`Refusal`] otherwise.
 
+mod outages;
 mod socket;
 mod stream;
 mod tls;
@@ -35,10 +36,13 @@ const IDLE_TIMEOUT: VarInt = VarInt::from_u32(120_000);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The round trip that is assumed before the first measurement. Lost first packets are repeated after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Streams and unread bytes of a connection, and the bytes before its admission.
-const MAX_STREAMS: u32 = 256;
+/// Maximum number of a connection's streams. More are granted, because quinn returns those that have ended in eighths.
+pub const MAX_STREAMS: u32 = 256;
+const GRANTED_STREAMS: u32 = MAX_STREAMS + MAX_STREAMS / 4;
+/// Unread bytes of a stream, and of a connection: so many that paused streams never hold up another one.
 const STREAM_WINDOW: u32 = 4 << 20;
-const WINDOW: u32 = 16 << 20;
+const WINDOW: u32 = GRANTED_STREAMS * STREAM_WINDOW;
+/// The bytes before a connection's admission.
 const EARLY_WINDOW: u32 = 256 << 10;
 /// Maximum number of connections that wait for their admission, and the time for that.
 const MAX_WAITING: usize = 256;
@@ -71,12 +75,28 @@ pub enum Failure {
     Refused(#[from] Refusal),
     #[error("the listener cannot connect to the port of its --to")]
     TargetUnreachable,
-    #[error("the other end has closed the connection")]
+    #[error("the other end has closed the connection before all data was written; its messages have the cause")]
     Closed,
     #[error("the connection has failed: {0}")]
     Connection(ConnectionError),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+/// Reason why a stream is not forwarded. It travels in [`Failure::Io`], because the released enum cannot grow.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotForwarded {
+    #[error("the listener has no --to with this port, or is of an earlier release")]
+    UnknownPort,
+    #[error("a connection is refused: at most {MAX_STREAMS} are forwarded at once")]
+    TooManyStreams,
+}
+
+impl From<NotForwarded> for Failure {
+    fn from(why: NotForwarded) -> Self {
+        Self::Io(io::Error::other(why))
+    }
 }
 
 impl From<ConnectionError> for Failure {
@@ -154,7 +174,30 @@ fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
     config.max_concurrent_bidi_streams(streams.into()).max_concurrent_uni_streams(streams.into());
     config.stream_receive_window(STREAM_WINDOW.into()).receive_window(window.into());
     config.mtu_discovery_config(Some(discovery)).datagram_receive_buffer_size(None);
+    config.congestion_controller_factory(Arc::new(outages::Factory));
     config.into()
+}
+
+/// Whether another process listens at a host's name. Each QUIC server answers a version that it lacks (RFC 9000 §6).
+pub async fn is_taken(host: &Host) -> bool {
+    const ATTEMPTS: usize = 2;
+    const PATIENCE: Duration = Duration::from_millis(500);
+    /// A long header with a reserved version, and the length that servers require.
+    const HEADER: [u8; 6] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a, 8];
+    const PADDING: [u8; 1200] = [0; _];
+
+    let own = host.private_id().await;
+    drop(host.insert(own, Target::Host));
+    let mut answer = None;
+    for _ in 0..ATTEMPTS {
+        if answer.is_none()
+            && host.send(&[host.name().id()], &[&own.prefix.to_be_bytes()[..], &HEADER, &PADDING].concat()).is_ok()
+        {
+            answer = timeout(PATIENCE, host.receive()).await.ok();
+        }
+    }
+    host.remove(own);
+    matches!(answer, Some(crate::Received::Packet { .. }))
 }
 
 /// One end of connections.
@@ -209,6 +252,7 @@ impl Node {
             connected = connecting => connected?,
             failure = failure => return Err(failure),
         };
+        tokio::spawn(outages::probe(connection.clone(), WINDOW));
         let secret = to.secret.map(u128::to_be_bytes);
         // Dropping the stream finishes it.
         connection
@@ -269,8 +313,9 @@ impl Listener {
                 connection.close((refusal as u32).into(), &[]);
                 return None;
             }
-            connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
+            connection.set_max_concurrent_bi_streams(GRANTED_STREAMS.into());
             connection.set_receive_window(WINDOW.into());
+            tokio::spawn(outages::probe(connection.clone(), WINDOW));
             Some((name, connection))
         };
         self.waiting.spawn(async { timeout(ADMISSION_TIMEOUT, admit).await.ok()? });

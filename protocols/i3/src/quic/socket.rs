@@ -87,8 +87,15 @@ impl AsyncUdpSocket for Socket {
             (None, IpAddr::V6(to)) => [Some(Id { prefix: to.to_bits(), suffix: 0 }), None],
             (None, IpAddr::V4(_)) => [None; 2],
         };
-        let packet = [&own.prefix.to_be_bytes(), transmit.contents].concat();
-        ids.into_iter().flatten().try_for_each(|id| self.host.send(&[id], &packet)).map_err(io::Error::other)
+        for datagram in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX)) {
+            let packet = [&own.prefix.to_be_bytes(), datagram].concat();
+            ids.into_iter().flatten().try_for_each(|id| self.host.send(&[id], &packet)).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        dmux_overlay::socket::MAX_BATCH
     }
 
     fn poll_recv(

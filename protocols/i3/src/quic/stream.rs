@@ -1,40 +1,116 @@
 //! A stream of a connection, joined to a TCP connection or to standard input and output.
+//!
+//! ```text
+//!  greeting │ n × ( length (4) │ data ) │ 0 (4): the end │ 0 (4): all of the other direction is written
+//! ```
+//!
+//! A stream that ends earlier is a reset. It follows its data as TCP's does, where QUIC's reset would discard them.
 
-use quinn::{Connection, ReadError, RecvStream, SendStream, StoppedError, WriteError};
+use std::io::ErrorKind;
+use std::pin::pin;
+use std::time::Duration;
+
+use quinn::{Connection, ReadError, ReadExactError, RecvStream, SendStream, StoppedError, WriteError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
-use super::Failure;
+use super::{Failure, NotForwarded, tls};
 
-/// The first byte of a stream. Without one the listener would not learn of a stream in which it sends first.
+/// The greeting of both ends, and that of a dialler which a port follows. Without one the listener would not learn of a
+/// stream in which it sends first.
 const OPEN: u8 = 1;
-/// The error code of a stream whose TCP connection the listener could not open, and of one that has failed later.
+const OPEN_PORT: u8 = 2;
+/// The error codes of streams.
 const TARGET_UNREACHABLE: u32 = 1;
 const ABORTED: u32 = 2;
-const BUFFER_LEN: usize = 64 << 10;
+const UNKNOWN_PORT: u32 = 3;
+const LENGTH_LEN: usize = size_of::<u32>();
+const BUFFER_LEN: usize = 256 << 10;
+/// Time for the last data of a program that takes no more, such as its error message.
+const LAST_DATA: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Greeting {
+    ToSend,
+    Awaited,
+    Done,
+}
+
+/// The state of the direction towards the local program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Output {
+    Open,
+    Written,
+    /// A socket reports a reset only once, so its reader now sees an orderly end.
+    Reset,
+}
 
 #[derive(Debug)]
 pub struct Stream {
     send: SendStream,
     receive: RecvStream,
+    /// `false` with release 4118787, whose streams have only the dialler's greeting and the data.
+    has_frames: bool,
+    /// The listener's.
+    greeting: Greeting,
+    /// The port that the dialler has asked for.
+    pub port: Option<u16>,
 }
 
 impl Stream {
     pub async fn open(connection: &Connection) -> Result<Self, Failure> {
+        Self::open_to(connection, None).await
+    }
+
+    /// `None` is the listener's first port.
+    pub async fn open_to(connection: &Connection, port: Option<u16>) -> Result<Self, Failure> {
+        let has_frames = tls::has_frames(connection);
+        let greeting = match port.map(u16::to_be_bytes) {
+            None => vec![OPEN],
+            Some([high, low]) if has_frames => vec![OPEN_PORT, high, low],
+            Some(_) => return Err(NotForwarded::UnknownPort.into()),
+        };
         let (mut send, receive) = connection.open_bi().await?;
-        send.write_all(&[OPEN]).await.map_err(write_failure)?;
-        Ok(Self { send, receive })
+        send.write_all(&greeting).await.map_err(write_failure)?;
+        Ok(Self { send, receive, has_frames, greeting: Greeting::Awaited, port })
     }
 
     pub async fn accept(connection: &Connection) -> Result<Self, Failure> {
-        let (send, mut receive) = connection.accept_bi().await?;
-        // The byte has arrived, unless the dialler has reset the stream; the next read reports that again.
-        let _ = receive.read_exact(&mut [0]).await;
-        Ok(Self { send, receive })
+        loop {
+            let (send, mut receive) = connection.accept_bi().await?;
+            let port = match read(&mut receive).await {
+                Ok([OPEN]) => None,
+                Ok([OPEN_PORT]) if let Ok(port) = read(&mut receive).await => Some(u16::from_be_bytes(port)),
+                // The dialler has given up.
+                _ => continue,
+            };
+            return Ok(Self {
+                send,
+                receive,
+                has_frames: tls::has_frames(connection),
+                greeting: Greeting::ToSend,
+                port,
+            });
+        }
     }
 
-    /// Reports to the dialler that the listener's target is unreachable.
+    /// Waits until the listener has reached its target.
+    pub async fn accepted(mut self) -> Result<Self, Failure> {
+        if self.has_frames {
+            read::<1>(&mut self.receive).await?;
+        }
+        Ok(Self { greeting: Greeting::Done, ..self })
+    }
+
+    /// Reports [`Failure::TargetUnreachable`] to the dialler.
     pub fn refuse(mut self) {
         self.abort(TARGET_UNREACHABLE);
+    }
+
+    /// Reports [`NotForwarded::UnknownPort`] to the dialler.
+    pub fn refuse_port(mut self) {
+        self.abort(UNKNOWN_PORT);
     }
 
     fn abort(&mut self, code: u32) {
@@ -43,41 +119,136 @@ impl Stream {
         let _ = self.receive.stop(code.into());
     }
 
-    /// Copies in both directions until both have ended. `output` is shut down and dropped when its direction ends. With
-    /// `ends_with_output`, the rest of `input` is not awaited then.
+    /// Copies in both directions, and succeeds when both ends have written everything. `output` is shut down and dropped when its
+    /// direction ends. With `ends_with_output`, `input` ends then, too.
     pub async fn carry(
         mut self,
-        mut input: impl AsyncRead + Unpin,
+        input: impl AsyncRead + Unpin,
         mut output: impl AsyncWrite + Unpin,
         ends_with_output: bool,
     ) -> Result<(), Failure> {
-        let Self { send, receive } = &mut self;
+        let Self { ref mut send, ref mut receive, has_frames, greeting, .. } = self;
+        let (state, mut seen) = watch::channel(Output::Open);
         let outward = async {
-            let mut buffer = vec![0; BUFFER_LEN];
-            while let length @ 1.. = input.read(&mut buffer).await? {
-                send.write_all(&buffer[..length]).await.map_err(write_failure)?;
+            if has_frames && greeting == Greeting::ToSend {
+                send.write_all(&[OPEN]).await.map_err(write_failure)?;
+            }
+            send_data(send, input, has_frames, ends_with_output.then_some(&mut seen)).await?;
+            if *seen.borrow() == Output::Reset {
+                return Err(Failure::Closed);
+            }
+            if has_frames {
+                send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
+                written(Some(&mut seen)).await;
+                send.write_all(&[0; LENGTH_LEN]).await.map_err(write_failure)?;
             }
             finish(send).await
         };
-        let inward = async move {
-            let mut buffer = vec![0; BUFFER_LEN];
-            while let Some(length) = receive.read(&mut buffer).await.map_err(read_failure)? {
-                output.write_all(&buffer[..length]).await?;
-                output.flush().await?;
+        let inward = async {
+            if has_frames && greeting == Greeting::Awaited {
+                read::<1>(receive).await?;
             }
-            Ok::<_, Failure>(output.shutdown().await?)
-        };
-        let result = if ends_with_output {
-            tokio::select! {
-                result = inward => result,
-                Err(failure) = outward => Err(failure),
+            let received = receive_data(receive, &mut output, has_frames).await;
+            if matches!(&received, Err(Failure::Io(error)) if error.kind() == ErrorKind::ConnectionReset) {
+                state.send_replace(Output::Reset);
             }
-        } else {
-            tokio::try_join!(outward, inward).map(drop)
+            received?;
+            drop(output);
+            state.send_replace(Output::Written);
+            if has_frames {
+                read::<LENGTH_LEN>(receive).await?;
+            }
+            Ok(())
         };
-        // Otherwise the other end would take the part that it has for the whole.
-        result.inspect_err(|_| self.abort(ABORTED))?;
-        if ends_with_output { finish(&mut self.send).await } else { Ok(()) }
+
+        let result = both(outward, inward).await;
+        if result.is_err() && !has_frames {
+            self.abort(ABORTED);
+        }
+        result
+    }
+}
+
+/// Waits for both directions. If one fails at its receiver, that end's last data may still come by the other one.
+async fn both(
+    outward: impl Future<Output = Result<(), Failure>>,
+    inward: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let (mut outward, mut inward) = (pin!(outward), pin!(inward));
+    tokio::select! {
+        sent = &mut outward => match sent {
+            Ok(()) => inward.await,
+            Err(Failure::Io(_)) => sent,
+            Err(_) => sent.and(timeout(LAST_DATA, inward).await.unwrap_or(Ok(()))),
+        },
+        received = &mut inward => match received {
+            Ok(()) => outward.await,
+            Err(Failure::Io(_)) => received.and(timeout(LAST_DATA, outward).await.unwrap_or(Ok(()))),
+            Err(_) => received,
+        },
+    }
+}
+
+async fn written(output: Option<&mut watch::Receiver<Output>>) {
+    match output {
+        Some(output) => drop(output.wait_for(|state| *state == Output::Written).await),
+        None => std::future::pending().await,
+    }
+}
+
+async fn send_data(
+    send: &mut SendStream,
+    mut input: impl AsyncRead + Unpin,
+    has_frames: bool,
+    mut ends_with: Option<&mut watch::Receiver<Output>>,
+) -> Result<(), Failure> {
+    let mut frame = Vec::with_capacity(BUFFER_LEN);
+    loop {
+        frame.resize(LENGTH_LEN, 0);
+        let length = tokio::select! {
+            length = input.read_buf(&mut frame) => length?,
+            () = written(ends_with.as_deref_mut()) => 0,
+        };
+        if length == 0 {
+            return Ok(());
+        }
+        frame[..LENGTH_LEN].copy_from_slice(&(length as u32).to_be_bytes());
+        send.write_all(&frame[if has_frames { 0 } else { LENGTH_LEN }..]).await.map_err(write_failure)?;
+    }
+}
+
+async fn receive_data(
+    receive: &mut RecvStream,
+    output: &mut (impl AsyncWrite + Unpin),
+    has_frames: bool,
+) -> Result<(), Failure> {
+    let mut buffer = vec![0; BUFFER_LEN];
+    let mut rest = 0;
+    loop {
+        if rest == 0 {
+            rest = if has_frames { u32::from_be_bytes(read(receive).await?) as usize } else { usize::MAX };
+        }
+        if rest == 0 {
+            break;
+        }
+        let length = match receive.read(&mut buffer[..rest.min(BUFFER_LEN)]).await.map_err(read_failure)? {
+            Some(length) => length,
+            None if has_frames => return Err(Failure::Closed),
+            None => break,
+        };
+        rest -= length;
+        output.write_all(&buffer[..length]).await?;
+        output.flush().await?;
+    }
+    Ok(output.shutdown().await?)
+}
+
+async fn read<const N: usize>(receive: &mut RecvStream) -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    match receive.read_exact(&mut bytes).await {
+        Ok(()) => Ok(bytes),
+        Err(ReadExactError::FinishedEarly(_)) => Err(Failure::Closed),
+        Err(ReadExactError::ReadError(error)) => Err(read_failure(error)),
     }
 }
 
@@ -96,7 +267,11 @@ async fn finish(send: &mut SendStream) -> Result<(), Failure> {
 }
 
 fn failure_of(code: quinn::VarInt) -> Failure {
-    if code == TARGET_UNREACHABLE.into() { Failure::TargetUnreachable } else { Failure::Closed }
+    match u32::try_from(code.into_inner()) {
+        Ok(TARGET_UNREACHABLE) => Failure::TargetUnreachable,
+        Ok(UNKNOWN_PORT) => NotForwarded::UnknownPort.into(),
+        _ => Failure::Closed,
+    }
 }
 
 fn read_failure(error: ReadError) -> Failure {

@@ -16,7 +16,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
 use crate::Name;
 
-const ALPN: &[u8] = b"dmux-i3/1";
+/// The versions of streams: with frames, and those of release 4118787.
+const ALPN: [&[u8]; 2] = [b"dmux-i3/2", b"dmux-i3/1"];
 /// The DER structures around an Ed25519 private key and public key (RFC 8410).
 const PRIVATE_KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
@@ -36,7 +37,7 @@ pub fn server(key: &SigningKey) -> io::Result<QuicServerConfig> {
         .map_err(io::Error::other)?
         .with_client_cert_verifier(Arc::new(Verifier(Expected(None))))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified(key)?)));
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = ALPN.map(Vec::from).into();
     config.send_tls13_tickets = 0;
     config.try_into().map_err(io::Error::other)
 }
@@ -50,9 +51,15 @@ pub fn client(key: &SigningKey, listener: Name) -> io::Result<QuicClientConfig> 
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier(Expected(Some(listener)))))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified(key)?)));
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = ALPN.map(Vec::from).into();
     config.resumption = Resumption::disabled();
     config.try_into().map_err(io::Error::other)
+}
+
+pub fn has_frames(connection: &quinn::Connection) -> bool {
+    let data =
+        connection.handshake_data().and_then(|data| data.downcast::<quinn::crypto::rustls::HandshakeData>().ok());
+    data.is_some_and(|data| data.protocol.as_deref() == Some(ALPN[0]))
 }
 
 /// The name of the other end's key.

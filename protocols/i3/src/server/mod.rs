@@ -104,6 +104,10 @@ pub struct Server {
     output: Messages,
 }
 
+// The trait objects of `snow` would take these promised traits away.
+impl std::panic::UnwindSafe for Server {}
+impl std::panic::RefUnwindSafe for Server {}
+
 impl Server {
     /// `key` is that of the server's certificate. `seed` must be secret, and new at each start.
     pub fn new(address: Ipv4Addr, key: SigningKey, host_rate: u64, seed: [u8; 32]) -> Self {
@@ -324,7 +328,12 @@ impl Host {
 impl daemon::Router for Server {
     const PROTOCOL: u16 = crate::PROTOCOL;
     const PORT: u16 = 51703;
+    const OWN_PORT: u16 = 51709;
     type Status = Status;
+
+    fn unreachable(&self) -> (Vec<Ipv4Addr>, bool) {
+        (self.mesh.unreachable(), true)
+    }
 
     fn set_key(&mut self, key: SigningKey) {
         self.mesh.key = key;

@@ -156,3 +156,21 @@ async fn both_ends_succeed_when_a_dialler_on_a_terminal_has_received_everything(
     tokio::try_join!(sending, receiving).unwrap();
     assert_eq!(notes, b"notes");
 }
+
+#[tokio::test(start_paused = true)]
+async fn full_windows_in_both_directions_resume_within_two_seconds_of_an_outage() {
+    let network = Network::start(2).await;
+    listen(&network, key(LISTENER)).await;
+    let connection = dial(&network, FRIEND, None).await.unwrap();
+    let (mut input, mut output) = tokio::io::split(open(&connection).await.unwrap());
+    tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(7), &mut output).await });
+
+    let mut buffer = vec![0; 100_000];
+    for (host, seconds) in [(FRIEND, 30), (LISTENER, 45), (FRIEND, 90), (LISTENER, 115)] {
+        input.read_exact(&mut buffer).await.unwrap();
+        let place = network.state.lock().places.remove(&host).unwrap();
+        timeout(seconds * SECOND, tokio::io::copy(&mut input, &mut tokio::io::sink())).await.unwrap_err();
+        network.state.lock().places.insert(host, place);
+        timeout(2 * SECOND, input.read_exact(&mut buffer[..5000])).await.unwrap().unwrap();
+    }
+}

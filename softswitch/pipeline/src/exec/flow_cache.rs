@@ -54,6 +54,8 @@ pub enum FlowCaching {
     On,
     /// For tests: the path of each packet is compiled before the packet runs, which takes milliseconds.
     Forced,
+    /// For tests: each packet that can take the kernel path does so, by a system call. Needs root.
+    Kernel,
 }
 
 /// The ways of a set: tag and record of a flow; 0 if free.

@@ -14,6 +14,7 @@ mod digest;
 pub(crate) mod flow_cache;
 mod flow_hash;
 pub(crate) mod interpreter;
+pub mod kernel;
 mod lookups;
 mod matched;
 mod prefetch;
@@ -73,6 +74,7 @@ pub struct Worker {
     cache: FlowCache,
     caching: FlowCaching,
     sampler: Sampler,
+    forced: Option<Box<kernel::forced::Forced>>,
     trains: Box<Trains>,
     /// The slots to clear before each packet. Machine code clears the others if it needs them.
     cleared: Range<usize>,
@@ -153,6 +155,7 @@ impl Worker {
             cache: FlowCache::new(program.steps.record_words),
             caching: FlowCaching::On,
             sampler: Sampler::new(&program, tier.code(), FlowCaching::On),
+            forced: None,
             trains: Trains::new(),
             cleared: cleared_slots(&program, &tier),
             tallies: dp.tallies.for_worker(),
@@ -184,6 +187,7 @@ impl Worker {
     #[must_use]
     pub fn with_flow_cache(mut self, caching: FlowCaching) -> Self {
         self.cache = FlowCache::new(if caching == FlowCaching::Off { 0 } else { self.program.steps.record_words });
+        self.forced = if caching == FlowCaching::Kernel { kernel::forced::Forced::new() } else { None };
         self.caching = caching;
         self.sampler = Sampler::new(&self.program, self.tier.code(), caching);
         self

@@ -26,6 +26,12 @@ pub(super) struct WorkerParts<'a> {
 impl Batch<'_, '_> {
     /// Runs a received frame: on a hot path if it takes one, else in the general code.
     pub(super) fn run_received(&mut self, frame: &[u8], port: u16, now_us: u64) -> RunResult {
+        if self.worker.forced.is_some()
+            && let Some(result) = self.run_in_kernel(frame, port, now_us)
+        {
+            return result;
+        }
+
         let w = &mut *self.worker;
         let flags = self.flags;
         let record = w.cache.begin(frame);

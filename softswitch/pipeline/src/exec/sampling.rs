@@ -35,7 +35,7 @@ impl Sampler {
     pub(super) fn new(p: &Program, native: Option<&MachineCode>, caching: FlowCaching) -> Self {
         // Hot paths assume that no field has to be cleared.
         let is_possible = native.is_some_and(|native| native.lazy_slots == p.field_slots);
-        let caching = if is_possible { caching } else { FlowCaching::Off };
+        let caching = if is_possible && caching != FlowCaching::Kernel { caching } else { FlowCaching::Off };
         Self {
             caching,
             code: None,

@@ -1,7 +1,7 @@
 //! Translation of arithmetic, moves and branches.
 
 use super::super::layout::Slot;
-use super::super::ops::{Cc, Op, WideOp};
+use super::super::ops::{Cc, Op, WideOp, WideShift};
 use super::flow::Gen;
 use cranelift_codegen::ir::condcodes::IntCC;
 use cranelift_codegen::ir::{InstBuilder, Value, types};
@@ -64,6 +64,14 @@ impl Gen<'_, '_> {
                 };
                 (each(x.0, y.0), each(x.1, y.1))
             }),
+            // Programs join and split IPv6 addresses by their halves.
+            Op::WShift { op: op @ (WideShift::Shl | WideShift::Shr), d, a, b, w }
+                if self.constant_in(b) == Some(64) =>
+            {
+                self.wide(d, w, |g| {
+                    if matches!(op, WideShift::Shl) { (g.number(0), g.get(a)) } else { (g.get(a + 1), g.number(0)) }
+                })
+            }
             Op::WSet { d, a, b, cc: cc @ (Cc::Eq | Cc::Ne) } => {
                 let (x, y) = ((self.get(a), self.get(a + 1)), (self.get(b), self.get(b + 1)));
                 let (low, high) = (self.b.ins().bxor(x.0, y.0), self.b.ins().bxor(x.1, y.1));

@@ -27,7 +27,7 @@ impl Gen<'_, '_> {
         }
         let fast = calc.fast().filter(|_| !calc.payload && !c.target.wide() && !c.target.signed)?;
         if self.tree.is_some() {
-            return self.hot_checksum(fast, c.target, verify);
+            return self.hot_checksum(&calc.inputs, c.target, verify);
         }
         let (slow, done) = (self.cold(), self.b.create_block());
         // Read before any branch, because a value that is used after both branches must be computed before them.
@@ -61,8 +61,13 @@ impl Gen<'_, '_> {
         Some(true)
     }
 
-    /// Translates a checksum on a hot path, unless one of its headers may be invalid. A wrong one leaves the path.
-    fn hot_checksum(&mut self, fast: &InternetChecksum, target: Field, verify: bool) -> Option<bool> {
+    /// Translates a checksum on a hot path, if the path decides which headers are valid. A wrong one leaves the path.
+    fn hot_checksum(&mut self, inputs: &[Input], target: Field, verify: bool) -> Option<bool> {
+        let is_included = |input: &Input| match input {
+            Input::Field(Field { valid: Some(valid), .. }) => self.constant_in(*valid) != Some(0),
+            _ => true,
+        };
+        let fast = &InternetChecksum::new(&Vec::from_iter(inputs.iter().copied().filter(is_included)))?;
         if fast.valid().iter().any(|valid| self.constant_in(*valid) != Some(1)) {
             return None;
         }

@@ -62,10 +62,15 @@ impl Dataplane {
         }
     }
 
+    #[inline]
+    pub(crate) fn entry_counter(&self, t: usize, cell: u32) -> Option<&super::Counter> {
+        self.shared[t].counters.get(cell).first()
+    }
+
     /// The address of the direct counter with this cell, valid as long as the data plane; 0 if there is none.
     #[inline]
     pub(crate) fn counter_address(&self, t: usize, cell: u32) -> usize {
-        self.shared[t].counters.get(cell).first().map_or(0, |c| std::ptr::from_ref(c).expose_provenance())
+        self.entry_counter(t, cell).map_or(0, |c| std::ptr::from_ref(c).expose_provenance())
     }
 }
 

@@ -238,11 +238,11 @@ pub struct Dataplane {
     profiles: Vec<MemberRecords>,
     pub(crate) counters: Vec<Box<[Counter]>>,
     pub(crate) meters: Vec<(MeterUnit, Box<[Meter]>)>,
-    pub(crate) registers: Vec<Register>,
+    pub(crate) registers: Vec<Arc<Register>>,
     /// The address of each register's first cell, for machine code.
     pub(crate) register_cells: Box<[usize]>,
     /// Held during a read-modify-write of a register.
-    turn: Mutex<()>,
+    turn: Arc<Mutex<()>>,
     pub(crate) value_sets: Vec<ValueSet>,
     /// Run-time state by the index of the calculation.
     pub(crate) hash_states: Vec<State>,
@@ -271,7 +271,7 @@ impl Dataplane {
             fresh_cells: 1,
         };
         let cells = |n: usize| -> Box<[Counter]> { (0..n).map(|_| Counter::default()).collect() };
-        let registers: Vec<Register> = program.registers.iter().map(|r| Register::new(r.size, r.width)).collect();
+        let registers: Vec<_> = program.registers.iter().map(|r| Arc::new(Register::new(r.size, r.width))).collect();
         let dp = Self {
             sides: [side(0), side(1)],
             active: AtomicUsize::new(0),
@@ -285,8 +285,8 @@ impl Dataplane {
             profiles: (0..program.profiles.len()).map(|p| MemberRecords::new(&program, ProfileIx(p))).collect(),
             counters: program.counters.iter().map(|c| cells(c.size)).collect(),
             meters: program.meters.iter().map(|m| (m.unit, (0..m.size).map(|_| Meter::default()).collect())).collect(),
-            turn: Mutex::new(()),
-            register_cells: registers.iter().map(Register::address).collect(),
+            turn: Arc::default(),
+            register_cells: registers.iter().map(|register| register.address()).collect(),
             registers,
             hash_states: program.calcs.iter().map(|c| State::new(c.algo)).collect(),
             value_sets: program.value_sets.iter().map(|_| ValueSet::default()).collect(),
@@ -356,6 +356,17 @@ impl Dataplane {
                 return side;
             }
             std::hint::spin_loop();
+        }
+    }
+
+    /// Takes the very cells of `old` for each register of the same name, size and width.
+    pub(crate) fn share_registers(&mut self, old: &Self) {
+        self.turn = old.turn.clone();
+        for (index, info) in self.program.registers.iter().enumerate() {
+            if let Some(same) = old.program.registers.iter().position(|before| before == info) {
+                self.registers[index] = old.registers[same].clone();
+                self.register_cells[index] = old.registers[same].address();
+            }
         }
     }
 

@@ -308,7 +308,10 @@ impl Dataplane {
     }
 
     fn register_array(&self, register: usize) -> Result<&Register, TableError> {
-        self.registers.get(register).ok_or(TableError::NoSuchObject { kind: "register", index: register })
+        self.registers
+            .get(register)
+            .map(AsRef::as_ref)
+            .ok_or(TableError::NoSuchObject { kind: "register", index: register })
     }
 
     fn no_cell(&self, register: usize, index: usize) -> TableError {

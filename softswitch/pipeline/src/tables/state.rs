@@ -2,6 +2,7 @@
 
 use super::super::entry::{ColourCounts, CounterValue, MeterConfig};
 use super::super::info::MeterUnit;
+use dmux_kernel::bpf::shared::Words;
 use num_bigint::BigUint;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -207,17 +208,13 @@ impl Meter {
 #[derive(Debug)]
 pub(crate) struct Register {
     width: u32,
-    cells: Box<[AtomicU64]>,
+    cells: Words,
     lock: Mutex<()>,
 }
 
 impl Register {
     pub(crate) fn new(size: usize, width: u32) -> Self {
-        // Zeroed by the kernel: unused cells take no memory.
-        let cells = Box::into_raw(vec![0_u64; size * width.div_ceil(64) as usize].into_boxed_slice());
-        // SAFETY: an AtomicU64 has the size and the bit validity of a u64, and u64 has alignment 8 on all supported
-        // targets.
-        let cells = unsafe { Box::from_raw(cells as *mut [AtomicU64]) };
+        let cells = Words::new(size * width.div_ceil(64) as usize);
         Self { width, cells, lock: Mutex::new(()) }
     }
 
@@ -235,6 +232,11 @@ impl Register {
     /// The address of the first cell. It stays valid if the register is moved.
     pub(crate) fn address(&self) -> usize {
         self.cells.as_ptr().expose_provenance()
+    }
+
+    /// The cells as a map for eBPF. The caller has locked the registers.
+    pub(crate) fn share(&self) -> std::io::Result<std::os::fd::RawFd> {
+        self.cells.share(1)
     }
 
     /// Sets all cells to 0.

@@ -8,7 +8,7 @@ use super::encode::{check_action, encode};
 use super::profiles::ProfileChange;
 use super::read::check_rates;
 use super::record::FullKey;
-use super::{Dataplane, Meter, NO_ENTRY, Register, Side, Writer, words_of};
+use super::{Dataplane, Meter, NO_ENTRY, Side, Writer, words_of};
 use crate::LOG_TARGET;
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
@@ -133,7 +133,7 @@ impl Dataplane {
         }
         self.counters.iter().flatten().for_each(|c| c.write(CounterValue::default()));
         self.meters.iter().flat_map(|(_, m)| m).for_each(Meter::reset);
-        self.registers.iter().for_each(Register::clear);
+        self.registers.iter().for_each(|register| register.clear());
         self.value_sets.iter().for_each(super::ValueSet::clear);
     }
 

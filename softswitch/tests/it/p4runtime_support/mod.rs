@@ -119,7 +119,11 @@ pub struct Rig {
 
 impl Rig {
     pub async fn start() -> Self {
-        let switch = Arc::new(Switch::builder(DEVICE, CPU_PORT).compile_at_load().start().unwrap());
+        Self::of(Switch::builder(DEVICE, CPU_PORT).compile_at_load()).await
+    }
+
+    pub async fn of(builder: dmux_softswitch::SwitchBuilder) -> Self {
+        let switch = Arc::new(builder.start().unwrap());
         let port1 = switch.add_memory_port(1, &LinkConfig::default()).unwrap();
         let port2 = switch.add_memory_port(2, &LinkConfig::default()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

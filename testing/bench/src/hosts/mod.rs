@@ -16,6 +16,7 @@ use dmux_lab::namespace::{self, Privileges};
 use serde::{Deserialize, Serialize};
 
 use crate::Options;
+use crate::process::{machine_cpu_time, version_on_path};
 use crate::table::{Better, Cell, Row, Section};
 use tun_baseline::CAPTURED;
 use world::{DIRECT, ENCRYPTED, TUNNELLED, WIREGUARD, World};
@@ -135,19 +136,8 @@ fn echo(mut stream: TcpStream) -> Result<Duration> {
     Ok(times[ROUND_TRIPS / 2])
 }
 
-/// CPU time that the whole machine has used since its start.
-fn machine_cpu_time() -> Result<Duration> {
-    let stat = std::fs::read_to_string("/proc/stat")?;
-    let ticks: Vec<u64> =
-        stat.lines().next().unwrap_or("").split_whitespace().skip(1).filter_map(|n| n.parse().ok()).collect();
-    // user, nice, system, idle, waiting, interrupts, soft interrupts
-    let [user, nice, system, _, _, hard, soft, ..] = ticks[..] else { bail!("/proc/stat is not as expected") };
-    let per_second = rustix::param::clock_ticks_per_second();
-    Ok(Duration::from_millis((user + nice + system + hard + soft) * 1000 / per_second))
-}
-
 fn section(measured: Measured) -> Section {
-    let mut section = Section::new("two hosts over dmux", "wireguard-go, without a gateway");
+    let mut section = Section::new("two hosts over dmux", version_on_path("wireguard-go"));
     for (mbit, ways) in LINKS.into_iter().zip(measured.links) {
         let link = mbit.map_or_else(|| "unshaped".to_owned(), |mbit| format!("{mbit} Mbit/s"));
         let [cable, captured, dmux, encrypted, wireguard] = ways;

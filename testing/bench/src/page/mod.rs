@@ -70,14 +70,23 @@ impl Run {
         section.rows.iter().find(|row| row.what.starts_with(line.what))
     }
 
+    /// 1 if the ranges of both sides overlap, because the run then shows no difference.
     fn ratio(&self, line: &Line) -> Option<f64> {
-        self.row(line)?.ratio().filter(|ratio| *ratio > 0.0)
+        let row = self.row(line)?;
+        match (&row.ours, &row.peer) {
+            (Cell::Samples(ours), Cell::Samples(theirs))
+                if ours.first() <= theirs.last() && theirs.first() <= ours.last() =>
+            {
+                Some(1.0)
+            }
+            _ => row.ratio().filter(|ratio| *ratio > 0.0),
+        }
     }
 
     fn table(&self, lines: &[Line]) -> String {
         let has_peers = lines.iter().any(|line| !line.peer.is_empty());
         let mut text = match has_peers {
-            true => "| measured | dmux | peer | dmux is |\n| --- | ---: | ---: | ---: |\n".to_owned(),
+            true => "| measured | dmux | beside | dmux is |\n| --- | ---: | ---: | ---: |\n".to_owned(),
             false => "| measured | dmux |\n| --- | ---: |\n".to_owned(),
         };
         for line in lines {
@@ -103,7 +112,7 @@ impl Run {
         peers.retain(|peer| peer.contains(|c: char| c.is_ascii_digit()));
         peers.sort_unstable();
         peers.dedup();
-        let run = format!("This run: {}.\nPeers: {}.\n", self.conditions.join(",\n"), peers.join(";\n"));
+        let run = format!("This run: {}.\nVersions: {}.\n", self.conditions.join(",\n"), peers.join(";\n"));
         let mut page = replace_part(page, "run", &run)?;
         for table in lines().chunk_by(|a, b| a.table == b.table) {
             page = replace_part(&page, table[0].table, &self.table(table))?;
@@ -179,6 +188,20 @@ mod tests {
             assert_eq!(
                 lines().iter().filter(|other| (other.section, other.what) == (line.section, line.what)).count(),
                 1
+            );
+        }
+    }
+
+    #[test]
+    fn overlapping_ranges_are_equal() {
+        let line = lines().remove(0);
+        for (theirs, expected) in [([3.0, 9.0], "equal"), ([0.1, 1.0], "equal"), ([3.5, 4.5], "2.0 × worse")] {
+            let mut section = Section::new(line.section, "");
+            let ours = Row::alone(line.what, "1/s", Better::Higher, Cell::samples(vec![1.0, 3.0]));
+            section.rows.push(Row { peer: Cell::samples(theirs.into()), ..ours });
+            assert_eq!(
+                verdict(Run { conditions: Vec::new(), sections: vec![section] }.ratio(&line).unwrap()),
+                expected
             );
         }
     }

@@ -81,7 +81,7 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
         bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
     }
     let Measured { rows, notes } = serde_json::from_slice(&output.stdout).context("the child's answer")?;
-    let mut section = Section::new(TITLE, "nftables DNAT and SNAT");
+    let mut section = Section::new(TITLE, ["nft", "haproxy"].map(crate::process::version_on_path).join(", "));
     (section.rows, section.notes) = (rows, notes);
     Ok(section)
 }
@@ -93,8 +93,9 @@ pub fn run(pipeline: &Path, dir: &Path, minutes: f64, quick: bool) -> Result<()>
     let mut network = Network::start(pipeline, &dir)?;
     let plan = Plan { quick, minutes };
     let mut measured = Measured { rows: Vec::new(), notes: notes(plan) };
-    let jobs: [(&str, Job); 5] = [
+    let jobs: [(&str, Job); 6] = [
         ("short connections", web::connections),
+        ("requests in turn", web::round_trips),
         ("downloads", web::downloads),
         ("one TCP stream", web::stream),
         ("short connections, server at another gateway", web::remote_connections),
@@ -155,9 +156,11 @@ fn summarise<const N: usize>(name: &str, quantities: [Quantity; N], results: &[(
         let (what, ours) = (format!("{name}: {what}"), cell(Via::Group, &figure));
         let relative_to = format!("{what}, relative to the server itself");
         measured.rows.push(Row { what, unit: unit.to_owned(), better, ours, peer });
-        if index == 0 && samples(Via::Forwarders).is_some() {
-            let row = Row::alone(format!("no program, {name}"), unit, better, cell(Via::Group, &figure));
-            measured.rows.push(Row { peer: cell(Via::Forwarders, &figure), ..row });
+        for (via, other) in [(Via::Forwarders, "no program"), (Via::Haproxy, "HAProxy")] {
+            if index == 0 && samples(via).is_some() {
+                let row = Row::alone(format!("{other}, {name}"), unit, better, cell(Via::Group, &figure));
+                measured.rows.push(Row { peer: cell(via, &figure), ..row });
+            }
         }
         if let (0, Some(Ok(direct))) = (index, samples(Via::Direct)) {
             let relative = |n: usize, figures: &[f64; N]| direct.get(n).map_or(f64::NAN, |own| figures[0] / own[0]);

@@ -39,6 +39,8 @@ pub enum Via {
     Kernel,
     /// A forwarder without a program in the place of each switch.
     Forwarders,
+    /// HAProxy in TCP mode, on the machine of nftables. It has only the near server.
+    Haproxy,
     /// A cable.
     Direct,
 }
@@ -82,11 +84,15 @@ impl Server {
         match via {
             Via::Group => Ipv4Addr::new(198, 51, 100, 20 + self.host().port),
             Via::Kernel => Ipv4Addr::new(198, 18, 0, self.host().port),
+            Via::Haproxy => Ipv4Addr::new(10, 0, CLIENT.port, 1),
             Via::Forwarders => Ipv4Addr::new(10, 1, self.host().port, 2),
             Via::Direct => Ipv4Addr::new(10, 0, 4, self.host().port),
         }
     }
 }
+
+/// HAProxy's own address, because the server would confuse its connections with earlier ones of nftables.
+const PROXY_SOURCE: Ipv4Addr = Ipv4Addr::new(10, 0, NEAR.port, 3);
 
 /// The machines and processes. All end when this is dropped.
 pub struct Network {
@@ -147,7 +153,7 @@ impl Network {
     pub fn client_address(via: Via, number: u8) -> Ipv4Addr {
         let first = match via {
             Via::Group => CLIENT.address,
-            Via::Kernel => Ipv4Addr::new(10, 0, CLIENT.port, 32),
+            Via::Kernel | Via::Haproxy => Ipv4Addr::new(10, 0, CLIENT.port, 32),
             Via::Forwarders => Ipv4Addr::new(10, 1, NEAR.port, 32),
             Via::Direct => Ipv4Addr::new(10, 0, 4, 32),
         };
@@ -158,6 +164,7 @@ impl Network {
     pub fn check(&mut self, via: Via) -> Result<()> {
         match &self.no_nftables {
             Some(why) if via == Via::Kernel => bail!("{why}"),
+            _ if via == Via::Haproxy && on_path("haproxy").is_none() => bail!("no `haproxy` on PATH"),
             _ => Ok(self.processes.check()?),
         }
     }
@@ -187,6 +194,41 @@ impl Network {
         let member = ["member", "--group", &group, "--server", &served, "--credentials", &credentials];
         self.processes.add(self.testbed.on(self.machine(server)).start(&format!("member-{name}"), &member)?);
         Ok(until(PATIENCE, &format!("group {group} answers"), || answers(self).then_some(()))?)
+    }
+
+    /// Starts HAProxy for a port of the near server, if it is installed. It splices, which saves both copies.
+    pub fn proxy(&mut self, port: u16) -> Result<()> {
+        if on_path("haproxy").is_none() {
+            return Ok(());
+        }
+
+        // Ports in TIME_WAIT would otherwise limit its connections.
+        for (name, value) in [("tcp_tw_reuse", "1"), ("ip_local_port_range", "6000 65535")] {
+            self.kernel.run(move || fs::write(format!("/proc/sys/net/ipv4/{name}"), value))??;
+        }
+
+        let name = format!("haproxy-{port}");
+        let file = self.testbed.path(&name);
+        self.kernel.ip(&format!("address replace {PROXY_SOURCE}/24 dev {}", NEAR.name))?;
+        let server = format!("server near 10.0.{}.2:{port} source {PROXY_SOURCE}", NEAR.port);
+        let lines = [
+            "global",
+            "maxconn 1000",
+            "tune.pipesize 1048576",
+            "listen service",
+            "mode tcp",
+            "option splice-response",
+            "option tcp-smart-connect",
+            &format!("bind :{port}"),
+            &server,
+        ];
+        fs::write(&file, lines.join("\n") + "\n")?;
+        self.processes.add(Process::spawn(
+            &self.testbed.logs,
+            &name,
+            self.kernel.command("haproxy").args(["-db", "-f", &file]),
+        )?);
+        Ok(())
     }
 
     fn hosts(&self) -> [(&NetNamespace, Host); 3] {
@@ -228,7 +270,7 @@ impl Network {
     fn add_client_addresses(&self, via: Via) -> Result<()> {
         let (device, length) = match via {
             Via::Group => ("wan", 32),
-            Via::Kernel => ("kernel", 24),
+            Via::Kernel | Via::Haproxy => ("kernel", 24),
             Via::Forwarders => (NEAR.name, 24),
             Via::Direct => ("direct", 24),
         };
@@ -249,7 +291,7 @@ impl Network {
         for server in [Server::Near, Server::Far] {
             rules += &format!("  ip daddr {} dnat to 10.0.{}.2\n", server.address(Via::Kernel), server.host().port);
         }
-        rules += " }\n chain from { type nat hook postrouting priority 100; oifname != \"client\" masquerade; }\n}\n";
+        rules += " }\n chain from { type nat hook postrouting priority 100; ct status dnat masquerade; }\n}\n";
         let file = self.testbed.path("nftables.conf");
         fs::write(&file, rules)?;
         run(self.kernel.command("nft").args(["-f", &file]))?;

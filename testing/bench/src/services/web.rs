@@ -30,6 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Short connections to a server at the client's gateway.
 pub fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
+    network.proxy(PORT)?;
     start(network, Server::Near)?;
     let quantities: [Quantity; 4] = [
         ("requests", "1/s", Better::Higher),
@@ -37,7 +38,7 @@ pub fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
         ("p99", "ms", Better::Lower),
         ("CPU time of the switch", "µs/request", Better::Lower),
     ];
-    let paths = [Via::Group, Via::Kernel, Via::Direct];
+    let paths = [Via::Group, Via::Kernel, Via::Haproxy, Via::Direct];
     Ok(compare(network, "short connections", &paths, plan.repetitions(TURNS), quantities, |network, via| {
         request_repeatedly(network, Server::Near, via, plan.turn_seconds())
     }))
@@ -68,7 +69,8 @@ pub fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
     ensure_installed(&PROGRAMS)?;
     let quantities: [Quantity; 3] =
         [("time", "ms", Better::Lower), ("failed", "", Better::Lower), ("CPU time of the switch", "ms", Better::Lower)];
-    let (name, paths) = ("100 parallel downloads of 1 MB", [Via::Group, Via::Kernel, Via::Forwarders, Via::Direct]);
+    let (name, paths) =
+        ("100 parallel downloads of 1 MB", [Via::Group, Via::Kernel, Via::Haproxy, Via::Forwarders, Via::Direct]);
     Ok(compare(network, name, &paths, plan.repetitions(15), quantities, |network, via| {
         let before = network.switch_time()?;
         let count = PARALLEL_DOWNLOADS;
@@ -78,8 +80,26 @@ pub fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
     }))
 }
 
+/// Requests in turn on one connection to the server of [`connections`].
+pub fn round_trips(network: &mut Network, plan: Plan) -> Result<Measured> {
+    ensure_installed(&PROGRAMS)?;
+    let paths = [Via::Group, Via::Kernel, Via::Haproxy];
+    Ok(compare(
+        network,
+        "requests in turn",
+        &paths,
+        plan.repetitions(15),
+        [("rate", "1/s", Better::Higher)],
+        |network, via| {
+            let report = benchmark(network, &["-k", "-c", "1", "-n", "5000"], Server::Near, via, "/")?;
+            Ok([figure(&report, "Requests per second:")?])
+        },
+    ))
+}
+
 /// One connection, on which the server sends from memory.
 pub fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
+    network.proxy(STREAM_PORT)?;
     let listener = network.machine(Server::Near).run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)))??;
     std::thread::spawn(move || {
         for mut connection in listener.incoming().flatten() {
@@ -102,7 +122,7 @@ pub fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
     Ok(compare(
         network,
         "one TCP stream",
-        &[Via::Group, Via::Kernel, Via::Forwarders],
+        &[Via::Group, Via::Kernel, Via::Haproxy, Via::Forwarders],
         plan.repetitions(TURNS),
         quantities,
         |network, via| {

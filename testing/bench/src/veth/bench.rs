@@ -12,7 +12,7 @@ use crate::churn::{self, WriteLoad};
 use crate::gateway::{Exchange, PORTS};
 use crate::generator::{Generator, Rate, Sink};
 use crate::netns;
-use crate::process::cpu_time;
+use crate::process::machine_cpu_time;
 use crate::search::{SearchResult, Trial, TrialRequest, search};
 use crate::switches::Switch;
 use crate::table::number;
@@ -123,11 +123,12 @@ impl<S: Forwarder + ?Sized> Bench<S> {
     }
 
     pub(super) fn trial(&mut self, frames: &[Vec<u8>], rate: Rate, length: Duration) -> Result<Trial> {
-        let (before, cpu_before) = (netns::received(&self.cables.sink)?, cpu_time(self.switch.process().pid())?);
+        let before = netns::received(&self.cables.sink)?;
+        let cpu_before = machine_cpu_time()?;
         let sent = self.generator.send(frames, rate, length)?;
         let after = drain(&self.cables.sink)?;
         self.switch.process().check()?;
-        let cpu = cpu_time(self.switch.process().pid())?.saturating_sub(cpu_before);
+        let cpu = machine_cpu_time()?.saturating_sub(cpu_before);
         let delivered = (after - before) as f64;
         let seconds = sent.took.as_secs_f64();
         Ok(Trial {

@@ -41,6 +41,8 @@ enum Contender {
     },
     /// The AF_XDP ports of dmux without a pipeline: the limit of any program.
     NoProgram,
+    /// One worker and the kernel path, which the others lack.
+    Kernel,
     Bmv2,
     Ovs {
         has_xdp: bool,
@@ -51,14 +53,15 @@ const PACKET: Contender = Contender::Dmux { has_xdp: false, workers: 1 };
 const XDP: Contender = Contender::Dmux { has_xdp: true, workers: 1 };
 
 /// The rows for each size: name, dmux and the peer.
-fn pairs(subject: Subject) -> [(&'static str, Contender, Contender); 3] {
+fn pairs(subject: Subject) -> Vec<(&'static str, Contender, Contender)> {
     match subject {
-        Subject::Gateway => [
+        Subject::Gateway => vec![
+            ("kernel path, beside the worker", Contender::Kernel, PACKET),
             ("AF_XDP", XDP, Contender::Bmv2),
             ("AF_PACKET", PACKET, Contender::Bmv2),
             ("AF_PACKET, 2 workers", Contender::Dmux { has_xdp: false, workers: 2 }, Contender::Bmv2),
         ],
-        Subject::Router => [
+        Subject::Router => vec![
             ("AF_XDP, beside no program", XDP, Contender::NoProgram),
             ("AF_PACKET", PACKET, Contender::Ovs { has_xdp: false }),
             ("AF_XDP in both", XDP, Contender::Ovs { has_xdp: true }),
@@ -117,9 +120,11 @@ impl Contender {
             Ok(Box::new(switch))
         };
         let switch = match self {
-            Self::Dmux { has_xdp, workers } => {
-                p4(Kind::Dmux, &["--workers", &workers.to_string()], if has_xdp { "xdp:" } else { "packet:" })?
-            }
+            Self::Dmux { has_xdp, workers } => p4(
+                Kind::Dmux,
+                &["--no-kernel-path", "--workers", &workers.to_string()],
+                if has_xdp { "xdp:" } else { "packet:" },
+            )?,
             Self::NoProgram => {
                 let mut command = Command::new(std::env::current_exe()?);
                 command.args(["internal", "forward"]).args(cables.ports("").map(|(_, name)| name));
@@ -127,6 +132,7 @@ impl Contender {
                 until(READY_WITHIN, "the forwarder runs", || process.log().contains(FORWARDING).then_some(()))?;
                 Box::new(process)
             }
+            Self::Kernel => p4(Kind::Dmux, &["--workers", "1"], "")?,
             Self::Bmv2 => p4(Kind::Bmv2, &[], "")?,
             Self::Ovs { has_xdp } => Box::new(Ovs::start(if has_xdp { "afxdp" } else { "system" }, &cables, dir)?),
         };
@@ -196,7 +202,7 @@ fn measure_here(subject: Subject, pipeline: &Pipeline, quick: bool) -> Result<Se
                 ..Row::alone(format!("{bytes} bytes, {name}{what}"), unit, better, cell(ours, figure))
             };
             section.rows.push(row("", "packets/s", Better::Higher, |trial| trial.delivered));
-            section.rows.push(row(": CPU of the switch", "ns/packet", Better::Lower, |trial| trial.cpu_ns));
+            section.rows.push(row(": CPU of the machine", "ns/packet", Better::Lower, |trial| trial.cpu_ns));
         }
     }
     let ours = results.iter().filter(|(contender, _)| matches!(contender, Contender::Dmux { .. }));

@@ -123,7 +123,7 @@ fn section(subject: Subject, measured: &Measured, quick: bool) -> Section {
         let figures: [Figure<'_, Side, Vec<f64>>; 3] = [
             (&lossless, "packets/s", Better::Higher, Side::pps),
             ("under a flood", "packets/s", Better::Higher, Side::flood),
-            ("CPU of the switch", "ns/packet", Better::Lower, Side::cpu_ns),
+            ("CPU of the machine", "ns/packet", Better::Lower, Side::cpu_ns),
         ];
         for (what, unit, better, figure) in figures {
             let [ours, peer] = [cell(&sides[0], figure), cell(&sides[1], figure)];
@@ -164,9 +164,8 @@ fn section(subject: Subject, measured: &Measured, quick: bool) -> Section {
     ));
     section.notes.push(format!(
         "{} repetitions, the switches in turn, the other one stopped. A rate counts when a trial of {} s loses less \
-         than {} % (bisection). CPU is user and system time of the whole process at that rate, or under the flood \
-         where no rate counts. The kernel's work for a received frame is part of the sender's time, that for a sent \
-         frame part of the switch's.",
+         than {} % (bisection). CPU is that of the whole machine, with the generator, at that rate, or under \
+         the flood where no rate counts.",
         repetitions(quick),
         number(long(quick).as_secs_f64()),
         TOLERATED_LOSS * 100.0

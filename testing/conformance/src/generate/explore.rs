@@ -182,7 +182,13 @@ impl<'a> Search<'a> {
         let mut new = !way.index_out_of_bounds && self.new_points(&way);
         let keyed: Vec<_> = way.lookups.iter().filter(|l| !l.key.is_empty()).cloned().collect();
         let missed: Vec<_> = keyed.iter().filter(|l| !l.hit).cloned().collect();
-        let lookup = if dice.one_in(3) { dice.pick(&keyed) } else { dice.pick(&missed) };
+        // Tables without entries come first, because few frames reach them, and they hide the tables behind them.
+        let has_entries =
+            |table: &&info::Table| self.entries.tables.iter().any(|e| e.table_id == id(table.preamble.as_ref()));
+        let empty: Vec<_> =
+            self.info.tables.iter().filter(|table| takes_entries(table) && !has_entries(table)).map(name).collect();
+        let first: Vec<_> = missed.iter().filter(|l| empty.contains(&l.table.as_str())).cloned().collect();
+        let lookup = if dice.one_in(3) { dice.pick(&keyed) } else { dice.pick(&first).or_else(|| dice.pick(&missed)) };
         if let Some(lookup) = lookup
             && let Some(table) = self.info.tables.iter().find(|t| name(t) == lookup.table && takes_entries(t))
         {

@@ -1,12 +1,18 @@
 //! A short run of the differential harness: the same cases each time. `make conformance` runs more of them.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 use dmux_conformance::diff::{Case, Peer, compare, compare_with};
 use dmux_conformance::generate::{Entries, coverage};
 use dmux_conformance::program::{Program, on_path};
 use dmux_conformance::seeded_rng::SeededRng;
 use dmux_conformance::target::Frame;
+use dmux_p4rt::p4::v1;
+use dmux_softswitch::pipeline::{Clock, FlowCaching, TableIx, Target, Worker};
+use dmux_softswitch::server::config::ForwardingPipeline;
+use dmux_softswitch::server::role::Access;
 
 use crate::planned;
 
@@ -66,7 +72,12 @@ fn planned_case() -> (Entries, Vec<Frame>) {
 
     let mut dice = SeededRng::new(1);
     let mut frames = Vec::new();
-    for (port, frame) in planned::cases().into_iter().map(|case| case.frame).chain(planned::further_frames()) {
+    for (port, frame) in planned::cases()
+        .into_iter()
+        .map(|case| case.frame)
+        .chain(planned::further_frames())
+        .chain(planned::ipv6_frames())
+    {
         frames.push((port, frame.clone()));
         for _ in 0..MUTANTS {
             let mut mutant = frame.clone();
@@ -99,4 +110,61 @@ async fn the_embedded_switch_equals_bmv2_for_the_planned_case() {
     let report = compare(&bmv2, &program, &case).await.unwrap();
     println!("{report:?}, {} excluded, {}", case.open, case.coverage);
     assert!(report.differences.is_empty() && report.stopped.is_empty() && report.equal_frames > 500);
+}
+
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn now_us(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_kernel_path_equals_the_workers_for_the_planned_case() {
+    let program = planned::v1model_program();
+    let (entries, frames) = planned_case();
+    let config =
+        v1::ForwardingPipelineConfig { p4info: Some(program.info), p4_device_config: program.json, cookie: None };
+    let updates: Vec<_> = entries.all().map(dmux_p4rt::client::insert).collect();
+    let mut sides = [FlowCaching::Off, FlowCaching::Kernel].map(|caching| {
+        let pipeline = ForwardingPipeline::new(
+            config.clone(),
+            Arc::new(StoppedClock),
+            Target { priority_queues: 8, ..Target::default() },
+        )
+        .unwrap();
+        pipeline.write(&Access::default(), &updates, v1::write_request::Atomicity::ContinueOnError).unwrap();
+        let mut worker = Worker::new(&pipeline.dataplane).with_flow_cache(caching);
+        worker.seed(1);
+        (worker, pipeline)
+    });
+
+    // Twice, because the first packet of a flow writes its cell.
+    for ((port, frame), ms) in frames.iter().flat_map(|frame| [frame; 2]).zip(1..) {
+        let [expected, sent] = sides.each_mut().map(|(worker, pipeline)| {
+            let mut sent = Vec::new();
+            worker.process(&pipeline.dataplane, *port, frame, 1000 * ms, &mut |port, frame: &[u8]| {
+                sent.push((port, frame.to_vec()))
+            });
+            sent
+        });
+        assert_eq!(sent, expected, "{frame:02x?} at port {port}");
+    }
+
+    let [expected, counted] = sides.map(|(_, pipeline)| {
+        let mut entries = BTreeSet::new();
+        for table in 0..pipeline.dataplane.program().tables().len() {
+            pipeline
+                .dataplane
+                .for_each_entry(TableIx(table), &mut |entry| _ = entries.insert(format!("{table} {entry:?}")))
+                .unwrap();
+        }
+        entries
+    });
+    assert_eq!(counted.symmetric_difference(&expected).next(), None);
+    let in_kernel = dmux_softswitch_pipeline::internal::kernel::forced_packets();
+    println!("{in_kernel} packets took the kernel path");
+    assert!(in_kernel > 100);
 }

@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use dmux_conformance::program::Program;
 use dmux_conformance::target::{CPU_PORT, Frame};
-use dmux_controller_core::groups::{Count, Share, Shares};
+use dmux_controller_core::groups::{Count, Flow, Share, Shares};
+use dmux_controller_core::internal::Ipv6Route;
 use dmux_controller_core::mac_table::LanMac;
+use dmux_controller_core::model::filters::Service;
 use dmux_controller_core::model::{
     AccessLink, Admission, Claim, Command, Destination, Endpoint, Gateway, Group, GroupAddress, GroupPolicy, LeaseKind,
     Level, LinkKey, Metanet, Model, Policy, Registration, RegistrationKey,
@@ -19,7 +21,7 @@ use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::{AccessLinkIndex, Dscp, PortId, VlanId};
 use dmux_wire::arp::ArpOperation;
 use dmux_wire::frame::{Datagram, udp_frame};
-use dmux_wire::internal::DropReason;
+use dmux_wire::internal::{DropReason, Ipv6Prefix, twin};
 use dmux_wire::{
     Arp, DMUX_PORT, Ethernet, GatewayId, Ipv4, MacAddr, Origin, Probe, ProbeType, ProtocolId, ProviderId, PuntReason,
     ServiceIndex, Shim, ShimKind, Substrate, Vlan, ethernet, ipv4,
@@ -50,6 +52,8 @@ const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 1), 
 const REGISTRATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 2), DMUX_PORT);
 /// An anycast group, and the one that serves some of its clients.
 const GROUPS: [&str; 2] = ["198.51.100.20:53/udp", "198.51.100.21:53/udp"];
+/// A group with members at both gateways.
+const SHARED: &str = "198.51.100.20:80/tcp";
 /// Groups that need no flows: with members at the other gateway, and with direct members here.
 const REMOTE: &str = "198.51.100.30:80/tcp";
 const DIRECT: &str = "198.51.100.31:53/udp";
@@ -156,16 +160,40 @@ pub fn entries(has_flows: bool, queue: u8) -> Vec<TableEntry> {
     };
     if has_flows {
         let [group, to]: [GroupAddress; 2] = GROUPS.map(|address| address.parse().unwrap());
-        for address in [group, to] {
+        let shared = SHARED.parse().unwrap();
+        Arc::make_mut(&mut local.elsewhere)
+            .insert(shared, [(GatewayId(2), Count::of(&[(router(8), Share::EQUAL)].into()))].into());
+        for address in [group, to, shared] {
             commands.push(Command::PutGroup {
                 at: 0,
                 group: Group { address, name: "dns".into(), policy: GroupPolicy::default() },
             });
         }
         commands.push(Command::PutScope { at: 0, group, clients: "203.0.113.2/32".parse().unwrap(), to });
-        let members = [(group, 7), (to, 8)].map(|(group, n)| (group, [(router(n), Share::EQUAL)].into()));
+        let members = [(group, 7), (to, 8), (shared, 7)].map(|(group, n)| (group, [(router(n), Share::EQUAL)].into()));
         Arc::make_mut(&mut local.members).extend(members);
         local.scopes = true;
+        commands.extend([
+            Command::SetIpv6Prefix { at: 0, prefix: "2001:db8::/48".parse().ok() },
+            Command::SetIpv6Scope { at: 0, group, clients: "2001:db8:c::2/128".parse().unwrap(), to: Some(to) },
+        ]);
+        for (group, address) in [(group, "2001:db8::20"), (direct, "2001:db8::31")] {
+            commands.push(Command::SetIpv6Address { at: 0, twin: *group.address.ip(), address: address.parse().ok() });
+        }
+        commands.push(Command::SetLastPort { at: 0, group, last_port: 60 });
+        for (service, clients, is_allowed) in [
+            (Service::Protocol(PROTOCOL), "203.0.113.0/24", true),
+            (Service::Group(group), "203.0.113.99/32", false),
+            (Service::Protocol(PROTOCOL), "::/0", true),
+            (Service::Group(group), "2001:db8:c::99/128", false),
+        ] {
+            commands.push(Command::SetFilter {
+                at: 0,
+                service,
+                clients: clients.parse().unwrap(),
+                is_allowed: Some(is_allowed),
+            });
+        }
     }
 
     let mut model = Model::new();
@@ -177,7 +205,16 @@ pub fn entries(has_flows: bool, queue: u8) -> Vec<TableEntry> {
     let (_, before) = plan(&model, &local, &site, &Selection::default());
     let key = RegistrationKey { protocol: PROTOCOL, router: router(5) };
     apply(&mut model, Command::Drain { at: 1, key, draining: true });
+    let elsewhere = std::mem::take(&mut local.elsewhere);
     let mut planner = Planner::new(site, &model, local, &before);
+    if has_flows {
+        planner.enable_second_chance();
+        planner.enable_filters(&model);
+        let routes =
+            (0..8).map(|share| Ipv6Route { prefix: Ipv6Prefix::ALL, share, port: CLIENTS, mac: HOST_MAC, mtu: 1500 });
+        planner.set_ipv6(&model, Vec::new(), routes.collect());
+    }
+    planner.update_members_elsewhere(&model, Arc::unwrap_or_clone(elsewhere));
     planner.set_traffic_classes(&model, TrafficClasses { metalink_dscp: Dscp::new(EXPEDITED), has_port_rates: false });
     let mut all: Vec<_> = planner.plan().table_entries().values().cloned().collect();
     all.sort_by_key(Entry::stage);
@@ -340,11 +377,69 @@ pub fn further_frames() -> Vec<Frame> {
     let group = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 53);
     let udp = |from, to| udp_frame(HOST_MAC, OWN_MAC, from, to, PAYLOAD).unwrap();
     let tunnelled = Ipv4::new(*PEER.ip(), *OWN.ip(), 4).packet(&udp(client(3), group)[14..]).unwrap();
+    let ack = [5555, 80, 0, 0, 0, 0, 0x5010, 0, 0, 0, 0, 0, 0].map(u16::to_be_bytes).concat();
+    let unknown_connection = Ipv4::new(*client(1).ip(), *group.ip(), 6).packet(&ack).unwrap();
     vec![
         (CLIENTS, udp(client(1), group)),
+        (CLIENTS, ethernet_frame(None, ethernet::IPV4, &unknown_connection)),
         (CLIENTS, udp(client(2), group)),
+        (CLIENTS, udp(client(99), group)),
+        (CLIENTS, udp(client(1), SocketAddrV4::new(*group.ip(), 59))),
         (CLIENTS, ethernet_frame(None, ethernet::IPV4, &tunnelled)),
         (ROUTERS, udp(router(7), SocketAddrV4::new(*OWN.ip(), 40_000))),
         (LAN, metaframe(Some(200), 0xff_fc00)),
     ]
+}
+
+/// Frames of IPv6 clients, and the answers to them.
+pub fn ipv6_frames() -> Vec<Frame> {
+    let [client, scoped, denied, service, group, direct] =
+        ["c::1", "c::2", "c::99", ":1", ":20", ":31"].map(|end| format!("2001:db8:{end}").parse().unwrap());
+    let udp = |from, to, [src_port, dst_port]: [u16; 2], payload: &[u8]| {
+        dmux_wire::ipv6::udp_packet(from, to, dmux_wire::Udp { src_port, dst_port }, payload).unwrap()
+    };
+    let question = |from, to| udp(from, to, [5555, 53], PAYLOAD);
+    let message = |next_header, head: [u8; 8], rest: &[u8]| {
+        let mut packet = Vec::new();
+        dmux_wire::Ipv6::new(client, group, next_header).emit(8 + rest.len(), &mut packet).unwrap();
+        [&packet, &head[..], rest].concat()
+    };
+    let data = Datagram { shim: Shim::new(ShimKind::Data, PROTOCOL, SINGLE), origin: None, payload: PAYLOAD }.to_vec();
+    let packets = [
+        question(client, group),
+        question(scoped, group),
+        question(denied, group),
+        question(client, direct),
+        udp(client, service, [5555, DMUX_PORT], &data),
+        message(6, [21, 179, 0, 80, 0, 0, 0, 0], &[0, 0, 0, 0, 0x50, 2, 0, 0, 0, 0, 0, 0]),
+        message(44, [17, 0, 0, 1, 0, 0, 0, 9], &udp(client, group, [5555, 53], &[7; 800])[40..]),
+        message(58, [2, 0, 0, 0, 0, 0, 5, 0], &udp(group, client, [53, 5555], PAYLOAD)),
+        message(58, [128, 0, 0, 0, 0, 0, 0, 0], PAYLOAD),
+    ];
+
+    let flow =
+        Flow { client: SocketAddrV4::new(twin::group_client(client.into()), 5555), group: GROUPS[0].parse().unwrap() };
+    let cell = SocketAddrV4::new(*OWN.ip(), flow.cells(0).next().unwrap() as u16);
+    let to_gateway = |from: SocketAddrV4, protocol, payload: &[u8]| {
+        ethernet_frame(None, ethernet::IPV4, &Ipv4::new(*from.ip(), *OWN.ip(), protocol).packet(payload).unwrap())
+    };
+    let origin = Origin::Client { address: twin::tunnel_client(client.into()), port: 5555, service: ServiceIndex(1) };
+    let inside = [
+        udp_frame(HOST_MAC, OWN_MAC, router(7), cell, PAYLOAD).unwrap(),
+        to_gateway(
+            router(9),
+            ipv4::ICMP,
+            &[&[11, 0, 0, 0, 0, 0, 0, 0], &udp_frame(HOST_MAC, OWN_MAC, cell, router(7), PAYLOAD).unwrap()[14..]]
+                .concat(),
+        ),
+        datagram(router(1), OWN, Shim::new(ShimKind::Return, PROTOCOL, SINGLE), Some(origin), PAYLOAD),
+        to_gateway(PEER, twin::TUNNEL, &question(client, group)),
+        to_gateway(router(11), twin::TUNNEL, &question(direct, client)),
+    ];
+    packets
+        .map(|packet| ethernet_frame(None, 0x86dd, &packet))
+        .into_iter()
+        .chain(inside)
+        .map(|frame| (CLIENTS, frame))
+        .collect()
 }

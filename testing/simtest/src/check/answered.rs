@@ -19,7 +19,7 @@ use crate::world::World;
 /// Maximum time without an answer, with default timers. It counts from the failure of the router that has the clients,
 /// and from each restart of this gateway or that router's. It stands above the sum of a router's longest pause (10 s)
 /// and the longest pause before the retry of a refused update (5 s).
-const ANSWERED_WITHIN: Duration = Duration::from_secs(16);
+pub(super) const ANSWERED_WITHIN: Duration = Duration::from_secs(16);
 
 /// The destinations whose new clients get no answer at a site, each with a router that could answer them.
 pub(super) fn unanswered_clients(
@@ -91,7 +91,7 @@ fn hosts(model: &Model, n: usize) -> bool {
 }
 
 /// The routers to which a switch tunnels new clients; `None` for one that it cannot reach, or whose answers it drops.
-fn tunnels(world: &World, site: Site, destination: Destination) -> Vec<Option<SocketAddrV4>> {
+pub(super) fn tunnels(world: &World, site: Site, destination: Destination) -> Vec<Option<SocketAddrV4>> {
     let switch = world.switch(site);
     let sources = switch.entries().filter(|entry| matches!(entry, Entry::ReturnSource(..)));
     let returns = PlanDestinations::of(sources).returns;

@@ -12,7 +12,10 @@ use dmux_wire::GatewayId;
 
 use super::answered::unanswered_clients;
 use super::plan_destinations::PlanDestinations;
+use super::services::Sites;
+use super::status::StatusCheck;
 use super::{MIN_REGISTRATION_LIFETIME, TemporaryViolation};
+use crate::endpoint::Endpoint;
 use crate::node::Node;
 use crate::router::Router;
 use crate::topology::{self, CLUSTER_SITES, Site, gateway};
@@ -36,6 +39,7 @@ const FORMAT_CHOSEN_AT: Duration = Duration::from_secs(4);
 pub struct Checks {
     /// Some controller ran with a format version that cannot excuse routers after an outage.
     unexcused: bool,
+    status: StatusCheck,
     /// Temporary violations, and when they began.
     wrong: BTreeMap<String, Duration>,
     /// The last time at which each gateway had no quorum.
@@ -81,7 +85,13 @@ impl Checks {
     ///
     /// # Errors
     /// The first violation.
-    pub async fn during(&mut self, world: &World, nodes: &[Node], routers: &[Router]) -> Result<(), String> {
+    pub async fn during(
+        &mut self,
+        world: &World,
+        nodes: &[Node],
+        routers: &[Router],
+        endpoints: &[Endpoint],
+    ) -> Result<(), String> {
         nodes.chunks(CLUSTER_SITES).try_for_each(|cluster| cluster[0].histories().broken())?;
         for site in 0..world.sites() {
             if let Some(epoch) = world.switch(site).written_by_two() {
@@ -96,6 +106,10 @@ impl Checks {
                 self.lacked_quorum.insert(gateway(site), world.now());
             }
         }
+        let sites = Sites::of(world, nodes);
+        wrong.extend(sites.unserved_groups());
+        wrong.extend(sites.dead_metalinks(endpoints));
+        wrong.extend(self.status.false_verdicts(&sites, routers).await);
         self.none_for_long(world, wrong)?;
         let excused = |store: &Store<Replicated>| store.read(|r| r.level() >= Level::V16);
         self.unexcused |= world.now() > FORMAT_CHOSEN_AT && !nodes.iter().filter_map(Node::store).all(excused);

@@ -3,7 +3,9 @@
 mod answered;
 mod during;
 mod plan_destinations;
+mod services;
 mod settled;
+mod status;
 
 use std::time::Duration;
 

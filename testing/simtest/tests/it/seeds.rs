@@ -32,10 +32,10 @@ fn panicked(seed: u64) -> Result<Report, Failure> {
 }
 
 /// Rare orders of faults: a dead router in its grace period, two moves without a quorum, a replaced controller that
-/// accepts a router, and a long run of refusals.
+/// accepts a router, and long runs of refused and of lost updates.
 #[test]
 fn rare_seeds_pass() {
-    for seed in [4612, 8360, 8744, 8889] {
+    for seed in [4612, 8360, 8744, 8889, 9123] {
         if let Err(failure) = one(seed, false) {
             panic!("{failure}");
         }

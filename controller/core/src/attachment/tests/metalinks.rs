@@ -137,6 +137,18 @@ fn a_request_without_a_quorum_is_refused_with_a_retry_time() {
 }
 
 #[test]
+fn without_a_quorum_an_endpoint_gets_its_expired_metalink_again() {
+    let mut bench = setup();
+    let mut station = bench.attached(3, 1);
+    let [first, second] = [(); 2].map(|()| station.wish(VIDEO, 10, Lease::Short));
+    bench.asks(&mut station, &first);
+    bench.is_stuck = true;
+    bench.attachments.set_quorum(false);
+    bench.now.unix += Duration::from_secs(400);
+    assert!(matches!(bench.asks(&mut station, &second), Kind::Connected(_)));
+}
+
+#[test]
 fn a_clock_that_was_set_back_promises_no_longer_lease() {
     let mut bench = setup();
     let mut station = bench.attached(3, 1);

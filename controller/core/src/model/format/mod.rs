@@ -59,10 +59,14 @@ impl Level {
     pub const V21: Self = Self(21);
     /// Adds the reasons of refusals of peering.
     pub const V22: Self = Self(22);
+    /// Adds machines that join by a token, filters, and ranges of ports. A renewed certificate is no flap.
+    pub const V23: Self = Self(23);
+    /// Adds the IPv6 prefix, and IPv6 addresses, scopes and filters.
+    pub const V24: Self = Self(24);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V22;
+    pub const NEWEST: Self = Self::V24;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

@@ -10,7 +10,7 @@ use serde::de::{VariantAccess, Visitor};
 use super::types::OlderTypes;
 
 /// Sample strings, because some types deserialise only from a specific syntax.
-const TEXTS: [&str; 3] = ["", "0.0.0.0/0", "02:00:00:00:00:01"];
+const TEXTS: [&str; 4] = ["", "0.0.0.0/0", "02:00:00:00:00:01", "::/0"];
 
 /// Fields or variants, with their types.
 pub(super) type Parts = Vec<(String, String)>;
@@ -256,7 +256,9 @@ impl Items<'_> {
             self.trace.place = format!("{}.{field}", self.of.0);
         }
         let mut is = String::new();
+        let place = self.trace.place.clone();
         let value = seed.deserialize(Tracer { trace: self.trace, is: &mut is })?;
+        self.trace.place = place;
         self.parts.push(is);
         Ok(value)
     }

@@ -14,6 +14,7 @@ mod imports;
 mod peers;
 mod refusal;
 mod settings;
+mod shared_prefix;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -124,3 +124,66 @@ fn a_peer_of_a_later_release_is_refused() {
     let request = message(wire::message::Kind::Hello(wire::Hello { oldest_version: 2, ..first }));
     assert_eq!(reason(admit(&a.model, START, &b.chain, request)), Reason::LaterRelease);
 }
+
+#[test]
+fn each_change_of_a_description_reaches_a_connected_peer() {
+    let (mut a, mut b) = pair();
+    let mut link = sync(&b, &mut a);
+    let next = Cluster::new(3);
+    let changes: [&dyn Fn(&mut Listener); 4] = [
+        &|listener| listener.name = "renamed".into(),
+        &|listener| listener.address = "10.9.9.9:1".into(),
+        &|listener| listener.controller_authorities.extend([next.authority]),
+        &|listener| listener.router_authorities = [(next.authority, next.ca.der.clone())].into(),
+    ];
+    let id = a.id();
+    let mut arrives = |b: &Cluster| {
+        let before = a.model.peer(b.id()).unwrap().description.clone();
+        link.sync(b, &mut a);
+        assert_eq!(a.model.peer(b.id()).unwrap().description, b.model.description(Some(id)).unwrap());
+        assert_ne!(a.model.peer(b.id()).unwrap().description, before);
+    };
+
+    for change in changes {
+        let mut listener = b.model.listeners()[&GatewayId(1)].clone();
+        change(&mut listener);
+        b.change(PeeringChange::PutListener { gateway: GatewayId(1), listener: Some(listener), nonce: 0 });
+        arrives(&b);
+    }
+    b.share(id, &["41", "42"], &["41"]);
+    arrives(&b);
+    let mut config = b.model.config().clone();
+    config.version += 1;
+    config.dmux_prefix = "198.51.100.0/23".parse().unwrap();
+    b.done(Command::PutConfig { at: 0, config });
+    arrives(&b);
+}
+
+#[test]
+fn a_group_needs_a_prefix_that_no_peer_announces() {
+    use crate::model::{AnycastPrefix, Group};
+
+    let address = "198.51.100.200:80/tcp".parse().unwrap();
+    assert!(pair().0.model.check_new_group(address).unwrap_err().contains("dmux prefix create"));
+
+    for with_group in [0, 1] {
+        let mut both = [1, 2].map(Cluster::new);
+        both[with_group].done(Command::PutGroup {
+            at: 0,
+            group: Group { address, name: "web".into(), policy: Default::default() },
+        });
+        let token = both[0].invite(1, None);
+        let accept = |[a, b]: &mut [Cluster; 2]| b.accept(&token, a);
+        assert!(accept(&mut both).unwrap_err().text.contains("dmux prefix create"));
+
+        let prefix = AnycastPrefix {
+            prefix: "198.51.100.128/25".parse().unwrap(),
+            gateways: [GatewayId(1)].into(),
+            registration: [198, 51, 100, 130].into(),
+            shared: false,
+        };
+        both[with_group].done(Command::PutPrefix { at: 0, prefix });
+        accept(&mut both).unwrap();
+        assert!(both[with_group].model.peer_at_group(address).is_none());
+    }
+}

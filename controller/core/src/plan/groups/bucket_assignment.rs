@@ -44,6 +44,8 @@ pub(super) struct BucketAssignment {
     weights: BTreeSet<u16>,
     /// One bucket of each member whose share is rounded up, for members that join. Only in a stateful assignment.
     surplus: Vec<usize>,
+    /// The other members, for the buckets of members that leave.
+    rounded_down: Vec<SocketAddrV4>,
 }
 
 /// The key of a member for [`Members`].
@@ -115,7 +117,8 @@ impl BucketAssignment {
         } else {
             self.members.assign_buckets(&mem::take(&mut self.owners), buckets)
         };
-        self.surplus = if self.serving.len() > MAX_STATELESS_MEMBERS { self.find_surplus() } else { Vec::new() };
+        (self.surplus, self.rounded_down) =
+            if self.serving.len() > MAX_STATELESS_MEMBERS { self.find_rounded() } else { Default::default() };
     }
 
     /// The number of buckets for members with this sum of weights.
@@ -135,7 +138,7 @@ impl BucketAssignment {
         [exact / sum.max(1), exact.div_ceil(sum.max(1))].map(|buckets| buckets as usize)
     }
 
-    fn find_surplus(&self) -> Vec<usize> {
+    fn find_rounded(&self) -> (Vec<usize>, Vec<SocketAddrV4>) {
         let mut held: HashMap<_, usize> = HashMap::with_capacity(self.owners.buckets().len());
         let surplus = |(bucket, owner): (usize, &Option<RegistrationKey>)| {
             let [least, _] = self.quota(self.members.get(owner.as_ref()?)?.weight, self.members.weight());
@@ -143,7 +146,13 @@ impl BucketAssignment {
             *count += 1;
             (*count > least).then_some(bucket)
         };
-        self.owners.buckets().iter().enumerate().filter_map(surplus).collect()
+        let surplus = self.owners.buckets().iter().enumerate().filter_map(surplus).collect();
+
+        let is_rounded_down = |(end, how): &&(SocketAddrV4, FlowTarget)| {
+            let [_, most] = self.quota(how.weight, self.members.weight());
+            held.get(&Some(member_key(*end))).copied().unwrap_or(0) < most
+        };
+        (surplus, self.serving.iter().filter(is_rounded_down).map(|(end, _)| *end).collect())
     }
 
     /// Whether the share of each member is at least one bucket.
@@ -159,12 +168,8 @@ impl BucketAssignment {
         how: FlowTarget,
         most: usize,
     ) -> Option<Vec<(usize, BucketTarget)>> {
-        let before = self.members.weight();
-        let sum = before + u64::from(how.weight);
-        let keeps_quotas = self.weights.iter().all(|&weight| self.quota(weight, before) == self.quota(weight, sum));
-        let keeps_size = self.buckets_for(self.members.len() + 1, sum, most) == self.owners.buckets().len();
-        let is_like_others = self.serving.len() > MAX_STATELESS_MEMBERS && self.weights.contains(&how.weight);
-        if !(keeps_quotas && keeps_size && is_like_others) {
+        let sum = self.members.weight() + u64::from(how.weight);
+        if !self.keeps_quotas(self.members.len() + 1, sum, most) || !self.weights.contains(&how.weight) {
             return None;
         }
         let place = self.serving.binary_search_by_key(&end, |(end, _)| *end).err()?;
@@ -172,11 +177,54 @@ impl BucketAssignment {
         let taken = self.surplus.split_off(self.surplus.len().checked_sub(least)?);
         self.serving.insert(place, (end, how));
         self.insert(end, how);
+        let donors = taken.iter().filter_map(|&bucket| Some(self.owners.buckets()[bucket]?.router));
+        self.rounded_down.extend(donors.chain([end]));
         taken.iter().for_each(|&bucket| self.owners.set(bucket, member_key(end)));
+        Some(self.runs_around(&taken))
+    }
+
+    /// The same for a member that leaves.
+    pub(super) fn leave(&mut self, end: SocketAddrV4, most: usize) -> Option<Vec<(usize, BucketTarget)>> {
+        let place = self.serving.binary_search_by_key(&end, |(end, _)| *end).ok()?;
+        let weight = self.serving[place].1.weight;
+        let keeps_weights = self.serving.iter().any(|(other, how)| *other != end && how.weight == weight);
+        let sum = self.members.weight() - u64::from(weight);
+        if !keeps_weights || !self.keeps_quotas(self.members.len() - 1, sum, most) {
+            return None;
+        }
+
+        let owners = self.owners.buckets().iter().enumerate();
+        let freed: Vec<_> =
+            owners.filter(|(_, owner)| **owner == Some(member_key(end))).map(|(bucket, _)| bucket).collect();
+        if self.rounded_down.len() <= freed.len() {
+            return None;
+        }
+
+        self.serving.remove(place);
+        self.members.remove(&member_key(end));
+        self.ways.remove(&end);
+        self.rounded_down.retain(|other| *other != end);
+        self.surplus.retain(|bucket| !freed.contains(bucket));
+
+        let heirs = self.rounded_down.split_off(self.rounded_down.len() - freed.len());
+        freed.iter().zip(heirs).for_each(|(&bucket, heir)| self.owners.set(bucket, member_key(heir)));
+        self.surplus.extend(&freed);
+        Some(self.runs_around(&freed))
+    }
+
+    /// Whether the assignment is and stays stateful, with the same rounded shares, for members with this sum of weights.
+    fn keeps_quotas(&self, members: usize, sum: u64, most: usize) -> bool {
+        members.min(self.members.len()) > MAX_STATELESS_MEMBERS
+            && self.weights.iter().all(|&weight| self.quota(weight, self.members.weight()) == self.quota(weight, sum))
+            && self.buckets_for(members, sum, most) == self.owners.buckets().len()
+    }
+
+    /// The buckets whose targets depend on the owners of these.
+    fn runs_around(&self, buckets: &[usize]) -> Vec<(usize, BucketTarget)> {
         // The run before a bucket has its owner as the alternative.
         let count = self.owners.buckets().len();
-        let runs = taken.iter().flat_map(|&bucket| [bucket, (bucket + count - 1) % count]);
-        Some(runs.flat_map(|last| self.run_up_to(last)).collect())
+        let runs = buckets.iter().flat_map(|&bucket| [bucket, (bucket + count - 1) % count]);
+        runs.flat_map(|last| self.run_up_to(last)).collect()
     }
 
     fn insert(&mut self, end: SocketAddrV4, FlowTarget { way, weight }: FlowTarget) {

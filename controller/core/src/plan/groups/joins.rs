@@ -1,11 +1,11 @@
-//! Members that join a large group. The cost of planning them does not depend on the group's size, except for the
-//! comparison that finds them. All other changes plan the whole group again.
+//! Members that join or leave a large group. Only their own buckets are planned. All other changes plan the whole group
+//! again.
 
 use std::net::SocketAddrV4;
 
 use dmux_tables::GroupBucketKey;
 
-use super::{MAX_GROUP_BUCKETS, PlannedGroup, choice, member_entry};
+use super::{MAX_GROUP_BUCKETS, PlannedGroup, choice, member_entry, member_key};
 use crate::groups::records::MemberFlags;
 use crate::groups::{Share, Shares};
 use crate::model::GroupAddress;
@@ -13,13 +13,15 @@ use crate::plan::Planner;
 
 /// Maximum members that join one by one in a change. For more, planning the whole group is faster.
 const MAX_JOINS: usize = 1024;
-/// The same for the buckets that one join visits. They are many if one host has most of the members.
+/// The same for members that leave, each of which takes a pass over the buckets.
+const MAX_LEAVES: usize = 64;
+/// The same for the buckets that one member visits. They are many if one host has most of the members.
 const MAX_VISITED_BUCKETS: usize = 64;
 
 /// The members that `new` has beyond `old`, if nothing else differs.
-fn added(old: Shares, new: &Shares) -> Option<Vec<(SocketAddrV4, Share)>> {
-    let count = new.len().checked_sub(old.len()).filter(|count| (1..=MAX_JOINS).contains(count))?;
-    let mut old = old.into_iter().peekable();
+fn added(old: &Shares, new: &Shares, most: usize) -> Option<Vec<(SocketAddrV4, Share)>> {
+    let count = new.len().checked_sub(old.len()).filter(|count| (1..=most).contains(count))?;
+    let mut old = old.iter().map(|(member, share)| (*member, *share)).peekable();
     let unmatched =
         new.iter().map(|(member, share)| (*member, *share)).filter(|member| old.next_if_eq(member).is_none());
     let added: Vec<_> = unmatched.take(count + 1).collect();
@@ -28,23 +30,26 @@ fn added(old: Shares, new: &Shares) -> Option<Vec<(SocketAddrV4, Share)>> {
 
 impl Planner {
     /// Plans the change from the `old` members to the current ones. False if the whole group has to be planned.
-    pub(in crate::plan) fn plan_joins(&mut self, group: GroupAddress, old: Shares) -> bool {
+    pub(in crate::plan) fn plan_joins(&mut self, group: GroupAddress, old: &Shares) -> bool {
         let Some(mut planned) = self.groups.planned.remove(&group) else { return false };
         let new = self.local.members.get(&group).filter(|_| planned.takes_joins);
-        let is_planned = new.and_then(|new| added(old, new)).is_some_and(|added| {
-            added.into_iter().all(|(member, share)| self.plan_join(group, &mut planned, member, share))
+        let changed = new.and_then(|new| added(old, new, MAX_JOINS).or_else(|| added(new, old, MAX_LEAVES)));
+        let is_planned = changed.is_some_and(|changed| {
+            changed.into_iter().all(|(member, share)| {
+                self.plan_member(group, &mut planned, (member, share), old.contains_key(&member))
+            })
         });
         self.groups.planned.insert(group, planned);
         is_planned
     }
 
     /// Plans one member, or changes nothing and returns false.
-    fn plan_join(
+    fn plan_member(
         &mut self,
         group: GroupAddress,
         planned: &mut PlannedGroup,
-        member: SocketAddrV4,
-        share: Share,
+        (member, share): (SocketAddrV4, Share),
+        leaves: bool,
     ) -> bool {
         let is_serving =
             !share.silent && !share.backup && self.groups.flags_of(group, &member) == MemberFlags::default();
@@ -55,10 +60,20 @@ impl Planner {
             return false;
         }
         let (end, how) = choice::local_target(group, (&member, &share));
-        let Err(place) = planned.members.binary_search_by_key(&end, |(end, _)| *end) else { return false };
-        let Some(targets) = planned.clients.join(end, how, MAX_GROUP_BUCKETS) else { return false };
-        planned.members.insert(place, (end, how));
-        self.acquire_entry(member_entry(self.groups.number_of(group), end, how));
+        let number = self.groups.number_of(group);
+        let targets = match planned.members.binary_search_by_key(&end, |(end, _)| *end) {
+            Err(place) if !leaves => planned.clients.join(end, how, MAX_GROUP_BUCKETS).inspect(|_| {
+                planned.members.insert(place, (end, how));
+                self.acquire_entry(member_entry(number, end, how));
+            }),
+            Ok(place) if leaves => planned.clients.leave(end, MAX_GROUP_BUCKETS).inspect(|_| {
+                planned.members.remove(place);
+                self.release_entry(&member_key(number, end).into());
+            }),
+            _ => None,
+        };
+        let Some(targets) = targets else { return false };
+
         planned.takes_joins = targets.len() <= MAX_VISITED_BUCKETS;
         for (bucket, target) in targets {
             let action = self.bucket(target);

@@ -4,6 +4,9 @@ mod bucket_assignment;
 mod choice;
 mod joins;
 mod record_slots;
+mod scopes;
+mod second_chance;
+mod shared_entries;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -12,17 +15,18 @@ use std::sync::Arc;
 
 use dmux_tables::internal::{
     AnycastAddressAction, AnycastAddressKey, ForwardingMethod, GroupAction, GroupBucketAction, GroupBucketKey,
-    GroupKey, GroupScopeAction, GroupScopeKey, MemberAction, MemberKey, Prefix, SourceGuardAction, SourceGuardKey,
+    GroupKey, Prefix, SourceGuardAction, SourceGuardKey,
 };
 use dmux_wire::GatewayId;
 
 use self::bucket_assignment::{BucketAssignment, BucketTarget, differences};
 use self::choice::{FlowTarget, FlowTargets, GroupTargets, OtherGateway};
-use super::entries::lpm;
+use self::shared_entries::{flow_entries, member_entry, member_key};
 use super::{Delta, Entry, Key, Planner, static_entities};
 use crate::groups::records::{self, FlagsByMember, MemberFlags};
 use crate::groups::{self, Cell, Shares, tunnel_number};
-use crate::model::{Group, GroupAddress, GroupPolicy, Ipv4Prefix, Model, NodeId, Policy};
+use crate::model::ipv6::Ipv6View;
+use crate::model::{Group, GroupAddress, GroupPolicy, Model, NodeId, Policy};
 use crate::selection::BucketOwners;
 
 /// The number of values of a 16-bit hash.
@@ -85,7 +89,7 @@ struct PlannedGroup {
     watched: Vec<GatewayId>,
     /// `None` without buckets.
     flow_distribution: Option<FlowDistribution>,
-    /// A further serving member changes only the owners of buckets ([`joins`]).
+    /// One serving member more or less changes only the owners of buckets ([`joins`]).
     takes_joins: bool,
 }
 
@@ -133,7 +137,7 @@ impl Planner {
             // The planner holds the only reference between two observations, so this does not copy the map.
             let members = Arc::make_mut(&mut self.local.members);
             let old = if shares.is_empty() { members.remove(&group) } else { members.insert(group, shares) };
-            if !old.is_some_and(|old| self.plan_joins(group, old)) {
+            if !old.is_some_and(|old| self.plan_joins(group, &old)) {
                 self.plan_group(model, group);
             }
         }
@@ -162,7 +166,7 @@ impl Planner {
     pub(super) fn plan_groups(&mut self, model: &Model) {
         self.plan_flow_addresses(model);
         let with_members = self.local.members.keys().chain(self.local.elsewhere.keys()).copied();
-        let groups: BTreeSet<_> = with_members.chain(model.scoped_groups().map(|(group, _)| group)).collect();
+        let groups: BTreeSet<_> = with_members.chain(Ipv6View(model).all_scopes().map(|(group, ..)| group)).collect();
         for group in groups {
             self.plan_group(model, group);
         }
@@ -179,6 +183,12 @@ impl Planner {
     /// The gateways that serve clients of groups or would take over, repeated for each group that depends on them.
     pub fn proxies_in_use(&self) -> impl Iterator<Item = GatewayId> {
         self.groups.planned.values().flat_map(|planned| &planned.watched).copied()
+    }
+
+    /// The same, each with its group.
+    #[doc(hidden)]
+    pub fn proxies_by_group(&self) -> impl Iterator<Item = (GroupAddress, GatewayId)> {
+        self.groups.planned.iter().flat_map(|(group, planned)| planned.watched.iter().map(|gateway| (*group, *gateway)))
     }
 
     /// The members and gateways that get a group's new flows.
@@ -239,10 +249,9 @@ impl Planner {
     pub(super) fn plan_group(&mut self, model: &Model, address: GroupAddress) {
         self.plan_flow_addresses(model);
         self.plan_one_group(model, address);
-        for (group, scopes) in model.scoped_groups() {
-            if group != address && scopes.values().any(|to| *to == address) {
-                self.plan_one_group(model, group);
-            }
+        let scoped = Ipv6View(model).all_scopes().filter_map(|(group, _, to)| (to == address).then_some(group));
+        for group in BTreeSet::from_iter(scoped) {
+            self.plan_one_group(model, group);
         }
     }
 
@@ -271,6 +280,8 @@ impl Planner {
         let Candidates { policy, shares, others } =
             group.map(|group| self.candidates(model, group)).unwrap_or_default();
         let affinity = policy.affinity;
+        let has_ipv6 = self.site.ipv6.is_some() && Ipv6View(model).address_of(*address.address.ip()).is_some();
+        let returners = if has_ipv6 { shared_entries::ipv6_returners(&shares, gateway) } else { Vec::new() };
         let is_served_here = shares.values().any(|share| !share.silent && !share.backup);
         let mut members: FlowTargets = shares.iter().map(|member| choice::local_target(address, member)).collect();
         let was_translated = shares
@@ -282,7 +293,9 @@ impl Planner {
         members.sort_unstable_by_key(|(end, _)| *end);
         let choice = GroupTargets::new(address, &policy, &shares, others.clone());
         // Only gateways with an entry keep flows.
-        let with_entry = others.iter().filter(|other| choice.proxies.contains(&other.address)).copied().collect();
+        let with_entry: Vec<_> =
+            others.iter().filter(|other| choice.proxies.contains(&other.address)).copied().collect();
+        let second_chances = second_chance::entries(address, with_entry.clone(), !shares.is_empty());
         let spare = choice::spare_target(address, &policy, &shares, with_entry, &choice.clients);
         let proxied_spare =
             choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
@@ -303,7 +316,7 @@ impl Planner {
         let wanted = group.map_or(1, |group| group.policy.copies);
         let copies = if self.local.scopes { bucket_assignment::copy_targets(&choice.clients, wanted) } else { None };
         let several = copies.is_some();
-        planned.takes_joins = is_served_here && !is_split && spare.is_none();
+        planned.takes_joins = is_served_here && !is_split && spare.is_none() && !has_ipv6;
         planned.clients.deal(if several { FlowTargets::new() } else { choice.clients }, most);
         planned.proxied.deal(choice.proxied.unwrap_or_default(), most);
         let (copies, in_turn) = copies.unwrap_or_else(|| (1, planned.clients.targets(spare)));
@@ -338,7 +351,7 @@ impl Planner {
             self.put((key(bucket.into()), record).into());
         }
 
-        let mut others: Vec<Entry> = Vec::new();
+        let mut others = returners;
         let spread = FlowDistribution {
             // The last copies use the buckets after those that the hash selects.
             mask: at(for_clients.saturating_sub(if several { usize::from(copies) + 1 } else { 1 })),
@@ -388,6 +401,7 @@ impl Planner {
             )
         }));
         others.extend(scopes);
+        others.extend(second_chances.into_iter().filter(|_| self.site.has_second_chance));
         others.iter().for_each(|entry| self.acquire_entry(*entry));
         let before = std::mem::replace(&mut planned.others, others.iter().map(Entry::key).collect());
         before.iter().for_each(|key| self.release_entry(key));
@@ -433,25 +447,6 @@ impl Planner {
         gateways.chain(members).filter_map(for_program).collect()
     }
 
-    /// Scopes: client prefixes that are served by the members of a different group, if it has any.
-    fn scopes(&self, model: &Model, group: GroupAddress) -> Vec<Entry> {
-        let GroupAddress { address, transport } = group;
-        let scope = |(&clients, to): (&Ipv4Prefix, &GroupAddress)| {
-            let FlowDistribution { mask, affinity, first_proxied, proxied_mask } =
-                self.groups.planned.get(to)?.flow_distribution?;
-            let key = GroupScopeKey {
-                dst: *address.ip(),
-                protocol: transport.number(),
-                dst_port: address.port(),
-                client: lpm(clients),
-            };
-            let (dst, dst_port) = (*to.address.ip(), to.address.port());
-            Some((key, GroupScopeAction::ToScope { dst, dst_port, mask, affinity, first_proxied, proxied_mask }).into())
-        };
-        let scopes = model.scopes(group).iter().filter(|_| self.local.scopes);
-        scopes.filter_map(scope).collect()
-    }
-
     /// The first of the addresses that members see as flow sources, and the index of the last.
     fn flow_addresses(&self, gateway: Ipv4Addr) -> (Ipv4Addr, u8) {
         match self.local.flow_addresses.filter(|_| self.local.choices) {
@@ -474,45 +469,4 @@ impl Planner {
             GroupBucketAction::ToMember { dst, dst_port }
         }
     }
-
-    /// Adds a reference to an entry that several groups may share.
-    fn acquire_entry(&mut self, entry: Entry) {
-        *self.groups.uses.entry(entry.key()).or_default() += 1;
-        self.put(entry);
-    }
-
-    fn release_entry(&mut self, key: &Key) {
-        let Some(uses) = self.groups.uses.get_mut(key) else { return };
-        *uses -= 1;
-        if *uses == 0 {
-            self.groups.uses.remove(key);
-            self.remove(key);
-        }
-    }
-}
-
-/// The entries of the addresses that members see as flow sources.
-fn flow_entries((first, last): (Ipv4Addr, u8)) -> impl Iterator<Item = Entry> {
-    (0..=last).map(move |number| {
-        let dst = Ipv4Addr::from_bits(first.to_bits() + u32::from(number));
-        let action = match last {
-            0 => AnycastAddressAction::FlowAddress,
-            _ => AnycastAddressAction::NumberedFlowAddress { number },
-        };
-        (AnycastAddressKey { dst }, action).into()
-    })
-}
-
-fn member_key(group: u16, end: SocketAddrV4) -> MemberKey {
-    MemberKey { dst: *end.ip(), dst_port: end.port(), group }
-}
-
-/// The entry that keeps existing flows at their member.
-fn member_entry(group: u16, end: SocketAddrV4, how: FlowTarget) -> Entry {
-    let action = match how.way {
-        ForwardingMethod::Translated => MemberAction::KnownMember,
-        ForwardingMethod::Proxy => MemberAction::KnownProxy,
-        ForwardingMethod::Direct => MemberAction::KnownDirect,
-    };
-    (member_key(group, end), action).into()
 }

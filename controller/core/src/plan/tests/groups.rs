@@ -386,7 +386,7 @@ fn a_path_with_a_lower_mtu_has_a_separate_route() {
 }
 
 #[test]
-fn members_that_join_a_large_group_give_the_plan_from_scratch() {
+fn members_that_join_or_leave_a_large_group_give_the_plan_from_scratch() {
     let mut log = Log::new([1]);
     log.must(Command::RaiseLevel { level: Level::NEWEST });
     let address: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
@@ -405,16 +405,22 @@ fn members_that_join_a_large_group_give_the_plan_from_scratch() {
         let mut old: Shares = (0..first).map(member).collect();
         planner.update_members(&log.model, [(address, old.clone())].into());
         let mut incremental = 0;
-        for count in first + 1..=last {
-            let new: Shares = (0..count).map(member).collect();
+        let joins = (first + 1..=last).map(|end| 0..end);
+        let leaves = (1..=last - first).map(|start| start..last);
+        for range in joins.chain(leaves).chain(std::iter::once(last - first..last + 1)) {
+            let new: Shares = range.clone().map(member).collect();
             std::sync::Arc::make_mut(&mut planner.local.members).insert(address, new.clone());
-            match planner.plan_joins(address, old) {
+            match planner.plan_joins(address, &old) {
                 true => incremental += 1,
                 false => planner.plan_group(&log.model, address),
             }
-            assert!(planner.plan() == planner.from_scratch(&log.model).plan(), "{count} members");
+            assert!(planner.plan() == planner.from_scratch(&log.model).plan(), "members {range:?}");
             old = new;
         }
-        assert!(2 * incremental > last - first, "{incremental} of the joins after {first} are incremental");
+        // With one host, a change visits all buckets, so the next one plans the whole group.
+        assert!(
+            incremental > last - first + u32::from(hosts > 1),
+            "{incremental} of the changes after {first} are incremental"
+        );
     }
 }

@@ -53,7 +53,7 @@ fn chain_signature_sequence_and_clock_are_checked_and_every_call_is_answered() {
     }
     router.body.sequence += 3_600_000_000;
     assert_eq!(refusal(&call(&mut site, &kind(&router.keepalive()))).0, RefusalCode::ClockSkew);
-    let answer = Kind::KeepaliveAck(dmux_wire::control::KeepaliveAck { sequence: 1, gateway: 1 });
+    let answer = Kind::KeepaliveAck(dmux_wire::control::KeepaliveAck { sequence: 1, gateway: 1, authority: 0 });
     assert_eq!(refusal(&call(&mut site, &answer)).0, RefusalCode::Malformed);
 }
 

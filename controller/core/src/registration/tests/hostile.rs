@@ -208,7 +208,7 @@ fn messages_of_gateways_are_ignored() {
             provisional: false,
         }),
         Kind::Refused(Refused { code: RefusalCode::NotRegistered.into(), text: "go".into(), retry_after_ms: 0 }),
-        Kind::KeepaliveAck(KeepaliveAck { sequence: u64::MAX, gateway: 2 }),
+        Kind::KeepaliveAck(KeepaliveAck { sequence: u64::MAX, gateway: 2, authority: 0 }),
         Kind::DeregisterAck(DeregisterAck { sequence: u64::MAX }),
     ] {
         assert_eq!(site.send(&encode(1, kind).unwrap()), []);

@@ -163,9 +163,12 @@ impl Site {
                     queue.extend(self.registrar.on_committed(self.now, token, Ok(reply)));
                 }
                 Effect::Answer { kind, .. } => replies.push(*kind),
-                Effect::Join(joining) => {
-                    queue.extend(self.registrar.joined(self.now, &joining, Ok((crate::groups::LEASE, None))))
-                }
+                Effect::Join(joining) => queue.extend(self.registrar.joined(
+                    self.now,
+                    &joining,
+                    [192, 0, 2, 1].into(),
+                    Ok((crate::groups::LEASE, None)),
+                )),
                 Effect::Liveness { .. } | Effect::Log { .. } => {}
             }
         }

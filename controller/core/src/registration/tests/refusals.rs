@@ -211,7 +211,7 @@ fn fields_out_of_range_and_a_foreign_source_are_refused_before_any_proof() {
     let reply = site.send_from(other, &router.register());
     let (code, text) = refusal(&reply[0]);
     assert_eq!(code, RefusalCode::AddressMismatch);
-    assert!(text.contains("without NAT"), "{text}");
+    assert!(text.starts_with("a NAT"), "{text}");
 }
 
 #[test]

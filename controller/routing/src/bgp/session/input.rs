@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Session, State};
 use crate::bgp::message::{self, Message, MessageType, Reader};
-use crate::bgp::open::{IPV4_UNICAST, Open};
+use crate::bgp::open::{IPV4_UNICAST, IPV6_UNICAST, Open};
 use crate::bgp::received_update::ReceivedUpdate;
 use crate::bgp::{Notification, SessionError};
 
@@ -77,6 +77,7 @@ impl Session {
         self.hold = Duration::from_secs(config.hold_s.min(open.hold_s).into());
         self.neighbour_has_four_octet_as = open.four_octet_as;
         self.neighbour_restart = open.restart.map(|restart| Duration::from_secs(restart.time_s.into()));
+        self.ipv6.is_negotiated = self.ipv6.next_hop.is_some() && open.families.contains(&IPV6_UNICAST);
         self.state = State::OpenConfirm;
         self.send_keepalive(now);
         Ok(())
@@ -113,6 +114,11 @@ impl Session {
         match family {
             (Some(family), Some(_), Some(subsequent)) if (family, subsequent) == IPV4_UNICAST => {
                 self.advertised.refresh()
+            }
+            (Some(family), Some(_), Some(subsequent))
+                if (family, subsequent) == IPV6_UNICAST && self.carries_ipv6() =>
+            {
+                self.ipv6.is_requested = true
             }
             _ => self.rejected += 1,
         }

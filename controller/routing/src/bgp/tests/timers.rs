@@ -120,7 +120,7 @@ fn a_neighbour_that_bfd_reaches_again_is_tried_at_once() {
 
 #[test]
 fn the_first_attempt_waits_for_bfd_but_only_a_part_of_the_restart_time() {
-    for (restart_s, patience_ms) in [(10, 1000), (1, 250), (0, 0)] {
+    for (restart_s, patience_ms) in [(60, 3000), (10, 2500), (1, 250), (0, 0)] {
         let mut session = Session::new(SessionConfig { restart_s, ..gateway() }, START, 1);
         session.await_path(START);
         assert_eq!(session.deadline(), Some(START + Duration::from_millis(patience_ms)));

@@ -1,16 +1,23 @@
 //! The commands that make a cluster match its files. Each is tried on a copy of the state, so that a file with any
 //! fault changes nothing. Pure.
 
+use dmux_wire::internal::{AnyPrefix, twin};
+use std::cmp::Ordering;
 use std::ops::Bound;
 
 use super::wanted::{Place, Wanted};
 use crate::api::audit::describe;
 use crate::api::backend::FORMAT_TOO_OLD;
+use crate::internal::{Ipv6View, scope_command};
+use crate::model::MAX_PREFIXES;
 use crate::model::peering::{PeerCluster, PeerSettings, PeeringChange};
 use crate::model::{Command, Config, Ipv4Prefix, Level, Model};
 
 /// Maximum number of changes that an answer describes.
 const MAX_DESCRIBED: usize = 10_000;
+
+/// The same for warnings about routers.
+const MAX_WARNINGS: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Changes {
@@ -35,13 +42,13 @@ impl Changes {
     /// `at` is the time of the commands. The error is a message for the user.
     pub fn between(model: Model, wanted: &Wanted<'_>, prune: bool, at: u64) -> Result<Self, String> {
         let mut trial = Trial { model, changes: Self::default() };
-        for (prefix, (place, _)) in &wanted.prefixes {
+        for (prefix, (place, _)) in wanted.prefixes.iter().take(MAX_PREFIXES) {
             if trial.model.anycast_prefixes().all(|known| known.prefix != *prefix) {
                 trial.changes.new_prefixes.push((*prefix, place.says("")));
             }
         }
         for (key, (place, drained)) in &wanted.routers {
-            if *drained && trial.model.registration(key).is_none() {
+            if *drained && trial.model.registration(key).is_none() && trial.changes.warnings.len() < MAX_WARNINGS {
                 let why = format!(
                     "router {} of protocol {} is not registered, so it is not drained",
                     key.router, key.protocol
@@ -53,19 +60,41 @@ impl Changes {
         if prune {
             trial.step(removals(&trial.model, wanted, at))?;
         }
+        trial.step(lost_ipv6_addresses(&trial.model, wanted, prune, at))?;
+        trial.step(ipv6_prefix(&trial.model, wanted, prune, at))?;
         trial.step(selection(&trial.model, wanted, prune, at)?)?;
         trial.step(prefixes(&trial.model, wanted, at))?;
         if prune {
             let unwanted = trial.model.anycast_prefixes().filter(|known| !wanted.prefixes.contains_key(&known.prefix));
             trial.step(unwanted.map(|known| (None, Command::RemovePrefix { at, prefix: known.prefix })).collect())?;
         }
+        for (group, (place, _)) in &wanted.groups {
+            trial.model.check_new_group(*group).map_err(|why| place.says(why))?;
+        }
+        // Ranges shrink before new groups take their ports.
+        trial.step(last_ports(&trial.model, wanted, Ordering::Less, at))?;
         trial.step(objects(&trial.model, wanted, at))?;
+        trial.step(last_ports(&trial.model, wanted, Ordering::Greater, at))?;
+        // In this order, no client that the files allow is denied meanwhile.
+        for is_allowed in [Some(true), Some(false), None] {
+            trial.step(filters(&trial.model, wanted, prune, is_allowed, at))?;
+        }
+        trial.step(ipv6_addresses(&trial.model, wanted, at))?;
         trial.step(parts_of_groups(&trial.model, wanted, prune, at))?;
         trial.step(peers(&trial.model, wanted, prune, at))?;
+        let are_all_drained = |model: &Model| model.gateways().all(|gateway| model.is_gateway_drained(gateway.id));
+        let had_gateways = !are_all_drained(&trial.model);
         // Gateways that return come before those that are drained, so that clients always have one.
         for draining in [false, true] {
             trial.step(drains(&trial.model, wanted, prune, draining, at))?;
         }
+        if had_gateways && are_all_drained(&trial.model) {
+            trial.changes.warnings.push(
+                "this drains all gateways, so clients lose their service; `dmux gateway undrain` ends a drain"
+                    .to_owned(),
+            );
+        }
+        trial.changes.descriptions.iter_mut().for_each(|text| *text = Ipv6View(&trial.model).revealed(&text));
         Ok(trial.changes)
     }
 
@@ -76,27 +105,32 @@ impl Changes {
 
 impl Trial {
     fn step(&mut self, commands: Vec<Placed<'_>>) -> Result<(), String> {
-        let mut step = Vec::with_capacity(commands.len());
-        for (place, command) in commands {
+        for (place, command) in &commands {
             if self.changes.descriptions.len() < MAX_DESCRIBED {
-                self.changes.descriptions.push(describe(&self.model, &command));
+                self.changes.descriptions.push(describe(&self.model, command));
             }
-            let is_new = matches!(
-                command,
-                Command::DrainGateway { .. } | Command::DrainMember { .. } | Command::SetMemberWeight { .. }
-            );
-            let refusal = if is_new && self.model.level() < Level::V20 {
+            let needed = match command {
+                Command::DrainGateway { .. } | Command::DrainMember { .. } | Command::SetMemberWeight { .. } => {
+                    Level::V20
+                }
+                Command::SetIpv6Prefix { .. }
+                | Command::SetIpv6Scope { .. }
+                | Command::SetFilter { clients: AnyPrefix::V6(_), .. } => Level::V24,
+                Command::SetFilter { .. } | Command::SetLastPort { .. } => Level::V23,
+                _ => Level::FIRST,
+            };
+            let refusal = if self.model.level() < needed {
                 Some(FORMAT_TOO_OLD.to_owned())
             } else {
-                self.model.apply_command(self.model.applied() + 1, &command).refusal().map(ToString::to_string)
+                self.model.apply_command(self.model.applied() + 1, command).refusal().map(ToString::to_string)
             };
             match (refusal, place) {
                 (Some(why), Some(place)) => return Err(place.says(why)),
-                (Some(why), None) => return Err(format!("--prune: {}: {why}", describe(&self.model, &command))),
-                (None, _) => step.push(command),
+                (Some(why), None) => return Err(format!("--prune: {}: {why}", describe(&self.model, command))),
+                (None, _) => {}
             }
         }
-        self.changes.steps.push(step);
+        self.changes.steps.push(commands.into_iter().map(|(_, command)| command).collect());
         Ok(())
     }
 }
@@ -131,6 +165,29 @@ fn prefixes<'a>(model: &Model, wanted: &Wanted<'a>, at: u64) -> Vec<Placed<'a>> 
     changed.map(|(place, prefix)| (Some(*place), Command::PutPrefix { at, prefix: prefix.clone() })).collect()
 }
 
+fn ipv6_prefix<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, at: u64) -> Vec<Placed<'a>> {
+    let (place, prefix) = wanted.ipv6_prefix.unzip();
+    let is_due = prefix != Ipv6View(model).announced_prefix() && (prune || prefix.is_some());
+    Vec::from_iter(is_due.then_some((place, Command::SetIpv6Prefix { at, prefix })))
+}
+
+/// Groups share an address, so only pruning removes one that the files omit.
+fn lost_ipv6_addresses<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, at: u64) -> Vec<Placed<'a>> {
+    let removable = Ipv6View(model).given().iter().filter(|(twin, _)| !twin::HIDDEN.contains(**twin));
+    let lost = removable.filter(|(twin, old)| wanted.ipv6_addresses.get(twin).map_or(prune, |(_, new)| new != *old));
+    lost.map(|(&twin, _)| (None, Command::SetIpv6Address { at, twin, address: None })).collect()
+}
+
+fn ipv6_addresses<'a>(model: &Model, wanted: &Wanted<'a>, at: u64) -> Vec<Placed<'a>> {
+    let changed = wanted
+        .ipv6_addresses
+        .iter()
+        .filter(|(twin, (_, address))| Ipv6View(model).address_of(**twin) != Some(*address));
+    changed
+        .map(|(&twin, &(place, address))| (Some(place), Command::SetIpv6Address { at, twin, address: Some(address) }))
+        .collect()
+}
+
 fn objects<'a>(model: &Model, wanted: &Wanted<'a>, at: u64) -> Vec<Placed<'a>> {
     let groups = wanted.groups.values().filter(|(_, group)| model.group(group.address) != Some(group));
     let groups = groups.map(|(place, group)| (Some(*place), Command::PutGroup { at, group: group.clone() }));
@@ -140,6 +197,31 @@ fn objects<'a>(model: &Model, wanted: &Wanted<'a>, at: u64) -> Vec<Placed<'a>> {
     let links = wanted.access_links.values().filter(|(_, link)| model.access_link(&link.key) != Some(link));
     let links = links.map(|(place, link)| (Some(*place), Command::PutAccessLink { at, link: link.clone() }));
     groups.chain(metanets).chain(links).collect()
+}
+
+/// The ranges whose ends move in this direction.
+fn last_ports<'a>(model: &Model, wanted: &Wanted<'a>, direction: Ordering, at: u64) -> Vec<Placed<'a>> {
+    let changed = wanted.groups.iter().filter_map(|(&group, (place, _))| {
+        let [last_port, before] = [&wanted.last_ports, model.last_ports()]
+            .map(|all| all.get(&group).copied().unwrap_or(group.address.port()));
+        let is_due = last_port != before
+            && (direction == Ordering::Greater || last_port < before && model.group(group).is_some());
+        is_due.then_some((Some(*place), Command::SetLastPort { at, group, last_port }))
+    });
+    changed.collect()
+}
+
+/// The filters that get this state.
+fn filters<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, is_allowed: Option<bool>, at: u64) -> Vec<Placed<'a>> {
+    let listed = wanted.filters.iter().map(|(key, (place, state))| (Some(*place), key, Some(*state)));
+    let pruned =
+        model.filters().keys().filter(|key| prune && !wanted.filters.contains_key(key)).map(|key| (None, key, None));
+    let changed = listed
+        .chain(pruned)
+        .filter(|(_, key, state)| *state == is_allowed && model.filters().get(key).copied() != is_allowed);
+    changed
+        .map(|(place, &(service, clients), _)| (place, Command::SetFilter { at, service, clients, is_allowed }))
+        .collect()
 }
 
 /// Pruning resets the settings of a peer and keeps the peering, which only two operators can begin again.
@@ -158,19 +240,19 @@ fn peers<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, at: u64) -> Vec<Pl
 fn parts_of_groups<'a>(model: &Model, wanted: &Wanted<'a>, prune: bool, at: u64) -> Vec<Placed<'a>> {
     let mut commands = Vec::new();
     let mut members = Vec::new();
+    let scopes: std::collections::BTreeMap<_, _> =
+        Ipv6View(model).all_scopes().map(|(group, clients, to)| ((group, clients), to)).collect();
     if prune {
-        for (group, scopes) in model.scoped_groups() {
-            let unwanted = scopes.keys().filter(|clients| !wanted.scopes.contains_key(&(group, **clients)));
-            commands.extend(unwanted.map(|&clients| (None, Command::RemoveScope { at, group, clients })));
-        }
+        let unwanted = scopes.keys().filter(|key| !wanted.scopes.contains_key(key));
+        commands.extend(unwanted.map(|&(group, clients)| (None, scope_command(at, group, clients, None))));
         for (group, known) in model.groups_with_member_settings() {
             let unwanted = known.keys().map(|member| (group, *member)).filter(|key| !wanted.members.contains_key(key));
             members.extend(unwanted.map(|key| (None, key, (false, None))));
         }
     }
     for (&(group, clients), &(place, to)) in &wanted.scopes {
-        if model.scopes(group).get(&clients) != Some(&to) {
-            commands.push((Some(place), Command::PutScope { at, group, clients, to }));
+        if scopes.get(&(group, clients)) != Some(&to) {
+            commands.push((Some(place), scope_command(at, group, clients, Some(to))));
         }
     }
     members.extend(wanted.members.iter().map(|(key, (place, settings))| (Some(*place), *key, *settings)));

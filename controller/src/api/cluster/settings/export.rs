@@ -2,13 +2,15 @@
 
 use std::ops::Bound;
 
+use dmux_wire::internal::{AnyPrefix, twin};
 use toml::Spanned;
 
 use super::file::{
     AccessLinkEntry, Flag, GatewayEntry, GroupEntry, Key, MemberEntry, MetanetEntry, MetanetId, Millis, Optional,
-    PeerEntry, PrefixEntry, ProtocolEntry, RouterEntry, ScopeEntry, SettingsFile, Value,
+    PeerEntry, PrefixEntry, ProtocolEntry, RouterEntry, ScopeEntry, SettingsFile, Value, WrittenGroup,
 };
 use crate::api::names::GatewayNames;
+use crate::internal::Ipv6View;
 use crate::model::peering::{PeerCluster, PeerSettings};
 use crate::model::{AccessLink, Admission, Group, GroupPolicy, Metanet, Model, ProtocolConfig};
 
@@ -37,21 +39,26 @@ pub(super) fn export(model: &Model) -> SettingsFile {
         }
     });
     let prefixes = model.anycast_prefixes().map(|prefix| PrefixEntry {
-        prefix: key(prefix.prefix),
+        prefix: key(AnyPrefix::V4(prefix.prefix)),
         gateways: prefix.gateways.iter().map(|gateway| Value(names.name(*gateway))).collect(),
-        registration: Value(prefix.registration),
+        registration: Some(Value(prefix.registration)),
         shared: unless(false, prefix.shared, Flag),
     });
-    let scopes = model.scoped_groups().flat_map(|(group, scopes)| {
-        scopes.iter().map(move |(clients, to)| ScopeEntry {
-            group: key(group.to_string()),
-            clients: Value(*clients),
-            to: Value(to.to_string()),
-        })
+    let ipv6 = Ipv6View(model);
+    let prefixes = prefixes.chain(ipv6.announced_prefix().map(|prefix| PrefixEntry {
+        prefix: key(AnyPrefix::V6(prefix)),
+        gateways: Vec::new(),
+        registration: None,
+        shared: None,
+    }));
+    let scopes = ipv6.all_scopes().map(|(group, clients, to)| ScopeEntry {
+        group: key(ipv6.revealed(group)),
+        clients: Value(clients),
+        to: Value(ipv6.revealed(to)),
     });
     let members = model.groups_with_member_settings().flat_map(|(group, members)| {
         members.iter().map(move |(server, settings)| MemberEntry {
-            group: key(group.to_string()),
+            group: key(ipv6.revealed(group)),
             server: Value(*server),
             drained: unless(false, settings.draining, Flag),
             weight: settings.weight.map(Value),
@@ -66,7 +73,16 @@ pub(super) fn export(model: &Model) -> SettingsFile {
         peers: peers.into_iter().map(peer).collect(),
         protocols: protocols.collect(),
         prefixes: prefixes.collect(),
-        groups: model.groups_from(Bound::Unbounded).map(group).collect(),
+        groups: model.groups_from(Bound::Unbounded).map(|known| group(model, known)).collect(),
+        filters: model
+            .filters()
+            .iter()
+            .map(|((service, clients), is_allowed)| super::file::FilterEntry {
+                service: key(ipv6.revealed(service)),
+                clients: Value(*clients),
+                allowed: Value(Flag(*is_allowed)),
+            })
+            .collect(),
         scopes: scopes.collect(),
         members: members.collect(),
         metanets: model.metanets().map(metanet).collect(),
@@ -78,16 +94,19 @@ pub(super) fn export(model: &Model) -> SettingsFile {
     }
 }
 
-fn group(Group { address, name, policy }: &Group) -> GroupEntry {
+fn group(model: &Model, Group { address, name, policy }: &Group) -> GroupEntry {
     let default = GroupPolicy::default();
+    let ipv6 = Ipv6View(model).given().get(address.address.ip()).copied();
     GroupEntry {
-        address: key(*address),
+        address: key(WrittenGroup(*address, ipv6)),
+        ipv6: ipv6.filter(|_| !twin::HIDDEN.contains(*address.address.ip())).map(Value),
         name: name.clone(),
         policy: unless(default.by, policy.by, same),
         margin: unless(default.margin_ms, policy.margin_ms, Millis),
         within: policy.within_ms.map(Millis).map(Value),
         affinity: unless(default.affinity, policy.affinity, Flag),
         copies: unless(default.copies, policy.copies, same),
+        last_port: model.last_ports().get(address).copied().map(Value),
     }
 }
 

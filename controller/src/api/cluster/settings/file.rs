@@ -1,10 +1,11 @@
 //! The format of settings in TOML (docs/guide/settings.md).
 
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::str::FromStr;
 use std::time::Duration;
 
+use dmux_wire::internal::{AnyPrefix, twin};
 use dmux_wire::units::{self, parse_millis, parse_yes_or_no};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId, Rate};
 use serde::de::{self, Visitor};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::Spanned;
 
 use crate::model::peering::Import;
-use crate::model::{Destination, GroupAddress, Ipv4Prefix, OutOfProfile, Policy};
+use crate::model::{Destination, GroupAddress, OutOfProfile, Policy};
 
 /// A value with the spellings of the command line. TOML may have it as a string, a number or a boolean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +120,24 @@ impl fmt::Display for MetanetId {
     }
 }
 
+/// The address of a group, and the IPv6 address if it is written with that.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WrittenGroup(pub GroupAddress, pub Option<Ipv6Addr>);
+
+impl FromStr for WrittenGroup {
+    type Err = crate::model::NoGroupAddress;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(Self(text.parse()?, twin::split_brackets(text).map(|(address, _)| address)))
+    }
+}
+
+impl fmt::Display for WrittenGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&twin::revealed(&self.0.to_string(), |_| self.1))
+    }
+}
+
 /// The key that identifies an object. Messages about the object name its line.
 pub(super) type Key<T> = Spanned<Value<T>>;
 /// A key with a default.
@@ -137,6 +156,8 @@ pub(super) struct SettingsFile {
     pub scopes: Vec<ScopeEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<MemberEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<FilterEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub metanets: Vec<MetanetEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -161,29 +182,32 @@ pub(super) struct ProtocolEntry {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PrefixEntry {
-    pub prefix: Key<Ipv4Prefix>,
+    pub prefix: Key<AnyPrefix>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateways: Vec<Value<String>>,
-    pub registration: Value<Ipv4Addr>,
+    pub registration: Optional<Ipv4Addr>,
     pub shared: Optional<Flag>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GroupEntry {
-    pub address: Key<GroupAddress>,
+    pub address: Key<WrittenGroup>,
+    pub ipv6: Optional<Ipv6Addr>,
     pub name: String,
     pub policy: Optional<Policy>,
     pub margin: Optional<Millis>,
     pub within: Optional<Millis>,
     pub affinity: Optional<Flag>,
     pub copies: Optional<u8>,
+    pub last_port: Optional<u16>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScopeEntry {
     pub group: Key<String>,
-    pub clients: Value<Ipv4Prefix>,
+    pub clients: Value<AnyPrefix>,
     pub to: Value<String>,
 }
 
@@ -249,4 +273,12 @@ pub(super) struct PeerEntry {
     pub margin: Optional<Millis>,
     pub max_routers: Optional<u32>,
     pub expire_after: Optional<Millis>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct FilterEntry {
+    pub service: Key<String>,
+    pub clients: Value<AnyPrefix>,
+    pub allowed: Value<Flag>,
 }

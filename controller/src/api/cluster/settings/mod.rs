@@ -8,6 +8,7 @@
 mod changes;
 mod export;
 mod file;
+mod pieces;
 #[cfg(test)]
 mod tests;
 mod wanted;
@@ -98,7 +99,7 @@ impl Settings for SettingsService {
         let _ = backend::require_format(&self.groups.store, Level::V20).await;
         let at = self.groups.wall.unix_ms();
         let changes = self.with_copy(move |model| {
-            let wanted = Wanted::read(&files, &model)?;
+            let wanted = Wanted::read(&files, &model, prune)?;
             Changes::between(model, &wanted, prune, at)
         });
         let refused = |why: String| Status::invalid_argument(format!("{why}. Nothing is changed"));

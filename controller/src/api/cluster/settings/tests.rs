@@ -31,7 +31,7 @@ fn example() -> &'static str {
 /// Applies a file as a cluster may: the commands of each step in another order. Returns the number of changes.
 fn apply(model: &mut Model, text: &str, prune: bool) -> Result<usize, String> {
     let files = [v1::SettingsFile { name: "a.toml".into(), text: text.into() }];
-    let changes = Changes::between(model.clone(), &Wanted::read(&files, model)?, prune, 0)?;
+    let changes = Changes::between(model.clone(), &Wanted::read(&files, model, prune)?, prune, 0)?;
     for command in changes.steps.iter().flat_map(|step| step.iter().rev()) {
         assert_eq!(model.apply_command(model.applied() + 1, command).refusal(), None, "{command:?}");
     }
@@ -92,5 +92,51 @@ fn a_fault_names_its_line() {
     ] {
         let error = apply(&mut empty(), &format!("{web}{more}"), false).unwrap_err();
         assert!(error.starts_with(&format!("a.toml, line {line}: ")) && error.contains(words), "{more}: {error}");
+    }
+}
+
+#[test]
+fn pruning_moves_a_named_group() {
+    let file = |last| {
+        format!(
+            "[[members]]\ngroup = 'web'\nserver = '203.0.113.7:80'\nweight = 5\n[[groups]]\naddress = '198.51.100.{last}:80/tcp'\nname = 'web'"
+        )
+    };
+    let mut model = empty();
+    apply(&mut model, &file(20), false).unwrap();
+    assert!(apply(&mut model, &file(21), false).unwrap_err().contains("several groups"));
+    assert_eq!(apply(&mut model, &file(21), true), Ok(3));
+}
+
+#[test]
+fn draining_all_gateways_gets_a_warning() {
+    for (paris, warnings) in [(false, 0), (true, 1)] {
+        let text = format!("gateways = [{{ gateway = 1, drained = true }}, {{ gateway = 2, drained = {paris} }}]");
+        let files = [v1::SettingsFile { name: String::new(), text }];
+        let wanted = Wanted::read(&files, &empty(), false).unwrap();
+        assert_eq!(Changes::between(empty(), &wanted, false, 0).unwrap().warnings.len(), warnings);
+    }
+}
+
+#[test]
+fn objects_are_found_in_each_notation_of_toml() {
+    let inline = "# [[groups]]\r\ngroups = [ # [\n{ address = '198.51.100.20:80/tcp', name = 'a' },\n\n  { address = '198.51.100.21:80/tcp', name = 'b' },\n]\n";
+    let table = "  [[ metanets ]]\nmetanet = 41\nname = \"\"\"\n[[m]]\"\"\"\nallow = [\n'02:00:00:00:00:01',\n]\n[[metanets]]\nmetanet = 42\nname = 'n'";
+    assert_eq!(apply(&mut empty(), &format!("{inline}{table}"), false), Ok(4));
+    for (right, wrong, line) in [("name = 'b'", "nme = 'b'", 5), ("},\n]", "},,\n]", 5), ("},\n]\n", "},", 5)] {
+        let error = apply(&mut empty(), &inline.replace(right, wrong), false).unwrap_err();
+        assert!(error.starts_with(&format!("a.toml, line {line}: ")), "{error}");
+    }
+}
+
+#[test]
+fn the_parser_gets_little_of_a_large_wrong_file() {
+    let rows = "10.0.17.203,512,80,1,0\n".repeat(100_000);
+    for (text, line) in
+        [(rows.clone(), 1), (format!("[[groups]]\n{rows}"), 2), (rows.replace('\n', ","), 1), ("[".repeat(1 << 20), 1)]
+    {
+        assert!(pieces::pieces(&text).next().unwrap().text.len() < 3 * pieces::MAX_TOKENS);
+        let error = apply(&mut empty(), &text, false).unwrap_err();
+        assert!(error.starts_with(&format!("a.toml, line {line}: ")), "{error}");
     }
 }

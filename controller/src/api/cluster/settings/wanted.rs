@@ -1,13 +1,16 @@
 //! The objects that files ask for, each with its place in them. Pure.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::ops::Bound;
 
 use dmux_api::v1;
+use dmux_controller_core::model::filters::Service;
+use dmux_wire::internal::{AnyPrefix, Ipv6Prefix};
 use dmux_wire::{GatewayId, ProtocolId};
 
 use super::file::{AccessLinkEntry, Flag, GroupEntry, Key, MetanetEntry, Optional, PeerEntry, SettingsFile, Value};
+use super::pieces::{MAX_TOKENS, Piece, pieces};
 use crate::api::groups::messages::member;
 use crate::api::names::{GatewayNames, check_name};
 use crate::model::peering::{ClusterId, PeerSettings};
@@ -15,6 +18,9 @@ use crate::model::{
     AccessLink, Admission, AnycastPrefix, Destination, Group, GroupAddress, GroupPolicy, Ipv4Prefix, LinkKey, Metanet,
     Model, ProtocolConfig, RegistrationKey,
 };
+
+/// Maximum objects of one kind in all files: more than a cluster can have.
+const MAX_OBJECTS: usize = 1 << 17;
 
 /// A position in a file.
 #[derive(Debug, Clone, Copy)]
@@ -24,8 +30,13 @@ pub(super) struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    fn of<T>(file: &'a v1::SettingsFile, key: &Key<T>) -> Self {
-        Self { file, offset: key.span().start }
+    /// The position of a key in the piece that begins here.
+    fn of<T>(self, key: &Key<T>) -> Self {
+        self.plus(key.span().start)
+    }
+
+    fn plus(self, bytes: usize) -> Self {
+        Self { offset: self.offset + bytes, ..self }
     }
 
     /// A message that begins with the file and line.
@@ -47,7 +58,12 @@ pub(super) struct Wanted<'a> {
     pub protocols: Objects<'a, ProtocolId, ProtocolConfig>,
     pub prefixes: Objects<'a, Ipv4Prefix, AnycastPrefix>,
     pub groups: Objects<'a, GroupAddress, Group>,
-    pub scopes: Objects<'a, (GroupAddress, Ipv4Prefix), GroupAddress>,
+    pub ipv6_prefix: Option<(Place<'a>, Ipv6Prefix)>,
+    /// By their twins.
+    pub ipv6_addresses: Objects<'a, Ipv4Addr, Ipv6Addr>,
+    pub last_ports: BTreeMap<GroupAddress, u16>,
+    pub filters: Objects<'a, (Service, AnyPrefix), bool>,
+    pub scopes: Objects<'a, (GroupAddress, AnyPrefix), GroupAddress>,
     /// Whether each is drained, and its weight.
     pub members: Objects<'a, (GroupAddress, SocketAddrV4), (bool, Option<u16>)>,
     pub metanets: Objects<'a, Destination, Metanet>,
@@ -59,6 +75,9 @@ pub(super) struct Wanted<'a> {
 }
 
 fn insert<'a, K: Ord, T>(all: &mut Objects<'a, K, T>, place: Place<'a>, key: K, object: T) -> Result<(), String> {
+    if all.len() >= MAX_OBJECTS {
+        return Err(place.says("a cluster has no room for this many objects of one kind"));
+    }
     match all.insert(key, (place, object)) {
         Some((first, _)) => Err(place.says(format_args!("{} has this object already; remove one", first.line()))),
         None => Ok(()),
@@ -73,34 +92,64 @@ fn is_set(flag: Optional<Flag>) -> bool {
     or(flag, Flag(false)).0
 }
 
+/// Passes each object of the files to `add`, with the start of its piece, up to the first error.
+fn for_each_object<'a>(
+    files: &'a [v1::SettingsFile],
+    mut add: impl FnMut(Place<'a>, &SettingsFile) -> Result<(), String>,
+) -> Result<(), String> {
+    for file in files {
+        for Piece { text, offset, is_cut } in pieces(&file.text).filter(|piece| !piece.text.trim_ascii().is_empty()) {
+            let start = Place { file, offset };
+            let position = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
+            match toml::from_str(&text) {
+                Ok(entries) if !is_cut => add(start, &entries)?,
+                // An error in the last line of a cut object comes from the cut.
+                Err(error) if !is_cut || text.trim_end().rfind('\n') > Some(position(&error)) => {
+                    return Err(start.plus(position(&error)).says(error.message()));
+                }
+                _ => {
+                    return Err(start.says(format_args!(
+                        "this object has more than {MAX_TOKENS} words and signs; is it the right file?"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 impl<'a> Wanted<'a> {
-    /// Reads files. Names in them refer to their own objects, and to those of the model. The error is a message for the
-    /// user.
-    pub fn read(files: &'a [v1::SettingsFile], model: &Model) -> Result<Self, String> {
-        let parse = |file: &'a v1::SettingsFile| match toml::from_str::<SettingsFile>(&file.text) {
-            Ok(entries) => Ok((file, entries)),
-            Err(error) => Err(Place { file, offset: error.span().map_or(0, |span| span.start) }.says(error.message())),
-        };
-        let parsed = files.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    /// Reads files. Names in them refer to their own objects, and to those of the model that `prune` leaves. The error is a
+    /// message for the user.
+    pub fn read(files: &'a [v1::SettingsFile], model: &Model, prune: bool) -> Result<Self, String> {
         let gateways = GatewayNames::of(model);
         let mut wanted = Self::default();
-        for (file, entries) in &parsed {
-            wanted.add_objects(file, entries, model, &gateways)?;
+        let mut names = BTreeMap::<String, Vec<GroupAddress>>::new();
+        for_each_object(files, |start, entries| {
+            let of_scopes = entries.scopes.iter().flat_map(|scope| [scope.group.get_ref(), &scope.to]);
+            let used = of_scopes.chain(entries.members.iter().map(|member| member.group.get_ref()));
+            let used = used.chain(entries.filters.iter().map(|filter| filter.service.get_ref()));
+            names.extend(used.map(|name| (name.0.clone(), Vec::new())));
+            wanted.add_objects(start, entries, model, &gateways)
+        })?;
+        if names.is_empty() {
+            return Ok(wanted);
         }
-        let mut groups = BTreeMap::<String, Vec<GroupAddress>>::new();
-        let others = model.groups_from(Bound::Unbounded).filter(|group| !wanted.groups.contains_key(&group.address));
+
+        let others =
+            model.groups_from(Bound::Unbounded).filter(|group| !prune && !wanted.groups.contains_key(&group.address));
         for group in wanted.groups.values().map(|(_, group)| group).chain(others) {
-            groups.entry(group.name.clone()).or_default().push(group.address);
+            if let Some(named) = names.get_mut(&group.name) {
+                named.push(group.address);
+            }
         }
-        for (file, entries) in &parsed {
-            wanted.add_parts_of_groups(file, entries, &groups)?;
-        }
+        for_each_object(files, |start, entries| wanted.add_parts_of_groups(start, entries, &names))?;
         Ok(wanted)
     }
 
     fn add_objects(
         &mut self,
-        file: &'a v1::SettingsFile,
+        start: Place<'a>,
         entries: &SettingsFile,
         model: &Model,
         gateways: &GatewayNames,
@@ -112,54 +161,66 @@ impl<'a> Wanted<'a> {
                 buckets: or(entry.buckets, default.buckets),
                 margin_ms: entry.margin.map_or(default.margin_ms, |margin| margin.0.0),
             };
-            insert(
-                &mut self.protocols,
-                Place::of(file, &entry.protocol),
-                ProtocolId(entry.protocol.get_ref().0),
-                config,
-            )?;
+            insert(&mut self.protocols, start.of(&entry.protocol), ProtocolId(entry.protocol.get_ref().0), config)?;
         }
         for entry in &entries.prefixes {
-            let place = Place::of(file, &entry.prefix);
+            let place = start.of(&entry.prefix);
+            let (prefix, registration) = match (entry.prefix.get_ref().0, entry.registration) {
+                (AnyPrefix::V4(prefix), Some(Value(registration))) => (prefix, registration),
+                (AnyPrefix::V4(_), None) => return Err(place.says("missing field `registration`")),
+                (AnyPrefix::V6(prefix), None) if entry.gateways.is_empty() && self.ipv6_prefix.is_none() => {
+                    self.ipv6_prefix = Some((place, prefix));
+                    continue;
+                }
+                _ => return Err(place.says("a cluster has one IPv6 prefix, which has no further keys")),
+            };
             let ids = entry.gateways.iter().map(|name| gateways.id(&name.0).map_err(|why| place.says(why)));
             let prefix = AnycastPrefix {
-                prefix: entry.prefix.get_ref().0,
+                prefix,
                 gateways: ids.collect::<Result<_, _>>()?,
-                registration: entry.registration.0,
+                registration,
                 shared: is_set(entry.shared),
             };
             insert(&mut self.prefixes, place, prefix.prefix, prefix)?;
         }
         for entry in &entries.groups {
-            let place = Place::of(file, &entry.address);
+            let place = start.of(&entry.address);
             let group = group(entry);
             let before = model.group(group.address).map(|before| before.name.as_str());
             check_name(&group.name, before).map_err(|why| place.says(why))?;
+            if let Some(address) = entry.ipv6.map(|address| address.0).or(entry.address.get_ref().0.1)
+                && let Some((first, other)) = self.ipv6_addresses.insert(*group.address.address.ip(), (place, address))
+                && other != address
+            {
+                return Err(place
+                    .says(format_args!("{} gives the groups at this address {other}; they share one", first.line())));
+            }
+            self.last_ports.extend(entry.last_port.map(|last| (group.address, last.0)));
             insert(&mut self.groups, place, group.address, group)?;
         }
         for entry in &entries.metanets {
-            let place = Place::of(file, &entry.metanet);
+            let place = start.of(&entry.metanet);
             let metanet = metanet(entry);
             let before = model.metanet(metanet.id).map(|before| before.name.as_str());
             check_name(&metanet.name, before).map_err(|why| place.says(why))?;
             insert(&mut self.metanets, place, metanet.id, metanet)?;
         }
         for entry in &entries.access_links {
-            let place = Place::of(file, &entry.gateway);
+            let place = start.of(&entry.gateway);
             let link = access_link(entry, gateways.id(&entry.gateway.get_ref().0).map_err(|why| place.says(why))?);
             insert(&mut self.access_links, place, link.key.clone(), link)?;
         }
         for entry in &entries.gateways {
-            let place = Place::of(file, &entry.gateway);
+            let place = start.of(&entry.gateway);
             let gateway = gateways.id(&entry.gateway.get_ref().0).map_err(|why| place.says(why))?;
             insert(&mut self.gateways, place, gateway, entry.drained.0.0)?;
         }
         for entry in &entries.routers {
             let key = RegistrationKey { protocol: ProtocolId(entry.protocol.0), router: entry.router.get_ref().0 };
-            insert(&mut self.routers, Place::of(file, &entry.router), key, entry.drained.0.0)?;
+            insert(&mut self.routers, start.of(&entry.router), key, entry.drained.0.0)?;
         }
         for entry in &entries.peers {
-            let place = Place::of(file, &entry.peer);
+            let place = start.of(&entry.peer);
             let name = &entry.peer.get_ref().0;
             let unknown = || place.says(format_args!("there is no peer {name:?}; begin with `dmux peer invite`"));
             insert(
@@ -174,7 +235,7 @@ impl<'a> Wanted<'a> {
 
     fn add_parts_of_groups(
         &mut self,
-        file: &'a v1::SettingsFile,
+        start: Place<'a>,
         entries: &SettingsFile,
         by_name: &BTreeMap<String, Vec<GroupAddress>>,
     ) -> Result<(), String> {
@@ -183,20 +244,28 @@ impl<'a> Wanted<'a> {
             by_name.get(text).map(Vec::as_slice),
         ) {
             (Ok(address), _) | (_, Some(&[address])) => Ok(address),
-            (_, Some(_)) => {
+            (_, Some([_, ..])) => {
                 Err(place.says(format_args!("several groups have the name {text:?}; give the address of one")))
             }
-            (_, None) => {
-                Err(place.says(format_args!("there is no group {text:?}; give a name or an address of [[groups]]")))
-            }
+            _ => Err(place.says(format_args!("there is no group {text:?}; give a name or an address of [[groups]]"))),
         };
+        for entry in &entries.filters {
+            let place = start.of(&entry.service);
+            let service = entry
+                .service
+                .get_ref()
+                .0
+                .parse()
+                .or_else(|_| find(place, entry.service.get_ref()).map(Service::Group))?;
+            insert(&mut self.filters, place, (service, entry.clients.0), entry.allowed.0.0)?;
+        }
         for entry in &entries.scopes {
-            let place = Place::of(file, &entry.group);
+            let place = start.of(&entry.group);
             let key = (find(place, entry.group.get_ref())?, entry.clients.0);
             insert(&mut self.scopes, place, key, find(place, &entry.to)?)?;
         }
         for entry in &entries.members {
-            let place = Place::of(file, &entry.group);
+            let place = start.of(&entry.group);
             let server = member(&entry.server.0.to_string()).map_err(|status| place.says(status.message()))?;
             let weight = entry.weight.map(|weight| weight.0).filter(|weight| *weight > 0);
             insert(
@@ -219,7 +288,7 @@ fn group(entry: &GroupEntry) -> Group {
         affinity: or(entry.affinity, Flag(default.affinity)).0,
         copies: or(entry.copies, default.copies),
     };
-    Group { address: entry.address.get_ref().0, name: entry.name.clone(), policy }
+    Group { address: entry.address.get_ref().0.0, name: entry.name.clone(), policy }
 }
 
 fn peer(entry: &PeerEntry) -> PeerSettings {

@@ -41,13 +41,14 @@ const TRANSIT: u8 = 4;
 /// Interval of the stream's packets. One gateway copies each for five hosts, which BMv2 does slowly.
 const INTERVAL: Duration = Duration::from_millis(5);
 const BMV2_INTERVAL: Duration = Duration::from_millis(40);
-/// Duration of a measurement, and its attempts.
+/// Duration of a measurement.
 const MEASUREMENT: Duration = Duration::from_secs(1);
-const ATTEMPTS: usize = 3;
 /// Time for which all members must receive each packet for a stream to count as steady. It outlasts a hold time.
 const STEADY: Duration = Duration::from_secs(2);
 /// Time after which no packet is under way.
 const UNDER_WAY: Duration = Duration::from_millis(200);
+/// Time after which a missing packet of a measurement is lost, also on a busy machine.
+const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Length and number of the intervals of the loss over time.
 const LOSS_INTERVAL: Duration = Duration::from_millis(100);
 const LOSS_INTERVALS: u32 = 15;
@@ -158,29 +159,45 @@ impl Multicast<'_> {
         LINKS.into_iter().map(packets).collect::<Option<_>>().context("a router has no status")
     }
 
-    /// Sends the packets of a measurement to each group. Returns their numbers, and the packets on each link. It is
-    /// repeated if it does not have these `copies` for members and `is_settled` links, because a leave may still be under
-    /// way, or the machine may have stalled.
-    async fn count_links(
-        &mut self,
-        groups: &[Ipv4Addr],
-        copies: usize,
-        is_settled: fn(&[u64]) -> bool,
-    ) -> anyhow::Result<(Range<usize>, Vec<u64>)> {
-        let mut attempts = 1..ATTEMPTS;
+    /// Sends the packets of a measurement to each group. Returns their numbers, and the packets on each link.
+    async fn count_links(&mut self, groups: &[Ipv4Addr], copies: usize) -> anyhow::Result<(Range<usize>, Vec<u64>)> {
+        // Paths keep the order, so no earlier packet is under way after these.
+        self.deliver(groups, 1, copies).await?;
+        let before = self.link_packets()?;
+        let numbers = self.deliver(groups, self.packets, copies).await?;
+        Ok((
+            numbers,
+            self.link_packets()?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before)).collect(),
+        ))
+    }
+
+    /// Sends packets to each group, and waits until the members have so many `copies` of each, or the rest is lost.
+    async fn deliver(&mut self, groups: &[Ipv4Addr], count: usize, copies: usize) -> anyhow::Result<Range<usize>> {
+        let first = self.alice.sent.len();
+        for group in groups {
+            for _ in 0..count {
+                self.alice.send(*group).await?;
+            }
+        }
+        let numbers = first..self.alice.sent.len();
+        let began = Instant::now();
+        while self.counts(numbers.clone()).0.values().sum::<usize>() < copies * count && began.elapsed() < LOST_AFTER {
+            tokio::time::sleep(INTERVAL).await;
+        }
+        Ok(numbers)
+    }
+
+    /// Waits until alice's router has learnt of carol's leave. Returns the time for that.
+    async fn until_pruned(&mut self) -> anyhow::Result<Duration> {
+        let began = Instant::now();
         loop {
-            let first = self.send(GROUP, 0).await?.start;
             let before = self.link_packets()?;
-            for group in groups {
-                self.send(*group, self.packets).await?;
+            let took = began.elapsed();
+            self.deliver(&[GROUP], 1, self.members.len() - 1).await?;
+            if self.link_packets()?[..2] == before[..2] {
+                return Ok(took);
             }
-            let after = self.link_packets()?.into_iter();
-            let packets: Vec<_> = after.zip(before).map(|(after, before)| after.saturating_sub(before)).collect();
-            let numbers = first..self.alice.sent.len();
-            let received: usize = self.counts(numbers.clone()).0.values().sum();
-            if received == copies * self.packets && is_settled(&packets) || attempts.next().is_none() {
-                return Ok((numbers, packets));
-            }
+            ensure!(took < LOAD_PATIENCE, "packets still go to d3 after carol's leave");
         }
     }
 
@@ -193,7 +210,7 @@ impl Multicast<'_> {
     }
 
     async fn tree(&mut self) -> anyhow::Result<()> {
-        let (numbers, multicast) = self.count_links(&[GROUP], self.members.len(), |_| true).await?;
+        let (numbers, multicast) = self.count_links(&[GROUP], self.members.len()).await?;
         let (counts, text) = self.counts(numbers);
         // A group with one member takes the path of unicast.
         let mut own_groups = Vec::new();
@@ -201,7 +218,7 @@ impl Multicast<'_> {
             own_groups.push(Ipv4Addr::new(239, 2, 0, last));
             self.join(name, Ipv4Addr::new(239, 2, 0, last)).await?;
         }
-        let (_, unicast) = self.count_links(&own_groups, self.members.len(), |_| true).await?;
+        let (_, unicast) = self.count_links(&own_groups, self.members.len()).await?;
         let mut lines = vec![format!("of {} packets, the members received: {text}", self.packets)];
         lines.push("packets on each link, beside a copy of its own for each member:".into());
         let links = LINKS.iter().zip(multicast.iter().zip(&unicast));
@@ -238,12 +255,13 @@ impl Multicast<'_> {
 
     async fn left(&mut self) -> anyhow::Result<()> {
         self.members[CAROL].socket.leave_multicast_v4(&GROUP, &Ipv4Addr::UNSPECIFIED)?;
-        let (numbers, links) = self.count_links(&[GROUP], self.members.len() - 1, |links| links[..2] == [0; 2]).await?;
+        let pruned = self.until_pruned().await?;
+        let (numbers, links) = self.count_links(&[GROUP], self.members.len() - 1).await?;
         let (counts, text) = self.counts(numbers);
         let took = self.join(CAROL, GROUP).await?;
         let branch = links[0] + links[1];
         let lines = vec![
-            format!("carol leaves: {text}; {branch} packets on the links to d3"),
+            format!("carol leaves: {text}; {branch} packets on the links to d3 after {}", human(pruned)),
             format!("carol joins again: first packet after {}", human(took)),
         ];
         let ok =

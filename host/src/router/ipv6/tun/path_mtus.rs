@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dmux_mechanisms::RateLimiter;
 
-use crate::device::MIN_MTU;
+use crate::device::MIN_PROBE;
 
 /// Lifetime of a path MTU (RFC 8201 §4). Clients repeat their reports every minute.
 const LIFETIME: Duration = Duration::from_secs(600);
@@ -38,10 +38,10 @@ impl PathMtus {
         self.gateways.insert(now, gateway, mtu)
     }
 
-    /// The MTU of the path to a client over a gateway; at least [`MIN_MTU`], because senders ignore smaller ones.
+    /// The MTU of the path to a client over a gateway; at least [`MIN_PROBE`], which bounds the number of fragments.
     pub(super) fn to(&self, now: Duration, subnet: Option<u64>, gateway: SocketAddrV4) -> u16 {
         let client = subnet.map_or(u16::MAX, |subnet| self.clients.get(now, &subnet));
-        client.min(self.gateways.get(now, &gateway)).max(MIN_MTU)
+        client.min(self.gateways.get(now, &gateway)).max(MIN_PROBE)
     }
 
     /// Whether another error may be sent now.
@@ -101,7 +101,7 @@ mod tests {
         paths.client(NOW, 7, 1456);
         assert_eq!(mtus(&paths, NOW)[0], 1456);
         paths.client(NOW + LIFETIME, 7, 1244);
-        assert_eq!(mtus(&paths, NOW + LIFETIME)[0], 1280);
+        assert_eq!(mtus(&paths, NOW + LIFETIME)[0], 1244);
         paths.client(NOW + 3 * LIFETIME, 9, 1400);
         assert_eq!(paths.clients.mtus.len(), 1, "expired ones are removed");
     }

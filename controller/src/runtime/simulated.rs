@@ -8,19 +8,22 @@ use std::time::Duration;
 use dmux_api::v1::to_operator::What;
 use dmux_api::v1::{ConnectRequest, ToOperator};
 use dmux_raft_store::Store;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::access::leases;
-use super::access::metanet_owners::{MetanetOwnerId, OwnerMessage};
-use super::access::renewals::LeaseRenewals;
-use super::clock::WallClock;
-use super::cluster::gateway_claim;
-use super::event_bus::EventBus;
-use super::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
-use super::inspection::{ActorView, Inspection};
-use super::routers::probe_calls::Probes;
-use super::{Actor, ActorChannels};
+use crate::actor::access::leases;
+use crate::actor::access::metanet_owners::{MetanetOwnerId, OwnerMessage};
+use crate::actor::access::renewals::LeaseRenewals;
+use crate::actor::clock::WallClock;
+use crate::actor::cluster::gateway_claim;
+use crate::actor::event_bus::EventBus;
+use crate::actor::inbox::{ACTION_QUEUE, INPUT_QUEUE, Input};
+use crate::actor::inspection::{ActorView, Inspection};
+use crate::actor::routers::probe_calls::Probes;
+use crate::actor::{Actor, ActorChannels};
+use crate::api::status::failing_clients;
+use crate::api::status_memory::RecentProtocols;
 use crate::attachment::{ApprovalRequestId, MAX_APPROVAL_REQUESTS, Verdict};
 use crate::calls::PeerServices;
 use crate::config::{ControllerConfig, RoutingConfig};
@@ -51,12 +54,22 @@ pub struct SimulatedController {
     inputs: mpsc::Sender<Input>,
     epoch: watch::Receiver<Option<u64>>,
     state: KnownState,
+    recent: Mutex<RecentProtocols>,
     _tasks: JoinSet<()>,
 }
 
 impl SimulatedController {
     /// Starts the tasks. The receiver yields the actions for the switch.
     pub fn spawn(parts: Parts, prepare: fn(&mut Reconciler)) -> (Self, mpsc::Receiver<SwitchAction>) {
+        Self::spawn_with(parts, RoutingConfig::default(), prepare)
+    }
+
+    /// The same with the later keys of the file.
+    pub fn spawn_with(
+        parts: Parts,
+        routing: RoutingConfig,
+        prepare: fn(&mut Reconciler),
+    ) -> (Self, mpsc::Receiver<SwitchAction>) {
         let Parts { config, store, authorities, secret, wall, frames } = parts;
         let config = Arc::new(config);
         let (epoch_tx, epoch) = watch::channel(None);
@@ -81,11 +94,11 @@ impl SimulatedController {
             suspicions: false,
             clock_unit: ClockUnit::Micros,
             offered: PeerServices::default(),
-            routing: RoutingConfig::default(),
+            routing,
             local_drain: watch::channel(None).1,
         };
         let mut actor = Actor::new(config.clone(), store.clone(), authorities, secret, links);
-        prepare(&mut actor.cx.reconciler);
+        prepare(actor.reconciler());
         let state = actor.known_state();
         let mut tasks = JoinSet::new();
         tasks.spawn(actor.run(input_rx));
@@ -94,7 +107,7 @@ impl SimulatedController {
         // A simulated switch does not refuse epochs.
         let outbid = watch::channel(0).1;
         tasks.spawn(gateway_claim::claim_gateway(config, None, store, epoch_tx, outbid, wall));
-        (Self { inputs, epoch, state, _tasks: tasks }, action_rx)
+        (Self { inputs, epoch, state, recent: Mutex::default(), _tasks: tasks }, action_rx)
     }
 
     /// The epoch under which this controller owns its switch; `None` until the cluster has granted one.
@@ -132,6 +145,15 @@ impl SimulatedController {
                 };
             }
         });
+    }
+
+    /// The causes for which `dmux status` reports that this gateway's clients fail; `None` when the actor has ended.
+    pub async fn failing_clients(&self, now_ms: u64) -> Option<Vec<String>> {
+        let (reply, view) = tokio::sync::oneshot::channel();
+        self.inputs.send(Input::Clients(reply)).await.ok()?;
+        let view = view.await.ok()?;
+        let findings = self.state.read(|model| failing_clients(model, &view, &mut self.recent.lock(), now_ms));
+        Some(findings.into_iter().map(|finding| finding.cause).collect())
     }
 
     /// Runs `f` on the actor's state machines; `None` when the actor has ended.

@@ -1,0 +1,34 @@
+//! `[issuer]`: the listener at which machines join, and get their certificates.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+/// The lifetimes of certificates, in seconds. The shortest leaves time for a renewal to arrive.
+const LIFETIMES_S: std::ops::RangeInclusive<u32> = 60..=3650 * 86_400;
+
+/// `[issuer]`
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct IssuerConfig {
+    /// The IPv4 address or DNS name at which other machines reach this one.
+    pub host: String,
+    /// The folder with the site's authorities.
+    pub authorities: PathBuf,
+    pub certificate_lifetime_s: u32,
+}
+
+impl IssuerConfig {
+    /// The error begins with the key.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let is_name = self.host.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
+        if !is_name || !(1..=253).contains(&self.host.len()) {
+            return Err(format!("host: {:?} is no IPv4 address or DNS name", self.host));
+        }
+        if !LIFETIMES_S.contains(&self.certificate_lifetime_s) {
+            return Err("certificate_lifetime_s: give a time from one minute to ten years".into());
+        }
+        Ok(())
+    }
+}

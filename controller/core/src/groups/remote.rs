@@ -1,0 +1,338 @@
+//! Members at other gateways, also while controllers are dead or cut off.
+//!
+//! The counts of the rendezvous proxies hold while this controller and the gateway's call each other, and the proxies
+//! agree. Otherwise this controller keeps that gateway's counts itself, for as long as its switch answers probes:
+//!
+//! | source | result |
+//! | --- | --- |
+//! | its controller answers polls, which are datagrams between the switches | exact counts |
+//! | it does not, so its members are *unchecked* | the last counts, as backups |
+//! | its switch answers a query about a group without live members | one backup |
+//!
+//! In all cases, members count as silent while checks through their gateway fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_tables::internal::AnyEntry;
+use dmux_wire::GatewayId;
+
+use super::{Count, FORGET_AFTER, MembersByGateway, MembershipDelta, Proxies, RendezvousProxy, records};
+use crate::model::GroupAddress;
+
+/// Interval between polls of a gateway, and the minimum for each polled one: 100 polls a second at most.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL_PER_GATEWAY: Duration = Duration::from_millis(10);
+/// Groups in the answer to a poll, which must fit a datagram.
+pub(super) const GROUPS_PER_POLL: usize = 24;
+/// Silence of a controller after which its members are unchecked. A restart is shorter, and moves no client.
+const UNCHECKED_AFTER: Duration = Duration::from_secs(10);
+/// Time in which a report reaches all rendezvous proxies, also those that have just started.
+const REPORT_TIME: Duration = Duration::from_secs(5);
+
+/// The state of the calls between this controller and another gateway's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    /// The first call is under way.
+    Awaited,
+    Working,
+    Failing,
+}
+
+/// The counts of one gateway, in place of those of the rendezvous proxies.
+#[derive(Debug, Default)]
+struct KeptCounts {
+    counts: BTreeMap<GroupAddress, Count>,
+    /// The era and the number of the last change in an answer.
+    seen: (u64, u64),
+    /// Groups that the parts of a complete list have not named yet.
+    unconfirmed: BTreeSet<GroupAddress>,
+    polled_until: Duration,
+    next_poll: Duration,
+    controller_heard: Duration,
+    switch_heard: Duration,
+    /// The counts are from recent answers to polls.
+    is_exact: bool,
+    is_unchecked: bool,
+}
+
+/// The counts that the plan uses.
+#[derive(Debug)]
+pub struct RemoteMembers {
+    own: GatewayId,
+    /// This gateway's counts, for the polls of others.
+    own_counts: RendezvousProxy,
+    reported: BTreeMap<GroupAddress, MembersByGateway>,
+    /// Disagreements of rendezvous proxies, each with its start.
+    disputes: BTreeMap<GroupAddress, (Duration, BTreeSet<GatewayId>)>,
+    kept: BTreeMap<GatewayId, KeptCounts>,
+    failed: BTreeSet<(GroupAddress, GatewayId)>,
+    changed: BTreeSet<GroupAddress>,
+}
+
+impl RemoteMembers {
+    /// `era` has to be unique for every instance, and not 0.
+    pub fn new(own: GatewayId, era: u64) -> Self {
+        Self {
+            own,
+            own_counts: RendezvousProxy::new(era),
+            reported: BTreeMap::new(),
+            disputes: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            changed: BTreeSet::new(),
+        }
+    }
+
+    pub fn set_own_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
+        self.own_counts.joined(now, self.own, false, [(group, count)]);
+    }
+
+    /// The answer to another gateway's poll.
+    pub fn answer(&self, (era, seen): (u64, u64)) -> MembershipDelta {
+        let unchanged = MembershipDelta { era, seen, ..MembershipDelta::default() };
+        self.own_counts.first_changes(era, seen, GROUPS_PER_POLL).unwrap_or(unchanged)
+    }
+
+    /// Restores the counts in a switch's entries, which the rendezvous proxies may have forgotten.
+    pub fn adopt_entries<'a>(
+        &mut self,
+        held: impl Iterator<Item = &'a AnyEntry>,
+        gateway: impl Fn(Ipv4Addr) -> Option<GatewayId>,
+    ) {
+        for (group, held) in records::read(held) {
+            for (address, count) in held.gateways {
+                if let Some(kept) = gateway(address).and_then(|at| self.kept.get_mut(&at)).filter(|kept| !kept.is_exact)
+                {
+                    kept.counts.insert(group, count);
+                    self.changed.insert(group);
+                }
+            }
+        }
+    }
+
+    /// Follows the state of all other gateways. `unreachable` are those whose switches answer no probes.
+    pub fn set_contacts(
+        &mut self,
+        now: Duration,
+        contacts: &BTreeMap<GatewayId, Contact>,
+        unreachable: &BTreeSet<GatewayId>,
+    ) {
+        let lasting = self.disputes.values().filter(|(since, _)| now >= *since + REPORT_TIME);
+        let disputed: BTreeSet<_> = lasting.flat_map(|(_, gateways)| gateways).copied().collect();
+        let max_silence = UNCHECKED_AFTER.max(3 * self.poll_interval());
+        let reported_at =
+            |gateway| self.reported.iter().filter_map(move |(group, at)| Some((*group, *at.get(&gateway)?)));
+
+        for (&gateway, &contact) in contacts {
+            let needs_polls = contact == Contact::Failing || disputed.contains(&gateway);
+            if needs_polls || contact == Contact::Awaited {
+                let new = || KeptCounts {
+                    counts: reported_at(gateway).collect(),
+                    controller_heard: now,
+                    switch_heard: now,
+                    ..KeptCounts::default()
+                };
+                self.kept.entry(gateway).or_insert_with(new);
+            }
+            let Some(kept) = self.kept.get_mut(&gateway) else { continue };
+            if needs_polls {
+                kept.polled_until = now + REPORT_TIME;
+            }
+            if contact == Contact::Working {
+                kept.controller_heard = now;
+            }
+            if !unreachable.contains(&gateway) {
+                kept.switch_heard = now;
+            }
+
+            let is_unchecked = now >= kept.controller_heard + max_silence;
+            if std::mem::replace(&mut kept.is_unchecked, is_unchecked) != is_unchecked {
+                kept.is_exact &= !is_unchecked;
+                self.changed.extend(kept.counts.keys());
+            }
+            if now >= kept.switch_heard + FORGET_AFTER {
+                kept.seen = Default::default();
+                self.changed.extend(std::mem::take(&mut kept.counts).into_keys());
+            }
+        }
+
+        let is_over = |gateway: &GatewayId, kept: &mut KeptCounts| {
+            contacts.get(gateway).is_none_or(|contact| *contact == Contact::Working && now >= kept.polled_until)
+        };
+        for (gateway, kept) in self.kept.extract_if(.., is_over) {
+            self.changed.extend(kept.counts.into_iter().chain(reported_at(gateway)).map(|(group, _)| group));
+        }
+    }
+
+    fn poll_interval(&self) -> Duration {
+        POLL_INTERVAL.max(INTERVAL_PER_GATEWAY * self.kept.len() as u32)
+    }
+
+    /// The gateways to poll now, each with the last known change.
+    pub fn due_polls(&mut self, now: Duration) -> Vec<(GatewayId, (u64, u64))> {
+        let next_poll = now + self.poll_interval();
+        let due = self.kept.iter_mut().filter(|(_, kept)| (kept.next_poll..kept.polled_until).contains(&now));
+        due.map(|(gateway, kept)| {
+            kept.next_poll = next_poll;
+            (*gateway, kept.seen)
+        })
+        .collect()
+    }
+
+    /// Handles the answer to a poll for the changes after `asked`.
+    pub fn on_answer(&mut self, now: Duration, by: GatewayId, asked: (u64, u64), news: MembershipDelta) {
+        // Datagrams may be late or duplicated.
+        let Some(kept) = self.kept.get_mut(&by).filter(|kept| kept.seen == asked) else { return };
+        if !kept.is_exact && !news.all {
+            // Other sources have changed the counts since the last answer.
+            kept.seen = Default::default();
+            kept.next_poll = now;
+            return;
+        }
+        kept.controller_heard = now;
+        kept.is_exact = true;
+        kept.seen = (news.era, news.seen);
+        if news.all {
+            kept.unconfirmed = kept.counts.keys().copied().collect();
+        }
+
+        for (group, at) in &news.groups {
+            kept.unconfirmed.remove(group);
+            match at.get(&by) {
+                Some(count) => kept.counts.insert(*group, *count),
+                None => kept.counts.remove(group),
+            };
+            self.changed.insert(*group);
+        }
+        if news.groups.len() >= GROUPS_PER_POLL {
+            kept.next_poll = now;
+            return;
+        }
+        for group in std::mem::take(&mut kept.unconfirmed) {
+            kept.counts.remove(&group);
+            self.changed.insert(group);
+        }
+    }
+
+    /// The gateways whose controllers have been silent for long.
+    pub fn unchecked(&self) -> impl Iterator<Item = GatewayId> {
+        self.kept.iter().filter(|(_, kept)| kept.is_unchecked).map(|(gateway, _)| *gateway)
+    }
+
+    /// Whether the gateway's controller has missed its last polls.
+    pub fn is_in_doubt(&self, now: Duration, gateway: GatewayId) -> bool {
+        self.kept
+            .get(&gateway)
+            .is_some_and(|kept| now < kept.polled_until && now > kept.controller_heard + 2 * self.poll_interval())
+    }
+
+    /// Handles a switch's answer that the group has a member there.
+    pub fn on_member_found(&mut self, group: GroupAddress, at: GatewayId) {
+        let backup = Count::live(0, 1);
+        if let Some(kept) = self.kept.get_mut(&at).filter(|kept| kept.is_unchecked)
+            && kept.counts.insert(group, backup) != Some(backup)
+        {
+            self.changed.insert(group);
+        }
+    }
+
+    /// Sets the groups and gateways through which checks get no answer.
+    pub fn set_failed(&mut self, failed: &BTreeSet<(GroupAddress, GatewayId)>) {
+        self.changed.extend(self.failed.symmetric_difference(failed).map(|(group, _)| group));
+        self.failed.clone_from(failed);
+    }
+
+    /// The groups with possibly changed locations since the last call, and these locations.
+    pub fn take_changes(&mut self, now: Duration, proxies: &mut Proxies) -> BTreeMap<GroupAddress, MembersByGateway> {
+        for (group, at) in proxies.take_changes(now) {
+            let since = self.disputes.remove(&group).map_or(now, |(since, _)| since);
+            let disputed = Some(proxies.disputed(group)).filter(|disputed| !disputed.is_empty());
+            self.disputes.extend(disputed.map(|disputed| (group, (since, disputed))));
+            self.on_report(now, group, at);
+        }
+        std::mem::take(&mut self.changed).into_iter().map(|group| (group, self.at(group))).collect()
+    }
+
+    fn on_report(&mut self, now: Duration, group: GroupAddress, at: MembersByGateway) {
+        let before = self.reported.remove(&group).unwrap_or_default();
+        for (gateway, kept) in self.kept.iter_mut().filter(|(gateway, _)| before.get(gateway) != at.get(gateway)) {
+            kept.next_poll = now;
+            // A missing count may only have been forgotten.
+            if let Some(count) = at.get(gateway).filter(|_| !kept.is_exact || now > kept.controller_heard + REPORT_TIME)
+            {
+                kept.is_exact = false;
+                kept.counts.insert(group, *count);
+            }
+        }
+
+        if before != at {
+            self.changed.insert(group);
+        }
+        if !at.is_empty() {
+            self.reported.insert(group, at);
+        }
+    }
+
+    fn at(&self, group: GroupAddress) -> MembersByGateway {
+        let mut all = self.reported.get(&group).cloned().unwrap_or_default();
+        for (&gateway, kept) in &self.kept {
+            match kept.counts.get(&group) {
+                Some(count) if kept.is_unchecked && count.members > 0 => {
+                    all.insert(gateway, Count::live(0, count.total()).with_weight_code(count.weight_code()))
+                }
+                Some(count) => all.insert(gateway, *count),
+                None => all.remove(&gateway),
+            };
+        }
+
+        for (_, count) in
+            all.iter_mut().filter(|(at, count)| count.silent() == 0 && self.failed.contains(&(group, **at)))
+        {
+            *count = Count::only_silent(count.total());
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::groups::messages::Poll;
+
+    const OTHER: GatewayId = GatewayId(u16::MAX);
+
+    fn group(n: u16) -> GroupAddress {
+        format!("198.51.100.20:{}/udp", 60_000 + n).parse().unwrap()
+    }
+
+    fn poll(own: &mut RemoteMembers, other: &RemoteMembers, now: Duration) {
+        own.set_contacts(now, &[(OTHER, Contact::Failing)].into(), &BTreeSet::new());
+        while let Some((_, seen)) = own.due_polls(now).pop() {
+            let [question, answer] =
+                [None, Some(other.answer(seen))].map(|news| Poll { nonce: 1, seen, news }.encode());
+            assert!(answer.len() <= question.len() && question.len() <= 1200);
+            own.on_answer(now, OTHER, seen, Poll::decode(&answer).unwrap().news.unwrap());
+        }
+    }
+
+    #[test]
+    fn polls_fetch_all_counts_which_last_while_the_switch_answers() {
+        let count = Count::live(50_000, 50_000).with_mean_weight(2.0).with_shedding(true);
+        let mut own = RemoteMembers::new(GatewayId(1), 1);
+        for (era, groups) in [(1, 100), (2, 30)] {
+            let now = Duration::from_secs(era);
+            let mut restarted = RemoteMembers::new(OTHER, era);
+            (0..groups).for_each(|n| restarted.set_own_count(now, group(n), count));
+            poll(&mut own, &restarted, now);
+            assert!((0..100).all(|n| own.at(group(n)).get(&OTHER) == (n < groups).then_some(&count)));
+        }
+
+        let (week, failing) = (Duration::from_hours(7 * 24), [(OTHER, Contact::Failing)].into());
+        own.set_contacts(week, &failing, &BTreeSet::new());
+        assert_eq!(own.at(group(0))[&OTHER].live_backups(), 100_000);
+        own.set_contacts(week + FORGET_AFTER, &failing, &[OTHER].into());
+        assert!(own.at(group(0)).is_empty());
+    }
+}

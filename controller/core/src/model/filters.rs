@@ -1,0 +1,132 @@
+//! The allowed and denied clients of groups and protocols, and the ranges of ports of groups.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use dmux_wire::internal::{AnyPrefix, twin};
+use dmux_wire::{DMUX_PORT, ProtocolId};
+use serde::{Deserialize, Serialize};
+
+use super::{Change, GroupAddress, Model, Refusal, Reply, Transport};
+
+/// Maximum prefixes of all filters, and maximum groups with a range of ports: the sizes of the switch's tables.
+const MAX_FILTERS: usize = 16_384;
+const MAX_RANGES: usize = 512;
+
+/// A service that has filters. Written as a protocol's number, or a group's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Service {
+    Protocol(ProtocolId),
+    Group(GroupAddress),
+}
+
+impl fmt::Display for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Protocol(protocol) => protocol.fmt(f),
+            Self::Group(group) => group.fmt(f),
+        }
+    }
+}
+
+impl FromStr for Service {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let protocol = text.parse().ok().filter(|number| *number > 0).map(|number| Self::Protocol(ProtocolId(number)));
+        protocol
+            .or_else(|| text.parse().ok().map(Self::Group))
+            .ok_or_else(|| "give the number of a protocol, or the address of a group".to_owned())
+    }
+}
+
+/// Whether the clients in a prefix are allowed.
+pub type Filters = BTreeMap<(Service, AnyPrefix), bool>;
+
+#[doc(hidden)]
+impl Model {
+    pub fn filters(&self) -> &Filters {
+        &self.state.filters
+    }
+
+    /// The prefix by which a service denies a client.
+    pub fn denied_by(&self, service: Service, client: IpAddr) -> Option<AnyPrefix> {
+        let around = |address| (0..=128).rev().map(move |length| AnyPrefix::containing(address, length));
+        let mut prefixes = around(client).chain(around(twin::group_client(client).into()));
+        let (prefix, is_allowed) =
+            prefixes.find_map(|prefix| Some((prefix, *self.filters().get(&(service, prefix))?)))?;
+        (!is_allowed).then_some(prefix)
+    }
+
+    /// The last ports of the groups that have a range.
+    pub fn last_ports(&self) -> &BTreeMap<GroupAddress, u16> {
+        &self.state.last_ports
+    }
+
+    /// The other group in whose range this address lies.
+    pub fn group_around(&self, inner: GroupAddress) -> Option<GroupAddress> {
+        self.last_ports().iter().find(|(group, last)| is_further_port(**group, **last, inner)).map(|(group, _)| *group)
+    }
+
+    pub(super) fn set_filter(
+        &mut self,
+        service: Service,
+        clients: AnyPrefix,
+        is_allowed: Option<bool>,
+    ) -> Result<Reply, Refusal> {
+        if matches!(service, Service::Group(group) if self.group(group).is_none()) {
+            return Err(Refusal::NoSuchGroup);
+        }
+        let filters = &mut self.state.filters;
+        match is_allowed {
+            Some(_) if filters.len() >= MAX_FILTERS && !filters.contains_key(&(service, clients)) => {
+                return Err(Refusal::TooManyFilters(MAX_FILTERS));
+            }
+            Some(is_allowed) => filters.insert((service, clients), is_allowed),
+            None => filters.remove(&(service, clients)),
+        };
+        self.note(Change::Filters);
+        Ok(Reply::Done)
+    }
+
+    pub fn check_last_port(&self, group: GroupAddress, last: u16) -> Result<(), Refusal> {
+        let first = group.address.port();
+        let mut later = self.state.groups.range(group..).map(|(other, _)| *other);
+        let why = match later.find(|other| *other != group && other.transport == group.transport) {
+            _ if last < first => format!("its last port {last} is below its first"),
+            _ if group.transport == Transport::Udp && (first..=last).contains(&DMUX_PORT) => {
+                format!("port {DMUX_PORT} cannot be used for groups")
+            }
+            Some(other) if is_further_port(group, last, other) => format!("its ports include that of {other}"),
+            _ if last > first && self.last_ports().len() >= MAX_RANGES && !self.last_ports().contains_key(&group) => {
+                format!("{MAX_RANGES} groups have a range of ports already")
+            }
+            _ => return Ok(()),
+        };
+        Err(Refusal::BadGroup(why))
+    }
+
+    pub(super) fn set_last_port(&mut self, group: GroupAddress, last: u16) -> Result<Reply, Refusal> {
+        self.group(group).ok_or(Refusal::NoSuchGroup)?;
+        self.check_last_port(group, last)?;
+        self.state.last_ports.remove(&group);
+        self.state.last_ports.extend((last > group.address.port()).then_some((group, last)));
+        self.note(Change::Filters);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn forget_filters(&mut self, gone: GroupAddress) {
+        let removed = self.state.filters.extract_if(.., |(service, _), _| *service == Service::Group(gone)).count();
+        if self.state.last_ports.remove(&gone).is_some() || removed > 0 {
+            self.note(Change::Filters);
+        }
+    }
+}
+
+fn is_further_port(group: GroupAddress, last: u16, other: GroupAddress) -> bool {
+    (group.address.ip(), group.transport) == (other.address.ip(), other.transport)
+        && group.address.port() < other.address.port()
+        && other.address.port() <= last
+}

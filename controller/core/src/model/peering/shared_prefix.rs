@@ -1,0 +1,43 @@
+//! Groups in a prefix that a peer announces, too. Its gateways would refuse their clients. Requests are checked, and
+//! commands are not, because the logs of earlier releases have such groups.
+
+use std::ops::Bound;
+
+use super::{Description, PeerCluster, PeeringRefusal, Reason};
+use crate::model::{GroupAddress, Model};
+
+const REMEDY: &str = "give it a prefix of its own with `dmux prefix create`, which may be a part of that one";
+
+#[doc(hidden)]
+impl Model {
+    fn is_announced_by(&self, group: GroupAddress, peer: &Description) -> bool {
+        let address = *group.address.ip();
+        let is_more_specific =
+            self.anycast_prefix(address).is_some_and(|own| own.prefix.length() > peer.prefix.length());
+        peer.prefix.contains(address) && !is_more_specific
+    }
+
+    /// A peer that gets some of the group's clients, and the remedy.
+    pub fn peer_at_group(&self, group: GroupAddress) -> Option<(&PeerCluster, &'static str)> {
+        self.peers().find(|peer| self.is_announced_by(group, &peer.description)).map(|peer| (peer, REMEDY))
+    }
+
+    /// The error is a message for the user.
+    pub fn check_new_group(&self, group: GroupAddress) -> Result<(), String> {
+        let Some((peer, _)) = self.peer_at_group(group).filter(|_| self.group(group).is_none()) else { return Ok(()) };
+        Err(format!(
+            "peer {} announces {}, too, and would refuse the clients of {group}; {REMEDY}",
+            peer.name, peer.description.prefix
+        ))
+    }
+
+    /// Refuses a new peer that would get the clients of a group.
+    pub fn check_prefix_of(&self, new: &Description) -> Result<(), PeeringRefusal> {
+        let shared = self.groups_from(Bound::Unbounded).find(|group| self.is_announced_by(group.address, new));
+        let Some(group) = shared.filter(|_| self.peer(new.cluster).is_none()) else { return Ok(()) };
+        Err(Reason::Conflict.because(format!(
+            "{} announces {}, too, and would refuse the clients of {}; {REMEDY}",
+            new.name, new.prefix, group.address
+        )))
+    }
+}

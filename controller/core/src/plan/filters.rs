@@ -1,0 +1,88 @@
+//! The entries for filters of clients, and for ranges of ports.
+
+use dmux_tables::internal::{
+    GroupFilterAction, GroupFilterKey, GroupPortsAction, GroupPortsKey, Ipv6GroupFilterAction, Ipv6GroupFilterKey,
+    Ipv6ProtocolFilterAction, Ipv6ProtocolFilterKey, Prefix, ProtocolFilterAction, ProtocolFilterKey,
+};
+use dmux_wire::internal::AnyPrefix;
+
+use super::Entry;
+use super::entries::lpm;
+use super::ipv6;
+use crate::model::filters::Service;
+use crate::model::{GroupAddress, Model};
+
+#[doc(hidden)]
+pub fn filter_entry(service: Service, clients: AnyPrefix, is_allowed: bool) -> Entry {
+    macro_rules! entry {
+        ($key:expr, $action:ident) => {
+            ($key, if is_allowed { $action::AllowClient } else { $action::DenyClient }).into()
+        };
+    }
+    match (service, clients) {
+        (Service::Protocol(protocol), AnyPrefix::V4(clients)) => {
+            entry!(ProtocolFilterKey { protocol, client: lpm(clients) }, ProtocolFilterAction)
+        }
+        (Service::Protocol(protocol), AnyPrefix::V6(clients)) => {
+            entry!(Ipv6ProtocolFilterKey { protocol, client: ipv6::lpm(clients) }, Ipv6ProtocolFilterAction)
+        }
+        (Service::Group(GroupAddress { address, transport }), _) => {
+            let (dst, protocol, dst_port) = (*address.ip(), transport.number(), address.port());
+            match clients {
+                AnyPrefix::V4(clients) => {
+                    entry!(GroupFilterKey { dst, protocol, dst_port, client: lpm(clients) }, GroupFilterAction)
+                }
+                AnyPrefix::V6(clients) => entry!(
+                    Ipv6GroupFilterKey { dst, protocol, dst_port, client: ipv6::lpm(clients) },
+                    Ipv6GroupFilterAction
+                ),
+            }
+        }
+    }
+}
+
+pub(super) fn entries(model: &Model, has_ipv6: bool) -> impl Iterator<Item = Entry> {
+    let filters = model
+        .filters()
+        .iter()
+        .filter(move |((_, clients), _)| has_ipv6 || clients.address().is_ipv4())
+        .map(|(&(service, clients), &is_allowed)| filter_entry(service, clients, is_allowed));
+    let ranges = model.last_ports().iter().flat_map(|(&GroupAddress { address, transport }, &last)| {
+        port_prefixes(address.port(), last).filter_map(move |(port, length)| {
+            let key = GroupPortsKey {
+                dst: *address.ip(),
+                protocol: transport.number(),
+                dst_port: Prefix::new(port, length)?,
+            };
+            Some((key, GroupPortsAction::ToFirstPort { first: address.port() }).into())
+        })
+    });
+    filters.chain(ranges)
+}
+
+/// The fewest prefixes that cover a range, with their lengths.
+fn port_prefixes(first: u16, last: u16) -> impl Iterator<Item = (u16, u8)> {
+    let mut next = u32::from(first);
+    std::iter::from_fn(move || {
+        let free_bits = (u32::from(last) + 1 - next).checked_ilog2()?.min(next.trailing_zeros());
+        let prefix = (next as u16, (u16::BITS - free_bits) as u8);
+        next += 1 << free_bits;
+        Some(prefix)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn prefixes_cover_a_range_exactly() {
+        for (first, last) in [(1, 65534), (1, 65535), (5000, 5001), (4096, 8191), (60000, 61000)] {
+            let prefixes = || super::port_prefixes(first, last);
+            assert!(
+                prefixes()
+                    .flat_map(|(port, length)| port..=port | u16::MAX.unbounded_shr(length.into()))
+                    .eq(first..=last)
+            );
+            assert!(prefixes().count() <= 30);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Several gateways on a LAN without BGP: the first that works answers ARP for the dmux-prefix, and announces that.
+//!
+//! The probes between the switches decide, so neither a quorum nor the first one's controller is needed.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::time::Duration;
+
+use dmux_mechanisms::Backoff;
+use dmux_tables::PortId;
+use dmux_wire::{Arp, GatewayId};
+
+use crate::actor::context::Context;
+use crate::arp_icmp::{Egress, Outgoing};
+use crate::site::PortRole;
+
+/// Pauses between announcements, from each change on. The last ones mend the caches after a partition.
+const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(10) };
+/// Maximum announced addresses. Hosts ask for further ones when their entries expire.
+const MAX_ANNOUNCED: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct ArpTakeover {
+    gateways: Vec<GatewayId>,
+    /// The reachable ones, the drained last.
+    ranking: Vec<GatewayId>,
+    pause: Duration,
+    next_announcement: Duration,
+}
+
+impl ArpTakeover {
+    pub fn new(gateways: Vec<GatewayId>) -> Self {
+        Self { gateways, ..Self::default() }
+    }
+
+    /// Returns when to call again.
+    pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
+        let mut ranking = self.gateways.clone();
+        ranking
+            .retain(|at| !cx.planner.local().unreachable.contains(at) && cx.store.read(|r| r.gateway(*at).is_some()));
+        ranking.sort_by_key(|at| cx.store.read(|r| cx.is_drained(r, *at)));
+        let is_standby = *ranking.first()? != cx.gateway();
+        if is_standby != cx.planner.is_arp_standby() {
+            tracing::info!(gateway = %ranking[0], "another gateway than before answers ARP for the dmux-prefix");
+            cx.replan(|planner, model| planner.set_arp_standby(model, is_standby));
+        }
+
+        let is_ready = cx.reconciler.is_fully_programmed();
+        if ranking != self.ranking || !is_ready {
+            self.ranking = ranking;
+            self.pause = PAUSE.min;
+            self.next_announcement = now;
+        }
+        if is_standby || !is_ready {
+            return None;
+        }
+
+        if now >= self.next_announcement {
+            announce(cx);
+            self.next_announcement = now + self.pause;
+            self.pause = PAUSE.after(self.pause);
+        }
+        Some(self.next_announcement)
+    }
+}
+
+/// Sends an ARP announcement (RFC 5227 §2.3) for each address in use.
+fn announce(cx: &mut Context) {
+    let addresses: Vec<_> = cx.store.read(|r| {
+        let groups: BTreeSet<_> = r.groups_from(Bound::Unbounded).map(|group| *group.address.address.ip()).collect();
+        let all = r.config().services.values().copied().chain([r.config().registration]).chain(groups);
+        all.filter(|address| r.anycast_prefix(*address).is_none()).take(MAX_ANNOUNCED).collect()
+    });
+    for port in cx.config.clone().site.ports.iter().filter(|port| port.role == PortRole::Wan) {
+        let Some(egress) = PortId::new(port.number).map(Egress::Port) else { continue };
+        for &address in &addresses {
+            cx.send(&Outgoing { egress, frame: Arp::request(port.mac, address, address).frame() });
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Machines that join by a token.
+
+pub(super) mod listener;
+pub(super) mod service;

@@ -1,0 +1,134 @@
+//! Machines that run `dmux up` and `dmux join`.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use dmux_lab::cloud::{Cloud, INTERNET_V6, Place};
+use dmux_lab::namespace::NetNamespace;
+use tempfile::TempDir;
+
+use super::{DMUX, PATIENCE, Process, wait};
+
+/// The command of the first machine.
+pub const UP: &str = "up --address 203.0.113.1 --ipv6";
+
+pub struct Network {
+    pub cloud: Cloud,
+    _folder: TempDir,
+}
+
+impl Network {
+    /// Rented machines and homes, each as names with spaces.
+    pub fn new(rented: &str, homes: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut cloud = Cloud::new(folder.path(), DMUX.as_ref()).unwrap();
+        for (names, place) in [(rented, Place::Rented), (homes, Place::Home)] {
+            names.split_whitespace().for_each(|name| _ = cloud.add(name, place).unwrap());
+        }
+        echo(UdpSocket::bind((INTERNET_V6, 7)).unwrap());
+        Self { cloud, _folder: folder }
+    }
+
+    #[track_caller]
+    pub fn run(&self, name: &str, line: &str) -> String {
+        dmux_lab::run(&mut self.cloud.dmux(name, line)).unwrap().trim().to_owned()
+    }
+
+    #[track_caller]
+    pub fn sh(&self, name: &str, script: &str) -> String {
+        dmux_lab::run(self.cloud.on(name).command("sh").args(["-ec", script]).current_dir(self.cloud.dir.join(name)))
+            .unwrap()
+    }
+
+    /// Waits until the output of `dmux LINE` has a text.
+    #[track_caller]
+    pub fn shows(&self, name: &str, line: &str, text: &str) {
+        let mut last = String::new();
+        let has_it = || {
+            let output = self.cloud.dmux(name, line).output().unwrap();
+            last = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            last.contains(text).then_some(())
+        };
+        assert!(dmux_lab::wait::until(PATIENCE, text, has_it).is_ok(), "{line} lacks {text}: {last}");
+    }
+
+    #[track_caller]
+    pub fn refuses(&self, name: &str, line: &str, cause: &str) {
+        let mut command = self.spawn(name, line);
+        assert!(!command.succeeds().unwrap() && command.log().contains(cause), "{cause}");
+    }
+
+    pub fn spawn(&self, name: &str, line: &str) -> Process {
+        let log = format!("{name}{}", std::fs::read_dir(&self.cloud.dir).unwrap().count());
+        Process::spawn(&self.cloud.dir, &log, &self.cloud.dmux(name, line)).unwrap()
+    }
+
+    pub fn process(&mut self, name: &str) -> &mut Process {
+        self.cloud.processes.get(name).unwrap()
+    }
+
+    /// Runs `dmux up …` or `dmux join …` until it has succeeded.
+    #[track_caller]
+    pub fn start(&mut self, name: &str, line: &str) {
+        if self.cloud.processes.get(name).and_then(Process::check).is_ok() {
+            self.run(name, line);
+        } else {
+            self.cloud.start(name, line).unwrap();
+            wait(&format!("{name} is connected"), || self.cloud.success(name).unwrap());
+        }
+    }
+
+    #[track_caller]
+    pub fn join(&mut self, name: &str, kind: &str) {
+        self.start(name, &format!("join {}", self.run("berlin", &format!("invite {kind}"))));
+    }
+
+    pub fn serve(&self, name: &str, address: &str) {
+        let address: SocketAddr = address.parse().unwrap();
+        echo(wait("the address exists", || self.cloud.on(name).run(move || UdpSocket::bind(address)).unwrap().ok()));
+    }
+
+    /// Waits for the answer of a server of [`Self::serve`].
+    #[track_caller]
+    pub fn reaches(&self, name: &str, to: &str) -> String {
+        wait(&format!("{name} reaches {to}"), || ask(self.cloud.on(name), to))
+    }
+
+    /// Waits for a second without an answer.
+    #[track_caller]
+    pub fn misses(&self, name: &str, to: &str) {
+        wait(&format!("{name} misses {to}"), || (0..10).all(|_| ask(self.cloud.on(name), to).is_none()).then_some(()));
+    }
+
+    #[track_caller]
+    pub fn has_ipv6(&self, name: &str) {
+        self.reaches(name, &format!("[{INTERNET_V6}]:7"));
+    }
+}
+
+/// Answers each datagram with the address that it came from.
+fn echo(socket: UdpSocket) {
+    std::thread::spawn(move || {
+        while let Ok((_, from)) = socket.recv_from(&mut [0]) {
+            let _ = socket.send_to(from.ip().to_string().as_bytes(), from);
+        }
+    });
+}
+
+fn ask(machine: &NetNamespace, to: &str) -> Option<String> {
+    let any = if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
+    let socket = machine.run(move || UdpSocket::bind(any)).unwrap().unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    socket.connect(to).and_then(|()| socket.send(b"?")).ok()?;
+    let mut answer = [0; 64];
+    let length = socket.recv(&mut answer).ok()?;
+    String::from_utf8(answer[..length].to_vec()).ok()
+}
+
+/// Prints the time that a step takes, for `--nocapture`.
+pub fn timed<T>(what: &str, step: impl FnOnce() -> T) -> T {
+    let began = Instant::now();
+    let result = step();
+    println!("{what}: {:.2?}", began.elapsed());
+    result
+}

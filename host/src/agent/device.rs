@@ -1,0 +1,75 @@
+//! The device with this machine's inner address, and the routes to it.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use dmux_kernel::netlink::Netlink;
+use dmux_wire::Ipv4Prefix;
+use dmux_wire::internal::AnyPrefix;
+use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::route::RouteHeader;
+
+use super::map::Map;
+use crate::device::{Device, DeviceConfig, Settings, Sysctl};
+use crate::source_rule::{self, rule};
+
+const NAME: &str = "dmux-agent";
+/// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
+const MTU: u16 = 9000;
+/// The routing table for packets from the inner address and from those of groups.
+const TABLE: u32 = AGENT_PORT as u32;
+
+pub(super) struct InnerDevice {
+    pub device: Device,
+    index: u32,
+    netlink: Netlink,
+    /// The sources that have a rule.
+    sources: Vec<Ipv4Addr>,
+}
+
+impl InnerDevice {
+    pub fn create(own: Ipv4Addr) -> io::Result<Self> {
+        let mut device = Device::create(&DeviceConfig { name: NAME.into(), mtu: MTU, offload: true })?;
+        let sysctls = vec![Sysctl::LOOSE_RP_FILTER, Sysctl::IPV6_OFF];
+        device.up(Settings { sysctls, address: Some((own.into(), INNER_PREFIX.length())), routes: Vec::new() })?;
+        let index = dmux_kernel::link::index_of(NAME).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
+        Ok(Self { device, index, netlink: Netlink::open(libc::NETLINK_ROUTE)?, sources: Vec::new() })
+    }
+
+    /// Adds the routes and rules that are missing, also after a network manager has removed them.
+    pub fn restore(&mut self, map: &Map) -> io::Result<()> {
+        let own = map.peers.get(&map.own).cloned().unwrap_or_default();
+        self.sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]).collect();
+        let rules = self.sources.iter().map(|source| RouteNetlinkMessage::NewRule(rule((*source).into(), TABLE)));
+
+        let uses_prefix = own.is_client || map.site(map.own).is_some_and(|site| site.has_one_address);
+        let to_prefix = uses_prefix.then(|| self.route(map.prefix, RouteHeader::RT_TABLE_MAIN.into()));
+        // A UDP server at 0.0.0.0 answers from the address of the route to its gateway.
+        let needs_route =
+            |gateway: &Ipv4Addr| !own.groups.is_empty() && map.sites.iter().all(|site| site.outer != Some(*gateway));
+        let to_gateways = map
+            .sites
+            .iter()
+            .map(|site| site.gateway)
+            .filter(needs_route)
+            .map(|gateway| self.route(Ipv4Prefix::containing(gateway, 32), RouteHeader::RT_TABLE_MAIN.into()));
+        let all = rules
+            .chain([self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), TABLE)])
+            .chain(to_prefix)
+            .chain(to_gateways);
+        source_rule::add_missing(&self.netlink, all)
+    }
+
+    fn route(&self, to: Ipv4Prefix, table: u32) -> RouteNetlinkMessage {
+        source_rule::route(AnyPrefix::V4(to), self.index, table)
+    }
+}
+
+impl Drop for InnerDevice {
+    fn drop(&mut self) {
+        for source in &self.sources {
+            source_rule::remove(&self.netlink, rule((*source).into(), TABLE));
+        }
+    }
+}

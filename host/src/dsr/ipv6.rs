@@ -1,0 +1,166 @@
+//! The IPv6 clients of a direct member. Their packets arrive in IPv4, and answers take the same way back, so the server's
+//! network needs no IPv6.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io::{self, Read};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use dmux_kernel::netlink::Netlink;
+use dmux_wire::internal::{AnyPrefix, Ipv6Prefix, twin};
+use dmux_wire::ipv6::{ICMPV6, UDP};
+use dmux_wire::offload::PartialChecksum;
+use dmux_wire::{Ipv4, Ipv6};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::rule::RuleMessage;
+use socket2::Socket;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
+
+use super::{MAX_PACKET, tunnel_socket};
+use crate::device::{Device, DeviceConfig, MIN_MTU, Settings, Sysctl};
+use crate::source_rule;
+
+const FRAGMENT: u8 = 44;
+/// Clients in one generation of return paths. Each packet of a client renews its entry.
+const GENERATION: usize = 100_000;
+/// A device's routing table has its index after this number.
+const TABLES: u32 = 51_700 << 16;
+const RESTORE_EVERY: Duration = Duration::from_secs(1);
+
+/// What a server has learnt from the answers to its joins.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Joins {
+    /// The group's IPv6 address.
+    pub address: Option<Ipv6Addr>,
+    pub gateways: BTreeSet<Ipv4Addr>,
+}
+
+#[derive(Debug)]
+pub(super) struct Ipv6Interface {
+    pub name: String,
+    pub member: Ipv4Addr,
+    pub transport: u8,
+    pub ports: RangeInclusive<u16>,
+    pub joins: watch::Receiver<Joins>,
+}
+
+/// The rule for packets from the group's address.
+struct Rule(Netlink, RuleMessage);
+
+impl Drop for Rule {
+    fn drop(&mut self) {
+        source_rule::remove(&self.0, self.1.clone());
+    }
+}
+
+/// The transport protocol, and the source and destination ports unless it is a later fragment or ICMPv6.
+fn transport(header: &Ipv6, payload: &[u8]) -> (u8, Option<[u16; 2]>) {
+    match (header.next_header, payload) {
+        (FRAGMENT, &[protocol, _, 0, 0..8, _, _, _, _, a, b, c, d, ..])
+        | (protocol @ ..FRAGMENT, &[a, b, c, d, ..]) => (protocol, Some([[a, b], [c, d]].map(u16::from_be_bytes))),
+        (FRAGMENT, &[protocol, ..]) | (protocol, _) => (protocol, None),
+    }
+}
+
+impl Ipv6Interface {
+    /// Has a device while the group has an IPv6 address.
+    pub async fn run(mut self) {
+        let mut address = None;
+        let mut changes = self.joins.clone();
+        loop {
+            let serving = async {
+                if let Some(address) = address
+                    && let Err(error) = self.serve(address).await
+                {
+                    tracing::warn!(
+                        "IPv6 clients are not served until this command restarts: device {}: {error}",
+                        self.name
+                    );
+                }
+                std::future::pending().await
+            };
+            let changed = async { changes.wait_for(|joins| joins.address != address).await.map(|joins| joins.address) };
+            let Ok(next) = (tokio::select! { never = serving => never, next = changed => next }) else { return };
+            address = next;
+        }
+    }
+
+    async fn serve(&mut self, address: Ipv6Addr) -> io::Result<()> {
+        let tunnels: AsyncFd<Socket> = tunnel_socket(twin::TUNNEL.into(), self.member)?;
+        // With the least MTU, no answer is too long for the gateway's IPv6 paths.
+        let mut device = Device::create(&DeviceConfig { name: self.name.clone(), mtu: MIN_MTU, offload: false })?;
+        let sysctls = vec![Sysctl::IPV6_ON, Sysctl::NO_ADVERTISEMENTS];
+        device.up(Settings { sysctls, address: Some((address.into(), 128)), routes: Vec::new() })?;
+        let index = dmux_kernel::link::index_of(&self.name).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
+        let table = TABLES.wrapping_add(index);
+        let rule = Rule(Netlink::open(libc::NETLINK_ROUTE)?, source_rule::rule(address.into(), table));
+        let routing = [
+            source_rule::route(AnyPrefix::V6(Ipv6Prefix::ALL), index, table),
+            RouteNetlinkMessage::NewRule(rule.1.clone()),
+        ];
+        source_rule::add_missing(&rule.0, routing.clone())?;
+
+        let mut return_paths = ReturnPaths::default();
+        let mut buffer = vec![0; MAX_PACKET];
+        let mut restore = tokio::time::interval(RESTORE_EVERY);
+        loop {
+            let answer = |packet: &[u8]| {
+                if let Some(gateway) = return_paths.of_answer(packet) {
+                    // A full buffer loses the packet, as a network would.
+                    let _ = tunnels.get_ref().send_to(packet, &SocketAddr::from((gateway, 0)).into());
+                }
+            };
+            tokio::select! {
+                sent = device.receive(answer) => sent?,
+                length = tunnels.async_io(Interest::READABLE, |mut socket| socket.read(&mut buffer)) => {
+                    self.accept(&mut buffer[..length?], address, &mut return_paths).into_iter().for_each(|packet| device.send(packet));
+                }
+                // Fails while an administrator keeps the device down, which is logged already.
+                _ = restore.tick() => drop(source_rule::add_missing(&rule.0, routing.clone())),
+            }
+        }
+    }
+
+    /// The packet in a gateway's tunnel, if it is for the group.
+    fn accept<'a>(&self, bytes: &'a mut [u8], address: Ipv6Addr, paths: &mut ReturnPaths) -> Option<&'a [u8]> {
+        let outer = Ipv4::parse(bytes).ok().filter(|outer| self.joins.borrow().gateways.contains(&outer.header.src))?;
+        let (header, payload) = Ipv6::parse(outer.payload).ok().filter(|(header, _)| header.dst == address)?;
+        let (protocol, ports) = transport(&header, payload);
+        // The answers of all groups at one address leave by one of their devices, so each learns all clients.
+        paths.learn(header.src, ports.map(|[port, _]| port), outer.header.src);
+        let is_for_group = protocol == self.transport && ports.is_none_or(|[_, port]| self.ports.contains(&port));
+
+        let start = bytes.len() - outer.payload.len();
+        let packet = &mut bytes[start..];
+        // The kernel has coalesced such a packet, which loses the lengths of datagrams.
+        if let Some(checksum) = PartialChecksum::detect(packet) {
+            checksum.complete(packet).ok().filter(|_| protocol != UDP)?;
+        }
+        (is_for_group || protocol == ICMPV6).then_some(packet)
+    }
+}
+
+/// The gateway through which each client has come, in two generations. Only that one may have the address that it has used.
+#[derive(Default)]
+struct ReturnPaths([HashMap<(Ipv6Addr, Option<u16>), Ipv4Addr>; 2]);
+
+impl ReturnPaths {
+    fn learn(&mut self, client: Ipv6Addr, port: Option<u16>, gateway: Ipv4Addr) {
+        let [new, old] = &mut self.0;
+        if new.len() >= GENERATION {
+            *old = std::mem::take(new);
+        }
+        new.extend([(client, port), (client, None), (Ipv6Addr::UNSPECIFIED, None)].map(|key| (key, gateway)));
+    }
+
+    /// For a forgotten client, the gateway of the last packet.
+    fn of_answer(&self, packet: &[u8]) -> Option<Ipv4Addr> {
+        let (header, payload) = Ipv6::parse(packet).ok().filter(|(header, _)| !header.dst.is_multicast())?;
+        let keys = [(header.dst, transport(&header, payload).1.map(|[_, port]| port)), (Ipv6Addr::UNSPECIFIED, None)];
+        keys.iter().find_map(|key| self.0.iter().find_map(|paths| paths.get(key)).copied())
+    }
+}

@@ -1,0 +1,178 @@
+//! The encryption between routers with the same prefix. Pure.
+//!
+//! Peers of earlier releases have none, and cannot say so. A peer counts as one if it runs, sends no beacons, and has had no
+//! session with this process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_kit::router::Peer;
+use dmux_overlay::mesh::{Content, Datagrams, Listener, Mesh, Protocol};
+use ed25519_dalek::SigningKey;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+/// The first byte of all datagrams of sessions. Alone it is a beacon, which needs no list of keys.
+const VERSION: u8 = 2;
+const SESSIONS: Protocol = Protocol { name: "ipv6", interval: Duration::from_millis(200) };
+/// Time without a beacon after which a running peer is of an earlier release.
+const BEACON_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which the gateway's controller is too old to list keys.
+const LIST_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// With the last time at which it has sent a beacon, or was not registered.
+    Unknown(Duration),
+    Clear,
+    Encrypted,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct States {
+    all: BTreeMap<Ipv4Addr, State>,
+    /// Peers that can get messages from now on.
+    pub new: Vec<Ipv4Addr>,
+}
+
+impl Listener for States {
+    type Update = ();
+
+    fn changed(&mut self, peer: Ipv4Addr, is_established: bool) {
+        self.all.insert(peer, State::Encrypted);
+        self.new.extend(is_established.then_some(peer));
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct PeerSessions {
+    pub mesh: Mesh<()>,
+    pub states: States,
+    is_required: bool,
+    /// `None` before the first list.
+    registered: Option<BTreeSet<Ipv4Addr>>,
+    beacon_at: Duration,
+}
+
+impl PeerSessions {
+    pub fn new(own: Ipv4Addr, key: SigningKey, is_required: bool, seed: [u8; 32]) -> Self {
+        let mesh = Mesh::new(SESSIONS, own, key, 0, StdRng::from_seed(seed));
+        Self { mesh, states: States::default(), is_required, registered: None, beacon_at: Duration::ZERO }
+    }
+
+    pub fn set_registered(&mut self, now: Duration, routers: &[Peer]) {
+        self.mesh.set_peers(now, routers);
+        self.registered = Some(routers.iter().map(|router| router.address).collect());
+    }
+
+    fn lacks_keys(&self, now: Duration) -> bool {
+        self.registered.is_none() && now >= LIST_TIMEOUT
+    }
+
+    pub fn is_clear(&self, peer: Ipv4Addr) -> bool {
+        self.states.all.get(&peer) == Some(&State::Clear)
+    }
+
+    fn fall_back(&mut self, peer: Ipv4Addr) {
+        if let Some(state @ State::Unknown(_)) = self.states.all.get_mut(&peer).filter(|_| !self.is_required) {
+            tracing::warn!(%peer, "packets to a peer are in the clear, because it offers no encryption: upgrade it");
+            *state = State::Clear;
+            self.states.new.push(peer);
+        }
+    }
+
+    /// The datagram for a message. `None` while the peer cannot get any.
+    pub fn seal(&mut self, peer: Ipv4Addr, message: &[u8]) -> Option<Vec<u8>> {
+        if self.is_clear(peer) {
+            return Some(message.to_vec());
+        }
+        let queued = self.mesh.output.len();
+        self.mesh.send(peer, &(), message);
+        self.mesh.output.drain(queued..).next().map(|(_, sealed)| [&[VERSION], &sealed[..]].concat())
+    }
+
+    /// The message in a datagram, if it has one that is accepted.
+    pub fn open<'a>(&mut self, now: Duration, peer: Ipv4Addr, datagram: &'a mut [u8]) -> Option<&'a [u8]> {
+        let [VERSION, sealed @ ..] = datagram else {
+            self.fall_back(peer);
+            return self.is_clear(peer).then_some(datagram);
+        };
+        if !self.lacks_keys(now)
+            && let Some(State::Unknown(since)) = self.states.all.get_mut(&peer)
+        {
+            *since = now;
+        }
+        match self.mesh.receive(now, peer, sealed, &mut self.states).ok()? {
+            Content::Packet(message) => Some(message),
+            Content::Updates(_) => None,
+        }
+    }
+
+    /// The datagrams that are due.
+    pub fn poll(&mut self, now: Duration) -> Datagrams {
+        if now >= self.mesh.due() {
+            self.mesh.poll(now, &mut self.states);
+        }
+        if now >= self.beacon_at {
+            self.beacon_at = now + SESSIONS.interval;
+            self.mesh.wanted.clone().into_iter().for_each(|peer| self.check(now, peer));
+        }
+        self.mesh.output.drain(..).map(|(to, datagram)| (to, [&[VERSION], &datagram[..]].concat())).collect()
+    }
+
+    fn check(&mut self, now: Duration, peer: Ipv4Addr) {
+        let may_run = self.lacks_keys(now) || self.registered.as_ref().is_some_and(|all| all.contains(&peer));
+        match self.states.all.entry(peer).or_insert(State::Unknown(now)) {
+            State::Unknown(since) if !may_run => *since = now,
+            State::Unknown(since) if now >= *since + BEACON_TIMEOUT => self.fall_back(peer),
+            _ => {}
+        }
+        if !self.mesh.established().any(|other| other == peer) {
+            self.mesh.output.push((peer, Vec::new()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2)];
+
+    /// Two routers after 10 s, between which datagrams have passed for some seconds.
+    fn routers(is_required: bool, passing: u64) -> [PeerSessions; 2] {
+        let key = |n: usize| SigningKey::from_bytes(&[n as u8; 32]);
+        let mut both = [0, 1].map(|n| {
+            let mut router = PeerSessions::new(ADDRESSES[n], key(n), is_required, [n as u8; 32]);
+            router.mesh.wanted.insert(ADDRESSES[1 - n]);
+            router.set_registered(
+                Duration::ZERO,
+                &[Peer::new(ADDRESSES[1 - n], 1, 2, 1, key(1 - n).verifying_key().to_bytes())],
+            );
+            router
+        });
+        for (step, n) in (0..200).zip([0, 1].into_iter().cycle()) {
+            let now = Duration::from_millis(50 * step);
+            for (_, mut datagram) in both[n].poll(now).into_iter().filter(|_| now.as_secs() < passing) {
+                both[1 - n].open(now, ADDRESSES[n], &mut datagram);
+            }
+        }
+        both
+    }
+
+    #[test]
+    fn only_a_peer_that_has_never_offered_encryption_gets_messages_in_the_clear() {
+        let now = Duration::from_secs(10);
+        let [mut a, mut b] = routers(false, 10);
+        let mut sealed = a.seal(ADDRESSES[1], b"secret").unwrap();
+        assert!(!sealed.windows(6).any(|part| part == b"secret"));
+        assert_eq!(b.open(now, ADDRESSES[0], &mut sealed), Some(&b"secret"[..]));
+
+        for (is_required, passing, is_clear) in [(false, 0, true), (true, 0, false), (false, 1, false)] {
+            let [mut a, _] = routers(is_required, passing);
+            assert_eq!(a.seal(ADDRESSES[1], b"secret"), is_clear.then(|| b"secret".to_vec()));
+            assert_eq!(a.open(now, ADDRESSES[1], &mut [1, 0]).is_some(), is_clear);
+        }
+    }
+}

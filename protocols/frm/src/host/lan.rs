@@ -1,0 +1,207 @@
+//! Multicast for the machines of a LAN (RFC 4605).
+//!
+//! The LAN's groups are joined on the tunnel's device by ordinary sockets, so the kernel merges them with the host's own.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use dmux_kernel::link::index_of;
+use dmux_kernel::socket::{bind_to_interface, bound_interface, set_option, set_raw_option};
+use dmux_overlay::socket::log_loss;
+use socket2::{Domain, SockAddr, SockFilter, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use super::Host;
+use crate::identity::is_source;
+use crate::igmp;
+use crate::ip::Packet;
+use crate::membership::{MAX_SOURCES, SourceFilter};
+use crate::querier::{MAX_GROUPS, Querier, RESPONSE_TIME};
+
+const ETHERNET_LEN: usize = 14;
+const RECEIVE_BUFFER: usize = 4 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A socket filter for the multicast frames of other machines, without those of VLANs.
+fn multicast_frames() -> [SockFilter; 6] {
+    let load = |field| {
+        SockFilter::new((libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16, 0, 0, (libc::SKF_AD_OFF + field) as u32)
+    };
+    let expect = |value, skipped| SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, skipped, value);
+    let keep = |length| SockFilter::new(libc::BPF_RET as u16, 0, 0, length);
+    [
+        load(libc::SKF_AD_PKTTYPE),
+        expect(libc::PACKET_MULTICAST.into(), 3),
+        load(libc::SKF_AD_VLAN_TAG_PRESENT),
+        expect(0, 1),
+        keep(u32::MAX),
+        keep(0),
+    ]
+}
+
+pub struct Lan {
+    name: String,
+    socket: AsyncFd<Socket>,
+    mac: Vec<u8>,
+    querier: Querier,
+    joined: BTreeMap<IpAddr, (SourceFilter, Socket)>,
+    pub poll_at: Duration,
+}
+
+impl Lan {
+    /// Requires CAP_NET_RAW.
+    pub fn open(name: &str) -> io::Result<Self> {
+        let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
+        socket.attach_filter(&multicast_frames())?;
+        socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+        let mut lan = Self {
+            name: name.to_owned(),
+            // SAFETY: the socket owns its descriptor, and is never replaced.
+            socket: unsafe { AsyncFd::register(socket) }?,
+            mac: Vec::new(),
+            querier: Querier::default(),
+            joined: BTreeMap::new(),
+            poll_at: Duration::ZERO,
+        };
+        lan.bind()?;
+        Ok(lan)
+    }
+
+    /// Follows the name, because the interface may be created anew.
+    fn bind(&mut self) -> io::Result<()> {
+        let index = index_of(&self.name).ok_or(io::Error::from_raw_os_error(libc::ENODEV))?;
+        if bound_interface(&self.socket)?.sll_ifindex != index {
+            bind_to_interface(&self.socket, index, libc::ETH_P_ALL as u16)?;
+            let all = libc::packet_mreq {
+                mr_ifindex: index,
+                mr_type: libc::PACKET_MR_ALLMULTI as u16,
+                mr_alen: 0,
+                mr_address: [0; 8],
+            };
+            set_option(&self.socket, libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &all)?;
+        }
+        let bound = bound_interface(&self.socket)?;
+        self.mac = bound.sll_addr[..6].to_vec();
+        if bound.sll_hatype == libc::ARPHRD_ETHER { Ok(()) } else { Err(io::Error::other("it is no Ethernet")) }
+    }
+
+    /// Cancel safe.
+    pub async fn readable(&self) -> Option<()> {
+        self.socket.readable().await.ok().map(drop)
+    }
+
+    /// Handles one frame. Fails if none waits.
+    pub fn receive(&mut self, now: Duration, buffer: &mut [u8], host: &mut Host) -> io::Result<()> {
+        let length = self.socket.try_io(Interest::READABLE, |mut socket| socket.read(buffer))?;
+        let Some(packet) = buffer.get(ETHERNET_LEN..length).and_then(Packet::in_frame) else { return Ok(()) };
+        if igmp::is_control(&packet) {
+            for record in igmp::records(&packet).unwrap_or_default() {
+                if host.scope.contains(record.group) && self.querier.apply(now, &record).is_err() {
+                    host.warn(now, || {
+                        format!(
+                            "joins on the LAN are refused: it has at most {MAX_GROUPS} groups of {MAX_SOURCES} sources"
+                        )
+                    });
+                }
+            }
+        // Packets from the tunnel's sources are those of another client on this LAN, and would loop.
+        } else if host.scope.contains(packet.destination) && !is_source(packet.source) {
+            host.receive_from_lan(now, &packet);
+        }
+        Ok(())
+    }
+
+    /// Sends a packet of the tunnel or of this host to the LAN, if a machine there wants it.
+    pub fn forward(&self, bytes: &[u8]) {
+        let Some(packet) = Packet::parse(bytes).filter(|packet| !igmp::is_control(packet)) else { return };
+        if self.joined.get(&packet.destination).is_some_and(|(wanted, _)| wanted.accepts(packet.source)) {
+            self.send(packet.destination, bytes);
+        }
+    }
+
+    /// The MAC address of a group is that of RFC 1112 §6.4 or RFC 2464 §7.
+    fn send(&self, group: IpAddr, packet: &[u8]) {
+        let (mac, ether_type) = match group {
+            IpAddr::V4(group) => (0x0100_5e00_0000 | u64::from(group.to_bits() & 0x7f_ffff), libc::ETH_P_IP),
+            IpAddr::V6(group) => (0x3333_0000_0000 | u64::from(group.to_bits() as u32), libc::ETH_P_IPV6),
+        };
+        log_loss(
+            self.socket
+                .get_ref()
+                .send(&[&mac.to_be_bytes()[2..], &self.mac, &(ether_type as u16).to_be_bytes(), packet].concat()),
+        );
+    }
+
+    /// Sends a query from the interface's own address, which shows the LAN's switches where its router is.
+    fn query(&self, to: IpAddr, group: Option<IpAddr>) -> io::Result<()> {
+        let socket = socket_for(to)?;
+        socket.bind_device(Some(self.name.as_bytes()))?;
+        let all: IpAddr = if to.is_ipv4() { igmp::ALL_SYSTEMS.into() } else { igmp::ALL_NODES.into() };
+        socket.connect(&SocketAddr::new(all, 1).into())?;
+        let from = std::net::UdpSocket::from(socket).local_addr()?.ip();
+        self.send(to, &igmp::query(from, group, RESPONSE_TIME.as_millis() as u16));
+        Ok(())
+    }
+
+    /// Sends the queries that are due, and joins the LAN's groups on the device with this index.
+    pub fn poll(&mut self, now: Duration, device: u32, host: &mut Host) {
+        self.poll_at = now + POLL_INTERVAL;
+        for group in self.querier.poll(now) {
+            // A LAN may lack one family.
+            let sent = match group {
+                Some(address) => self.query(address, group),
+                None => self.bind().and_then(|()| {
+                    self.query(igmp::ALL_NODES.into(), None).or(self.query(igmp::ALL_SYSTEMS.into(), None))
+                }),
+            };
+            sent.unwrap_or_else(|error| {
+                host.warn(now, || format!("--lan {}: no query can be sent; is it up? {error}", self.name))
+            });
+        }
+
+        let groups = self.querier.groups(now);
+        self.joined.retain(|group, _| groups.contains_key(group));
+        for (group, wanted) in groups {
+            if self.joined.get(&group).is_none_or(|(known, _)| *known != wanted) {
+                match join(device, group, &wanted) {
+                    Ok(socket) => drop(self.joined.insert(group, (wanted, socket))),
+                    Err(error) => host.warn(now, || format!("{group} cannot be joined for the LAN: {error}")),
+                }
+            }
+        }
+    }
+}
+
+fn socket_for(address: IpAddr) -> io::Result<Socket> {
+    Socket::new(Domain::for_address((address, 0).into()), Type::DGRAM, None)
+}
+
+/// Joins the included sources, or all if the kernel takes fewer. [`Lan::forward`] drops the others.
+fn join(device: u32, group: IpAddr, wanted: &SourceFilter) -> io::Result<Socket> {
+    let level = if group.is_ipv4() { libc::IPPROTO_IP } else { libc::IPPROTO_IPV6 };
+    // SAFETY: the storage of an address is a `sockaddr_storage`.
+    let storage = |address| unsafe {
+        *SockAddr::from(SocketAddr::new(address, 0)).as_storage().view_as::<libc::sockaddr_storage>()
+    };
+
+    let socket = socket_for(group)?;
+    let join_source = |source: &IpAddr| {
+        let request =
+            libc::group_source_req { gsr_interface: device, gsr_group: storage(group), gsr_source: storage(*source) };
+        // SAFETY: the option takes this structure, which has no pointers.
+        unsafe { set_raw_option(&socket, level, libc::MCAST_JOIN_SOURCE_GROUP, &request) }
+    };
+    if !wanted.excludes && wanted.sources.iter().try_for_each(join_source).is_ok() {
+        return Ok(socket);
+    }
+
+    let socket = socket_for(group)?;
+    match group {
+        IpAddr::V4(group) => socket.join_multicast_v4_n(&group, &socket2::InterfaceIndexOrAddress::Index(device))?,
+        IpAddr::V6(group) => socket.join_multicast_v6(&group, device)?,
+    }
+    Ok(socket)
+}

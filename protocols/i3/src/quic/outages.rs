@@ -1,0 +1,86 @@
+//! Probes during an outage, so that a connection resumes within a second of its end.
+//!
+//! QUIC doubles the interval of its own probes without a bound (RFC 9002 §6.2.1), and a full congestion window holds back all
+//! other packets, keepalives included.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn::congestion::{Controller, ControllerFactory, Cubic};
+use quinn_proto::RttEstimator;
+use tokio::time::timeout;
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after which the window opens for one transmission. It ends before the next probe.
+const STALL: Duration = Duration::from_millis(400);
+
+/// Makes a connection with this receive window send something while it gets no answers.
+pub async fn probe(connection: quinn::Connection, mut window: u32) {
+    let mut before = connection.stats();
+    let mut is_unanswered = false;
+    while timeout(PROBE_INTERVAL, connection.closed()).await.is_err() {
+        let now = connection.stats();
+        let is_silent = now.udp_rx.datagrams == before.udp_rx.datagrams;
+        is_unanswered = is_silent && (is_unanswered || now.udp_tx.datagrams > before.udp_tx.datagrams);
+        before = now;
+        if is_unanswered {
+            // quinn has no call for a ping, but a larger window needs an acknowledgement, too.
+            window = window.saturating_add(1);
+            connection.set_receive_window(window.into());
+        }
+    }
+}
+
+pub struct Factory;
+
+impl ControllerFactory for Factory {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(ProbingCubic { cubic: Cubic::new(Arc::default(), now, mtu), sent_at: now })
+    }
+}
+
+#[derive(Clone)]
+struct ProbingCubic {
+    cubic: Cubic,
+    sent_at: Instant,
+}
+
+impl Controller for ProbingCubic {
+    fn window(&self) -> u64 {
+        if tokio::time::Instant::from_std(self.sent_at).elapsed() >= STALL {
+            u32::MAX.into()
+        } else {
+            self.cubic.window()
+        }
+    }
+
+    fn on_sent(&mut self, now: Instant, bytes: u64, number: u64) {
+        self.sent_at = now;
+        self.cubic.on_sent(now, bytes, number);
+    }
+
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
+        self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.cubic.on_mtu_update(mtu);
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(self.clone())
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}

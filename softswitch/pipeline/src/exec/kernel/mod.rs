@@ -1,0 +1,300 @@
+//! The kernel path: eBPF that forwards the packets of busy flows, made from their hot paths.
+//!
+//! ```text
+//!   packet ─▶ socket filter ─ the flow's record ─▶ its shape ─ all guards hold ─▶ classifier ─▶ egress interface
+//!                  │ none, or earlier packets wait       │ one fails
+//!                  └──────────────▶ worker ◀─────────────┘
+//!                                     └─ a busy flow's packet ─▶ recording ─▶ shape + record
+//! ```
+//! A packet socket sees packets before tc does. So its filter decides, and the classifier, which alone may change a packet,
+//! follows on the same processor. The kernel has no tables: a write revokes all records. It reads registers in place and
+//! never writes them. It counts for each record, and [`KernelFlows::collect`] passes that on to the counters of its path.
+
+mod code;
+mod emitter;
+pub(super) mod forced;
+mod frame;
+mod graph;
+mod maps;
+mod offloads;
+mod recording;
+mod shape;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use dmux_kernel::bpf::program::{Program, ProgramType};
+
+use self::graph::Node;
+use self::maps::{MAX_SHAPES, record, switch};
+use self::recording::{Count, Recording};
+use self::shape::Shape;
+use super::deparse::deparse;
+use super::{Batch, MAX_FRAME, Packet};
+use crate::LOG_TARGET;
+use crate::tables::{Dataplane, WorkerTallies};
+
+pub use self::code::MAX_PENDING;
+pub use self::forced::forced_packets;
+pub use self::frame::Flow;
+pub use self::maps::{Maps, PORTS, RECORDS, port};
+
+/// Time without a packet after which a record is removed.
+const IDLE_US: u64 = 5_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Live,
+    /// See [`forced`].
+    Forced,
+}
+
+/// Frames that the kernel has forwarded, and their bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PortTotals {
+    pub received: [u64; 2],
+    pub sent: [u64; 2],
+}
+
+/// The part of a valid record that the kernel does not need.
+struct Installed {
+    ingress: u16,
+    egress: u16,
+    priority: u8,
+    growth: i64,
+    counts: Vec<Count>,
+    used_at_us: u64,
+}
+
+/// The records and shapes of a switch. All calls between two of [`revoke_all`](Self::revoke_all) are for one data plane
+/// with unchanged tables.
+pub struct KernelFlows {
+    pub maps: Arc<Maps>,
+    /// As of the last collection.
+    pub totals: BTreeMap<u16, PortTotals>,
+    mode: Mode,
+    /// The number of each shape; `None` if the kernel has refused it.
+    shapes: HashMap<Shape, Option<u32>, foldhash::fast::RandomState>,
+    installed: BTreeMap<usize, Installed>,
+    /// For each record, whether it has forwarded a packet since the last offer.
+    was_used: Vec<bool>,
+    /// Those of the data plane that the shapes are for.
+    tallies: Option<WorkerTallies>,
+}
+
+impl KernelFlows {
+    /// `now_ns` is the switch's clock.
+    ///
+    /// # Errors
+    /// The process may not use eBPF.
+    pub fn new(now_ns: impl Fn() -> u64) -> io::Result<Self> {
+        let flows = Self::with(Mode::Live)?;
+        // The kernel's clock is not this process's in a time namespace. The quickest reading is the most exact.
+        let clock = Program::load(&code::clock(&flows.maps), ProgramType::Classifier)?;
+        let offset = &flows.maps.switch[switch::CLOCK_OFFSET];
+        let read =
+            || clock.run(&[0; 64], &mut [0; 64]).map(|_| now_ns().wrapping_sub(offset.load(Relaxed)).cast_signed());
+        offset.store(read()?.min(read()?).min(read()?).cast_unsigned(), Relaxed);
+        Ok(flows)
+    }
+
+    fn with(mode: Mode) -> io::Result<Self> {
+        Ok(Self {
+            maps: Arc::new(Maps::new()?),
+            totals: BTreeMap::new(),
+            mode,
+            shapes: HashMap::default(),
+            installed: BTreeMap::new(),
+            was_used: vec![false; RECORDS],
+            tallies: None,
+        })
+    }
+
+    fn program_type(&self) -> ProgramType {
+        if self.mode == Mode::Live { ProgramType::SocketFilter } else { ProgramType::Classifier }
+    }
+
+    /// The filter for a port's sockets, which leaves packets for the `local` addresses to this machine.
+    ///
+    /// # Errors
+    /// The kernel refuses it.
+    pub fn filter(&self, port: u16, local: &[Ipv4Addr]) -> io::Result<Program> {
+        Program::load(&code::filter(&self.maps, port, local), self.program_type())
+    }
+
+    /// The program for the ingress of each interface with such a filter.
+    ///
+    /// # Errors
+    /// The kernel refuses it.
+    pub fn classifier(&self) -> io::Result<Program> {
+        Program::load(&code::classifier(&self.maps), ProgramType::Classifier)
+    }
+
+    /// Gives a frame's flow a record, if its path allows that and `reaches` accepts its egress port. Has no effect on
+    /// the data plane. Returns whether the previous record was of use.
+    pub fn offer(
+        &mut self,
+        batch: &mut Batch<'_, '_>,
+        ingress: u16,
+        frame: &[u8],
+        now_us: u64,
+        reaches: impl Fn(u16) -> bool,
+    ) -> bool {
+        let Some(number) = Flow::of(ingress, frame).map(Flow::record) else { return false };
+        let dp = batch.dp;
+        if !self.tallies.as_ref().is_some_and(|tallies| tallies.belongs_to(&dp.tallies)) {
+            self.forget_shapes();
+            self.tallies = Some(dp.tallies.for_worker());
+        }
+
+        self.collect_record(dp, number, 0);
+        if let Some((shape, values, installed)) = batch.record_path(Packet::new(frame, ingress, now_us))
+            && reaches(installed.egress)
+            && let Some(shape) = self.number_of(shape, dp)
+        {
+            self.revoke(dp, number);
+            let words = self.maps.record(number);
+            words[record::SHAPE].store(shape.into(), Relaxed);
+            words[record::VALUES..].iter().zip(values).for_each(|(word, value)| word.store(value, Relaxed));
+            words[record::STATE].fetch_add(record::VERSION, SeqCst);
+            self.installed.insert(number, installed);
+        }
+        std::mem::take(&mut self.was_used[number])
+    }
+
+    /// Loads a shape unless it is known.
+    fn number_of(&mut self, shape: Shape, dp: &Dataplane) -> Option<u32> {
+        if let Some(known) = self.shapes.get(&shape) {
+            return *known;
+        }
+        if self.shapes.len() == MAX_SHAPES {
+            return None;
+        }
+
+        let number = self.shapes.len() as u32;
+        let loaded = self.load(&shape, number, dp);
+        tracing::trace!(target: LOG_TARGET, number, ?shape, "a path for the kernel");
+        if let Err(error) = &loaded {
+            tracing::warn!(target: LOG_TARGET, %error, "the kernel refuses a path: its packets stay with the workers");
+        }
+        *self.shapes.entry(shape).or_insert(loaded.ok().map(|()| number))
+    }
+
+    fn load(&self, shape: &Shape, number: u32, dp: &Dataplane) -> io::Result<()> {
+        let mut registers = BTreeMap::new();
+        for node in &shape.graph.0 {
+            if let Node::Cell(register, _) = node {
+                let _between_packets = dp.lock_registers();
+                registers.insert(*register, dp.registers[usize::from(*register)].share()?);
+            }
+        }
+        let program = Program::load(&code::shape(&self.maps, shape, registers, self.mode), self.program_type())?;
+        self.maps.shapes.insert(&number.to_ne_bytes(), &program.descriptor().to_ne_bytes())
+    }
+
+    /// Frees the programs, and with them their registers. No record is valid.
+    fn forget_shapes(&mut self) {
+        self.shapes
+            .drain()
+            .filter_map(|(_, number)| number)
+            .for_each(|number| self.maps.shapes.remove(&number.to_ne_bytes()));
+    }
+
+    /// Brings all counters up to date, and removes idle records.
+    pub fn collect(&mut self, dp: &Dataplane) {
+        let idle_since = dp.clock().now_us().saturating_sub(IDLE_US);
+        for number in self.installed.keys().copied().collect::<Vec<_>>() {
+            self.collect_record(dp, number, 0);
+            if self.installed[&number].used_at_us < idle_since {
+                self.revoke(dp, number);
+            }
+        }
+    }
+
+    /// Returns all flows to the workers, with their counters up to date.
+    pub fn revoke_all(&mut self, dp: &Dataplane) {
+        while let Some((&number, _)) = self.installed.first_key_value() {
+            self.revoke(dp, number);
+        }
+    }
+
+    fn revoke(&mut self, dp: &Dataplane, number: usize) {
+        self.collect_record(dp, number, record::VERSION);
+        self.installed.remove(&number);
+    }
+
+    /// Takes the counts of a valid record, and adds to its version in the same step.
+    fn collect_record(&mut self, dp: &Dataplane, number: usize, step: u64) {
+        let Some(installed) = self.installed.get_mut(&number) else { return };
+        let state = &self.maps.record(number)[record::STATE];
+        let version = state.load(Relaxed) & !(record::VERSION - 1);
+        let counted = state.swap(version.wrapping_add(step), SeqCst) - version;
+        let frames = counted / record::FRAME;
+        let bytes = counted % record::FRAME;
+        if frames == 0 {
+            return;
+        }
+
+        self.was_used[number] = true;
+        installed.used_at_us = dp.clock().now_us();
+        let add = |total: &mut [u64; 2], bytes| *total = [total[0] + frames, total[1] + bytes];
+        add(&mut self.totals.entry(installed.ingress).or_default().received, bytes);
+        add(
+            &mut self.totals.entry(installed.egress).or_default().sent,
+            bytes.wrapping_add_signed(installed.growth * frames.cast_signed()),
+        );
+
+        for count in &installed.counts {
+            let counter = match *count {
+                Count::Entry { table, cell } => dp.entry_counter(table, cell),
+                Count::Counter { counter, index } => dp.counters[counter].get(index),
+                Count::Tally { table, hit } => {
+                    if let Some(tally) = self.tallies.as_ref().and_then(|tallies| tallies.counts().get(table)) {
+                        tally[usize::from(hit)].fetch_add(frames, Relaxed);
+                    }
+                    None
+                }
+            };
+            if let Some(counter) = counter {
+                counter.packets.fetch_add(frames, Relaxed);
+                counter.bytes.fetch_add(bytes, Relaxed);
+            }
+        }
+    }
+}
+
+impl Batch<'_, '_> {
+    fn record_path(&mut self, packet: Packet<'_>) -> Option<(Shape, Vec<u64>, Installed)> {
+        let Packet { frame, ingress_port: ingress, now_us, .. } = packet;
+        if self.flags != 0 || frame.len() > MAX_FRAME {
+            return None;
+        }
+
+        let (mut m, parts) = self.machine(packet);
+        m.turn = Some(m.dp.lock_registers());
+        let mut recording = Recording::of(&mut m)?;
+        m.turn = None;
+
+        // SAFETY: the packet has just run in these slots.
+        let length = unsafe { deparse(m.p, None, m.s, &m.pkt, parts.out) };
+        let (received, payload) = frame.split_at(recording.received);
+        let sent = &parts.out[..length - payload.len()];
+        let (shape, values) = recording.divide([ingress, m.pkt.port], [received, sent])?;
+        let growth = sent.len() as i64 - received.len() as i64;
+        Some((
+            shape,
+            values,
+            Installed {
+                ingress,
+                egress: m.pkt.port,
+                priority: m.pkt.priority,
+                growth,
+                counts: recording.counts,
+                used_at_us: now_us,
+            },
+        ))
+    }
+}

@@ -1,0 +1,172 @@
+//! The kernel path between hosts with a complete network stack.
+
+use std::net::UdpSocket;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use dmux_lab::testing::inside_as_root;
+use dmux_p4rt::p4::v1;
+use dmux_softswitch::Switch;
+use tokio::runtime::Runtime;
+
+use crate::p4runtime_support::*;
+use crate::ports_hosts::{Host, check_statistics, datagrams, stream};
+
+/// Datagrams on their way, which no buffer loses.
+const WINDOW: u32 = 50;
+
+fn tc(arguments: &str) -> String {
+    let output = Command::new("tc").args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+pub fn await_classifier(interface: &str) {
+    let start = Instant::now();
+    while !tc(&format!("filter show dev {interface} ingress")).contains("dmux") {
+        assert!(start.elapsed() < PATIENCE, "{interface} has no classifier");
+    }
+}
+
+/// The portal program up to its first table, because a meter follows.
+fn bridge() -> v1::ForwardingPipelineConfig {
+    let mut config = portal(1);
+    let mut program: serde_json::Value = serde_json::from_slice(&config.p4_device_config).unwrap();
+    let tables = program["pipelines"][0]["tables"].as_array_mut().unwrap();
+    let wire = tables.iter_mut().find(|table| table["name"] == "PortalIngress.wire").unwrap();
+    wire["next_tables"]["PortalIngress.send"].take();
+    config.p4_device_config = program.to_string().into_bytes();
+    config
+}
+
+/// Two hosts at ports 3 and 4, and a flow of numbered datagrams between them.
+struct Line {
+    rig: Rig,
+    hosts: [Host; 2],
+    sockets: [UdpSocket; 2],
+}
+
+impl Line {
+    fn start(runtime: &Runtime) -> (Self, Controller) {
+        let (rig, controller) = runtime.block_on(async {
+            let rig = Rig::of(Switch::builder(DEVICE, CPU_PORT).workers(2).kernel_path()).await;
+            let mut controller = rig.connect().await;
+            controller.arbitrate(1).await.unwrap();
+            controller.commit(bridge()).await.unwrap();
+            controller.try_write(vec![insert(wire_entry(3, 4)), insert(wire_entry(4, 3))]).await.unwrap();
+            (rig, controller)
+        });
+        let hosts = [3, 4].map(|number| Host::behind(&rig.switch, number, ""));
+        let sockets = hosts.each_ref().map(|host| host.inside(|| UdpSocket::bind(host.address(false)).unwrap()));
+        sockets[0].connect(sockets[1].local_addr().unwrap()).unwrap();
+        sockets[1].set_read_timeout(Some(PATIENCE)).unwrap();
+        (Self { rig, hosts, sockets }, controller)
+    }
+
+    fn send(&self, number: u32) {
+        self.sockets[0].send(&number.to_be_bytes()).unwrap();
+    }
+
+    fn receive(&self) -> u32 {
+        let mut number = [0; 4];
+        self.sockets[1].recv(&mut number).unwrap();
+        u32::from_be_bytes(number)
+    }
+
+    /// Sends datagrams that must arrive in order. Returns how many took the kernel path.
+    fn burst(&self) -> u64 {
+        let before = self.rig.switch.kernel_packets();
+        (0..WINDOW).for_each(|number| self.send(number));
+        (0..WINDOW).for_each(|number| assert_eq!(self.receive(), number));
+        self.rig.switch.kernel_packets() - before
+    }
+
+    fn enter_kernel(&self) {
+        let start = Instant::now();
+        while self.burst() < u64::from(WINDOW) {
+            assert!(start.elapsed() < PATIENCE, "the flow stays with the workers");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn streams_arrive_and_are_counted_frame_by_frame() {
+    inside_as_root(|| {
+        let runtime = Runtime::new().unwrap();
+        let (line, mut controller) = Line::start(&runtime);
+        line.enter_kernel();
+        let [a, b] = &line.hosts;
+        let switch = &line.rig.switch;
+        let before = switch.kernel_packets();
+        stream(a, b, false);
+        stream(b, a, true);
+        datagrams(a, b);
+        assert!(switch.kernel_packets() > before);
+        check_statistics(switch);
+
+        // Hosts also send frames of their own accord.
+        let least = switch.port_statistics()[&3].received_bytes + 46 * u64::from(WINDOW);
+        (0..WINDOW).for_each(|number| {
+            line.send(number);
+            line.receive();
+        });
+        let filter = v1::TableEntry { action: None, counter_data: Some(Default::default()), ..wire_entry(3, 4) };
+        let counted = runtime.block_on(controller.entries(filter))[0].counter_data.unwrap().byte_count.cast_unsigned();
+        assert!((least..least + 1000).contains(&counted), "{counted} bytes for {least}");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_flow_stays_in_order_while_it_changes_sides() {
+    inside_as_root(|| {
+        let runtime = Runtime::new().unwrap();
+        let (line, mut controller) = Line::start(&runtime);
+        for _ in 0..100 {
+            line.enter_kernel();
+            let is_written = AtomicBool::new(false);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    runtime.block_on(controller.write_one(modify(wire_entry(3, 4))));
+                    is_written.store(true, Relaxed);
+                });
+                while !is_written.load(Relaxed) {
+                    line.burst();
+                }
+            });
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_write_holds_before_it_is_answered() {
+    inside_as_root(|| {
+        let runtime = Runtime::new().unwrap();
+        let (line, mut controller) = Line::start(&runtime);
+        line.enter_kernel();
+        runtime.block_on(controller.try_write(vec![modify(wire_entry(3, 1))])).unwrap();
+        line.send(u32::MAX);
+        while !line.rig.port1.receive(PATIENCE).unwrap().ends_with(&[0xff; 4]) {}
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_workers_take_over_when_the_classifier_is_removed() {
+    inside_as_root(|| {
+        let runtime = Runtime::new().unwrap();
+        let (line, _controller) = Line::start(&runtime);
+        line.enter_kernel();
+        await_classifier("port0");
+        tc("qdisc del dev port0 clsact");
+
+        // Each processor may lose one packet.
+        (1..=WINDOW).for_each(|number| line.send(number));
+        while line.receive() < WINDOW {}
+        assert_eq!(line.burst(), 0);
+    });
+}
