@@ -42,6 +42,8 @@ pub async fn run(files: &Files, runs_site: bool, stop: impl Future<Output = ()>)
         format!("{}: cannot be written; begin with `dmux up` or `dmux join`", files.agent_lock().display())
     })?;
     lock.lock()?;
+    // The file still has the process id and the site of the last agent.
+    write_lock(&lock, "");
     crate::systemd::notify_ready();
 
     let network = watch::Sender::new(None);
@@ -95,6 +97,11 @@ async fn supervise(
     }
 }
 
+/// Writes what [`Files::running_agent`] reads. A failure does not stop the agent, because only commands need it.
+fn write_lock(lock: &File, site: &str) {
+    let _ = lock.write_all_at(format!("{:96}", format!("{} {site}", std::process::id())).as_bytes(), 0);
+}
+
 /// Logs the site that this machine uses, and writes it into the lock file.
 async fn show_site(lock: &File, network: &Known, state: &watch::Receiver<State>) {
     let mut shown = None;
@@ -110,11 +117,7 @@ async fn show_site(lock: &File, network: &Known, state: &watch::Receiver<State>)
         if shown.as_ref() != Some(&name) {
             name.iter().for_each(|name| tracing::info!("this machine uses the site {name}"));
             silent_since = name.is_none().then(Instant::now);
-            // Only `dmux join` and `dmux down` read it.
-            let _ = lock.write_all_at(
-                format!("{} {:80}", std::process::id(), name.as_deref().unwrap_or_default()).as_bytes(),
-                0,
-            );
+            write_lock(lock, name.as_deref().unwrap_or_default());
             shown = Some(name);
         }
         if network.borrow().is_some() && silent_since.take_if(|since| since.elapsed() > REPORT_SILENCE_AFTER).is_some()

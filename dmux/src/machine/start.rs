@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{check_machine_name, replace_file};
 use dmux_lab::run;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CapabilitySet, capabilities};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::files::Files;
@@ -166,6 +168,12 @@ impl StartArgs {
         let connected = patiently(async || {
             let network = self.files.machine().answer()?.context("it has not joined")?.network;
             let site = self.files.running_agent().context("its agent does not run")?.site;
+            if network.own.gateway().is_some() {
+                // The stored answer and the tunnels outlast a controller.
+                let api = ConfigFile::read(&self.files.configuration())?.api.listen;
+                TcpStream::connect(api).await.context("its controller does not run; see its log")?;
+            }
+
             let is_ready = |own: &dmux_controller::machines::Site| {
                 own.machine == network.own && (site == own.machine.name || own.is_drained)
             };

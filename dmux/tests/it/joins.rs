@@ -56,6 +56,30 @@ fn up_changes_only_what_down_undoes() {
 
 #[test]
 #[ignore = "needs nft"]
+fn up_reports_no_success_from_the_files_of_its_last_run() {
+    inside(|| {
+        let mut net = Network::new("berlin", "laptop");
+        net.start("berlin", UP);
+        net.join("laptop", "client");
+        net.run("berlin", "gateway drain berlin");
+
+        // The agent's tasks start in a random order.
+        for _ in 0..4 {
+            net.process("laptop").kill();
+            net.process("berlin").kill();
+            net.cloud.start("laptop", "up").unwrap();
+            wait("the laptop has asked its site", || net.process("laptop").log().contains("renewed").then_some(()));
+            assert!(net.cloud.success("laptop").unwrap().is_none());
+
+            net.start("berlin", "up");
+            net.run("berlin", "get invitations");
+            wait("the laptop is connected", || net.cloud.success("laptop").unwrap());
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
 fn bad_tokens_are_refused_with_their_cause() {
     inside(|| {
         let mut net = Network::new("berlin other", "a b c");
