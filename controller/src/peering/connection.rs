@@ -39,7 +39,7 @@ pub struct Connection {
     pub(crate) source: Option<std::net::SocketAddr>,
     /// Counts the connections of one source address.
     pub(super) permit: Option<std::sync::Arc<()>>,
-    /// The own certificate of a dialled connection, which is marked as seen.
+    /// This cluster's certificate, on a dialled connection. A change is a renewal since the handshake.
     pub(super) identity: Option<watch::Receiver<Option<Identity>>>,
 }
 
@@ -56,7 +56,7 @@ impl Connection {
         Self { stream: Box::new(stream), received: Vec::new(), chain, source: None, permit: None, identity: None }
     }
 
-    /// Whether this side has another certificate by now. The other side would refuse the presented one at its end.
+    /// Whether the presented certificate has been renewed. The peer would close the connection when it expires.
     pub(super) fn is_outdated(&self) -> bool {
         self.identity.as_ref().is_some_and(|identity| identity.has_changed().unwrap_or(false))
     }

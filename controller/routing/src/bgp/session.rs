@@ -21,7 +21,7 @@ use dmux_wire::splitmix;
 /// Time for the TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for BFD before the first attempt. Some neighbours begin BFD only with a BGP session.
-/// Its handshake has three packets, and a session that is down may send only one a second.
+/// BFD's handshake has three packets, and a BFD session that is down may send only one a second.
 const PATH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for OPEN and KEEPALIVE, however slowly their bytes arrive.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);

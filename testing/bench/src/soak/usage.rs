@@ -101,7 +101,7 @@ impl History {
         format!("| measured | of | medians of {PARTS} parts |\n| --- | --- | --- |\n{}", rows.collect::<String>())
     }
 
-    /// The rows whose last part exceeds the whole first half by a tenth and the slack.
+    /// The rows that grow: their last median is above the highest of the first half, plus a tenth and the slack.
     pub fn growing(&self) -> impl Iterator<Item = String> {
         self.0.iter().filter_map(|((measure, name), values)| {
             let medians = medians(values);
