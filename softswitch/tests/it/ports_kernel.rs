@@ -143,6 +143,29 @@ fn a_flow_stays_in_order_while_it_changes_sides() {
 
 #[test]
 #[ignore = "needs root"]
+fn long_frames_enter_the_kernel_sooner_than_short_ones() {
+    inside_as_root(|| {
+        let runtime = Runtime::new().unwrap();
+        let (line, _controller) = Line::start(&runtime);
+        line.enter_kernel();
+
+        let enters = |length: u16| {
+            let sender = line.hosts[0].inside(|| UdpSocket::bind(("0.0.0.0", 2000 + length)).unwrap());
+            let before = line.rig.switch.kernel_packets();
+            for _ in 0..30 {
+                sender.send_to(&vec![0; length.into()], line.sockets[1].local_addr().unwrap()).unwrap();
+                line.receive();
+                // A flow changes sides only in a pause.
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            line.rig.switch.kernel_packets() > before
+        };
+        assert_eq!([100, 1400].map(enters), [false, true]);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_write_holds_before_it_is_answered() {
     inside_as_root(|| {
         let runtime = Runtime::new().unwrap();
