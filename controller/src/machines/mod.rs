@@ -36,6 +36,12 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Longer than the deadline of a proposal.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
+/// The switch's port to the agent, if the site has one.
+pub(crate) fn agent_port(site: &crate::site::SiteConfig) -> Option<u16> {
+    let has_machines = site.routes.iter().any(|route| route.prefix == dmux_wire::internal::INNER_PREFIX);
+    site.next_hops.get(AGENT_HOP).filter(|_| has_machines).map(|hop| hop.port)
+}
+
 /// The certificates of all sites' authorities for machines, and for controllers.
 pub(crate) fn site_authorities(model: &Model) -> [String; 2] {
     let all =

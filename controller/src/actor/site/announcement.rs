@@ -16,6 +16,7 @@ use crate::announce::{Announcement, bgp};
 use crate::config::AnnounceVia;
 use crate::events::ClusterEvent;
 use crate::internal::{Ipv6Announcement, Ipv6View};
+use crate::machines::agent_port;
 use crate::model::{Ipv4Prefix, Model};
 use crate::plan;
 use crate::random::random_u64;
@@ -150,13 +151,15 @@ impl PrefixAnnouncement {
         self.applied = Some(applied);
         let is_programmed = cx.reconciler.is_fully_programmed();
         let (site, local) = (&cx.config.site, cx.planner.local());
+        // The cable to an agent says nothing about the way to the site's routers.
+        let cable = agent_port(site);
         let conditions = Conditions {
             owns_gateway: owns_gateway && cx.store.replaced_by().is_none(),
             is_connected: cx.frames.is_connected()
                 && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
             is_programmed,
-            has_link: has_link(site, &local.ports_down),
-            has_next_hop: has_next_hop(site, local),
+            has_link: has_link(site, cable, &local.ports_down),
+            has_next_hop: has_next_hop(site, cable, local),
             is_drained,
             shuts_down: self.shuts_down,
         };
@@ -259,15 +262,15 @@ pub(crate) fn served_prefixes(model: &Model, gateway: GatewayId) -> BTreeSet<Ipv
 }
 
 /// Whether packets can arrive. A site without WAN ports serves its access LANs only, so it depends on none.
-fn has_link(site: &SiteConfig, ports_down: &BTreeSet<u16>) -> bool {
-    let mut wan = site.ports.iter().filter(|port| port.role == PortRole::Wan).peekable();
+fn has_link(site: &SiteConfig, cable: Option<u16>, ports_down: &BTreeSet<u16>) -> bool {
+    let mut wan = site.ports.iter().filter(|port| port.role == PortRole::Wan && Some(port.number) != cable).peekable();
     wan.peek().is_none() || wan.any(|port| !ports_down.contains(&port.number))
 }
 
 /// Whether packets can leave. Next hops with a configured MAC address are not checked, apart from their links.
-fn has_next_hop(site: &SiteConfig, local: &LocalState) -> bool {
-    let mut hops = site.next_hops.iter();
-    site.next_hops.is_empty()
+fn has_next_hop(site: &SiteConfig, cable: Option<u16>, local: &LocalState) -> bool {
+    let mut hops = site.next_hops.iter().filter(|(_, hop)| Some(hop.port) != cable).peekable();
+    hops.peek().is_none()
         || hops.any(|(name, hop)| {
             let answers = hop.mac != MacAddr::ZERO || local.next_hops.get(name).is_some_and(|arp| arp.is_reachable);
             answers && !local.ports_down.contains(&hop.port)
@@ -360,8 +363,8 @@ mod tests {
     fn one_wan_link_and_one_next_hop_are_enough() {
         let site = ConfigBuilder::default().port(1, "wan", MAC).port(2, "wan", MAC).access_lan("lan", [3], MAC, 0);
         let site = site.site().unwrap();
-        assert!(has_link(&site, &[1, 3].into()) && !has_link(&site, &[1, 2].into()));
-        assert!(has_next_hop(&site, &LocalState::new(GatewayId(1))), "there is none");
+        assert!(has_link(&site, None, &[1, 3].into()) && !has_link(&site, None, &[1, 2].into()));
+        assert!(has_next_hop(&site, None, &LocalState::new(GatewayId(1))), "there is none");
 
         let site = ConfigBuilder::default().neighbour(1, MAC, "a", MAC, &["0.0.0.0/0"]);
         let mut site = site.neighbour(2, MAC, "b", MAC, &["10.0.0.0/8"]).site().unwrap();
@@ -369,12 +372,25 @@ mod tests {
             hop.mac = MacAddr::ZERO;
         }
         let mut local = LocalState::new(GatewayId(1));
-        assert!(!has_next_hop(&site, &local), "none has answered yet");
+        assert!(!has_next_hop(&site, None, &local), "none has answered yet");
         let address = Ipv4Addr::new(10, 0, 0, 254);
         local.next_hops.insert("a".into(), ArpEntry { address, mac: Some(MAC), is_reachable: true });
-        assert!(has_next_hop(&site, &local));
+        assert!(has_next_hop(&site, None, &local));
         local.ports_down.insert(1);
-        assert!(!has_next_hop(&site, &local), "its port has no link");
+        assert!(!has_next_hop(&site, None, &local), "its port has no link");
+    }
+
+    #[test]
+    fn the_cable_to_an_agent_is_no_uplink() {
+        let alone = || ConfigBuilder::default().neighbour(100, MAC, "agent", MAC, &["198.19.0.0/16"]);
+        let facts = |draft: ConfigBuilder, down| {
+            let site = draft.site().unwrap();
+            let cable = agent_port(&site);
+            let local = LocalState { ports_down: [down].into(), ..LocalState::new(GatewayId(1)) };
+            [has_link(&site, cable, &local.ports_down), has_next_hop(&site, cable, &local)]
+        };
+        assert_eq!(facts(alone(), 100), [true; 2]);
+        assert_eq!(facts(alone().neighbour(1, MAC, "upstream", MAC, &["0.0.0.0/0"]), 1), [false; 2]);
     }
 
     #[test]
