@@ -222,6 +222,19 @@ impl Transmit for ClosedTransmit {
     }
 }
 
+/// The receiving half of a port whose interface does not exist yet.
+struct ClosedReceive;
+
+impl Receive for ClosedReceive {
+    fn receive(&mut self, _budget: usize, _deliver: &mut dyn Deliver) -> usize {
+        0
+    }
+
+    fn readiness(&self) -> Option<RawFd> {
+        None
+    }
+}
+
 /// A device, opened for several workers.
 pub(crate) struct Opened {
     /// One half, or one for each worker with its share of the flows.
@@ -230,8 +243,20 @@ pub(crate) struct Opened {
     pub(crate) transmit: Vec<Box<dyn Transmit>>,
     /// The local address of a UDP port.
     pub(crate) address: Option<SocketAddr>,
-    /// `None` for a device that is always up.
+    /// `None` for a device that is no interface, or is awaited.
     pub(crate) carrier: Option<Carrier>,
+}
+
+impl Opened {
+    /// Halves that hold the places of an awaited interface's.
+    pub(crate) fn awaited(receive: usize, transmit: usize) -> Self {
+        Self {
+            receive: (0..receive).map(|_| Box::new(ClosedReceive) as _).collect(),
+            transmit: transmitting((0..transmit).map(|_| ClosedTransmit::default()).collect()),
+            address: None,
+            carrier: None,
+        }
+    }
 }
 
 pub(crate) fn transmitting<T: Transmit + 'static>(halves: Vec<T>) -> Vec<Box<dyn Transmit>> {

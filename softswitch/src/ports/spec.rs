@@ -16,7 +16,7 @@ use super::{PortError, PortId};
 
 /// The grammar in one sentence, included in every error message.
 pub const GRAMMAR: &str = "A port is NUMBER@DEVICE[,OPTION]..., where DEVICE is an interface name, xdp:NAME, packet:NAME, \
-tap:NAME, udp:LOCAL>REMOTE or pcap:IN>OUT, \
+await:NAME, tap:NAME, udp:LOCAL>REMOTE or pcap:IN>OUT, \
 and OPTION is delay=5ms, loss=0.1%, rate=10mbit, queue=1000, egress-rate=1000, egress-link=100mbit, egress-depth=64, seed=7 or pcap=FILE; \
 for example 1@veth0,delay=5ms or 2@udp:127.0.0.1:5001>127.0.0.1:5002,loss=1%";
 
@@ -26,8 +26,8 @@ const MAX_INTERFACE_NAME: usize = 15;
 /// The device of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Device {
-    /// An existing network interface: its name, which may follow `xdp:` or `xdp-zerocopy:` for AF_XDP, or
-    /// `packet:` for AF_PACKET, the default.
+    /// A network interface: its name, which may follow `xdp:` or `xdp-zerocopy:` for AF_XDP, or
+    /// `packet:` for AF_PACKET, the default. It must exist, except after `await:`.
     Interface(String),
     /// A TAP interface, created if it does not exist.
     Tap(String),
@@ -52,6 +52,11 @@ impl Device {
             Self::Files { .. } | Self::Udp { .. } => None,
         }
     }
+
+    /// Whether the port may begin without its interface.
+    pub(crate) fn is_awaited(&self) -> bool {
+        matches!(self, Self::Interface(text) if text.starts_with("await:"))
+    }
 }
 
 /// The kind of socket with which an interface is opened.
@@ -67,7 +72,7 @@ impl SocketKind {
     /// The kind and the name in a [`Device::Interface`]. Linux has no interface names with a colon.
     pub(super) fn split(text: &str) -> (Self, &str) {
         match text.split_once(':') {
-            Some(("packet", name)) => (Self::Packet, name),
+            Some(("packet" | "await", name)) => (Self::Packet, name),
             Some(("xdp", name)) => (Self::Xdp, name),
             Some(("xdp-zerocopy", name)) => (Self::XdpZeroCopy, name),
             _ => (Self::Packet, text),
@@ -83,7 +88,8 @@ impl SocketKind {
 /// PORT   := NUMBER "@" DEVICE { "," OPTION }
 /// NUMBER := 0 to 65535, but not the drop port (v1model's is 511)
 /// DEVICE := NAME | "packet:" NAME            an interface, by AF_PACKET
-///         | "xdp:" NAME                      the same by AF_XDP
+///         | "await:" NAME                    the same, and down until it exists
+///         | "xdp:" NAME                      an interface, by AF_XDP
 ///         | "xdp-zerocopy:" NAME             the same in the driver's zero-copy mode
 ///         | "tap:" NAME                      a TAP interface, created if missing and set up
 ///         | "udp:" LOCAL ">" REMOTE          addresses with ports: 127.0.0.1:5001, [::1]:5001

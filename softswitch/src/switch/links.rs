@@ -50,9 +50,9 @@ impl LinkPollers {
         shared: &Arc<Shared>,
         port: AttachedPort,
         device: &Device,
-        carrier: Carrier,
+        carrier: Option<Carrier>,
     ) -> io::Result<()> {
-        shared.port_states.set(port.number, carrier.is_up());
+        shared.port_states.set(port.number, carrier.as_ref().is_some_and(Carrier::is_up));
         let name = format!("dmux-link-{}", port.number);
         let poller = LinkPoller { shared: Arc::clone(shared), port, device: device.clone() };
         let thread = std::thread::Builder::new().name(name).spawn(move || poller.run(carrier))?;
@@ -79,10 +79,11 @@ struct LinkPoller {
 }
 
 impl LinkPoller {
-    fn run(self, mut carrier: Carrier) {
+    fn run(self, opened: Option<Carrier>) {
         let port = self.port.number;
         let interface = self.device.interface();
         let mut path = ReceivePath::Ring;
+        let Some(mut carrier) = opened.or_else(|| self.reopen(path)) else { return };
         loop {
             match self.poll(carrier) {
                 PollEnd::Stopping => return,

@@ -103,7 +103,10 @@ impl Switch {
         let observer = Observer::new(spec, &self.observe)?;
         // A capture needs all frames in one worker.
         let receive = if observer.is_none() { self.workers.count() } else { 1 };
-        let opened = ports::open(&spec.device, &self.replay, receive, self.workers.count())?;
+        let opened = match spec.device.is_awaited() {
+            true => ports::Opened::awaited(receive, self.workers.count()),
+            false => ports::open(&spec.device, &self.replay, receive, self.workers.count())?,
+        };
         let (address, carrier) = (opened.address, opened.carrier);
         if let Some(egress) = spec.egress {
             self.set_egress_queues(spec.number, egress);
@@ -112,8 +115,8 @@ impl Switch {
         if let Some(counters) = port.counters.first() {
             counters.line.set_egress_link(spec.egress.and_then(|egress| egress.link_bits_per_second));
         }
-        match carrier {
-            Some(carrier) => {
+        match spec.device.interface() {
+            Some(_) => {
                 self.links.add(&self.shared, port, &spec.device, carrier).map_err(PortError::no_thread)?;
             }
             None => drop(self.shared.port_states.set(spec.number, true)),

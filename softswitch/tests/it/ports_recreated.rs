@@ -33,6 +33,20 @@ fn af_xdp_ports_follow_their_interfaces() {
 }
 
 #[test]
+fn an_awaited_port_is_down_until_its_interface_exists() {
+    inside(|| {
+        let (switch, other) = switch_with("await:a1", 3);
+        until(&switch, TESTED, false);
+        frames_count_as_failures(&switch, &other);
+
+        let far = Wire::create("a1", 1);
+        until(&switch, TESTED, true);
+        frames_cross(&far, &other);
+        survives_recreation("b1", "await:b1", 3);
+    });
+}
+
+#[test]
 fn a_new_interface_with_the_previous_index_is_opened() {
     inside(|| {
         let create = "link add a1 index 70 up type veth peer name a1-far\nlink set a1-far up";

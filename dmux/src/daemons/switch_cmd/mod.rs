@@ -72,8 +72,9 @@ pub struct SwitchArgs {
     /// commas. Repeat for more ports.
     ///
     /// INTERFACE is opened with AF_PACKET (needs CAP_NET_RAW), xdp:INTERFACE with AF_XDP, and xdp-zerocopy:INTERFACE
-    /// with AF_XDP in the driver's zero-copy mode. A TAP interface is created if it is missing (needs
-    /// CAP_NET_ADMIN). udp exchanges frames in UDP datagrams. pcap reads frames from one file and writes to another.
+    /// with AF_XDP in the driver's zero-copy mode. await:INTERFACE is down until the interface exists.
+    /// A TAP interface is created if it is missing (needs CAP_NET_ADMIN).
+    /// udp exchanges frames in UDP datagrams. pcap reads frames from one file and writes to another.
     ///
     /// Options: delay=5ms, loss=0.1%, rate=10mbit, queue=1000 and seed=7 emulate a link for sent frames.
     /// egress-rate=1000 and egress-depth=64 limit the packets a second that enter egress, and the packets that wait for
