@@ -334,6 +334,7 @@ def test_one_command_for_each_machine_across_a_reboot(guest):
             lambda: LAPTOP.sh("curl -sS -m 30 --noproxy '*' 10.0.1.10:8080/file | cmp - www/file") == "",
         )
         until("all is well", lambda: "all is well" in guest.sh("dmux status"))
+        expect("dmux", guest.sh("tc filter show dev dmux-cable ingress"))
 
     kept = "/etc/dmux /var/lib/dmux /etc/default/dmux-*"
     guest.sh(f"systemctl disable --now {UNITS}; tar cf site.tar {kept}; rm -r /etc/dmux/* /var/lib/dmux/*")

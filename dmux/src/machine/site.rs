@@ -44,7 +44,7 @@ pub(super) fn own_address() -> Option<Ipv4Addr> {
 
 /// The value of `dmux switch --port` for the agent.
 pub(super) fn switch_port() -> String {
-    format!("{SWITCH_PORT}@udp:{}>{}", CABLE[0], CABLE[1])
+    format!("{SWITCH_PORT}@await:{CABLE}")
 }
 
 pub(super) fn open_ports() -> String {
@@ -58,7 +58,7 @@ pub(super) fn check_ports() -> anyhow::Result<()> {
     for port in [P4RUNTIME_PORT, API_PORT, REMOTE_API_PORT, JOIN_PORT, CLUSTER_PORT] {
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("TCP", port))?;
     }
-    for port in [DMUX_PORT, AGENT_PORT, CABLE[0].port(), CABLE[1].port()] {
+    for port in [DMUX_PORT, AGENT_PORT] {
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("UDP", port))?;
     }
     Ok(())

@@ -64,6 +64,30 @@ fn the_guide_leads_from_one_machine_to_three_gateways() {
 }
 
 #[test]
+#[ignore = "needs nft and curl and root"]
+fn busy_flows_take_the_kernel_path_also_after_the_cable_is_set_down_or_deleted() {
+    dmux_lab::testing::inside_as_root(|| {
+        let mut net = Network::new("berlin", "laptop");
+        net.start("berlin", UP);
+        net.sh("berlin", r#"sed -i 's/^switch = ./&"--metrics", "127.0.0.1:9100", /' dmux/machine/options.toml"#);
+        net.join("laptop", "client");
+        let in_kernel = || {
+            let metrics = net.sh("berlin", "curl -s --noproxy '*' 127.0.0.1:9100/metrics || true");
+            metrics.lines().find_map(|line| line.strip_prefix("dmux_kernel_packets_total ")?.parse::<u64>().ok())
+        };
+
+        for fault in ["true", "ip link set dmux-cable down", "ip link delete dmux-cable"] {
+            net.sh("berlin", fault);
+            let before = wait("the switch has metrics", in_kernel);
+            wait("packets take the kernel path", || {
+                (0..100).for_each(|_| net.has_ipv6("laptop"));
+                in_kernel().filter(|packets| *packets > before + 100)
+            });
+        }
+    });
+}
+
+#[test]
 #[ignore = "needs nft and root and wg and wireguard-go"]
 fn stock_wireguard_reaches_a_server_at_home() {
     inside(|| {

@@ -16,7 +16,7 @@ use crate::source_rule::{self, rule};
 
 const NAME: &str = "dmux-agent";
 /// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
-const MTU: u16 = 9000;
+pub(super) const MTU: u16 = 9000;
 /// The routing table for packets from the inner address and from those of groups.
 const TABLE: u32 = AGENT_PORT as u32;
 

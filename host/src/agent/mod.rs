@@ -14,9 +14,10 @@
 //! | `sites` | the probes of the sites, and the nearest one (pure) |
 //! | `packets` | changes of packets (pure) |
 //! | `tunnels` | the sessions with other agents |
-//! | `device`, `public_ports` | this machine's kernel; the ports at its address |
+//! | `device`, `cable`, `public_ports` | this machine's kernel; its switch; the ports at its address |
 //! | `relay` | the loop that connects these |
 
+mod cable;
 mod device;
 mod map;
 mod packets;
@@ -26,5 +27,6 @@ mod routes;
 mod sites;
 mod tunnels;
 
+pub use cable::{AGENT_MAC, CABLE};
 pub use map::{Map, Peer, Ports, Site};
-pub use relay::{AGENT_MAC, CABLE, Relay, State};
+pub use relay::{Relay, State};

@@ -11,12 +11,12 @@ use dmux_wire::Ipv6;
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::ipv4::{Ipv4Packet, UDP};
 use dmux_wire::udp::UDP_LEN;
-use dmux_wire::{Arp, DMUX_PORT, Ethernet, Ipv4, MacAddr, SHIM_LEN, ethernet};
+use dmux_wire::{Arp, DMUX_PORT, Ethernet, Ipv4, SHIM_LEN, ethernet};
 use ed25519_dalek::SigningKey;
-use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::cable::{AGENT_MAC, CABLE, Cable};
 use super::device::InnerDevice;
 use super::map::Map;
 use super::packets;
@@ -25,10 +25,6 @@ use super::routes::{Hop, Routes};
 use super::sites::{PROBE, Sites};
 use super::tunnels::{self, BUFFER, Tunnels};
 
-/// The ends of the cable between a site's switch and its agent, and the agent's Ethernet address on it.
-pub const CABLE: [SocketAddrV4; 2] =
-    [SocketAddrV4::new(Ipv4Addr::LOCALHOST, 51_706), SocketAddrV4::new(Ipv4Addr::LOCALHOST, 51_707)];
-pub const AGENT_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 0xff]);
 /// Interval of ARP requests to the switch, and the time for which an answer shows that it forwards.
 const ASK_SWITCH_EVERY: Duration = Duration::from_millis(100);
 const SWITCH_PATIENCE: Duration = Duration::from_millis(350);
@@ -56,7 +52,7 @@ pub struct Relay {
     map: Map,
     kernel: InnerDevice,
     tunnels: Tunnels,
-    cable: Option<UdpSocket>,
+    cable: Option<Cable>,
     /// Those of IPv4 and of IPv6.
     public: [Option<PublicPorts>; 2],
     routes: Routes,
@@ -98,9 +94,7 @@ impl Relay {
         self.sites.set_map(map);
         if map.site(map.own).is_some() && self.cable.is_none() {
             self.tunnels.socket = tunnels::bind((Ipv4Addr::UNSPECIFIED, AGENT_PORT).into())?;
-            let cable = tunnels::bind(CABLE[1].into())?;
-            socket2::SockRef::from(&cable).connect(&CABLE[0].into())?;
-            self.cable = Some(cable);
+            self.cable = Some(Cable::create()?);
         }
 
         let has_one_address = map.site(map.own).is_some_and(|own| own.has_one_address);
@@ -146,7 +140,7 @@ impl Relay {
                     self.pass_all(Hop::Kernel, std::mem::take(&mut batch));
                 }
                 _ = self.tunnels.socket.readable() => self.read_tunnels(&mut outer, &mut inner),
-                Some(_) = async { Some(self.cable.as_ref()?.readable().await) } => self.read_cable(&mut outer),
+                Some(_) = async { Some(self.cable.as_ref()?.readable().await) } => self.read_cable(&mut outer)?,
                 () = &mut timer => {}
                 changed = maps.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
@@ -174,15 +168,16 @@ impl Relay {
         }
     }
 
-    fn read_cable(&mut self, room: &mut [u8]) {
+    fn read_cable(&mut self, room: &mut [u8]) -> io::Result<()> {
         for _ in 0..BATCH {
-            let Some(Ok(length)) = self.cable.as_ref().map(|cable| cable.try_recv(room)) else { break };
+            let Some(cable) = &mut self.cable else { break };
+            let Some((ether_type, packet)) = cable.receive(room)? else { break };
             self.switch_forwards_until = self.started.elapsed() + SWITCH_PATIENCE;
-            if let Ok((Ethernet { ether_type: ethernet::IPV4 | IPV6, .. }, packet)) = Ethernet::parse(&room[..length]) {
-                let start = length - packet.len();
-                self.pass(Hop::Switch, &mut room[start..length]);
+            if matches!(ether_type, ethernet::IPV4 | IPV6) {
+                self.pass(Hop::Switch, packet);
             }
         }
+        Ok(())
     }
 
     /// `None` if the packet is dropped.
@@ -229,7 +224,7 @@ impl Relay {
         let mut frame = Vec::with_capacity(32 + packet.len());
         Ethernet { dst: self.map.switch_mac, src: AGENT_MAC, vlan: None, ether_type }.emit(&mut frame);
         frame.extend_from_slice(packet);
-        self.cable.as_ref()?.try_send(&frame).ok().map(drop)
+        self.cable.as_ref()?.send(&frame)
     }
 
     /// Sends a packet of this machine through any other site, because the direct tunnel is not open yet.
@@ -279,8 +274,7 @@ impl Relay {
         let switch = self.map.site(self.map.own).zip(self.cable.as_ref());
         if let Some((own, cable)) = switch.filter(|_| now >= self.next_arp) {
             self.next_arp = now + ASK_SWITCH_EVERY;
-            // Fails while the switch does not run.
-            let _ = cable.try_send(&Arp::request(AGENT_MAC, self.map.own, own.gateway).frame());
+            cable.send(&Arp::request(AGENT_MAC, self.map.own, own.gateway).frame());
         }
         let next_arp = switch.map(|_| self.next_arp);
         if now >= self.next_upkeep || self.sites.is_outdated && !state.borrow().is_outdated {
@@ -309,9 +303,11 @@ impl Relay {
                 .err()
                 .map(|error| format!("the routes to the agent's device cannot be set: {error}")),
         );
+        if let Some(Err(error)) = self.cable.as_mut().map(Cable::restore) {
+            problems.push(format!("the interface {CABLE} cannot be created again: {error}"));
+        }
         if self.cable.is_some() && now > self.switch_forwards_until + NEW_PORT_AFTER {
-            problems
-                .push(format!("its switch does not answer the agent; it needs the port udp:{}>{}", CABLE[0], CABLE[1]));
+            problems.push(format!("its switch does not answer the agent; it needs the port await:{CABLE}"));
         }
         State { nearest, is_outdated: self.sites.is_outdated, problems, tunnels: self.tunnels.counts() }
     }

@@ -38,7 +38,7 @@ impl Sysctl {
     pub(crate) const LOOSE_RP_FILTER: Self = Self { family: "ipv4", name: "rp_filter", value: "2" };
 
     /// Returns whether the value was another one.
-    fn set(self, device: &str) -> io::Result<bool> {
+    pub(crate) fn set(self, device: &str) -> io::Result<bool> {
         let Self { family, name, value } = self;
         let file = format!("/proc/sys/net/{family}/conf/{device}/{name}");
         // A kernel without IPv6 lacks the file.
