@@ -40,6 +40,7 @@
 //! compiled in an inner crate, `dmux-controller-core`.
 
 mod actor;
+mod agent_hop;
 pub mod api;
 mod calls;
 pub mod certificates;

@@ -10,6 +10,7 @@ use super::cluster::probing::GatewayProbing;
 use super::context::Context;
 use super::groups::peer_exchange::PeerExchange;
 use super::routers::checks::RouterChecking;
+use crate::agent_hop::agent_port;
 use crate::arp_icmp::PathMtus;
 use crate::events;
 use crate::internal::NOT_EXPIRED;
@@ -50,7 +51,9 @@ impl Observations {
         self.observe_gateways(cx, &mut local, registrar, probing);
         let (path_mtus, mtu_expiry) = self.path_mtus.current(now);
         local.path_mtus = path_mtus;
-        for port in self.ports_down.symmetric_difference(&local.ports_down) {
+        // An agent starts after its controller.
+        let is_logged = |port: &&u16| Some(**port) != agent_port(&cx.config.site);
+        for port in self.ports_down.symmetric_difference(&local.ports_down).filter(is_logged) {
             match self.ports_down.contains(port) {
                 true => tracing::warn!(port, "a port has no link"),
                 false => tracing::info!(port, "a port has its link again"),

@@ -19,6 +19,7 @@ pub use messages::*;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub use crate::agent_hop::AGENT_HOP;
 use crate::model::{Fingerprint, Model};
 use crate::peering::Dial;
 use crate::peering::tls::{Identity, Tls};
@@ -27,20 +28,12 @@ use crate::registration::chain::certificate_fingerprint;
 /// TCP port of a site's issuer.
 pub const JOIN_PORT: u16 = 51_712;
 pub const TOKEN_PREFIX: &str = "dmux-join-";
-/// The name of the next hop that leads from a switch to its machine's agent.
-pub const AGENT_HOP: &str = "agent";
 /// Maximum length of a message that lists all machines.
 pub(crate) const MAX_MESSAGE: usize = 8 << 20;
 const PROTOCOL: &[u8] = b"dmux-machines";
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Longer than the deadline of a proposal.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-
-/// The switch's port to the agent, if the site has one.
-pub(crate) fn agent_port(site: &crate::site::SiteConfig) -> Option<u16> {
-    let has_machines = site.routes.iter().any(|route| route.prefix == dmux_wire::internal::INNER_PREFIX);
-    site.next_hops.get(AGENT_HOP).filter(|_| has_machines).map(|hop| hop.port)
-}
 
 /// The certificates of all sites' authorities for machines, and for controllers.
 pub(crate) fn site_authorities(model: &Model) -> [String; 2] {

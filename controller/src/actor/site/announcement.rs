@@ -11,12 +11,12 @@ use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, Probe, ProbeType, Shim, ShimKind,
 use tokio::sync::watch;
 
 use crate::actor::context::Context;
+use crate::agent_hop::agent_port;
 use crate::announce::health::{Conditions, Health, State};
 use crate::announce::{Announcement, bgp};
 use crate::config::AnnounceVia;
 use crate::events::ClusterEvent;
 use crate::internal::{Ipv6Announcement, Ipv6View};
-use crate::machines::agent_port;
 use crate::model::{Ipv4Prefix, Model};
 use crate::plan;
 use crate::random::random_u64;

@@ -142,7 +142,7 @@ impl DmuxService {
         // A switch that is down passes neither ARP nor checks, so it is the only cause.
         if !is_switch_down {
             // An agent has findings of its own, and is no substitute for a router.
-            let cable = crate::machines::agent_port(&self.current.borrow().site).map(u32::from);
+            let cable = crate::agent_hop::agent_port(&self.current.borrow().site).map(u32::from);
             let routers = hops.into_iter().filter(|hop| Some(hop.port) != cable);
             let (of_ipv6, hops): (Vec<_>, Vec<_>) = routers.partition(|hop| hop.ipv6);
             own.next_hops(&hops, is_switch_silent, outage);
