@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use dmux_wire::Ipv6;
+use dmux_wire::ethernet::IPV6;
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::ipv4::{Ipv4Packet, UDP};
 use dmux_wire::udp::UDP_LEN;
@@ -28,7 +29,6 @@ use super::tunnels::{self, BUFFER, Tunnels};
 /// Interval of ARP requests to the switch, and the time for which an answer shows that it forwards.
 const ASK_SWITCH_EVERY: Duration = Duration::from_millis(100);
 const SWITCH_PATIENCE: Duration = Duration::from_millis(350);
-const IPV6: u16 = 0x86dd;
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 /// Silence of all sites after which a machine takes another port, in case a NAT has a wrong entry.
 const NEW_PORT_AFTER: Duration = Duration::from_secs(15);
@@ -117,6 +117,7 @@ impl Relay {
         let mut batch = Vec::new();
         loop {
             let due = self.started + self.tick(&state);
+            self.cable.iter_mut().for_each(Cable::flush);
             if due != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(due);
             }
@@ -140,7 +141,7 @@ impl Relay {
                     self.pass_all(Hop::Kernel, std::mem::take(&mut batch));
                 }
                 _ = self.tunnels.socket.readable() => self.read_tunnels(&mut outer, &mut inner),
-                Some(_) = async { Some(self.cable.as_ref()?.readable().await) } => self.read_cable(&mut outer)?,
+                Some(_) = async { Some(self.cable.as_ref()?.readable().await) } => self.read_cable()?,
                 () = &mut timer => {}
                 changed = maps.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
@@ -168,15 +169,22 @@ impl Relay {
         }
     }
 
-    fn read_cable(&mut self, room: &mut [u8]) -> io::Result<()> {
+    fn read_cable(&mut self) -> io::Result<()> {
+        let Some(cable) = &mut self.cable else { return Ok(()) };
+        let mut packets = Vec::new();
         for _ in 0..BATCH {
-            let Some(cable) = &mut self.cable else { break };
-            let Some((ether_type, packet)) = cable.receive(room)? else { break };
-            self.switch_forwards_until = self.started.elapsed() + SWITCH_PATIENCE;
-            if matches!(ether_type, ethernet::IPV4 | IPV6) {
-                self.pass(Hop::Switch, packet);
+            let has_more = cable.receive(|ether_type, packet| {
+                self.switch_forwards_until = self.started.elapsed() + SWITCH_PATIENCE;
+                if matches!(ether_type, ethernet::IPV4 | IPV6) {
+                    packets.push(packet.to_vec());
+                }
+            })?;
+            if !has_more || packets.len() >= BATCH {
+                break;
             }
         }
+
+        self.pass_all(Hop::Switch, packets);
         Ok(())
     }
 
@@ -220,11 +228,11 @@ impl Relay {
         Some(())
     }
 
-    fn send_to_switch(&self, ether_type: u16, packet: &[u8]) -> Option<()> {
+    fn send_to_switch(&mut self, ether_type: u16, packet: &[u8]) -> Option<()> {
         let mut frame = Vec::with_capacity(32 + packet.len());
         Ethernet { dst: self.map.switch_mac, src: AGENT_MAC, vlan: None, ether_type }.emit(&mut frame);
         frame.extend_from_slice(packet);
-        self.cable.as_ref()?.send(&frame)
+        self.cable.as_mut().map(|cable| cable.send(&frame))
     }
 
     /// Sends a packet of this machine through any other site, because the direct tunnel is not open yet.
@@ -271,12 +279,13 @@ impl Relay {
             self.next_upkeep = now;
         }
 
-        let switch = self.map.site(self.map.own).zip(self.cable.as_ref());
+        let switch = self.map.site(self.map.own).zip(self.cable.as_mut());
+        let has_switch = switch.is_some();
         if let Some((own, cable)) = switch.filter(|_| now >= self.next_arp) {
             self.next_arp = now + ASK_SWITCH_EVERY;
             cable.send(&Arp::request(AGENT_MAC, self.map.own, own.gateway).frame());
         }
-        let next_arp = switch.map(|_| self.next_arp);
+        let next_arp = has_switch.then_some(self.next_arp);
         if now >= self.next_upkeep || self.sites.is_outdated && !state.borrow().is_outdated {
             self.next_upkeep = now + UPKEEP_EVERY;
             state.send_replace(self.upkeep(now));
