@@ -109,7 +109,7 @@ impl Run {
 
     fn fill(&self, page: &str) -> Result<String> {
         let mut peers: Vec<_> = self.sections.iter().map(|section| section.peer.as_str()).collect();
-        peers.retain(|peer| peer.contains(|c: char| c.is_ascii_digit()));
+        peers.retain(|peer| peer.contains('.'));
         peers.sort_unstable();
         peers.dedup();
         let run = format!("This run: {}.\nVersions: {}.\n", self.conditions.join(",\n"), peers.join(";\n"));
