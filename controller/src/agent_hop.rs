@@ -4,10 +4,10 @@ use dmux_wire::internal::INNER_PREFIX;
 
 use crate::site::SiteConfig;
 
-/// The name of its next hop.
+/// The name of the next hop that leads to the agent.
 pub const AGENT_HOP: &str = "agent";
 
-/// Its port, if the site has an agent. Other sites may use the name for a router.
+/// The switch's port to the agent. `None` without an agent, even if a router's next hop is named [`AGENT_HOP`].
 pub(crate) fn agent_port(site: &SiteConfig) -> Option<u16> {
     let has_machines = site.routes.iter().any(|route| route.prefix == INNER_PREFIX);
     site.next_hops.get(AGENT_HOP).filter(|_| has_machines).map(|hop| hop.port)

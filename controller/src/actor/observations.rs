@@ -51,7 +51,7 @@ impl Observations {
         self.observe_gateways(cx, &mut local, registrar, probing);
         let (path_mtus, mtu_expiry) = self.path_mtus.current(now);
         local.path_mtus = path_mtus;
-        // An agent starts after its controller.
+        // The agent's port has no link at each start, because the agent starts after the controller.
         let is_logged = |port: &&u16| Some(**port) != agent_port(&cx.config.site);
         for port in self.ports_down.symmetric_difference(&local.ports_down).filter(is_logged) {
             match self.ports_down.contains(port) {

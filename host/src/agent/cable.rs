@@ -34,7 +34,7 @@ impl Cable {
         self.device.readable().await
     }
 
-    /// Passes on the type and the payload of each frame to the agent in the next packet. Returns whether one waited.
+    /// Reads one packet, and calls `each` with the EtherType and payload of its frames. `false` if there is no packet.
     pub fn receive(&mut self, mut each: impl FnMut(u16, &[u8])) -> io::Result<bool> {
         let length = match self.device.try_recv(&mut self.buffer) {
             Ok(length) => length,

@@ -222,7 +222,7 @@ impl Transmit for ClosedTransmit {
     }
 }
 
-/// The receiving half of a port whose interface does not exist yet.
+/// The receiving half of an `await:` port, until the interface exists.
 struct ClosedReceive;
 
 impl Receive for ClosedReceive {
@@ -248,7 +248,7 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    /// Halves that hold the places of an awaited interface's.
+    /// Placeholders for the halves of an `await:` port.
     pub(crate) fn awaited(receive: usize, transmit: usize) -> Self {
         Self {
             receive: (0..receive).map(|_| Box::new(ClosedReceive) as _).collect(),
