@@ -96,6 +96,13 @@ impl GatewayCheck {
         if is_complete { Some(self.finding.clone()) } else { self.previous.clone() }
     }
 
+    /// Closes the sockets and forgets the finding, because the silence has ended.
+    pub(crate) fn end(&mut self) {
+        if self.started.is_some() {
+            *self = Self::new(self.service);
+        }
+    }
+
     fn send(&mut self) -> Result<(), Finding> {
         self.sockets = [None, None];
         let address = self.service.ip();

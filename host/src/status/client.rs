@@ -245,6 +245,7 @@ impl ClientMonitor {
     /// Records a packet from the other end. Router advertisements may change the address.
     pub(crate) fn received(&mut self, now: Duration, packet: &[u8]) {
         self.path.answered(now);
+        self.gateway.end();
         self.new_port = None;
         self.unreported = None;
         if self.is_probed
@@ -406,6 +407,21 @@ mod tests {
         let (request, mut answer) = oneshot::channel();
         let should_probe = monitor.answer(Duration::from_millis(now), false, request);
         (answer.try_recv().unwrap(), should_probe)
+    }
+
+    #[test]
+    fn an_answer_closes_the_sockets_of_the_search_for_a_cause() {
+        let gateway = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        gateway.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+        let mut monitor = monitor(None, true);
+        monitor.set_service(gateway.local_addr().unwrap());
+        monitor.log_silence(Duration::ZERO, false, Some(Duration::from_secs(3)));
+        let (_, check) = gateway.recv_from(&mut []).unwrap();
+        assert!(std::net::UdpSocket::bind(check).is_err());
+
+        monitor.received(Duration::from_secs(1), &[]);
+        // A child process of another test has a copy of the socket until its `exec`.
+        dmux_lab::testing::wait("the port is free", || std::net::UdpSocket::bind(check).ok());
     }
 
     #[test]
