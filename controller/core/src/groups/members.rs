@@ -22,6 +22,9 @@ use crate::model::{GroupAddress, MemberSettings, Transport};
 /// Extension of all leases for each member. It limits all members together to 2,000 renewals a second, at four renewals
 /// in a lease.
 const LEASE_PER_MEMBER: Duration = Duration::from_millis(2);
+/// Factor of that extension after a late renewal. At a gateway that has fallen behind, each member would otherwise fall
+/// silent and return in every lease, and the work for these changes would keep the gateway behind.
+const LATE_FACTOR: usize = 3;
 /// Minimum time between two updates of a group's plan, for each of its members, so that large groups leave time for
 /// other work.
 pub(super) const PACE: Duration = Duration::from_micros(10);
@@ -48,6 +51,8 @@ struct Renewal {
     state: Option<MemberState>,
     /// The flags for the plan after the last change.
     planned_flags: MemberFlags,
+    /// The end of the lease that the server was told.
+    lease_end: Duration,
 }
 
 impl Renewal {
@@ -59,6 +64,7 @@ impl Renewal {
             is_standby: false,
             state: None,
             planned_flags: flags,
+            lease_end: Duration::MAX,
         }
     }
 
@@ -168,10 +174,16 @@ impl Members {
         if self.until.len() >= MAX_MEMBERS && !self.until.contains_key(&key) {
             return Err(TooManyMembers);
         }
-        self.keep(group, member, now + self.lease());
+
+        let is_late = self.renewals.get(&key).is_some_and(|renewal| now >= renewal.lease_end);
+        let lease = self.lease();
+        let patience = if is_late { lease_of(self.until.len() * LATE_FACTOR) } else { lease };
+        self.keep(group, member, now + patience);
+
         let is_drained = self.settings_of(group, member).draining;
         let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
         renewal.update(report, group.transport);
+        renewal.lease_end = now + lease;
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
         self.update_share(group, member);

@@ -74,6 +74,23 @@ fn changes_of_large_groups_are_batched() {
 }
 
 #[test]
+fn members_of_a_gateway_that_stays_behind_fall_silent_only_once() {
+    const MEMBERS: usize = 4000;
+    let group: GroupAddress = WEB.parse().unwrap();
+    let mut members = Members::default();
+    let changes = [0, 1, 12, 23, 34, 35, 43].map(seconds).map(|now| {
+        members.tick(now);
+        for n in 0..MEMBERS as u32 {
+            members.join(now, group, SocketAddrV4::new((0x0a00_0000 + n).into(), 80), Share::EQUAL).unwrap();
+        }
+        members.take_events().len()
+    });
+    assert_eq!(members.lease(), seconds(8));
+    assert_eq!(changes[..6], [MEMBERS, 0, 2 * MEMBERS, 0, 0, 0]);
+    assert_eq!(changes[6], 2 * MEMBERS, "a punctual renewal has restored the usual lease");
+}
+
+#[test]
 fn members_are_restored_from_the_switch() {
     let group: GroupAddress = WEB.parse().unwrap();
     let shares: Shares = [1, 2].map(|n| (member(n), Share::EQUAL)).into();
