@@ -170,7 +170,8 @@ impl PrefixAnnouncement {
         if let Some(sequence) = step.test_frame {
             send_test_frame(cx, sequence);
         }
-        let has_next_hop = cx.planner.ipv6().is_some_and(|(_, routes)| !routes.is_empty());
+        let has_next_hop =
+            cx.planner.ipv6().is_some_and(|(_, routes)| routes.iter().any(|route| Some(route.port) != cable));
         let ipv6_step =
             cx.planner.ipv6().map(|_| self.ipv6_health.tick(now, &Conditions { has_next_hop, ..conditions }));
         self.publish(cx, is_drained, prefixes);
