@@ -98,8 +98,14 @@ async fn pages(cloud: &Cloud, report: &mut Report) -> anyhow::Result<()> {
         vec![format!("the server at home answers at each gateway's address, and sees the laptop's, {laptop}:")];
     let mut is_right = get(cloud, SERVER.into(), "/file")?.len() == FILE_SIZE;
     for site in SITES.map(|name| cloud.machines[name].public.into()) {
-        let page = until_async(PATIENCE, "the server answers", async || Ok(Some(get(cloud, site, "/")?))).await?;
-        is_right &= page == format!("hello, {laptop}") && get(cloud, site, "/file")?.len() == FILE_SIZE;
+        // The server may still be joining, and has SNAT until its first direct request has passed.
+        let direct = async || {
+            let page = get(cloud, site, "/")?;
+            anyhow::ensure!(page == format!("hello, {laptop}"), "{site} answers {page:?}");
+            Ok(Some(page))
+        };
+        let page = until_async(PATIENCE, "the server sees the laptop", direct).await?;
+        is_right &= get(cloud, site, "/file")?.len() == FILE_SIZE;
         lines.push(format!("http://{site}/: {page}"));
     }
     report.step("pages", is_right, lines, json!({}));
