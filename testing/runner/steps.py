@@ -16,6 +16,8 @@ import leftovers
 HEARTBEAT = 60
 # Lines of a failed step's output that are printed. Its log has all.
 MAX_FAILURE_LINES = 200
+# Lines of each failure that the summary repeats, because CI services keep only the end of a long output.
+REPEATED_LINES = 20
 
 LIBTEST_SUMMARY = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed;", re.MULTILINE)
 LIBTEST_IGNORED = re.compile(r"^test (.+) \.\.\. ignored(?:, (.*))?$", re.MULTILINE)
@@ -111,6 +113,7 @@ class Report:
         self.environment = environment
         self.total = Counts()
         self.failed_steps: list[str] = []
+        self._failures: list[str] = []
         self._began = time.monotonic()
         self._lock = threading.Lock()
         self._running: dict[str, str] = {}
@@ -163,6 +166,8 @@ class Report:
         self.add(step.name, counts)
         took = f"{time.monotonic() - began:.0f} s"
         if counts.failed:
+            lines = list(filter(None, failure_lines(text).splitlines()))
+            self._failures.extend([f"{step.name}:", *(f"    {line}" for line in lines[:REPEATED_LINES])])
             self.say("FAILED", f"{step.name}: {counts.failed} failed, {took}, {log}\n{failure_lines(text)}\n")
         elif step.read is one_check:
             self.say("ok", f"{step.name}, {took}")
@@ -179,7 +184,7 @@ class Report:
 
     def close(self) -> int:
         """Prints what did not run, what failed, and the counts. Returns the exit status."""
-        print("\n".join(["", *summary_lines(self.total, self.failed_steps)]), flush=True)
+        print("\n".join(["", *self._failures, *summary_lines(self.total, self.failed_steps)]), flush=True)
         return 1 if self.total.failed else 0
 
 

@@ -32,7 +32,7 @@ class Steps(unittest.TestCase):
     def test_the_output_of_a_failed_step_is_shown_from_the_failure_on(self):
         result = run("chatter\nfailures:\nthe cause\ntest result: FAILED. 2 passed; 1 failed; 0 ignored", 101, libtest)
         self.assert_ends(result, 1, "2 passed, 1 failed")
-        self.assertIn("the cause", result[1])
+        self.assertEqual(result[1].count("the cause"), 2, "at once, and in the summary")
         self.assertNotIn("chatter", result[1])
 
     def test_a_bad_exit_status_fails_a_step(self):
