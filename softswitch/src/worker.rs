@@ -17,6 +17,7 @@
 
 mod batch;
 mod busy_flows;
+mod long_connections;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

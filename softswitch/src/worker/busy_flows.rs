@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::long_connections::{Connection, LongConnections, Offer};
 use crate::kernel_path::KernelPath;
 use crate::pipeline::internal::kernel::{Flow, RECORDS, port};
 use crate::pipeline::{Dataplane, Worker};
@@ -13,8 +14,8 @@ const MIN_FRAMES: u32 = 32;
 /// The number grows by this factor with each offer that was of no use.
 const BACK_OFF: u32 = 4;
 const MAX_FRAMES: u32 = 1 << 13;
-/// Long frames count several times, so that a download is offered within TCP's first window of ten segments. Its sender
-/// then waits for an answer. At a busy worker, that is the last moment without a pending packet.
+/// Long frames count several times, so that a download without a forecast is offered within TCP's first window of ten
+/// segments. Its sender then waits for an answer, so that none of its packets is pending.
 const LONG_FRAME: usize = 1000;
 const LONG_FRAME_WEIGHT: u32 = 4;
 
@@ -23,16 +24,17 @@ struct Candidate {
     flow: Flow,
     frames: u32,
     needed: u32,
+    connection: Connection,
 }
 
 pub(super) struct BusyFlows {
     pub path: Arc<KernelPath>,
     /// The last flow of each record.
     candidates: Vec<Candidate>,
+    forecast: LongConnections,
     /// The flows of this round, with their numbers of packets.
     received: Vec<(Flow, u64)>,
-    /// A frame of each flow that is due, with its ingress port.
-    offers: Vec<(PortId, Vec<u8>)>,
+    offers: Vec<Offer>,
     /// Whether the next frame is the first of its packet.
     pub is_first: bool,
     /// Whether the kernel may be waiting for packets that no worker will get.
@@ -44,6 +46,7 @@ impl BusyFlows {
         Self {
             path,
             candidates: vec![Candidate::default(); RECORDS],
+            forecast: LongConnections::new(),
             received: Vec::new(),
             offers: Vec::new(),
             is_first: false,
@@ -68,7 +71,10 @@ impl BusyFlows {
 
         let candidate = &mut self.candidates[flow.record()];
         if candidate.flow != flow {
-            *candidate = Candidate { flow, frames: 0, needed: MIN_FRAMES };
+            *candidate = Candidate { flow, frames: 0, needed: MIN_FRAMES, connection: Connection::Unknown };
+        }
+        if let Some(both) = self.forecast.follow(&mut candidate.connection, port, frame) {
+            self.offers.extend(both);
         }
 
         let weight = if frame.len() >= LONG_FRAME { LONG_FRAME_WEIGHT } else { 1 };
