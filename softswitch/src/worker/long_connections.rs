@@ -21,9 +21,10 @@ const ACK: u8 = 0x10;
 
 /// Bytes of both directions from which a connection repays an offer.
 const LONG: u32 = 1 << 17;
-/// Early offers that a long connection earns for its server. So it causes no more useless ones.
-const CREDIT: u16 = 2;
-const MAX_CREDIT: u16 = 1024;
+/// Early offers for a new server, and after a long connection. A burst needs one for each connection, before any ends.
+const CREDIT: u16 = 1024;
+/// Each short connection divides its server's credit by this, because useless offers slow down the worker.
+const DECAY: u16 = 4;
 /// Handshakes at a time. A later one may replace an earlier one.
 const HANDSHAKES: usize = 4096;
 /// The end of the longest TCP header.
@@ -52,7 +53,7 @@ pub(super) struct LongConnections {
 
 impl LongConnections {
     pub fn new() -> Self {
-        Self { credits: [0; 256], answers: vec![Offer::default(); HANDSHAKES] }
+        Self { credits: [CREDIT; 256], answers: vec![Offer::default(); HANDSHAKES] }
     }
 
     /// Follows a connection. Returns offers for both directions after the handshake, which may change their registers.
@@ -80,10 +81,8 @@ impl LongConnections {
             }
             Connection::Open { server, start } if flags & FIN != 0 => {
                 *connection = Connection::Unknown;
-                if progress(frame).wrapping_sub(start) >= LONG {
-                    let credit = &mut self.credits[usize::from(server)];
-                    *credit = (*credit + CREDIT).min(MAX_CREDIT);
-                }
+                let credit = &mut self.credits[usize::from(server)];
+                *credit = if progress(frame).wrapping_sub(start) >= LONG { CREDIT } else { *credit / DECAY };
             }
             _ => {}
         }
@@ -128,10 +127,21 @@ mod tests {
     }
 
     #[test]
-    fn a_long_connection_earns_two_offers_for_its_server() {
+    fn short_connections_end_the_offers_for_their_server_until_a_long_one() {
         let mut forecast = LongConnections::new();
-        let connections = [(80, 1000), (80, 1_000_000), (22, 1000), (80, 1000), (80, 1000), (80, 1000)];
+        assert_eq!((0..100).filter(|_| is_offered(&mut forecast, 80, 1000)).count(), 5);
+
+        let connections = [(22, 1_000_000), (80, 1000), (80, 1_000_000), (80, 1000)];
         let offered = connections.map(|(port, bytes)| is_offered(&mut forecast, port, bytes));
-        assert_eq!(offered, [false, false, false, true, true, false]);
+        assert_eq!(offered, [true, false, false, true]);
+    }
+
+    #[test]
+    fn connections_without_an_end_use_up_the_credit() {
+        let mut forecast = LongConnections::new();
+        let mut client = Connection::Unknown;
+        let handshakes = [SYN, ACK].repeat(5000).into_iter();
+        let offers = handshakes.filter_map(|flags| forecast.follow(&mut client, 1, &segment(80, flags, [7, 0])));
+        assert_eq!(offers.count(), usize::from(CREDIT));
     }
 }

@@ -1,6 +1,7 @@
 //! The kernel path between hosts with a complete network stack.
 
-use std::net::UdpSocket;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -161,6 +162,31 @@ fn long_frames_enter_the_kernel_sooner_than_short_ones() {
             line.rig.switch.kernel_packets() > before
         };
         assert_eq!([100, 1400].map(enters), [false, true]);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_connection_to_a_new_server_enters_the_kernel_with_its_handshake() {
+    inside_as_root(|| {
+        let runtime = Runtime::new().unwrap();
+        let (line, _controller) = Line::start(&runtime);
+        line.enter_kernel();
+        let before = line.rig.switch.kernel_packets();
+
+        let [a, b] = &line.hosts;
+        let listener = b.inside(|| TcpListener::bind(b.address(false)).unwrap());
+        let mut client = a.inside(|| TcpStream::connect_timeout(&listener.local_addr().unwrap(), PATIENCE).unwrap());
+        let (mut server, _) = listener.accept().unwrap();
+        server.set_read_timeout(Some(PATIENCE)).unwrap();
+
+        // These frames are too few for a busy flow.
+        for _ in 0..20 {
+            std::thread::sleep(Duration::from_millis(10));
+            client.write_all(&[0]).unwrap();
+            server.read_exact(&mut [0]).unwrap();
+        }
+        assert!(line.rig.switch.kernel_packets() > before);
     });
 }
 
