@@ -8,6 +8,8 @@ from google.rpc import status_pb2
 from p4.v1 import p4runtime_pb2, p4runtime_pb2_grpc
 
 RPC_TIMEOUT = 20
+# A load includes the compilation to machine code, which is slow in an unoptimised switch.
+LOAD_TIMEOUT = 180
 STREAM_TIMEOUT = 20
 # Large, because status details grow with the batch (P4RUNTIME.md).
 MAX_METADATA = 8192 + 100 * 4096
@@ -77,7 +79,7 @@ class Client:
         request.config.p4info.CopyFrom(p4info)
         request.config.p4_device_config = device_config
         request.config.cookie.cookie = 1
-        self.stub.SetForwardingPipelineConfig(request, timeout=RPC_TIMEOUT)
+        self.stub.SetForwardingPipelineConfig(request, timeout=LOAD_TIMEOUT)
 
     def write(self, updates: list):
         request = p4runtime_pb2.WriteRequest(device_id=self.device_id, election_id=self.election_id, updates=updates)
