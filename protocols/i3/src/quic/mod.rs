@@ -25,7 +25,7 @@ use quinn_proto::RandomConnectionIdGenerator;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Host, InvalidName, Name, Target, id};
 use socket::{Dialled, MAX_DATAGRAM, Socket, address};
@@ -180,20 +180,26 @@ fn transport(streams: u32, window: u32) -> Arc<TransportConfig> {
 
 /// Whether another process listens at a host's name. Each QUIC server answers a version that it lacks (RFC 9000 §6).
 pub async fn is_taken(host: &Host) -> bool {
-    const ATTEMPTS: usize = 2;
-    const PATIENCE: Duration = Duration::from_millis(500);
+    const ATTEMPTS: usize = 5;
+    /// Time for each attempt, beyond a round trip to the server, which shows the queues on the way.
+    const PATIENCE: Duration = Duration::from_millis(200);
+    const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
     /// A long header with a reserved version, and the length that servers require.
     const HEADER: [u8; 6] = [0xc0, 0x1a, 0x1a, 0x1a, 0x1a, 8];
     const PADDING: [u8; 1200] = [0; _];
 
     let own = host.private_id().await;
-    drop(host.insert(own, Target::Host));
+    let began = Instant::now();
+    // A refusal shows at the listener's own insertion.
+    _ = timeout(MAX_ROUND_TRIP, host.insert(own, Target::Host)).await;
+    let patience = PATIENCE + began.elapsed();
+
     let mut answer = None;
     for _ in 0..ATTEMPTS {
         if answer.is_none()
             && host.send(&[host.name().id()], &[&own.prefix.to_be_bytes()[..], &HEADER, &PADDING].concat()).is_ok()
         {
-            answer = timeout(PATIENCE, host.receive()).await.ok();
+            answer = timeout(patience, host.receive()).await.ok();
         }
     }
     host.remove(own);

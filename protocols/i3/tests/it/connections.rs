@@ -1,7 +1,7 @@
 //! QUIC connections to names.
 
 use dmux_i3::Name;
-use dmux_i3::quic::{Address, Admission, Connection, Failure, Node, Refusal, Stream};
+use dmux_i3::quic::{Address, Admission, Connection, Failure, Node, Refusal, Stream, is_taken};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use crate::*;
@@ -93,6 +93,18 @@ async fn a_missing_listener_is_reported_within_two_seconds_and_another_key_is_no
     assert!(matches!(dialled, Err(Failure::Connection(_))), "{dialled:?}");
     network.state.lock().places.remove(&LISTENER);
     assert!(matches!(dial(&network, 4, None).await, Err(Failure::Silent)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_keeps_its_name_behind_long_queues_and_loses_it_by_its_death() {
+    let network = Network::start(2).await;
+    listen(&network, key(LISTENER)).await;
+    network.state.lock().queueing = MOMENT;
+    assert!(is_taken(&network.host_with_key(3, 0, key(LISTENER))).await);
+
+    network.state.lock().queueing = Duration::ZERO;
+    network.state.lock().places.remove(&LISTENER);
+    assert_eq!(timeout(2 * SECOND, is_taken(&network.host_with_key(4, 0, key(LISTENER)))).await, Ok(false));
 }
 
 #[tokio::test(start_paused = true)]

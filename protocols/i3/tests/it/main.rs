@@ -50,6 +50,8 @@ struct State {
     servers: Vec<Option<Server>>,
     places: HashMap<usize, Place>,
     from_hosts: Vec<(usize, Vec<u8>)>,
+    /// Further delay of each link.
+    queueing: Duration,
 }
 
 #[derive(Clone)]
@@ -66,7 +68,8 @@ impl Network {
         let running = network.clone();
         tokio::spawn(async move {
             loop {
-                sleep(DELAY).await;
+                let queueing = running.state.lock().queueing;
+                sleep(DELAY + queueing).await;
                 running.step();
             }
         });
@@ -105,7 +108,7 @@ impl Network {
     fn step(&self) {
         let now = self.began.elapsed();
         let mut state = self.state.lock();
-        let State { servers, places, from_hosts } = &mut *state;
+        let State { servers, places, from_hosts, .. } = &mut *state;
         let mut to_hosts = Vec::new();
         let mut to_servers = Vec::new();
         for (from, server) in servers.iter_mut().enumerate().filter_map(|(n, server)| Some((n, server.as_mut()?))) {
