@@ -23,8 +23,9 @@ const ACK: u8 = 0x10;
 const LONG: u32 = 1 << 17;
 /// Early offers for a new server, and after a long connection. A burst needs one for each connection, before any ends.
 const CREDIT: u16 = 1024;
-/// Each short connection divides its server's credit by this, because useless offers slow down the worker.
-const DECAY: u16 = 4;
+/// Credit that a short connection takes away, because useless offers slow down the worker. Clients open spare
+/// connections beside their downloads, so some tens must leave enough for a burst.
+const PENALTY: u16 = 8;
 /// Handshakes at a time. A later one may replace an earlier one.
 const HANDSHAKES: usize = 4096;
 /// The end of the longest TCP header.
@@ -82,7 +83,8 @@ impl LongConnections {
             Connection::Open { server, start } if flags & FIN != 0 => {
                 *connection = Connection::Unknown;
                 let credit = &mut self.credits[usize::from(server)];
-                *credit = if progress(frame).wrapping_sub(start) >= LONG { CREDIT } else { *credit / DECAY };
+                let was_long = progress(frame).wrapping_sub(start) >= LONG;
+                *credit = if was_long { CREDIT } else { credit.saturating_sub(PENALTY) };
             }
             _ => {}
         }
@@ -129,19 +131,28 @@ mod tests {
     #[test]
     fn short_connections_end_the_offers_for_their_server_until_a_long_one() {
         let mut forecast = LongConnections::new();
-        assert_eq!((0..100).filter(|_| is_offered(&mut forecast, 80, 1000)).count(), 5);
+        assert_eq!((0..1000).filter(|_| is_offered(&mut forecast, 80, 1000)).count(), 114);
 
         let connections = [(22, 1_000_000), (80, 1000), (80, 1_000_000), (80, 1000)];
         let offered = connections.map(|(port, bytes)| is_offered(&mut forecast, port, bytes));
         assert_eq!(offered, [true, false, false, true]);
     }
 
+    fn offers_for_burst(forecast: &mut LongConnections, connections: usize) -> usize {
+        let mut client = Connection::Unknown;
+        let handshakes = [SYN, ACK].repeat(connections).into_iter();
+        handshakes.filter_map(|flags| forecast.follow(&mut client, 1, &segment(80, flags, [7, 0]))).count()
+    }
+
     #[test]
     fn connections_without_an_end_use_up_the_credit() {
+        assert_eq!(offers_for_burst(&mut LongConnections::new(), 5000), usize::from(CREDIT));
+    }
+
+    #[test]
+    fn spare_connections_leave_credit_for_the_next_burst() {
         let mut forecast = LongConnections::new();
-        let mut client = Connection::Unknown;
-        let handshakes = [SYN, ACK].repeat(5000).into_iter();
-        let offers = handshakes.filter_map(|flags| forecast.follow(&mut client, 1, &segment(80, flags, [7, 0])));
-        assert_eq!(offers.count(), usize::from(CREDIT));
+        assert!((0..50).all(|_| is_offered(&mut forecast, 80, 0)));
+        assert_eq!(offers_for_burst(&mut forecast, 500), 500);
     }
 }
