@@ -184,10 +184,14 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
     waiting_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if not b.is_computing()]
     # To the side that ends first: the whole simulation outlasts the system tests, and its sample does not.
     (waiting_steps if "check" in tiers else computing_steps).extend(later)
+    remaining = iter(computing_steps)
     with ThreadPoolExecutor(1) as background:
-        computing = background.submit(run_all, report, computing_steps)
+        computing = background.submit(run_all, report, remaining)
         run_all(report, waiting_steps)
         run_all(report, packaging)
+        if "check" in tiers:
+            # The last long test of a binary leaves a processor idle.
+            run_all(report, remaining)
         computing.result()
     # Alone, because they check rates and delays.
     run_all(report, ignored_tests(report, binaries, "check" in tiers))
