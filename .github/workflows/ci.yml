@@ -24,7 +24,7 @@ jobs:
           git config --global --add safe.directory "$PWD"
           rustup component add clippy rustfmt
           apt-get update
-          apt-get install --yes --no-install-recommends iproute2 iputils-ping python3-venv
+          apt-get install --yes --no-install-recommends python3-venv
       - run: .ci/run
       - run: make deb
       - uses: actions/upload-artifact@v4

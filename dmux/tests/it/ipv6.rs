@@ -341,7 +341,7 @@ fn example<'a>(page: &'a str, language: &str) -> &'a str {
 }
 
 #[test]
-#[ignore = "needs root and bird and vtysh"]
+#[ignore = "needs root and bird and ping and vtysh"]
 fn frr_and_bird_get_the_prefix_while_its_family_is_healthy() {
     inside_as_root(|| {
         for language in ["frr", "bird"] {

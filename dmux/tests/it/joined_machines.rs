@@ -88,7 +88,7 @@ fn busy_flows_take_the_kernel_path_also_after_the_cable_is_set_down_or_deleted()
 }
 
 #[test]
-#[ignore = "needs nft and root and wg and wireguard-go"]
+#[ignore = "needs nft and ping and root and wg and wireguard-go"]
 fn stock_wireguard_reaches_a_server_at_home() {
     inside(|| {
         let mut net = Network::new("berlin", "server phone");
