@@ -168,62 +168,62 @@ impl ApiArgs {
     }
 
     /// Connects to the main service. Calls time out after [`DEADLINE`]; streams must have begun by then.
-    pub async fn connect(&self) -> anyhow::Result<DmuxClient<Connection>> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<DmuxClient<Connection>> {
         Ok(DmuxClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Connects to the service for registrations.
-    pub async fn registry(&self) -> anyhow::Result<RegistryClient<Connection>> {
+    pub(crate) async fn registry(&self) -> anyhow::Result<RegistryClient<Connection>> {
         Ok(RegistryClient::new(self.channel().await?))
     }
 
     /// Connects to the service for access links, metanets and metalinks.
-    pub async fn access(&self) -> anyhow::Result<AccessClient<Connection>> {
+    pub(crate) async fn access(&self) -> anyhow::Result<AccessClient<Connection>> {
         Ok(AccessClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Connects to the service for metanet owners.
-    pub async fn metanets(&self) -> anyhow::Result<MetanetServiceClient<Connection>> {
+    pub(crate) async fn metanets(&self) -> anyhow::Result<MetanetServiceClient<Connection>> {
         Ok(MetanetServiceClient::new(self.channel().await?))
     }
 
     /// Connects to the service for anycast groups.
-    pub async fn groups(&self) -> anyhow::Result<GroupsClient<Connection>> {
+    pub(crate) async fn groups(&self) -> anyhow::Result<GroupsClient<Connection>> {
         Ok(GroupsClient::new(self.channel().await?))
     }
 
     /// Connects to the service for the controllers' cluster.
-    pub async fn nodes(&self) -> anyhow::Result<NodesClient<Connection>> {
+    pub(crate) async fn nodes(&self) -> anyhow::Result<NodesClient<Connection>> {
         Ok(NodesClient::new(self.channel().await?))
     }
 
     /// Connects to the service for machines and invitations.
-    pub async fn machines(&self) -> anyhow::Result<MachinesClient<Connection>> {
+    pub(crate) async fn machines(&self) -> anyhow::Result<MachinesClient<Connection>> {
         Ok(MachinesClient::new(self.channel().await?))
     }
 
     /// Connects to the service for filters of clients.
-    pub async fn filters(&self) -> anyhow::Result<FiltersClient<Connection>> {
+    pub(crate) async fn filters(&self) -> anyhow::Result<FiltersClient<Connection>> {
         Ok(FiltersClient::new(self.channel().await?))
     }
 
     /// Connects to the service for peers.
-    pub async fn peering(&self) -> anyhow::Result<PeeringClient<Connection>> {
+    pub(crate) async fn peering(&self) -> anyhow::Result<PeeringClient<Connection>> {
         Ok(PeeringClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// The same for a call that tries each address of another cluster.
-    pub async fn peering_patiently(&self) -> anyhow::Result<PeeringClient<Connection>> {
+    pub(crate) async fn peering_patiently(&self) -> anyhow::Result<PeeringClient<Connection>> {
         Ok(PeeringClient::new(self.open(LONG_DEADLINE).await?))
     }
 
     /// Connects to the service for `apply` and `export`.
-    pub async fn settings(&self) -> anyhow::Result<SettingsClient<Connection>> {
+    pub(crate) async fn settings(&self) -> anyhow::Result<SettingsClient<Connection>> {
         Ok(SettingsClient::new(self.open(LONG_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Connects without choosing a service.
-    pub async fn channel(&self) -> anyhow::Result<Connection> {
+    pub(crate) async fn channel(&self) -> anyhow::Result<Connection> {
         self.open(DEADLINE).await
     }
 

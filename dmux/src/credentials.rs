@@ -60,7 +60,7 @@ impl Files {
 }
 
 /// Logs a warning every day for each file whose certificate expires soon.
-pub async fn warn_of_expiry(files: Vec<PathBuf>) {
+pub(crate) async fn warn_of_expiry(files: Vec<PathBuf>) {
     warn_daily(|| files.iter().filter_map(|file| expiry(file)).collect(), unix_now).await;
 }
 

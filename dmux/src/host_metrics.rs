@@ -56,7 +56,7 @@ pub struct MetricsArgs {
 
 impl MetricsArgs {
     /// Serves the metrics of the status sockets with these kinds and names.
-    pub async fn serve(&self, sockets: &[(&str, &str)]) -> anyhow::Result<()> {
+    pub(crate) async fn serve(&self, sockets: &[(&str, &str)]) -> anyhow::Result<()> {
         let Some(address) = self.metrics else { return Ok(()) };
         let listener =
             TcpListener::bind(address).await.with_context(|| format!("--metrics {address}: cannot be bound"))?;

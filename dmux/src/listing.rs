@@ -26,7 +26,7 @@ use serde_json::Value;
 
 pub use access::MetalinkState;
 pub use columns::{Columns, Filter, Row};
-pub use groups::list_members;
+pub(crate) use groups::list_members;
 
 use crate::api_client::{ApiArgs, status_error, to_json};
 use crate::input::unix_now;
@@ -231,7 +231,7 @@ impl Listing {
     }
 
     /// Queries a controller for some flows of anycast groups.
-    pub async fn flows(api: &ApiArgs, request: ListFlowsRequest) -> anyhow::Result<Self> {
+    pub(crate) async fn flows(api: &ApiArgs, request: ListFlowsRequest) -> anyhow::Result<Self> {
         let answer = api.groups().await?.list_flows(request).await.map_err(status_error)?.into_inner();
         let listed = answer.flows.len() as u64;
         let total = answer.total;
@@ -241,7 +241,7 @@ impl Listing {
     }
 
     /// Queries a controller. `max_pairs` limits latencies, whose number grows with the square of the gateways.
-    pub async fn read(
+    pub(crate) async fn read(
         api: &ApiArgs,
         resource: Resource,
         request: GetRequest,

@@ -79,7 +79,7 @@ impl MachineFolder {
     }
 
     /// Presents a token to its sites, one after the other. `host` is the address of a new site.
-    pub async fn join(&self, token: &Token, name: &str, host: Option<String>) -> anyhow::Result<Answer> {
+    pub(crate) async fn join(&self, token: &Token, name: &str, host: Option<String>) -> anyhow::Result<Answer> {
         let caller = self.caller()?;
         let mut refusal = None;
         // A cloud may not pass packets from a site to its own public address.
@@ -111,7 +111,7 @@ pub fn authorities(known: &Answer) -> BTreeSet<dmux_controller::model::Fingerpri
 
 /// The first answer with a quorum, or else the newest that is not behind the `known` one. `first` is that of a preferred
 /// site; all others are asked at once.
-pub async fn best_answer(
+pub(crate) async fn best_answer(
     caller: &Caller,
     known: &Answer,
     request: &Request,
@@ -134,7 +134,7 @@ pub async fn best_answer(
 }
 
 /// Renews the certificate of an operator that has joined, if that is due. Returns the sites' addresses then.
-pub async fn renew_operator(credentials: &Path) -> anyhow::Result<Option<String>> {
+pub(crate) async fn renew_operator(credentials: &Path) -> anyhow::Result<Option<String>> {
     let folder = MachineFolder(credentials.to_owned());
     let Some(known) = folder.answer()?.filter(|known| unix_now().as_secs() >= known.issue.renew_at) else {
         return Ok(None);

@@ -1,4 +1,6 @@
 //! The `dmux` binary.
+//!
+//! Async functions are `pub(crate)`: rustc compiles each `pub async fn`, and all that it calls, into the unit tests too.
 
 // These macros panic on a closed pipe; the functions of `output` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

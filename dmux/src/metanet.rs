@@ -24,7 +24,7 @@ pub struct MetanetId {
 
 impl MetanetId {
     /// The metanet in messages of the API.
-    pub async fn name(&self, api: &ApiArgs) -> anyhow::Result<MetanetName> {
+    pub(crate) async fn name(&self, api: &ApiArgs) -> anyhow::Result<MetanetName> {
         Ok(match (&self.metanet, self.protocol) {
             (Some(Named::Id(metanet)), _) => {
                 MetanetName { protocol: metanet.protocol.0.into(), provider: metanet.provider.0 }

@@ -77,19 +77,19 @@ pub fn only<T: fmt::Display + Ord>(kind: &str, name: &str, list: &str, mut found
     found.pop().ok_or_else(|| anyhow!("there is no {kind} {name:?}; `dmux get {list}` lists all"))
 }
 
-pub async fn gateways(api: &ApiArgs) -> anyhow::Result<GatewayNames> {
+pub(crate) async fn gateways(api: &ApiArgs) -> anyhow::Result<GatewayNames> {
     let answer = api.connect().await?.get_gateways(LOCAL).await.map_err(status_error)?.into_inner();
     let foreign = answer.foreign.into_iter().map(|gateway| (gateway.id, gateway.name));
     Ok(GatewayNames::new(answer.gateways.into_iter().map(|gateway| (gateway.id, gateway.name)).chain(foreign)))
 }
 
-pub async fn groups(api: &ApiArgs) -> anyhow::Result<Vec<Group>> {
+pub(crate) async fn groups(api: &ApiArgs) -> anyhow::Result<Vec<Group>> {
     let streamed = api.groups().await?.stream_groups(GetRequest::default()).await;
     let unsupported = Err(tonic::Status::unimplemented("it has no anycast groups"));
     Ok(collect_stream(ready(streamed), ready(unsupported)).await.map_err(status_error)?.groups)
 }
 
-pub async fn metanets(api: &ApiArgs) -> anyhow::Result<Vec<Metanet>> {
+pub(crate) async fn metanets(api: &ApiArgs) -> anyhow::Result<Vec<Metanet>> {
     let mut client = api.access().await?;
     let mut older = client.clone();
     let all = collect_stream(client.stream_metanets(LOCAL), older.get_metanets(LOCAL)).await;
@@ -97,7 +97,7 @@ pub async fn metanets(api: &ApiArgs) -> anyhow::Result<Vec<Metanet>> {
 }
 
 /// The metanet with a name.
-pub async fn metanet(api: &ApiArgs, name: &str) -> anyhow::Result<MetanetName> {
+pub(crate) async fn metanet(api: &ApiArgs, name: &str) -> anyhow::Result<MetanetName> {
     let ids: Vec<_> =
         metanets(api).await?.into_iter().filter(|known| known.name == name).filter_map(|known| known.id).collect();
     only("metanet", name, "metanets", ids.iter().map(|id| format!("{}:{}", id.protocol, id.provider)).collect())?;
@@ -105,7 +105,7 @@ pub async fn metanet(api: &ApiArgs, name: &str) -> anyhow::Result<MetanetName> {
 }
 
 /// All registrations of routers. Unlike the list of routers, they need no answer from the switch.
-pub async fn registrations(api: &ApiArgs) -> anyhow::Result<Vec<Registration>> {
+pub(crate) async fn registrations(api: &ApiArgs) -> anyhow::Result<Vec<Registration>> {
     let mut client = api.registry().await?;
     let mut request = ListRegistrationsRequest::default();
     let mut all = Vec::new();
@@ -120,7 +120,7 @@ pub async fn registrations(api: &ApiArgs) -> anyhow::Result<Vec<Registration>> {
 }
 
 impl GatewayRef {
-    pub async fn id(&self, api: &ApiArgs) -> anyhow::Result<u32> {
+    pub(crate) async fn id(&self, api: &ApiArgs) -> anyhow::Result<u32> {
         match self {
             Self::Id(id) => Ok((*id).into()),
             Self::Name(name) => gateways(api).await?.id(name).map_err(anyhow::Error::msg),
@@ -128,14 +128,14 @@ impl GatewayRef {
     }
 
     /// The id, or 0 without a gateway.
-    pub async fn id_or_zero(gateway: Option<&Self>, api: &ApiArgs) -> anyhow::Result<u32> {
+    pub(crate) async fn id_or_zero(gateway: Option<&Self>, api: &ApiArgs) -> anyhow::Result<u32> {
         gateway.unwrap_or(&Self::Id(0)).id(api).await
     }
 }
 
 impl NodeRef {
     /// A node has the name of its gateway.
-    pub async fn node(&self, api: &ApiArgs) -> anyhow::Result<u64> {
+    pub(crate) async fn node(&self, api: &ApiArgs) -> anyhow::Result<u64> {
         let name = match self {
             Self::Id(id) => return Ok(*id),
             Self::Name(name) => name,
@@ -146,7 +146,7 @@ impl NodeRef {
 }
 
 impl GroupRef {
-    pub async fn address(&self, api: &ApiArgs) -> anyhow::Result<GroupAddress> {
+    pub(crate) async fn address(&self, api: &ApiArgs) -> anyhow::Result<GroupAddress> {
         let name = match self {
             Self::Id(group) if group.address.ip().is_unspecified() => {
                 let list = api
@@ -240,7 +240,7 @@ impl fmt::Display for GroupPorts {
 
 impl HostRef {
     /// The server that has this name in its certificate, in one group or in any.
-    pub async fn server(&self, api: &ApiArgs, group: Option<GroupAddress>) -> anyhow::Result<SocketAddrV4> {
+    pub(crate) async fn server(&self, api: &ApiArgs, group: Option<GroupAddress>) -> anyhow::Result<SocketAddrV4> {
         let name = match self {
             Self::Id(address) => return Ok(*address),
             Self::Name(name) => name,

@@ -18,7 +18,7 @@ pub fn text(rows: &[(&str, String)]) -> String {
 }
 
 /// Prints the status of each running `dmux COMMAND`.
-pub async fn show_all<T: DeserializeOwned + Serialize>(
+pub(crate) async fn show_all<T: DeserializeOwned + Serialize>(
     command: &str,
     format: Format,
     rows: fn(&T) -> Rows,
@@ -27,7 +27,7 @@ pub async fn show_all<T: DeserializeOwned + Serialize>(
 }
 
 /// As [`show_all`], for a command with several kinds of daemons. The first has its name.
-pub async fn show_kinds<T: DeserializeOwned + Serialize>(
+pub(crate) async fn show_kinds<T: DeserializeOwned + Serialize>(
     kinds: &[&str],
     format: Format,
     rows: fn(&T) -> Rows,

@@ -372,7 +372,7 @@ fn described_link(link: &AccessLink, gateway: &GatewayRef) -> String {
 }
 
 /// Runs `dmux metanet`.
-pub async fn metanet(args: MetanetArgs) -> anyhow::Result<()> {
+pub(crate) async fn metanet(args: MetanetArgs) -> anyhow::Result<()> {
     match args.command {
         MetanetCommand::Create(args) => print_line(described_metanet(&args.put().await?))?,
         MetanetCommand::Admit(args) => admit_cmd::run(args).await?,
@@ -386,7 +386,7 @@ pub async fn metanet(args: MetanetArgs) -> anyhow::Result<()> {
 }
 
 /// Runs `dmux access-link`.
-pub async fn access_link(args: AccessLinkArgs) -> anyhow::Result<()> {
+pub(crate) async fn access_link(args: AccessLinkArgs) -> anyhow::Result<()> {
     match args.command {
         AccessLinkCommand::Create(args) => {
             print_line(described_link(&args.put().await?, &args.link.gateway))?;
@@ -402,7 +402,7 @@ pub async fn access_link(args: AccessLinkArgs) -> anyhow::Result<()> {
 }
 
 /// Warns of each access link that its gateway's configuration lacks, as far as the controllers answer.
-pub async fn warn_of_unconfigured_links(api: &ApiArgs) {
+pub(crate) async fn warn_of_unconfigured_links(api: &ApiArgs) {
     let read = |resource, request| Listing::read(api, resource, request, None);
     let (Ok(links), Ok(ports)) =
         tokio::join!(read(Resource::AccessLinks, LINEARIZABLE_READ), read(Resource::Ports, GetRequest::default()))
@@ -422,7 +422,7 @@ pub async fn warn_of_unconfigured_links(api: &ApiArgs) {
 }
 
 /// Runs `dmux metalink`.
-pub async fn metalink(args: MetalinkArgs) -> anyhow::Result<()> {
+pub(crate) async fn metalink(args: MetalinkArgs) -> anyhow::Result<()> {
     let (metalink, gateway) = match args.command {
         MetalinkCommand::Claim(args) => {
             let wanted = ClaimMetalinkRequest {

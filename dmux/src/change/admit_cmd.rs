@@ -70,7 +70,7 @@ struct ControllerMessage {
 }
 
 /// Runs `dmux metanet admit` until SIGTERM or SIGINT.
-pub async fn run(args: AdmitArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: AdmitArgs) -> anyhow::Result<()> {
     ensure!(!args.api.is_dry_run(), "--dry-run: decisions about metalinks have no dry run; omit it");
     let metanet = args.metanet.name(&args.api).await?;
     // Fail at once if no controller answers at the given address. The streams below are retried forever.

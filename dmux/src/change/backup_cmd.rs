@@ -49,7 +49,7 @@ pub struct RestoreArgs {
 }
 
 /// Runs `dmux backup`.
-pub async fn backup(args: BackupArgs) -> anyhow::Result<()> {
+pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let backup = match &args.data {
         Some(dir) => {
             let backup = runtime::backup_of_directory(dir)?;

@@ -67,7 +67,7 @@ fn visible_dry_run() -> Arg {
 }
 
 /// Runs `dmux config`.
-pub async fn run(args: ConfigArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: ConfigArgs) -> anyhow::Result<()> {
     let mut client = args.api.connect().await?;
     let text = match args.command {
         Command::Get { output, json } => {

@@ -38,7 +38,7 @@ enum Action {
 }
 
 /// Runs `dmux filter`.
-pub async fn run(FilterArgs { action, clients, group, protocol, api }: FilterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(FilterArgs { action, clients, group, protocol, api }: FilterArgs) -> anyhow::Result<()> {
     let service = match group {
         Some(group) => group.address(&api).await?.to_string(),
         None => protocol.map(|protocol| protocol.to_string()).unwrap_or_default(),

@@ -100,7 +100,7 @@ struct HandOverArgs {
 }
 
 /// Runs `dmux gateway`.
-pub async fn run(args: GatewayArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: GatewayArgs) -> anyhow::Result<()> {
     let HandOverArgs { gateway, to, api } = match args.command {
         Command::HandOver(args) => args,
         Command::Drain(args) => return set_draining(args, true).await,

@@ -158,7 +158,7 @@ fn defaults() -> GroupPolicy {
 }
 
 /// Runs `dmux group`.
-pub async fn group(args: GroupArgs) -> anyhow::Result<()> {
+pub(crate) async fn group(args: GroupArgs) -> anyhow::Result<()> {
     match args.command {
         GroupCommand::Create(args) => set(args, true).await,
         GroupCommand::Set(args) => set(args, false).await,

@@ -65,7 +65,7 @@ fn lacks_hand_over(status: &tonic::Status) -> bool {
 }
 
 /// Runs `dmux node`.
-pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
         NodeCommand::HandOver { to, api } => {
             let request = HandOverLeadershipRequest { to: to.unwrap_or(NodeRef::Id(0)).node(&api).await? };

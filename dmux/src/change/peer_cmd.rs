@@ -89,7 +89,7 @@ pub fn millis(text: &str) -> Result<u32, String> {
 }
 
 /// Runs `dmux peer`.
-pub async fn run(args: PeerArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: PeerArgs) -> anyhow::Result<()> {
     match args.command {
         PeerCommand::Invite { name, valid_for, api } => {
             let request = InvitePeerRequest { name: name.unwrap_or_default(), valid_for_ms: valid_for.max(1) };

@@ -52,7 +52,7 @@ enum PrefixCommand {
 }
 
 /// Runs `dmux prefix`.
-pub async fn run(args: PrefixArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: PrefixArgs) -> anyhow::Result<()> {
     match args.command {
         PrefixCommand::Create { prefix: AnyPrefix::V6(prefix), registration: None, api, .. } => {
             api.groups()

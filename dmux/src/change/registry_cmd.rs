@@ -109,7 +109,7 @@ pub struct DrainArgs {
 }
 
 /// Runs `dmux revoke`.
-pub async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
+pub(crate) async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
     let (fingerprint, subject) = match (&args.cert, args.fingerprint) {
         (Some(path), _) => named(path)?,
         (None, Some(fingerprint)) => (fingerprint, String::new()),
@@ -139,12 +139,12 @@ pub async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
 }
 
 /// Runs `dmux router drain`.
-pub async fn drain(args: DrainArgs) -> anyhow::Result<()> {
+pub(crate) async fn drain(args: DrainArgs) -> anyhow::Result<()> {
     set_draining(args.router, !args.undo).await
 }
 
 /// Starts or ends the draining of a router.
-pub async fn set_draining(args: RouterArgs, draining: bool) -> anyhow::Result<()> {
+pub(crate) async fn set_draining(args: RouterArgs, draining: bool) -> anyhow::Result<()> {
     for registration in args.registrations().await? {
         let router = shown(&registration);
         let request = DrainRequest { registration: Some(registration), draining };
@@ -159,7 +159,7 @@ pub async fn set_draining(args: RouterArgs, draining: bool) -> anyhow::Result<()
 }
 
 /// Runs `dmux router clear-penalty`.
-pub async fn clear_penalty(ClearPenaltyArgs { router: args }: ClearPenaltyArgs) -> anyhow::Result<()> {
+pub(crate) async fn clear_penalty(ClearPenaltyArgs { router: args }: ClearPenaltyArgs) -> anyhow::Result<()> {
     for registration in args.registrations().await? {
         let router = shown(&registration);
         let request = ClearPenaltyRequest { registration: Some(registration) };

@@ -39,7 +39,7 @@ pub struct ExportArgs {
 }
 
 /// Runs `dmux apply`.
-pub async fn apply(ApplyArgs { files, prune, api }: ApplyArgs) -> anyhow::Result<()> {
+pub(crate) async fn apply(ApplyArgs { files, prune, api }: ApplyArgs) -> anyhow::Result<()> {
     let files = read_all(&files)?;
     if let Some(empty) = files.iter().find(|file| prune && file.text.trim().is_empty()) {
         bail!("{}: it is empty, as after a failed export; --prune needs at least a comment in it", empty.name);
@@ -65,7 +65,7 @@ pub async fn apply(ApplyArgs { files, prune, api }: ApplyArgs) -> anyhow::Result
 }
 
 /// Runs `dmux export`.
-pub async fn export(ExportArgs { api }: ExportArgs) -> anyhow::Result<()> {
+pub(crate) async fn export(ExportArgs { api }: ExportArgs) -> anyhow::Result<()> {
     let mut client = api.settings().await?;
     let file = match client.get_settings(LINEARIZABLE_READ).await {
         // Without a quorum, the controller's own copy comes with a warning.

@@ -229,7 +229,7 @@ struct Endpoint {
 }
 
 /// Runs `dmux client` until SIGTERM or SIGINT.
-pub async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
     if args.multicast {
         args.protocol = ProtocolId(dmux_frm::PROTOCOL);
     }

@@ -40,7 +40,7 @@ pub struct ControllerArgs {
 }
 
 /// Runs `dmux controller` until SIGTERM or SIGINT.
-pub async fn run(args: ControllerArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: ControllerArgs) -> anyhow::Result<()> {
     // First of all, because SIGHUP would end a controller that is still starting.
     let hangups = crate::signals::hangups()?;
     // clap requires one of the two.

@@ -189,7 +189,7 @@ impl EndpointArgs {
 }
 
 /// Runs `dmux endpoint` until SIGTERM or SIGINT.
-pub async fn run(args: EndpointArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: EndpointArgs) -> anyhow::Result<()> {
     if let Some(EndpointCommand::Status { output }) = args.command {
         return status::show(output).await;
     }

@@ -66,7 +66,7 @@ struct StatusArgs {
 }
 
 /// Runs `dmux client` or its subcommand.
-pub async fn client(args: ClientCommand) -> anyhow::Result<()> {
+pub(crate) async fn client(args: ClientCommand) -> anyhow::Result<()> {
     match args.command {
         Some(ClientSubcommand::Status(args)) => show(args.output, &clients(args.name).await?, client_rows),
         None => client_cmd::run(args.run).await,
@@ -74,7 +74,7 @@ pub async fn client(args: ClientCommand) -> anyhow::Result<()> {
 }
 
 /// Runs `dmux router` or its subcommand.
-pub async fn router(args: RouterCommand) -> anyhow::Result<()> {
+pub(crate) async fn router(args: RouterCommand) -> anyhow::Result<()> {
     match args {
         RouterCommand { command: Some(RouterSubcommand::Status(args)), .. } => {
             let routers: Vec<_> = find(Daemon::Router, args.name).await?.into_values().collect();

@@ -134,7 +134,7 @@ impl JoinArgs {
 }
 
 /// Runs `dmux member` until SIGTERM or SIGINT, or one of its subcommands.
-pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: MemberArgs) -> anyhow::Result<()> {
     match args {
         MemberArgs { command: Some(command), .. } => drain::run(command).await,
         MemberArgs { join: Some(args), health, api, .. } => {

@@ -216,7 +216,7 @@ impl RouterArgs {
 }
 
 /// Runs `dmux router` until SIGTERM or SIGINT.
-pub async fn run(mut args: RouterArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: RouterArgs) -> anyhow::Result<()> {
     ensure!(args.link.is_none() || args.metalinks == Default::default(), "--link: metalinks need the kernel's network");
     args.port = args.metalinks.port(args.port);
     let own = RouterState::new(&args)?;

@@ -32,7 +32,7 @@ const DNS: u16 = 53;
 const ATTEMPT: Duration = Duration::from_millis(250);
 
 /// Runs all steps.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab: ordinary servers at two gateways, and a client at a third\n");
     let laptop = lab.add_machine(LAPTOP[0])?;
     let servers = [lab.add_machine(SERVERS[0])?, lab.add_machine(SERVERS[1])?];

@@ -77,7 +77,12 @@ impl Client {
     }
 
     /// Sends an ICMPv6 echo request to the closest router of a provider. `None` on a timeout.
-    pub async fn ping(&self, from: Ipv4Addr, provider: ProviderId, within: Duration) -> anyhow::Result<Option<Answer>> {
+    pub(crate) async fn ping(
+        &self,
+        from: Ipv4Addr,
+        provider: ProviderId,
+        within: Duration,
+    ) -> anyhow::Result<Option<Answer>> {
         let sequence = self.serial.fetch_add(1, Ordering::Relaxed);
         let echo = Echo { reply: false, identifier: 41, sequence, data: b"dmux lab" };
         let packet = echo.packet(ipv6_of(from), ALL_ROUTERS)?;
@@ -85,7 +90,12 @@ impl Client {
     }
 
     /// Sends a UDP datagram to a router's own address, which echoes it. `None` on a timeout.
-    pub async fn udp_echo(&self, from: Ipv4Addr, to: Ipv6Addr, within: Duration) -> anyhow::Result<Option<Answer>> {
+    pub(crate) async fn udp_echo(
+        &self,
+        from: Ipv4Addr,
+        to: Ipv6Addr,
+        within: Duration,
+    ) -> anyhow::Result<Option<Answer>> {
         // A dynamic port for each request identifies the answer.
         let port = 0xc000 | self.serial.fetch_add(1, Ordering::Relaxed);
         let udp = Udp { src_port: port, dst_port: ECHO_PORT };

@@ -38,7 +38,7 @@ pub fn network(dir: &Path) -> anyhow::Result<Cloud> {
 }
 
 /// Runs all steps.
-pub async fn all(cloud: &mut Cloud, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report) -> anyhow::Result<()> {
     report
         .say("dmux lab: three rented machines with one address each, and a server and a laptop behind home routers\n");
     let berlin = cloud.machines["berlin"].public;

@@ -114,7 +114,7 @@ async fn write(stream: &mut UnixStream, message: &impl Serialize) -> anyhow::Res
 }
 
 /// Runs a subcommand of `dmux lab`.
-pub async fn run(command: LabCommand) -> anyhow::Result<()> {
+pub(crate) async fn run(command: LabCommand) -> anyhow::Result<()> {
     let (request, program) = match command {
         LabCommand::Exec { machine, command } => (Request::Enter(machine), command),
         LabCommand::Kill { name } => (Request::Kill(name), Vec::new()),
@@ -181,7 +181,7 @@ impl Drop for ControlSocket {
 
 impl HeldLab<'_> {
     /// Opens the socket, and prints the commands that can be used.
-    pub async fn listen(&mut self, report: &Report) -> anyhow::Result<ControlSocket> {
+    pub(crate) async fn listen(&mut self, report: &Report) -> anyhow::Result<ControlSocket> {
         let mut path = socket_path();
         let is_stale =
             UnixStream::connect(&path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
@@ -211,7 +211,7 @@ impl HeldLab<'_> {
     }
 
     /// Answers commands. It must run on the main thread, because processes end with the thread that starts them.
-    pub async fn serve(&mut self, socket: &ControlSocket) -> anyhow::Result<()> {
+    pub(crate) async fn serve(&mut self, socket: &ControlSocket) -> anyhow::Result<()> {
         loop {
             let (mut stream, _) = socket.listener.accept().await.context("the lab's socket has failed")?;
             let exchange = async {

@@ -31,7 +31,7 @@ struct Disaster<'a> {
 }
 
 /// Runs all steps.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab --disaster: two of three controllers are destroyed with their disks, while clients ping\n");
     let survivor = Operator::new(lab.topology.gateway(SURVIVOR).api)?;
     let c1 = Client::attach(&lab.topology, lab.topology.host("c1"))?;

@@ -28,7 +28,7 @@ impl Flow {
     }
 
     /// Stops the pings. Returns the numbers of sent and lost ones.
-    pub async fn stop(mut self) -> anyhow::Result<(usize, usize)> {
+    pub(crate) async fn stop(mut self) -> anyhow::Result<(usize, usize)> {
         self.stop.send_replace(true);
         let mut total = (0, 0);
         while let Some(counts) = self.tasks.join_next().await {

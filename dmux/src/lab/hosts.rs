@@ -35,7 +35,7 @@ struct Machines {
 }
 
 /// Runs all steps.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab: machines whose networks have IPv4 only, and three gateways\n");
     let machines = machines(lab)?;
     start(lab, report).await?;

@@ -151,7 +151,7 @@ impl Switches {
 }
 
 /// Runs `dmux lab`. Fails if a step fails.
-pub async fn run(args: LabArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: LabArgs) -> anyhow::Result<()> {
     if let Some(command) = args.command {
         return control::run(command).await;
     }

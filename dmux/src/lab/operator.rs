@@ -38,48 +38,48 @@ impl Operator {
     }
 
     /// `dmux get nodes`
-    pub async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
+    pub(crate) async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
         Ok(NodesClient::new(self.0.clone()).get_nodes(GetRequest::default()).await?.into_inner().nodes)
     }
 
     /// `dmux get gateways`
-    pub async fn gateways(&self) -> anyhow::Result<Vec<Gateway>> {
+    pub(crate) async fn gateways(&self) -> anyhow::Result<Vec<Gateway>> {
         Ok(self.client().get_gateways(GetRequest::default()).await?.into_inner().gateways)
     }
 
     /// `dmux get routers`
-    pub async fn routers(&self) -> anyhow::Result<Vec<Router>> {
+    pub(crate) async fn routers(&self) -> anyhow::Result<Vec<Router>> {
         Ok(self.client().get_routers(GetRequest::default()).await?.into_inner().routers)
     }
 
     /// `dmux get peers`
-    pub async fn peers(&self) -> anyhow::Result<Vec<Peer>> {
+    pub(crate) async fn peers(&self) -> anyhow::Result<Vec<Peer>> {
         Ok(PeeringClient::new(self.0.clone()).get_peers(GetRequest::default()).await?.into_inner().peers)
     }
 
     /// `dmux get latencies`
-    pub async fn latencies(&self) -> anyhow::Result<Vec<Latency>> {
+    pub(crate) async fn latencies(&self) -> anyhow::Result<Vec<Latency>> {
         Ok(self.client().get_latencies(GetRequest::default()).await?.into_inner().latencies)
     }
 
     /// `dmux explain`
-    pub async fn explain(&self, request: ExplainRequest) -> anyhow::Result<Explanation> {
+    pub(crate) async fn explain(&self, request: ExplainRequest) -> anyhow::Result<Explanation> {
         Ok(self.client().explain(request).await?.into_inner())
     }
 
     /// `dmux get announcements`
-    pub async fn announcements(&self) -> anyhow::Result<Vec<Announcement>> {
+    pub(crate) async fn announcements(&self) -> anyhow::Result<Vec<Announcement>> {
         Ok(self.client().get_announcements(GetRequest::default()).await?.into_inner().announcements)
     }
 
     /// `dmux gateway drain`, or `undrain`
-    pub async fn drain_gateway(&self, gateway: u32, draining: bool) -> anyhow::Result<()> {
+    pub(crate) async fn drain_gateway(&self, gateway: u32, draining: bool) -> anyhow::Result<()> {
         self.client().drain_gateway(DrainGatewayRequest { gateway, draining }).await?;
         Ok(())
     }
 
     /// `dmux get switches --local`
-    pub async fn own_switch(&self) -> anyhow::Result<Switch> {
+    pub(crate) async fn own_switch(&self) -> anyhow::Result<Switch> {
         let answer =
             self.client().get_switches(GetRequest { local: true, ..GetRequest::default() }).await?.into_inner();
         answer.switches.into_iter().next().context("the controller has no switch")
@@ -87,7 +87,7 @@ impl Operator {
 }
 
 /// Waits until a gateway's switch has all entries of its controller's plan.
-pub async fn until_synced(gateway: &dmux_lab::Gateway) -> anyhow::Result<()> {
+pub(crate) async fn until_synced(gateway: &dmux_lab::Gateway) -> anyhow::Result<()> {
     let operator = Operator::new(gateway.api)?;
     let synced = async || Ok((operator.own_switch().await?.state() == SwitchState::Synced).then_some(()));
     until_async(LOAD_PATIENCE, &format!("the switch of {} holds its plan", gateway.name), synced).await

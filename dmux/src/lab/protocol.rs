@@ -25,7 +25,7 @@ const CLIENT_SOCKET: &str = "127.0.0.1:6001";
 const PYTHON_MODULE: &str = include_str!("../../../protocols/kit/python/dmux_kit.py");
 
 /// Starts the gateways, and the `dmux` process of each machine. With root, hosts also get sockets of metanets.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     let protocol = lab.topology.protocol.to_string();
     report.say(&format!("dmux lab: a network for protocol {protocol}\n"));
     let folder = lab.testbed.dir.join(PYTHON_FOLDER);

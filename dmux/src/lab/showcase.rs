@@ -37,7 +37,7 @@ const RENEWAL: Duration = Duration::from_secs(1);
 const EXPIRE_AFTER_MS: u32 = 10_000;
 
 /// Creates the objects and starts the traffic, which ends when the tasks are dropped. A task ends only by an error.
-pub async fn start(lab: &mut Lab, clients: [Client; 2]) -> anyhow::Result<JoinSet<anyhow::Result<Infallible>>> {
+pub(crate) async fn start(lab: &mut Lab, clients: [Client; 2]) -> anyhow::Result<JoinSet<anyhow::Result<Infallible>>> {
     let topology = lab.topology.clone();
     let api = |gateway| ApiArgs::at(topology.gateway(gateway).api.to_string());
     configure(&api(ACCESS_GATEWAY)).await?;

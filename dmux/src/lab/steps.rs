@@ -33,7 +33,7 @@ pub(super) struct LabState<'a> {
 }
 
 /// Runs all steps. Returns the clients, which stay attached.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<[Client; 2]> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<[Client; 2]> {
     report.say("dmux lab: three gateways, IPv6 as the new protocol, four routers of two providers, two clients\n");
     let gateways = lab.topology.gateways.clone();
     let operators = gateways.iter().map(|g| Ok((g.id, Operator::new(g.api)?))).collect::<anyhow::Result<_>>()?;

@@ -89,7 +89,7 @@ impl EchoConnection {
     }
 
     /// Waits for an echo that was sent after `event`. Returns the longest pause since the last call.
-    pub async fn go_on(&self, event: Instant) -> anyhow::Result<Duration> {
+    pub(crate) async fn go_on(&self, event: Instant) -> anyhow::Result<Duration> {
         let heard = async || {
             let mut heard = self.0.lock();
             match &heard.end {

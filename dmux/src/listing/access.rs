@@ -22,13 +22,13 @@ use crate::input::in_time;
 use crate::metanet::shown;
 
 /// Two clients of the same connection: for streamed answers, and for the fallback on controllers without them.
-pub async fn clients(api: &ApiArgs) -> anyhow::Result<(AccessClient<Connection>, AccessClient<Connection>)> {
+pub(crate) async fn clients(api: &ApiArgs) -> anyhow::Result<(AccessClient<Connection>, AccessClient<Connection>)> {
     let client = api.access().await?;
     Ok((client.clone(), client))
 }
 
 /// Traffic counters of endpoints and metalinks.
-pub async fn uses(api: &ApiArgs, request: GetRequest) -> anyhow::Result<Uses> {
+pub(crate) async fn uses(api: &ApiArgs, request: GetRequest) -> anyhow::Result<Uses> {
     let (mut client, mut older) = clients(api).await?;
     collect_stream(client.stream_use(request), older.get_use(request)).await.map_err(status_error)
 }
@@ -65,7 +65,10 @@ impl Serialize for MetalinkState {
 }
 
 /// All metalinks of the cluster, with their state in the switches, and the gateways that did not answer.
-pub async fn metalink_states(api: &ApiArgs, request: GetRequest) -> anyhow::Result<(Vec<MetalinkState>, Vec<String>)> {
+pub(crate) async fn metalink_states(
+    api: &ApiArgs,
+    request: GetRequest,
+) -> anyhow::Result<(Vec<MetalinkState>, Vec<String>)> {
     let mut client = api.access().await?;
     let mut all = Vec::new();
     let mut page = ListMetalinksRequest { gateway: request.gateway, ..ListMetalinksRequest::default() };

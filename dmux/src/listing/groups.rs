@@ -80,7 +80,7 @@ fn policy(group: &Group) -> String {
 }
 
 /// The members at all gateways, or those at the controller's own if it runs an earlier release.
-pub async fn list_members(
+pub(crate) async fn list_members(
     client: &mut GroupsClient<Connection>,
     request: ListMembersRequest,
 ) -> anyhow::Result<MemberList> {

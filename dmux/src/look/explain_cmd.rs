@@ -64,7 +64,7 @@ fn denial(prefix: &str) -> String {
 }
 
 /// Runs `dmux explain`.
-pub async fn run(args: ExplainArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: ExplainArgs) -> anyhow::Result<()> {
     if let (Some(group), Some(client)) = (&args.group, args.client) {
         let group = group.address(&args.api).await?;
         let client_port = args.client_port.unwrap_or(0).into();

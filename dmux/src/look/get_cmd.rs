@@ -67,7 +67,7 @@ pub struct GetArgs {
 }
 
 /// Runs `dmux get`.
-pub async fn run(args: GetArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: GetArgs) -> anyhow::Result<()> {
     let GetArgs { resource, object, api, output, local, .. } = &args;
     if let (Resource::Gateways, Some(gateway)) = (resource, object) {
         ensure!(

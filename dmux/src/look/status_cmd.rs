@@ -47,7 +47,7 @@ pub struct StatusArgs {
 }
 
 /// Runs `dmux status`.
-pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut report = read(&args.api).await;
     while !report.findings.is_empty() && args.wait.is_some_and(|limit| began.elapsed() < limit) {
@@ -68,7 +68,7 @@ pub async fn run(args: StatusArgs) -> anyhow::Result<()> {
 }
 
 /// The controller's report, or else one with the reason why there is none.
-pub async fn read(api: &ApiArgs) -> StatusReport {
+pub(crate) async fn read(api: &ApiArgs) -> StatusReport {
     let query = async { api.connect().await?.get_status(GetRequest::default()).await.map_err(status_error) };
     let cause = match tokio::time::timeout(DEADLINE, query).await {
         Ok(Ok(report)) => return report.into_inner(),

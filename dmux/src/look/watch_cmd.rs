@@ -28,7 +28,7 @@ pub struct WatchArgs {
 }
 
 /// Runs `dmux watch` until SIGTERM or SIGINT. Fails if the controller ends the stream.
-pub async fn run(args: WatchArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: WatchArgs) -> anyhow::Result<()> {
     let mut client = args.api.connect().await?;
     let mut gateways = names::gateways(&args.api).await?;
     let mut events = client.watch(WatchRequest {}).await.map_err(status_error)?.into_inner();
@@ -56,7 +56,7 @@ pub async fn run(args: WatchArgs) -> anyhow::Result<()> {
 }
 
 /// Reads the names again after an event that adds or changes one.
-pub async fn follow_names(api: &ApiArgs, event: &Event, gateways: &mut GatewayNames) {
+pub(crate) async fn follow_names(api: &ApiArgs, event: &Event, gateways: &mut GatewayNames) {
     let is_unknown = |id: u32| gateways.ids().all(|known| known != id);
     let has_new_name = match &event.what {
         Some(What::GatewayEvent(gateway)) => matches!(gateway.kind(), GatewayChange::Added | GatewayChange::Changed),

@@ -35,7 +35,7 @@ const PREFERRED_WITHIN: Duration = Duration::from_secs(2);
 const REPORT_SILENCE_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs until `stop`. `runs_site`: no units run the site's switch and controller.
-pub async fn run(files: &Files, runs_site: bool, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+pub(crate) async fn run(files: &Files, runs_site: bool, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     ensure!(files.running_agent().is_none(), "an agent runs already; `dmux down` stops it");
     let lock = File::options().write(true).create(true).truncate(false).open(files.agent_lock());
     let lock = lock.with_context(|| {

@@ -92,7 +92,7 @@ async fn member(api: &ApiArgs, GroupWithPorts { group, last_port }: GroupWithPor
 }
 
 /// Runs `dmux invite`.
-pub async fn run(InviteArgs { command, valid_for, uses, api }: InviteArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(InviteArgs { command, valid_for, uses, api }: InviteArgs) -> anyhow::Result<()> {
     let grants = match command {
         InviteCommand::Site => vec![Grant::Site { gateway: GatewayId(0) }],
         InviteCommand::Router { protocols, provider } => {

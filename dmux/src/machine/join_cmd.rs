@@ -119,7 +119,7 @@ impl JoinArgs {
 }
 
 /// Runs `dmux join`.
-pub async fn run(args: JoinArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
     let token = args.token()?;
     let name = args.start.name()?;
     let grants: Result<Grants, _> = token.name.split(", ").map(str::parse).collect();

@@ -11,4 +11,4 @@ mod supervisor;
 pub mod up_cmd;
 
 pub use files::Files;
-pub use start::down;
+pub(crate) use start::down;

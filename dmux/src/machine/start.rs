@@ -139,7 +139,7 @@ impl StartArgs {
     }
 
     /// Starts the daemons that do not run, and meanwhile does the `rest`. `lock` is that of [`Files::begin`].
-    pub async fn start(&self, lock: File, rest: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    pub(crate) async fn start(&self, lock: File, rest: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
         let rest = async move { rest.await.map(|()| drop(lock)) };
         let is_unit =
             || self.files.is_default() && run(Command::new("systemctl").args(["is-active", "dmux-agent"])).is_ok();
@@ -164,7 +164,7 @@ impl StartArgs {
     }
 
     /// Waits until the machine has a tunnel, and a site is one of its cluster. Returns the name of the site in use.
-    pub async fn until_connected(&self) -> anyhow::Result<String> {
+    pub(crate) async fn until_connected(&self) -> anyhow::Result<String> {
         let connected = patiently(async || {
             let network = self.files.machine().answer()?.context("it has not joined")?.network;
             let site = self.files.running_agent().context("its agent does not run")?.site;
@@ -194,7 +194,7 @@ impl StartArgs {
 }
 
 /// Runs `dmux down`.
-pub async fn down(files: &Files) -> anyhow::Result<()> {
+pub(crate) async fn down(files: &Files) -> anyhow::Result<()> {
     ensure!(
         files.machine().0.exists(),
         "{} has no machine: neither `dmux up` nor `dmux join` has run here",

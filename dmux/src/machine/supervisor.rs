@@ -36,7 +36,7 @@ impl Supervisor {
     }
 
     /// Starts, restarts and stops daemons. They end with the calling thread.
-    pub async fn keep(&mut self, wanted: Daemons) {
+    pub(crate) async fn keep(&mut self, wanted: Daemons) {
         let unwanted = self.running.extract_if(.., |name, daemon| wanted.get(name) != Some(&daemon.arguments));
         futures_util::future::join_all(unwanted.filter_map(|(_, daemon)| daemon.child).map(stop)).await;
 

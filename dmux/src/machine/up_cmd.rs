@@ -179,7 +179,7 @@ impl UpArgs {
 }
 
 /// Runs `dmux up`.
-pub async fn run(args: UpArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
     let files = &args.start.files;
     if args.dry_run {
         return args.print_plan(&args.plan()?);

@@ -47,7 +47,7 @@ enum FrmCommand {
 }
 
 /// Runs `dmux frm` until SIGTERM or SIGINT, or its subcommand.
-pub async fn run(args: FrmArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: FrmArgs) -> anyhow::Result<()> {
     let FrmArgs { command, router, neighbours, host_rate } = args;
     let router = match (command, router) {
         (Some(FrmCommand::Status { output }), _) => return status_rows::show_all(KIND, output, rows).await,

@@ -72,7 +72,7 @@ impl I3Args {
     }
 }
 
-pub async fn run(args: I3Args) -> anyhow::Result<()> {
+pub(crate) async fn run(args: I3Args) -> anyhow::Result<()> {
     match args.command {
         I3Command::Listen(args) => connections::listen(args).await,
         I3Command::Connect(args) => connections::connect(args).await,

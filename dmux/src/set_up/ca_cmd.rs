@@ -249,7 +249,7 @@ struct MemberArgs {
 }
 
 /// Runs `dmux ca`.
-pub async fn run(args: CaArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: CaArgs) -> anyhow::Result<()> {
     match args.command {
         CaCommand::Init(args) => {
             init(&args.out, &args.name, args.days)?;

@@ -101,7 +101,7 @@ impl Cluster {
     }
 
     /// Starts the members with their data below `dir` and waits for a leader.
-    pub async fn start(program: &Path, dir: &Path) -> Result<Self> {
+    pub(crate) async fn start(program: &Path, dir: &Path) -> Result<Self> {
         std::fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
         let mut urls = Vec::new();
         for _ in 0..MEMBERS {
@@ -138,7 +138,7 @@ impl Cluster {
 }
 
 /// Runs clients that put values of `bytes` bytes, each under another key. `run` must differ from call to call.
-pub async fn writes(
+pub(crate) async fn writes(
     leader: &[Channel],
     run: u64,
     clients: usize,
@@ -154,7 +154,7 @@ pub async fn writes(
 }
 
 /// Connections for the clients.
-pub async fn connect(url: String) -> Result<Vec<Channel>> {
+pub(crate) async fn connect(url: String) -> Result<Vec<Channel>> {
     let endpoint = Endpoint::from_shared(url)?.timeout(CALL_TIMEOUT).connect_timeout(CALL_TIMEOUT).tcp_nodelay(true);
     let mut channels = Vec::new();
     while channels.len() < CONNECTIONS {

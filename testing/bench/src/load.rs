@@ -28,7 +28,7 @@ pub fn new_key(run: u64, client: usize, n: u64) -> Vec<u8> {
 ///
 /// # Errors
 /// The first error of any request ends the run, because a rate must not hide failures.
-pub async fn closed_loop<F, R>(clients: usize, length: Duration, request: F) -> Result<LoadResult>
+pub(crate) async fn closed_loop<F, R>(clients: usize, length: Duration, request: F) -> Result<LoadResult>
 where
     F: Fn(usize, u64) -> R + Clone + Send + 'static,
     R: Future<Output = Result<()>> + Send + 'static,

@@ -68,7 +68,7 @@ pub struct Samples {
 }
 
 /// Registers and revokes routers at the site's gateways in turn, with a pause before each, and watches these switches.
-pub async fn sample(
+pub(crate) async fn sample(
     options: &Options,
     site: &mut TestNetwork,
     watchers: &[(Session, Events)],
@@ -154,7 +154,7 @@ fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Opens read-only sessions with all switches, once every controller has programmed its switch.
-pub async fn watchers(gateways: &[Gateway], processes: &mut Processes) -> Result<Vec<(Session, Events)>> {
+pub(crate) async fn watchers(gateways: &[Gateway], processes: &mut Processes) -> Result<Vec<(Session, Events)>> {
     let mut sessions = Vec::new();
     for gateway in gateways {
         let target = Target::new(format!("http://{}", gateway.switch.p4runtime), DEVICE_ID);

@@ -60,12 +60,12 @@ pub struct Switch {
 
 impl Switch {
     /// Starts a switch and loads `pipeline`. Its log goes to `dir`.
-    pub async fn start(kind: Kind, ports: &[(u16, String)], pipeline: &Pipeline, dir: &Path) -> Result<Self> {
+    pub(crate) async fn start(kind: Kind, ports: &[(u16, String)], pipeline: &Pipeline, dir: &Path) -> Result<Self> {
         Self::start_with(kind, &[], ports, pipeline, &testbed(dir)?).await.context(kind.title())
     }
 
     /// As [`start`](Self::start), with further command-line options.
-    pub async fn start_with(
+    pub(crate) async fn start_with(
         kind: Kind,
         options: &[&str],
         ports: &[(u16, String)],
@@ -103,7 +103,7 @@ impl Switch {
     }
 
     /// Inserts entries, each of which must be accepted, and verifies their number.
-    pub async fn install(&self, entries: &[TableEntry]) -> Result<()> {
+    pub(crate) async fn install(&self, entries: &[TableEntry]) -> Result<()> {
         let updates = entries.iter().cloned().map(insert).collect();
         write_all(&self.session, updates).await?;
         let read = self.session.read_table(0).await?.len();
@@ -118,7 +118,7 @@ impl Switch {
 }
 
 /// Writes updates, each of which must be accepted.
-pub async fn write_all(session: &Session, updates: Vec<Update>) -> Result<()> {
+pub(crate) async fn write_all(session: &Session, updates: Vec<Update>) -> Result<()> {
     let results = session.write(updates).await?;
     if let Some((n, Err(error))) = results.iter().enumerate().find(|(_, r)| r.is_err()) {
         bail!("update {n} of {} was refused: {error}", results.len());

@@ -146,7 +146,7 @@ async fn connect(args: &JoinArgs, registration: SocketAddrV4) -> anyhow::Result<
 
 impl Nearest {
     /// A membership for each registration address.
-    pub async fn at_each(args: &JoinArgs, dir: &Path) -> anyhow::Result<Vec<Self>> {
+    pub(crate) async fn at_each(args: &JoinArgs, dir: &Path) -> anyhow::Result<Vec<Self>> {
         let files = Files {
             certificate: dir.join(MEMBER_CERTIFICATE_FILE),
             key: dir.join(MEMBER_KEY_FILE),
@@ -191,7 +191,7 @@ impl Nearest {
     }
 
     /// Joins or renews the membership. Returns the duration of the lease.
-    pub async fn join(
+    pub(crate) async fn join(
         &mut self,
         args: &JoinArgs,
         Share { backup, draining, stopping }: Share,
@@ -263,7 +263,7 @@ impl Nearest {
         }
     }
 
-    pub async fn leave(&mut self) -> Result<(), JoinError> {
+    pub(crate) async fn leave(&mut self) -> Result<(), JoinError> {
         self.former.clear();
         self.request(MemberRequest::Leaves).await.map(drop)
     }

@@ -96,7 +96,7 @@ impl BuiltInRouter {
     }
 
     /// Runs the router with its program until SIGTERM or SIGINT. `command` names its status socket.
-    pub async fn run<R: Router>(self, command: &str, program: R) -> anyhow::Result<()> {
+    pub(crate) async fn run<R: Router>(self, command: &str, program: R) -> anyhow::Result<()> {
         let address = self.args.address;
         let (sink, adaptor) = SocketSink::piped();
         let mut daemon = Program::open(self.args.local_address(), program, adaptor, !self.args.no_offload).await.with_context(|| {

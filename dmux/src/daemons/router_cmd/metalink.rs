@@ -47,7 +47,7 @@ impl MetalinkArgs {
 }
 
 /// Keeps the metalinks of `--interface` while a router serves.
-pub async fn around<T>(
+pub(crate) async fn around<T>(
     args: &RouterArgs,
     transport: UdpTransport,
     serve: impl AsyncFnOnce(MetalinkTransport<UdpTransport>) -> anyhow::Result<T>,

@@ -36,7 +36,7 @@ pub struct Program<R> {
 }
 
 impl<R: Router> Program<R> {
-    pub async fn open(address: Ipv4Addr, router: R, adaptor: Pipe, offload: bool) -> io::Result<Self> {
+    pub(crate) async fn open(address: Ipv4Addr, router: R, adaptor: Pipe, offload: bool) -> io::Result<Self> {
         let mesh = UdpTransport::bind(SocketAddrV4::new(address, R::PORT)).await?.with_all_fragments();
         Ok(Self {
             router,
@@ -65,7 +65,7 @@ impl<R: Router> Program<R> {
     }
 
     /// Cancel safe.
-    pub async fn next(&mut self) -> Input {
+    pub(crate) async fn next(&mut self) -> Input {
         tokio::select! {
             datagram = self.adaptor.receive() => Input::Adaptor(datagram),
             Ok(received) = self.mesh.receive(&mut self.buffer) => Input::Mesh(received),
@@ -74,7 +74,7 @@ impl<R: Router> Program<R> {
     }
 
     /// Handles an input, and those that have arrived with it.
-    pub async fn handle(&mut self, first: Input) {
+    pub(crate) async fn handle(&mut self, first: Input) {
         let now = self.started.elapsed();
         let mut next = Some(first);
         while let Some(input) = next {

@@ -26,7 +26,7 @@ pub struct AuditArgs {
     api: ApiArgs,
 }
 
-pub async fn run(command: AuditCommand) -> anyhow::Result<()> {
+pub(crate) async fn run(command: AuditCommand) -> anyhow::Result<()> {
     let (AuditArgs { gateway, api }, syncs) = match command {
         AuditCommand::Validate(which) => (which, false),
         AuditCommand::Sync(which) => (which, true),

@@ -73,7 +73,7 @@ pub fn become_bmv2(settings: &Settings) -> anyhow::Result<()> {
     Err(bmv2.exec()).context("BMv2 cannot be started")
 }
 
-pub async fn carry_frames(settings: &Settings) -> anyhow::Result<()> {
+pub(crate) async fn carry_frames(settings: &Settings) -> anyhow::Result<()> {
     // BMv2 listens before it is ready, and answers a stream only at its first frame or its end.
     while exchange(settings.dataplane, tokio_stream::empty(), drop).await.is_err() {
         tokio::time::sleep(RETRY).await;

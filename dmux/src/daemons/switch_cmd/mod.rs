@@ -140,7 +140,7 @@ pub struct SwitchArgs {
 }
 
 /// Runs until SIGTERM or SIGINT.
-pub async fn run(args: SwitchArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     if let Some(command) = args.audit {
         return audit::run(command).await;
     }

@@ -41,7 +41,7 @@ impl TlsArgs {
     }
 
     /// Uses new certificates when their files change, and warns of those that expire soon.
-    pub async fn follow(&self, acceptor: Acceptor, files: FileWatch) {
+    pub(crate) async fn follow(&self, acceptor: Acceptor, files: FileWatch) {
         let shown = [&self.tls_cert, &self.tls_ca].into_iter().flatten().cloned().collect();
         let mut own = OwnCertificate::new(CertificateUse::Switch);
         if let Ok(Some((_, checked))) = self.read() {

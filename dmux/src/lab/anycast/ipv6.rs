@@ -84,7 +84,7 @@ impl Phone {
         program_on(report, ("phone", &self.machine), &Vec::from_iter(line.split(' ')), expected).await
     }
 
-    pub async fn steps(&self, lab: &mut Lab, report: &mut Report, server: &NetNamespace) -> anyhow::Result<()> {
+    pub(crate) async fn steps(&self, lab: &mut Lab, report: &mut Report, server: &NetNamespace) -> anyhow::Result<()> {
         operate(lab, &format!("prefix create {PREFIX}"))?;
         operate(lab, &format!("group create web --ipv6 {GROUP}"))?;
         let connect = async || Ok(GroupConnection::to(&self.machine, GROUP.into()).ok());

@@ -42,7 +42,7 @@ struct Federation<'a> {
 }
 
 /// Runs all steps.
-pub async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report) -> anyhow::Result<()> {
     report.say("dmux lab: the operators north (berlin, oslo) and south (paris, rome) announce one prefix.\n");
     let operators = Operators::start(lab).await?;
     for gateway in &lab.topology.gateways {

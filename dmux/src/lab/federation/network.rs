@@ -37,7 +37,7 @@ pub struct Internet(Arc<Mutex<BTreeMap<Ipv4Addr, Machine>>>);
 
 impl Internet {
     /// Connects a machine. Returns its end of the link.
-    pub async fn attach(
+    pub(crate) async fn attach(
         &self,
         address: Ipv4Addr,
         mac: MacAddr,
@@ -83,7 +83,11 @@ impl Internet {
 
 /// Relays the connections to a controller's listener with a one-way delay. While `is_open` is false, all bytes are
 /// dropped without a reset, as by a firewall. Returns the address for peers.
-pub async fn relay(to: SocketAddr, delay: Duration, is_open: watch::Receiver<bool>) -> anyhow::Result<SocketAddr> {
+pub(crate) async fn relay(
+    to: SocketAddr,
+    delay: Duration,
+    is_open: watch::Receiver<bool>,
+) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
     tokio::spawn(async move {

@@ -103,7 +103,7 @@ pub struct Operators {
 
 impl Operators {
     /// Creates the authorities, and starts the gateways.
-    pub async fn start(lab: &mut Lab) -> anyhow::Result<Self> {
+    pub(crate) async fn start(lab: &mut Lab) -> anyhow::Result<Self> {
         let mut testbeds = Vec::new();
         for (name, provider) in OPERATORS.into_iter().zip(PROVIDERS) {
             let mut testbed = Testbed::new(&std::env::current_exe()?, &lab.testbed.dir.join(name))?;
@@ -135,7 +135,7 @@ impl Operators {
     }
 
     /// Starts a router with a certificate of its operator.
-    pub async fn start_router(&self, lab: &mut Lab, host: Host) -> anyhow::Result<()> {
+    pub(crate) async fn start_router(&self, lab: &mut Lab, host: Host) -> anyhow::Result<()> {
         let testbed = &self.testbeds[operator_of(host.gateway)];
         testbed.issue_router(host.name, host.provider(), host.address())?;
         let router = Router {
@@ -151,7 +151,7 @@ impl Operators {
         Ok(())
     }
 
-    pub async fn client(&self, lab: &Lab, host: Host) -> anyhow::Result<Client> {
+    pub(crate) async fn client(&self, lab: &Lab, host: Host) -> anyhow::Result<Client> {
         Client::open(&ClientConfig {
             link: self.attach(lab, host).await?,
             mac: host.mac(),

@@ -58,7 +58,7 @@ pub enum Scenario {
 }
 
 /// Runs all steps.
-pub async fn all(lab: &mut Lab, report: &mut Report, scenario: Scenario) -> anyhow::Result<()> {
+pub(crate) async fn all(lab: &mut Lab, report: &mut Report, scenario: Scenario) -> anyhow::Result<()> {
     let users = match scenario {
         Scenario::Failover { .. } => "three clients",
         Scenario::Multicast => "each a multicast domain",

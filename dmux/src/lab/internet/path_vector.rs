@@ -39,7 +39,7 @@ pub fn listen(network: &Network, sites: &[u8]) -> anyhow::Result<Vec<(u8, TcpLis
 }
 
 /// Keeps the route to the anycast prefix in the kernel of each system's router.
-pub async fn run(network: &Network, sites: Vec<(u8, TcpListener)>) -> anyhow::Result<Infallible> {
+pub(crate) async fn run(network: &Network, sites: Vec<(u8, TcpListener)>) -> anyhow::Result<Infallible> {
     let (sender, mut routes) = watch::channel(CollectedRoutes::new());
     let mut collectors = JoinSet::new();
     for (system, listener) in sites {

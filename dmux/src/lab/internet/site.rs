@@ -19,7 +19,7 @@ pub fn switch(system: u8) -> String {
 }
 
 /// Starts the sites. Returns the time until their switches had all entries.
-pub async fn start(lab: &mut Lab) -> anyhow::Result<Duration> {
+pub(crate) async fn start(lab: &mut Lab) -> anyhow::Result<Duration> {
     let start = Instant::now();
     for site in &mut lab.topology.gateways {
         add_upstream(site, u8::try_from(site.id)?);

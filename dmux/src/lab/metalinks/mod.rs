@@ -50,7 +50,13 @@ impl Setup {
 }
 
 /// Runs the experiment, and writes its drawing to `svg`.
-pub async fn run(report: &mut Report, dir: &Path, svg: &Path, setup: Setup, quick: bool) -> anyhow::Result<Site> {
+pub(crate) async fn run(
+    report: &mut Report,
+    dir: &Path,
+    svg: &Path,
+    setup: Setup,
+    quick: bool,
+) -> anyhow::Result<Site> {
     let mut site = Site::start(dir, setup)?;
     let interval = INTERVALS[usize::from(quick)];
     let outcome = experiment(report, &mut site, interval, svg).await;

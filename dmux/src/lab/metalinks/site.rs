@@ -143,7 +143,7 @@ impl Site {
     }
 
     /// Creates the access link and the metanets, and waits until the switch is programmed.
-    pub async fn ready(&self, link: u64) -> anyhow::Result<()> {
+    pub(crate) async fn ready(&self, link: u64) -> anyhow::Result<()> {
         self.promise(link).await?;
         self.routers_are_there().await
     }
@@ -214,7 +214,7 @@ impl Site {
     }
 
     /// Starts the endpoint. Returns its MLIs, in the order of [`NETS`].
-    pub async fn connect(&mut self) -> anyhow::Result<Vec<u32>> {
+    pub(crate) async fn connect(&mut self) -> anyhow::Result<Vec<u32>> {
         let link = self.link(ENDPOINT_PORT)?.to_string();
         let mac = ENDPOINT.to_string();
         let [first, second] = NETS.map(|net| format!("--connect={}@{}:long", net.protocol, net.rate(self.setup)));
@@ -225,7 +225,7 @@ impl Site {
     }
 
     /// Frames that the metalinks' meters marked red, in the order of their MLIs.
-    pub async fn out_of_profile(&self) -> anyhow::Result<Vec<i64>> {
+    pub(crate) async fn out_of_profile(&self) -> anyhow::Result<Vec<i64>> {
         let metalinks = self.access().await?.list_metalinks(ListMetalinksRequest::default()).await?.into_inner();
         let (session, _events) =
             Session::connect(Target::new(format!("http://{}", self.gateway.switch.p4runtime), DEVICE_ID), None).await?;

@@ -154,7 +154,7 @@ impl Cache {
     }
 
     /// A list. Fails only if it could never be read.
-    pub async fn get(self: &Arc<Self>, query: Query, freshness: Freshness) -> anyhow::Result<Cached> {
+    pub(crate) async fn get(self: &Arc<Self>, query: Query, freshness: Freshness) -> anyhow::Result<Cached> {
         let (slot, asked_at) = (self.slot(query), Instant::now());
         let attempt = slot.state.lock().attempt;
         if attempt.is_none_or(|attempt| attempt.is_due(asked_at, *self.changed_at.lock(), freshness)) {

@@ -102,7 +102,7 @@ pub struct Changes(Mutex<VecDeque<Pending>>);
 
 impl Changes {
     /// Runs a change with `--dry-run`. The answer has the confirmation that applies it.
-    pub async fn dry_run(&self, api: &ApiArgs, change: Change) -> anyhow::Result<Value> {
+    pub(crate) async fn dry_run(&self, api: &ApiArgs, change: Change) -> anyhow::Result<Value> {
         let output = run(change.arguments(&[api.options(), vec!["--dry-run".into()]].concat())?).await?;
         let words: Vec<_> = change.arguments(&[])?.iter().map(|word| quoted(word)).collect();
         let confirmation = self.remember(change, Instant::now());
@@ -110,7 +110,7 @@ impl Changes {
     }
 
     /// Runs the change of a dry run, once.
-    pub async fn apply(&self, api: &ApiArgs, confirmation: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn apply(&self, api: &ApiArgs, confirmation: &str) -> anyhow::Result<Value> {
         let change = self.take(confirmation, Instant::now());
         let change = change.context("the dry run has expired or was applied; make a new one")?;
         Ok(json!({ "output": run(change.arguments(&api.options())?).await? }))

@@ -194,13 +194,13 @@ impl Charts {
     }
 
     /// Samples the counters until the future is dropped.
-    pub async fn sample(&self, cache: &Arc<Cache>) {
+    pub(crate) async fn sample(&self, cache: &Arc<Cache>) {
         let samplers =
             CHARTS.iter().zip(&self.histories).map(|(chart, history)| sample(chart, history.clone(), cache.clone()));
         samplers.collect::<JoinSet<_>>().join_all().await;
     }
 
-    pub async fn answer(&self, ChartRequest { name, filter, span_s }: ChartRequest) -> anyhow::Result<Value> {
+    pub(crate) async fn answer(&self, ChartRequest { name, filter, span_s }: ChartRequest) -> anyhow::Result<Value> {
         let found = CHARTS.iter().zip(&self.histories).find(|(chart, _)| chart.name == name);
         let (chart, history) = found.with_context(|| format!("there is no chart {name:?}"))?;
         let (title, plot) = if span_s == 0 {

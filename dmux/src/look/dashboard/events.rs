@@ -61,14 +61,14 @@ impl Events {
     }
 
     /// The feed, as soon as its version is not `version`, or after [`POLL`].
-    pub async fn after(&self, version: Option<u64>) -> Value {
+    pub(crate) async fn after(&self, version: Option<u64>) -> Value {
         let mut feed = self.0.subscribe();
         let _ = tokio::time::timeout(POLL, feed.wait_for(|feed| Some(feed.version) != version)).await;
         json!(*self.0.borrow())
     }
 
     /// Receives events until the future is dropped.
-    pub async fn follow(&self, api: &ApiArgs, cache: &Cache) {
+    pub(crate) async fn follow(&self, api: &ApiArgs, cache: &Cache) {
         loop {
             let Err(error) = self.receive(api, cache).await;
             let error = Some(error_text(&error));

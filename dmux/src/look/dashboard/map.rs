@@ -203,7 +203,7 @@ fn objects_of<T: 'static>(list: &Option<anyhow::Result<Cached>>) -> &[T] {
 }
 
 /// Answers a request for the map. Only the gateways are required; other lists that cannot be read cause warnings.
-pub async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRequest) -> anyhow::Result<Value> {
+pub(crate) async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }: MapRequest) -> anyhow::Result<Value> {
     let get = async |resource, is_wanted: bool| match is_wanted {
         true => Some(cache.get(Query::all(resource), freshness).await),
         false => None,

@@ -66,7 +66,7 @@ impl DashboardArgs {
 }
 
 /// Runs `dmux dashboard` until SIGTERM or SIGINT.
-pub async fn run(args: DashboardArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: DashboardArgs) -> anyhow::Result<()> {
     let stop = crate::signals::terminated().context("signals cannot be waited for")?;
     ensure!(!args.api.is_dry_run(), "omit --dry-run: the dashboard shows a dry run before each change");
     // Not parsed by clap, whose errors would repeat a password.

@@ -83,7 +83,7 @@ impl Prometheus {
     }
 
     /// Evaluates a query at each step of a span of Unix time. The values of its labels name each series.
-    pub async fn range(&self, query: &str, span_s: RangeInclusive<u64>, step_s: u64) -> anyhow::Result<Points> {
+    pub(crate) async fn range(&self, query: &str, span_s: RangeInclusive<u64>, step_s: u64) -> anyhow::Result<Points> {
         let (query, (start, end)) = (utf8_percent_encode(query, NON_ALPHANUMERIC), span_s.into_inner());
         let path = format!("{}/api/v1/query_range?query={query}&start={start}&end={end}&step={step_s}", self.prefix);
         let answer = tokio::time::timeout(TIMEOUT, self.get(path)).await;

@@ -68,12 +68,12 @@ impl Dashboard {
     }
 
     /// Receives events and samples counters, until the future is dropped.
-    pub async fn follow(&self) {
+    pub(crate) async fn follow(&self) {
         tokio::join!(self.events.follow(&self.api, &self.cache), self.charts.sample(&self.cache));
     }
 
     /// Answers the request with this name and this JSON body.
-    pub async fn answer(&self, name: &str, body: &[u8]) -> Result<Value, RequestError> {
+    pub(crate) async fn answer(&self, name: &str, body: &[u8]) -> Result<Value, RequestError> {
         Ok(match name {
             "about" => self.about()?,
             "events" => self.events.after(serde_json::from_slice::<EventsRequest>(body)?.after).await,

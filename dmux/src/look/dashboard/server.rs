@@ -66,7 +66,7 @@ impl HttpError {
 }
 
 /// Serves until the future is dropped.
-pub async fn serve(listener: TcpListener, guard: Guard, dashboard: Arc<Dashboard>) {
+pub(crate) async fn serve(listener: TcpListener, guard: Guard, dashboard: Arc<Dashboard>) {
     let (permits, guard) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(guard));
     loop {
         let permit = permits.clone().acquire_owned().await;

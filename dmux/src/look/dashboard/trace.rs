@@ -69,7 +69,7 @@ impl TraceRequest {
 }
 
 /// The answer of `dmux explain -o json`, and the sentences of its text that the page does not draw.
-pub async fn answer(api: &ApiArgs, mut request: TraceRequest) -> anyhow::Result<Value> {
+pub(crate) async fn answer(api: &ApiArgs, mut request: TraceRequest) -> anyhow::Result<Value> {
     if let Some(gateway @ Named::Name(_)) = field::<GatewayRef>("gateway", &request.gateway)? {
         request.gateway = gateway.id(api).await?.to_string();
     }

@@ -196,7 +196,7 @@ impl Transport {
 }
 
 /// Runs `dmux ping`. Fails if no request is answered.
-pub async fn run(args: PingArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: PingArgs) -> anyhow::Result<()> {
     ensure!(args.protocol.0 != 0, "--protocol 0: protocol numbers start at 1");
     let has_controller = args.from_gateway.is_some() || args.explain.is_some();
     ensure!(has_controller || args.context.is_none(), "--context: give --from-gateway or --explain as well");

@@ -113,7 +113,7 @@ async fn carry_tcp(mut tcp: TcpStream, stream: impl Future<Output = Result<Strea
     set_socket_linger(&tcp, None).map_err(|error| Failure::Io(error.into()))
 }
 
-pub async fn listen(args: ListenArgs) -> anyhow::Result<()> {
+pub(crate) async fn listen(args: ListenArgs) -> anyhow::Result<()> {
     let ListenArgs { to, allow, ticket, host: options } = args;
     let allowed = allow.iter().map(|name| options.folder.resolve(name).map(|contact| contact.address.name));
     let allowed = allowed.collect::<anyhow::Result<_>>().context("--allow")?;
@@ -182,7 +182,7 @@ async fn reach(target: Option<SocketAddr>) -> Result<TcpStream, Failure> {
         .or(Err(Failure::TargetUnreachable))
 }
 
-pub async fn connect(mut args: ConnectArgs) -> anyhow::Result<()> {
+pub(crate) async fn connect(mut args: ConnectArgs) -> anyhow::Result<()> {
     let Contact { address, service } = args.host.folder.resolve(&args.name)?;
     args.host.network.service = args.host.network.service.or(service);
     let key = args.host.folder.key()?;

@@ -84,7 +84,7 @@ impl Status {
 pub struct Counters(Arc<Mutex<Status>>);
 
 impl Counters {
-    pub async fn count(&self, connection: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    pub(crate) async fn count(&self, connection: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
         self.0.lock().connections += 1;
         self.0.lock().open += 1;
         let result = connection.await;
@@ -110,7 +110,7 @@ impl Counters {
 
 impl HostArgs {
     /// Starts the tunnel, and waits until a server answers. `key` is the one that servers see.
-    pub async fn open(&self, key: SigningKey, command: String) -> anyhow::Result<(Host, Counters)> {
+    pub(crate) async fn open(&self, key: SigningKey, command: String) -> anyhow::Result<(Host, Counters)> {
         let text = self.network.service.as_deref().unwrap_or(DEFAULT_SERVICE);
         let gateways: Services = text.parse().map_err(|error| anyhow!("service address {text}: {error}"))?;
         let service = Services::NONE;

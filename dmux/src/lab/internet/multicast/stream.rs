@@ -38,7 +38,7 @@ impl Sender {
     }
 
     /// Sends the next packet, and waits for the time of the one after it.
-    pub async fn send(&mut self, to: Ipv4Addr) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, to: Ipv4Addr) -> io::Result<()> {
         let mut packet = [0; LENGTH];
         packet[..size_of::<usize>()].copy_from_slice(&self.sent.len().to_be_bytes());
         let now = Instant::now();
