@@ -115,7 +115,7 @@ impl Trace {
         }
         if self.before.len() == slots.len() {
             for named in &p.names {
-                if words(&self.before, named) == words(slots, named) {
+                if !has_changed(&self.before, slots, named) {
                     continue;
                 }
                 let (old, new) = (value(&self.before, named), value(slots, named));
@@ -216,6 +216,16 @@ impl Worker {
             self.trace.before.extend_from_slice(slots);
         }
     }
+}
+
+/// Runs for each name at each mark, so the usual value of one word avoids a call of `memcmp`.
+#[inline]
+fn has_changed(before: &[u64], slots: &[u64], named: &Named) -> bool {
+    let slot = usize::from(named.slot);
+    if named.width <= u64::BITS && slot < slots.len() {
+        return before[slot] != slots[slot];
+    }
+    words(before, named) != words(slots, named)
 }
 
 /// The words of a value.

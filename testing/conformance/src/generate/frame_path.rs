@@ -173,8 +173,8 @@ impl FramePath {
         let mut before = String::new();
         let mut applied: Option<(String, Vec<BigUint>)> = None;
         for line in trace.lines() {
-            let indent = line.len() - line.trim_start().len();
-            let text = line.trim_start();
+            let text = line.trim_ascii_start();
+            let indent = line.len() - text.len();
             if indent == 2 {
                 if let Some((table, key)) = text.strip_prefix("table ").and_then(|t| t.split_once(": ")) {
                     let values = key
