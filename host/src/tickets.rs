@@ -130,11 +130,11 @@ impl TicketHolder {
     }
 
     /// Whether a router answers that echoes probes and joins halves.
-    pub fn takes_halves(&self) -> bool {
+    pub(crate) fn takes_halves(&self) -> bool {
         self.state == Some(Event::Connected) && self.ticket.starts_with(TAKES_HALVES)
     }
 
-    pub fn has_ticket(&self) -> bool {
+    pub(crate) fn has_ticket(&self) -> bool {
         self.ticket != [0; _]
     }
 

@@ -5,7 +5,7 @@
 //! undoes nothing.
 //!
 //! Removals are never provisional. A router that falls silent here may have moved to another gateway, so it stays in
-//! the replica, where [`router_checks`](crate::router_checks) finds it.
+//! the replica, where the [rounds of checks](crate::path_checks::rounds) find it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -126,7 +126,7 @@ impl Program {
     }
 
     /// Whether an empty keepalive has the return path of the program's packets.
-    pub fn has_full_width(&self) -> bool {
+    pub(crate) fn has_full_width(&self) -> bool {
         self.width == Width::FULL
     }
 

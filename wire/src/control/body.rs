@@ -165,7 +165,7 @@ pub struct RouterReport {
 
 impl RouterReport {
     /// Maximum length of a problem, in bytes. Longer ones are cut.
-    pub const MAX_PROBLEM: usize = 256;
+    pub(crate) const MAX_PROBLEM: usize = 256;
 
     /// The bytes that follow those of the [`SessionBody`].
     pub fn encode(&self) -> Vec<u8> {

@@ -4,6 +4,9 @@
 //! from the default has an entry in `group_bucket` that no hash selects. A restarted controller plans from these the
 //! entries that the switch has already.
 //!
+//! The form is that of release 4118787, whose records an upgraded controller finds in its switch. An action of their
+//! own would be a second form to read.
+//!
 //! | parameter of `to_member_by` | member | other gateway |
 //! | --- | --- | --- |
 //! | `dst`, `dst_port`, `way` | as in its buckets | as in its buckets |

@@ -66,7 +66,7 @@ impl Model {
     }
 
     /// The other group in whose range this address lies.
-    pub fn group_around(&self, inner: GroupAddress) -> Option<GroupAddress> {
+    pub(crate) fn group_around(&self, inner: GroupAddress) -> Option<GroupAddress> {
         self.last_ports().iter().find(|(group, last)| is_further_port(**group, **last, inner)).map(|(group, _)| *group)
     }
 

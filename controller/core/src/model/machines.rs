@@ -12,9 +12,9 @@ use thiserror::Error;
 
 use super::{Command, Fingerprint, GroupAddress, Model, Refusal, Reply};
 
-pub const MAX_MACHINES: usize = 4096;
+pub(crate) const MAX_MACHINES: usize = 4096;
 /// Maximum sites with an issuer. Their authorities leave room for four of an operator's own.
-pub const MAX_ISSUERS: usize = 12;
+pub(crate) const MAX_ISSUERS: usize = 12;
 const MAX_INVITATIONS: usize = 4096;
 /// Maximum grants of one machine, whose certificate must fit a datagram.
 const MAX_GRANTS: usize = 12;
@@ -210,7 +210,7 @@ pub(super) struct MachinesState {
 }
 
 impl MachinesState {
-    pub fn remove_site(&mut self, gateway: GatewayId) {
+    pub(crate) fn remove_site(&mut self, gateway: GatewayId) {
         self.issuers.remove(&gateway);
         self.take_grant(&Grant::Site { gateway });
     }

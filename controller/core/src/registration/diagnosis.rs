@@ -54,7 +54,7 @@ impl Notes {
         }
     }
 
-    pub fn on_verified(&mut self, now: Duration, server: Server, identity: &Identity, is_guest: bool) {
+    pub(crate) fn on_verified(&mut self, now: Duration, server: Server, identity: &Identity, is_guest: bool) {
         self.refused.remove(&server);
         if let Server::Router(key) = server {
             let mut report = RouterReport::default();
@@ -65,7 +65,7 @@ impl Notes {
     }
 
     /// Returns the router's authority. This gateway's own verification counts more than the router's word.
-    pub fn on_keepalive(&mut self, now: Duration, key: RegistrationKey, body: &[u8]) -> u64 {
+    pub(crate) fn on_keepalive(&mut self, now: Duration, key: RegistrationKey, body: &[u8]) -> u64 {
         let mut report = RouterReport::decode(body).unwrap_or_default();
         let authority = self.reports.get(&key).map_or(report.authority, |(_, known)| known.authority);
         report.authority = authority;
@@ -73,11 +73,11 @@ impl Notes {
         authority
     }
 
-    pub fn authority_of(&self, key: &RegistrationKey) -> u64 {
+    pub(crate) fn authority_of(&self, key: &RegistrationKey) -> u64 {
         self.reports.get(key).map_or(0, |(_, report)| report.authority)
     }
 
-    pub fn drop_old(&mut self, now: Duration) {
+    pub(crate) fn drop_old(&mut self, now: Duration) {
         if now >= self.next_cleanup {
             self.next_cleanup = now + KEPT_FOR / 4;
             self.refused.retain(|_, (at, _)| now < *at + KEPT_FOR);

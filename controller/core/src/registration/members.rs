@@ -77,7 +77,7 @@ impl VerifiedServers {
         self.by_member.iter().map(|(key, known)| (*key, &known.identity))
     }
 
-    pub fn drop_expired(&mut self, now: Duration) {
+    pub(crate) fn drop_expired(&mut self, now: Duration) {
         if now >= self.next_cleanup {
             self.next_cleanup = now + COOKIE_WINDOW;
             self.by_member.retain(|_, known| known.until > now);

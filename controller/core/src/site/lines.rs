@@ -9,7 +9,7 @@ use super::{PortRole, SiteConfig};
 use crate::model::Model;
 
 /// The lowest rate of a line in bit/s. Below it, a single frame would delay the answers to endpoints too long.
-pub const MIN_LINE_RATE: u64 = 100_000;
+pub(crate) const MIN_LINE_RATE: u64 = 100_000;
 /// The handle of the queueing discipline of `dmux site queues`, without the port's number.
 const QDISC_HANDLES: u16 = 0xd000;
 

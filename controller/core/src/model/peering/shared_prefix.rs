@@ -32,7 +32,7 @@ impl Model {
     }
 
     /// Refuses a new peer that would get the clients of a group.
-    pub fn check_prefix_of(&self, new: &Description) -> Result<(), PeeringRefusal> {
+    pub(crate) fn check_prefix_of(&self, new: &Description) -> Result<(), PeeringRefusal> {
         let shared = self.groups_from(Bound::Unbounded).find(|group| self.is_announced_by(group.address, new));
         let Some(group) = shared.filter(|_| self.peer(new.cluster).is_none()) else { return Ok(()) };
         Err(Reason::Conflict.because(format!(

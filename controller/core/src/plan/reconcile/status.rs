@@ -29,7 +29,7 @@ impl Reconciler {
     }
 
     /// The entries in the switch, by key, as far as known.
-    pub fn switch_entries(&self) -> &BTreeMap<Key, Entry> {
+    pub(crate) fn switch_entries(&self) -> &BTreeMap<Key, Entry> {
         &self.actual.entries
     }
 

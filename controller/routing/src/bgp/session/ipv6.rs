@@ -27,7 +27,7 @@ pub(super) struct Ipv6Routes {
 }
 
 impl Ipv6Routes {
-    pub fn awaits_decision(&self) -> bool {
+    pub(crate) fn awaits_decision(&self) -> bool {
         self.is_negotiated && [self.wanted, self.sent] == [Ipv6Announcement::Undecided; 2]
     }
 }
