@@ -25,7 +25,11 @@ BMV2 = "simple_switch_grpc"
 BUILD_TESTS = ["test", "--workspace", "--tests", "--no-run"]
 BUILD_DMUX = ["build", "--profile", "test", "--bin", "dmux"]
 # Incremental data, and the many codegen units that it needs, slow a complete build. Direct calls of cargo keep them.
-COMPLETE_BUILD = {"CARGO_INCREMENTAL": "0", "CARGO_PROFILE_TEST_CODEGEN_UNITS": "4"}
+COMPLETE_BUILD = {
+    "CARGO_INCREMENTAL": "0",
+    "CARGO_PROFILE_TEST_CODEGEN_UNITS": "4",
+    "RUSTC_WORKSPACE_WRAPPER": str(ROOT / "testing" / "runner" / "rustc.sh"),
+}
 
 
 def tests() -> list[Step]:
@@ -66,8 +70,8 @@ def lints() -> list[Step]:
         dashboard("dashboard lints and types", ["run", "check"]),
         Step("Lua lints", ["luacheck", "dmux.lua"], folder=ROOT / "protocols/kit/wireshark", needs=["luacheck"]),
         Step("alert rules", ["promtool", "test", "rules", "deploy/monitoring/alerts_test.yml"], needs=["promtool"]),
-        Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]),
-        Step("rustdoc", rustdoc, environment={"RUSTDOCFLAGS": "-D warnings"}),
+        Step("clippy", ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", *rust.CLIPPY_ARGUMENTS]),
+        Step("rustdoc", rustdoc, environment={"RUSTDOCFLAGS": "-D warnings", **rust.clippy_environment()}),
         Step("dependencies", ["cargo", "deny", "--locked", "check", "licenses", "bans"], needs=["cargo-deny"]),
         Step("workflow", ["actionlint", ".github/workflows/ci.yml"], needs=["actionlint"]),
     ]

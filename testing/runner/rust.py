@@ -52,6 +52,7 @@ ON_BMV2 = {
 }
 # The reason in `#[ignore = "needs root and nginx"]`.
 NEEDS = re.compile(r"^needs (.+)$")
+CLIPPY_ARGUMENTS = ("-D", "warnings")
 
 
 @dataclass(frozen=True)
@@ -99,6 +100,15 @@ def needs(ignored: Skipped) -> list[str] | None:
     """The needs that the reason of an ignored test names. None if it has another form."""
     found = NEEDS.match(ignored.reason)
     return found[1].split(" and ") if found else None
+
+
+def clippy_environment() -> dict[str, str]:
+    """The variables that `cargo clippy` sets. With them, `cargo doc` does not check every crate a second time."""
+    sysroot = subprocess.check_output(["rustc", "--print", "sysroot"], text=True).strip()
+    return {
+        "RUSTC_WORKSPACE_WRAPPER": str(Path(sysroot, "bin", "clippy-driver")),
+        "CLIPPY_ARGS": "".join(f"{argument}__CLIPPY_HACKERY__" for argument in CLIPPY_ARGUMENTS),
+    }
 
 
 def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
