@@ -1,16 +1,23 @@
 //! A program that plans, programs and explains a switch with the released types, whatever tables have come since.
 #![expect(clippy::disallowed_methods, reason = "they are the test")]
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use dmux_controller::config::ConfigBuilder;
+use dmux_controller::config::{ConfigBuilder, ControllerConfig};
 use dmux_controller::explain::{Ingress, Outcome, Presence, Question, Walk};
 use dmux_controller::model::peering::{ClusterId, PeeringChange};
-use dmux_controller::model::{Command, Destination, Level, Refusal, Reply};
-use dmux_controller::plan::{Action, Difference, Event, Planner, Reconciler, State, diff};
-use dmux_controller::runtime::{Replicated, read_back, write};
+use dmux_controller::model::{Command, Destination, Level, Model, Refusal, Reply};
+use dmux_controller::plan::{Action, Difference, Entry, Event, Key, Planner, Reconciler, State, diff};
+use dmux_controller::registration::Authorities;
+use dmux_controller::runtime::{
+    PacketOutSink, Parts, Replicated, SimulatedController, SwitchEvent, SwitchInput, WallClock, read_back, write,
+};
 use dmux_controller::selection::LocalState;
+use dmux_p4rt::p4::v1::PacketOut;
 use dmux_raft_store::{Listen, Start, Store, StoreConfig};
 use dmux_wire::{DropReason, GatewayId, MacAddr, ProtocolId};
 
@@ -67,6 +74,92 @@ fn a_switch_gets_the_plan_of_a_program() {
     assert_eq!(spoofed.outcome(), Some(Outcome::Dropped(DropReason::SpoofedSource)));
 }
 
+async fn open(dir: &Path, model: Model) -> Store<Replicated> {
+    let start = Start::Bootstrap { members: [(1, "127.0.0.1:1".into())].into() };
+    let config = StoreConfig::new(1, dir, Listen::Addr("127.0.0.1:0".parse().unwrap()), start);
+    let store = Store::open(config, Replicated(model)).await.unwrap();
+    store.wait_ready(PATIENCE).await.unwrap();
+    store
+}
+
+struct Discard;
+
+impl PacketOutSink for Discard {
+    fn is_connected(&self) -> bool {
+        true
+    }
+
+    fn send(&self, _: PacketOut) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+async fn parts(dir: &Path) -> Parts {
+    let mac = MacAddr([2, 0, 0, 0, 0, 1]);
+    let [raft, api, switch] = [1, 2, 3].map(|port| (Ipv4Addr::LOCALHOST, port).into());
+    let config = ConfigBuilder::new(1, "berlin", Ipv4Addr::new(192, 0, 2, 1)).listen(raft, api, switch);
+    let config = config.neighbour(1, mac, "next", mac, &["0.0.0.0/0"]);
+
+    let mut authority = rcgen::CertificateParams::default();
+    authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let authority = authority.self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap()).unwrap();
+
+    Parts {
+        config: ControllerConfig::parse(&config.to_string(), dir).unwrap(),
+        store: open(dir, Model::new()).await,
+        authorities: Authorities::from_pem(&authority.pem()).unwrap(),
+        secret: [1; 32],
+        wall: WallClock::system(),
+        frames: Arc::new(Discard),
+    }
+}
+
+#[test]
+fn a_simulated_controller_programs_a_switch() {
+    let gateway = Gateway::start(1);
+    let endpoint = gateway.api.synced().endpoint;
+    let dir = tempfile::tempdir().unwrap();
+    let program = async {
+        let (session, _events) = take_over(endpoint).await;
+        let before = read_back(&session).await.unwrap().entries;
+        let (controller, mut actions) = SimulatedController::start(parts(dir.path()).await);
+        controller.epoch().wait_for(Option::is_some).await.unwrap();
+
+        let mut event = Event::Connected;
+        let planned = loop {
+            let input = SwitchInput { generation: 1, event: SwitchEvent::Reconcile(event) };
+            assert!(controller.switch().send(input).await);
+            let action = tokio::select! {
+                action = actions.recv() => action.unwrap().action,
+                planned = synced_entries(&controller) => break planned,
+            };
+            event = match action {
+                Action::CheckPipeline => Event::Pipeline(Ok(true)),
+                Action::ReadBack => Event::ReadBack(Ok(read_back(&session).await.unwrap())),
+                Action::Write(updates) => Event::Written(write(&session, updates).await),
+                other => panic!("{other:?}"),
+            };
+        };
+
+        assert_ne!(planned, before);
+        assert_eq!(read_back(&session).await.unwrap().entries, planned);
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(async { tokio::time::timeout(PATIENCE, program).await.unwrap() });
+}
+
+/// The planned entries, as soon as the controller believes that its switch has them.
+async fn synced_entries(controller: &SimulatedController) -> BTreeMap<Key, Entry> {
+    loop {
+        let entries =
+            controller.inspect(|view| (view.planner.plan().entries().clone(), view.reconciler.held().clone()));
+        let (planned, held) = entries.await.unwrap();
+        if !planned.is_empty() && planned == held {
+            return planned;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_refusal_arrives_as_its_text() {
     let mut model = model(0);
@@ -76,10 +169,7 @@ async fn a_later_refusal_arrives_as_its_text() {
     assert_eq!(model.apply(3, &command), refused);
 
     let dir = tempfile::tempdir().unwrap();
-    let start = Start::Bootstrap { members: [(1, "127.0.0.1:1".into())].into() };
-    let config = StoreConfig::new(1, dir.path(), Listen::Addr("127.0.0.1:0".parse().unwrap()), start);
-    let store = Store::open(config, Replicated(model)).await.unwrap();
-    store.wait_ready(PATIENCE).await.unwrap();
+    let store = open(dir.path(), model).await;
     assert_eq!(store.propose(command, PATIENCE).await.unwrap().1, refused);
     store.shutdown().await;
 }
