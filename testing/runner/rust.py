@@ -22,9 +22,17 @@ COMPUTING = (
 )
 # The binaries of which `make test` runs a sample, with the tests that it leaves out. `make check` runs them whole.
 SAMPLED = {
+    "Rust controller/core (lib)": [
+        "coordinates::tests::thousand::a_thousand_gateways_switch_over_to_coordinates_and_back_at_a_bounded_cost",
+        "plan::tests::groups::members_that_join_or_leave_a_large_group_give_the_plan_from_scratch",
+    ],
     "Rust dmux (it)": [
+        "client_views::causes_are_named_also_after_restarts",
+        "connections::connections_survive_a_drain_an_undrain_and_a_change_of_paths",
+        "i3::beside_tcp::writes_pauses_half_closes_resets_and_kills_have_the_same_results",
         "lab::clients_lose_nothing_in_the_lab_of_a_disaster",
         "lab::every_step_of_the_lab_of_autonomous_systems_holds",
+        "lab::every_step_of_the_lab_of_machines_holds",
         "lab::every_step_of_the_lab_of_two_operators_holds",
         "lab::every_step_of_the_multicast_lab_holds",
         "lending::unused_capacity_is_lent_until_it_is_needed",
