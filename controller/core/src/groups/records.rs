@@ -4,8 +4,8 @@
 //! from the default has an entry in `group_bucket` that no hash selects. A restarted controller plans from these the
 //! entries that the switch has already.
 //!
-//! The form is that of release 4118787, whose records an upgraded controller finds in its switch. An action of their
-//! own would be a second form to read.
+//! Records keep the form of release 4118787, because an upgraded controller reads that form from the switch. A separate
+//! P4 action would add a second form.
 //!
 //! | parameter of `to_member_by` | member | other gateway |
 //! | --- | --- | --- |
