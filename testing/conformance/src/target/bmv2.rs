@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use dmux_p4rt::client::{Events, Session};
+use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
@@ -55,12 +56,7 @@ impl Bmv2 {
             .stdout(log.reopen()?)
             .stderr(log.reopen()?);
         // SAFETY: prctl is async-signal-safe, and nothing else runs between fork and exec here.
-        unsafe {
-            command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
-            });
-        }
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
         let process = command.spawn().with_context(|| format!("{} cannot be started", program.display()))?;
         Ok((Self { process, dataplane, channel: None, _log: log }, address))
     }
