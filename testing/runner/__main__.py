@@ -15,6 +15,7 @@ from pathlib import Path
 
 import rust
 import tools
+from sample import SAMPLED
 from steps import Counts, Report, Skipped, Step, doctests, plain, tap
 from tools import PYTHON, ROOT
 
@@ -115,8 +116,11 @@ def run_all(report: Report, steps: Iterable[Step]) -> None:
 def ignored_tests(report: Report, binaries: Iterable[rust.Binary], is_check: bool) -> Iterable[Step]:
     """The steps that run the tests which need root or other programs. Reports those that will not run."""
     for binary in binaries:
+        long = SAMPLED.get(binary.name, []) + rust.ALONE.get(binary.name, [])
+        for unknown in sorted(set(long) - set(binary.names())):
+            report.say("FAILED", f"{binary.name} has no test {unknown}: correct its name in testing/runner")
+            report.add(binary.name, Counts(failed=1))
         if not is_check:
-            long = rust.SAMPLED.get(binary.name, []) + rust.ALONE.get(binary.name, [])
             report.add(binary.name, Counts(skipped=[Skipped(test, "long; in `make check`") for test in long]))
         elif alone := rust.ALONE.get(binary.name):
             yield binary.step(ROOT, f"{binary.name}, alone", ["--test-threads", "1", "--exact", *alone])
@@ -182,20 +186,16 @@ def run_tiers(report: Report, tiers: Sequence[str], only: str) -> None:
     if binaries is None:
         return
     binaries = [binary for binary in binaries if only in binary.name]
-    in_tiers = [binary for binary in binaries if "test" in tiers or binary.name in rust.SAMPLED]
+    in_tiers = [binary for binary in binaries if "test" in tiers or binary.name in SAMPLED]
     ordinary = [binary for binary in in_tiers if binary.names() != binary.names("--ignored")]
     computing_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if b.is_computing()]
     waiting_steps = [b.ordinary_tests(ROOT, "check" in tiers) for b in ordinary if not b.is_computing()]
-    # To the side that ends first: the whole simulation outlasts the system tests, and its sample does not.
-    (waiting_steps if "check" in tiers else computing_steps).extend(later)
     remaining = iter(computing_steps)
     with ThreadPoolExecutor(1) as background:
         computing = background.submit(run_all, report, remaining)
-        run_all(report, waiting_steps)
-        run_all(report, packaging)
-        if "check" in tiers:
-            # The last long test of a binary leaves a processor idle.
-            run_all(report, remaining)
+        run_all(report, waiting_steps + later + packaging)
+        # The last long test of a binary leaves a processor idle.
+        run_all(report, remaining)
         computing.result()
     # Alone, because they check rates and delays.
     run_all(report, ignored_tests(report, binaries, "check" in tiers))

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from sample import SAMPLED
 from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
 
 # Test binaries that mostly compute, and have no short timeouts of a real clock. They run beside the others, at the
@@ -20,27 +21,6 @@ COMPUTING = (
     "Rust testing/conformance (lib)",
     "Rust testing/simtest (it)",
 )
-# The binaries of which `make test` runs a sample, with the tests that it leaves out. `make check` runs them whole.
-SAMPLED = {
-    "Rust controller/core (lib)": [
-        "coordinates::tests::thousand::a_thousand_gateways_switch_over_to_coordinates_and_back_at_a_bounded_cost",
-        "plan::tests::groups::members_that_join_or_leave_a_large_group_give_the_plan_from_scratch",
-    ],
-    "Rust dmux (it)": [
-        "client_views::causes_are_named_also_after_restarts",
-        "connections::connections_survive_a_drain_an_undrain_and_a_change_of_paths",
-        "i3::beside_tcp::writes_pauses_half_closes_resets_and_kills_have_the_same_results",
-        "lab::clients_lose_nothing_in_the_lab_of_a_disaster",
-        "lab::every_step_of_the_lab_of_autonomous_systems_holds",
-        "lab::every_step_of_the_lab_of_machines_holds",
-        "lab::every_step_of_the_lab_of_two_operators_holds",
-        "lab::every_step_of_the_multicast_lab_holds",
-        "lending::unused_capacity_is_lent_until_it_is_needed",
-        "many::a_hundred_thousand_routers_come_through",
-    ],
-    "Rust testing/conformance (lib)": ["generate::explore::tests::generated_frames_hit_the_entries_of_the_gateway"],
-    "Rust testing/simtest (it)": [],
-}
 # The tests that `make check` runs by themselves. An unoptimised switch that shares the processors with other tests
 # returns its test frames too late under their load, and its gateway withdraws.
 ALONE = {"Rust dmux (it)": ["connections::thousands_of_groups_have_members"]}
@@ -84,7 +64,7 @@ class Binary:
     def ordinary_tests(self, root: Path, is_whole: bool) -> Step:
         threads = len(os.sched_getaffinity(0)) * (1 if self.is_computing() else WAITING_TESTS_PER_PROCESSOR)
         alone = [f"--skip={test}" for test in ALONE.get(self.name, [])]
-        step = self.step(root, self.name, ["--test-threads", str(threads), *alone])
+        step = self.step(root, self.name, ["--test-threads", str(threads), "--exact", *alone])
         if is_whole or self.name not in SAMPLED:
             return step
         command = [*step.command, *(f"--skip={test}" for test in SAMPLED[self.name])]

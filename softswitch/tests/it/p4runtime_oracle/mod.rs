@@ -146,7 +146,7 @@ fn fuzz(config: &v1::ForwardingPipelineConfig) {
         return run(config, seed);
     }
     match number("DMUX_FUZZ_SECONDS") {
-        None => (0..SEQUENCES).for_each(|seed| run(config, seed)),
+        None => (0..crate::sample::of(SEQUENCES)).for_each(|seed| run(config, seed)),
         Some(seconds) => {
             let until = Instant::now() + Duration::from_secs(seconds);
             let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;

@@ -15,8 +15,9 @@ fn programs() -> Vec<Program> {
 #[test]
 fn mutants_of_the_programs_are_refused_or_run() {
     let trees: Vec<_> = programs().iter().map(|p| p.tree().unwrap()).collect();
-    let found = rounds(&SeededRng::new(2026), 0, Until::Rounds(400), |dice| json::round(&trees, dice));
-    assert_eq!(found, Ok(400));
+    let count = crate::sample::of(400);
+    let found = rounds(&SeededRng::new(2026), 0, Until::Rounds(count), |dice| json::round(&trees, dice));
+    assert_eq!(found, Ok(count));
 }
 
 #[test]
@@ -25,8 +26,9 @@ fn frames_do_the_same_with_and_without_the_optimizer() {
     let subject = |p: &Program| packets::Subject::new(&p.name, &p.json, p.tree().unwrap());
     let subjects: Vec<_> = programs().iter().filter(|p| loads(p)).filter_map(subject).collect();
     assert!(subjects.len() > 10, "only {} programs load", subjects.len());
-    let found = rounds(&SeededRng::new(2026), 0, Until::Rounds(300), |dice| packets::round(&subjects, dice));
-    assert_eq!(found, Ok(300));
+    let count = crate::sample::of(300);
+    let found = rounds(&SeededRng::new(2026), 0, Until::Rounds(count), |dice| packets::round(&subjects, dice));
+    assert_eq!(found, Ok(count));
 }
 
 /// A finding of the JSON fuzzer: the width of standard metadata fields was not checked.

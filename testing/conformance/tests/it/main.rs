@@ -6,4 +6,6 @@ mod fuzz;
 mod lock;
 mod planned;
 mod programs;
+#[path = "../../../sample.rs"]
+mod sample;
 mod tofino;

@@ -5,5 +5,7 @@ mod common;
 mod crashes;
 mod entropy;
 mod releases;
+#[path = "../../../sample.rs"]
+mod sample;
 mod scenarios;
 mod seeds;

@@ -43,7 +43,7 @@ pub fn seeds(usual: Range<u64>) -> Range<u64> {
     }
 }
 
-/// The first `count` seeds, or a tenth of them with `DMUX_TEST_SAMPLE`, which `make test` sets.
+/// The first `count` seeds, or their sample in `make test`.
 pub fn first(count: u64) -> Range<u64> {
-    if std::env::var_os("DMUX_TEST_SAMPLE").is_some() { 0..count.div_ceil(10) } else { 0..count }
+    0..crate::sample::of(count)
 }
