@@ -6,20 +6,17 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use dmux_controller::runtime::Pipeline;
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::{Process, Processes, Router, Testbed};
 
 use super::topology::{PIPELINE, PROVIDERS, Role, Topology};
 
-/// P4 program of the lab's switches, and its P4Info.
-const PROGRAM_JSON: &str = include_str!("../../../bmv2-configs/gateway.json");
-const PROGRAM_P4INFO: &str = include_str!("../../../bmv2-configs/gateway.p4info.txtpb");
-
 /// A testbed with the program and a CA. Its processes run this binary.
 pub fn testbed(dir: &Path) -> anyhow::Result<Testbed> {
     let testbed = Testbed::new(&std::env::current_exe()?, dir)?;
-    fs::write(dir.join(format!("{PIPELINE}.json")), PROGRAM_JSON)?;
-    fs::write(dir.join(format!("{PIPELINE}.p4info.txtpb")), PROGRAM_P4INFO)?;
+    fs::write(dir.join(format!("{PIPELINE}.json")), Pipeline::built_in()?.to_config().p4_device_config)?;
+    fs::write(dir.join(format!("{PIPELINE}.p4info.txtpb")), dmux_tables::P4INFO_TEXT)?;
     testbed.create_authority()?;
     Ok(testbed)
 }
