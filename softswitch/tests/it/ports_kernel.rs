@@ -62,7 +62,12 @@ impl Line {
         let sockets = hosts.each_ref().map(|host| host.inside(|| UdpSocket::bind(host.address(false)).unwrap()));
         sockets[0].connect(sockets[1].local_addr().unwrap()).unwrap();
         sockets[1].set_read_timeout(Some(PATIENCE)).unwrap();
-        (Self { rig, hosts, sockets }, controller)
+        let line = Self { rig, hosts, sockets };
+
+        // ARP comes first, because Linux lets new datagrams overtake those that have waited for the reply.
+        line.send(0);
+        line.receive();
+        (line, controller)
     }
 
     fn send(&self, number: u32) {
