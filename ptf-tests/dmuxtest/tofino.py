@@ -1,4 +1,4 @@
-"""The Tofino program in Stratum's format, as p4rt/src/tofino.rs describes it."""
+"""The Tofino program in Stratum's format, as lib/p4rt/src/tofino.rs describes it."""
 
 from pathlib import Path
 

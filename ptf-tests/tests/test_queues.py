@@ -7,7 +7,7 @@ from dmuxtest import gateway as g
 from dmuxtest import packets as p
 from dmuxtest.base_test import MODIFY, ROLE_CPU
 
-# p4rt/src/port_shaping.rs
+# lib/p4rt/src/port_shaping.rs
 PORT_SHAPING = 0x85
 URL = "type.googleapis.com/dmux.switch.v1.PortShaping"
 ONE_BIT_A_SECOND = bytes([8, 1])

@@ -65,7 +65,7 @@ impl Bmv2 {
 }
 
 fn program() -> ForwardingPipelineConfig {
-    let json = include_bytes!("../../bmv2-configs/gateway.json");
+    let json = include_bytes!("../../../bmv2-configs/gateway.json");
     let info = dmux_p4rt::P4Info::from_text(P4INFO_TEXT).unwrap();
     ForwardingPipelineConfig {
         p4info: Some(info.raw().clone()),

@@ -109,7 +109,7 @@ pub fn tables(info: &P4Info) -> Result<String, Error> {
     for (rust, bits) in &emitter.widths {
         writeln!(
             emitter.out,
-            "const _: () = assert!(<{rust} as crate::Value>::BITS == {bits}, \"tables/build/rules.rs gives a field of {bits} \
+            "const _: () = assert!(<{rust} as crate::Value>::BITS == {bits}, \"controller/tables/build/rules.rs gives a field of {bits} \
              bits a type of another width\");"
         )?;
     }
@@ -154,7 +154,7 @@ impl<'a> Emitter<'a> {
                 other => {
                     return Err(format!(
                         "{of}: {} has match kind {other}, but only exact, lpm and ternary have a type in \
-                         tables/src/matching.rs: add one there and here",
+                         controller/tables/src/matching.rs: add one there and here",
                         field.name
                     )
                     .into());

@@ -105,7 +105,7 @@ pub fn plain_type(of: &str, name: &str, bits: u32, annotations: &[String]) -> Re
         8 | 16 | 32 | 64 | 128 => Ok(format!("u{bits}")),
         _ => Err(format!(
             "{of}: {name} is {bits} bits wide, which no integer type is: \
-             give it a type in tables/build/rules.rs and tables/src/value.rs"
+             give it a type in controller/tables/build/rules.rs and controller/tables/src/value.rs"
         )
         .into()),
     }

@@ -123,7 +123,7 @@ impl Emitter<'_> {
         for (name, (bits, target)) in &self.newtypes {
             if !matches!(bits, 8 | 16 | 32 | 64) {
                 return Err(format!(
-                    "{name} would be {bits} bits wide, which no integer type is: name a type in tables/build/rules.rs"
+                    "{name} would be {bits} bits wide, which no integer type is: name a type in controller/tables/build/rules.rs"
                 )
                 .into());
             }

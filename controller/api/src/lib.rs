@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn every_call_has_a_description() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/dmux/api/v1");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto/dmux/api/v1");
         let mut seen = 0;
         for file in std::fs::read_dir(dir).expect("the API's proto files") {
             let path = file.expect("a file").path();

@@ -21,10 +21,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =
         ["api", "registry", "access", "metanet", "groups", "nodes", "peering", "settings", "machines", "filters"]
             .map(|name| format!("dmux/api/v1/{name}.proto"));
-    let descriptors = protox::compile(files, ["../proto"])?;
+    let descriptors = protox::compile(files, ["../../proto"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("api.binpb"), descriptors.encode_to_vec())?;
-    println!("cargo:rerun-if-changed=../proto/dmux/api/v1");
+    println!("cargo:rerun-if-changed=../../proto/dmux/api/v1");
     tonic_prost_build::configure()
         .type_attribute(".", "#[derive(serde::Serialize)]")
         .type_attribute("dmux.api.v1.Event.what", "#[serde(rename_all = \"snake_case\")]")

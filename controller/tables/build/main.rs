@@ -15,8 +15,8 @@ type Error = Box<dyn std::error::Error>;
 
 fn main() -> Result<(), Error> {
     let here = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
-    let source = here.join("../bmv2-configs/gateway.p4info.txtpb");
-    let proto = here.join("../proto");
+    let source = here.join("../../bmv2-configs/gateway.p4info.txtpb");
+    let proto = here.join("../../proto");
     println!("cargo:rerun-if-changed={}", source.display());
     println!("cargo:rerun-if-changed={}", proto.join("p4/config/v1").display());
 

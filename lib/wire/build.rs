@@ -3,8 +3,8 @@
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = "../proto";
-    let files = ["../proto/dmux/control/v1/control.proto", "../proto/dmux/control/v1/metalink.proto"];
+    let root = "../../proto";
+    let files = ["../../proto/dmux/control/v1/control.proto", "../../proto/dmux/control/v1/metalink.proto"];
     for file in files {
         println!("cargo:rerun-if-changed={file}");
     }

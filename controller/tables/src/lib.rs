@@ -69,7 +69,7 @@ include!(concat!(env!("OUT_DIR"), "/tables.rs"));
 
 /// The P4Info of the gateway program in text format. The controller loads it into the switch, and the types of this
 /// crate are generated from it.
-pub const P4INFO_TEXT: &str = include_str!("../../bmv2-configs/gateway.p4info.txtpb");
+pub const P4INFO_TEXT: &str = include_str!("../../../bmv2-configs/gateway.p4info.txtpb");
 
 /// An indirect counter or meter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

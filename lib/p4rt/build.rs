@@ -10,7 +10,7 @@ const SOURCES: [&str; 4] =
     ["p4/config/v1/p4types.proto", "p4/config/v1/p4info.proto", "p4/v1/p4data.proto", "p4/v1/p4runtime.proto"];
 
 fn main() -> Result<(), Error> {
-    let proto = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../proto");
+    let proto = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     for source in SOURCES.iter().chain(&["google/rpc/status.proto"]) {
         println!("cargo:rerun-if-changed={}", proto.join(source).display());
     }
