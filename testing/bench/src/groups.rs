@@ -66,7 +66,7 @@ pub fn measure(options: &Options, dir: &Path) -> Result<Section> {
         first.push(joined);
         again.push(renewed);
     }
-    let faster = |what: &str, samples| Row::alone(what, "/s", Better::Higher, Figure::samples(samples));
+    let faster = |what: &str, samples| Row::alone(what, "1/s", Better::Higher, Figure::samples(samples));
     section.rows.push(faster("servers joining with their certificates, on one core", first));
     section.rows.push(faster("keepalives of servers, on one core", again));
 

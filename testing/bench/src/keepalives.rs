@@ -86,7 +86,7 @@ pub fn measure(repetitions: u32, dir: &Path) -> Result<Row> {
         samples.push(messages.len() as f64 / took.as_secs_f64());
     }
     let what = format!("keepalives processed on one core, {HELD} registrations");
-    Ok(Row::alone(what, "/s", Better::Higher, Cell::samples(samples)))
+    Ok(Row::alone(what, "1/s", Better::Higher, Cell::samples(samples)))
 }
 
 fn ask(registrar: &mut Registrar, now: Now, model: &Model, router: SocketAddrV4, message: &[u8]) -> Result<Kind> {

@@ -17,7 +17,7 @@ pub(super) fn bars(rows: &[(String, f64)]) -> String {
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width:.0}' height='{height}' font-family='sans-serif' \
          font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n\
-         <text x='8' y='17' font-weight='bold'>dmux beside other programs; logarithmic scale</text>\n"
+         <text x='8' y='17' font-weight='bold'>dmux compared with other software; logarithmic scale</text>\n"
     );
     for (n, ((label, ratio), length)) in (1..).zip(rows.iter().zip(lengths)) {
         let top = n * ROW_HEIGHT + 6;

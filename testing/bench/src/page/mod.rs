@@ -86,7 +86,7 @@ impl Run {
     fn table(&self, lines: &[Line]) -> String {
         let has_peers = lines.iter().any(|line| !line.peer.is_empty());
         let mut text = match has_peers {
-            true => "| measured | dmux | beside | dmux is |\n| --- | ---: | ---: | ---: |\n".to_owned(),
+            true => "| measured | dmux | compared with | dmux is |\n| --- | ---: | ---: | ---: |\n".to_owned(),
             false => "| measured | dmux |\n| --- | ---: |\n".to_owned(),
         };
         for line in lines {
