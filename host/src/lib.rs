@@ -5,7 +5,7 @@
 //! | [`router`] | the IPvN router adaptor: registers, sends keepalives, de-tunnels packets, sends answers |
 //! | [`endpoint`] | an endpoint on an access LAN: discovers, attaches, connects to metanets by metalinks |
 //! | [`sockets`] | sockets of metanets' protocols, whose packets the kernel moves |
-//! | [`member`] | a server's membership in an anycast group (pure) |
+//! | [`member`] | a server's membership in an anycast group, and its health checks |
 //! | [`dsr`] | direct server return (DSR): a server with the group's own address |
 //! | [`tunnel`] | a client for the programs of this machine: tunnels what the kernel routes to a TUN device |
 //! | [`client`] | a client on a frame link: tunnels packets to the service address |
@@ -64,3 +64,14 @@ mod udp;
 
 #[doc(hidden)]
 pub use compat::*;
+
+/// Items for the other crates of dmux. Any release may change them.
+#[doc(hidden)]
+pub mod internal {
+    /// The daemon of `dmux member`.
+    pub mod member {
+        pub use crate::member::daemon::{
+            Gateway, JoinError, Lease, MemberError, Nearest, Notice, Server, Share, Stop, serve,
+        };
+    }
+}

@@ -7,10 +7,12 @@
 //! | [`health`] | the server's condition, from the results of its checks (pure) |
 //! | [`probe`] | runs one check |
 //! | [`monitor`] | runs checks periodically, and reports changes |
+//! | `daemon` | the daemon of `dmux member`: sockets, renewals and the lines that it prints |
 //! | `direct_return` | finds out whether the network passes answers with direct server return (pure) |
 //! | [`mss_clamp`] | limits clients' TCP segments with direct server return |
 
 pub mod check;
+pub(crate) mod daemon;
 #[doc(hidden)]
 pub mod direct_return;
 mod dns;

@@ -59,6 +59,8 @@ fn assert_valid(info: &P4Info, entry: &TableEntry) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(dmux_tiers::size(32, 256)))]
+
     #[test]
     fn decoding_undoes_encoding_for_every_table(seed: u64) {
         let info = info();

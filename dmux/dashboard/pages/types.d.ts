@@ -1,4 +1,4 @@
-// Messages of the dashboard's server (dmux/src/look/dashboard/requests.rs), and the objects of proto/dmux/api/v1 in them.
+// Messages of the dashboard's server (dmux/cli/src/look/dashboard/requests.rs), and the objects of proto/dmux/api/v1 in them.
 
 /** The pairs of request and answer, by name. */
 interface Requests {

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use dmux_kernel::process::RunError;
+
 pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +36,15 @@ pub enum Error {
     /// An error that names its cause, such as those of `ip`.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl From<RunError> for Error {
+    fn from(error: RunError) -> Self {
+        match error {
+            RunError::Start { program, source } => Self::Start { program, source },
+            RunError::Failed { command, stderr } => Self::Failed { command, stderr },
+        }
+    }
 }
 
 impl Error {

@@ -3,7 +3,7 @@
 //! This crate is internal and not for direct use: any release may change it.
 //!
 //! A [`Cluster`] describes gateways with their hosts and links. A [`Testbed`] issues certificates, writes
-//! configurations and starts each daemon as a [`Process`]. Both need the feature `topology`.
+//! configurations and starts each daemon as a [`Process`].
 
 pub mod bgp_routers;
 #[doc(hidden)]
@@ -13,23 +13,17 @@ mod icmp;
 pub mod namespace;
 pub mod network;
 mod process;
-#[cfg(feature = "topology")]
 mod site;
-#[cfg(feature = "topology")]
 mod switch;
-#[cfg(feature = "topology")]
 mod testbed;
 pub mod testing;
-#[cfg(feature = "topology")]
 mod topology;
 pub mod wait;
 
+pub use dmux_kernel::process::ending_with_parent;
 pub use error::{Error, Result};
 pub use icmp::icmp_socket;
-pub use process::{Process, Processes, ending_with_parent, on_path, run};
-#[cfg(feature = "topology")]
-pub use {
-    switch::{BMV2, CPU_PORT, DEVICE_ID, Switch, SwitchKind},
-    testbed::{ROUTER_PORT, Router, Testbed},
-    topology::{Cluster, Gateway, far_end, free_link},
-};
+pub use process::{Process, Processes, on_path, run};
+pub use switch::{BMV2, CPU_PORT, DEVICE_ID, Switch, SwitchKind};
+pub use testbed::{ROUTER_PORT, Router, Testbed};
+pub use topology::{Cluster, Gateway, far_end, free_link};

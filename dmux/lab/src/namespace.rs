@@ -51,7 +51,8 @@ pub fn reexecute(privileges: Privileges) -> Result<Command> {
     Ok(command)
 }
 
-pub(crate) fn is_inside() -> bool {
+/// Whether [`reexecute`] has started this process.
+pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 

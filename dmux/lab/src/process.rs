@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use dmux_kernel::process::ending_with_parent;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::wait::until;
 use crate::{Error, Result};
@@ -20,12 +20,6 @@ const TAIL: usize = 30;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
-
-/// Has the kernel kill the command's process when the thread that starts it ends.
-pub fn ending_with_parent(command: &mut Command) -> &mut Command {
-    // SAFETY: prctl is async-signal-safe.
-    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) }
-}
 
 /// A child process with its output in a log file. It is killed when dropped, and when the *thread* that started it ends.
 #[derive(Debug)]
@@ -220,14 +214,7 @@ impl Processes {
 
 /// Runs a command, which must succeed. Returns its standard output.
 pub fn run(command: &mut Command) -> Result<String> {
-    let output = command.stdin(Stdio::null()).output().map_err(Error::start(command.get_program()))?;
-    if !output.status.success() {
-        let words = std::iter::once(command.get_program()).chain(command.get_args());
-        let words: Vec<_> = words.map(|word| word.to_string_lossy()).collect();
-        let command = shlex::try_join(words.iter().map(AsRef::as_ref)).unwrap_or_default();
-        return Err(Error::Failed { command, stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned() });
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(dmux_kernel::process::run(command)?)
 }
 
 /// The path of a program, if it is on PATH and can be run.

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use dmux_controller::config::ConfigBuilder;
+use dmux_controller_core::config::ConfigBuilder;
 use dmux_host::link::LinkSpec;
 use dmux_host::loopback::free_address;
 use dmux_host::namespace::NetNamespace;

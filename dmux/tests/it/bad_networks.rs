@@ -13,7 +13,7 @@ use dmux_lab::{Process, Switch, SwitchKind};
 
 use crate::protocols::program_on;
 use crate::support::cloud::{Network, timed};
-use crate::support::{DMUX, PATIENCE};
+use crate::support::{DMUX, PATIENCE, manual};
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
 const SHORTLY: Option<Duration> = Some(Duration::from_millis(100));
@@ -59,7 +59,7 @@ fn start(net: &mut Network) -> Vec<Process> {
             .unwrap();
     let mut example = net.cloud.on("r7").command("python3");
     example
-        .args(["-Bc", &program_on(include_str!("../../../docs/guide/protocols.md"), "router.py")])
+        .args(["-Bc", &program_on(manual("guide/protocols.md"), "router.py")])
         .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../protocols/kit/python"));
     let mut all = vec![
         Process::spawn(

@@ -11,6 +11,7 @@ use crate::support::wait;
 const ROUTER: &str = "router --address 10.1.2.2 --protocol 41 --provider 7 --credentials router";
 
 #[test]
+#[ignore = "long"]
 fn a_firewall_at_one_gateway_is_found_at_all() {
     inside(|| {
         let sites = Sites::new();
@@ -37,6 +38,7 @@ fn a_firewall_at_one_gateway_is_found_at_all() {
 }
 
 #[test]
+#[ignore = "long"]
 fn causes_are_named_also_after_restarts() {
     inside(|| {
         let sites = Sites::new();
@@ -101,6 +103,7 @@ fn a_program_reports_its_problem() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replaced_majority_stops_announcing_and_taking_changes() {
     inside(|| {
         let sites = Sites::new();
@@ -126,6 +129,7 @@ fn a_replaced_majority_stops_announcing_and_taking_changes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_acknowledged_change_survives_a_crash_without_a_quorum() {
     inside(|| {
         let sites = Sites::new();

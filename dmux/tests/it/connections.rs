@@ -79,6 +79,7 @@ fn under_traffic(sites: &Sites, connections: &mut Vec<Connection>, when: &str, a
 
 /// `DMUX_TEST_CONNECTIONS` sets their number.
 #[test]
+#[ignore = "long"]
 fn connections_survive_a_drain_an_undrain_and_a_change_of_paths() {
     let _processors = reserve_processors();
     inside(|| {
@@ -115,6 +116,7 @@ fn connections_survive_a_drain_an_undrain_and_a_change_of_paths() {
 
 /// `DMUX_EARLIER_CONTROLLER` and `DMUX_EARLIER_SWITCH` name the programs to begin with. BMv2 starts empty after a change.
 #[test]
+#[ignore = "long"]
 fn connections_survive_a_change_of_the_p4_program() {
     let _processors = reserve_processors();
     inside(|| {
@@ -165,6 +167,7 @@ fn until_served_by(sites: &Sites, servers: &[u8]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cut_off_gateway_finds_live_members_also_at_a_dead_controller() {
     inside(|| {
         let sites = Sites::new();
@@ -210,6 +213,7 @@ async fn join_all(
 
 /// `DMUX_TEST_GROUPS` sets their number.
 #[test]
+#[ignore = "long, alone"]
 fn thousands_of_groups_have_members() {
     let _processors = reserve_processors();
     inside(|| {

@@ -6,8 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Each crate with the workspace crates that it may use. `dmux` and `dmux-bench` may use all, and all may
-/// use `dmux-mechanisms`.
+/// Each crate with the workspace crates that it may use. See also [`FREE`] and [`FOR_ALL`].
 const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-wire", &[]),
     ("dmux-raft-store", &["dmux-tls"]),
@@ -45,7 +44,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dmux-frm", &["dmux-kernel", "dmux-kit", "dmux-overlay", "dmux-wire"]),
     ("dmux-i3", &["dmux-kit", "dmux-overlay", "dmux-tls", "dmux-wire"]),
     ("dmux-host", &["dmux-kernel", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-overlay", "dmux-tls", "dmux-wire"]),
-    ("dmux-lab", &["dmux-controller", "dmux-host", "dmux-wire"]),
+    ("dmux-lab", &["dmux-controller-core", "dmux-host", "dmux-kernel", "dmux-wire"]),
+    ("dmux-tiers", &[]),
+    ("dmux-workspace-hack", &[]),
     ("dmux-mdp", &["dmux-host", "dmux-kit", "dmux-lab", "dmux-metanet", "dmux-wire"]),
     ("dmux-simtest", &["dmux-controller", "dmux-host", "dmux-p4rt", "dmux-raft-store", "dmux-tables", "dmux-wire"]),
     (
@@ -60,14 +61,22 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-const FREE: &[&str] = &["dmux", "dmux-bench"];
+/// The crates that may use all libraries.
+const FREE: &[&str] = &["dmux", "dmux-bench", "dmux-cli", "dmux-daemons", "dmux-lab-scenarios", "dmux-machines"];
+/// The crates that all others may use.
+const FOR_ALL: &[&str] = &["dmux-mechanisms", "dmux-tiers", HACK];
+const HACK: &str = "dmux-workspace-hack";
+/// The crates for tests and labs.
+const FOR_TESTS: &[&str] = &["dmux-lab", "dmux-tiers", HACK];
+/// The only crates that may depend on those outside their tests.
+const TEST_TOOLS: &[&str] = &["dmux-bench", "dmux-lab-scenarios"];
 
 /// Crates without IO, and libraries that would give them some.
 const PURE: &[&str] = &["dmux-controller-core", "dmux-controller-routing", "dmux-mechanisms", "dmux-wire"];
 const WITH_IO: &[&str] = &["libc", "rand", "rustix", "socket2", "tokio", "tonic"];
 
-/// Folders that only sort the modules of `dmux`, and of the controller.
-const COMMAND_GROUPS: &[&str] = &["set_up", "daemons", "protocols", "look", "change"];
+/// Folders that only sort the modules of `dmux-cli`, and of the controller.
+const COMMAND_GROUPS: &[&str] = &["set_up", "look", "change"];
 const SUBJECTS: &[&str] = &["api", "actor", "routers", "groups", "access", "cluster", "site"];
 const LABS: &[&str] = &["anycast", "disaster", "federation", "hosts", "internet", "metalinks", "protocol", "steps"];
 
@@ -100,13 +109,78 @@ fn crates_have_only_allowed_dependencies() {
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             let on = dependency["name"].as_str().expect("name");
             assert!(!(PURE.contains(&name) && WITH_IO.contains(&on)), "{name} has no IO, and depends on {on}");
-            if ours.contains(on) && on != "dmux-mechanisms" {
+            if ours.contains(on) && !FOR_ALL.contains(&on) {
                 assert!(may.contains(&on), "{name} depends on {on}; it may depend on {may:?} only");
                 seen += 1;
             }
         }
     }
     assert!(seen >= 6, "only {seen} edges seen: is the metadata read rightly?");
+}
+
+/// A dependency, as a manifest declares it.
+#[derive(Debug, serde::Deserialize)]
+struct Dependency {
+    name: String,
+    /// "dev", "build", or none for an ordinary dependency.
+    kind: Option<String>,
+    features: BTreeSet<String>,
+    /// The directory of a crate of this workspace.
+    path: Option<String>,
+}
+
+impl Dependency {
+    fn is_for_tests(&self) -> bool {
+        self.kind.as_deref() == Some("dev")
+    }
+
+    fn is_for_build_script(&self) -> bool {
+        self.kind.as_deref() == Some("build")
+    }
+
+    /// Whether this declaration enables all that `other` does. Cargo keeps the features of build scripts apart.
+    fn covers(&self, other: &Self) -> bool {
+        let is_same_build = self.name == other.name && self.is_for_build_script() == other.is_for_build_script();
+        is_same_build && self.features.is_superset(&other.features)
+    }
+}
+
+/// The dependencies of each crate of the workspace, by the crate's name.
+fn declared_dependencies() -> BTreeMap<String, Vec<Dependency>> {
+    let mut declared = BTreeMap::new();
+    for package in packages() {
+        let name = package["name"].as_str().expect("name").to_owned();
+        declared.insert(name, serde_json::from_value(package["dependencies"].clone()).expect("dependencies"));
+    }
+    declared
+}
+
+#[test]
+fn production_code_does_not_use_the_crates_for_tests() {
+    let mut declared = declared_dependencies();
+    declared.retain(|name, _| !TEST_TOOLS.contains(&name.as_str()));
+
+    for (name, dependencies) in declared {
+        for on in dependencies.iter().filter(|on| FOR_TESTS.contains(&on.name.as_str())) {
+            assert!(on.is_for_tests(), "{name} uses {} outside its tests", on.name);
+        }
+    }
+}
+
+#[test]
+fn the_tests_of_each_crate_get_the_features_of_the_whole_workspace() {
+    let mut declared = declared_dependencies();
+    let hack = declared.remove(HACK).expect("the crate");
+
+    for (name, dependencies) in declared {
+        let has_hack = dependencies.iter().any(|on| on.name == HACK);
+        assert!(has_hack || dependencies.is_empty(), "{name}: add {HACK} to its [dev-dependencies]");
+
+        for library in dependencies.iter().filter(|on| on.path.is_none()) {
+            let is_covered = hack.iter().any(|listed| listed.covers(library));
+            assert!(is_covered, "{name} has {library:?}: add it to testing/workspace-hack/Cargo.toml");
+        }
+    }
 }
 
 /// The files below a folder, without tests, as the path of their module and their code.
@@ -187,7 +261,7 @@ fn modules_have_no_cyclic_dependencies() {
     // A compiled program contains its hot paths and machine code, which are made from it.
     for package in packages.iter().filter(|package| package["name"] != "dmux-softswitch-pipeline") {
         let src = Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("src");
-        let found = entangled(modules(&src, if package["name"] == "dmux" { COMMAND_GROUPS } else { &[] }));
+        let found = entangled(modules(&src, if package["name"] == "dmux-cli" { COMMAND_GROUPS } else { &[] }));
         assert!(found.is_empty(), "{}: {found:?}", src.display());
     }
 
@@ -202,8 +276,8 @@ fn modules_have_no_cyclic_dependencies() {
 
 #[test]
 fn labs_do_not_import_each_other() {
-    let modules = modules(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")), &["lab"]);
-    let labs: BTreeSet<_> = LABS.iter().map(|lab| format!("lab::{lab}")).collect();
+    let modules = modules(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/lab/scenarios/src")), &[]);
+    let labs: BTreeSet<_> = LABS.iter().map(|&lab| lab.to_owned()).collect();
     for lab in &labs {
         assert_eq!(modules[lab].intersection(&labs).find(|other| *other != lab), None, "{lab}");
     }

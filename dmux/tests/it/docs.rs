@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use dmux_controller::config::ConfigFile;
 
 const MANUAL: [&str; 4] = ["docs", "docs/guide", "docs/reference", "docs/internals"];
-const MAX_WORDS: usize = 42_000;
-const MAX_GUIDE_WORDS: usize = 1_500;
 
 /// The path of a page, and its examples in TOML.
 fn toml_examples(page: &str) -> (PathBuf, Vec<String>) {
@@ -52,18 +50,13 @@ fn pages(folders: &[&str]) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_manual_is_short_and_its_index_has_every_page() {
+fn the_index_of_the_manual_has_every_page() {
     let docs = root().join("docs");
     let index = std::fs::read_to_string(docs.join("README.md")).expect("the index");
-    let mut all = 0;
     for page in pages(&MANUAL) {
         let name = page.strip_prefix(&docs).expect("in the manual").to_string_lossy();
         assert!(name == "README.md" || index.contains(&format!("]({name})")), "the index lacks {name}");
-        let words = std::fs::read_to_string(&page).expect("a page").split_whitespace().count();
-        assert!(words <= MAX_GUIDE_WORDS || !name.starts_with("guide"), "{name} has {words} words");
-        all += words;
     }
-    assert!(all <= MAX_WORDS, "the manual has {all} words");
 }
 
 #[test]

@@ -210,6 +210,7 @@ fn lost_frames_cost_repetitions_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_controller_that_restarts_finds_its_endpoints_as_they_were() {
     // The controller must be back within the lease.
     let _processors = reserve_processors();
@@ -352,6 +353,7 @@ fn where_no_certificate_is_asked_for_any_will_do() {
 }
 
 #[test]
+#[ignore = "long"]
 fn where_certificates_are_asked_for_only_its_own_is_good_enough() {
     let mut gateway = Gateway::start_access();
     create_access_link(&gateway, "3600");

@@ -9,7 +9,9 @@ use serde_json::Value;
 use crate::hosts::talk;
 use crate::protocols::program_on;
 use crate::support::namespace::{Host, inside};
-use crate::support::{DMUX, GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, refused, succeed, wait};
+use crate::support::{
+    DMUX, GATEWAY, Gateway, PATIENCE, Process, client_address, host_address, manual, refused, succeed, wait,
+};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 80);
@@ -383,7 +385,7 @@ fn peers_find_each_other() {
         succeed(&["group", "create", NAMES, "--name", "peers", "--affinity", "no", "--api", &api]);
         let _members = [1, 2, 3].map(|port| join(&gateway, NAMES, port, &[]));
         let file = dir.join("peer.py");
-        std::fs::write(&file, program_on(include_str!("../../../docs/guide/groups.md"), "peer.py")).expect("written");
+        std::fs::write(&file, program_on(manual("guide/groups.md"), "peer.py")).expect("written");
         let address = |port| SocketAddrV4::new(host_address(port), PORT).to_string();
         let peers: Vec<_> = (1..)
             .zip(&hosts)

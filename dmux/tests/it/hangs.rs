@@ -30,6 +30,7 @@ const ALL: [&str; 20] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn a_switch_that_hangs_is_reported_and_blocks_no_answer() {
     let gateway = Gateway::start_cluster_access();
     let (own, other) = (gateway.api.address().to_string(), gateway.others[0].1.address().to_string());

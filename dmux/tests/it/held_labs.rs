@@ -8,12 +8,12 @@ use std::process::Command;
 use dmux_lab::wait::until;
 use tempfile::TempDir;
 
-use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
+use crate::support::{DMUX, PATIENCE, Process, manual, reserve_processors, wait};
 
-const PROTOCOLS: &str = include_str!("../../../docs/guide/protocols.md");
-const I3: &str = include_str!("../../../docs/guide/i3.md");
-const MULTICAST: &str = include_str!("../../../docs/guide/multicast.md");
-const SOCKETS: &str = include_str!("../../../docs/guide/sockets.md");
+const PROTOCOLS: &str = "guide/protocols.md";
+const I3: &str = "guide/i3.md";
+const MULTICAST: &str = "guide/multicast.md";
+const SOCKETS: &str = "guide/sockets.md";
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// A named block of a page.
@@ -88,12 +88,12 @@ impl Terminal {
 fn the_first_protocol_runs_without_root_and_survives_failures() {
     let _processors = reserve_processors();
     let lab = "dmux lab --protocol 253 --hold";
-    assert!(PROTOCOLS.contains(lab));
+    assert!(manual(PROTOCOLS).contains(lab));
     let programs = ["router.py", "host.py", "bare_host.py"];
     // Root of a user namespace has no more rights than a user.
-    let mut terminal = Terminal::with_lab(&format!("unshare --map-root-user {lab}"), PROTOCOLS, &programs);
+    let mut terminal = Terminal::with_lab(&format!("unshare --map-root-user {lab}"), manual(PROTOCOLS), &programs);
     let [r1, alice, bob, r2] = [1, 2, 3, 4];
-    block(PROTOCOLS, "first").lines().for_each(|line| drop(terminal.run(line)));
+    block(manual(PROTOCOLS), "first").lines().for_each(|line| drop(terminal.run(line)));
     terminal.prints(alice, &["CONNECTED", "b'alice is here'"]);
     terminal.prints(bob, &["CONNECTED", "b'bob is here'"]);
     terminal.prints(r1, &["other routers: []"]);
@@ -102,7 +102,8 @@ fn the_first_protocol_runs_without_root_and_survives_failures() {
     terminal.run("until timeout 3 dmux lab exec carol -- python3 bare_host.py | grep carol; do :; done");
     terminal.prints(alice, &["b'carol is here'"]);
 
-    let [second_router, kill_r1, kill_oslo, start_r1] = block(PROTOCOLS, "failures").lines().collect::<Vec<_>>()[..]
+    let [second_router, kill_r1, kill_oslo, start_r1] =
+        block(manual(PROTOCOLS), "failures").lines().collect::<Vec<_>>()[..]
     else {
         panic!("four commands")
     };
@@ -134,6 +135,7 @@ fn the_first_protocol_runs_without_root_and_survives_failures() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_machines_of_another_lab_outlast_its_steps() {
     let _processors = reserve_processors();
     let mut terminal = Terminal::with_lab("dmux lab --anycast --hold", "", &[]);
@@ -146,14 +148,14 @@ fn the_machines_of_another_lab_outlast_its_steps() {
 #[ignore = "needs root"]
 fn two_programs_greet_each_other_by_sockets_as_root() {
     let lab = "sudo dmux lab --protocol 254 --hold";
-    assert!(SOCKETS.contains(lab));
-    let mut terminal = Terminal::with_lab(lab, SOCKETS, &["greet.c", "names.py", "names_router.py"]);
+    assert!(manual(SOCKETS).contains(lab));
+    let mut terminal = Terminal::with_lab(lab, manual(SOCKETS), &["greet.c", "names.py", "names_router.py"]);
     let dir = terminal.dir.path().to_owned();
-    symlink(format!("{REPOSITORY}/metanet"), dir.join("metanet")).unwrap();
+    symlink(format!("{REPOSITORY}/host"), dir.join("host")).unwrap();
     fs::create_dir(dir.join("target")).unwrap();
     // Cargo puts the library beside this test.
     symlink(std::env::current_exe().unwrap().with_file_name(""), dir.join("target/release")).unwrap();
-    let last = block(SOCKETS, "lab").lines().map(|line| terminal.run(line)).last();
+    let last = block(manual(SOCKETS), "lab").lines().map(|line| terminal.run(line)).last();
     assert_eq!(last.unwrap(), "alice: hi\n");
     terminal.prints(4, &["bob: hi"]);
 }
@@ -172,7 +174,7 @@ fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
     terminal.jobs[0].interrupt().unwrap();
     terminal.jobs[0].succeeds().unwrap();
 
-    let tshark = block(PROTOCOLS, "wireshark").trim();
+    let tshark = block(manual(PROTOCOLS), "wireshark").trim();
     assert!(terminal.run(tshark).contains("ICMPv6"));
     for (link, filter) in [
         ("berlin-c1", "dmux.kind == 0 and dmux.protocol == 41 and dmux.provider == 1 and icmpv6.type == 128"),
@@ -201,10 +203,10 @@ fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
 fn unmodified_programs_use_multicast_behind_nats() {
     let _processors = reserve_processors();
     let lab = "dmux lab --multicast --hold";
-    assert!(MULTICAST.contains(lab));
-    let mut terminal = Terminal::with_lab(lab, MULTICAST, &[]);
+    assert!(manual(MULTICAST).contains(lab));
+    let mut terminal = Terminal::with_lab(lab, manual(MULTICAST), &[]);
     terminal.prints(0, &["behind a NAT", "9 of 9 steps passed"]);
-    let lines = |name| block(MULTICAST, name).trim().split_once('\n').expect("two commands");
+    let lines = |name| block(manual(MULTICAST), name).trim().split_once('\n').expect("two commands");
     let programs = [("socat", "carol", "239.1.2.3", "hello"), ("iperf", "dave", "ff0e::1234", "(0%)")];
     for (job, (name, host, group, expected)) in (1..).zip(programs) {
         let (receiver, sender) = lines(name);
@@ -222,7 +224,7 @@ fn unmodified_programs_use_multicast_behind_nats() {
 #[ignore = "needs nft and ssh and rsync"]
 fn ssh_and_rsync_reach_a_machine_by_its_name() {
     let _processors = reserve_processors();
-    let mut terminal = Terminal::with_lab("dmux lab --rendezvous --hold --keep files", I3, &[]);
+    let mut terminal = Terminal::with_lab("dmux lab --rendezvous --hold --keep files", manual(I3), &[]);
     terminal.prints(0, &["behind a NAT", "9 of 9 steps passed"]);
     // Each host has a configuration of its own, and the lab's sshd has another port and user.
     let lines = |name| -> Vec<String> {
@@ -231,7 +233,7 @@ fn ssh_and_rsync_reach_a_machine_by_its_name() {
             let command = command.replace("--to 22", "--to 2222").replace("ssh -o", "ssh -F files/ssh/config -o");
             Some(format!("env XDG_CONFIG_HOME={host} dmux lab exec {host} -- sh -c \"exec {command}\""))
         };
-        block(I3, name).lines().map(|line| on_host(line).expect("a host and a command")).collect()
+        block(manual(I3), name).lines().map(|line| on_host(line).expect("a host and a command")).collect()
     };
     let [listen, connect] = &lines("ticket")[..] else { panic!("two commands") };
     terminal.start(listen);

@@ -15,6 +15,7 @@ fn status(host: &Host, daemon: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_and_routers_show_their_paths_and_why_they_are_silent() {
     inside(|| {
         let (here, there) = (Host::on(1, "port1"), Host::on(2, "port2"));

@@ -172,11 +172,13 @@ fn routers_of_one_prefix_hand_a_client_over() {
 }
 
 #[test]
+#[ignore = "long"]
 fn routers_that_find_each_other_hand_a_client_over() {
     inside(|| hand_a_client_over("no", Some("auto")));
 }
 
 #[test]
+#[ignore = "long"]
 fn routers_of_one_prefix_hand_an_encrypted_client_over() {
     inside(|| hand_a_client_over("require", None));
 }
@@ -232,6 +234,7 @@ fn open_files_and_pages(process: &Process) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn restarts_leave_nothing_behind() {
     inside(|| {
         let rounds = std::env::var("DMUX_TEST_RESTARTS").map_or(3, |rounds| rounds.parse().expect("a number"));

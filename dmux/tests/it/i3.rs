@@ -66,6 +66,7 @@ fn shell(gateway: &Gateway, host: &Host, line: &str) -> Command {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_ticket_carries_files_in_both_directions_once() {
     inside(|| {
         let mut network = Network::start();

@@ -13,9 +13,9 @@ use dmux_lab::{SwitchKind, run};
 use crate::support::cloud::{Network, UP};
 use crate::support::namespace::{inside, inside_as_root, ip};
 use crate::support::sites::{ALL, Sites};
-use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
+use crate::support::{DMUX, PATIENCE, Process, manual, reserve_processors, wait};
 
-const GUIDE: &str = include_str!("../../../docs/guide/ipv6.md");
+const GUIDE: &str = "guide/ipv6.md";
 const CLIENT: &str = "2001:db8:c::2";
 
 /// Serves port 80 in both families: the client's address, and then an echo.
@@ -55,7 +55,7 @@ fn assert_echoes(mut stream: &TcpStream) {
 }
 
 fn follow_guide(sites: &Sites) {
-    GUIDE
+    manual(GUIDE)
         .lines()
         .filter_map(|line| line.strip_prefix("    dmux "))
         .for_each(|line| _ = sites.run(1, &line.replace('\'', "")));
@@ -353,8 +353,8 @@ fn frr_and_bird_get_the_prefix_while_its_family_is_healthy() {
                 End::of(&machine, "eth0").address("10.0.1.10", 24).via("10.0.1.254"),
             )
             .unwrap();
-            let routing = include_str!("../../../docs/guide/routing.md");
-            let [first, added] = [routing, GUIDE].map(|page| example(page, language));
+            let routing = manual("guide/routing.md");
+            let [first, added] = [routing, manual(GUIDE)].map(|page| example(page, language));
             let _daemons = if language == "frr" {
                 let profile = &first[first.find("bfd\n").unwrap()..first.find("router bgp").unwrap()];
                 start_frr(&router, dir, "", &(first.replace(profile, "") + added), Some(profile)).unwrap()
@@ -377,7 +377,7 @@ fn frr_and_bird_get_the_prefix_while_its_family_is_healthy() {
                 file,
                 "{}{}",
                 example(routing, "toml").replace("#bfd_ms = 100", "bfd_ms = 500"),
-                example(GUIDE, "toml").replace("\n#", "\n")
+                example(manual(GUIDE), "toml").replace("\n#", "\n")
             )
             .unwrap();
             let switch = advice

@@ -2,15 +2,15 @@
 
 use crate::support::cloud::{Network, UP, timed};
 use crate::support::namespace::{inside, ip};
-use crate::support::{DMUX, Process, wait};
+use crate::support::{DMUX, Process, manual, wait};
 use dmux_lab::cloud::Place;
 use dmux_lab::network::{End, cable};
 
-const GUIDE: &str = include_str!("../../../docs/guide/start.md");
+const GUIDE: &str = "guide/start.md";
 
 /// Runs the commands of a section, and returns its text.
 fn follow(net: &mut Network, heading: &str) -> &'static str {
-    let section = GUIDE.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let section = manual(GUIDE).split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let mut output = String::new();
     for (name, line) in section.lines().filter_map(|line| line.trim().split_once("$ ")) {
         match line.split_once("dmux ").unwrap() {
@@ -138,9 +138,7 @@ fn a_group_has_a_range_of_ports_and_filters() {
         net.reaches("stranger", "203.0.113.1:7");
 
         let unfiltered = net.run("berlin", "export");
-        for line in
-            include_str!("../../../docs/guide/groups.md").lines().filter(|line| line.starts_with("    dmux filter"))
-        {
+        for line in manual("guide/groups.md").lines().filter(|line| line.starts_with("    dmux filter")) {
             net.run("berlin", &line.replace("dmux ", "").replace("web", "udp-5000"));
         }
         let filtered = net.run("berlin", "export");

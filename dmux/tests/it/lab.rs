@@ -55,6 +55,7 @@ fn every_step_of_the_lab_holds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_step_of_the_lab_of_machines_holds() {
     let before = ["start", "addresses", "program", "program", "program", "killed_router", "killed_gateway"];
     let programs = ["program"; 5];
@@ -64,6 +65,7 @@ fn every_step_of_the_lab_of_machines_holds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_lose_nothing_in_the_lab_of_a_disaster() {
     assert_eq!(
         names(&steps_of(&["--disaster"])),
@@ -72,6 +74,7 @@ fn clients_lose_nothing_in_the_lab_of_a_disaster() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_step_of_the_lab_of_an_anycast_group_holds() {
     let expected = [
         "start",
@@ -92,6 +95,7 @@ fn every_step_of_the_lab_of_an_anycast_group_holds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_step_of_the_lab_of_autonomous_systems_holds() {
     let steps = steps_of(&["--internet"]);
     assert_eq!(names(&steps), ["start", "announced", "killed_gateway", "drained", "returned"]);
@@ -106,6 +110,7 @@ fn every_step_of_the_lab_of_autonomous_systems_holds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_step_of_the_multicast_lab_holds() {
     let steps = steps_of(&["--multicast"]);
     let expected =
@@ -116,6 +121,7 @@ fn every_step_of_the_multicast_lab_holds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_step_of_the_lab_of_two_operators_holds() {
     let peering = ["start", "peered", "closest_router", "broken_peering"];
     let failures = ["moved_router", "killed_site", "killed_cluster", "returned"];

@@ -48,6 +48,7 @@ impl Drop for Flood {
 }
 
 #[test]
+#[ignore = "long"]
 fn unused_capacity_is_lent_until_it_is_needed() {
     let _processors = reserve_processors();
     let mut gateway = Gateway::start_access();

@@ -64,6 +64,7 @@ fn prepare(runtime: &Runtime, dir: &Path, address: String) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_hundred_thousand_routers_come_through() {
     let _processors = reserve_processors();
     let mut gateway = Gateway::start(1);

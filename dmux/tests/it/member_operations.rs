@@ -73,6 +73,7 @@ fn served_by(client: &Host) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_drained_member_keeps_its_connections_and_gets_no_new_ones() {
     inside(|| {
         let [here, first, second] = [(1, "port1"), (2, "port2"), (3, "port3")].map(|(port, name)| Host::on(port, name));

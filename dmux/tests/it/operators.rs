@@ -10,6 +10,7 @@ use crate::support::{DMUX, Gateway, controllers, get, refused, run_at, testbed, 
 const WEB: &str = "198.51.100.20:80/tcp";
 
 #[test]
+#[ignore = "long"]
 fn changes_at_different_controllers_are_all_kept() {
     let gateway = Gateway::start_cluster_access();
     let apis = [&gateway.api, &gateway.others[0].1, &gateway.others[1].1].map(|api| api.address().to_string());

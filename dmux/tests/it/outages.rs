@@ -37,6 +37,7 @@ fn restore_quorum(gateway: &mut Gateway) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_new_router_gets_clients_without_a_quorum_and_is_recorded_afterwards() {
     let mut gateway = without_quorum();
     let _router = gateway.named_router(3, "r", 7);
@@ -144,6 +145,7 @@ fn small_disk(dir: &std::path::Path) -> (Process, PathBuf) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_controller_serves_from_a_full_disk_and_returns_when_it_has_room() {
     let (folder, testbed) = testbed();
     let (_holder, disk) = small_disk(folder.path());

@@ -47,6 +47,7 @@ fn a_member_without_a_route_back_gets_no_clients() {
 }
 
 #[test]
+#[ignore = "long"]
 fn members_are_checked_without_a_quorum_and_across_a_restart() {
     inside(|| {
         let [here, first, second] = hosts();

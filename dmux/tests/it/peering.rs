@@ -15,11 +15,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::prometheus::{has, scrape};
-use crate::support::{Api, DMUX, PATIENCE, Process, free_addresses, get, host_address, host_mac, refused, run_at};
+use crate::support::{
+    Api, DMUX, PATIENCE, Process, free_addresses, get, host_address, host_mac, manual, refused, run_at,
+};
 use crate::support::{succeed, testbed, wait};
 
-const PAGE: &str = include_str!("../../../docs/guide/peering.md");
-const SETTINGS: &str = include_str!("../../../docs/guide/settings.md");
+const PAGE: &str = "guide/peering.md";
+const SETTINGS: &str = "guide/settings.md";
 
 /// The blocks of a page with their titles.
 fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -53,7 +55,7 @@ impl Operator {
     /// The number determines the addresses of the gateway and its router. The gateway's id is 1 in all clusters.
     fn start(name: &str, number: u16) -> Self {
         let (dir, testbed) = testbed();
-        shell(dir.path(), "", block(PAGE, "sh certificates"));
+        shell(dir.path(), "", block(manual(PAGE), "sh certificates"));
         let mut gateway = dmux_lab::Gateway::new(number, "site").unwrap();
         let [listener, metrics] = free_addresses(2).try_into().unwrap();
         let link = free_link().unwrap();
@@ -63,7 +65,7 @@ impl Operator {
         gateway.set("dmux.keepalive_ms", 200);
         gateway.set("metrics.listen", metrics.to_string());
         gateway.add_host(1, &far_end(link), "upstream", host_mac(number), "0.0.0.0/0");
-        let mut section: toml::Table = block(PAGE, "toml").parse().unwrap();
+        let mut section: toml::Table = block(manual(PAGE), "toml").parse().unwrap();
         gateway.set("peering", section.remove("peering").unwrap());
         gateway.set("peering.name", name);
         gateway.set("peering.listen", listener.to_string());
@@ -143,7 +145,7 @@ fn the_manual_begins_and_ends_a_peering() {
     let _routers = [north.start_router(7), south.start_router(8)];
     let watch = north.testbed.start("watch", &["watch", "--api", &north.api]).unwrap();
     wait("the watch has begun", || (!watch.log().is_empty()).then_some(()));
-    let scripts: Vec<_> = blocks(PAGE).filter(|(title, _)| ["sh north", "sh south"].contains(title)).collect();
+    let scripts: Vec<_> = blocks(manual(PAGE)).filter(|(title, _)| ["sh north", "sh south"].contains(title)).collect();
     let run = |(title, script): &(&str, &str)| {
         shell(north.dir.path(), if *title == "sh north" { &north.api } else { &south.api }, script)
     };
@@ -173,6 +175,7 @@ fn the_manual_begins_and_ends_a_peering() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bad_tokens_are_refused_and_counted() {
     let north = Operator::start("north", 1);
     let south = Operator::start("south", 2);
@@ -199,6 +202,7 @@ fn bad_tokens_are_refused_and_counted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_token_outlasts_an_inviter_that_is_down() {
     let mut north = Operator::start("north", 1);
     let south = Operator::start("south", 2);
@@ -235,7 +239,7 @@ fn strangers_at_the_listener_get_nothing() {
 fn settings_of_peers_are_applied_and_exported() {
     let [north, _south] = peers();
     let file = north.testbed.path("peers.toml");
-    fs::write(&file, block(SETTINGS, "toml peers")).unwrap();
+    fs::write(&file, block(manual(SETTINGS), "toml peers")).unwrap();
     let before = north.run("export");
     assert!(north.run(&format!("apply -f {file} --dry-run")).contains("peer south"));
     north.run("peer remove south --dry-run");
@@ -288,6 +292,7 @@ fn shorten_certificate(north: &mut Operator, end: SystemTime) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_renewal_replaces_the_connections_that_have_presented_the_old_certificate() {
     let [mut north, south] = peers();
     let end = SystemTime::now() + Duration::from_secs(40);
@@ -303,6 +308,7 @@ fn a_renewal_replaces_the_connections_that_have_presented_the_old_certificate() 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_peers_certificate_that_ends_soon_is_a_finding_until_it_is_renewed() {
     let [mut north, south] = peers();
     let lasting = shorten_certificate(&mut north, SystemTime::now() + Duration::from_secs(100));
@@ -313,6 +319,7 @@ fn a_peers_certificate_that_ends_soon_is_a_finding_until_it_is_renewed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn imports_outlast_a_hanging_peer_and_a_restart_until_they_expire() {
     let [north, mut south] = peers();
     let _router = north.start_router(7);
@@ -332,6 +339,7 @@ fn imports_outlast_a_hanging_peer_and_a_restart_until_they_expire() {
 }
 
 #[test]
+#[ignore = "long"]
 fn imports_stay_without_a_quorum_and_catch_up_afterwards() {
     let [north, south] = peers();
     let router = north.start_router(7);
@@ -359,6 +367,7 @@ fn imports_stay_without_a_quorum_and_catch_up_afterwards() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restored_peer_is_refused_until_it_peers_again() {
     let [mut north, south] = peers();
     let _router = north.start_router(7);
@@ -396,6 +405,7 @@ fn a_group_in_a_peers_prefix_is_refused_or_found() {
 }
 
 #[test]
+#[ignore = "long"]
 fn authorities_are_replaced_without_a_new_token() {
     let [mut north, south] = peers();
     south.until_peer("connected", 0);

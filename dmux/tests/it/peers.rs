@@ -7,7 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::protocols::program_on;
-use crate::support::{PATIENCE, Process, free_addresses, wait};
+use crate::support::{PATIENCE, Process, free_addresses, manual, wait};
 
 fn socket() -> UdpSocket {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("bound");
@@ -18,7 +18,7 @@ fn socket() -> UdpSocket {
 /// Starts the program, which searches for one peer, and waits until it does so.
 fn search(dir: &Path, name: &str, group: &UdpSocket, own: SocketAddr) -> Process {
     let file = dir.join("peer.py");
-    std::fs::write(&file, program_on(include_str!("../../../docs/guide/groups.md"), "peer.py")).expect("written");
+    std::fs::write(&file, program_on(manual("guide/groups.md"), "peer.py")).expect("written");
     let group_address = group.local_addr().expect("an address").to_string();
     // Shells start background jobs with SIGINT ignored, which all their children inherit.
     let mut command = Command::new("env");

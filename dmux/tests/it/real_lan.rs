@@ -19,18 +19,24 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::support::namespace::{inside, inside_as_root, ip};
-use crate::support::{DMUX, PATIENCE, Process, reserve_processors, wait};
+use crate::support::{DMUX, PATIENCE, Process, manual, reserve_processors, wait};
 
-const GUIDE: &str = include_str!("../../../docs/guide/access.md");
-const BMV2_GUIDE: &str = include_str!("../../../docs/guide/bmv2.md");
+const GUIDE: &str = "guide/access.md";
+const BMV2_GUIDE: &str = "guide/bmv2.md";
 const HOST: MacAddr = MacAddr([2, 0, 0, 0, 5, 2]);
 const NEIGHBOUR: MacAddr = MacAddr([2, 0, 0, 0, 5, 3]);
 const ECHOES: usize = 100;
 const ROUTER: &str = "dmux router --address 10.0.1.254 --protocol 41 --provider 7 --credentials outside --echo";
 
-/// The first line of the guides that has this text.
+/// The first line of the guides that has this text, without the prompt that names its machine.
 fn line(with: &str) -> String {
-    GUIDE.lines().chain(BMV2_GUIDE.lines()).find(|line| line.contains(with)).expect(with).replace("0M", "0k")
+    let mut lines = manual(GUIDE).lines().chain(manual(BMV2_GUIDE).lines());
+    let line = lines.find(|line| line.contains(with)).expect(with);
+    let command = match line.split_once("# ") {
+        Some((machine, command)) if !machine.contains(' ') => command,
+        _ => line,
+    };
+    command.replace("0M", "0k")
 }
 
 struct Site {
@@ -81,7 +87,7 @@ impl Site {
 
         let printed = site.at_gateway(&line("dmux site new"));
         site.edit("role = \"wan\"", &format!("role = \"wan\"\n{}", line("rate = ")));
-        let further = GUIDE.split("```toml\n").last().and_then(|rest| rest.split("```").next()).unwrap();
+        let further = manual(GUIDE).split("```toml\n").last().and_then(|rest| rest.split("```").next()).unwrap();
         site.edit("[[site.ports]]", &format!("[site]\n{}\n{further}\n[[site.ports]]", line("metalink_dscp = ")));
         let mut daemons: Vec<_> =
             printed.lines().filter_map(|line| line.strip_prefix("  ")).map(str::to_owned).collect();

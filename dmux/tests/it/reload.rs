@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::next_hops::{answered, pinger};
 use crate::support::namespace::inside;
-use crate::support::{Gateway, PATIENCE, Process, get, host_address, run_at, succeed, testbed, wait};
+use crate::support::{Gateway, PATIENCE, Process, get, host_address, manual, run_at, succeed, testbed, wait};
 
 const API: &str = "127.0.0.1:51710";
 const SERVICE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
@@ -105,7 +105,7 @@ fn machine(net: u8) -> NetNamespace {
 
 /// Starts BIRD with the example of the manual, which `edit` adapts.
 fn bird(machine: &NetNamespace, dir: &Path, name: &str, edit: impl FnOnce(&str) -> String) -> Process {
-    let (_, rest) = include_str!("../../../docs/guide/routing.md").split_once("```bird\n").unwrap();
+    let (_, rest) = manual("guide/routing.md").split_once("```bird\n").unwrap();
     let (example, _) = rest.split_once("```").unwrap();
     let dir = dir.join(name);
     fs::create_dir(&dir).unwrap();

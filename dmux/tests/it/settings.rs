@@ -3,13 +3,13 @@
 use std::fs;
 use std::process::Command;
 
-use crate::support::{Api, DMUX, Gateway, controllers, refused, run_at, testbed, wait};
+use crate::support::{Api, DMUX, Gateway, controllers, manual, refused, run_at, testbed, wait};
 
-const PAGE: &str = include_str!("../../../docs/guide/settings.md");
+const PAGE: &str = "guide/settings.md";
 
 /// The first block of the page with this start.
 fn block(start: &str) -> &'static str {
-    PAGE.split(start).nth(1).and_then(|rest| rest.split("```").next()).expect("a block")
+    manual(PAGE).split(start).nth(1).and_then(|rest| rest.split("```").next()).expect("a block")
 }
 
 #[test]

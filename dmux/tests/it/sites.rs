@@ -16,10 +16,10 @@ use tempfile::TempDir;
 
 use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
-use crate::support::{DMUX, PATIENCE, Process, wait};
+use crate::support::{DMUX, PATIENCE, Process, manual, wait};
 
-const INSTALLATION: &str = include_str!("../../../docs/guide/sites.md");
-const RECOVERY: &str = include_str!("../../../docs/guide/outages.md");
+const INSTALLATION: &str = "guide/sites.md";
+const RECOVERY: &str = "guide/outages.md";
 /// The first three form the cluster.
 const SITES: [&str; 4] = ["berlin", "paris", "rome", "madrid"];
 const FIRST: usize = 3;
@@ -187,7 +187,7 @@ impl Sites {
                 run(dmux, &home, arguments);
                 let file = home.join("dmux/controller.toml");
                 let config = std::fs::read_to_string(&file).expect("a configuration");
-                std::fs::write(&file, config + &announce_section(INSTALLATION, site)).expect("written");
+                std::fs::write(&file, config + &announce_section(manual(INSTALLATION), site)).expect("written");
             }
             ["dmux", ..] => drop(run(dmux, &home, arguments)),
             _ => panic!("not a command of dmux: {command}"),
@@ -227,7 +227,7 @@ impl Sites {
 fn three_sites_start_as_documented_and_a_fourth_joins() {
     inside(|| {
         let mut sites = Sites::new();
-        sites.follow(INSTALLATION);
+        sites.follow(manual(INSTALLATION));
         assert_eq!(sites.running.len(), 2 * SITES.len());
         let rate = packet_rate("berlin");
         assert!(rate < MAX_IDLE_RATE, "{rate} packets a second in an idle cluster");
@@ -239,10 +239,11 @@ fn three_sites_start_as_documented_and_a_fourth_joins() {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_sites_are_upgraded_replaced_and_restored_as_documented() {
     inside(|| {
         let mut sites = Sites::new();
-        sites.follow(INSTALLATION.split_once("## 5. Later changes").expect("a heading").0);
+        sites.follow(manual(INSTALLATION).split_once("## 5. Later changes").expect("a heading").0);
         sites.run_at(0, "dmux config set --protocol 41 --buckets 512");
         // The sections with commands, each with the sites that are lost before it.
         let mut losses: BTreeMap<&str, &[usize]> = BTreeMap::from([
@@ -252,7 +253,7 @@ fn three_sites_are_upgraded_replaced_and_restored_as_documented() {
             ("The majority is lost", &[1, 2]),
             ("All machines are lost", &[0, 1]),
         ]);
-        for section in RECOVERY.split("\n## ").filter(|section| !commands(section).is_empty()) {
+        for section in manual(RECOVERY).split("\n## ").filter(|section| !commands(section).is_empty()) {
             let heading = section.lines().next().expect("a heading");
             losses.remove(heading).expect(heading).iter().for_each(|site| sites.lose(*site));
             sites.follow(section);
@@ -349,7 +350,7 @@ fn packages_get_a_manual_page_for_each_command_and_completions() {
 fn a_new_cluster_takes_the_newest_commands_at_once_and_names_its_version() {
     inside(|| {
         let mut sites = Sites::new();
-        sites.follow(INSTALLATION.split_once("## 3. The routers").expect("a heading").0);
+        sites.follow(manual(INSTALLATION).split_once("## 3. The routers").expect("a heading").0);
         wait("berlin is known", || sites.read(0, &["get", "gateways"]).contains("berlin").then_some(()));
         sites.run_at(0, "dmux gateway undrain berlin");
 

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::member_checks::{Echo, WEB, member, wait_for_line};
 use crate::support::namespace::{Host, inside};
-use crate::support::{DMUX, Gateway, get, refused, succeed, testbed, wait};
+use crate::support::{DMUX, Gateway, get, manual, refused, succeed, testbed, wait};
 
 #[test]
 fn objects_are_named_in_commands_lists_and_completions() {
@@ -62,7 +62,7 @@ fn the_commands_of_the_page_work() {
         let _router = gateway.named_router(2, "r1", 7);
         wait("the router is registered", || gateway.run("get routers").contains("r1").then_some(()));
 
-        let block = include_str!("../../../docs/reference/cli.md").split("```\n").nth(1).expect("a block");
+        let block = manual("reference/cli.md").split("```\n").nth(1).expect("a block");
         let commands = block.replace("berlin", "g1").replace("web s1", "web s");
         let script = format!("dmux() {{ '{DMUX}' \"$@\"; }}\n{commands}complete -p dmux");
         let said = dmux_lab::run(Command::new("bash").args(["-ec", &script]).env("DMUX_API", &api)).unwrap();

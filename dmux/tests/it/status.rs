@@ -34,6 +34,7 @@ fn member(api: &Api, dir: &Path, group: &str) -> Process {
 }
 
 #[test]
+#[ignore = "long"]
 fn faults_of_controllers_and_switches_come_and_go() {
     let (_folder, testbed) = testbed();
     let mut cluster = Cluster::new(&["berlin", "paris", "oslo"], Path::new(PROGRAM)).unwrap();

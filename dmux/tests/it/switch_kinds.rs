@@ -6,9 +6,9 @@ use dmux_lab::SwitchKind;
 use dmux_wire::{ProtocolId, ProviderId};
 
 use crate::support::namespace::{Host, inside};
-use crate::support::{DMUX, Gateway, Process, get, host_address, prometheus, wait};
+use crate::support::{DMUX, Gateway, Process, get, host_address, manual, prometheus, wait};
 
-const PAGE: &str = include_str!("../../../docs/guide/bmv2.md");
+const PAGE: &str = "guide/bmv2.md";
 const WEB: &str = "198.51.100.20:80/tcp";
 const SERVER: &str = "203.0.113.2:80";
 
@@ -25,7 +25,7 @@ fn check_column(kind: SwitchKind, column: usize) {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let eventually = |line: &str, text: &str| wait(line, || Some(said(line)).filter(|said| said.contains(text)));
-    let rows = PAGE.lines().skip_while(|line| !line.starts_with("| ---")).skip(1);
+    let rows = manual(PAGE).lines().skip_while(|line| !line.starts_with("| ---")).skip(1);
     let rows: Vec<Vec<_>> =
         rows.take_while(|line| line.starts_with('|')).map(|row| row.split(" | ").collect()).collect();
     assert!(rows.len() > 4, "{rows:?}");

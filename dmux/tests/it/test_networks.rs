@@ -3,7 +3,7 @@
 use std::path::Path;
 
 /// The sources that start processes.
-const FOLDERS: [&str; 4] = ["dmux/lab", "dmux/src/lab", "dmux/tests", "testing/bench"];
+const FOLDERS: [&str; 3] = ["dmux/lab", "dmux/tests", "testing/bench"];
 /// The file with a switch's command line, and the tests of that command's own flags.
 const ALLOWED: [&str; 3] = ["dmux/lab/src/switch.rs", "dmux/tests/it/cli.rs", "dmux/tests/it/switch_flags.rs"];
 

@@ -5,5 +5,6 @@
 pub mod bpf;
 pub mod link;
 pub mod netlink;
+pub mod process;
 pub mod qdisc;
 pub mod socket;

@@ -226,7 +226,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: dmux_tiers::size(16, 64), ..ProptestConfig::default() })]
         /// After a loss of power any sectors of the last group may be missing, and everything before it is present.
         #[test]
         fn a_torn_group_is_left_out_and_a_flipped_bit_is_found(

@@ -46,6 +46,4 @@ mod ports_stalls;
 mod ports_udp;
 mod ports_workers;
 mod ports_xdp;
-#[path = "../../../testing/sample.rs"]
-mod sample;
 mod veth;

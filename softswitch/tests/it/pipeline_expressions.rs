@@ -309,7 +309,7 @@ fn check(seed: u64, depth: u32) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(crate::sample::of(600) as u32))]
+    #![proptest_config(ProptestConfig::with_cases(dmux_tiers::size(60, 600)))]
 
     #[test]
     fn expressions_match_arithmetic_in_integers_of_any_size(seed in any::<u64>(), depth in 1u32..5) {

@@ -57,6 +57,7 @@ fn packets_of_one_flow_with_different_keys_get_their_own_entries() {
 }
 
 #[test]
+#[ignore = "long"]
 fn frequent_packets_get_a_hot_path_and_those_that_leave_it_are_counted_once() {
     // The shared program may have hot paths already.
     let dp = Dataplane::new(Program::compile(&gateway::json()).unwrap(), Arc::new(Still(0)));
@@ -142,6 +143,7 @@ fn no_packet_gets_an_entry_that_was_replaced_before_it_began() {
 }
 
 #[test]
+#[ignore = "long"]
 fn data_planes_of_one_program_share_neither_records_nor_counts() {
     let program =
         Program::compile_for(&gateway::json(), Target { marking: Marking::Tables, ..Target::default() }).unwrap();

@@ -88,7 +88,7 @@ fn a_registered_routers_reply_goes_back_to_the_client() {
 static BUSY: LazyLock<Dataplane> = LazyLock::new(|| gateway(2));
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(dmux_tiers::size(200, 2_000)))]
 
     /// Every prefix of a valid frame, and valid frames with changed bytes, on every port. Sent frames must have correct
     /// checksums.

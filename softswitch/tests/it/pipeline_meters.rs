@@ -70,6 +70,7 @@ fn offered<'a>(
 }
 
 #[test]
+#[ignore = "long"]
 fn conforming_bytes_over_ten_seconds_are_the_rate_plus_the_burst() {
     for megabits in [1, 10, 100] {
         let rate = megabits * 1_000_000 / 8;

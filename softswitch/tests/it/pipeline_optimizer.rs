@@ -172,7 +172,7 @@ const ROUNDS: usize = 6;
 const FORCED_FRAMES: usize = 40;
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(crate::sample::of(8) as u32))]
+    #![proptest_config(ProptestConfig::with_cases(dmux_tiers::size(1, 8)))]
 
     #[test]
     fn random_entries_and_frames_give_the_same_results_without_the_optimizer(seed in any::<u64>(), per_table in 0usize..24) {

@@ -179,7 +179,7 @@ fn packets() -> impl Strategy<Value = Vec<Vec<u64>>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(crate::sample::of(96) as u32))]
+    #![proptest_config(ProptestConfig::with_cases(dmux_tiers::size(10, 96)))]
 
     #[test]
     fn exact(w in widths(), s in steps(), p in packets()) {
@@ -204,7 +204,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(crate::sample::of(12) as u32))]
+    #![proptest_config(ProptestConfig::with_cases(dmux_tiers::size(2, 12)))]
 
     #[test]
     fn many_prefixes(w in prop_oneof![Just(8u32), Just(31), Just(32), Just(48), Just(64), Just(65), Just(128)], vrf in 0u32..3, s in many_steps(), p in packets()) {

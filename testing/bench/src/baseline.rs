@@ -18,8 +18,12 @@ pub struct Baseline {
 
 impl Baseline {
     pub fn new(checkout: &Path) -> Result<Self> {
-        let missing =
-            || format!("--baseline {0}: run `cargo build --release --bin dmux-bench` in {0} first", checkout.display());
+        let missing = || {
+            format!(
+                "--baseline {0}: run `cargo build --release --workspace --bin dmux-bench` in {0} first",
+                checkout.display()
+            )
+        };
         let program = checkout.join("target/release/dmux-bench").canonicalize().with_context(missing)?;
         let commit = Command::new("git").args(["rev-parse", "--short=7", "HEAD"]).current_dir(checkout).output()?;
         ensure!(commit.status.success(), "--baseline {}: not a checkout of this repository", checkout.display());

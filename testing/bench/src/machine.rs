@@ -1,4 +1,4 @@
-//! Conditions of a measurement: machine, commit, date and background load.
+//! Conditions of a measurement: machine, version, date and background load.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -24,7 +24,7 @@ pub fn describe(root: &Path) -> Vec<(String, String)> {
     let cpus = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let mut lines = vec![
         ("date".to_owned(), date(SystemTime::now())),
-        ("commit".to_owned(), commit(root)),
+        ("dmux".to_owned(), version(root)),
         ("CPU".to_owned(), format!("{cpus} × {}", cpu_model())),
         ("memory".to_owned(), memory()),
         ("kernel".to_owned(), first_line("/proc/sys/kernel/osrelease")),
@@ -50,16 +50,13 @@ fn memory() -> String {
     kib.map_or_else(String::new, |k| format!("{} GiB", number(k / 1024.0 / 1024.0)))
 }
 
-fn commit(root: &Path) -> String {
-    let git = |args: &[&str]| {
-        let output = Command::new("git").arg("-C").arg(root).args(args).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let Some(hash) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "none (no git commit here)".to_owned() };
-    match git(&["status", "--porcelain", "--untracked-files=no"]) {
-        Some(changes) if changes.is_empty() => hash,
-        _ => format!("{hash} with local changes"),
-    }
+/// The version, with a note if the checkout at `root` has changes that are not committed.
+fn version(root: &Path) -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    let status =
+        Command::new("git").arg("-C").arg(root).args(["status", "--porcelain", "--untracked-files=no"]).output();
+    let has_changes = status.is_ok_and(|status| !status.stdout.is_empty());
+    if has_changes { format!("{version} with local changes") } else { version.to_owned() }
 }
 
 /// `YYYY-MM-DD HH:MM UTC`.

@@ -28,12 +28,12 @@ pub fn version_on_path(name: &str) -> String {
     format!("{name} {}", number.unwrap_or("(missing)"))
 }
 
-/// The `dmux` binary beside this one, as `cargo build --release --bins` leaves it.
+/// The `dmux` binary beside this one, as `cargo build --release --workspace --bins` leaves it.
 pub fn dmux_binary() -> Result<PathBuf> {
     let own = std::env::current_exe().context("cannot find the path of this program")?;
     let dmux = own.with_file_name("dmux");
     if !dmux.is_file() {
-        bail!("no dmux beside dmux-bench: run `cargo build --release --bins` first");
+        bail!("no dmux beside dmux-bench: run `cargo build --release --workspace --bins` first");
     }
     Ok(dmux)
 }

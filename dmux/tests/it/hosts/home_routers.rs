@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::network::{Network, address, connect_once, listen, set};
 use super::{SERVER, connect, talk};
 use crate::support::namespace::{Host, inside};
-use crate::support::{PATIENCE, Process, wait};
+use crate::support::{PATIENCE, Process, manual, wait};
 
 /// Length of datagrams whose packets fit the LAN, 1500 bytes, but not the tunnel.
 const LONG: usize = 1500 - 40 - 8;
@@ -112,7 +112,7 @@ fn dnsmasq_configures_the_hosts_of_a_lan() {
         let (network, lan) = home();
         let client = start_client(&network, &[]);
         let dir = network.gateway.dir.path();
-        let page = include_str!("../../../../docs/guide/home-routers.md");
+        let page = manual("guide/home-routers.md");
         let config = page.split("```conf dnsmasq\n").nth(1).and_then(|rest| rest.split("```").next());
         let file = dir.join("dnsmasq.conf");
         std::fs::write(&file, config.expect("the page has the configuration")).expect("written");

@@ -83,6 +83,7 @@ fn a_stream_continues_when_its_path_narrows_in_silence() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_status_names_where_the_packets_end() {
     inside(|| {
         let mut network = Network::start();

@@ -94,6 +94,7 @@ fn play(seed: u64, mut ends: [TcpStream; 2]) -> Vec<(Vec<u8>, Option<ErrorKind>)
 }
 
 #[test]
+#[ignore = "long"]
 fn writes_pauses_half_closes_resets_and_kills_have_the_same_results() {
     inside(|| {
         let forward = Forward::start();
@@ -109,6 +110,7 @@ fn writes_pauses_half_closes_resets_and_kills_have_the_same_results() {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_promised_connections_pass_beside_paused_ones_and_a_second_listener() {
     inside(|| {
         let mut forward = Forward::start();

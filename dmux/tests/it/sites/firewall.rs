@@ -27,7 +27,7 @@ fn addresses(name: &str) -> &str {
 fn rules() -> String {
     // Answers pass only to hosts, because those to a switch may come by another way than their requests.
     let mut rules = format!("ip daddr != {GATEWAYS} ip daddr != {PREFIX} ct state established accept\n");
-    let table = INSTALLATION.split_once("| to | from |").expect("a table").1;
+    let table = manual(INSTALLATION).split_once("| to | from |").expect("a table").1;
     for row in table.lines().skip(2).take_while(|row| row.starts_with('|')) {
         let ["", to, from, protocols, ports, ..] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("{row}");
@@ -92,7 +92,7 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
             ip(&format!("route add {PREFIX} via 10.0.{site}.1 table {site}"));
             ip(&format!("rule add iif {cable} table {site}"));
         }
-        sites.follow(INSTALLATION.split_once("## 5. Later changes").expect("a heading").0);
+        sites.follow(manual(INSTALLATION).split_once("## 5. Later changes").expect("a heading").0);
 
         let issue = |line: &str| run(Command::new(DMUX), dir, &words(&format!("ca {line}")));
         let start = |name: &str, line: &str| {

@@ -7,6 +7,7 @@ pub mod namespace;
 pub mod prometheus;
 pub mod sites;
 
+use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::process::Command;
@@ -83,11 +84,25 @@ pub fn set_section(gateway: &mut dmux_lab::Gateway, section: &str, keys: &[(&str
     }
 }
 
-/// Takes the lock of the tests that keep the processors busy, and of those that check rates or delays. These run one at
-/// a time, beside the tests that mostly wait.
-pub fn reserve_processors() -> parking_lot::MutexGuard<'static, ()> {
-    static PROCESSORS: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
-    PROCESSORS.lock()
+/// The text of a page below docs/. It is read when the test runs, so that a change of the manual needs no build.
+pub fn manual(page: &str) -> &'static str {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())).leak()
+}
+
+/// Takes the lock of the tests that keep the CPUs busy, and of those that check rates or delays. These run one at a time,
+/// beside the tests that mostly wait.
+///
+/// The lock is a file's, because nextest runs each test in a process of its own. Closing the file releases it.
+#[must_use]
+pub fn reserve_processors() -> Option<File> {
+    // A test that has run itself again in a namespace holds the lock already, in its outer process.
+    if dmux_lab::namespace::is_inside() {
+        return None;
+    }
+    let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("processors.lock")).expect("a lock file");
+    file.lock().expect("the lock");
+    Some(file)
 }
 
 /// Distinct free loopback addresses for daemons, reserved while the tests run.

@@ -103,6 +103,7 @@ fn bad_messages_are_counted_and_reach_no_host() {
 }
 
 #[test]
+#[ignore = "long"]
 fn floods_of_joins_and_of_hosts_are_limited() {
     let (mut network, cookie) = with_third_host();
     for _ in 0..10_000 {

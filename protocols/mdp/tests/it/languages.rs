@@ -21,7 +21,12 @@ fn a_c_program_speaks_the_protocol_of_a_python_daemon_as_root() {
     // Cargo puts the library beside this test.
     let (libraries, greet) = (std::env::current_exe().unwrap().with_file_name(""), lab.dir.path().join("greet"));
     let mut compile = Command::new("cc");
-    compile.args(["-Wall", "-Wextra", "-Werror", concat!("-I", env!("CARGO_MANIFEST_DIR"), "/../../host/metanet/include")]);
+    compile.args([
+        "-Wall",
+        "-Wextra",
+        "-Werror",
+        concat!("-I", env!("CARGO_MANIFEST_DIR"), "/../../host/metanet/include"),
+    ]);
     compile.arg(program(&lab, "c", "greet.c")).arg("-o").arg(&greet).arg("-L").arg(&libraries).arg("-ldmux_metanet");
     succeed(&mut compile);
     let greet = |arguments: [&str; 2]| {

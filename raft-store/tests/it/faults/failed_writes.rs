@@ -85,6 +85,7 @@ fn process(dir: &Path, name: &str, failing: Failing, is_killed: bool) -> (Vec<St
 
 /// Each call fails in one of three ways. With `DMUX_TEST_ALL_ERRORS=1`, in all three.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
 async fn a_failed_write_damages_nothing() {
     let folder = tempfile::Builder::new().prefix(MARK).tempdir().unwrap();
     let original = folder.path().join("original");

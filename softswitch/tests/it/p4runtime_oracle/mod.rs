@@ -146,7 +146,7 @@ fn fuzz(config: &v1::ForwardingPipelineConfig) {
         return run(config, seed);
     }
     match number("DMUX_FUZZ_SECONDS") {
-        None => (0..crate::sample::of(SEQUENCES)).for_each(|seed| run(config, seed)),
+        None => (0..dmux_tiers::size(SEQUENCES.div_ceil(10), SEQUENCES)).for_each(|seed| run(config, seed)),
         Some(seconds) => {
             let until = Instant::now() + Duration::from_secs(seconds);
             let first = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
@@ -207,6 +207,7 @@ fn writes_of_the_gateway_program() {
 }
 
 #[test]
+#[ignore = "long"]
 fn writes_of_the_gateway_program_with_registers_of_full_size() {
     run(&gateway(), 0);
 }

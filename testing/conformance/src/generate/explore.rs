@@ -340,6 +340,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_seed_determines_a_case() {
         let (program, frames, pool) = gateway();
         let case = |seed| {
@@ -354,6 +355,7 @@ mod tests {
 
     /// A client's packet passes seven tables of the gateway. Each must be hit, or the next one is not applied.
     #[test]
+    #[ignore = "long"]
     fn generated_frames_hit_the_entries_of_the_gateway() {
         let (program, frames, pool) = gateway();
         let mut joined = Coverage::default();

@@ -15,18 +15,19 @@ fn programs() -> Vec<Program> {
 #[test]
 fn mutants_of_the_programs_are_refused_or_run() {
     let trees: Vec<_> = programs().iter().map(|p| p.tree().unwrap()).collect();
-    let count = crate::sample::of(400);
+    let count = dmux_tiers::size(40, 400);
     let found = rounds(&SeededRng::new(2026), 0, Until::Rounds(count), |dice| json::round(&trees, dice));
     assert_eq!(found, Ok(count));
 }
 
 #[test]
+#[ignore = "long"]
 fn frames_do_the_same_with_and_without_the_optimizer() {
     let loads = |p: &Program| dmux_softswitch::pipeline::Program::compile_plainly(&p.json).is_ok();
     let subject = |p: &Program| packets::Subject::new(&p.name, &p.json, p.tree().unwrap());
     let subjects: Vec<_> = programs().iter().filter(|p| loads(p)).filter_map(subject).collect();
     assert!(subjects.len() > 10, "only {} programs load", subjects.len());
-    let count = crate::sample::of(300);
+    let count = dmux_tiers::size(30, 300);
     let found = rounds(&SeededRng::new(2026), 0, Until::Rounds(count), |dice| packets::round(&subjects, dice));
     assert_eq!(found, Ok(count));
 }

@@ -6,6 +6,4 @@ mod fuzz;
 mod lock;
 mod planned;
 mod programs;
-#[path = "../../../sample.rs"]
-mod sample;
 mod tofino;

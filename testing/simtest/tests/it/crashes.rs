@@ -1,4 +1,5 @@
 //! A controller crashes at each step of a request by an endpoint or an operator, for all steps and controllers.
+//! The everyday tier has one step and one controller for each request.
 
 use crate::common;
 use dmux_simtest::{Crash, FaultPoint, Request, an_endpoint_dies, nothing_leaks};
@@ -7,7 +8,8 @@ use dmux_simtest::{Crash, FaultPoint, Request, an_endpoint_dies, nothing_leaks};
 const SEEDS: u64 = 3;
 
 fn at_every_point(request: Request) {
-    for point in FaultPoint::ALL.into_iter().filter(|&point| request.passes(point)) {
+    let points = FaultPoint::ALL.into_iter().filter(|&point| request.passes(point));
+    for point in points.take(dmux_tiers::size(1, usize::MAX)) {
         for victim in 0..common::first(3).count() {
             let crash = Crash { request, point, victim };
             for seed in common::first(SEEDS) {
@@ -22,6 +24,7 @@ fn at_every_point(request: Request) {
 }
 
 #[test]
+#[ignore = "long"]
 fn capacity_of_a_crashed_endpoint_is_released_with_its_lease() {
     for seed in common::first(10) {
         let told = common::simulated(seed, move || an_endpoint_dies(seed));
@@ -53,6 +56,7 @@ fn a_revocation_survives_any_crash() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_renewal_that_a_crash_interrupts_is_made_in_time() {
     at_every_point(Request::Renew);
 }

@@ -5,7 +5,5 @@ mod common;
 mod crashes;
 mod entropy;
 mod releases;
-#[path = "../../../sample.rs"]
-mod sample;
 mod scenarios;
 mod seeds;

@@ -1,4 +1,4 @@
-//! Scenarios with one event in a simulated cluster, in ten variations each.
+//! Scenarios with one event in a simulated cluster, in ten variations each. The everyday tier runs the first.
 
 use crate::common;
 use std::future::Future;
@@ -60,6 +60,7 @@ fn a_gateway_taken_by_the_previous_release_is_reclaimed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn outages_of_gateways_are_not_charged_to_their_routers() {
     each(outages_are_not_counted_as_flaps);
 }
@@ -100,6 +101,7 @@ fn leadership_goes_to_the_controller_that_an_operator_names() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_endpoint_keeps_its_metalink_without_a_quorum() {
     each_of(common::first(3), a_metalink_outlasts_the_quorum);
 }
@@ -108,7 +110,8 @@ fn an_endpoint_keeps_its_metalink_without_a_quorum() {
 #[test]
 fn clients_are_answered_during_a_long_loss_of_the_quorum() {
     each_of(common::seeds(common::first(5)), |seed| {
-        let minutes = std::env::var("DMUX_SIM_MINUTES").map_or(5, |text| text.parse().expect("a number"));
+        let minutes =
+            std::env::var("DMUX_SIM_MINUTES").map_or(dmux_tiers::size(2, 5), |text| text.parse().expect("a number"));
         the_quorum_is_lost(seed, std::time::Duration::from_mins(minutes))
     });
 }
@@ -163,11 +166,13 @@ fn clients_leave_a_dead_site_of_a_peer_within_half_a_second() {
 }
 
 #[test]
+#[ignore = "long"]
 fn imports_stay_in_use_while_the_peering_is_broken_until_they_expire() {
     each_of(common::first(2), a_peering_breaks);
 }
 
 #[test]
+#[ignore = "long"]
 fn gateways_without_a_quorum_go_on_with_their_imports() {
     each_of(common::first(2), imports_outlast_the_quorum);
 }

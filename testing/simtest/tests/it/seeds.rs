@@ -34,6 +34,7 @@ fn panicked(seed: u64) -> Result<Report, Failure> {
 /// Rare orders of faults: a dead router in its grace period, two moves without a quorum, a replaced controller that
 /// accepts a router, and long runs of refused and of lost updates.
 #[test]
+#[ignore = "long"]
 fn rare_seeds_pass() {
     for seed in [4612, 8360, 8744, 8889, 9123] {
         if let Err(failure) = one(seed, false) {
@@ -103,5 +104,10 @@ fn the_same_seed_is_the_same_run() {
         let first = one(seed, false).map_err(|f| f.what);
         assert_eq!(first, one(seed, false).map_err(|f| f.what), "seed {seed}");
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn the_same_seed_is_the_same_run_of_peers() {
     assert_eq!(one_federation(0, false).map_err(|f| f.what), one_federation(0, false).map_err(|f| f.what));
 }

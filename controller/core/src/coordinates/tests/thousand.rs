@@ -84,6 +84,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_thousand_gateways_switch_over_to_coordinates_and_back_at_a_bounded_cost() {
     let zero = Duration::ZERO;
     let mut world = World { model: Model::new(), mappers: BTreeMap::new(), now: zero, probes: 0, writes: 0 };

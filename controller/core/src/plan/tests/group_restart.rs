@@ -139,7 +139,7 @@ fn random_gateway(seed: u64) -> Gateway {
 
 #[test]
 fn a_restarted_controller_plans_the_entries_that_its_switch_has() {
-    for seed in 0..500 {
+    for seed in 0..dmux_tiers::size(50, 500) {
         let mut gateway = random_gateway(seed);
         let states = |members: &Members| members.statuses().collect::<Vec<_>>();
         let held = gateway.entries();

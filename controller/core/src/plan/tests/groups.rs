@@ -386,6 +386,7 @@ fn a_path_with_a_lower_mtu_has_a_separate_route() {
 }
 
 #[test]
+#[ignore = "long"]
 fn members_that_join_or_leave_a_large_group_give_the_plan_from_scratch() {
     let mut log = Log::new([1]);
     log.must(Command::RaiseLevel { level: Level::NEWEST });

@@ -211,7 +211,7 @@ fn perform(step: &Step, log: &mut Log, local: &mut LocalState, sequence: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: dmux_tiers::size(30, 300), ..ProptestConfig::default() })]
 
     #[test]
     fn incremental_planning_is_planning_in_full(steps in prop::collection::vec(step(), 1..80)) {

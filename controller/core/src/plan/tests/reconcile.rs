@@ -256,7 +256,7 @@ fn fault() -> impl Strategy<Value = Fault> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: dmux_tiers::size(16, 64), ..ProptestConfig::default() })]
 
     #[test]
     fn the_switch_converges_to_the_plan_after_any_history(faults in prop::collection::vec(fault(), 1..30)) {

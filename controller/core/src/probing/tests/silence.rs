@@ -142,6 +142,7 @@ fn loss_increases_the_distance_but_does_not_make_a_peer_unreachable() {
 }
 
 #[test]
+#[ignore = "long"]
 fn probes_stay_within_the_rate_however_many_peers_there_are() {
     let timers = ProbeTimers { per_second: 300, ..ProbeTimers::default() };
     let rtts: Vec<u64> = (0..1000).map(|n| 5 + n % 90).collect();

@@ -72,6 +72,7 @@ async fn on_v1model(entries: &[TableEntry], cases: &[Case]) -> Vec<Seen> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn each_case_takes_its_path_in_the_program_for_v1model() {
     let cases = cases();
     assert_eq!(on_v1model(&entries(false, 0), &cases).await.len(), cases.len());

@@ -43,7 +43,7 @@ pub fn seeds(usual: Range<u64>) -> Range<u64> {
     }
 }
 
-/// The first `count` seeds, or their sample in `make test`.
+/// The first `count` seeds in the long tier. The everyday tier runs one in a hundred of them, and at least one.
 pub fn first(count: u64) -> Range<u64> {
-    0..crate::sample::of(count)
+    0..dmux_tiers::size(count.div_ceil(100), count)
 }

@@ -141,7 +141,7 @@ impl Log {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: dmux_tiers::size(40, 400), ..ProptestConfig::default() })]
 
     #[test]
     fn promises_add_up_and_fit_to_the_last_bit(steps in prop::collection::vec((0..20_000_u64, steps()), 1..60)) {

@@ -1,0 +1,8 @@
+//! The commands under "Look" in `dmux --help`.
+
+pub mod dashboard;
+pub(crate) mod explain_cmd;
+pub(crate) mod get_cmd;
+pub(crate) mod ping_cmd;
+pub(crate) mod status_cmd;
+pub(crate) mod watch_cmd;

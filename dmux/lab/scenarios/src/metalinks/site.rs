@@ -1,0 +1,256 @@
+//! Processes of the experiment: a switch with its controller, two routers, and the endpoint.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use dmux_api::states::SwitchState;
+use dmux_api::v1::access_client::AccessClient;
+use dmux_api::v1::{AccessLink, AccessLinkName, ListMetalinksRequest, Metanet, MetanetName};
+use dmux_host::link::LinkSpec;
+use dmux_lab::wait::until_async;
+use dmux_lab::{DEVICE_ID, Gateway, Processes, ROUTER_PORT, Router, SwitchKind, Testbed, free_link};
+use dmux_p4rt::P4Info;
+use dmux_p4rt::client::{Session, Target};
+use dmux_tables::P4INFO_TEXT;
+use dmux_wire::{GatewayId, MacAddr, ProtocolId, ProviderId};
+use serde_json::Value;
+use tonic::transport::{Channel, Endpoint};
+
+use super::Setup;
+use super::relay::{Ends, Relay};
+use crate::operator::{LOAD_PATIENCE, Operator};
+use crate::setup::testbed;
+use crate::topology::PIPELINE;
+
+/// Id and address of the gateway.
+pub const GATEWAY: (GatewayId, Ipv4Addr) = (GatewayId(1), Ipv4Addr::new(192, 0, 2, 1));
+/// MAC address of all the gateway's ports.
+pub const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+/// MAC address of the endpoint.
+pub const ENDPOINT: MacAddr = MacAddr([2, 0, 0, 0, 3, 2]);
+/// Switch ports of the legacy senders.
+pub const SENDER_PORTS: [u16; 2] = [3, 4];
+pub const ENDPOINT_PORT: u16 = 2;
+const PORTS: u16 = 5;
+const PROVIDER: ProviderId = ProviderId(7);
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A metanet, its router, and the endpoint's rate.
+#[derive(Debug, Clone, Copy)]
+pub struct Net {
+    /// Protocol of the metanet.
+    pub protocol: ProtocolId,
+    /// Address of the router.
+    pub router: SocketAddrV4,
+    /// Switch port of the router.
+    pub port: u16,
+    /// Rate of the endpoint's metalink, in percent of the link's.
+    percent: u64,
+    /// Its names with the embedded switch, and with BMv2.
+    pub names: [&'static str; 2],
+}
+
+/// The metanets of the paper's experiment.
+pub const NETS: [Net; 2] = [
+    Net {
+        protocol: ProtocolId(41),
+        router: router(1),
+        port: 1,
+        percent: 15,
+        names: ["metanet of 15 Mbit/s", "metanet of 1.5 Mbit/s"],
+    },
+    Net {
+        protocol: ProtocolId(42),
+        router: router(2),
+        port: 5,
+        percent: 30,
+        names: ["metanet of 30 Mbit/s", "metanet of 3 Mbit/s"],
+    },
+];
+
+const fn router(last: u8) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, last), ROUTER_PORT)
+}
+
+impl Net {
+    /// Rate of the endpoint's metalink, bit/s.
+    pub fn rate(&self, setup: Setup) -> u64 {
+        setup.link() / 100 * self.percent
+    }
+
+    /// MAC address of the router.
+    pub fn router_mac(&self) -> MacAddr {
+        MacAddr([2, 0, 0, 0, 2, self.port as u8])
+    }
+}
+
+/// MAC address of a legacy sender.
+pub fn sender_mac(port: u16) -> MacAddr {
+    MacAddr([2, 0, 0, 0, 3, port as u8])
+}
+
+/// Running processes and the relays between them.
+pub struct Site {
+    pub setup: Setup,
+    testbed: Testbed,
+    pub gateway: Gateway,
+    pub processes: Processes,
+    /// Relays by switch port, from 1.
+    relays: Vec<Relay>,
+    /// The link from each process to its relay.
+    links: Vec<LinkSpec>,
+}
+
+impl Site {
+    /// Starts the switch, the controller and the routers.
+    pub fn start(dir: &Path, setup: Setup) -> anyhow::Result<Self> {
+        let mut gateway = Gateway::new(GATEWAY.0.0, "gateway")?;
+        if setup.is_bmv2 {
+            gateway.switch.kind = SwitchKind::CabledBmv2;
+        }
+        gateway.set_only_member();
+        gateway.set_pipeline(Path::new(PIPELINE));
+        gateway.set("cluster.heartbeat_ms", 50);
+        let mut relays = Vec::new();
+        let mut links = Vec::new();
+        let mut lan = Vec::new();
+        for number in 1..=PORTS {
+            let port = free_link()?;
+            let link = free_link()?;
+            relays.push(Relay::start(Ends { switch: (port.local, port.remote), device: (link.local, link.remote) })?);
+            links.push(link);
+            match NETS.iter().find(|net| net.port == number) {
+                Some(net) => {
+                    let prefix = format!("{}/32", net.router.ip());
+                    gateway.add_host(number, &port, &format!("r{number}"), net.router_mac(), &prefix);
+                }
+                None => lan.push((number, port.to_string())),
+            }
+        }
+        gateway.add_access_lan("lan", &lan);
+        gateway.set_port_rate(ENDPOINT_PORT, setup.link());
+        let mut site = Self { setup, testbed: testbed(dir)?, gateway, processes: Processes::default(), relays, links };
+        // A compilation during the experiment would disturb its rates.
+        site.testbed.compiles_at_load = true;
+        site.processes.add_all(site.testbed.start_gateway(&site.gateway)?);
+        site.testbed.issue_provider(PROVIDER, &NETS.map(|net| net.protocol))?;
+        for net in &NETS {
+            site.start_router(net)?;
+        }
+        Ok(site)
+    }
+
+    /// Creates the access link and the metanets, and waits until the switch is programmed.
+    pub(crate) async fn ready(&self, link: u64) -> anyhow::Result<()> {
+        self.promise(link).await?;
+        self.routers_are_there().await
+    }
+
+    /// The relay of a port.
+    pub fn relay(&self, port: u16) -> anyhow::Result<&Relay> {
+        self.relays.get(usize::from(port).wrapping_sub(1)).context("no such port")
+    }
+
+    fn link(&self, port: u16) -> anyhow::Result<LinkSpec> {
+        self.links.get(usize::from(port).wrapping_sub(1)).copied().context("no such port")
+    }
+
+    fn start_router(&mut self, net: &Net) -> anyhow::Result<()> {
+        let router = Router {
+            name: &format!("router{}", net.protocol),
+            address: *net.router.ip(),
+            protocol: net.protocol,
+            provider: PROVIDER,
+            link: self.link(net.port)?,
+            mac: net.router_mac(),
+            gateway_mac: GATEWAY_MAC,
+        };
+        self.testbed.issue_router(router.name, PROVIDER, router.address)?;
+        self.processes.add(self.testbed.start_router(&router, &[])?);
+        Ok(())
+    }
+
+    async fn access(&self) -> anyhow::Result<AccessClient<Channel>> {
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.gateway.api))?.timeout(PATIENCE);
+        Ok(AccessClient::new(endpoint.connect_lazy()))
+    }
+
+    /// Makes half of the link assignable, as the paper does. Both metanets admit the endpoint automatically.
+    async fn promise(&self, link: u64) -> anyhow::Result<()> {
+        let capacity = link / 2;
+        let wanted = AccessLink {
+            id: Some(AccessLinkName { gateway: GATEWAY.0.0.into(), name: "lan".into() }),
+            capacity,
+            endpoint_maximum: capacity,
+            ..AccessLink::default()
+        };
+        let put = async || {
+            let mut client = self.access().await?;
+            Ok(client.put_access_link(wanted.clone()).await.ok())
+        };
+        until_async(PATIENCE, "the controller takes commands", put).await?;
+        for net in &NETS {
+            let metanet = Metanet {
+                id: Some(MetanetName { protocol: net.protocol.0.into(), provider: 0 }),
+                name: format!("metanet {}", net.protocol),
+                admit_up_to: Some(net.rate(self.setup)),
+                ..Metanet::default()
+            };
+            self.access().await?.put_metanet(metanet).await?;
+        }
+        Ok(())
+    }
+
+    async fn routers_are_there(&self) -> anyhow::Result<()> {
+        let operator = Operator::new(self.gateway.api)?;
+        let look = async || {
+            let registered = operator.routers().await?.len() == NETS.len();
+            let switch = operator.own_switch().await?;
+            Ok((registered && switch.state() == SwitchState::Synced).then_some(()))
+        };
+        until_async(LOAD_PATIENCE, "both routers are registered", look).await
+    }
+
+    /// Starts the endpoint. Returns its MLIs, in the order of [`NETS`].
+    pub(crate) async fn connect(&mut self) -> anyhow::Result<Vec<u32>> {
+        let link = self.link(ENDPOINT_PORT)?.to_string();
+        let mac = ENDPOINT.to_string();
+        let [first, second] = NETS.map(|net| format!("--connect={}@{}:long", net.protocol, net.rate(self.setup)));
+        let arguments = ["endpoint", "--output", "json", "--link", &link, "--mac", &mac, &first, &second];
+        self.processes.add(self.testbed.start("endpoint", &arguments)?);
+        let endpoint = self.processes.get("endpoint")?;
+        until_async(PATIENCE, "the endpoint is connected", async || Ok(mlis(&endpoint.log()).transpose())).await?
+    }
+
+    /// Frames that the metalinks' meters marked red, in the order of their MLIs.
+    pub(crate) async fn out_of_profile(&self) -> anyhow::Result<Vec<i64>> {
+        let metalinks = self.access().await?.list_metalinks(ListMetalinksRequest::default()).await?.into_inner();
+        let (session, _events) =
+            Session::connect(Target::new(format!("http://{}", self.gateway.switch.p4runtime), DEVICE_ID), None).await?;
+        let info = P4Info::from_text(P4INFO_TEXT)?;
+        let counter = if self.setup.from_hosts { "metalink_rx_red" } else { "metalink_tx_red" };
+        let id = info.counter_named(counter).with_context(|| format!("the program has no counter {counter}"))?.id;
+        let mut counts = Vec::new();
+        for metalink in metalinks.metalinks {
+            let cells = session.read_counter(id, Some(metalink.cell)).await?;
+            counts.push(cells.first().and_then(|c| c.data.as_ref()).map_or(0, |d| d.packet_count));
+        }
+        Ok(counts)
+    }
+}
+
+/// The MLIs in the endpoint's log, once it has all metalinks. Fails if one is refused.
+fn mlis(log: &str) -> anyhow::Result<Option<Vec<u32>>> {
+    let events: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    if let Some(refused) = events.iter().find(|e| e["event"] == "refused") {
+        bail!("the endpoint is refused: {refused}");
+    }
+    let mli = |net: &Net| {
+        let connected = |e: &&Value| e["event"] == "connected" && e["metanet"] == net.protocol.to_string();
+        let event = events.iter().find(connected)?;
+        event["mli"].as_u64().and_then(|mli| u32::try_from(mli).ok())
+    };
+    Ok(NETS.iter().map(mli).collect())
+}

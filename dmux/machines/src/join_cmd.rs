@@ -1,0 +1,170 @@
+//! `dmux join`: makes this machine what a token grants.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use dmux_controller::machines::{Grant, Grants};
+use dmux_controller::peering::Token;
+use dmux_wire::{GatewayId, text};
+
+use crate::daemons;
+use crate::invite_cmd::parse_token;
+use crate::site::{self, NewSite};
+use crate::start::StartArgs;
+use dmux_cli::contexts::{self, Context, Contexts};
+use dmux_cli::machine_folder::{MachineFolder, authorities, hosts};
+use dmux_cli::output::print_line;
+
+/// Maximum size of a file with a token, in bytes.
+const MAX_INPUT: u64 = 64 << 10;
+
+/// Join a network with a token of `dmux invite`.
+///
+/// This creates the machine's key, gets its certificates, and starts its daemons. A machine can join with several tokens
+/// of one network. After a failure, repeat the command with the same token.
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    /// The token, or - to read it from standard input.
+    #[arg(required_unless_present = "file", conflicts_with = "file")]
+    token: Option<String>,
+    /// Read the token from this file.
+    #[arg(long, short)]
+    file: Option<PathBuf>,
+    /// For a site: its public IPv4 address or DNS name [default: the address that the other site sees].
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// For a member: the server's port, if it is not the group's. The server then sees gateways as its clients.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    #[command(flatten)]
+    start: StartArgs,
+    /// Further options of the daemon, such as --check http:/health for `dmux member`.
+    #[arg(last = true, value_name = "OPTION")]
+    arguments: Vec<String>,
+}
+
+impl JoinArgs {
+    fn token(&self) -> anyhow::Result<Token> {
+        let text = match (&self.file, self.token.as_deref()) {
+            (Some(file), _) => std::fs::File::open(file).and_then(|file| text::read(file, MAX_INPUT)),
+            (None, Some("-") | None) => text::read(std::io::stdin(), MAX_INPUT),
+            (None, Some(token)) => Ok(token.to_owned()),
+        };
+        parse_token(&text.context("the token cannot be read")?)
+    }
+
+    /// Checks all that this machine can check by itself, so that a fault here does not use the token up.
+    fn check(&self, token: &Token, grants: &Grants) -> anyhow::Result<()> {
+        let files = &self.start.files;
+        self.start.check()?;
+        let known = files.machine().answer()?;
+        ensure!(
+            known.as_ref().is_none_or(|known| !authorities(known).is_disjoint(&token.authorities)),
+            "this machine has joined another network; to leave it, run `dmux down`, and move {} away",
+            files.dir.display()
+        );
+        ensure!(
+            known.is_some() || !files.configuration().exists(),
+            "this machine has a site already; `dmux up` gives it an agent"
+        );
+
+        let is_site = grants.iter().any(|grant| grant.gateway().is_some());
+        let is_member = grants.iter().any(|grant| grant.group().is_some());
+        for (option, is_given, fits) in
+            [("--address", self.address.is_some(), is_site), ("--port", self.port.is_some(), is_member)]
+        {
+            ensure!(fits || !is_given, "{option}: the token is for another kind of machine ({})", token.name);
+        }
+        let has_public_ports = known.is_some_and(|known| {
+            known.network.sites.iter().any(|site| site.machine == known.network.own && site.has_one_address)
+        });
+        ensure!(
+            !is_member || !has_public_ports || self.port.is_some(),
+            "the gateway of this machine has the group's port; let the server listen at another one, and give --port"
+        );
+
+        if is_site && !files.configuration().exists() {
+            let host = self.address.clone().unwrap_or("localhost".to_owned());
+            let prefix = dmux_controller::model::Config::default().dmux_prefix;
+            NewSite {
+                gateway: GatewayId(1),
+                name: self.start.name()?,
+                host,
+                prefix,
+                certificate_lifetime_s: 60,
+                others: Vec::new(),
+            }
+            .text(files)?;
+            site::check_ports()?;
+        }
+        let interfaces = dmux_host::kernel::ethernet_interfaces()?;
+        for grant in grants {
+            let is_foreign = matches!(grant, Grant::Endpoint { mac } if interfaces.iter().all(|(_, own)| own != mac));
+            ensure!(!is_foreign, "the token is for {grant}, and no interface of this machine has that address");
+            self.check_arguments(grant)?;
+        }
+        Ok(())
+    }
+
+    /// A daemon reports wrong options before it reaches `--help`.
+    fn check_arguments(&self, grant: &Grant) -> anyhow::Result<()> {
+        let mut trial = std::process::Command::new(std::env::current_exe()?);
+        let output = trial.args(daemons::command_of(grant)).args(&self.arguments).arg("--help").output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let first = errors.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        ensure!(output.status.success(), "the options after `--`: {first}");
+        Ok(())
+    }
+}
+
+/// Runs `dmux join`.
+pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
+    let token = args.token()?;
+    let name = args.start.name()?;
+    let grants: Result<Grants, _> = token.name.split(", ").map(str::parse).collect();
+    let grants = grants.ok().context("the token is of a later release; upgrade dmux here")?;
+    if grants.iter().all(|grant| matches!(grant, Grant::Operator { .. })) {
+        return join_as_operator(&token, &name).await;
+    }
+    args.check(&token, &grants)?;
+
+    let files = &args.start.files;
+    let lock = files.begin()?;
+    let answer = files.machine().join(&token, &name, args.address.clone()).await?;
+    files.change_options(|options| {
+        options.serves_anybody |= args.start.serve_anybody;
+        options.ports.extend(grants.iter().filter_map(|grant| Some((grant.group()?.to_string(), args.port?))));
+        let changed = grants.iter().filter_map(daemons::name_of).filter(|_| !args.arguments.is_empty());
+        options.arguments.extend(changed.map(|daemon| (daemon, args.arguments.clone())));
+    })?;
+    if let Some(new) = NewSite::of(&answer.network, &answer.issue.host).filter(|_| !files.configuration().exists()) {
+        new.write(files)?;
+    }
+
+    let own = &answer.network.own;
+    let rest = async {
+        let site = args.start.until_connected().await?;
+        print_line(format_args!("{} has joined as {}, and uses the site {site}", own.name, Grant::list(&own.grants)))
+    };
+    args.start.start(lock, rest).await
+}
+
+/// An operator's key belongs to a user, and needs no daemon.
+async fn join_as_operator(token: &Token, name: &str) -> anyhow::Result<()> {
+    let context = format!("joined-{:.8}", token.invitation().to_string());
+    let credentials = std::path::absolute(contexts::file()?.with_file_name(&context))?;
+    let mut all = Contexts::read()?;
+    std::fs::create_dir_all(&credentials).with_context(|| format!("{}: cannot be created", credentials.display()))?;
+    let answer = MachineFolder(credentials.clone()).join(token, name, None).await?;
+
+    all.contexts.insert(context.clone(), Context { api: hosts(&answer), credentials });
+    all.current = Some(context.clone());
+    all.write_to(&contexts::file()?)?;
+    let own = answer.network.own;
+    print_line(format_args!(
+        "{} has joined as {}; `dmux status` now uses the context {context}",
+        own.name,
+        Grant::list(&own.grants)
+    ))
+}

@@ -1,0 +1,183 @@
+//! The files of a site with an agent.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+
+use anyhow::Context;
+use dmux_controller::config::{ConfigBuilder, ConfigFile};
+use dmux_controller::machines::{
+    AGENT_HOP, Grant, JOIN_PORT, Machine, Network, SiteIssuer, inner_gateway_address, replace_file,
+};
+use dmux_host::agent::{AGENT_MAC, CABLE};
+use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
+use dmux_wire::{DMUX_PORT, GatewayId, Ipv4Prefix, MacAddr};
+
+use crate::daemons::Daemons;
+use crate::files::{Files, Options};
+use dmux_cli::input::{read_text, unix_now};
+use dmux_cli::machine_folder::KEY;
+use dmux_cli::set_up::ca_cmd::CONTROLLERS;
+use dmux_cli::set_up::site_cmd::{API_PORT, CLUSTER_PORT, P4RUNTIME_PORT, STATE, comments};
+
+const REMOTE_API_PORT: u16 = 51_711;
+/// The switch's port to the agent. Lower ones are left for interfaces.
+const SWITCH_PORT: u16 = 100;
+const SWITCH_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 1]);
+/// As that of the agent's device.
+const MTU: i64 = 9000;
+
+/// A site with one address.
+pub(crate) struct NewSite {
+    pub gateway: GatewayId,
+    pub name: String,
+    pub host: String,
+    pub prefix: Ipv4Prefix,
+    pub certificate_lifetime_s: u32,
+    /// The hosts of the running sites.
+    pub others: Vec<String>,
+}
+
+/// The source address of this machine's default route. No packet is sent.
+pub(crate) fn own_address() -> Option<Ipv4Addr> {
+    dmux_host::kernel::source_to(Ipv4Addr::new(192, 0, 2, 255))
+}
+
+/// The value of `dmux switch --port` for the agent.
+pub(crate) fn switch_port() -> String {
+    format!("{SWITCH_PORT}@await:{CABLE}")
+}
+
+pub(crate) fn open_ports() -> String {
+    format!("UDP {DMUX_PORT} and {AGENT_PORT}; TCP {REMOTE_API_PORT}, {JOIN_PORT} and {CLUSTER_PORT}")
+}
+
+/// Fails if another program has one of a site's ports.
+pub(crate) fn check_ports() -> anyhow::Result<()> {
+    let taken =
+        |protocol, port| format!("{protocol} port {port} is not free; `ss -lnp sport {port}` shows its program");
+    for port in [P4RUNTIME_PORT, API_PORT, REMOTE_API_PORT, JOIN_PORT, CLUSTER_PORT] {
+        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("TCP", port))?;
+    }
+    for port in [DMUX_PORT, AGENT_PORT] {
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("UDP", port))?;
+    }
+    Ok(())
+}
+
+/// The switch and the controller, unless an operator has made the site by hand.
+pub(crate) fn daemons(files: &Files, options: &Options) -> Daemons {
+    let switch = ("switch", ["--p4runtime".to_owned(), format!("127.0.0.1:{P4RUNTIME_PORT}")]);
+    let controller = ("controller", ["--config".to_owned(), files.configuration().display().to_string()]);
+    let line = |(name, first): (&str, [String; 2])| {
+        Some((name.to_owned(), [&[name.to_owned()][..], &first, options.arguments.get(name)?].concat()))
+    };
+    [switch, controller].into_iter().filter_map(line).collect()
+}
+
+fn with_agent(draft: ConfigBuilder, host: &str, lifetime_s: u32, routed: &[String]) -> ConfigBuilder {
+    draft
+        .set("issuer.host", host)
+        .set("issuer.authorities", "issuer")
+        .set("issuer.certificate_lifetime_s", i64::from(lifetime_s))
+        .neighbour(SWITCH_PORT, SWITCH_MAC, AGENT_HOP, AGENT_MAC, routed)
+        .set(&format!("site.next_hops.{AGENT_HOP}.mtu"), MTU)
+}
+
+fn with_tls(draft: ConfigBuilder, section: &str, authority: &str) -> ConfigBuilder {
+    let files = [("cert", "controller.crt"), ("key", KEY), ("ca", authority)];
+    files.iter().fold(draft, |draft, (key, file)| draft.set(&format!("{section}.{key}"), format!("machine/{file}")))
+}
+
+fn with_remote_api(draft: ConfigBuilder) -> ConfigBuilder {
+    with_tls(draft, "api.remote", "operators.crt").set("api.remote.listen", format!("0.0.0.0:{REMOTE_API_PORT}"))
+}
+
+impl NewSite {
+    /// The site of a machine that has joined as one.
+    pub fn of(network: &Network, host: &str) -> Option<Self> {
+        Some(Self {
+            gateway: network.own.gateway()?,
+            name: network.own.name.clone(),
+            host: host.to_owned(),
+            prefix: network.prefix,
+            certificate_lifetime_s: network.certificate_lifetime_s,
+            others: network.sites.iter().map(|site| site.host.clone()).collect(),
+        })
+    }
+
+    /// The checked text of its configuration.
+    pub fn text(&self, files: &Files) -> anyhow::Result<String> {
+        let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let in_prefix = |n| Ipv4Addr::from_bits(self.prefix.address().to_bits() | n).to_string();
+        let draft = ConfigBuilder::new(self.gateway.0, &self.name, inner_gateway_address(self.gateway))
+            .listen((Ipv4Addr::UNSPECIFIED, CLUSTER_PORT).into(), here(API_PORT), here(P4RUNTIME_PORT))
+            .without("switch.pipeline")
+            .set("data", if files.is_default() { STATE } else { "data" })
+            .set("dmux.prefix", self.prefix.to_string())
+            .set("dmux.services.1", in_prefix(1))
+            .set("dmux.registration", in_prefix(2))
+            .set(&format!("cluster.members.{}", self.gateway), format!("{}:{CLUSTER_PORT}", self.host))
+            .set("cluster.tls.name", CONTROLLERS);
+        let mut draft = with_remote_api(with_tls(draft, "cluster.tls", "ca.crt"));
+        if dmux_host::kernel::Ipv6Uplink::find().is_some() {
+            draft = draft.ipv6_next_hop(SWITCH_PORT, AGENT_HOP, ("mac", AGENT_MAC.to_string()), MTU);
+        }
+        let routed = [INNER_PREFIX.to_string(), "0.0.0.0/0".to_owned()];
+        let text =
+            comments::commented(&with_agent(draft, &self.host, self.certificate_lifetime_s, &routed).to_string());
+        ConfigFile::parse(&text, &files.configuration())?;
+        Ok(text)
+    }
+
+    pub fn write(&self, files: &Files) -> anyhow::Result<()> {
+        let joins = self.others.iter().flat_map(|host| ["--join".to_owned(), format!("{host}:{CLUSTER_PORT}")]);
+        let start = if self.others.is_empty() { vec!["--bootstrap".to_owned()] } else { joins.collect() };
+        let ports = vec!["--device-id".to_owned(), "1".to_owned(), "--port".to_owned(), switch_port()];
+        files.change_options(|options| {
+            options.arguments.extend([("switch".to_owned(), ports), ("controller".to_owned(), start)])
+        })?;
+        install(files, &self.text(files)?)
+    }
+}
+
+/// The configuration of a site that was made by hand, with the sections for an agent.
+pub(crate) fn extended(files: &Files, site: &ConfigFile, host: &str, lifetime_s: u32) -> anyhow::Result<String> {
+    let added = with_agent(ConfigBuilder::default(), host, lifetime_s, &[INNER_PREFIX.to_string()]);
+    let added = if site.api.remote.is_none() { with_remote_api(added) } else { added };
+    let text = format!("{}\n{added}", read_text(&files.configuration())?);
+    ConfigFile::parse(&text, &files.configuration())
+        .with_context(|| format!("these sections cannot be appended; add them by hand:\n{added}"))?;
+    Ok(text)
+}
+
+/// Writes the authorities, the first certificates, and last the configuration, which thus shows that all is there.
+pub(crate) fn install(files: &Files, text: &str) -> anyhow::Result<()> {
+    let site = ConfigFile::parse(text, &files.configuration())?;
+    let config = site.issuer.as_ref().context("the configuration has no [issuer]")?;
+    fs::create_dir_all(&config.authorities)?;
+    let issuer = SiteIssuer::create(config)?;
+    if !site.authority.exists() {
+        site.authority.parent().map(fs::create_dir_all).transpose()?;
+        replace_file(&site.authority, &issuer.public.machines_authority, 0o644)?;
+    }
+
+    let folder = files.machine();
+    if folder.answer()?.is_none() {
+        // The controller needs a certificate before this machine can join at it.
+        folder.caller()?;
+        let public_key = dmux_cli::key_file::load_or_create(&folder.0.join(KEY))?.verifying_key().to_bytes();
+        let own = Machine {
+            name: site.gateway.name.clone(),
+            number: 0,
+            public_key,
+            grants: [Grant::Site { gateway: site.gateway_id() }].into(),
+        };
+        let (_, mut first) = issuer.issue(&own, config.host.clone(), unix_now().as_secs())?;
+        first.extend([
+            ("ca.crt".to_owned(), issuer.public.controllers_authority),
+            ("operators.crt".to_owned(), issuer.public.machines_authority),
+        ]);
+        folder.store_files(&first)?;
+    }
+    Ok(replace_file(&files.configuration(), text, 0o644)?)
+}

@@ -1,0 +1,35 @@
+//! The log of the process: its filter, its format and its destination.
+
+use std::io::{self, IsTerminal};
+use std::sync::Mutex;
+
+use dmux_cli::output::log_field;
+use dmux_daemons::LogArgs;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::debug_fn;
+
+/// Default filter of daemons. openraft logs every failed connection to a dead member as an error, and cranelift logs
+/// all that it compiles at level info.
+const DAEMON_FILTER: &str = "info,openraft=off,cranelift_jit=warn,cranelift_codegen=warn";
+/// Default filter of the commands that print their results.
+const COMMAND_FILTER: &str = "warn";
+
+/// Starts logging to standard error, or to the file that `options` name. Fails if that file cannot be opened.
+pub fn start(is_daemon: bool, options: Option<&LogArgs>) -> io::Result<()> {
+    let default_filter = if is_daemon { DAEMON_FILTER } else { COMMAND_FILTER };
+    let filter = match options.and_then(LogArgs::filter) {
+        Some(filter) => EnvFilter::new(filter),
+        None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter)),
+    };
+
+    // Log errors are not reported on standard error, because it may be the log itself.
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
+    let subscriber = subscriber.fmt_fields(debug_fn(log_field).delimited(" "));
+
+    match options.map_or(Ok(None), LogArgs::open)? {
+        Some(file) => subscriber.with_ansi(false).with_writer(Mutex::new(file)).init(),
+        None => subscriber.with_ansi(io::stderr().is_terminal()).with_writer(io::stderr).init(),
+    }
+    Ok(())
+}

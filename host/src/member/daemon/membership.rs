@@ -1,0 +1,125 @@
+//! A server's membership at one gateway: joins, renews and leaves, as the server's health requires.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use super::health::HealthMonitor;
+use super::status::{Status, StatusLog};
+use super::{Gateway, JoinError, Notice, RENEWALS, RETRY, Server, Share, Stop};
+use crate::member::health::Condition;
+use crate::member::monitor::HealthReport;
+
+pub(super) struct Membership<G> {
+    server: Arc<Server>,
+    gateway: G,
+    /// `None` while the server is not a member.
+    lease_end: Option<Instant>,
+}
+
+/// The result of one round of a membership.
+struct Update {
+    /// `None` if the round says nothing new about it.
+    status: Option<Status>,
+    /// The time until the next renewal or attempt. `None`: until the server's health changes.
+    next_in: Option<Duration>,
+}
+
+impl<G: Gateway> Membership<G> {
+    pub(super) fn new(server: Arc<Server>, gateway: G) -> Self {
+        Self { server, gateway, lease_end: None }
+    }
+
+    /// Keeps the server a member while it is healthy, until `stop` changes.
+    pub(super) async fn run(
+        mut self,
+        mut health: HealthMonitor,
+        mut log: StatusLog,
+        mut stop: watch::Receiver<Stop>,
+    ) -> Result<(), JoinError> {
+        loop {
+            let update = self.update(health.report()).await;
+            match update.status {
+                // A refusal of the first attempt is fatal, because the operator has to fix it.
+                Some(Status::Refused(why)) if log.is_empty() => return Err(JoinError::Refused(why)),
+                Some(status) => self.report(&mut log, status),
+                None => {}
+            }
+
+            tokio::select! {
+                () = tokio::time::sleep(update.next_in.unwrap_or(Duration::MAX)) => {}
+                () = health.changed() => {}
+                _ = stop.changed() => break,
+            }
+        }
+
+        let how = *stop.borrow();
+        self.end(how).await
+    }
+
+    fn report(&self, log: &mut StatusLog, status: Status) {
+        let is_member = status == Status::Member;
+        let Some(line) = log.line(status) else { return };
+        self.server.notify(if is_member { Notice::Joined(line) } else { Notice::Warning(line) });
+    }
+
+    async fn end(&mut self, how: Stop) -> Result<(), JoinError> {
+        if self.lease_end.is_none() {
+            return Ok(());
+        }
+        match how {
+            Stop::Leave => self.gateway.leave().await,
+            Stop::KeepFlows => {
+                let share = Share { backup: self.is_backup(), draining: true, stopping: true };
+                self.gateway.join(share).await.map(drop)
+            }
+        }
+    }
+
+    fn is_backup(&self) -> bool {
+        self.server.config.backup || self.server.full_while.as_ref().is_some_and(|file| file.exists())
+    }
+
+    async fn update(&mut self, HealthReport { condition, why }: HealthReport) -> Update {
+        match condition {
+            Condition::Unchecked => Update { status: None, next_in: None },
+            Condition::Waiting => Update { status: Some(Status::Waiting(why)), next_in: None },
+            Condition::Healthy => self.renew(None).await,
+            Condition::Draining => self.renew(Some(why)).await,
+            Condition::Gone => {
+                if self.lease_end.take().is_some() {
+                    // The lease expires if this message is lost.
+                    let _ = self.gateway.leave().await;
+                }
+                Update { status: Some(Status::Gone(why)), next_in: None }
+            }
+        }
+    }
+
+    /// Joins or renews the lease. `failure` is the reason why the server's own checks fail, if they do.
+    async fn renew(&mut self, failure: Option<String>) -> Update {
+        let share = Share { backup: self.is_backup(), draining: failure.is_some(), stopping: false };
+        let lease = match self.gateway.join(share).await {
+            Ok(lease) => lease,
+            Err(error) => return self.after_error(error),
+        };
+        self.lease_end = Some(Instant::now() + lease.duration);
+
+        let failure = failure.or(lease.failed_checks.map(|failed| failed.to_string()));
+        let status = failure.map_or(Status::Member, Status::Draining);
+        Update { status: Some(status), next_in: Some(lease.duration / RENEWALS) }
+    }
+
+    fn after_error(&mut self, error: JoinError) -> Update {
+        let has_lease = self.lease_end.is_some_and(|end| Instant::now() < end);
+        let status = match error {
+            // The server is a member until its lease ends.
+            JoinError::Transient(_) if has_lease => return Update { status: None, next_in: Some(RETRY) },
+            JoinError::Transient(why) => Status::Unreachable(why),
+            JoinError::Refused(why) => Status::Refused(why),
+        };
+        self.lease_end = None;
+        Update { status: Some(status), next_in: Some(RETRY) }
+    }
+}

@@ -1,0 +1,209 @@
+//! The daemon of `dmux member`: keeps a server in an anycast group while the server is healthy.
+//!
+//! ```text
+//! health checks ──▶ Membership ──joins, renewals──▶ Gateway: `Nearest` by datagrams, or a controller's API
+//!               └─▶ Membership ──▶ …                (one membership for each gateway)
+//!                       └──▶ Notice: the lines that the command prints
+//! ```
+//!
+//! `dmux-daemons` reads the options, implements [`Gateway`] for the API, and calls [`serve`].
+
+mod health;
+mod membership;
+mod nearest;
+mod status;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dmux_wire::failed_checks::FailedChecks;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use self::health::HealthMonitor;
+use self::membership::Membership;
+pub use self::nearest::Nearest;
+use self::status::StatusLog;
+use super::MemberConfig;
+use super::health::HealthPolicy;
+use super::probe::Probe;
+
+/// Lease renewals per lease duration.
+const RENEWALS: u32 = 4;
+/// Interval between attempts to join while there is no lease.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A server, and the settings with which it joins one group.
+#[derive(Debug)]
+pub struct Server {
+    pub config: MemberConfig,
+    /// The group as the operator writes it, for notices.
+    pub group_name: String,
+    /// The end of the group's range of ports.
+    pub last_port: u16,
+    /// The server's address on this machine. Behind a 1:1 NAT it differs from the member's address.
+    pub local_address: Ipv4Addr,
+    /// The name of the device that gets the group's address, with direct server return.
+    pub direct_device: Option<String>,
+    /// The server is a backup while this file exists.
+    pub full_while: Option<PathBuf>,
+    /// Whether its flows move to other members while its checks fail. `None`: only those of UDP move.
+    pub close_on_failure: Option<bool>,
+    /// The request of the gateway's own checks: empty for TCP, a query for UDP. `None`: the gateway does not check.
+    pub gateway_check: Option<Vec<u8>>,
+    pub notices: mpsc::UnboundedSender<Notice>,
+}
+
+impl Server {
+    fn is_tcp(&self) -> bool {
+        i32::from(self.config.transport) == libc::IPPROTO_TCP
+    }
+
+    fn notify(&self, notice: Notice) {
+        // The receiver is gone only when the command exits.
+        let _ = self.notices.send(notice);
+    }
+
+    fn warn(&self, text: impl Into<String>) {
+        self.notify(Notice::Warning(text.into()));
+    }
+}
+
+/// A line for the operator. There is one for each change of state, so they need no bounded queue.
+#[derive(Debug)]
+pub enum Notice {
+    /// The server has become a member.
+    Joined(String),
+    Warning(String),
+}
+
+/// How the memberships end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// The server leaves the group at once.
+    Leave,
+    /// The server's flows continue for a last lease, in which the daemon can restart.
+    KeepFlows,
+}
+
+/// Which new flows a server gets.
+#[derive(Debug, Clone, Copy)]
+pub struct Share {
+    /// Only the flows for which there is no other member.
+    pub backup: bool,
+    /// Only the flows for which there is no other member, not even a backup.
+    pub draining: bool,
+    /// As `draining`, and this is the last renewal.
+    pub stopping: bool,
+}
+
+/// A gateway's answer to a join or a renewal.
+#[derive(Debug)]
+pub struct Lease {
+    pub duration: Duration,
+    /// Why the gateway's own checks of the server fail, if they do.
+    pub failed_checks: Option<FailedChecks>,
+}
+
+/// Reason why a server is not a member, as a clause for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The operator has to change something.
+    #[error("{0}")]
+    Refused(String),
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    Transient(String),
+}
+
+/// A failure that ends the daemon.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberError {
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    #[error(
+        "{address} is not an address of this host; run this command on the server, behind a 1:1 NAT with --local-address"
+    )]
+    NotLocal { address: Ipv4Addr, source: io::Error },
+    #[error("there is no route to {registration}")]
+    NoRoute { registration: SocketAddrV4, source: io::Error },
+    #[error("--direct: device {name} cannot be created; {}", device_remedy(source))]
+    Device { name: String, source: io::Error },
+    #[error("--direct: the group's address cannot be used")]
+    GroupAddress(#[source] io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+fn device_remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::ResourceBusy | io::ErrorKind::AlreadyExists => {
+            "it is in use; give each `dmux member` another name by --tun"
+        }
+        io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound => {
+            "this requires root, or CAP_NET_ADMIN and CAP_NET_RAW, and access to /dev/net/tun"
+        }
+        _ => "give --tun an unused name of at most 15 characters",
+    }
+}
+
+/// A gateway at which a server joins.
+pub trait Gateway: Send + 'static {
+    /// The address that tells this gateway from the server's others, if there can be several.
+    fn registration(&self) -> Option<SocketAddrV4>;
+
+    /// Joins, or renews the lease.
+    fn join(&mut self, share: Share) -> impl Future<Output = Result<Lease, JoinError>> + Send;
+
+    fn leave(&mut self) -> impl Future<Output = Result<(), JoinError>> + Send;
+}
+
+/// Keeps the server a member at all `gateways`, until `stop` completes or one membership fails.
+///
+/// Without a `probe` the server counts as healthy.
+pub async fn serve(
+    server: Arc<Server>,
+    gateways: Vec<impl Gateway>,
+    probe: Option<(Probe, HealthPolicy)>,
+    stop: impl Future<Output = Stop>,
+) -> Result<(), MemberError> {
+    let health = HealthMonitor::start(probe);
+    let (stop_all, stopped) = watch::channel(Stop::Leave);
+    let has_several_gateways = gateways.len() > 1;
+    let closes_flows = server.close_on_failure.unwrap_or(!server.is_tcp());
+
+    // A task for each, because a gateway that does not answer must not delay the renewals at the others.
+    let mut memberships = JoinSet::new();
+    for gateway in gateways {
+        let group = match gateway.registration() {
+            Some(registration) if has_several_gateways => format!("{} at {registration}", server.group_name),
+            _ => server.group_name.clone(),
+        };
+        let log = StatusLog::new(server.config.member, group, closes_flows);
+        let membership = Membership::new(server.clone(), gateway);
+        memberships.spawn(membership.run(health.clone(), log, stopped.clone()));
+    }
+
+    // A membership ends by itself only with an error. The server then leaves the other gateways, too.
+    let mut result = Ok(());
+    let how = tokio::select! {
+        how = stop => how,
+        Some(ended) = memberships.join_next() => {
+            result = outcome(ended);
+            Stop::Leave
+        }
+    };
+    stop_all.send_replace(how);
+
+    while let Some(ended) = memberships.join_next().await {
+        result = result.and(outcome(ended));
+    }
+    result
+}
+
+fn outcome(task: Result<Result<(), JoinError>, tokio::task::JoinError>) -> Result<(), MemberError> {
+    Ok(task??)
+}

@@ -1,0 +1,324 @@
+//! Membership by datagrams to a registration address: the anycast address, which leads to the nearest gateway, or the
+//! unicast address of a gateway.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::error::Error;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use dmux_wire::DMUX_PORT;
+use dmux_wire::internal::twin;
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::{Gateway, JoinError, Lease, MemberError, RENEWALS, RETRY, Server, Share};
+use crate::credentials::Credentials;
+use crate::dsr::{DsrInterface, Joins};
+use crate::member::direct_return::DirectReturn;
+use crate::member::mss_clamp::MssClamp;
+use crate::member::{Answer, MemberConfig, MemberCore};
+use crate::silence_reports::find_cause;
+
+/// Time after which an unanswered request is sent again.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Consecutive unanswered requests after which the gateway counts as unreachable.
+const ATTEMPTS: u32 = 4;
+/// Maximum former gateways at which the server keeps flows.
+const MAX_FORMER: usize = 8;
+/// Time for which a former gateway may be silent. Its switch keeps the flows while its controller is down.
+const MAX_FORMER_SILENCE: Duration = Duration::from_hours(7 * 24);
+
+/// A server's membership at the gateway that a registration address leads to.
+pub struct Nearest {
+    server: Arc<Server>,
+    /// The registration addresses of all the server's memberships.
+    registrations: BTreeSet<SocketAddrV4>,
+    core: MemberCore,
+    /// Renewed credentials.
+    renewed: watch::Receiver<Credentials>,
+    socket: UdpSocket,
+    registration: SocketAddrV4,
+    direct: Option<GroupSocket>,
+    /// Gateways that the registration address has led to before, each with the task that renews the lease there.
+    former: VecDeque<(Ipv4Addr, JoinSet<()>)>,
+}
+
+/// A socket at the group's address, for `--direct`.
+struct GroupSocket {
+    /// Bound to the group's address and the port of `Nearest::socket`, which receives the answers.
+    socket: UdpSocket,
+    host: Arc<GroupHost>,
+    path: DirectReturn,
+    /// The group has only an IPv6 address, so all answers take the tunnel.
+    is_hidden: bool,
+}
+
+/// The group's address on this host. Memberships at several gateways share it.
+struct GroupHost {
+    /// Task that forwards packets from the gateways to the kernel.
+    _carrying: JoinSet<()>,
+    _clamp: Option<MssClamp>,
+    joins: watch::Sender<Joins>,
+}
+
+impl GroupHost {
+    /// Gives the group's address to a new device of this name.
+    fn open(server: &Arc<Server>, device: &str) -> Result<Arc<Self>, MemberError> {
+        let MemberConfig { group, transport, member, .. } = server.config;
+        let direct = DsrInterface::open(device, group, transport, *member.ip())
+            .map_err(|source| MemberError::Device { name: device.to_owned(), source })?
+            .with_last_port(server.last_port);
+        let clamp = mss_clamp(server, device);
+
+        let joins = watch::Sender::default();
+        let mut carrying = JoinSet::new();
+        carrying.spawn(direct.ipv6(ipv6_device(device), *member.ip(), joins.subscribe()));
+        let server = server.clone();
+        carrying.spawn(async move {
+            if let Err(error) = direct.run().await {
+                server.warn(format!("the group's packets are no longer received; restart this command: {error}"));
+            }
+        });
+        Ok(Arc::new(Self { _carrying: carrying, _clamp: clamp, joins }))
+    }
+}
+
+/// Limits the segments of a TCP group's clients. Most clients work without that, so a failure is only a warning.
+fn mss_clamp(server: &Server, device: &str) -> Option<MssClamp> {
+    if !server.is_tcp() {
+        return None;
+    }
+    match MssClamp::new(device, *server.config.group.ip()) {
+        Ok(clamp) => Some(clamp),
+        Err(error) => {
+            server.warn(format!(
+                "--direct: the MSS of TCP connections cannot be limited, so clients that receive no ICMP errors cannot send large requests: {error}"
+            ));
+            None
+        }
+    }
+}
+
+/// The name of the device for IPv6. A long name loses its start, because its end tells the groups apart.
+fn ipv6_device(tun: &str) -> String {
+    const ROOM: usize = 13;
+    format!("{}-6", &tun[tun.ceil_char_boundary(tun.len().saturating_sub(ROOM))..])
+}
+
+impl GroupSocket {
+    async fn new(group: Ipv4Addr, other: &UdpSocket, host: Arc<GroupHost>) -> Result<Self, MemberError> {
+        let port = other.local_addr().map_err(MemberError::GroupAddress)?.port();
+        let socket = UdpSocket::bind((group, port)).await.map_err(MemberError::GroupAddress)?;
+        Ok(Self { socket, host, path: DirectReturn::default(), is_hidden: twin::HIDDEN.contains(group) })
+    }
+}
+
+/// Request to a gateway.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MemberRequest {
+    Joins,
+    Leaves,
+}
+
+/// A socket for requests to a registration address.
+async fn connect(server: &Server, registration: SocketAddrV4) -> Result<UdpSocket, MemberError> {
+    let address = server.local_address;
+    let socket = UdpSocket::bind((address, 0)).await.map_err(|source| MemberError::NotLocal { address, source })?;
+    socket.connect(registration).await.map_err(|source| MemberError::NoRoute { registration, source })?;
+    Ok(socket)
+}
+
+fn unix_now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+impl Gateway for Nearest {
+    fn registration(&self) -> Option<SocketAddrV4> {
+        Some(self.registration)
+    }
+
+    async fn join(&mut self, Share { backup, draining, stopping }: Share) -> Result<Lease, JoinError> {
+        self.core.set_backup(backup);
+        self.core.set_draining(draining);
+        self.core.set_check(self.server.gateway_check.clone());
+        if stopping {
+            self.core.set_stopping();
+        }
+
+        let earlier_gateway = self.core.gateway();
+        let was_translated = self.is_translated();
+        let joined = self.request(MemberRequest::Joins).await;
+
+        match (was_translated, self.is_translated()) {
+            (false, true) => self.server.warn(
+                "the network drops this host's packets from the group's address, so the gateway translates addresses, and the server sees the gateway as its client",
+            ),
+            (true, false) => {
+                self.server.warn("the network passes packets from the group's address now, so new flows use direct return");
+            }
+            _ => {}
+        }
+
+        if let Some(direct) = &self.direct
+            && joined.is_ok()
+        {
+            direct.host.joins.send_modify(|joins| {
+                joins.address = self.core.ipv6_address();
+                joins.gateways.extend(self.core.gateway());
+            });
+        }
+
+        // Anycast may have led this request to another gateway than the last one.
+        self.former.retain(|(former, _)| Some(*former) != self.core.gateway());
+        if let Some(former) = earlier_gateway
+            && earlier_gateway != self.core.gateway()
+        {
+            self.keep_flows_at(former).await;
+        }
+
+        Ok(Lease { duration: joined?, failed_checks: self.core.failed_checks() })
+    }
+
+    async fn leave(&mut self) -> Result<(), JoinError> {
+        self.former.clear();
+        self.request(MemberRequest::Leaves).await.map(drop)
+    }
+}
+
+impl Nearest {
+    /// A membership for each registration address. They are a set, because two memberships at one gateway would replace
+    /// each other.
+    pub async fn at_each(
+        server: &Arc<Server>,
+        registrations: &BTreeSet<SocketAddrV4>,
+        credentials: &watch::Receiver<Credentials>,
+    ) -> Result<Vec<Self>, MemberError> {
+        let mut sockets = Vec::with_capacity(registrations.len());
+        for &registration in registrations {
+            sockets.push((registration, connect(server, registration).await?));
+        }
+        let host = match &server.direct_device {
+            Some(device) => Some(GroupHost::open(server, device)?),
+            None => None,
+        };
+
+        let mut all = Vec::with_capacity(sockets.len());
+        for (registration, socket) in sockets {
+            let direct = match &host {
+                Some(host) => Some(GroupSocket::new(*server.config.group.ip(), &socket, host.clone()).await?),
+                None => None,
+            };
+            let mut core = MemberCore::new(server.config, credentials.borrow().clone());
+            core.set_close_on_failure(server.close_on_failure);
+            all.push(Self {
+                server: server.clone(),
+                registrations: registrations.clone(),
+                core,
+                renewed: credentials.clone(),
+                socket,
+                registration,
+                direct,
+                former: VecDeque::new(),
+            });
+        }
+        Ok(all)
+    }
+
+    /// Whether the gateway translates addresses although the server has asked for direct return.
+    fn is_translated(&self) -> bool {
+        self.direct.as_ref().is_some_and(|direct| direct.path.is_dropped())
+    }
+
+    async fn keep_flows_at(&mut self, gateway: Ipv4Addr) {
+        let registration = SocketAddrV4::new(gateway, DMUX_PORT);
+        if self.registrations.contains(&registration) {
+            return;
+        }
+        let socket = match connect(&self.server, registration).await {
+            Ok(socket) => socket,
+            Err(error) => {
+                let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+                return self.server.warn(format!("the flows at the former gateway end: {error}{cause}"));
+            }
+        };
+
+        let former = Self {
+            server: self.server.clone(),
+            registrations: self.registrations.clone(),
+            core: self.core.for_former_gateway(),
+            renewed: self.renewed.clone(),
+            socket,
+            registration,
+            direct: None,
+            former: VecDeque::new(),
+        };
+        let mut renewing = JoinSet::new();
+        renewing.spawn(former.renew_while_needed());
+        self.former.push_front((gateway, renewing));
+        self.former.truncate(MAX_FORMER);
+    }
+
+    async fn renew_while_needed(mut self) {
+        let mut answered = Instant::now();
+        while answered.elapsed() < MAX_FORMER_SILENCE {
+            match self.request(MemberRequest::Joins).await {
+                Ok(Duration::ZERO) | Err(JoinError::Refused(_)) => return,
+                Ok(lease) => {
+                    answered = Instant::now();
+                    tokio::time::sleep(lease / RENEWALS).await;
+                }
+                Err(JoinError::Transient(_)) => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+
+    /// Sends a request until it is answered. Returns the duration of the lease.
+    async fn request(&mut self, request: MemberRequest) -> Result<Duration, JoinError> {
+        if self.renewed.has_changed().unwrap_or(false) {
+            self.core.renew(self.renewed.borrow_and_update().clone());
+        }
+
+        let mut buffer = [0; 2048];
+        let mut direct = self.direct.as_mut().filter(|_| request == MemberRequest::Joins);
+        let mut unanswered = 0;
+        for _ in 0..DirectReturn::MAX_REQUESTS {
+            let (now, nonce) = (unix_now(), rand::random());
+            let message = match &direct {
+                Some(direct) => direct.path.ask(&mut self.core, now, nonce),
+                None => self.core.ask(now, nonce, request == MemberRequest::Leaves),
+            };
+            // A send error is ignored: no answer comes, and the request times out.
+            let _ = match direct.as_ref().filter(|direct| direct.path.is_from_group() && !direct.is_hidden) {
+                Some(direct) => direct.socket.send_to(&message, self.registration).await,
+                None => self.socket.send(&message).await,
+            };
+            let heard = async {
+                loop {
+                    let length = self.socket.recv(&mut buffer).await.ok()?;
+                    let answer = self.core.answer(&buffer[..length]);
+                    if answer.is_some() {
+                        return answer;
+                    }
+                }
+            };
+            let mut answer = tokio::time::timeout(ANSWER_TIMEOUT, heard).await.ok().flatten();
+            if let Some(direct) = &mut direct {
+                answer = direct.path.on_answer(answer);
+            }
+            match answer {
+                Some(Answer::Joined(lease)) => return Ok(lease),
+                Some(Answer::Refused { why, passes: true }) => return Err(JoinError::Transient(why)),
+                Some(Answer::Refused { why, passes: false }) => return Err(JoinError::Refused(why)),
+                Some(Answer::Again) => unanswered = 0,
+                None => unanswered += 1,
+            }
+            if unanswered == ATTEMPTS {
+                break;
+            }
+        }
+        let cause = find_cause(self.registration).await;
+        Err(JoinError::Transient(format!("no gateway answers at {}: {cause}", self.registration)))
+    }
+}
