@@ -1,11 +1,12 @@
-# Shortcuts for developers. `make lab` and `make test` need only Rust, make and Python 3.
+# Shortcuts for developers. `make lab` and `make test` need only Rust, a C compiler, make and Python 3.
 
-.PHONY: help lab test check test-bmv2 test-machines run-tests bench deb p4 fuzz conformance compat clean
+.PHONY: help lab test check test-long test-bmv2 test-machines run-tests bench deb p4 fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
-	@echo 'make test   unit, property, simulation, PTF and system tests'
-	@echo 'make check  formatting, lints, types, the browser, the package, and tests that need root or other programs'
+	@echo 'make test   the everyday tier: unit, property, simulation, PTF and system tests, with few seeds and small sizes'
+	@echo 'make check  formatting, lints, types, the browser, and tests that need root or other programs'
+	@echo 'make test-long  all seeds and sizes, the package, make compat, and BMv2 and the guests if their tools are installed'
 	@echo 'make test-bmv2  PTF, system tests, labs and the differential test on BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make test-machines  the package and the guides in Debian guests, with two kernels (needs root, QEMU 8 and cargo-deb)'
 	@echo 'make bench  benchmarks, beside the peers that docs/benchmarks.md lists; fills that page'
@@ -24,16 +25,20 @@ test check: run-tests ; @:
 run-tests:
 	@python3 testing/runner $(filter test check,$(MAKECMDGOALS)) $(ARGS)
 
+test-long:
+	@python3 testing/runner test-long $(ARGS)
+
 test-bmv2:
-	@python3 testing/runner bmv2
+	@python3 testing/runner test-long --only BMv2 --require simple_switch_grpc
 
 test-machines:
 	@python3 testing/machines $(ARGS)
 
+BENCH = "$${CARGO_TARGET_DIR:-target}/release/dmux-bench"
 bench:
-	cargo build --release --bin dmux --bin dmux-bench
-	cargo run --quiet --release --bin dmux-bench -- $(ARGS)
-	if [ -n "$(MAPS)" ]; then for what in stretch anycast rocketfuel; do cargo run --quiet --release --bin dmux-bench -- $$what "$(MAPS)" || exit 1; done; fi
+	cargo build --release --workspace --bin dmux --bin dmux-bench
+	$(BENCH) $(ARGS)
+	if [ -n "$(MAPS)" ]; then for what in stretch anycast rocketfuel; do $(BENCH) $$what "$(MAPS)" || exit 1; done; fi
 
 deb:
 	cargo build --release --bin dmux

@@ -11,7 +11,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 150
+    timeout-minutes: 90
     container:
       image: rust:1.95-bookworm
       # The tests make namespaces and load eBPF programs.
@@ -26,8 +26,3 @@ jobs:
           apt-get update
           apt-get install --yes --no-install-recommends python3-venv
       - run: .ci/run
-      - run: make deb
-      - uses: actions/upload-artifact@v4
-        with:
-          name: package
-          path: target/debian/*.deb

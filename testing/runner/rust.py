@@ -1,45 +1,21 @@
-"""Builds the Rust tests, and makes a step of each test binary."""
+"""Builds the Rust tests, and makes steps of each test binary.
+
+The runner starts the binaries itself, in place of `cargo test`, so that two of them can run side by side.
+"""
 
 import json
 import os
-import re
 import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
-from sample import SAMPLED
-from steps import LIBTEST_IGNORED, Counts, Report, Skipped, Step, libtest
+from marks import Mark
+from steps import LIBTEST_IGNORED, Counts, Report, Step, libtest
 
-# Test binaries that mostly compute, and have no short timeouts of a real clock. They run beside the others, at the
-# lowest priority.
-COMPUTING = (
-    "Rust controller/core (lib)",
-    "Rust controller/routing (lib)",
-    "Rust protocols/frm (it)",
-    "Rust softswitch/pipeline (lib)",
-    "Rust testing/conformance (lib)",
-    "Rust testing/simtest (it)",
-)
-# The tests that `make check` runs by themselves. An unoptimised switch that shares the processors with other tests
-# returns its test frames too late under their load, and its gateway withdraws.
-ALONE = {"Rust dmux (it)": ["connections::thousands_of_groups_have_members"]}
-# Tests at once, for each processor, in the other binaries. Their tests mostly wait.
-WAITING_TESTS_PER_PROCESSOR = 3
-# The system tests that `make check` repeats on BMv2, without those that read registers or need exact meters.
-ON_BMV2 = {
-    "Rust dmux (it)": [
-        *("attachment::", "endpoints::", "explain::", "gateway::", "groups::", "lan::", "metalinks::", "next_hops::"),
-        *("outages::", "path_checks::", "ping::", "protocols::", "registry::", "watch::", "multicast::", "i3::"),
-        *("peering::", "real_lan::", "ipv6::"),
-        "--skip=explain::both_directions_of_a_metalink",
-        "--skip=explain::the_router_of_a_client_during_draining",
-        "--skip=groups::programs_share_an_address",
-        "--skip=metalinks::metalink_traffic_and_excess_frames",
-    ]
-}
-# The reason in `#[ignore = "needs root and nginx"]`.
-NEEDS = re.compile(r"^needs (.+)$")
+CPUS = len(os.sched_getaffinity(0))
+# Tests at once, for each CPU, in a binary whose tests mostly wait.
+WAITING_TESTS_PER_CPU = 3
 CLIPPY_ARGUMENTS = ("-D", "warnings")
 
 
@@ -49,45 +25,39 @@ class Binary:
 
     name: str
     path: Path
-    # The folder of its crate, relative to the repository's root.
+    # The directory of its crate.
     folder: Path
+    # Its tests compute, and have no timeouts of a real clock. So they can run beside others, at the lowest priority.
+    is_computing: bool
 
-    def is_computing(self) -> bool:
-        return self.name in COMPUTING
-
-    def step(self, root: Path, name: str, arguments: Sequence[str]) -> Step:
+    def step(self, name: str, arguments: Sequence[str]) -> Step:
         """Runs the binary as `cargo test` does."""
-        priority = ["nice", "-n", "19"] if self.is_computing() else []
-        environment = {"CARGO_MANIFEST_DIR": str(root / self.folder)}
-        return Step(name, [*priority, self.path, *arguments], libtest, self.folder, environment)
+        environment = {"CARGO_MANIFEST_DIR": str(self.folder)}
+        command: list[str | Path] = [self.path, *arguments]
+        return Step(name, command, libtest, self.folder, environment, is_computing=self.is_computing)
 
-    def ordinary_tests(self, root: Path, is_whole: bool) -> Step:
-        threads = len(os.sched_getaffinity(0)) * (1 if self.is_computing() else WAITING_TESTS_PER_PROCESSOR)
-        alone = [f"--skip={test}" for test in ALONE.get(self.name, [])]
-        step = self.step(root, self.name, ["--test-threads", str(threads), "--exact", *alone])
-        if is_whole or self.name not in SAMPLED:
-            return step
-        command = [*step.command, *(f"--skip={test}" for test in SAMPLED[self.name])]
-        environment = {**step.environment, "DMUX_TEST_SAMPLE": "1"}
-        return replace(step, name=f"{self.name}, a sample", command=command, environment=environment)
+    def unmarked_tests(self) -> Step:
+        threads = CPUS if self.is_computing else CPUS * WAITING_TESTS_PER_CPU
+        return self.step(self.name, ["--test-threads", str(threads)])
 
-    def names(self, *options: str) -> list[str]:
-        listed = subprocess.check_output([self.path, "--list", "--format", "terse", *options], text=True)
-        return [line.removesuffix(": test") for line in listed.splitlines()]
+    def marked_tests(self, title: str, tests: Sequence[str], threads: int) -> Step:
+        return self.step(f"{self.name}, {title}", ["--test-threads", str(threads), "--ignored", "--exact", *tests])
 
-    def ignored_tests(self) -> list[Skipped]:
-        names = self.names("--ignored")
+    def has_unmarked_tests(self) -> bool:
+        return self._names() != self._names("--ignored")
+
+    def marks(self) -> dict[str, Mark | None]:
+        """The mark of each ignored test, by the test's name. None stands for a reason that is no mark."""
+        names = self._names("--ignored")
         if not names:
-            return []
+            return {}
         # Only a run prints the reasons. It runs nothing, because all these tests are ignored.
         output = subprocess.check_output([self.path, "--exact", *names], text=True)
-        return [Skipped(name, reason) for name, reason in LIBTEST_IGNORED.findall(output)]
+        return {name: Mark.parse(reason) for name, reason in LIBTEST_IGNORED.findall(output)}
 
-
-def needs(ignored: Skipped) -> list[str] | None:
-    """The needs that the reason of an ignored test names. None if it has another form."""
-    found = NEEDS.match(ignored.reason)
-    return found[1].split(" and ") if found else None
+    def _names(self, *options: str) -> list[str]:
+        listed = subprocess.check_output([self.path, "--list", "--format", "terse", *options], text=True)
+        return [line.removesuffix(": test") for line in listed.splitlines()]
 
 
 def clippy_environment() -> dict[str, str]:
@@ -99,14 +69,26 @@ def clippy_environment() -> dict[str, str]:
     }
 
 
+def computing_binaries(root: Path) -> dict[str, list[str]]:
+    """The test binaries that each manifest names in `[package.metadata.tests] computing`, by the manifest's path."""
+    metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version", "1"], cwd=root)
+    found = {}
+    for package in json.loads(metadata)["packages"]:
+        settings = (package["metadata"] or {}).get("tests", {})
+        found[package["manifest_path"]] = settings.get("computing", [])
+    return found
+
+
 def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
     """Runs cargo. Returns the test binaries that it has built; None if it fails."""
     command = ["cargo", *arguments, "--locked", "--quiet", "--message-format", "json-render-diagnostics"]
+    computing = computing_binaries(report.root)
     binaries = []
+
     report.say("...", "building: cargo " + " ".join(arguments))
     with (
         report.running("building") as progress,
-        subprocess.Popen(command, cwd=report.root, env=report.environment, stdout=subprocess.PIPE, text=True) as cargo,
+        subprocess.Popen(command, cwd=report.root, stdout=subprocess.PIPE, text=True) as cargo,
     ):
         messages = map(json.loads, cargo.stdout or [])
         artifacts = (message for message in messages if message["reason"] == "compiler-artifact")
@@ -114,9 +96,12 @@ def build(report: Report, arguments: Sequence[str]) -> list[Binary] | None:
             target = artifact["target"]
             progress(f"building: {count} crates, the last one {target['name']}")
             if artifact["profile"]["test"]:
-                folder = Path(artifact["manifest_path"]).parent.relative_to(report.root)
+                manifest = artifact["manifest_path"]
+                folder = Path(manifest).parent
                 kind = target["name"] if target["kind"] == ["test"] else target["kind"][0]
-                binaries.append(Binary(f"Rust {folder} ({kind})", Path(artifact["executable"]), folder))
+                name = f"Rust {folder.relative_to(report.root)} ({kind})"
+                binaries.append(Binary(name, Path(artifact["executable"]), folder, kind in computing[manifest]))
+
     if cargo.returncode:
         report.add("build", Counts(failed=1))
         return None

@@ -6,7 +6,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -14,6 +14,8 @@ import leftovers
 
 # Seconds between the lines that name the running steps.
 HEARTBEAT = 60
+# Seconds between two looks at the log of a running step.
+POLL = 0.5
 # Lines of a failed step's output that are printed. Its log has all.
 MAX_FAILURE_LINES = 200
 # Lines of each failure that the summary repeats, because CI services keep only the end of a long output.
@@ -21,6 +23,7 @@ REPEATED_LINES = 20
 
 LIBTEST_SUMMARY = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed;", re.MULTILINE)
 LIBTEST_IGNORED = re.compile(r"^test (.+) \.\.\. ignored(?:, (.*))?$", re.MULTILINE)
+LIBTEST_SLOW = re.compile(r"^test (.+) has been running for over", re.MULTILINE)
 PLAIN_SUMMARY = re.compile(r"^(?:\w+: )?(\d+) passed, (\d+) failed(?:, (\d+) skipped)?$", re.MULTILINE)
 TAP_SUMMARY = re.compile(r"^# pass (\d+)\n# fail (\d+)\n# cancelled (\d+)$", re.MULTILINE)
 TAP_SKIPPED = re.compile(r"^ *ok \d+ - (.+) # SKIP ?(.*)$", re.MULTILINE)
@@ -95,19 +98,47 @@ class Step:
     name: str
     command: Sequence[str | Path]
     read: Callable[[str], Counts] = one_check
-    # Relative to the repository's root.
+    # Absolute, or relative to the repository's root.
     folder: Path = Path()
     environment: Mapping[str, str] = field(default_factory=dict)
     # Programs on PATH, or "root".
     needs: Sequence[str] = ()
     # Installs tools. It may raise OSError or CalledProcessError.
     prepare: Callable[[], None] | None = None
+    # It has no timeouts of a real clock, so it runs at the lowest priority.
+    is_computing: bool = False
+
+
+class HangError(Exception):
+    """A step has printed nothing for too long."""
+
+
+def wait_unless_silent(process: "subprocess.Popen[bytes]", log: Path, max_silence: float) -> int:
+    """Returns the exit status of a process that writes to `log`. Kills the process if the log stops growing."""
+    size = 0
+    last_output = time.monotonic()
+    while time.monotonic() - last_output < max_silence:
+        with suppress(subprocess.TimeoutExpired):
+            return process.wait(POLL)
+        if log.stat().st_size != size:
+            size = log.stat().st_size
+            last_output = time.monotonic()
+
+    process.kill()
+    process.wait()
+    text = log.read_text(errors="replace")
+    unfinished = [test for test in LIBTEST_SLOW.findall(text) if f"test {test} ... " not in text]
+    raise HangError(
+        f"killed after {max_silence:.0f} s without output; it hangs in {', '.join(unfinished) or 'its last command'}"
+    )
 
 
 class Report:
     """Runs steps, from any thread, and sums their results."""
 
-    def __init__(self, root: Path, logs: Path, environment: Mapping[str, str]) -> None:
+    def __init__(self, root: Path, logs: Path, environment: Mapping[str, str], max_silence: float) -> None:
+        """A step that prints nothing for `max_silence` seconds is killed, and fails."""
+        self.max_silence = max_silence
         self.root = root
         self.logs = logs
         self.environment = environment
@@ -147,15 +178,17 @@ class Report:
             try:
                 if step.prepare:
                     step.prepare()
-                status = subprocess.call(
-                    step.command,
+                priority = ["nice", "-n", "19"] if step.is_computing else []
+                process = subprocess.Popen(
+                    [*priority, *step.command],
                     cwd=self.root / step.folder,
                     env={**self.environment, **step.environment, leftovers.MARK: mark},
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
                 )
-            except (OSError, subprocess.CalledProcessError) as error:
+                status = wait_unless_silent(process, log, self.max_silence)
+            except (OSError, subprocess.CalledProcessError, HangError) as error:
                 print(f"error: {error}", file=output)
                 status = 1
             for command in leftovers.end(mark):
@@ -183,7 +216,9 @@ class Report:
                 self.failed_steps.append(step)
 
     def close(self) -> int:
-        """Prints what did not run, what failed, and the counts. Returns the exit status."""
+        """Prints what failed, why tests did not run, and the counts. Returns the exit status."""
+        not_run = sorted(f"{skipped.reason}: {skipped.name}\n" for skipped in self.total.skipped)
+        (self.logs / "not-run.txt").write_text("".join(not_run))
         print("\n".join(["", *self._failures, *summary_lines(self.total, self.failed_steps)]), flush=True)
         return 1 if self.total.failed else 0
 
@@ -209,8 +244,8 @@ def failure_lines(output: str) -> str:
 
 def summary_lines(total: Counts, failed_steps: Sequence[str]) -> Iterable[str]:
     for reason in sorted({skipped.reason for skipped in total.skipped}):
-        yield f"not run ({reason}):"
-        yield from sorted(f"    {skipped.name}" for skipped in total.skipped if skipped.reason == reason)
+        count = sum(skipped.count for skipped in total.skipped if skipped.reason == reason)
+        yield f"{count} not run: {reason}"
     if failed_steps:
         yield "failed steps: " + ", ".join(failed_steps)
     skipped = sum(skipped.count for skipped in total.skipped)

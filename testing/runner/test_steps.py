@@ -8,14 +8,15 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from marks import Mark, Tier
 from steps import Report, Step, libtest, one_check, plain, tap
 
 
-def run(output, status=0, read=plain, command=None):
+def run(output, status=0, read=plain, command=None, max_silence=600):
     """Runs one step that prints `output`. Returns the runner's exit status and output."""
     command = command or [sys.executable, "-c", f"print({output!r}); raise SystemExit({status})"]
     with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stdout(io.StringIO()) as printed:
-        report = Report(Path(folder), Path(folder), os.environ)
+        report = Report(Path(folder), Path(folder), os.environ, max_silence)
         report.run(Step("step", command, read))
         return report.close(), printed.getvalue()
 
@@ -57,13 +58,34 @@ class Steps(unittest.TestCase):
         self.assert_ends(result, 1, "1 passed, 1 failed")
         self.assertIn("left behind: sleep 600", result[1])
 
-    def test_skipped_tests_are_listed_with_their_reason(self):
+    def test_skipped_tests_are_counted_by_their_reason(self):
         result = run("no container\n0 passed, 0 failed, 12 skipped")
         self.assert_ends(result, 0, "0 passed, 0 failed, 12 skipped")
-        self.assertIn("not run (no container):", result[1])
+        self.assertIn("12 not run: no container", result[1])
         result = run("    ok 2 - charts # SKIP no prometheus\n# pass 5\n# fail 0\n# cancelled 0", read=tap)
         self.assert_ends(result, 0, "5 passed, 0 failed, 1 skipped")
-        self.assertIn("not run (no prometheus):\n    step: charts", result[1])
+        self.assertIn("1 not run: no prometheus", result[1])
+
+    def test_a_step_that_hangs_is_killed_and_its_test_is_named(self):
+        slow = "test {} has been running for over 60 seconds"
+        output = "\n".join([slow.format("late"), slow.format("stuck"), "test late ... ok"])
+        result = run("", read=libtest, command=["sh", "-c", f"echo '{output}'; exec sleep 600"], max_silence=3)
+        self.assert_ends(result, 1, "0 passed, 1 failed")
+        self.assertIn("it hangs in stuck\n", result[1])
+
+
+class Marks(unittest.TestCase):
+    def test_needs_alone_put_a_test_into_the_checks(self):
+        mark = Mark.parse("needs root and nft")
+        self.assertEqual((mark.tier(), mark.needs), (Tier.CHECK, ("root", "nft")))
+
+    def test_a_long_test_is_in_the_long_tier_whatever_it_needs(self):
+        for reason in ("long", "long, alone", "long, needs nft"):
+            self.assertEqual(Mark.parse(reason).tier(), Tier.LONG, reason)
+
+    def test_any_other_reason_is_refused(self):
+        for reason in ("", "flaky", "alone", "long, broken"):
+            self.assertIsNone(Mark.parse(reason), reason)
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ import hashlib
 import os
 import shutil
 import subprocess
+import threading
 import venv
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -17,8 +18,11 @@ PIP = [str(PYTHON), "-m", "pip", "install", "--quiet", "--disable-pip-version-ch
 # they do not work with current protobuf versions.
 PUBLISHED = VENV / "published"
 PUBLISHED_PACKAGE = "p4runtime==1.6.0"
+BMV2 = "simple_switch_grpc"
 # Folders with generated or installed Python files.
 FOREIGN_FOLDERS = {".git", ".venv", "build", "node_modules", "target"}
+# Steps that run side by side install into the same directories.
+INSTALLING = threading.Lock()
 
 
 def missing(needs: Sequence[str]) -> list[str]:
@@ -29,9 +33,10 @@ def missing(needs: Sequence[str]) -> list[str]:
 def install_once(specification: Path, stamp: Path, install: Callable[[], None]) -> None:
     """Installs packages unless the stamp shows that they match their specification."""
     digest = hashlib.sha256(specification.read_bytes()).hexdigest()
-    if not (stamp.exists() and stamp.read_text() == digest):
-        install()
-        stamp.write_text(digest)
+    with INSTALLING:
+        if not (stamp.exists() and stamp.read_text() == digest):
+            install()
+            stamp.write_text(digest)
 
 
 def install_ptf() -> None:
