@@ -1,4 +1,4 @@
-# Shortcuts for developers. `make lab` and `make test` need only Rust, a C compiler, make and Python 3.
+# Shortcuts for developers. CONTRIBUTING.md says what each target needs.
 
 .PHONY: help lab test check test-long test-bmv2 test-machines run-tests bench deb p4 fuzz conformance compat clean
 
@@ -29,7 +29,7 @@ test-long:
 	@python3 testing/runner test-long $(ARGS)
 
 test-bmv2:
-	@python3 testing/runner test-long --only BMv2 --require simple_switch_grpc
+	@python3 testing/runner test-long --only BMv2 --require simple_switch_grpc $(ARGS)
 
 test-machines:
 	@python3 testing/machines $(ARGS)

@@ -9,15 +9,15 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::debug_fn;
 
-/// Default filter of daemons. openraft logs every failed connection to a dead member as an error, and cranelift logs
-/// all that it compiles at level info.
+/// Default filter of the commands that report through their log. openraft logs every failed connection to a dead
+/// member as an error, and cranelift logs all that it compiles at level info.
 const DAEMON_FILTER: &str = "info,openraft=off,cranelift_jit=warn,cranelift_codegen=warn";
 /// Default filter of the commands that print their results.
 const COMMAND_FILTER: &str = "warn";
 
 /// Starts logging to standard error, or to the file that `options` name. Fails if that file cannot be opened.
-pub fn start(is_daemon: bool, options: Option<&LogArgs>) -> io::Result<()> {
-    let default_filter = if is_daemon { DAEMON_FILTER } else { COMMAND_FILTER };
+pub fn start(has_log: bool, options: Option<&LogArgs>) -> io::Result<()> {
+    let default_filter = if has_log { DAEMON_FILTER } else { COMMAND_FILTER };
     let filter = match options.and_then(LogArgs::filter) {
         Some(filter) => EnvFilter::new(filter),
         None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter)),

@@ -52,6 +52,7 @@ struct Cli {
 }
 
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has one value of it")]
 enum Command {
     Lab(dmux_lab_scenarios::LabArgs),
     #[command(flatten)]
@@ -114,23 +115,27 @@ fn main() -> ExitCode {
     let matches = command_line::parse(Cli::command(), arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
-    match execute(cli.command) {
+    let runtime = match prepare(&cli.command) {
+        Ok(runtime) => runtime,
+        Err(error) => return report(error),
+    };
+
+    let may_leave_a_thread_blocked = cli.command.may_leave_a_thread_blocked();
+    let status = match runtime.block_on(cli.command.run()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => report(error),
-    }
-}
-
-fn execute(command: Command) -> anyhow::Result<()> {
-    logging::start(command.has_log(), command.log_args()).context("the log file cannot be opened")?;
-    let runtime = command.runtime().context("the threads cannot be started")?;
-
-    let may_leave_a_thread_blocked = command.may_leave_a_thread_blocked();
-    let outcome = runtime.block_on(command.run());
+    };
     if may_leave_a_thread_blocked {
         // Dropping the runtime would wait for that thread.
         runtime.shutdown_background();
     }
-    outcome
+    status
+}
+
+/// Starts the log, and returns the command's runtime.
+fn prepare(command: &Command) -> anyhow::Result<Runtime> {
+    logging::start(command.has_log(), command.log_args()).context("the log file cannot be opened")?;
+    command.runtime().context("the threads cannot be started")
 }
 
 /// Prints an error, and returns its exit status. Some errors only end a command early, and are no failures.

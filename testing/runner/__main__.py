@@ -65,16 +65,16 @@ class Plan:
                 together.append(test)
 
         if together:
-            self.exclusive.append(binary.marked_tests("marked tests", together, rust.CPUS))
+            self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests", together, rust.CPUS))
         if alone:
-            self.exclusive.append(binary.marked_tests("marked tests, alone", alone, 1))
+            self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests, alone", alone, 1))
         if on_bmv2:
-            self.exclusive.append(binary.marked_tests("marked tests, on BMv2", on_bmv2, rust.CPUS))
+            self.exclusive.append(binary.marked_tests(f"BMv2: {binary.name}, marked tests", on_bmv2, rust.CPUS))
 
-    def keep_only(self, text: str) -> None:
-        self.shared = [step for step in self.shared if text in step.name]
-        self.exclusive = [step for step in self.exclusive if text in step.name]
-        self.left_out = [test for test in self.left_out if text in test.name.partition(": ")[0]]
+    def keep_only(self, prefix: str) -> None:
+        self.shared = [step for step in self.shared if step.name.startswith(prefix)]
+        self.exclusive = [step for step in self.exclusive if step.name.startswith(prefix)]
+        self.left_out = [test for test in self.left_out if test.name.startswith(prefix)]
 
 
 def reason_for(missing: Sequence[str]) -> str:
@@ -109,15 +109,14 @@ def build(report: Report, tiers: Sequence[Tier], only: str) -> list[rust.Binary]
     """Builds what the selected steps need. Returns the test binaries; None if the build fails."""
     options = ["--workspace", "--profile", "long"] if Tier.LONG in tiers else []
 
-    # The name of each step of a test binary begins with "Rust", and is known only after the build.
-    others = plan_of(tiers, [])
-    others.keep_only(only)
-    other_steps = others.shared + others.exclusive
-    if not only or not other_steps or only in "Rust" or "BMv2" in only:
-        return rust.build(report, ["test", "--no-run", *options])
+    # The steps of test binaries are known only after the build, but their names begin with these words.
+    for word in ("Rust", "BMv2"):
+        if word.startswith(only) or only.startswith(word):
+            return rust.build(report, ["test", "--no-run", *options])
 
-    dmux = str(dmux_of(tiers))
-    if any(dmux in [*map(str, step.command), *step.environment.values()] for step in other_steps):
+    plan = plan_of(tiers, [])
+    plan.keep_only(only)
+    if any(step.mentions(dmux_of(tiers)) for step in plan.shared + plan.exclusive):
         return rust.build(report, ["build", "--bin", "dmux", *options])
     return []
 
@@ -160,7 +159,7 @@ def test_environment(tiers: Sequence[Tier]) -> dict[str, str]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="testing/runner", description=__doc__)
     parser.add_argument("tiers", nargs="+", choices=[tier.value for tier in Tier])
-    parser.add_argument("--only", default="", metavar="TEXT", help="run only the steps whose name contains this")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the steps whose name begins with this")
     parser.add_argument("--require", metavar="PROGRAM", help="fail at once unless this program is on PATH")
     options = parser.parse_args()
     if options.require and tools.missing([options.require]):
@@ -175,7 +174,9 @@ def main() -> int:
         plan = plan_of(tiers, binaries)
         plan.keep_only(options.only)
         if not plan.shared and not plan.exclusive:
-            parser.error(f"no step of this tier has {options.only!r} in its name; CONTRIBUTING.md lists the steps")
+            reasons = sorted({test.reason for test in plan.left_out})
+            why = "; ".join(reasons) or "no step of this tier begins so; CONTRIBUTING.md lists the steps"
+            parser.error(f"--only {options.only!r} selects nothing that can run: {why}")
         run(report, plan)
     return report.close()
 

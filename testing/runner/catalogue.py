@@ -55,13 +55,13 @@ def system_tests_on_bmv2(binary: rust.Binary, selection: Path) -> Step:
     """Runs the tests that the file `selection` names, with the long ones, but without those that have needs."""
     filters = [line for line in selection.read_text().splitlines() if line and not line.startswith("#")]
     with_needs = [f"--skip={test}" for test, mark in binary.marks().items() if mark is None or mark.needs]
-    step = binary.step(f"{binary.name}, on BMv2", ["--test-threads", "2", "--include-ignored", *filters, *with_needs])
+    step = binary.step(f"BMv2: {binary.name}", ["--test-threads", "2", "--include-ignored", *filters, *with_needs])
     return replace(step, environment={**step.environment, "DMUX_TEST_SWITCH": "bmv2"}, needs=[BMV2])
 
 
 def on_bmv2(dmux: Path, binaries: Sequence[rust.Binary]) -> list[Step]:
     """PTF and the system tests with BMv2 as their switch, and the comparison of both switches."""
-    steps = [ptf("PTF, on BMv2", dmux, [], [BMV2])]
+    steps = [ptf("BMv2: PTF", dmux, [], [BMV2])]
 
     for binary in binaries:
         selection = binary.folder / "tests" / "on_bmv2.txt"
@@ -69,7 +69,7 @@ def on_bmv2(dmux: Path, binaries: Sequence[rust.Binary]) -> list[Step]:
             steps.append(system_tests_on_bmv2(binary, selection))
 
     differential = ["cargo", "run", "--quiet", "--locked", "--profile", "long", "--bin", "dmux-conformance", "diff"]
-    return [*steps, Step("differential test, on BMv2", differential, needs=[BMV2])]
+    return [*steps, Step("BMv2: differential test", differential, needs=[BMV2])]
 
 
 def lints() -> list[Step]:

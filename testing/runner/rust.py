@@ -40,8 +40,8 @@ class Binary:
         threads = CPUS if self.is_computing else CPUS * WAITING_TESTS_PER_CPU
         return self.step(self.name, ["--test-threads", str(threads)])
 
-    def marked_tests(self, title: str, tests: Sequence[str], threads: int) -> Step:
-        return self.step(f"{self.name}, {title}", ["--test-threads", str(threads), "--ignored", "--exact", *tests])
+    def marked_tests(self, name: str, tests: Sequence[str], threads: int) -> Step:
+        return self.step(name, ["--test-threads", str(threads), "--ignored", "--exact", *tests])
 
     def has_unmarked_tests(self) -> bool:
         return self._names() != self._names("--ignored")

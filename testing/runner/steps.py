@@ -108,6 +108,10 @@ class Step:
     # It has no timeouts of a real clock, so it runs at the lowest priority.
     is_computing: bool = False
 
+    def mentions(self, file: Path) -> bool:
+        """Whether the command gets this file, as an argument or in its environment."""
+        return str(file) in [*map(str, self.command), *self.environment.values()]
+
 
 class HangError(Exception):
     """A step has printed nothing for too long."""

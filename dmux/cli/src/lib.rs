@@ -1,7 +1,8 @@
 //! The command line of dmux: the commands of an operator, and what all commands share.
 //!
-//! `set_up`, `look` and `change` are sections of `dmux --help`, with a module for each command. The other modules read
-//! arguments and files, reach a controller's API and print. The crates of the daemons, the machines and the labs use them.
+//! `set_up`, `look` and `change` have a module for each command, roughly by the sections of `dmux --help`. The other
+//! modules read arguments and files, reach a controller's API and print. The crates of the daemons, the machines and the
+//! labs use them.
 //!
 //! This crate is a part of the `dmux` binary and not for direct use: any release may change it.
 

@@ -72,6 +72,7 @@ impl Command {
     /// Runs the command.
     pub fn run(self) -> Running {
         Box::pin(async move {
+            // `host_status_cmd` runs the subcommands of `router` and `client`, and starts the daemon if there is none.
             match self {
                 Self::Controller(args) => controller_cmd::run(args).await,
                 Self::Switch(args) => switch_cmd::run(args).await,

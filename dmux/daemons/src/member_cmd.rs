@@ -25,6 +25,7 @@ use dmux_controller::model::GroupAddress;
 use dmux_host::credentials::{MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
 use dmux_host::internal::member::{self as daemon, Nearest, Notice, Server, Stop};
 use dmux_host::member::MemberConfig;
+use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
 use self::api_gateway::ApiGateway;
@@ -153,51 +154,67 @@ pub(crate) async fn run(args: MemberArgs) -> anyhow::Result<()> {
         MemberArgs { command: Some(command), .. } => drain::run(command).await,
         MemberArgs { join: Some(args), health, api, .. } => {
             ensure!(args.groups.len() == args.servers.len(), "give one --server for each --group");
-            let each =
-                (0..args.groups.len()).map(|position| serve(JoinArgs { position, ..args.clone() }, &health, &api));
-            futures_util::future::try_join_all(each).await.map(drop)
+            ensure!(!api.is_dry_run(), "--dry-run: joining a group has no dry run; omit it");
+            serve_all(&args, &health, &api).await
         }
         MemberArgs { .. } => bail!("give --group and --server, or see `dmux member --help`"),
     }
 }
 
-async fn serve(args: JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Result<()> {
-    ensure!(!api.is_dry_run(), "--dry-run: joining a group has no dry run; omit it");
+/// Runs a daemon for each group, and prints their notices.
+async fn serve_all(args: &JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Result<()> {
+    let (notify, mut notices) = mpsc::unbounded_channel();
+    let daemons =
+        (0..args.groups.len()).map(|position| serve(JoinArgs { position, ..args.clone() }, health, api, &notify));
+    let mut running = pin!(try_join_all(daemons));
+
+    let result = loop {
+        tokio::select! {
+            result = &mut running => break result,
+            Some(notice) = notices.recv() => {
+                if let Err(error) = print(notice) {
+                    // The daemons leave their groups when nobody takes their notices any more.
+                    notices.close();
+                    return running.await.and(Err(error));
+                }
+            }
+        }
+    };
+
+    // The last notices precede an error.
+    while let Ok(notice) = notices.try_recv() {
+        print(notice)?;
+    }
+    result.map(drop)
+}
+
+/// Opens the way to the gateways, and keeps the server a member of one group until a signal.
+async fn serve(
+    args: JoinArgs,
+    health: &HealthArgs,
+    api: &ApiArgs,
+    notify: &mpsc::UnboundedSender<Notice>,
+) -> anyhow::Result<()> {
     if args.direct && args.serve().port() != args.group().address.port() {
         let (port, serve) = (args.group().address.port(), args.serve());
         bail!("--direct: the server must listen on the group's port {port}, not at {serve}");
     }
 
-    let (notify, mut notices) = mpsc::unbounded_channel();
-    let server = Arc::new(args.server(health, notify));
-    let mut running = pin!(run_daemon(server, &args, health, api));
-    let result = loop {
-        tokio::select! {
-            result = &mut running => break result,
-            Some(notice) = notices.recv() => print(notice)?,
-        }
-    };
-
-    // The daemon's last notices precede its error.
-    while let Ok(notice) = notices.try_recv() {
-        print(notice)?;
-    }
-    result
-}
-
-/// Opens the way to the gateways, and keeps the server a member until a signal.
-async fn run_daemon(server: Arc<Server>, args: &JoinArgs, health: &HealthArgs, api: &ApiArgs) -> anyhow::Result<()> {
     let termination = signals::termination().context("signals cannot be waited for")?;
     let stop = async {
-        match termination.await {
-            Termination::Interrupt => Stop::Leave,
-            Termination::Terminate => Stop::KeepFlows,
+        tokio::select! {
+            signal = termination => match signal {
+                Termination::Interrupt => Stop::Leave,
+                Termination::Terminate => Stop::KeepFlows,
+            },
+            () = notify.closed() => Stop::Leave,
         }
     };
+    let server = Arc::new(args.server(health, notify.clone()));
     let probe = health.probe(args.group(), args.local(), args.direct)?;
 
     if let Some(dir) = &args.credentials {
-        let gateways = nearest_gateways(&server, args, dir).await?;
+        let gateways = nearest_gateways(&server, &args, dir).await?;
         notify_ready();
         daemon::serve(server, gateways, probe, stop).await?;
     } else {

@@ -199,7 +199,7 @@ fn wireshark_dissects_all_headers_in_the_captures_of_the_lab() {
 }
 
 #[test]
-#[ignore = "needs nft and socat and iperf and ffmpeg"]
+#[ignore = "long, needs nft and socat and iperf and ffmpeg"]
 fn unmodified_programs_use_multicast_behind_nats() {
     let _processors = reserve_processors();
     let lab = "dmux lab --multicast --hold";
@@ -221,7 +221,7 @@ fn unmodified_programs_use_multicast_behind_nats() {
 }
 
 #[test]
-#[ignore = "needs nft and ssh and rsync"]
+#[ignore = "long, needs nft and ssh and rsync"]
 fn ssh_and_rsync_reach_a_machine_by_its_name() {
     let _processors = reserve_processors();
     let mut terminal = Terminal::with_lab("dmux lab --rendezvous --hold --keep files", manual(I3), &[]);

@@ -4,10 +4,10 @@
 //! `DMUX_TEST_LONG`, and runs the same test at its full size. A test that has no small form is marked
 //! `#[ignore = "long"]`. CONTRIBUTING.md describes the tiers.
 
-/// The environment variable that selects the full sizes.
+/// The environment variable that selects the full sizes, if it is 1.
 const LONG: &str = "DMUX_TEST_LONG";
 
 /// A count of seeds, cases or objects: `everyday`, or `long` in the long tier.
 pub fn size<T>(everyday: T, long: T) -> T {
-    if std::env::var_os(LONG).is_some() { long } else { everyday }
+    if std::env::var_os(LONG).is_some_and(|value| value == "1") { long } else { everyday }
 }

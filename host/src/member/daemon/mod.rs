@@ -40,7 +40,7 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Server {
     pub config: MemberConfig,
-    /// The group as the operator writes it, for notices.
+    /// The group as `ADDRESS:PORT/PROTOCOL`, with its first port. Notices and the API's requests name it so.
     pub group_name: String,
     /// The end of the group's range of ports.
     pub last_port: u16,
