@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::process::Command;
 use std::time::Duration;
 
 use dmux_api::v1::event::What;
@@ -70,6 +71,23 @@ fn served_by(client: &Host) -> Vec<u16> {
     ports.sort_unstable();
     ports.dedup();
     ports
+}
+
+#[test]
+fn a_member_whose_output_is_closed_leaves_its_group() {
+    let gateway = Gateway::start(1);
+    let api = gateway.api.address().to_string();
+    gateway.run(&format!("group create {WEB} --name web"));
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+
+    // Its first line, which reports the join, meets the closed pipe.
+    let arguments = ["member", "--group", WEB, "--server", &server(1), "--no-health-check", "--api", &api];
+    let status = Command::new(DMUX).args(arguments).stdout(writer).status().unwrap();
+
+    assert!(status.success(), "{status}");
+    let members = get(&api, "members");
+    assert!(members.as_array().unwrap().iter().all(|member| member["state"] != "serving"), "{members}");
 }
 
 #[test]
