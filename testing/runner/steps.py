@@ -16,6 +16,9 @@ import leftovers
 HEARTBEAT = 60
 # Seconds between two looks at the log of a running step.
 POLL = 0.5
+# A step at the lowest priority may be silent this many times as long. It gets no CPU while the system tests keep all
+# busy, and a second cargo waits until the first has finished.
+LOW_PRIORITY_PATIENCE = 4
 # Lines of a failed step's output that are printed. Its log has all.
 MAX_FAILURE_LINES = 200
 # Lines of each failure that the summary repeats, because CI services keep only the end of a long output.
@@ -191,7 +194,8 @@ class Report:
                     stdout=output,
                     stderr=output,
                 )
-                status = wait_unless_silent(process, log, self.max_silence)
+                max_silence = self.max_silence * (LOW_PRIORITY_PATIENCE if step.is_computing else 1)
+                status = wait_unless_silent(process, log, max_silence)
             except (OSError, subprocess.CalledProcessError, HangError) as error:
                 print(f"error: {error}", file=output)
                 status = 1
