@@ -68,6 +68,9 @@ class Release:
     def exports(self, module: Item, path: str) -> Iterator[Export]:
         """Yields all public paths in a module and below it."""
         for name, item in self.members(module):
+            # It is outside the promise, and may contain itself through `pub use crate::*`.
+            if name == "internal" and item and item.kind == "module":
+                continue
             yield Export(f"{path}::{name}", item)
             if item and item.kind == "module":
                 yield from self.exports(item, f"{path}::{name}")
