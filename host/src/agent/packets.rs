@@ -4,13 +4,13 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 use dmux_wire::Ipv6;
 use dmux_wire::checksum::Sum;
+pub(super) use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv4::{IPV4_LEN, Ipv4Packet, UDP};
 use dmux_wire::offload::PartialChecksum;
 use dmux_wire::{Ipv4, Udp};
 
 use crate::device::mss_clamp::clamp_segment;
 
-pub(super) const TCP: u8 = 6;
 pub(super) const IP_IN_IP: u8 = 4;
 /// Maximum segment size, with which a group's packet in both tunnels fits a cloud's MTU of 1460 bytes.
 const MSS: u16 = 1340;

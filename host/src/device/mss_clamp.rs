@@ -3,10 +3,9 @@
 //! home router.
 
 use dmux_wire::checksum;
+use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv6::IPV6_LEN;
 
-/// Next header of TCP.
-const TCP: u8 = 6;
 /// Length of a TCP header without options.
 const TCP_LEN: usize = 20;
 /// Offsets in a TCP header: the header's length, the flags and the checksum.

@@ -5,11 +5,11 @@
 
 use dmux_wire::Ipv6;
 use dmux_wire::checksum::Sum;
+use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
 
 /// Maximum number of handshakes. Further ones end by the kernel's timeout.
 const MAX_HANDSHAKES: usize = 64;
-const TCP: u8 = 6;
 /// Offset of the flags in a TCP header.
 const TCP_FLAGS: usize = 13;
 const SYN: u8 = 0x02;

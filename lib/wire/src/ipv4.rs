@@ -10,6 +10,8 @@ use crate::error::split;
 pub const IPV4_LEN: usize = 20;
 /// Protocol number of ICMP.
 pub const ICMP: u8 = 1;
+/// Protocol number of TCP.
+pub const TCP: u8 = 6;
 /// Protocol number of UDP.
 pub const UDP: u8 = 17;
 /// Time to live of generated packets (RFC 1122 §3.2.1.7 recommends 64).

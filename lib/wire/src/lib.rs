@@ -33,6 +33,7 @@ mod shim;
 #[doc(hidden)]
 pub mod splitmix;
 mod substrate;
+mod tcp;
 pub mod text;
 mod twin;
 pub mod udp;
@@ -59,6 +60,7 @@ pub use udp::Udp;
 pub mod internal {
     pub use crate::ipv6_prefix::{AnyPrefix, Ipv6Prefix};
     pub use crate::reason::DropReason;
+    pub use crate::tcp::{TCP_LEN, Tcp, TcpSegment};
 
     pub mod twin {
         pub use crate::twin::*;

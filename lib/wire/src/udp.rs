@@ -18,6 +18,12 @@ pub struct Udp {
 }
 
 impl Udp {
+    /// Parses only the ports, as a filter or a relay does. Returns all bytes after the header, which may be a fragment.
+    pub fn parse_header(bytes: &[u8]) -> Result<(Self, &[u8]), WireError> {
+        let ([a, b, c, d, ..], rest) = split::<UDP_LEN>("UDP header", bytes)?;
+        Ok((Self { src_port: u16::from_be_bytes([*a, *b]), dst_port: u16::from_be_bytes([*c, *d]) }, rest))
+    }
+
     /// Parses a datagram over IPv4. A zero checksum means that there is none.
     pub fn parse_v4(bytes: &[u8], src: Ipv4Addr, dst: Ipv4Addr) -> Result<(Self, &[u8]), WireError> {
         let parsed = Parsed::new(bytes)?;

@@ -8,13 +8,13 @@
 use std::collections::VecDeque;
 
 use dmux_wire::ethernet::{IPV4, IPV6};
+use dmux_wire::ipv4::TCP;
 use dmux_wire::splitmix::mix;
 
 use super::packet::ETHERNET_LEN;
 
 /// Hash buckets of flows. A collision only keeps a packet in its place.
 const BUCKETS: usize = 1024;
-const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 const TCP_FLAGS_AT: usize = 13;
 const SYN: u8 = 0x02;

@@ -6,6 +6,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
+use dmux_wire::ipv4::TCP;
+
 use crate::ports::PortId;
 
 // Positions in a frame of the kernel path.
@@ -14,7 +16,6 @@ const DESTINATION: [Range<usize>; 2] = [30..34, 36..38];
 const NUMBERS: Range<usize> = 38..46;
 const FLAGS: usize = 47;
 
-const TCP: u8 = 6;
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;

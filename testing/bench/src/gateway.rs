@@ -23,6 +23,7 @@ use dmux_tables::internal::{
     ServiceSourceAction, ServiceSourceKey, SetId, SourceGuardAction, SourceGuardKey, Ternary,
 };
 use dmux_wire::frame::Datagram;
+pub use dmux_wire::ipv4::TCP;
 use dmux_wire::{
     DMUX_PORT, Ethernet, Ipv4, MacAddr, Origin, ProbeType, ProtocolId, ProviderId, PuntReason, ServiceIndex, Shim,
     ShimKind, Udp, ethernet, ipv4, udp,
@@ -36,8 +37,6 @@ pub const PORTS: [u16; 2] = [1, 2];
 const PROTOCOL: ProtocolId = ProtocolId(41);
 const SERVICE_INDEX: ServiceIndex = ServiceIndex(7);
 const SERVICE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
-/// IP protocol number of TCP.
-pub const TCP: u8 = 6;
 /// An anycast group, for UDP and TCP.
 pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 51, 100, 20), 53);
 /// Number of its members, which are the first routers' hosts.

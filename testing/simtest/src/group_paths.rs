@@ -5,13 +5,13 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use dmux_tables::internal::{AnyEntry, GroupAction, GroupBucketAction};
+use dmux_wire::ipv4::TCP;
 use dmux_wire::{Ethernet, Ipv4, PuntReason, ipv4};
 
 use crate::topology::{Site, address};
 use crate::world::World;
 
 const TUNNEL: u8 = 4;
-const TCP: u8 = 6;
 const CHECK_PORT: u16 = dmux_wire::DMUX_PORT + 1;
 /// Identifications of a query's tunnel, and of its answer's (p4src/arch/v1model/second_chance.p4).
 const QUERY: u16 = 0x8100;

@@ -6,12 +6,11 @@ use std::net::Ipv4Addr;
 
 use dmux_wire::checksum::{self, Sum};
 use dmux_wire::icmpv4::{self, Icmpv4Error, Silence};
+pub(super) use dmux_wire::ipv4::TCP;
 use dmux_wire::{Ethernet, Ipv4, WireError, ipv4};
 
 use super::{Outgoing, Unanswered};
 
-/// IP protocol number of TCP.
-pub(super) const TCP: u8 = 6;
 /// Length of a TCP header without options.
 const TCP_LEN: usize = 20;
 const FIN: u8 = 0x01;

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::checksum::Sum;
 use dmux_wire::frame::udp_frame;
+pub(crate) use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv4::{self, Ipv4};
 use dmux_wire::{DMUX_PORT, Ethernet, MacAddr, WireError};
 
@@ -13,8 +14,7 @@ use crate::model::{GroupAddress, Transport};
 
 /// Source port of the checks of members. No flow has it (`FlowSet` of p4src/arch/v1model/flows.p4).
 pub const CHECK_PORT: u16 = DMUX_PORT + 1;
-/// IP protocol numbers.
-pub(crate) const TCP: u8 = 6;
+/// IP protocol number of IP in IP.
 const TUNNEL: u8 = 4;
 const TCP_LEN: usize = 20;
 /// Flags of TCP.

@@ -14,7 +14,7 @@ use super::headers::{put, word};
 use super::{GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, IP_ROOM, NEEDS_CSUM, OFFLOAD_LEN, Offload, Train, cut_packet};
 use crate::checksum::Sum;
 use crate::ethernet::{IPV4, IPV6};
-use crate::ipv4::{IPV4_LEN, UDP};
+use crate::ipv4::{IPV4_LEN, TCP, UDP};
 use crate::ipv6::IPV6_LEN;
 use crate::udp::UDP_LEN;
 
@@ -23,7 +23,6 @@ const MAX_JOINED: usize = 64;
 /// Maximum length of a packet from the IP header on, the limit of its length field.
 const MAX_PACKET: usize = 65_535;
 
-const TCP: u8 = 6;
 const TCP_LEN: usize = 20;
 const ENDS: u8 = 0x01 | 0x08;
 const ACK: u8 = 0x10;

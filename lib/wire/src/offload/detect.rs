@@ -2,10 +2,9 @@
 
 use super::PartialChecksum;
 use crate::checksum::Sum;
-use crate::ipv4::UDP;
+use crate::ipv4::{TCP, UDP};
 use crate::ipv6::IPV6_LEN;
 
-const TCP: u8 = 6;
 const TCP_CHECKSUM_AT: usize = 16;
 const UDP_CHECKSUM_AT: usize = 6;
 /// Offset and mask of the flag "more fragments" and the fragment offset.

@@ -14,10 +14,9 @@ use super::headers::{IpHeaders, check_length, put, remove_jumbo, word};
 use super::{Gso, PartialChecksum, Segmented, Train, nonzero_checksum};
 use crate::WireError;
 use crate::checksum::Sum;
-use crate::ipv4::UDP;
+use crate::ipv4::{TCP, UDP};
 use crate::udp::UDP_LEN;
 
-const TCP: u8 = 6;
 const TCP_LEN: usize = 20;
 const FIN: u8 = 0x01;
 const PSH: u8 = 0x08;

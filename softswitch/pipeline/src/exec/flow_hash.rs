@@ -1,9 +1,9 @@
 //! The hash that assigns a frame to a record of the flow cache: of IP addresses, protocol and ports, as in receive-side
 //! scaling, or else of the Ethernet header. It affects speed only, so it need not agree with the program's parser.
 
+use dmux_wire::ipv4::TCP;
 use dmux_wire::{ethernet, ipv4};
 
-const TCP: u8 = 6;
 /// Offset of the EtherType in an untagged frame.
 const ETHER_TYPE_AT: usize = 12;
 const VLAN_TAG_LEN: usize = 4;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+pub(super) use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv4::UDP;
 
 use super::maps::RECORD_BITS;
@@ -21,7 +22,6 @@ pub(super) const SEQUENCE: Range<usize> = 38..42;
 pub(super) const DATA_OFFSET: usize = 46;
 pub(super) const FLAGS: Range<usize> = 47..48;
 
-pub(super) const TCP: u8 = 6;
 pub(super) const WITHOUT_OPTIONS: u8 = 0x45;
 pub(super) const FRAGMENT_BITS: u64 = 0x3fff;
 /// Maximum bytes of the headers that a path reads, and of those that it writes.
