@@ -68,6 +68,13 @@ pub use compat::*;
 /// Items for the other crates of dmux. Any release may change them.
 #[doc(hidden)]
 pub mod internal {
+    /// The packets of `dmux agent`.
+    pub mod agent {
+        pub use crate::agent::drops::{DropCause, DropCount, DropLog, DropReason};
+        pub use crate::agent::relay::run_relay;
+        pub use crate::agent::status::{RelayStatus, TunnelStatus};
+    }
+
     /// The daemon of `dmux member`.
     pub mod member {
         pub use crate::member::daemon::{

@@ -4,10 +4,12 @@ use std::io;
 
 use dmux_wire::ipv4::UDP;
 use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Offload};
-use dmux_wire::{Ethernet, Ipv4, Ipv6, MacAddr, ethernet};
+use dmux_wire::{Ethernet, MacAddr, WireError, ethernet};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
+use super::batch::{BATCH, Batch};
 use super::device::MTU;
+use super::packet::Flow;
 use crate::device::Sysctl;
 
 /// The interface's name, and the agent's Ethernet address on it.
@@ -17,6 +19,8 @@ pub const AGENT_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 0xff]);
 pub(super) struct Cable {
     device: AsyncDevice,
     buffer: Vec<u8>,
+    /// The frame that is being built.
+    frame: Vec<u8>,
     unsent: Coalescer,
 }
 
@@ -27,37 +31,54 @@ impl Cable {
         // A read-only /proc/sys only adds frames of the kernel, which `receive` skips.
         let _ = Sysctl::IPV6_OFF.set(CABLE);
         device.enabled(true)?;
-        Ok(Self { device, buffer: vec![0; OFFLOAD_LEN + MAX_GSO_SIZE], unsent: Coalescer::new(Layer::Ethernet) })
+        Ok(Self {
+            device,
+            buffer: vec![0; OFFLOAD_LEN + MAX_GSO_SIZE],
+            frame: Vec::new(),
+            unsent: Coalescer::new(Layer::Ethernet),
+        })
     }
 
     pub async fn readable(&self) -> io::Result<()> {
         self.device.readable().await
     }
 
-    /// Reads one packet, and calls `each` with the EtherType and payload of its frames. `false` if there is no packet.
-    pub fn receive(&mut self, mut each: impl FnMut(u16, &[u8])) -> io::Result<bool> {
-        let length = match self.device.try_recv(&mut self.buffer) {
-            Ok(length) => length,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(_) => return self.restore().map(|()| false),
-        };
-
-        let deliver = |frame: &[u8]| {
-            if let Ok((Ethernet { dst: AGENT_MAC, ether_type, .. }, payload)) = Ethernet::parse(frame) {
-                each(ether_type, payload);
+    /// Adds the IP packets that the switch has sent. Returns the number of its frames, including those of ARP.
+    pub fn receive(&mut self, batch: &mut Batch) -> io::Result<usize> {
+        let mut frames = 0;
+        for _ in 0..BATCH {
+            match self.device.try_recv(&mut self.buffer) {
+                Ok(length) => match unpack(&mut self.buffer[..length], batch) {
+                    Ok(count) => frames += count,
+                    Err(error) => batch.dropped.push(error.into()),
+                },
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(_) => {
+                    self.restore()?;
+                    break;
+                }
             }
-        };
-        let packet = Offload::split(&mut self.buffer[..length]);
-        if let Err(error) = packet.and_then(|(offload, frame)| offload.wire_frames(frame, deliver)) {
-            tracing::debug!(%error, "cannot split a packet from the switch");
+            if batch.is_full() {
+                break;
+            }
         }
-        Ok(true)
+        Ok(frames)
+    }
+
+    /// Sends an IP packet of this flow at the next [`flush`](Self::flush).
+    pub fn send_packet(&mut self, switch: MacAddr, flow: Flow, packet: &[u8]) {
+        let ether_type = if flow.source.is_ipv4() { ethernet::IPV4 } else { ethernet::IPV6 };
+        self.frame.clear();
+        Ethernet { dst: switch, src: AGENT_MAC, vlan: None, ether_type }.emit(&mut self.frame);
+        self.frame.extend_from_slice(packet);
+
+        // The kernel path takes no batches of UDP, and neither does a TAP interface before Linux 6.2.
+        if flow.protocol == UDP { self.unsent.push_alone(&self.frame) } else { self.unsent.push(&self.frame) }
     }
 
     /// Sends a frame at the next [`flush`](Self::flush).
-    pub fn send(&mut self, frame: &[u8]) {
-        // The kernel path takes no batches of UDP, and neither does a TAP interface before Linux 6.2.
-        if protocol(frame) == Some(UDP) { self.unsent.push_alone(frame) } else { self.unsent.push(frame) }
+    pub fn send_frame(&mut self, frame: &[u8]) {
+        self.unsent.push(frame);
     }
 
     pub fn flush(&mut self) {
@@ -78,11 +99,16 @@ impl Cable {
     }
 }
 
-fn protocol(frame: &[u8]) -> Option<u8> {
-    let (header, packet) = Ethernet::parse(frame).ok()?;
-    match header.ether_type {
-        ethernet::IPV4 => Some(Ipv4::parse(packet).ok()?.header.protocol),
-        ethernet::IPV6 => Some(Ipv6::parse(packet).ok()?.0.next_header),
-        _ => None,
-    }
+/// Adds the IP packets of one read, which the kernel may have coalesced. Returns the number of frames to the agent.
+fn unpack(received: &mut [u8], batch: &mut Batch) -> Result<usize, WireError> {
+    let mut frames = 0;
+    let (offload, coalesced) = Offload::split(received)?;
+    offload.wire_frames(coalesced, |frame: &[u8]| {
+        let Ok((Ethernet { dst: AGENT_MAC, ether_type, .. }, payload)) = Ethernet::parse(frame) else { return };
+        frames += 1;
+        if matches!(ether_type, ethernet::IPV4 | ethernet::IPV6) {
+            batch.push(payload);
+        }
+    })?;
+    Ok(frames)
 }

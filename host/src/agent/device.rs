@@ -41,24 +41,27 @@ impl InnerDevice {
     pub fn restore(&mut self, map: &Map) -> io::Result<()> {
         let own = map.peers.get(&map.own).cloned().unwrap_or_default();
         self.sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]).collect();
-        let rules = self.sources.iter().map(|source| RouteNetlinkMessage::NewRule(rule((*source).into(), TABLE)));
 
-        let uses_prefix = own.is_client || map.site(map.own).is_some_and(|site| site.has_one_address);
-        let to_prefix = uses_prefix.then(|| self.route(map.prefix, RouteHeader::RT_TABLE_MAIN.into()));
+        // Packets from these addresses always enter the device, whatever their destination.
+        let mut wanted = Vec::new();
+        for source in &self.sources {
+            wanted.push(RouteNetlinkMessage::NewRule(rule((*source).into(), TABLE)));
+        }
+        wanted.push(self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), TABLE));
+
+        let main = RouteHeader::RT_TABLE_MAIN.into();
+        if own.is_client || map.has_one_address() {
+            wanted.push(self.route(map.prefix, main));
+        }
+
         // A UDP server at 0.0.0.0 answers from the address of the route to its gateway.
-        let needs_route =
-            |gateway: &Ipv4Addr| !own.groups.is_empty() && map.sites.iter().all(|site| site.outer != Some(*gateway));
-        let to_gateways = map
-            .sites
-            .iter()
-            .map(|site| site.gateway)
-            .filter(needs_route)
-            .map(|gateway| self.route(Ipv4Prefix::containing(gateway, 32), RouteHeader::RT_TABLE_MAIN.into()));
-        let all = rules
-            .chain([self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), TABLE)])
-            .chain(to_prefix)
-            .chain(to_gateways);
-        source_rule::add_missing(&self.netlink, all)
+        for site in &map.sites {
+            let carries_a_tunnel = map.sites.iter().any(|other| other.outer == Some(site.gateway));
+            if !own.groups.is_empty() && !carries_a_tunnel {
+                wanted.push(self.route(Ipv4Prefix::host(site.gateway), main));
+            }
+        }
+        source_rule::add_missing(&self.netlink, wanted)
     }
 
     fn route(&self, to: Ipv4Prefix, table: u32) -> RouteNetlinkMessage {

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
+
+use super::packet::{Content, Packet};
 
 /// The ports of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,12 +17,20 @@ pub struct Ports {
 }
 
 impl Ports {
-    pub(super) fn contain(self, protocol: u8, address: SocketAddrV4) -> bool {
-        (protocol, address.ip()) == (self.protocol, self.first.ip())
-            && (self.first.port()..=self.last).contains(&address.port())
+    /// Whether a server at these ports can be the origin of a packet. The caller checks the address.
+    pub(super) fn can_send(self, packet: &Packet<'_>) -> bool {
+        let flow = match packet.content {
+            Content::Tcp(_) | Content::Udp => packet.flow,
+            Content::IcmpError(cause) => cause.reversed(),
+            // A later fragment of TCP could overwrite the flags of the first one (RFC 1858).
+            Content::LaterFragment => return packet.flow.protocol == UDP && self.protocol == UDP,
+            Content::Tunnel | Content::Other => return false,
+        };
+        flow.protocol == self.protocol && (self.first.port()..=self.last).contains(&flow.source.port())
     }
 }
 
+/// A joined machine, with what it was invited as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Peer {
     /// Ed25519.
@@ -30,37 +41,54 @@ pub struct Peer {
     pub groups: Vec<Ports>,
 }
 
+/// A gateway whose machine has an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
     /// The inner address of its machine.
     pub machine: Ipv4Addr,
-    /// `None` while its name is not resolved.
+    /// The public address of its machine. `None` while its name is not resolved.
     pub outer: Option<Ipv4Addr>,
+    /// The address of its switch.
     pub gateway: Ipv4Addr,
+    /// Its switch has no uplink, so visitors arrive at the public ports of its machine.
     pub has_one_address: bool,
     pub is_drained: bool,
 }
 
+/// All that the relay knows about the network and this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Map {
+    /// The inner address of this machine.
     pub own: Ipv4Addr,
+    /// The dmux-prefix, which has the next two addresses and those of the groups.
     pub prefix: Ipv4Prefix,
     pub service: Ipv4Addr,
     pub registration: Ipv4Addr,
     pub sites: Vec<Site>,
     /// By their inner addresses: this machine and the sites; at a site, all.
     pub peers: BTreeMap<Ipv4Addr, Peer>,
-    /// At a site: the groups at its machine's address, that address as its kernel has it, the Ethernet address of the
-    /// switch's port, and whether its controller answers.
+    /// At a site: the groups that it offers at its machine's address.
     pub public_groups: Vec<Ports>,
+    /// At a site: its machine's address as the kernel has it, which is private behind a 1:1 NAT.
     pub local: Option<Ipv4Addr>,
+    /// At a site: the MAC address of the switch's port to the agent.
     pub switch_mac: MacAddr,
+    /// At a site: its controller answers.
     pub has_controller: bool,
     /// At a site with IPv6: the machine's address, and the gateways' prefix.
     pub ipv6: Option<(std::net::Ipv6Addr, dmux_wire::internal::Ipv6Prefix)>,
 }
 
 impl Map {
+    pub(super) fn is_site(&self, machine: Ipv4Addr) -> bool {
+        self.site(machine).is_some()
+    }
+
+    /// Whether this machine is a site with public ports.
+    pub(super) fn has_one_address(&self) -> bool {
+        self.site(self.own).is_some_and(|own| own.has_one_address)
+    }
+
     pub(super) fn site(&self, machine: Ipv4Addr) -> Option<&Site> {
         self.sites.iter().find(|site| site.machine == machine)
     }

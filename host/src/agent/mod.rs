@@ -1,32 +1,41 @@
-//! The packets of a machine that has joined. It has an inner address, and a WireGuard tunnel to each site, which it opens
-//! itself. So the other daemons see a network without NATs and filters, in which the dmux-prefix leads to the nearest site.
+//! The packets of a machine that has joined. `dmux agent` runs this in a thread of its own.
+//!
+//! The machine has an inner address, and a WireGuard tunnel to each site (a gateway's machine), which it opens itself.
+//! So the other daemons see a network without NATs, in which the dmux-prefix leads to the nearest site.
 //!
 //! ```text
-//!   client, router, member ── device ── agent ══ tunnel ══ agent of a site ── switch
+//!   client, router, member ── device ── agent ══ tunnel ══ agent of a site ── cable ── switch
 //!                                                               │
-//!                           any host ──▶ the machine's address ─┘   (at a site with one address)
+//!                                 any host ──▶ public ports ────┘   (at a site with one address)
 //! ```
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `map` | the machines and their rights |
-//! | `routes` | where each packet goes (pure) |
-//! | `sites` | the probes of the sites, and the nearest one (pure) |
-//! | `packets` | changes of packets (pure) |
-//! | `tunnels` | the sessions with other agents |
+//! | `core` | all decisions: where a packet goes, whether it may, and which site is the nearest (pure) |
+//! | `map` | the machines and their grants |
+//! | `packet`, `batch` | parsing and building of packets (pure) |
+//! | `drops` | the reasons for which packets are dropped, and their counts (pure) |
+//! | `tunnels` | the WireGuard sessions with other agents |
 //! | `device`, `cable`, `public_ports` | this machine's kernel; its switch; the ports at its address |
+//! | `sockets` | what the sockets of tunnels and public ports share |
 //! | `relay` | the loop that connects these |
+//! | `status` | what the loop reports |
 
+mod batch;
 mod cable;
+mod compat;
+mod core;
 mod device;
+pub(crate) mod drops;
 mod map;
-mod packets;
+mod packet;
 mod public_ports;
-mod relay;
-mod routes;
-mod sites;
+pub(crate) mod relay;
+mod sockets;
+pub(crate) mod status;
 mod tunnels;
 
 pub use cable::{AGENT_MAC, CABLE};
+pub use compat::State;
 pub use map::{Map, Peer, Ports, Site};
-pub use relay::{Relay, State};
+pub use relay::Relay;

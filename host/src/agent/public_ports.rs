@@ -1,29 +1,52 @@
-//! The ports of a site at its machine's only address. Each has an ordinary socket, so no port of another program can be
-//! taken, and the machine's firewall applies. A raw socket gets the TCP segments, which a filter keeps from the listener.
+//! The ports of a site at its machine's only address. They translate between that address and the switch's addresses.
+//!
+//! Each port has an ordinary socket, so no port of another program can be taken, and the machine's firewall applies. A
+//! raw socket gets the TCP segments, which a filter keeps from the listener.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::{Bound, RangeInclusive};
 use std::task::{Context, Poll, ready};
 
-use dmux_wire::internal::twin;
-use dmux_wire::ipv4::UDP;
-use dmux_wire::udp::UDP_LEN;
-use dmux_wire::{DMUX_PORT, Shim, ShimKind};
+use dmux_wire::internal::{Tcp, TcpSegment, twin};
+use dmux_wire::ipv4::{TCP, UDP};
+use dmux_wire::offload::PartialChecksum;
+use dmux_wire::{DMUX_PORT, Ipv4, Shim, ShimKind, Udp};
+use rustix::net::{RecvFlags, recvfrom};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::ReadBuf;
 use tokio::io::unix::AsyncFd;
 use tokio::net::UdpSocket;
 
+use super::batch::{Batch, IpHeader};
+use super::drops::DropReason;
 use super::map::Map;
-use super::packets::{self};
-use super::tunnels::{bind, send, tune};
+use super::packet::Packet;
+use super::sockets::{bind, send, tune};
 use crate::nearest::PROBE;
 
 /// Maximum ports, well below the usual limit of a process's descriptors.
 const MAX_PORTS: usize = 500;
 /// The ports of ssh and of dmux, which are free while those restart.
-const RESERVED: [std::ops::RangeInclusive<u16>; 3] = [22..=22, 9559..=9559, 51_701..=51_780];
+const RESERVED: [RangeInclusive<u16>; 3] = [22..=22, 9559..=9559, 51_701..=51_780];
+/// The port of clients and routers that have not joined.
+const SERVICE_PORT: PortId = PortId { protocol: UDP, number: DMUX_PORT };
+/// Offset of the destination port in a TCP header.
+const DESTINATION_PORT_AT: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PortId {
+    protocol: u8,
+    number: u16,
+}
+
+impl fmt::Display for PortId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, if self.protocol == UDP { "udp" } else { "tcp" })
+    }
+}
 
 enum Port {
     Udp(UdpSocket),
@@ -34,162 +57,277 @@ enum Port {
     Failed(io::Error),
 }
 
+/// The switch's addresses for which the machine's address stands.
+#[derive(Debug, Default)]
+struct InnerAddresses {
+    service: Option<IpAddr>,
+    groups: Option<IpAddr>,
+    gateway: Option<IpAddr>,
+}
+
+impl InnerAddresses {
+    fn of(map: &Map, local: IpAddr) -> Self {
+        if local.is_ipv4() {
+            return Self {
+                service: Some(map.service.into()),
+                groups: map.public_groups.first().map(|group| IpAddr::V4(*group.first.ip())),
+                gateway: map.site(map.own).map(|own| own.gateway.into()),
+            };
+        }
+        let Some((_, prefix)) = map.ipv6 else { return Self::default() };
+        Self {
+            service: Some(prefix.nth(twin::SERVICE).into()),
+            groups: Some(prefix.nth(twin::PUBLIC_GROUPS).into()),
+            // Routers register over IPv4 only.
+            gateway: None,
+        }
+    }
+
+    /// The destination of a datagram that has arrived at this port.
+    fn for_datagram(&self, port: PortId, payload: &[u8]) -> Result<SocketAddr, DropReason> {
+        let address = if port == SERVICE_PORT {
+            let (shim, _) = Shim::parse(payload)?;
+            if shim.kind == ShimKind::Data { self.service } else { self.gateway }
+        } else {
+            self.groups
+        };
+        Ok(SocketAddr::new(address.ok_or(DropReason::NoRoute)?, port.number))
+    }
+}
+
+/// The ports of one address family.
 pub(super) struct PublicPorts {
     pub local: IpAddr,
+    inner: InnerAddresses,
     raw: AsyncFd<Socket>,
-    /// By protocol and number.
-    ports: BTreeMap<(u8, u16), Port>,
-    /// The port that has had the last turn.
-    last: (u8, u16),
+    ports: BTreeMap<PortId, Port>,
+    /// The UDP port that has had the last turn.
+    last_read: PortId,
+    /// The groups have more than [`MAX_PORTS`].
     is_incomplete: bool,
+    scratch: Vec<u8>,
 }
 
-/// A filter that accepts the TCP segments to these ports.
-fn filter(local: IpAddr, ports: impl Iterator<Item = u16>) -> Vec<SockFilter> {
-    use libc::{BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
-    let step = |code: u32, skip_unless, value| SockFilter::new(code as u16, 0, skip_unless, value);
-    let header_length = if local.is_ipv4() { BPF_B | BPF_MSH } else { libc::BPF_IMM };
-    let load_port = [step(BPF_LDX | header_length, 0, 0), step(BPF_LD | BPF_H | BPF_IND, 0, 2)];
-    let tests = ports.flat_map(|port| [step(BPF_JMP | BPF_JEQ, 1, port.into()), step(BPF_RET, 0, u32::MAX)]);
-    load_port.into_iter().chain(tests).chain([step(BPF_RET, 0, 0)]).collect()
+/// A classic BPF filter that accepts the TCP segments to these ports.
+fn filter(local: IpAddr, ports: &[u16]) -> Vec<SockFilter> {
+    use libc::{BPF_B, BPF_H, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
+    let statement = |code: u32, value| SockFilter::new(code as u16, 0, 0, value);
+
+    // A raw socket of IPv6 gets no IP header.
+    let ip_header_length = if local.is_ipv4() { BPF_B | BPF_MSH } else { BPF_IMM };
+    let mut program =
+        vec![statement(BPF_LDX | ip_header_length, 0), statement(BPF_LD | BPF_H | BPF_IND, DESTINATION_PORT_AT)];
+    for &port in ports {
+        let skip_unless_equal = SockFilter::new((BPF_JMP | BPF_JEQ) as u16, 0, 1, port.into());
+        program.extend([skip_unless_equal, statement(BPF_RET, u32::MAX)]);
+    }
+    program.push(statement(BPF_RET, 0));
+    program
 }
 
-fn open_port(protocol: u8, address: SocketAddr) -> io::Result<Port> {
-    if RESERVED.iter().any(|ports| ports.contains(&address.port())) {
+fn open_port(local: IpAddr, id: PortId) -> io::Result<Port> {
+    if RESERVED.iter().any(|ports| ports.contains(&id.number)) {
         return Err(io::Error::other("it is kept for ssh or dmux itself"));
     }
-    if protocol == UDP {
+    let address = SocketAddr::new(local, id.number);
+    if id.protocol == UDP {
         return bind(address).map(Port::Udp);
     }
+
     let listener = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    listener.attach_filter(&filter(address.ip(), std::iter::empty()))?;
+    listener.attach_filter(&filter(local, &[]))?;
     listener.set_reuse_address(true)?;
     listener.bind(&address.into())?;
     listener.listen(0)?;
     Ok(Port::Tcp { _listener: listener })
 }
 
+/// The segment in a packet of the raw socket, which the kernel has not verified.
+fn verified_segment(bytes: &[u8]) -> Result<TcpSegment<'_>, DropReason> {
+    let Packet { flow, payload, .. } = Packet::parse(bytes)?;
+    // A coalesced packet has only a partial checksum, because its parts have been verified.
+    let is_coalesced = PartialChecksum::detect(bytes).is_some();
+    if !is_coalesced && !Tcp::has_valid_checksum(payload, flow.source.ip(), flow.destination.ip()) {
+        return Err(DropReason::Malformed);
+    }
+    Ok(Tcp::parse(payload)?)
+}
+
 impl PublicPorts {
+    /// Has no ports until [`set_map`](Self::set_map).
     pub fn open(local: IpAddr) -> io::Result<Self> {
         let raw = Socket::new(Domain::for_address((local, 0).into()), Type::RAW, Some(Protocol::TCP))?;
-        raw.attach_filter(&filter(local, std::iter::empty()))?;
+        raw.attach_filter(&filter(local, &[]))?;
         raw.bind(&SocketAddr::from((local, 0)).into())?;
         tune(&raw)?;
         // Segments of other programs may have come before the filter.
         while (&raw).read(&mut [0]).is_ok() {}
+
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let raw = unsafe { AsyncFd::register(raw) }.map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Self { local, raw, ports: BTreeMap::new(), last: (0, 0), is_incomplete: false })
+        Ok(Self {
+            local,
+            inner: InnerAddresses::default(),
+            raw,
+            ports: BTreeMap::new(),
+            last_read: SERVICE_PORT,
+            is_incomplete: false,
+            scratch: Vec::new(),
+        })
     }
 
+    /// Opens the ports of new groups, and closes those of removed groups.
     pub fn set_map(&mut self, map: &Map) -> io::Result<()> {
-        let of_groups = map
-            .public_groups
-            .iter()
-            .flat_map(|group| (group.first.port()..=group.last).map(|port| (group.protocol, port)));
-        let mut wanted = [(UDP, DMUX_PORT)].into_iter().chain(of_groups);
-        let open = |(protocol, port)| open_port(protocol, (self.local, port).into()).unwrap_or_else(Port::Failed);
-        let mut ports = wanted
-            .by_ref()
-            .take(MAX_PORTS)
-            .map(|key| (key, self.ports.remove(&key).unwrap_or_else(|| open(key))))
-            .collect();
-        self.is_incomplete = wanted.next().is_some();
+        self.inner = InnerAddresses::of(map, self.local);
+
+        let mut wanted = vec![SERVICE_PORT];
+        for group in &map.public_groups {
+            wanted.extend((group.first.port()..=group.last).map(|number| PortId { protocol: group.protocol, number }));
+        }
+        self.is_incomplete = wanted.len() > MAX_PORTS;
+        wanted.truncate(MAX_PORTS);
 
         // The former ports stay bound until the filter has lost them.
-        std::mem::swap(&mut self.ports, &mut ports);
-        let listening = self.ports.iter().filter(|(_, port)| matches!(port, Port::Tcp { .. }));
-        self.raw.get_ref().attach_filter(&filter(self.local, listening.map(|((_, number), _)| *number)))
-    }
-
-    pub fn problems(&self) -> impl Iterator<Item = String> {
-        let failed = self.ports.iter().filter_map(|((protocol, number), port)| {
-            let Port::Failed(error) = port else { return None };
-            Some(format!(
-                "port {number}/{} of its machine cannot be opened: {error}",
-                if *protocol == UDP { "udp" } else { "tcp" }
-            ))
-        });
-        failed.chain(
-            self.is_incomplete.then(|| format!("only the first {MAX_PORTS} ports of groups are open on its machine")),
-        )
-    }
-
-    /// The addresses of the service and of the groups, as the switch has them.
-    fn inner(&self, map: &Map) -> [Option<IpAddr>; 2] {
-        match self.local {
-            IpAddr::V4(_) => {
-                [Some(map.service.into()), map.public_groups.first().map(|group| (*group.first.ip()).into())]
+        let mut former = std::mem::take(&mut self.ports);
+        let mut listening = Vec::new();
+        for id in wanted {
+            // A group may have the service's port.
+            if self.ports.contains_key(&id) {
+                continue;
             }
-            IpAddr::V6(_) => [twin::SERVICE, twin::PUBLIC_GROUPS].map(|number| Some(map.ipv6?.1.nth(number).into())),
+            let port = former.remove(&id).unwrap_or_else(|| open_port(self.local, id).unwrap_or_else(Port::Failed));
+            if matches!(port, Port::Tcp { .. }) {
+                listening.push(id.number);
+            }
+            self.ports.insert(id, port);
         }
+        self.raw.get_ref().attach_filter(&filter(self.local, &listening))
     }
 
-    /// The next TCP segments, as packets for the switch.
-    pub fn poll_tcp(&mut self, cx: &mut Context<'_>, map: &Map, room: &mut [u8]) -> Poll<Vec<Vec<u8>>> {
+    /// Sentences for `dmux status`.
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (id, port) in &self.ports {
+            if let Port::Failed(error) = port {
+                problems.push(format!("port {id} of its machine cannot be opened: {error}"));
+            }
+        }
+        if self.is_incomplete {
+            problems.push(format!("only the first {MAX_PORTS} ports of groups are open on its machine"));
+        }
+        problems
+    }
+
+    /// Adds the next TCP segment, as packets for the switch. Ready if it is worth calling again.
+    pub fn poll_tcp(&mut self, cx: &mut Context<'_>, room: &mut [u8], batch: &mut Batch) -> Poll<()> {
         let Ok(mut ready) = ready!(self.raw.poll_read_ready(cx)) else { return Poll::Pending };
-        let received =
-            ready.try_io(|raw| Ok(rustix::net::recvfrom(raw.get_ref(), &mut *room, rustix::net::RecvFlags::empty())?));
-        let (Ok(Ok((length, _, Some(from)))), [_, Some(groups)]) = (received, self.inner(map)) else {
-            return Poll::Ready(Vec::new());
-        };
-        let segments = SocketAddr::try_from(from)
-            .ok()
-            .and_then(|from| packets::segments(&room[..length], [from.ip(), self.local], groups));
-        Poll::Ready(segments.unwrap_or_default())
+        let received = ready.try_io(|raw| Ok(recvfrom(raw.get_ref(), &mut *room, RecvFlags::empty())?));
+        let Ok(Ok((length, _, Some(from)))) = received else { return Poll::Ready(()) };
+        let Ok(from) = SocketAddr::try_from(from) else { return Poll::Ready(()) };
+
+        if let Err(reason) = self.add_segment(from.ip(), &room[..length], batch) {
+            batch.dropped.push(reason);
+        }
+        Poll::Ready(())
     }
 
-    /// The next datagram, as a packet for the switch. A site that `is_serving` answers probes.
+    fn add_segment(&mut self, visitor: IpAddr, received: &[u8], batch: &mut Batch) -> Result<(), DropReason> {
+        let mut ip = IpHeader { source: visitor, destination: self.local, tos: 0 };
+        let packet = if self.local.is_ipv4() {
+            ip.tos = Ipv4::parse(received)?.header.tos;
+            received
+        } else {
+            // A raw socket of IPv6 gets no IP header.
+            self.scratch.clear();
+            ip.emit(TCP, received.len(), &mut self.scratch)?;
+            self.scratch.extend_from_slice(received);
+            &self.scratch
+        };
+
+        ip.destination = self.inner.groups.ok_or(DropReason::NoRoute)?;
+        batch.push_segment(ip, verified_segment(packet)?)
+    }
+
+    /// Adds the next datagram, as a packet for the switch. The ports take turns. Ready if it is worth calling again.
     pub fn poll_udp(
         &mut self,
         cx: &mut Context<'_>,
-        map: &Map,
-        is_serving: bool,
+        takes_clients: bool,
         room: &mut [u8],
-    ) -> Poll<Option<Vec<u8>>> {
-        let later = (std::ops::Bound::Excluded(self.last), std::ops::Bound::Unbounded);
-        for (&key @ (_, number), port) in self.ports.range(later).chain(self.ports.range(..=self.last)) {
+        batch: &mut Batch,
+    ) -> Poll<()> {
+        let later = self.ports.range((Bound::Excluded(self.last_read), Bound::Unbounded));
+        for (&id, port) in later.chain(self.ports.range(..=self.last_read)) {
             let Port::Udp(socket) = port else { continue };
             let mut room = ReadBuf::new(room);
             let Poll::Ready(received) = socket.poll_recv_from(cx, &mut room) else { continue };
-            let Ok(from) = received else { return Poll::Ready(None) };
-            self.last = key;
-
+            let Ok(from) = received else { return Poll::Ready(()) };
+            self.last_read = id;
             let payload = room.filled();
-            let [service, groups] = self.inner(map);
-            let to = match Shim::parse(payload) {
-                _ if number != DMUX_PORT => groups,
-                Ok((shim, _)) if shim.kind == ShimKind::Data => service,
-                Ok(_) => map.site(map.own).map(|own| own.gateway.into()),
-                Err(_) => {
-                    // Two sites must not return a forged probe to each other.
-                    if is_serving && payload.starts_with(PROBE) && from.port() != DMUX_PORT {
-                        send(socket, from, payload);
-                    }
-                    None
+
+            // Hosts that have not joined find the nearest site by probes, which it returns.
+            if id == SERVICE_PORT && payload.starts_with(PROBE) {
+                // Two sites must not return a forged probe to each other.
+                if takes_clients && from.port() != DMUX_PORT {
+                    send(socket, from, payload);
                 }
-            };
-            return Poll::Ready(to.and_then(|to| packets::datagram(from, (to, number), payload)));
+                return Poll::Ready(());
+            }
+
+            let destination = self.inner.for_datagram(id, payload);
+            if let Err(reason) = destination.and_then(|to| batch.push_datagram(from, to, payload)) {
+                batch.dropped.push(reason);
+            }
+            return Poll::Ready(());
         }
         Poll::Pending
     }
 
     /// Sends a packet from the machine's address, if it is from one of these ports.
-    pub fn send(&self, map: &Map, [from, to]: [IpAddr; 2], protocol: u8, payload: &[u8]) -> Option<()> {
-        let [a, b, c, d] = *payload.first_chunk()?;
-        let [from, to] =
-            [(from, [a, b]), (to, [c, d])].map(|(address, port)| SocketAddr::new(address, u16::from_be_bytes(port)));
-        let [_, groups] = self.inner(map);
-        let is_public = (protocol, from.port()) == (UDP, DMUX_PORT) || groups == Some(from.ip());
-        // Programs of this machine trust packets from it.
-        let may_leave = is_public && !to.ip().is_loopback() && !to.ip().is_unspecified();
-        match self.ports.get(&(protocol, from.port())).filter(|_| may_leave)? {
-            Port::Udp(socket) => send(socket, to, payload.get(UDP_LEN..)?),
-            Port::Tcp { .. } => {
-                send(&self.raw, (to.ip(), 0).into(), &packets::readdressed(self.local, to.ip(), payload.to_vec())?)
-            }
-            Port::Failed(_) => {}
+    pub fn send(&mut self, packet: &Packet<'_>) -> Result<(), DropReason> {
+        let id = PortId { protocol: packet.flow.protocol, number: packet.flow.source.port() };
+        let to = packet.flow.destination;
+        let is_public = id == SERVICE_PORT || self.inner.groups == Some(packet.flow.source.ip());
+        if !is_public || packet.is_fragment {
+            return Err(DropReason::NoPublicPort);
         }
-        Some(())
+        // Programs of this machine trust packets from it.
+        if to.ip().is_loopback() || to.ip().is_unspecified() {
+            return Err(DropReason::NoRoute);
+        }
+
+        match self.ports.get(&id) {
+            Some(Port::Udp(socket)) => {
+                let (_, payload) = Udp::parse_header(packet.payload)?;
+                send(socket, to, payload);
+            }
+            Some(Port::Tcp { .. }) => {
+                self.scratch.clear();
+                Tcp::parse(packet.payload)?.emit(self.local, to.ip(), &mut self.scratch)?;
+                send(&self.raw, SocketAddr::new(to.ip(), 0), &self.scratch);
+            }
+            Some(Port::Failed(_)) | None => return Err(DropReason::NoPublicPort),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_segment_is_dropped() {
+        for (source, destination) in [("192.0.2.1", "192.0.2.2"), ("2001:db8::1", "2001:db8::2")] {
+            let ip = IpHeader { source: source.parse().unwrap(), destination: destination.parse().unwrap(), tos: 0 };
+            let segment = TcpSegment { header: Tcp::default(), options: &[], payload: b"data" };
+            let mut packet = Vec::new();
+            ip.emit(TCP, segment.wire_len(), &mut packet).unwrap();
+            segment.emit(ip.source, ip.destination, &mut packet).unwrap();
+            assert_eq!(verified_segment(&packet), Ok(segment));
+
+            *packet.last_mut().unwrap() ^= 1;
+            assert_eq!(verified_segment(&packet), Err(DropReason::Malformed));
+        }
     }
 }

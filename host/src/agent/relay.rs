@@ -1,323 +1,287 @@
-//! The loop that passes packets between the kernel, the tunnels, the switch and the public ports.
+//! The loop that passes packets between the kernel, the tunnels, the switch and the public ports. `core` decides; this
+//! file only reads and writes.
 
-use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::task::Poll;
+use std::net::{IpAddr, Ipv4Addr};
+use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dmux_wire::Ipv6;
-use dmux_wire::ethernet::IPV6;
 use dmux_wire::internal::AGENT_PORT;
-use dmux_wire::ipv4::{Ipv4Packet, UDP};
-use dmux_wire::udp::UDP_LEN;
-use dmux_wire::{Arp, DMUX_PORT, Ethernet, Ipv4, SHIM_LEN, ethernet};
+use dmux_wire::{Arp, Ipv4Prefix};
 use ed25519_dalek::SigningKey;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::batch::{BATCH, Batch};
 use super::cable::{AGENT_MAC, CABLE, Cable};
+use super::core::{Action, Core, Hop, Probe, Verdict};
 use super::device::InnerDevice;
+use super::drops::DropReason;
 use super::map::Map;
-use super::packets;
+use super::packet::{Packet, clamp_mss};
 use super::public_ports::PublicPorts;
-use super::routes::{Hop, Routes};
-use super::sites::{PROBE, Sites};
-use super::tunnels::{self, BUFFER, Tunnels};
+use super::sockets::BUFFER;
+use super::status::RelayStatus;
+use super::tunnels::{Received, Tunnels};
 
-/// Interval of ARP requests to the switch, and the time for which an answer shows that it forwards.
-const ASK_SWITCH_EVERY: Duration = Duration::from_millis(100);
-const SWITCH_PATIENCE: Duration = Duration::from_millis(350);
-const UPKEEP_EVERY: Duration = Duration::from_secs(1);
-/// Silence of all sites after which a machine takes another port, in case a NAT has a wrong entry.
-const NEW_PORT_AFTER: Duration = Duration::from_secs(15);
-/// Datagrams that are read from one socket before the others get their turn.
-const BATCH: usize = 64;
-/// Maximum clients on this machine whose routers learn of another site at once.
-const MAX_CLIENTS: usize = 32;
-
-#[derive(Debug, Clone, Default)]
-pub struct State {
-    /// The machine of the site that this one uses, while it answers.
-    pub nearest: Option<Ipv4Addr>,
-    /// A site has a newer map.
-    pub is_outdated: bool,
-    pub problems: Vec<String>,
-    /// Other machines: the inner and the outer address of each, and the bytes from it and to it.
-    pub tunnels: Vec<(Ipv4Addr, Option<SocketAddr>, [u64; 2])>,
+/// Passes a machine's packets until the sender of the maps is dropped. `flow_addresses` are those of a site's gateway.
+pub async fn run_relay(
+    key: &SigningKey,
+    flow_addresses: Option<Ipv4Prefix>,
+    maps: watch::Receiver<Map>,
+    report: impl FnMut(RelayStatus),
+) -> io::Result<()> {
+    let map = maps.borrow().clone();
+    let mut relay = Relay::open(key, map)?;
+    relay.core.flow_addresses = flow_addresses;
+    relay.serve(maps, report).await
 }
 
+/// The devices and sockets of an agent.
 pub struct Relay {
-    map: Map,
+    core: Core,
     kernel: InnerDevice,
     tunnels: Tunnels,
+    /// Only at a site.
     cable: Option<Cable>,
-    /// Those of IPv4 and of IPv6.
-    public: [Option<PublicPorts>; 2],
-    routes: Routes,
-    sites: Sites,
-    /// The addresses and shims of this machine's clients.
-    clients: VecDeque<([SocketAddrV4; 2], [u8; SHIM_LEN])>,
+    /// Only at a site with one address: the ports of each address family.
+    public: Vec<PublicPorts>,
     started: Instant,
-    now: Duration,
-    switch_forwards_until: Duration,
-    next_arp: Duration,
-    next_upkeep: Duration,
-    next_port: Duration,
 }
 
 impl Relay {
+    /// Creates the devices. Requires CAP_NET_ADMIN and CAP_NET_RAW, and a tokio runtime.
     pub fn open(key: &SigningKey, map: Map) -> io::Result<Self> {
         let mut relay = Self {
             kernel: InnerDevice::create(map.own)?,
             tunnels: Tunnels::open(key)?,
-            map,
+            core: Core::new(map),
             cable: None,
-            public: [None, None],
-            routes: Routes::default(),
-            sites: Sites::default(),
-            clients: VecDeque::new(),
+            public: Vec::new(),
             started: Instant::now(),
-            now: Duration::ZERO,
-            switch_forwards_until: Duration::ZERO,
-            next_arp: Duration::ZERO,
-            next_upkeep: Duration::ZERO,
-            next_port: NEW_PORT_AFTER,
         };
-        relay.follow_map().map(|()| relay)
+        relay.follow_map()?;
+        Ok(relay)
     }
 
     fn follow_map(&mut self) -> io::Result<()> {
-        let map = &self.map;
+        let map = self.core.map();
         self.tunnels.set_map(map);
-        self.sites.set_map(map);
-        if map.site(map.own).is_some() && self.cable.is_none() {
-            self.tunnels.socket = tunnels::bind((Ipv4Addr::UNSPECIFIED, AGENT_PORT).into())?;
+        if map.is_site(map.own) && self.cable.is_none() {
+            self.tunnels.bind(AGENT_PORT)?;
             self.cable = Some(Cable::create()?);
         }
 
-        let has_one_address = map.site(map.own).is_some_and(|own| own.has_one_address);
-        for (public, local) in
-            self.public.iter_mut().zip([map.local.map(IpAddr::from), map.ipv6.map(|(local, _)| local.into())])
-        {
-            let local = local.filter(|_| has_one_address);
-            if local != public.as_ref().map(|public| public.local) {
-                *public = local.map(PublicPorts::open).transpose()?;
+        let addresses = public_addresses(map);
+        self.public.retain(|ports| addresses.contains(&ports.local));
+        for local in addresses {
+            if self.public.iter().all(|ports| ports.local != local) {
+                self.public.push(PublicPorts::open(local)?);
             }
         }
-        self.public.iter_mut().flatten().try_for_each(|public| public.set_map(map))?;
+        for ports in &mut self.public {
+            ports.set_map(map)?;
+        }
+
         self.kernel.restore(map)
     }
 
-    /// Runs until the sender of the maps is dropped.
-    pub async fn run(mut self, mut maps: watch::Receiver<Map>, state: watch::Sender<State>) -> io::Result<()> {
-        let [mut outer, mut inner] = [vec![0; BUFFER], vec![0; BUFFER]];
-        let mut timer = std::pin::pin!(sleep_until(self.started));
-        let mut batch = Vec::new();
+    pub(super) async fn serve(
+        mut self,
+        mut maps: watch::Receiver<Map>,
+        mut report: impl FnMut(RelayStatus),
+    ) -> io::Result<()> {
+        let mut received = vec![0; BUFFER];
+        let mut decrypted = vec![0; BUFFER];
+        let mut batch = Batch::default();
+        let mut from_public = Batch::default();
+        let mut timer = pin!(sleep_until(self.started));
         loop {
-            let due = self.started + self.tick(&state);
-            self.cable.iter_mut().for_each(Cable::flush);
+            let now = self.started.elapsed();
+            for action in self.core.tick(now) {
+                self.perform(now, action, &mut report);
+            }
+
+            self.kernel.device.flush();
+            if let Some(cable) = &mut self.cable {
+                cable.flush();
+            }
+
+            let due = self.started + self.core.deadline();
             if due != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(due);
             }
 
-            let from_public = poll_fn(|cx| {
-                let polls = self.public.iter_mut().flatten().flat_map(|public| {
-                    [
-                        public.poll_tcp(cx, &self.map, &mut outer),
-                        public.poll_udp(cx, &self.map, self.sites.is_serving(), &mut inner).map(Vec::from_iter),
-                    ]
-                });
-                polls.fold(Poll::Pending, |all, next| match (all, next) {
-                    (Poll::Ready(all), Poll::Ready(next)) => Poll::Ready([all, next].concat()),
-                    (Poll::Pending, only) | (only, Poll::Pending) => only,
-                })
-            });
+            // Sockets that are always ready would keep the runtime from looking at the others.
+            tokio::task::coop::consume_budget().await;
             tokio::select! {
-                packets = from_public => self.pass_all(Hop::Public, packets),
-                received = self.kernel.device.receive(|packet| batch.push(packet.to_vec())) => {
-                    received?;
-                    self.pass_all(Hop::Kernel, std::mem::take(&mut batch));
+                () = poll_fn(|cx| poll_public(cx, &mut self.public, &self.core, &mut received, &mut from_public)) => {
+                    self.pass_batch(Hop::Public, &mut from_public);
                 }
-                _ = self.tunnels.socket.readable() => self.read_tunnels(&mut outer, &mut inner),
-                Some(_) = async { Some(self.cable.as_ref()?.readable().await) } => self.read_cable()?,
+                result = self.kernel.device.receive(|packet| batch.push(packet)) => {
+                    result?;
+                    self.pass_batch(Hop::Kernel, &mut batch);
+                }
+                _ = self.tunnels.socket.readable() => self.read_tunnels(&mut received, &mut decrypted),
+                _ = readable(self.cable.as_ref()) => self.read_cable(&mut batch)?,
                 () = &mut timer => {}
                 changed = maps.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
-                    self.map = maps.borrow().clone();
+                    self.core.set_map(maps.borrow().clone());
                     self.follow_map()?;
                 }
             }
-            self.kernel.device.flush();
-            // Sockets that are always ready would keep the runtime from looking at the others.
-            tokio::task::coop::consume_budget().await;
         }
     }
 
-    fn pass_all(&mut self, from: Hop, packets: Vec<Vec<u8>>) {
-        packets.into_iter().for_each(|mut packet| _ = self.pass(from, &mut packet));
-    }
-
-    fn read_tunnels(&mut self, outer: &mut [u8], inner: &mut [u8]) {
-        self.now = self.started.elapsed();
+    fn read_tunnels(&mut self, received: &mut [u8], decrypted: &mut [u8]) {
+        let now = self.started.elapsed();
         for _ in 0..BATCH {
-            let Ok((length, from)) = self.tunnels.socket.try_recv_from(outer) else { break };
-            if let Some((machine, packet)) = self.tunnels.receive(self.now, from, &outer[..length], inner) {
-                self.pass(Hop::Tunnel(machine), packet);
+            let Ok((length, from)) = self.tunnels.socket.try_recv_from(received) else { break };
+            match self.tunnels.receive(now, from, &received[..length], decrypted) {
+                Ok(Received::Packet { machine, packet }) => self.pass(now, Hop::Tunnel(machine), packet),
+                Ok(Received::Control) => {}
+                Err(reason) => self.core.on_drop(now, Hop::Public, reason),
             }
         }
     }
 
-    fn read_cable(&mut self) -> io::Result<()> {
+    fn read_cable(&mut self, batch: &mut Batch) -> io::Result<()> {
         let Some(cable) = &mut self.cable else { return Ok(()) };
-        let mut packets = Vec::new();
-        for _ in 0..BATCH {
-            let has_more = cable.receive(|ether_type, packet| {
-                self.switch_forwards_until = self.started.elapsed() + SWITCH_PATIENCE;
-                if matches!(ether_type, ethernet::IPV4 | IPV6) {
-                    packets.push(packet.to_vec());
-                }
-            })?;
-            if !has_more || packets.len() >= BATCH {
-                break;
-            }
+        let frames = cable.receive(batch)?;
+        if frames > 0 {
+            self.core.on_switch_frame(self.started.elapsed());
         }
-
-        self.pass_all(Hop::Switch, packets);
+        self.pass_batch(Hop::Switch, batch);
         Ok(())
     }
 
-    /// `None` if the packet is dropped.
-    fn pass(&mut self, from: Hop, bytes: &mut [u8]) -> Option<()> {
-        // IPv6 passes only between the machine's address and its own switch.
-        match (from, Ipv6::parse(bytes)) {
-            (Hop::Public, Ok(_)) => return self.send_to_switch(IPV6, bytes),
-            (Hop::Switch, Ok((Ipv6 { src, dst, next_header, .. }, payload))) => {
-                return self.public[1].as_ref()?.send(&self.map, [src.into(), dst.into()], next_header, payload);
-            }
-            _ => {}
-        }
-
-        packets::clamp_mss(bytes);
-        let packet = Ipv4::parse(bytes).ok()?;
-        match from {
-            Hop::Tunnel(machine) if packet.header.protocol == PROBE => {
-                return self.tunnels.send(machine, &self.sites.on_probe(self.now, &self.map, machine, packet.payload)?);
-            }
-            Hop::Tunnel(machine) => self.sites.on_traffic(machine),
-            Hop::Kernel => self.remember_client(&packet),
-            _ => {}
-        }
-
-        let nearest =
-            if packet.header.dst == self.map.registration { self.sites.registrar } else { self.sites.nearest };
-        match self.routes.next_hop(&self.map, nearest, from, &packet)? {
-            Hop::Kernel => self.kernel.device.send(bytes),
-            Hop::Public if packet.header.is_fragment() => return None,
-            Hop::Public => {
-                let Ipv4 { src, dst, protocol, .. } = packet.header;
-                self.public[0].as_ref()?.send(&self.map, [src.into(), dst.into()], protocol, packet.payload)?;
-            }
-            Hop::Switch => self.send_to_switch(ethernet::IPV4, bytes)?,
-            Hop::Tunnel(machine) => {
-                self.sites.on_traffic(machine);
-                self.tunnels.send(machine, bytes).or_else(|| self.detour(from, bytes))?;
-            }
-        }
-        Some(())
-    }
-
-    fn send_to_switch(&mut self, ether_type: u16, packet: &[u8]) -> Option<()> {
-        let mut frame = Vec::with_capacity(32 + packet.len());
-        Ethernet { dst: self.map.switch_mac, src: AGENT_MAC, vlan: None, ether_type }.emit(&mut frame);
-        frame.extend_from_slice(packet);
-        self.cable.as_mut().map(|cable| cable.send(&frame))
-    }
-
-    /// Sends a packet of this machine through any other site, because the direct tunnel is not open yet.
-    fn detour(&mut self, from: Hop, packet: &[u8]) -> Option<()> {
-        let other = self
-            .map
-            .sites
-            .iter()
-            .find(|site| !matches!(from, Hop::Tunnel(_)) && self.sites.answers(self.now, site.machine))?;
-        self.tunnels.send(other.machine, packet)
-    }
-
-    fn remember_client(&mut self, packet: &Ipv4Packet<'_>) {
-        let ends = packets::ends(packet);
-        if (packet.header.protocol, ends[1]) == (UDP, SocketAddrV4::new(self.map.service, DMUX_PORT))
-            && let Some(&shim) = packet.payload.get(UDP_LEN..).and_then(<[u8]>::first_chunk)
-            && !self.clients.contains(&(ends, shim))
-        {
-            self.clients.push_front((ends, shim));
-            self.clients.truncate(MAX_CLIENTS);
-        }
-    }
-
-    /// Returns when to call again.
-    fn tick(&mut self, state: &watch::Sender<State>) -> Duration {
+    fn pass_batch(&mut self, from: Hop, batch: &mut Batch) {
         let now = self.started.elapsed();
-        self.now = now;
-        let before = self.sites.nearest;
-        for (machine, probe) in self.sites.tick(now, &self.map, now < self.switch_forwards_until) {
-            self.tunnels.send(machine, &probe);
-            if let Some(outer) =
-                self.map.site(machine).and_then(|site| site.outer).filter(|_| !self.sites.answers(now, machine))
-            {
-                self.tunnels.dial(now, machine, outer);
-            }
+        batch.drain(|packet| self.pass(now, from, packet));
+        for reason in batch.dropped.drain(..) {
+            self.core.on_drop(now, from, reason);
         }
-        for (machine, notice) in self.sites.notices(now, &self.map) {
-            self.tunnels.send(machine, &notice);
-        }
-        if self.sites.nearest != before {
-            // A router learns a client's return path from its keepalive.
-            let keepalives = self.clients.iter().filter_map(|([from, to], shim)| packets::datagram(*from, *to, shim));
-            self.pass_all(Hop::Kernel, keepalives.collect());
-            self.next_upkeep = now;
-        }
-
-        let switch = self.map.site(self.map.own).zip(self.cable.as_mut());
-        let has_switch = switch.is_some();
-        if let Some((own, cable)) = switch.filter(|_| now >= self.next_arp) {
-            self.next_arp = now + ASK_SWITCH_EVERY;
-            cable.send(&Arp::request(AGENT_MAC, self.map.own, own.gateway).frame());
-        }
-        let next_arp = has_switch.then_some(self.next_arp);
-        if now >= self.next_upkeep || self.sites.is_outdated && !state.borrow().is_outdated {
-            self.next_upkeep = now + UPKEEP_EVERY;
-            state.send_replace(self.upkeep(now));
-        }
-        next_arp.into_iter().chain(self.sites.due()).fold(self.next_upkeep, Duration::min)
     }
 
-    fn upkeep(&mut self, now: Duration) -> State {
-        self.tunnels.tick(now);
-        let nearest = self.sites.nearest.filter(|site| *site == self.map.own || self.sites.answers(now, *site));
-        if nearest.is_some() || self.cable.is_some() {
-            self.next_port = now + NEW_PORT_AFTER;
-        } else if now >= self.next_port
-            && let Ok(socket) = tunnels::bind((Ipv4Addr::UNSPECIFIED, 0).into())
-        {
-            self.next_port = now + NEW_PORT_AFTER;
-            self.tunnels.socket = socket;
+    /// Forwards a packet, or counts its drop.
+    fn pass(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) {
+        clamp_mss(bytes);
+        if let Err(reason) = self.forward(now, from, bytes) {
+            tracing::debug!(?from, ?reason, flow = ?Packet::parse(bytes).map(|packet| packet.flow), "a packet is dropped");
+            self.core.on_drop(now, from, reason);
         }
+    }
 
-        let mut problems: Vec<_> = self.public.iter().flatten().flat_map(PublicPorts::problems).collect();
-        problems.extend(
-            self.kernel
-                .restore(&self.map)
-                .err()
-                .map(|error| format!("the routes to the agent's device cannot be set: {error}")),
-        );
+    fn forward(&mut self, now: Duration, from: Hop, bytes: &[u8]) -> Result<(), DropReason> {
+        let packet = Packet::parse(bytes)?;
+        match self.core.on_packet(now, from, &packet)? {
+            Verdict::Consumed => {}
+            Verdict::Answer { machine, probe } => self.send_probe(machine, probe)?,
+            Verdict::Forward(Hop::Kernel) => self.kernel.device.send(bytes),
+            Verdict::Forward(Hop::Switch) => {
+                let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
+                cable.send_packet(self.core.map().switch_mac, packet.flow, bytes);
+            }
+            Verdict::Forward(Hop::Public) => {
+                let is_ipv4 = packet.flow.destination.is_ipv4();
+                let ports = self.public.iter_mut().find(|ports| ports.local.is_ipv4() == is_ipv4);
+                ports.ok_or(DropReason::NoPublicPort)?.send(&packet)?;
+            }
+            Verdict::Forward(Hop::Tunnel(machine)) => {
+                if let Err(reason) = self.tunnels.send(machine, bytes) {
+                    let site = self.core.detour(now, from).ok_or(reason)?;
+                    self.tunnels.send(site, bytes)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn send_probe(&mut self, machine: Ipv4Addr, probe: Probe) -> Result<(), DropReason> {
+        self.tunnels.send(machine, &probe.packet(self.core.map().own, machine)?)
+    }
+
+    fn perform(&mut self, now: Duration, action: Action, report: &mut impl FnMut(RelayStatus)) {
+        match action {
+            // A probe without a session stays unanswered, which is its result.
+            Action::Probe { machine, probe } => _ = self.send_probe(machine, probe),
+            Action::Dial { machine, outer } => self.tunnels.dial(now, machine, outer),
+            Action::Keepalive(mut packet) => self.pass(now, Hop::Kernel, &mut packet),
+            Action::AskSwitch(gateway) => {
+                if let Some(cable) = &mut self.cable {
+                    cable.send_frame(&Arp::request(AGENT_MAC, self.core.map().own, gateway).frame());
+                }
+            }
+            Action::ChangePort => {
+                if let Err(error) = self.tunnels.bind(0) {
+                    tracing::debug!(%error, "the tunnels keep their port");
+                }
+            }
+            Action::Upkeep => {
+                self.tunnels.tick(now);
+                let problems = self.repair(now);
+                report(RelayStatus { problems, tunnels: self.tunnels.status(), ..self.core.status(now) });
+            }
+        }
+    }
+
+    /// Restores what other programs have changed. Returns the problems that remain.
+    fn repair(&mut self, now: Duration) -> Vec<String> {
+        let mut problems: Vec<_> = self.public.iter().flat_map(PublicPorts::problems).collect();
+        if let Err(error) = self.kernel.restore(self.core.map()) {
+            problems.push(format!("the routes to the agent's device cannot be set: {error}"));
+        }
         if let Some(Err(error)) = self.cable.as_mut().map(Cable::restore) {
             problems.push(format!("the interface {CABLE} cannot be created again: {error}"));
         }
-        if self.cable.is_some() && now > self.switch_forwards_until + NEW_PORT_AFTER {
+        if self.core.misses_switch(now) {
             problems.push(format!("its switch does not answer the agent; it needs the port await:{CABLE}"));
         }
-        State { nearest, is_outdated: self.sites.is_outdated, problems, tunnels: self.tunnels.counts() }
+        problems
+    }
+}
+
+/// The addresses of this machine at which it takes visitors.
+fn public_addresses(map: &Map) -> Vec<IpAddr> {
+    let mut addresses = Vec::new();
+    if map.has_one_address() {
+        addresses.extend(map.local.map(IpAddr::V4));
+        addresses.extend(map.ipv6.map(|(local, _)| IpAddr::V6(local)));
+    }
+    addresses
+}
+
+/// Reads the public ports of both families. Ready if any socket was.
+fn poll_public(
+    cx: &mut Context<'_>,
+    public: &mut [PublicPorts],
+    core: &Core,
+    room: &mut [u8],
+    batch: &mut Batch,
+) -> Poll<()> {
+    let mut result = Poll::Pending;
+    for ports in public {
+        for _ in 0..BATCH {
+            let tcp = ports.poll_tcp(cx, room, batch);
+            let udp = ports.poll_udp(cx, core.takes_clients(), room, batch);
+            if tcp.is_pending() && udp.is_pending() {
+                break;
+            }
+            result = Poll::Ready(());
+            if batch.is_full() {
+                break;
+            }
+        }
+    }
+    result
+}
+
+async fn readable(cable: Option<&Cable>) -> io::Result<()> {
+    match cable {
+        Some(cable) => cable.readable().await,
+        None => pending().await,
     }
 }

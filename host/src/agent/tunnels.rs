@@ -14,10 +14,11 @@ use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use tokio::net::UdpSocket;
 
+use super::drops::DropReason;
 use super::map::Map;
+use super::sockets::{BUFFER, bind, send};
+use super::status::TunnelStatus;
 
-/// Room for any packet with the tunnel's headers.
-pub(super) const BUFFER: usize = (1 << 16) + 64;
 /// Handshake messages in a second beyond which sources need cookies.
 const HANDSHAKES_WITHOUT_COOKIE: u64 = 400;
 /// Interval between handshakes with a silent site, which may have restarted.
@@ -34,13 +35,23 @@ struct Session {
 }
 
 struct Tunnel {
+    /// The machine's Ed25519 key, and the same as a point of X25519.
     public_key: [u8; 32],
     key: PublicKey,
     session: Option<Session>,
-    /// Bytes from the machine, and to it.
-    bytes: [u64; 2],
+    bytes_from: u64,
+    bytes_to: u64,
 }
 
+/// The content of a datagram.
+pub(super) enum Received<'a> {
+    /// An IPv4 packet from the machine with this inner address.
+    Packet { machine: Ipv4Addr, packet: &'a mut [u8] },
+    /// A message of WireGuard itself, which has been handled.
+    Control,
+}
+
+/// The tunnels to the machines of the map, which share one socket.
 pub(super) struct Tunnels {
     pub socket: UdpSocket,
     secret: StaticSecret,
@@ -50,35 +61,6 @@ pub(super) struct Tunnels {
     all: BTreeMap<Ipv4Addr, Tunnel>,
     by_key: HashMap<PublicKey, Ipv4Addr>,
     out: Vec<u8>,
-}
-
-/// A socket for bursts, whose datagrams hops may fragment, because no error would reach the sender of their content.
-pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = std::net::UdpSocket::bind(address)
-        .map_err(|error| io::Error::new(error.kind(), format!("UDP port {}: {error}", address.port())))?;
-    tune(&socket)?;
-    UdpSocket::from_std(socket)
-}
-
-pub(super) fn tune(socket: &impl std::os::fd::AsFd) -> io::Result<()> {
-    use dmux_kernel::socket::set_option;
-    // Larger buffers only reduce loss under load, so a refusal is not an error.
-    for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE, libc::SO_SNDBUF] {
-        let _ = set_option(socket, libc::SOL_SOCKET, option, &(2_i32 << 20));
-    }
-    // Raw sockets of IPv6 do not have the option.
-    match set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DONT) {
-        Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => {}
-        result => result?,
-    }
-    socket2::SockRef::from(socket).set_nonblocking(true)
-}
-
-/// Sends a datagram, or loses it as a network would.
-pub(super) fn send(socket: &impl std::os::fd::AsFd, to: SocketAddr, bytes: &[u8]) {
-    if let Err(error) = socket2::SockRef::from(socket).send_to(bytes, &to.into()) {
-        tracing::debug!(%error, %to, "a packet could not be sent");
-    }
 }
 
 fn send_result(socket: &UdpSocket, to: Option<SocketAddr>, result: &TunnResult<'_>) {
@@ -103,84 +85,117 @@ impl Tunnels {
         })
     }
 
+    /// Moves to another UDP port; 0 is any.
+    pub fn bind(&mut self, port: u16) -> io::Result<()> {
+        self.socket = bind((Ipv4Addr::UNSPECIFIED, port).into())?;
+        Ok(())
+    }
+
+    /// Ends the sessions of machines that the map no longer has, and admits new machines.
     pub fn set_map(&mut self, map: &Map) {
-        let others = map.peers.iter().filter(|(machine, _)| **machine != map.own);
-        let tunnels = others.filter_map(|(machine, &super::map::Peer { public_key, .. })| {
-            let new = || {
-                Some(Tunnel {
-                    public_key,
-                    key: VerifyingKey::from_bytes(&public_key).ok()?.to_montgomery().to_bytes().into(),
-                    session: None,
-                    bytes: [0; 2],
-                })
-            };
-            Some((*machine, self.all.remove(machine).filter(|known| known.public_key == public_key).or_else(new)?))
-        });
-        self.all = tunnels.collect();
+        self.all
+            .retain(|machine, tunnel| map.peers.get(machine).is_some_and(|peer| peer.public_key == tunnel.public_key));
+
+        for (machine, peer) in &map.peers {
+            if *machine == map.own || self.all.contains_key(machine) {
+                continue;
+            }
+            let Ok(key) = VerifyingKey::from_bytes(&peer.public_key) else { continue };
+            let key = PublicKey::from(key.to_montgomery().to_bytes());
+            let tunnel = Tunnel { public_key: peer.public_key, key, session: None, bytes_from: 0, bytes_to: 0 };
+            self.all.insert(*machine, tunnel);
+        }
         self.by_key = self.all.iter().map(|(machine, tunnel)| (tunnel.key, *machine)).collect();
     }
 
-    fn begin(&mut self, now: Duration, machine: Ipv4Addr) -> Option<()> {
-        let Tunnel { key, session, .. } = self.all.get_mut(&machine)?;
-        let index = machine.to_bits() ^ INNER_PREFIX.address().to_bits();
-        let noise = || Box::new(Tunn::new(self.secret.clone(), *key, None, None, index, Some(self.limiter.clone())));
-        session.get_or_insert_with(|| Session { noise: noise(), outer: None, heard: now, next_handshake: now });
-        Some(())
+    /// Gives a machine the state for a handshake, unless it has that.
+    fn prepare_session(&mut self, now: Duration, machine: Ipv4Addr) {
+        let Some(tunnel @ Tunnel { session: None, .. }) = self.all.get_mut(&machine) else { return };
+        let noise =
+            Tunn::new(self.secret.clone(), tunnel.key, None, None, index_of(machine), Some(self.limiter.clone()));
+        tunnel.session = Some(Session { noise: Box::new(noise), outer: None, heard: now, next_handshake: now });
     }
 
-    /// Starts a handshake with a silent site, if one is due.
-    pub fn dial(&mut self, now: Duration, machine: Ipv4Addr, outer: Ipv4Addr) -> Option<()> {
-        self.begin(now, machine)?;
-        let session = self.all.get_mut(&machine)?.session.as_mut().filter(|session| now >= session.next_handshake)?;
+    /// Starts a handshake with a site that does not answer, if one is due.
+    pub fn dial(&mut self, now: Duration, machine: Ipv4Addr, outer: Ipv4Addr) {
+        self.prepare_session(now, machine);
+        let Some(Tunnel { session: Some(session), .. }) = self.all.get_mut(&machine) else { return };
+        if now < session.next_handshake {
+            return;
+        }
+
         session.next_handshake = now + HANDSHAKE_EVERY;
         session.outer = Some((outer, AGENT_PORT).into());
         send_result(&self.socket, session.outer, &session.noise.format_handshake_initiation(&mut self.out, true));
-        Some(())
     }
 
-    /// `None` without a session.
-    pub fn send(&mut self, machine: Ipv4Addr, packet: &[u8]) -> Option<()> {
-        let Tunnel { session, bytes, .. } = self.all.get_mut(&machine)?;
-        let session = session.as_mut().filter(|session| session.noise.time_since_last_handshake().is_some())?;
-        send_result(&self.socket, Some(session.outer?), &session.noise.encapsulate(packet, &mut self.out));
-        bytes[1] += packet.len() as u64;
-        Some(())
+    /// Encrypts and sends a packet.
+    pub fn send(&mut self, machine: Ipv4Addr, packet: &[u8]) -> Result<(), DropReason> {
+        let Some(Tunnel { session: Some(session), bytes_to, .. }) = self.all.get_mut(&machine) else {
+            return Err(DropReason::NoSession);
+        };
+        if session.outer.is_none() || session.noise.time_since_last_handshake().is_none() {
+            return Err(DropReason::NoSession);
+        }
+
+        send_result(&self.socket, session.outer, &session.noise.encapsulate(packet, &mut self.out));
+        *bytes_to += packet.len() as u64;
+        Ok(())
     }
 
-    /// The packet in a datagram, and the machine that has sent it.
+    /// Authenticates a datagram, and decrypts its packet into `room`.
     pub fn receive<'a>(
         &mut self,
         now: Duration,
         from: SocketAddr,
         datagram: &[u8],
         room: &'a mut [u8],
-    ) -> Option<(Ipv4Addr, &'a mut [u8])> {
-        let message = self.limiter.verify_packet(Some(from.ip()), datagram, &mut self.out);
-        let message = message.inspect_err(|cookie| send_result(&self.socket, Some(from), cookie)).ok()?;
-        // The last byte of an index counts the sessions.
-        let of_index = |index: u32| Ipv4Addr::from_bits(INNER_PREFIX.address().to_bits() | index >> 8);
-        let machine = match &message {
-            Packet::HandshakeInit(first) => {
-                let machine = *self
-                    .by_key
-                    .get(&parse_handshake_anon(&self.secret, &self.public, first).ok()?.peer_static_public.into())?;
-                self.begin(now, machine).map(|()| machine)?
-            }
-            Packet::HandshakeResponse(answer) => of_index(answer.receiver_idx),
-            Packet::PacketCookieReply(cookie) => of_index(cookie.receiver_idx),
-            Packet::PacketData(data) => of_index(data.receiver_idx),
+    ) -> Result<Received<'a>, DropReason> {
+        let machine = self.claimed_sender(now, from, datagram)?;
+        let Some(Tunnel { session: Some(session), bytes_from, .. }) = self.all.get_mut(&machine) else {
+            return Err(DropReason::Unauthenticated);
         };
 
-        let Tunnel { session, bytes, .. } = self.all.get_mut(&machine)?;
-        let session = session.as_mut()?;
         let result = session.noise.decapsulate(Some(from.ip()), datagram, room);
         send_result(&self.socket, Some(from), &result);
-        // Only data moves a session, because a handshake can be replayed.
-        let TunnResult::WriteToTunnelV4(packet, _) = result else { return None };
-        session.outer = Some(from);
-        session.heard = now;
-        bytes[0] += packet.len() as u64;
-        Some((machine, packet))
+        match result {
+            TunnResult::WriteToTunnelV4(packet, _) => {
+                // Only data moves a session, because a handshake can be replayed.
+                session.outer = Some(from);
+                session.heard = now;
+                *bytes_from += packet.len() as u64;
+                Ok(Received::Packet { machine, packet })
+            }
+            TunnResult::WriteToTunnelV6(..) => Err(DropReason::NoRoute),
+            TunnResult::Done | TunnResult::WriteToNetwork(_) => Ok(Received::Control),
+            TunnResult::Err(_) => Err(DropReason::Unauthenticated),
+        }
+    }
+
+    /// The machine that a datagram names. That machine's session then verifies the datagram.
+    fn claimed_sender(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) -> Result<Ipv4Addr, DropReason> {
+        let message = match self.limiter.verify_packet(Some(from.ip()), datagram, &mut self.out) {
+            Ok(message) => message,
+            Err(cookie) => {
+                send_result(&self.socket, Some(from), &cookie);
+                return Err(DropReason::Unauthenticated);
+            }
+        };
+
+        match message {
+            Packet::HandshakeInit(initiation) => {
+                let Ok(handshake) = parse_handshake_anon(&self.secret, &self.public, &initiation) else {
+                    return Err(DropReason::Unauthenticated);
+                };
+                let key = PublicKey::from(handshake.peer_static_public);
+                let machine = *self.by_key.get(&key).ok_or(DropReason::Unauthenticated)?;
+                self.prepare_session(now, machine);
+                Ok(machine)
+            }
+            Packet::HandshakeResponse(response) => Ok(machine_of(response.receiver_idx)),
+            Packet::PacketCookieReply(cookie) => Ok(machine_of(cookie.receiver_idx)),
+            Packet::PacketData(data) => Ok(machine_of(data.receiver_idx)),
+        }
     }
 
     /// To be called every second.
@@ -194,12 +209,23 @@ impl Tunnels {
         }
     }
 
-    /// The machines that have had a session: the outer address of each, and its bytes.
-    pub fn counts(&self) -> Vec<(Ipv4Addr, Option<SocketAddr>, [u64; 2])> {
-        let used = self.all.iter().filter(|(_, tunnel)| tunnel.bytes[0] > 0);
-        used.map(|(machine, tunnel)| {
-            (*machine, tunnel.session.as_ref().and_then(|session| session.outer), tunnel.bytes)
-        })
-        .collect()
+    /// The tunnels that have had a session.
+    pub fn status(&self) -> Vec<TunnelStatus> {
+        let mut used = Vec::new();
+        for (&machine, tunnel) in self.all.iter().filter(|(_, tunnel)| tunnel.bytes_from > 0) {
+            let outer = tunnel.session.as_ref().and_then(|session| session.outer);
+            used.push(TunnelStatus { machine, outer, bytes_from: tunnel.bytes_from, bytes_to: tunnel.bytes_to });
+        }
+        used
     }
+}
+
+/// A machine's index in boringtun: the host part of its inner address.
+fn index_of(machine: Ipv4Addr) -> u32 {
+    machine.to_bits() ^ INNER_PREFIX.address().to_bits()
+}
+
+/// The machine of a message's receiver index, whose last byte counts the sessions.
+fn machine_of(receiver_index: u32) -> Ipv4Addr {
+    Ipv4Addr::from_bits(INNER_PREFIX.address().to_bits() | receiver_index >> 8)
 }

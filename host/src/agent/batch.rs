@@ -1,0 +1,140 @@
+//! The IP packets of one read, in a buffer that the relay uses again. Pure.
+
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+
+use dmux_wire::internal::{Tcp, TcpSegment};
+use dmux_wire::ipv4::{TCP, UDP};
+use dmux_wire::udp::UDP_LEN;
+use dmux_wire::{Ipv4, Ipv6, Udp};
+
+use super::drops::DropReason;
+use super::packet::MSS;
+
+/// Packets that are read from one source before the others get their turn.
+pub(super) const BATCH: usize = 64;
+
+/// The fields of a new IP header, of either family.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct IpHeader {
+    pub source: IpAddr,
+    pub destination: IpAddr,
+    /// DSCP and ECN.
+    pub tos: u8,
+}
+
+impl IpHeader {
+    /// Appends the header for a payload of this protocol and length.
+    pub fn emit(self, protocol: u8, length: usize, out: &mut Vec<u8>) -> Result<(), DropReason> {
+        match (self.source, self.destination) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => {
+                Ok(Ipv4 { tos: self.tos, ..Ipv4::new(from, to, protocol) }.emit(length, out)?)
+            }
+            (IpAddr::V6(from), IpAddr::V6(to)) => {
+                Ok(Ipv6 { traffic_class: self.tos, ..Ipv6::new(from, to, protocol) }.emit(length, out)?)
+            }
+            _ => Err(DropReason::NoRoute),
+        }
+    }
+}
+
+/// Appends an IP packet with a UDP datagram.
+pub(super) fn emit_datagram(
+    from: SocketAddr,
+    to: SocketAddr,
+    payload: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), DropReason> {
+    IpHeader { source: from.ip(), destination: to.ip(), tos: 0 }.emit(UDP, UDP_LEN + payload.len(), out)?;
+
+    let ports = Udp { src_port: from.port(), dst_port: to.port() };
+    match (from.ip(), to.ip()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => Ok(ports.emit_v4(from, to, payload, out)?),
+        (IpAddr::V6(from), IpAddr::V6(to)) => Ok(ports.emit_v6(from, to, payload, out)?),
+        _ => Err(DropReason::NoRoute),
+    }
+}
+
+/// Packets from one source.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    bytes: Vec<u8>,
+    packets: Vec<Range<usize>>,
+    /// A reason for each received packet that could not be added.
+    pub dropped: Vec<DropReason>,
+}
+
+impl Batch {
+    pub fn is_full(&self) -> bool {
+        self.packets.len() >= BATCH
+    }
+
+    pub fn push(&mut self, packet: &[u8]) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(packet);
+        self.packets.push(start..self.bytes.len());
+    }
+
+    /// Adds a packet with a UDP datagram.
+    pub fn push_datagram(&mut self, from: SocketAddr, to: SocketAddr, payload: &[u8]) -> Result<(), DropReason> {
+        let start = self.bytes.len();
+        emit_datagram(from, to, payload, &mut self.bytes)?;
+        self.packets.push(start..self.bytes.len());
+        Ok(())
+    }
+
+    /// Adds a TCP segment, which the kernel may have coalesced, as packets that fit the tunnels.
+    pub fn push_segment(&mut self, ip: IpHeader, whole: TcpSegment<'_>) -> Result<(), DropReason> {
+        let room = usize::from(MSS) - whole.options.len();
+        // A segment without data is one packet, too.
+        for offset in (0..whole.payload.len().max(1)).step_by(room) {
+            let end = whole.payload.len().min(offset + room);
+            let mut part = TcpSegment { payload: &whole.payload[offset..end], ..whole };
+            part.header.sequence = whole.header.sequence.wrapping_add(offset as u32);
+            if end < whole.payload.len() {
+                part.header.flags &= !(Tcp::FIN | Tcp::PSH);
+            }
+
+            let start = self.bytes.len();
+            ip.emit(TCP, part.wire_len(), &mut self.bytes)?;
+            part.emit(ip.source, ip.destination, &mut self.bytes)?;
+            self.packets.push(start..self.bytes.len());
+        }
+        Ok(())
+    }
+
+    /// Calls `each` with all packets, and removes them.
+    pub fn drain(&mut self, mut each: impl FnMut(&mut [u8])) {
+        for range in self.packets.drain(..) {
+            each(&mut self.bytes[range]);
+        }
+        self.bytes.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coalesced_segment_is_split_and_only_its_last_part_ends_the_stream() {
+        let ip = IpHeader { source: [192, 0, 2, 1].into(), destination: [192, 0, 2, 3].into(), tos: 0 };
+        let header = Tcp { sequence: u32::MAX, flags: Tcp::ACK | Tcp::PSH | Tcp::FIN, ..Tcp::default() };
+        let mut batch = Batch::default();
+        batch.push_segment(ip, TcpSegment { header, options: &[], payload: &[7; 3000] }).unwrap();
+
+        let mut lengths = Vec::new();
+        let mut headers = Vec::new();
+        batch.drain(|packet| {
+            let bytes = Ipv4::parse(packet).unwrap().payload;
+            assert!(Tcp::has_valid_checksum(bytes, ip.source, ip.destination));
+            let part = Tcp::parse(bytes).unwrap();
+            lengths.push(part.payload.len());
+            headers.push(part.header);
+        });
+
+        let first = Tcp { flags: Tcp::ACK, ..header };
+        assert_eq!(lengths, [1340, 1340, 320]);
+        assert_eq!(headers, [first, Tcp { sequence: 1339, ..first }, Tcp { sequence: 2679, ..header }]);
+    }
+}

@@ -1,0 +1,360 @@
+//! The decisions of the relay, without IO or clock. The relay passes in packets and the time, and does what it is told.
+//!
+//! ```text
+//!   packet ─▶ parse ─┬─▶ `flows`: an answer? ─▶ `routes`: where to? ─▶ `policy`: allowed? ─▶ `flows`: note it
+//!                    └─▶ `probe` ─▶ `sites`: which site is the nearest?
+//! ```
+
+mod flows;
+mod policy;
+mod probe;
+mod routes;
+mod sites;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use dmux_mechanisms::SourceLimiter;
+use dmux_wire::{DMUX_PORT, Ipv4Prefix, SHIM_LEN, Udp};
+
+use self::flows::Flows;
+use self::policy::{Crossing, Permit};
+use self::probe::PROBE_PROTOCOL;
+pub(super) use self::probe::Probe;
+pub(super) use self::routes::Hop;
+use self::routes::Route;
+use self::sites::Sites;
+use super::batch::emit_datagram;
+use super::drops::{DropCause, DropLog, DropReason};
+use super::map::Map;
+use super::packet::{Content, Flow, Packet};
+use super::status::RelayStatus;
+
+/// Interval of ARP requests to the switch, and the time for which any frame shows that it forwards.
+const ASK_SWITCH_EVERY: Duration = Duration::from_millis(100);
+const SWITCH_PATIENCE: Duration = Duration::from_millis(350);
+/// Time without a frame from the switch that is reported.
+const REPORT_SWITCH_AFTER: Duration = Duration::from_secs(15);
+const UPKEEP_EVERY: Duration = Duration::from_secs(1);
+/// Time without any site after which a machine takes another port, in case a NAT has a wrong entry.
+const NEW_PORT_AFTER: Duration = Duration::from_secs(15);
+/// Maximum clients on this machine whose routers learn of another site at once.
+const MAX_CLIENTS: usize = 32;
+/// Packets in a second that pass by [`Permit::AtLowRate`]: from one hop, and from all.
+const LOW_RATE: u32 = 500;
+const LOW_RATE_OF_ALL: u32 = 5000;
+
+/// What to do with a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Forward(Hop),
+    /// It was a probe, which gets this answer.
+    Answer {
+        machine: Ipv4Addr,
+        probe: Probe,
+    },
+    /// It was the answer to a probe.
+    Consumed,
+}
+
+/// What to do at a deadline.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Action {
+    Probe {
+        machine: Ipv4Addr,
+        probe: Probe,
+    },
+    /// Start a handshake with a site that does not answer.
+    Dial {
+        machine: Ipv4Addr,
+        outer: Ipv4Addr,
+    },
+    /// Pass this packet as if the kernel had sent it.
+    Keepalive(Vec<u8>),
+    /// Send an ARP request for this address to the switch.
+    AskSwitch(Ipv4Addr),
+    /// Give the tunnels another UDP port.
+    ChangePort,
+    /// Run the tunnels' timers, repair the devices, and report the status.
+    Upkeep,
+}
+
+/// A `dmux client` on this machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Client {
+    flow: Flow,
+    shim: [u8; SHIM_LEN],
+}
+
+/// The state of the relay.
+pub(super) struct Core {
+    map: Map,
+    /// The further addresses from which this site's switch sends to members.
+    pub flow_addresses: Option<Ipv4Prefix>,
+    sites: Sites,
+    /// The flows from visitors to services and groups.
+    visits: Flows,
+    /// The flows from this machine's programs. They have their own table, so that no flood of visitors evicts them.
+    own_flows: Flows,
+    low_rate: SourceLimiter<Hop>,
+    clients: VecDeque<Client>,
+    drops: DropLog<DropCause>,
+    switch_forwards_until: Duration,
+    was_map_disputed: bool,
+    next_arp: Duration,
+    next_upkeep: Duration,
+    next_port: Duration,
+}
+
+impl Core {
+    /// Time counts from this call.
+    pub fn new(map: Map) -> Self {
+        let mut sites = Sites::default();
+        sites.set_map(&map);
+        Self {
+            map,
+            flow_addresses: None,
+            sites,
+            visits: Flows::default(),
+            own_flows: Flows::default(),
+            low_rate: SourceLimiter::new(LOW_RATE, LOW_RATE_OF_ALL),
+            clients: VecDeque::new(),
+            drops: DropLog::default(),
+            switch_forwards_until: Duration::ZERO,
+            was_map_disputed: false,
+            next_arp: Duration::ZERO,
+            next_upkeep: Duration::ZERO,
+            next_port: NEW_PORT_AFTER,
+        }
+    }
+
+    pub fn map(&self) -> &Map {
+        &self.map
+    }
+
+    pub fn set_map(&mut self, map: Map) {
+        self.sites.set_map(&map);
+        self.drops.retain(|cause| cause.machine.is_none_or(|machine| map.peers.contains_key(&machine)));
+        self.map = map;
+    }
+
+    /// Decides about a received packet. The caller passes an error on to [`on_drop`](Self::on_drop).
+    pub fn on_packet(&mut self, now: Duration, from: Hop, packet: &Packet<'_>) -> Result<Verdict, DropReason> {
+        if let Hop::Tunnel(machine) = from
+            && packet.flow.protocol == PROBE_PROTOCOL
+        {
+            return match self.sites.on_probe(now, machine, Probe::parse(packet.payload)?) {
+                Some(probe) => Ok(Verdict::Answer { machine, probe }),
+                None => Ok(Verdict::Consumed),
+            };
+        }
+
+        let to = self.admit(now, from, packet)?;
+        self.note_request(now, from, packet);
+        for hop in [from, to] {
+            if let Hop::Tunnel(machine) = hop {
+                self.sites.on_traffic(machine);
+            }
+        }
+        Ok(Verdict::Forward(to))
+    }
+
+    /// The next hop of a packet that may pass.
+    fn admit(&mut self, now: Duration, from: Hop, packet: &Packet<'_>) -> Result<Hop, DropReason> {
+        let map = &self.map;
+        let destination = packet.flow.destination.ip();
+
+        // Only a switch unwraps a tunnelled answer. For any other receiver, the tunnel itself would be the packet.
+        let answer = match packet.tunnelled() {
+            Some(inner) if site_of_gateway(map, destination).is_some() => inner,
+            _ => *packet,
+        };
+        let flows = if destination == map.own { &mut self.own_flows } else { &mut self.visits };
+        let entrance = answer.answered_flow().and_then(|flow| flows.entrance(now, flow));
+
+        let nearest = if destination == map.registration { self.sites.registrar } else { self.sites.nearest };
+        let to = Route { map, from, nearest, entrance }.next_hop(destination)?;
+
+        // A machine does not judge its own packets. Its site must do that anyway, and can tell the operator.
+        if from != Hop::Kernel || map.is_site(map.own) {
+            let is_answer = entrance.is_some();
+            let permit = Crossing { map, flow_addresses: self.flow_addresses, from, to, packet, is_answer }.decide()?;
+            if permit == Permit::AtLowRate && !self.low_rate.admit(now, from, 1) {
+                return Err(DropReason::TooManyUnknownConnections);
+            }
+        }
+
+        if let Some(entrance) = entrance {
+            flows.on_answer(now, &answer, entrance);
+        }
+        Ok(to)
+    }
+
+    /// Notes a permitted packet, so that its answers will pass.
+    fn note_request(&mut self, now: Duration, from: Hop, packet: &Packet<'_>) {
+        let own = self.map.own;
+        match from {
+            Hop::Public => self.visits.on_request(now, packet, own),
+            Hop::Kernel if packet.flow.source.ip() == own => {
+                self.own_flows.on_request(now, packet, own);
+                self.note_client(packet);
+            }
+            Hop::Kernel => {}
+            Hop::Switch | Hop::Tunnel(_) => self.note_tunnelled_visit(now, packet),
+        }
+    }
+
+    /// Notes a visitor's packet that a switch tunnels to a direct member or to another switch. The policy has verified
+    /// the tunnel's source.
+    fn note_tunnelled_visit(&mut self, now: Duration, packet: &Packet<'_>) {
+        let Some(visit) = packet.tunnelled() else { return };
+        let Some(site) = site_of_gateway(&self.map, packet.flow.source.ip()) else { return };
+
+        // With an even mark, a switch only hands back a segment that it was offered (p4src/arch/v1model/second_chance.p4).
+        let [mark, _] = packet.identification.to_be_bytes();
+        if mark != 0 && mark.is_multiple_of(2) {
+            return;
+        }
+
+        // This site's switch also passes on the visitors who have entered at another site.
+        let entrance = if site == self.map.own { self.visits.entrance(now, visit.flow).unwrap_or(site) } else { site };
+        self.visits.on_request(now, &visit, entrance);
+    }
+
+    fn note_client(&mut self, packet: &Packet<'_>) {
+        let service = SocketAddr::from((self.map.service, DMUX_PORT));
+        if packet.content != Content::Udp || packet.flow.destination != service {
+            return;
+        }
+        let Ok((_, payload)) = Udp::parse_header(packet.payload) else { return };
+        let Some(&shim) = payload.first_chunk() else { return };
+
+        let client = Client { flow: packet.flow, shim };
+        if !self.clients.contains(&client) {
+            self.clients.push_front(client);
+            self.clients.truncate(MAX_CLIENTS);
+        }
+    }
+
+    /// Counts a packet that this core or the relay has dropped.
+    pub fn on_drop(&mut self, now: Duration, from: Hop, reason: DropReason) {
+        let machine = match from {
+            Hop::Tunnel(machine) if reason.is_violation() => Some(machine),
+            _ => None,
+        };
+        self.drops.add(now, DropCause { reason, machine });
+    }
+
+    /// Notes that the switch has sent a frame of any kind.
+    pub fn on_switch_frame(&mut self, now: Duration) {
+        self.switch_forwards_until = now + SWITCH_PATIENCE;
+    }
+
+    /// A site that can pass on a packet whose direct tunnel is not open. A packet takes one detour at most.
+    pub fn detour(&self, now: Duration, from: Hop) -> Option<Ipv4Addr> {
+        if matches!(from, Hop::Tunnel(_)) {
+            return None;
+        }
+        self.map.sites.iter().map(|site| site.machine).find(|site| self.sites.answers(now, *site))
+    }
+
+    /// To be called after each batch of packets, and at the [`deadline`](Self::deadline).
+    pub fn tick(&mut self, now: Duration) -> Vec<Action> {
+        let mut actions = Vec::new();
+
+        let before = self.sites.nearest;
+        self.sites.choose(now, &self.map, now < self.switch_forwards_until);
+        let has_moved = self.sites.nearest != before;
+        if has_moved {
+            self.send_keepalives(&mut actions);
+        }
+        self.probe_sites(now, &mut actions);
+
+        let own_site = self.map.site(self.map.own);
+        if let Some(own) = own_site
+            && now >= self.next_arp
+        {
+            self.next_arp = now + ASK_SWITCH_EVERY;
+            actions.push(Action::AskSwitch(own.gateway));
+        }
+
+        // A site keeps its port, because the other machines know it.
+        if own_site.is_some() || self.site_in_use(now).is_some() {
+            self.next_port = now + NEW_PORT_AFTER;
+        } else if now >= self.next_port {
+            self.next_port = now + NEW_PORT_AFTER;
+            actions.push(Action::ChangePort);
+        }
+
+        let is_disputed = self.sites.is_map_disputed(now);
+        let has_news = has_moved || is_disputed != self.was_map_disputed;
+        self.was_map_disputed = is_disputed;
+        if has_news || now >= self.next_upkeep {
+            self.next_upkeep = now + UPKEEP_EVERY;
+            actions.push(Action::Upkeep);
+        }
+        actions
+    }
+
+    /// A router learns a client's new return path from a keepalive, which is a shim without a packet.
+    fn send_keepalives(&self, actions: &mut Vec<Action>) {
+        for Client { flow, shim } in &self.clients {
+            let mut packet = Vec::new();
+            if emit_datagram(flow.source, flow.destination, shim, &mut packet).is_ok() {
+                actions.push(Action::Keepalive(packet));
+            }
+        }
+    }
+
+    fn probe_sites(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        for (machine, probe) in self.sites.requests(now, &self.map) {
+            actions.push(Action::Probe { machine, probe });
+            if let Some(outer) = self.map.site(machine).and_then(|site| site.outer)
+                && !self.sites.answers(now, machine)
+            {
+                actions.push(Action::Dial { machine, outer });
+            }
+        }
+    }
+
+    /// When to call [`tick`](Self::tick) at the latest.
+    pub fn deadline(&self) -> Duration {
+        let deadline = self.next_upkeep.min(self.sites.due().unwrap_or(Duration::MAX));
+        if self.map.is_site(self.map.own) { deadline.min(self.next_arp) } else { deadline }
+    }
+
+    /// Whether this machine is a site that takes clients.
+    pub fn takes_clients(&self) -> bool {
+        self.sites.own_health.takes_clients()
+    }
+
+    /// Whether this machine is a site whose switch has not answered for long.
+    pub fn misses_switch(&self, now: Duration) -> bool {
+        self.map.is_site(self.map.own) && now > self.switch_forwards_until + REPORT_SWITCH_AFTER
+    }
+
+    fn site_in_use(&self, now: Duration) -> Option<Ipv4Addr> {
+        self.sites.nearest.filter(|site| *site == self.map.own || self.sites.answers(now, *site))
+    }
+
+    /// The status, to which the relay adds its tunnels and problems.
+    pub fn status(&self, now: Duration) -> RelayStatus {
+        RelayStatus {
+            nearest: self.site_in_use(now),
+            is_map_disputed: self.sites.is_map_disputed(now),
+            drops: self.drops.counts(now),
+            ..RelayStatus::default()
+        }
+    }
+}
+
+/// The inner address of the site whose switch has this address.
+fn site_of_gateway(map: &Map, address: IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => map.site_of_gateway(address).map(|site| site.machine),
+        IpAddr::V6(_) => None,
+    }
+}

@@ -1,0 +1,42 @@
+//! What the sockets of the tunnels and of the public ports share.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+
+use dmux_kernel::socket::set_option;
+use tokio::net::UdpSocket;
+
+/// Room for any packet with the tunnel's headers.
+pub(super) const BUFFER: usize = (1 << 16) + 64;
+/// Requested size of a socket's buffers, in bytes.
+const SOCKET_BUFFER: i32 = 2 << 20;
+
+/// A UDP socket with the options of [`tune`].
+pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = std::net::UdpSocket::bind(address)
+        .map_err(|error| io::Error::new(error.kind(), format!("UDP port {}: {error}", address.port())))?;
+    tune(&socket)?;
+    UdpSocket::from_std(socket)
+}
+
+/// Makes room for bursts. Hops may fragment the packets, because no error would reach the sender of their content.
+pub(super) fn tune(socket: &impl AsFd) -> io::Result<()> {
+    // Larger buffers only reduce loss under load, so a refusal is not an error.
+    for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE, libc::SO_SNDBUF] {
+        let _ = set_option(socket, libc::SOL_SOCKET, option, &SOCKET_BUFFER);
+    }
+    // Raw sockets of IPv6 do not have the option.
+    match set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DONT) {
+        Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => {}
+        result => result?,
+    }
+    socket2::SockRef::from(socket).set_nonblocking(true)
+}
+
+/// Sends a datagram, or loses it as a network would.
+pub(super) fn send(socket: &impl AsFd, to: SocketAddr, bytes: &[u8]) {
+    if let Err(error) = socket2::SockRef::from(socket).send_to(bytes, &to.into()) {
+        tracing::debug!(%error, %to, "a packet could not be sent");
+    }
+}

@@ -1,0 +1,29 @@
+//! What the relay reports to the rest of the agent: every second, and when the nearest site changes.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::drops::{DropCause, DropCount};
+
+/// The state of a machine's tunnels.
+#[derive(Debug, Clone, Default)]
+pub struct RelayStatus {
+    /// The inner address of the site that this machine uses, while that site answers.
+    pub nearest: Option<Ipv4Addr>,
+    /// A site has another list of sites than this machine's map.
+    pub is_map_disputed: bool,
+    /// Faults of devices and ports, for `dmux status`.
+    pub problems: Vec<String>,
+    pub tunnels: Vec<TunnelStatus>,
+    pub drops: Vec<DropCount<DropCause>>,
+}
+
+/// The tunnel to another machine.
+#[derive(Debug, Clone, Copy)]
+pub struct TunnelStatus {
+    /// The machine's inner address.
+    pub machine: Ipv4Addr,
+    /// Where its datagrams come from. `None` without a session.
+    pub outer: Option<SocketAddr>,
+    pub bytes_from: u64,
+    pub bytes_to: u64,
+}
