@@ -6,6 +6,7 @@
 //! TCP connections get a segment size that fits the path, in both directions, also those that the kernel forwards.
 
 pub(crate) mod fragment;
+pub(crate) mod icmpv6_error;
 pub(crate) mod mss_clamp;
 pub(crate) mod packet_too_big;
 mod settings;
@@ -81,6 +82,11 @@ impl Device {
             joined: Coalescer::new(Layer::Ip),
             upkeep: JoinSet::new(),
         })
+    }
+
+    /// The kernel's index of the device.
+    pub(crate) fn index(&self) -> io::Result<u32> {
+        self.device.if_index()
     }
 
     /// Sets the device up, and keeps these settings against other programs.

@@ -12,6 +12,7 @@
 //! | `agent` | the tunnels of machines that have joined, and the ports of a site with one address |
 //! | `nearest` | the choice among several gateways, in place of anycast |
 //! | `masquerade` | IPv6 for clients from a machine without a prefix |
+//! | `forwarding` | IPv6 forwarding for a router's clients alone |
 //! | [`ping`] | probes of the whole path, and their results (pure) |
 //! | [`privileges`] | capabilities that a running daemon drops |
 //! | [`secure`] | encryption between clients and routers |
@@ -33,6 +34,7 @@ pub mod credentials;
 mod device;
 pub mod dsr;
 pub mod endpoint;
+mod forwarding;
 mod gateway_check;
 pub mod interface;
 pub mod kernel;
@@ -81,4 +83,12 @@ pub mod internal {
             Gateway, JoinError, Lease, MemberError, Nearest, Notice, Server, Share, Stop, serve,
         };
     }
+
+    /// IPv6 forwarding for a router's clients alone.
+    pub mod forwarding {
+        pub use crate::forwarding::{ClientForwarding, restore};
+    }
+
+    pub use crate::status::denials::{Denial, Denials};
+    pub use crate::status::router::denied_client_packets;
 }

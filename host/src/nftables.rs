@@ -1,5 +1,5 @@
-//! nftables rules that end with the process. They need no nftables program. `netlink-packet-route` has no messages of
-//! netfilter, so they are built here.
+//! nftables rules, most of which end with the process. They need no nftables program. `netlink-packet-route` has no
+//! messages of netfilter, so they are built here.
 
 use std::ffi::c_int;
 use std::io;
@@ -56,12 +56,18 @@ mod nf_tables {
     pub(super) const NFTA_FIB_DREG: u16 = 1;
     pub(super) const NFTA_FIB_RESULT: u16 = 2;
     pub(super) const NFTA_FIB_FLAGS: u16 = 3;
+    pub(super) const NFTA_MATCH_NAME: u16 = 1;
+    pub(super) const NFTA_MATCH_REV: u16 = 2;
+    pub(super) const NFTA_MATCH_INFO: u16 = 3;
     pub(super) const NFT_FIB_RESULT_ADDRTYPE: i32 = 3;
     pub(super) const NFTA_FIB_F_DADDR: i32 = 2;
     pub(super) const NFT_EXTHDR_OP_TCPOPT: i32 = 1;
     /// The kernel removes the table when the socket that created it is closed (Linux 5.12).
     pub(super) const NFT_TABLE_F_OWNER: i32 = 2;
 }
+
+/// Of linux/netfilter/xt_physdev.h.
+const XT_PHYSDEV_OP_BRIDGED: u8 = 0x04;
 
 /// The register that the expressions of a rule use.
 const REGISTER: c_int = libc::NFT_REG_1;
@@ -75,6 +81,8 @@ pub(crate) enum Hook {
     Prerouting,
     /// The first packets of IPv6 connections, for a change of their source.
     Ipv6SourceNat,
+    /// IPv6 packets that the kernel forwards.
+    Ipv6Forward,
 }
 
 impl Hook {
@@ -84,6 +92,7 @@ impl Hook {
             Self::Ipv4Output => (libc::NFPROTO_IPV4, libc::NF_INET_LOCAL_OUT, "output"),
             Self::Prerouting => (libc::NFPROTO_INET, libc::NF_INET_PRE_ROUTING, "input"),
             Self::Ipv6SourceNat => (libc::NFPROTO_IPV6, libc::NF_INET_POST_ROUTING, "postrouting"),
+            Self::Ipv6Forward => (libc::NFPROTO_IPV6, libc::NF_INET_FORWARD, "forward"),
         }
     }
 }
@@ -119,6 +128,8 @@ pub(crate) enum Expression<'a> {
         offset: c_int,
         length: c_int,
     },
+    /// Ends the rule unless the packet only passes between two ports of a bridge. Requires xt_physdev.
+    IsBridged,
     Accept,
     Drop,
     Masquerade,
@@ -182,11 +193,21 @@ impl Expression<'_> {
                     register(NFTA_EXTHDR_SREG),
                 ],
             ),
+            Self::IsBridged => is_bridged(),
             Self::Accept => verdict(libc::NF_ACCEPT),
             Self::Drop => verdict(libc::NF_DROP),
             Self::Masquerade => expression("masq", &[]),
         }
     }
+}
+
+/// `-m physdev --physdev-is-bridged` of iptables, for which nftables has no expression of its own.
+fn is_bridged() -> DefaultNla {
+    // `struct xt_physdev_info`: two names of interfaces with their masks, the inverted tests, and the tests.
+    let mut info = vec![0; 4 * libc::IFNAMSIZ];
+    info.extend([0, XT_PHYSDEV_OP_BRIDGED]);
+    let info = DefaultNla::new(NFTA_MATCH_INFO, info);
+    expression("match", &[text(NFTA_MATCH_NAME, "physdev"), number(NFTA_MATCH_REV, 0), info])
 }
 
 /// The encoded expressions of a rule.
@@ -215,17 +236,44 @@ impl OwnedRule {
     /// As [`new`](Self::new), with at least one rule. They apply in this order.
     pub(crate) fn chain(name: &str, hook: Hook, rules: &[Rule]) -> io::Result<Self> {
         let socket = Netlink::open(libc::NETLINK_NETFILTER)?;
-        socket.request(&batch(name, hook, rules))?;
+        socket.request(&batch(&new_table(name, NFT_TABLE_F_OWNER, hook, rules)))?;
         Ok(Self { _socket: socket })
     }
 }
 
-fn batch(name: &str, hook: Hook, rules: &[Rule]) -> Vec<u8> {
+/// Adds a table that outlasts the process, with at least one rule. It atomically replaces a table of the same name.
+pub(crate) fn replace_table(name: &str, hook: Hook, rules: &[Rule]) -> io::Result<()> {
+    let mut messages = delete_table(name, hook, 0);
+    messages.extend(new_table(name, 0, hook, rules));
+    Netlink::open(libc::NETLINK_NETFILTER)?.request(&batch(&messages))
+}
+
+/// Removes a table of [`replace_table`] if it exists.
+pub(crate) fn remove_table(name: &str, hook: Hook) -> io::Result<()> {
+    let request = batch(&delete_table(name, hook, NLM_F_ACK));
+    match Netlink::open(libc::NETLINK_NETFILTER).and_then(|socket| socket.request(&request)) {
+        // A kernel without nftables has no tables.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EPROTONOSUPPORT | libc::EOPNOTSUPP)) => Ok(()),
+        result => result,
+    }
+}
+
+/// The messages that delete a table. They create it first, because a missing table would fail the whole batch.
+fn delete_table(name: &str, hook: Hook, flags: u16) -> Vec<u8> {
+    let (family, _, _) = hook.parts();
+    let table = [text(NFTA_TABLE_NAME, name)];
+    let mut messages = command(libc::NFT_MSG_NEWTABLE, family, NLM_F_CREATE, &table);
+    messages.extend(command(libc::NFT_MSG_DELTABLE, family, flags, &table));
+    messages
+}
+
+/// The messages that create a table with one chain.
+fn new_table(name: &str, table_flags: c_int, hook: Hook, rules: &[Rule]) -> Vec<u8> {
     let kind = if hook == Hook::Ipv6SourceNat { "nat" } else { "filter" };
     let (family, hook, chain_name) = hook.parts();
     // The priority is after that of connection tracking.
     let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];
-    let table = [text(NFTA_TABLE_NAME, name), number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)];
+    let table = [text(NFTA_TABLE_NAME, name), number(NFTA_TABLE_FLAGS, table_flags)];
     let chain = [
         text(NFTA_CHAIN_TABLE, name),
         text(NFTA_CHAIN_NAME, chain_name),
@@ -233,25 +281,31 @@ fn batch(name: &str, hook: Hook, rules: &[Rule]) -> Vec<u8> {
         text(NFTA_CHAIN_TYPE, kind),
     ];
 
-    let delimiter = |kind| {
-        let message = Message { kind, family: libc::AF_UNSPEC, resource: libc::NFNL_SUBSYS_NFTABLES, attributes: &[] };
-        netlink::encode(&message, 0)
-    };
-    let create = |command, flags, attributes: &[DefaultNla]| {
-        let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | command;
-        netlink::encode(&Message { kind, family, resource: 0, attributes }, NLM_F_CREATE | flags)
-    };
-    let mut batch = delimiter(libc::NFNL_MSG_BATCH_BEGIN);
-    batch.extend(create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table));
-    batch.extend(create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain));
+    let create = |kind, flags, attributes: &[DefaultNla]| command(kind, family, NLM_F_CREATE | flags, attributes);
+    let mut messages = create(libc::NFT_MSG_NEWTABLE, NLM_F_EXCL, &table);
+    messages.extend(create(libc::NFT_MSG_NEWCHAIN, NLM_F_EXCL, &chain));
     for (n, Rule(expressions)) in rules.iter().enumerate() {
         let rule = [text(NFTA_RULE_TABLE, name), text(NFTA_RULE_CHAIN, chain_name), expressions.clone()];
         // Only the first answer is read: an error, or else the acknowledgement of the last rule.
         let acknowledge = if n + 1 == rules.len() { NLM_F_ACK } else { 0 };
-        batch.extend(create(libc::NFT_MSG_NEWRULE, NLM_F_APPEND | acknowledge, &rule));
+        messages.extend(create(libc::NFT_MSG_NEWRULE, NLM_F_APPEND | acknowledge, &rule));
     }
-    batch.extend(delimiter(libc::NFNL_MSG_BATCH_END));
-    batch
+    messages
+}
+
+fn command(kind: c_int, family: c_int, flags: u16, attributes: &[DefaultNla]) -> Vec<u8> {
+    let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | kind;
+    netlink::encode(&Message { kind, family, resource: 0, attributes }, flags)
+}
+
+/// A transaction: the kernel applies all of its messages or none.
+fn batch(messages: &[u8]) -> Vec<u8> {
+    [&delimiter(libc::NFNL_MSG_BATCH_BEGIN), messages, &delimiter(libc::NFNL_MSG_BATCH_END)].concat()
+}
+
+fn delimiter(kind: c_int) -> Vec<u8> {
+    let message = Message { kind, family: libc::AF_UNSPEC, resource: libc::NFNL_SUBSYS_NFTABLES, attributes: &[] };
+    netlink::encode(&message, 0)
 }
 
 /// A message with `struct nfgenmsg`.
@@ -310,7 +364,7 @@ mod tests {
     #[test]
     fn the_batch_creates_a_table_a_chain_and_its_rules() {
         let rules = [Expression::Accept, Expression::Drop].map(|verdict| Rule::new(&[verdict]));
-        let batch = batch("dmux", Hook::Prerouting, &rules);
+        let batch = batch(&new_table("dmux", NFT_TABLE_F_OWNER, Hook::Prerouting, &rules));
         let kinds: Vec<_> = netlink::messages(&batch).map(|message| message.message_type()).collect();
         assert_eq!(kinds, [0x10, 0xa00, 0xa03, 0xa06, 0xa06, 0x11]);
     }

@@ -33,6 +33,16 @@ impl Notifications {
         Ok(Self(socket))
     }
 
+    /// Takes the queued notifications without waiting. Returns whether anything may have changed.
+    pub(crate) fn take_queued(&self) -> bool {
+        for taken in 0..MAX_BATCH {
+            if let Err(error) = read(self.0.get_ref()) {
+                return taken > 0 || error.kind() != io::ErrorKind::WouldBlock;
+            }
+        }
+        true
+    }
+
     /// Waits for a notification, and takes the queued ones with it. Pending forever if the socket fails. Cancel safe.
     pub(crate) async fn next(&self) -> Batch {
         let Ok(first) = self.0.async_io(Interest::READABLE, read).await else { return std::future::pending().await };

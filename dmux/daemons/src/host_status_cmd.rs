@@ -202,6 +202,9 @@ fn router_rows(status: &RouterStatus) -> Rows {
     rows.extend(status.kernel_warning.clone().map(|warning| ("warning", warning)));
     rows.extend(status.encryption.as_ref().map(|state| ("encryption", router_encryption(state))));
     rows.push(("packets", format!("{} from clients, {} to clients", status.delivered, status.returned)));
+    for (denial, count) in status.denials().into_iter().flatten() {
+        rows.push(("dropped", format!("{count}, because {denial}")));
+    }
     rows
 }
 

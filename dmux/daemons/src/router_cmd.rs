@@ -27,7 +27,7 @@ use dmux_host::secure::RouterEncryption;
 use dmux_host::silence_reports::find_cause;
 use dmux_host::status::{self, Daemon, RouterMonitor};
 use dmux_host::tunnel::{DEFAULT_MTU, DeviceConfig, IPV6};
-use dmux_wire::internal::INNER_PREFIX;
+use dmux_wire::internal::{INNER_PREFIX, Ipv6Prefix};
 use dmux_wire::{DMUX_PORT, MacAddr, ProtocolId, ProviderId};
 use tokio::sync::watch;
 
@@ -107,6 +107,13 @@ pub struct RouterArgs {
     /// Give the clients' connections this machine's own IPv6 address, for a --prefix that is not routed to it.
     #[arg(long, requires = "tun")]
     masquerade: bool,
+    /// Let the clients of --tun reach only the IPv6 internet. Without this option, they also reach this machine, its local
+    /// and private networks, and each other.
+    #[arg(long, requires = "tun")]
+    internet_only: bool,
+    /// Let clients reach this IPv6 prefix in spite of --internet-only. Repeat for more.
+    #[arg(long, value_name = "PREFIX", requires = "internet_only")]
+    allow_prefix: Vec<Ipv6Prefix>,
     /// MTU of the --tun device. The default fits into Ethernet frames with the tunnel's headers.
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT_MTU, value_parser = clap::value_parser!(u16).range(1280..), requires = "tun")]
     mtu: u16,
@@ -300,6 +307,12 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -
             )
         })?;
         tracing::info!(device = name, address = %prefix.own(), mtu = args.mtu, "the kernel routes the clients' packets");
+        if args.internet_only {
+            sink.limit_to_internet(&args.allow_prefix)
+                .context("--internet-only: the kernel's routes cannot be read; this requires netlink sockets")?;
+        } else {
+            tracing::info!("clients also reach this machine and its private networks; --internet-only prevents that");
+        }
         if !args.peer.is_empty() {
             let fixed =
                 args.peer.iter().filter_map(|peer| if let Peer::At(address) = peer { Some(*address) } else { None });
@@ -429,6 +442,9 @@ mod tests {
             &format!("{GOOD} --tun v6"),
             &format!("{GOOD} --tun v6 --prefix 2001:db8:7::/64"),
             &format!("{GOOD} --tun v6 --prefix 2001:db8:7::/48 --echo"),
+            &format!("{GOOD} --internet-only"),
+            &format!("{GOOD} --tun v6 --prefix 2001:db8:7::/48 --allow-prefix fd00::/64"),
+            &format!("{GOOD} --tun v6 --prefix 2001:db8:7::/48 --internet-only --allow-prefix fd00::5/64"),
             &format!("{GOOD} --port 0"),
         ] {
             assert!(parse(bad).is_err(), "{bad}");

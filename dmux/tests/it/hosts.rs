@@ -2,6 +2,7 @@
 
 mod encryption;
 mod home_routers;
+mod internet_only;
 mod moves;
 mod native_ipv6;
 mod network;

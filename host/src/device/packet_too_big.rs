@@ -5,30 +5,16 @@ use std::net::Ipv6Addr;
 
 use dmux_wire::Ipv6;
 use dmux_wire::checksum::Sum;
-use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
+use dmux_wire::ipv6::ICMPV6;
 
-use super::MIN_MTU;
+use super::icmpv6_error::{HEADER_LEN, Icmpv6Error, PACKET_TOO_BIG, may_answer};
 
 /// The router's link-local address on each client's link.
 pub(crate) const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-const PACKET_TOO_BIG: u8 = 2;
-/// Length of the ICMPv6 header with the MTU.
-const HEADER_LEN: usize = 8;
-/// ICMPv6 types below this are errors (RFC 4443 §2.1).
-const FIRST_INFORMATIONAL: u8 = 128;
 
 /// A message about `packet`, which is truncated to fit. A client's report is about none.
 pub(crate) fn message(src: Ipv6Addr, dst: Ipv6Addr, mtu: u16, packet: &[u8]) -> Option<Vec<u8>> {
-    let included = packet.len().min(usize::from(MIN_MTU) - IPV6_LEN - HEADER_LEN);
-    let mut body = vec![PACKET_TOO_BIG, 0, 0, 0];
-    body.extend(u32::from(mtu).to_be_bytes());
-    body.extend(&packet[..included]);
-    let sum = Sum::default().pseudo_v6(src, dst, ICMPV6, body.len() as u32).bytes(&body).finish();
-    body[2..4].copy_from_slice(&sum.to_be_bytes());
-    let mut message = Vec::with_capacity(IPV6_LEN + body.len());
-    Ipv6::new(src, dst, ICMPV6).emit(body.len(), &mut message).ok()?;
-    message.extend(body);
-    Some(message)
+    Icmpv6Error::PacketTooBig { mtu }.message(src, dst, packet)
 }
 
 /// The message to the sender of a packet that exceeds the MTU on the way to its destination. Its source is that
@@ -36,9 +22,7 @@ pub(crate) fn message(src: Ipv6Addr, dst: Ipv6Addr, mtu: u16, packet: &[u8]) -> 
 /// address. `None` if the packet must not be answered (RFC 4443 §2.4 e).
 pub(crate) fn answer(packet: &[u8], mtu: u16) -> Option<Vec<u8>> {
     let (header, payload) = Ipv6::parse(packet).ok()?;
-    let is_error = header.next_header == ICMPV6 && payload.first().is_none_or(|kind| *kind < FIRST_INFORMATIONAL);
-    let is_unicast = |address: Ipv6Addr| !(address.is_unspecified() || address.is_loopback() || address.is_multicast());
-    if is_error || !is_unicast(header.src) || !is_unicast(header.dst) {
+    if !may_answer(&header, payload) {
         return None;
     }
     message(header.dst, header.src, mtu, packet)

@@ -133,7 +133,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
                     let now = self.now().mono;
                     let registrations = self.cores.iter().map(|core| core.status(now)).collect();
                     let packets = (self.stats.delivered, self.stats.returned);
-                    self.monitor.answer(packets, self.sink.encryption(), registrations, request);
+                    self.monitor.answer(packets, self.sink.denials(), self.sink.encryption(), registrations, request);
                 }
                 outage = next_outage(outages.as_mut()) => {
                     self.each(&mut tell, |core, now| core.set_outage(now, outage.clone())).await?;

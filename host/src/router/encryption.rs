@@ -14,6 +14,7 @@ use super::{Delivery, Outgoing, Sink, relay};
 use crate::credentials::Credentials;
 use crate::secure::{OVERHEAD, Protected, Received, RouterEncryption, session_origin};
 use crate::status::RouterEncryptionStatus;
+use crate::status::denials::Denials;
 
 /// Length of the headers before each outgoing packet.
 const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
@@ -114,6 +115,10 @@ impl<S: Sink> Sink for EncryptedSink<S> {
 
     fn problem(&self) -> Option<&Problem> {
         self.sink.problem()
+    }
+
+    fn denials(&self) -> Option<Denials> {
+        self.sink.denials()
     }
 
     fn encryption(&self) -> Option<RouterEncryptionStatus> {

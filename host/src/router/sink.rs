@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::Delivery;
 use crate::status::RouterEncryptionStatus;
+use crate::status::denials::Denials;
 
 /// Receiver of de-tunnelled packets.
 pub trait Sink: Send {
@@ -38,6 +39,12 @@ pub trait Sink: Send {
 
     /// A problem for the cluster's `dmux status`. The router keeps its clients.
     fn problem(&self) -> Option<&Problem> {
+        None
+    }
+
+    /// The dropped packets, if the sink filters them.
+    #[doc(hidden)]
+    fn denials(&self) -> Option<Denials> {
         None
     }
 

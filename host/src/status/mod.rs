@@ -5,9 +5,10 @@
 
 mod advertisement;
 mod client;
+pub(crate) mod denials;
 mod device;
 mod path_statistics;
-mod router;
+pub(crate) mod router;
 mod socket;
 
 pub(crate) use advertisement::router_address_option;

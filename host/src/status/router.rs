@@ -5,9 +5,10 @@ use std::net::{Ipv6Addr, SocketAddrV4};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::denials::Denials;
 use super::device;
 use super::path_statistics::PathReport;
-use super::socket::{Status, StatusRequests};
+use super::socket::{Daemon, Status, StatusRequests, query, running};
 use crate::silence_reports::find_cause;
 
 /// The status of a router.
@@ -30,9 +31,33 @@ pub struct RouterStatus {
     pub encryption: Option<RouterEncryptionStatus>,
     /// One for each protocol.
     pub registrations: Vec<RegistrationStatus>,
+    /// `None` without `--internet-only`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dropped: Option<Denials>,
+}
+
+impl RouterStatus {
+    /// The clients' packets that were dropped. `None` if the router does not filter them.
+    #[doc(hidden)]
+    pub fn denials(&self) -> Option<&Denials> {
+        self.dropped.as_ref()
+    }
 }
 
 impl Status for RouterStatus {}
+
+/// The reasons for which the running router with this device has dropped packets of its clients, and the number for each
+/// since its start. A reason completes "packets were dropped because". Empty if no such router answers.
+pub async fn denied_client_packets(device: &str) -> Vec<(String, u64)> {
+    for name in running(Daemon::Router).unwrap_or_default() {
+        let Ok(status) = query::<RouterStatus>(Daemon::Router, &name).await else { continue };
+        if status.device.as_deref() == Some(device) {
+            let denials = status.dropped.unwrap_or_default();
+            return denials.into_iter().map(|(denial, count)| (denial.to_string(), count)).collect();
+        }
+    }
+    Vec::new()
+}
 
 /// Encryption between a router and its clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +124,7 @@ impl RouterMonitor {
     pub(crate) fn answer(
         &self,
         packets: (u64, u64),
+        dropped: Option<Denials>,
         encryption: Option<RouterEncryptionStatus>,
         registrations: Vec<RegistrationStatus>,
         request: oneshot::Sender<RouterStatus>,
@@ -114,6 +140,7 @@ impl RouterMonitor {
             returned,
             encryption,
             registrations,
+            dropped,
         };
         let is_routed = self.is_routed;
         // The search for a cause waits for ICMP errors, which must not delay packets.
@@ -158,7 +185,13 @@ mod tests {
             let (request, answer) = oneshot::channel();
             let registrations =
                 vec![registration(false, None), registration(true, None), registration(true, Some("no"))];
-            RouterMonitor::new(StatusRequests::default(), None, is_routed).answer((3, 4), None, registrations, request);
+            RouterMonitor::new(StatusRequests::default(), None, is_routed).answer(
+                (3, 4),
+                None,
+                None,
+                registrations,
+                request,
+            );
             let status = answer.await.unwrap();
             assert_eq!((status.delivered, status.returned), (3, 4));
             let json = serde_json::to_string(&status).unwrap();

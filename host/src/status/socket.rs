@@ -233,7 +233,7 @@ pub fn running(daemon: Daemon) -> io::Result<Vec<String>> {
 
 fn names(daemon: impl fmt::Display) -> io::Result<Vec<String>> {
     // Other programs' names may be no UTF-8.
-    Ok(parse_sockets(&String::from_utf8_lossy(&fs::read("/proc/net/unix")?), daemon))
+    Ok(parse_sockets(&String::from_utf8_lossy(&fs::read("/proc/thread-self/net/unix")?), daemon))
 }
 
 /// Parses /proc/net/unix: address, references, protocol, flags, type, state, inode, name. An abstract name begins with @.

@@ -69,6 +69,8 @@ impl BuiltInRouter {
             key: None,
             reach: options.reach,
             masquerade: false,
+            internet_only: false,
+            allow_prefix: Vec::new(),
             keepalive_ms: None,
             link: None,
             mac: None,

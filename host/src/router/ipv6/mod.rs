@@ -12,6 +12,7 @@
 mod clients;
 mod duplicates;
 mod identification;
+mod internet_only;
 mod peer_sessions;
 mod peers;
 mod prefix;

@@ -5,15 +5,18 @@ mod path_mtus;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV4};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use dmux_wire::internal::Ipv6Prefix;
 use dmux_wire::{Ipv6, ORIGIN_LEN, SHIM_LEN};
 
+use super::internet_only::{Decision, InternetOnly};
 use super::peers::PeerMessage;
 use super::{FirstHop, Peers, RouterPrefix};
 use crate::device::fragment;
 use crate::device::{Device, DeviceConfig, MIN_MTU, MIN_PROBE, Settings, Sysctl, packet_too_big};
 use crate::router::{Delivery, Outgoing, ReturnPath, Sink};
+use crate::status::denials::Denials;
 use path_mtus::PathMtus;
 
 /// Length of the headers before each packet.
@@ -24,6 +27,8 @@ const HEADERS: usize = SHIM_LEN + ORIGIN_LEN;
 pub struct TunSink {
     device: Device,
     first_hop: FirstHop,
+    /// `None`: clients reach all that the kernel routes.
+    filter: Option<InternetOnly>,
     peers: Option<Peers>,
     path_mtus: PathMtus,
     /// The gateway of the last outgoing packets.
@@ -43,6 +48,7 @@ impl TunSink {
         Ok(Self {
             device,
             first_hop: FirstHop::new(prefix, config.mtu),
+            filter: None,
             peers: None,
             path_mtus: PathMtus::default(),
             last_gateway: None,
@@ -57,6 +63,26 @@ impl TunSink {
     /// and packets to it may arrive at any.
     pub fn share(&mut self, peers: Peers) {
         self.peers = Some(peers);
+    }
+
+    /// Lets clients reach only the internet and the `allowed` prefixes. Must be called within a tokio runtime.
+    #[doc(hidden)]
+    pub fn limit_to_internet(&mut self, allowed: &[Ipv6Prefix]) -> io::Result<()> {
+        self.filter = Some(InternetOnly::open(self.device.index()?, self.first_hop.prefix, allowed)?);
+        Ok(())
+    }
+
+    /// The only way of a client's packet to the kernel. Returns the filter's answer to the client.
+    fn pass(&mut self, now: Duration, packet: &[u8]) -> Option<Vec<u8>> {
+        if let Some(filter) = &mut self.filter {
+            match filter.decide(now, packet) {
+                Decision::Pass => {}
+                Decision::Answer(answer) => return Some(answer),
+                Decision::Drop => return None,
+            }
+        }
+        self.device.send(packet);
+        None
     }
 
     /// Handles a message of a peer. Returns the packet in it, with its return path.
@@ -101,17 +127,22 @@ impl Sink for TunSink {
             return None;
         }
         let verdict = self.first_hop.delivered(now, delivery);
+        let mut filter_answer = None;
         for packet in &verdict.released {
-            self.device.send(packet);
+            filter_answer = self.pass(now, packet).or(filter_answer);
         }
         if verdict.pass {
-            self.device.send(delivery.packet);
+            filter_answer = self.pass(now, delivery.packet);
         }
-        verdict.answer
+        // A packet gets one answer. The first hop's is rare, and the client's retransmission then gets the filter's.
+        verdict.answer.or(filter_answer)
     }
 
     fn flush(&mut self) {
         self.device.flush();
+        if let Some(filter) = &mut self.filter {
+            filter.end_batch();
+        }
         for duplicate in self.first_hop.take_duplicates() {
             tracing::warn!("{duplicate}");
         }
@@ -167,6 +198,10 @@ impl Sink for TunSink {
                 );
             }
         }
+    }
+
+    fn denials(&self) -> Option<Denials> {
+        Some(self.filter.as_ref()?.denials(self.first_hop.dropped()))
     }
 
     fn too_long(&mut self, longest: usize) {
@@ -237,7 +272,6 @@ fn fitting(way: &ReturnPath, packet: &[u8], mtu: u16, too_big: &mut Option<Vec<u
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::time::Duration;
 
     use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
 
