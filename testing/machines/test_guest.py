@@ -344,7 +344,8 @@ def test_one_command_for_each_machine_across_a_reboot(guest):
     sh("ip address add 2001:db8:9::2/64 dev site")
     undo = f"dmux down; rm -r {kept}; tar xf site.tar -C /; systemctl enable --now {UNITS}"
     with undone_by(guest, undo):
-        expect("is up", guest.sh(command("berlin$ sudo dmux up")))
+        # The IPv6 server is in the gateway's own network.
+        expect("is up", guest.sh(command("berlin$ sudo dmux up") + " --allow-prefix 2001:db8:9::2/128"))
         joined = []
         for host, kind in ((EDGE, "client"), (SERVER, "member")):
             token = guest.sh(command(f"berlin$ dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()

@@ -65,6 +65,13 @@ pub fn replace_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("{}: cannot be written: {error}", path.display())))
 }
 
+/// For the crates of dmux: any release may change it.
+pub mod internal {
+    /// The start of those problems in an agent's report that are no outage. A report has no room for a severity, because
+    /// its type is released.
+    pub const PERSISTENT_DROPS: &str = "packets keep being dropped: ";
+}
+
 /// A machine's side of the exchange.
 #[derive(Clone)]
 pub struct Caller(Tls);

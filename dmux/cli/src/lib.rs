@@ -23,6 +23,7 @@ pub mod names;
 pub mod output;
 pub mod set_up;
 pub mod signals;
+pub mod site_answers;
 pub mod systemd;
 
 use std::pin::Pin;

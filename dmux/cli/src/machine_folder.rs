@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use dmux_controller::machines::{Answer, Caller, Join, Refused, Request, create_key, replace_file};
 use dmux_controller::peering::Token;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 
 use crate::input::unix_now;
+use crate::site_answers::ask_all;
 
 pub const KEY: &str = "machine.key";
 const CERTIFICATE: &str = "machine.crt";
@@ -21,6 +21,11 @@ const NETWORK: &str = "network.json";
 const FROM_SITES: [&str; 4] = [CERTIFICATE, "controller.crt", "ca.crt", "operators.crt"];
 /// The names by which the commands with `--credentials` find the machine's key and certificate.
 const ALIASES: [&str; 4] = ["router", "member", "endpoint", "operator"];
+
+/// Time for the sites' answers to an operator: for a renewal that is due, and for the check before other commands.
+const RENEW_WITHIN: Duration = Duration::from_secs(15);
+const CHECK_WITHIN: Duration = Duration::from_secs(2);
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct MachineFolder(pub PathBuf);
@@ -45,10 +50,6 @@ impl MachineFolder {
         }
     }
 
-    pub fn changed_at(&self) -> Option<SystemTime> {
-        fs::metadata(self.0.join(NETWORK)).and_then(|file| file.modified()).ok()
-    }
-
     pub fn store_files(&self, files: &[(String, String)]) -> anyhow::Result<()> {
         for (name, pem) in files.iter().filter(|(name, _)| FROM_SITES.contains(&name.as_str())) {
             replace_file(&self.0.join(name), pem, 0o644)?;
@@ -63,10 +64,30 @@ impl MachineFolder {
         Ok(())
     }
 
-    /// The certificates come first, so that an interruption only causes another renewal.
+    /// Keeps an answer and its certificates.
     pub fn store(&self, answer: &Answer) -> anyhow::Result<()> {
+        let _lock = self.lock()?;
+        self.write(answer)
+    }
+
+    /// As [`store`](Self::store), unless the machine has joined with another key since the request.
+    pub fn store_renewal(&self, answer: &Answer) -> anyhow::Result<()> {
+        let _lock = self.lock()?;
+        if self.answer()?.is_some_and(|stored| stored.network.own.public_key != answer.network.own.public_key) {
+            return Ok(());
+        }
+        self.write(answer)
+    }
+
+    /// Keeps the agent and a command from writing at once.
+    fn lock(&self) -> std::io::Result<File> {
         let lock = File::open(&self.0)?;
         lock.lock()?;
+        Ok(lock)
+    }
+
+    /// The certificates come first, so that an interruption only causes another renewal.
+    fn write(&self, answer: &Answer) -> anyhow::Result<()> {
         self.store_files(&answer.files)?;
         if self.answer()?.is_none_or(|old| old.network != answer.network || old.issue != answer.issue) {
             replace_file(
@@ -109,39 +130,39 @@ pub fn authorities(known: &Answer) -> BTreeSet<dmux_controller::model::Fingerpri
     known.network.sites.iter().map(|site| site.issuer).collect()
 }
 
-/// The first answer with a quorum, or else the newest that is not behind the `known` one. `first` is that of a preferred
-/// site; all others are asked at once.
-pub async fn best_answer(
-    caller: &Caller,
-    known: &Answer,
-    request: &Request,
-    first: Option<Result<Answer, Refused>>,
-) -> Result<Answer, Refused> {
-    let authorities = authorities(known);
-    let others = known.network.sites.iter().filter(|site| site.machine != known.network.own);
-    let others: FuturesUnordered<_> = others.map(|site| caller.ask(&site.host, &authorities, request)).collect();
-    let mut outcomes = futures_util::stream::iter(first).chain(others);
-
-    let (mut best, mut refusal) = (None::<Answer>, None);
-    while let Some(outcome) = outcomes.next().await {
-        match outcome {
-            Ok(answer) if answer.has_quorum => return Ok(answer),
-            Ok(answer) if answer.applied >= best.as_ref().unwrap_or(known).applied => best = Some(answer),
-            outcome => refusal = refusal.max(outcome.err()),
-        }
-    }
-    best.ok_or_else(|| refusal.unwrap_or(Refused::Unavailable("no site has a quorum".to_owned())))
-}
-
-/// Renews the certificate of an operator that has joined, if that is due. Returns the sites' addresses then.
+/// Brings the certificates of an operator that has joined up to date. Returns the sites' addresses after a change.
+///
+/// An operator has no agent, so each command asks: the site that has issued the certificate may be gone.
 pub async fn renew_operator(credentials: &Path) -> anyhow::Result<Option<String>> {
     let folder = MachineFolder(credentials.to_owned());
-    let Some(known) = folder.answer()?.filter(|known| unix_now().as_secs() >= known.issue.renew_at) else {
+    let Some(known) = folder.answer()? else { return Ok(None) };
+    let is_due = unix_now().as_secs() >= known.issue.renew_at;
+    if !is_due && !is_time_to_check() {
         return Ok(None);
+    }
+
+    let request = if is_due { Request::default() } else { folder.request() };
+    let within = if is_due { RENEW_WITHIN } else { CHECK_WITHIN };
+    let answer = match ask_all(&folder.caller()?, &known, &request, None, within).await {
+        Ok(answer) => answer,
+        // The certificate may still work, and the command reports its own failure.
+        Err(Refused::Unreachable(_) | Refused::Unavailable(_)) if !is_due => return Ok(None),
+        Err(refusal) => return Err(refusal.into()),
     };
-    let answer = best_answer(&folder.caller()?, &known, &Request::default(), None).await?;
+
     folder.store(&answer)?;
-    Ok(Some(hosts(&answer)))
+    if is_due || hosts(&answer) != hosts(&known) { Ok(Some(hosts(&answer))) } else { Ok(None) }
+}
+
+/// Limits the checks of a command that connects many times, as the dashboard does.
+fn is_time_to_check() -> bool {
+    static LAST: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut last = LAST.lock();
+    if last.is_some_and(|last| last.elapsed() < CHECK_EVERY) {
+        return false;
+    }
+    *last = Some(Instant::now());
+    true
 }
 
 /// The addresses of all sites, separated by commas.

@@ -8,8 +8,9 @@ use dmux_controller::machines::{Grant, Grants};
 use dmux_controller::peering::Token;
 use dmux_wire::{GatewayId, text};
 
-use crate::daemons;
 use crate::invite_cmd::parse_token;
+use crate::options::Options;
+use crate::settings::Subject;
 use crate::site::{self, NewSite};
 use crate::start::StartArgs;
 use dmux_cli::contexts::{self, Context, Contexts};
@@ -58,6 +59,11 @@ impl JoinArgs {
     fn check(&self, token: &Token, grants: &Grants) -> anyhow::Result<()> {
         let files = &self.start.files;
         self.start.check()?;
+        files.settings()?;
+        if !self.arguments.is_empty() {
+            self.start.check_agent_is_current()?;
+        }
+
         let known = files.machine().answer()?;
         ensure!(
             known.as_ref().is_none_or(|known| !authorities(known).is_disjoint(&token.authorities)),
@@ -110,7 +116,8 @@ impl JoinArgs {
     /// A daemon reports wrong options before it reaches `--help`.
     fn check_arguments(&self, grant: &Grant) -> anyhow::Result<()> {
         let mut trial = std::process::Command::new(std::env::current_exe()?);
-        let output = trial.args(daemons::command_of(grant)).args(&self.arguments).arg("--help").output()?;
+        let command = Subject::of(grant).map(|subject| subject.command()).unwrap_or_default();
+        let output = trial.args(command).args(&self.arguments).arg("--help").output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
         let first = errors.lines().next().unwrap_or_default().trim_start_matches("error: ");
         ensure!(output.status.success(), "the options after `--`: {first}");
@@ -131,14 +138,19 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
 
     let files = &args.start.files;
     let lock = files.begin()?;
+    let held = files.machine().answer()?.map(|known| known.network.own.grants).unwrap_or_default();
     let answer = files.machine().join(&token, &name, args.address.clone()).await?;
-    files.change_options(|options| {
-        options.serves_anybody |= args.start.serve_anybody;
-        options.ports.extend(grants.iter().filter_map(|grant| Some((grant.group()?.to_string(), args.port?))));
-        let changed = grants.iter().filter_map(daemons::name_of).filter(|_| !args.arguments.is_empty());
-        options.arguments.extend(changed.map(|daemon| (daemon, args.arguments.clone())));
+
+    let options = Options::from(args.arguments.clone());
+    files.change_settings(|settings| {
+        settings.serves_anybody |= args.start.serve_anybody;
+        for grant in &grants {
+            settings.on_join(grant, !held.contains(grant), args.port, &options);
+        }
     })?;
-    if let Some(new) = NewSite::of(&answer.network, &answer.issue.host).filter(|_| !files.configuration().exists()) {
+    if !files.configuration().exists()
+        && let Some(new) = NewSite::of(&answer.network, &answer.issue.host)
+    {
         new.write(files)?;
     }
 

@@ -5,18 +5,19 @@
 // These macros panic on a closed pipe; the functions of `dmux_cli::output` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod agent;
 mod agent_cmd;
-mod daemons;
 mod files;
 mod invite_cmd;
 mod join_cmd;
+mod options;
+mod settings;
 mod site;
 mod start;
-mod supervisor;
 mod up_cmd;
 
 use clap::Subcommand;
-use dmux_cli::{Running, signals};
+use dmux_cli::Running;
 
 use files::Files;
 
@@ -28,8 +29,7 @@ pub enum Command {
     Join(join_cmd::JoinArgs),
     /// Stop what `dmux up` or `dmux join` has started on this machine. Keys and data stay.
     Down(Files),
-    /// Keep the tunnels, certificates and daemons of this machine. `dmux up` and `dmux join` start it.
-    Agent(Files),
+    Agent(agent_cmd::AgentArgs),
 }
 
 impl Command {
@@ -46,7 +46,7 @@ impl Command {
                 Self::Invite(args) => invite_cmd::run(args).await,
                 Self::Join(args) => join_cmd::run(args).await,
                 Self::Down(files) => start::down(&files).await,
-                Self::Agent(files) => agent_cmd::run(&files, false, signals::terminated()?).await,
+                Self::Agent(args) => agent_cmd::run(args).await,
             }
         })
     }

@@ -12,8 +12,9 @@ use dmux_host::agent::{AGENT_MAC, CABLE};
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use dmux_wire::{DMUX_PORT, GatewayId, Ipv4Prefix, MacAddr};
 
-use crate::daemons::Daemons;
-use crate::files::{Files, Options};
+use crate::files::Files;
+use crate::options::Options;
+use crate::settings::Subject;
 use dmux_cli::input::{read_text, unix_now};
 use dmux_cli::machine_folder::KEY;
 use dmux_cli::set_up::ca_cmd::CONTROLLERS;
@@ -62,16 +63,6 @@ pub(crate) fn check_ports() -> anyhow::Result<()> {
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("UDP", port))?;
     }
     Ok(())
-}
-
-/// The switch and the controller, unless an operator has made the site by hand.
-pub(crate) fn daemons(files: &Files, options: &Options) -> Daemons {
-    let switch = ("switch", ["--p4runtime".to_owned(), format!("127.0.0.1:{P4RUNTIME_PORT}")]);
-    let controller = ("controller", ["--config".to_owned(), files.configuration().display().to_string()]);
-    let line = |(name, first): (&str, [String; 2])| {
-        Some((name.to_owned(), [&[name.to_owned()][..], &first, options.arguments.get(name)?].concat()))
-    };
-    [switch, controller].into_iter().filter_map(line).collect()
 }
 
 fn with_agent(draft: ConfigBuilder, host: &str, lifetime_s: u32, routed: &[String]) -> ConfigBuilder {
@@ -130,11 +121,21 @@ impl NewSite {
     }
 
     pub fn write(&self, files: &Files) -> anyhow::Result<()> {
-        let joins = self.others.iter().flat_map(|host| ["--join".to_owned(), format!("{host}:{CLUSTER_PORT}")]);
-        let start = if self.others.is_empty() { vec!["--bootstrap".to_owned()] } else { joins.collect() };
-        let ports = vec!["--device-id".to_owned(), "1".to_owned(), "--port".to_owned(), switch_port()];
-        files.change_options(|options| {
-            options.arguments.extend([("switch".to_owned(), ports), ("controller".to_owned(), start)])
+        let mut switch = Options::default();
+        switch.add("--device-id", 1);
+        switch.add("--port", switch_port());
+
+        let mut controller = Options::default();
+        if self.others.is_empty() {
+            controller.add_flag("--bootstrap");
+        }
+        for host in &self.others {
+            controller.add("--join", format!("{host}:{CLUSTER_PORT}"));
+        }
+
+        files.change_settings(|settings| {
+            settings.arguments.insert(Subject::Switch, switch);
+            settings.arguments.insert(Subject::Controller, controller);
         })?;
         install(files, &self.text(files)?)
     }

@@ -9,19 +9,23 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{check_machine_name, replace_file};
+use dmux_host::internal::forwarding;
 use dmux_kernel::process::run;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use rustix::thread::{CapabilitySet, capabilities};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
+use crate::agent::control::{Request, RunningAgent};
 use crate::files::Files;
-use crate::{agent_cmd, site};
+use crate::settings::Subject;
+use crate::{agent, site};
 use dmux_cli::output::print_line;
 use dmux_cli::set_up::site_cmd::package;
 
 /// Time in which the daemons start or stop, also on a small and busy machine.
 const PATIENCE: Duration = Duration::from_mins(1);
+const NOT_CONNECTED: &str = "this machine is set up, but not connected yet; `dmux up` looks again";
 const SYSTEMD: &str = "/run/systemd/system";
 const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/dmux-agent.service";
 
@@ -68,8 +72,15 @@ pub(crate) async fn patiently<T>(mut attempt: impl AsyncFnMut() -> anyhow::Resul
 }
 
 fn units(files: &Files) -> anyhow::Result<Vec<String>> {
-    let of_site = site::daemons(files, &files.options()?).into_keys();
-    Ok(of_site.chain(["agent".to_owned()]).map(|name| format!("dmux-{name}")).collect())
+    let settings = files.settings()?;
+    let mut units = Vec::new();
+    for daemon in [Subject::Controller, Subject::Switch] {
+        if settings.arguments.contains_key(&daemon) {
+            units.push(format!("dmux-{daemon}"));
+        }
+    }
+    units.push("dmux-agent".to_owned());
+    Ok(units)
 }
 
 impl StartArgs {
@@ -86,7 +97,7 @@ impl StartArgs {
         ensure!(capabilities(None)?.effective.contains(needed), "this needs root; put sudo before the command");
         File::open("/dev/net/tun")
             .context("/dev/net/tun cannot be opened; run `modprobe tun`, or pass the device into the container")?;
-        if self.foreground || self.files.running_agent().is_some() {
+        if self.foreground || RunningAgent::find(&self.files).is_some() {
             return Ok(());
         }
 
@@ -97,6 +108,15 @@ impl StartArgs {
             is_installed,
             "the units need the program: run `install {} /usr/local/bin/`",
             std::env::current_exe()?.display()
+        );
+        Ok(())
+    }
+
+    /// Fails if the running agent would not understand new options for its daemons.
+    pub fn check_agent_is_current(&self) -> anyhow::Result<()> {
+        ensure!(
+            RunningAgent::find(&self.files).is_none_or(|agent| !agent.is_of_earlier_release()),
+            "the agent still runs 0.1.1; restart it (`systemctl restart dmux-agent`), and repeat the command"
         );
         Ok(())
     }
@@ -130,8 +150,8 @@ impl StartArgs {
                 "again",
             ]))?;
         }
-        if let Some(start) = self.files.options()?.arguments.get("controller") {
-            package::replace_defaults(&format!("--port {}", site::switch_port()), &start.join(" "))?;
+        if let Some(start) = self.files.settings()?.arguments.get(&Subject::Controller) {
+            package::replace_defaults(&format!("--port {}", site::switch_port()), &start.words().join(" "))?;
         }
         self.share_keys()?;
         run(Command::new("systemctl").args(["enable", "--now"]).args(units(&self.files)?))?;
@@ -140,56 +160,73 @@ impl StartArgs {
 
     /// Starts the daemons that do not run, and meanwhile does the `rest`. `lock` is that of [`Files::begin`].
     pub(crate) async fn start(&self, lock: File, rest: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-        let rest = async move { rest.await.map(|()| drop(lock)) };
-        let is_unit =
-            || self.files.is_default() && run(Command::new("systemctl").args(["is-active", "dmux-agent"])).is_ok();
-        match self.files.running_agent() {
-            Some(_) if !is_unit() => rest.await,
-            None if self.foreground => {
-                let mut outcome = Ok(());
-                let terminated = dmux_cli::signals::terminated()?;
-                let stop = async {
-                    tokio::select! {
-                        () = terminated => {}
-                        Err(error) = rest => outcome = Err(error),
-                    }
-                };
-                agent_cmd::run(&self.files, true, stop).await.and(outcome)
-            }
-            _ => {
-                self.start_units()?;
-                rest.await
-            }
+        let rest = async move {
+            // A running agent has to start the controller of a new site, which the rest may wait for.
+            self.reload_agent().await?;
+            rest.await?;
+            drop(lock);
+            Ok(())
+        };
+
+        let is_running = RunningAgent::find(&self.files).is_some();
+        if !is_running && self.foreground {
+            return self.run_in_foreground(rest).await;
         }
+        if !is_running || self.is_agent_a_unit() {
+            self.start_units()?;
+        }
+        rest.await
+    }
+
+    fn is_agent_a_unit(&self) -> bool {
+        self.files.is_default() && run(Command::new("systemctl").args(["is-active", "dmux-agent"])).is_ok()
+    }
+
+    /// Runs the agent until a signal comes or the `rest` fails.
+    async fn run_in_foreground(&self, rest: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+        let mut outcome = Ok(());
+        let terminated = dmux_cli::signals::terminated()?;
+        let stop = async {
+            tokio::select! {
+                () = terminated => {}
+                Err(error) = rest => outcome = Err(error),
+            }
+        };
+        agent::run(&self.files, true, stop).await?;
+        outcome
+    }
+
+    fn agent(&self) -> anyhow::Result<RunningAgent> {
+        RunningAgent::find(&self.files).context("its agent does not run; see `journalctl -u dmux-agent`")
+    }
+
+    /// Has the agent read the files that this command has changed.
+    pub(crate) async fn reload_agent(&self) -> anyhow::Result<()> {
+        patiently(async || self.agent()?.call(Request::Reload).await).await.context(NOT_CONNECTED)?;
+        Ok(())
     }
 
     /// Waits until the machine has a tunnel, and a site is one of its cluster. Returns the name of the site in use.
     pub(crate) async fn until_connected(&self) -> anyhow::Result<String> {
-        let connected = patiently(async || {
-            let network = self.files.machine().answer()?.context("it has not joined")?.network;
-            let site = self.files.running_agent().context("its agent does not run")?.site;
-            if network.own.gateway().is_some() {
-                // The stored answer and the tunnels outlast a controller.
-                let api = ConfigFile::read(&self.files.configuration())?.api.listen;
-                TcpStream::connect(api).await.context("its controller does not run; see its log")?;
-            }
+        patiently(async || self.site_in_use().await).await.context(NOT_CONNECTED)
+    }
 
-            let is_ready = |own: &dmux_controller::machines::Site| {
-                own.machine == network.own && (site == own.machine.name || own.is_drained)
-            };
-            ensure!(
-                network.own.gateway().is_none() || network.sites.iter().any(is_ready),
-                "its controller is not in the cluster; let firewalls pass {} to all sites",
-                site::open_ports()
-            );
-            ensure!(
-                !site.is_empty(),
-                "no site answers in its tunnel; let firewalls pass {} to all sites",
-                site::open_ports()
-            );
-            Ok(site)
-        });
-        connected.await.context("this machine is set up, but not connected yet; `dmux up` looks again")
+    async fn site_in_use(&self) -> anyhow::Result<String> {
+        let network = self.files.machine().answer()?.context("it has not joined")?.network;
+        let in_use = self.agent()?.call(Request::Status).await?.site;
+        let remedy = format!("let firewalls pass {} to all sites", site::open_ports());
+
+        if network.own.gateway().is_some() {
+            // The stored answer and the tunnels outlast a controller.
+            let api = ConfigFile::read(&self.files.configuration())?.api.listen;
+            TcpStream::connect(api).await.context("its controller does not run; see its log")?;
+
+            // A site uses itself once its switch forwards, unless it is drained.
+            let own = network.sites.iter().find(|site| site.machine == network.own);
+            let is_ready = own.is_some_and(|own| own.is_drained || in_use.as_ref() == Some(&own.machine.name));
+            ensure!(is_ready, "its controller is not in the cluster; {remedy}");
+        }
+        in_use.with_context(|| format!("no site answers in its tunnel; {remedy}"))
     }
 }
 
@@ -203,9 +240,16 @@ pub(crate) async fn down(files: &Files) -> anyhow::Result<()> {
     if files.is_default() && Path::new(SYSTEMD).exists() && package::is_installed() {
         run(Command::new("systemctl").args(["disable", "--now"]).args(units(files)?))?;
     }
-    if let Some(pid) = files.running_agent().and_then(|agent| Pid::from_raw(agent.pid.max(0))) {
+    if let Some(pid) = RunningAgent::find(files).and_then(|agent| agent.pid()) {
         kill_process(pid, Signal::TERM).context("the agent cannot be stopped; put sudo before the command")?;
     }
-    patiently(async || files.running_agent().is_none().then_some(()).context("the agent does not stop")).await?;
+    patiently(async || {
+        ensure!(RunningAgent::find(files).is_none(), "the agent does not stop");
+        Ok(())
+    })
+    .await?;
+
+    // An agent that has crashed has left them.
+    forwarding::restore(&files.forwarding_record()).context("the kernel's IPv6 settings cannot be restored")?;
     print_line("dmux is stopped on this machine. Its keys and data stay, and `dmux up` starts it again")
 }

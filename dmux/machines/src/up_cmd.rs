@@ -9,10 +9,13 @@ use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Grant, Grants};
 use dmux_host::router::ipv6::RouterPrefix;
 use dmux_host::tunnel::IPV6;
+use dmux_wire::internal::Ipv6Prefix;
 use dmux_wire::units::parse_seconds;
 use dmux_wire::{GatewayId, Ipv4Prefix};
 
 use crate::invite_cmd::{PROVIDER, parse_token};
+use crate::options::Options;
+use crate::settings::Subject;
 use crate::site::{self, NewSite};
 use crate::start::{StartArgs, patiently};
 use dmux_cli::api_client::{ApiArgs, status_error};
@@ -35,6 +38,10 @@ pub struct UpArgs {
     /// Also be an IPv6 router. Clients get a /64 of this routed prefix, or else share the machine's own address.
     #[arg(long, value_name = "PREFIX")]
     ipv6: Option<Option<RouterPrefix>>,
+    /// Let IPv6 clients reach this prefix of the machine or of its private networks. Repeat for more; the list replaces
+    /// an earlier one. By default, clients reach only the internet.
+    #[arg(long, value_name = "PREFIX", requires = "ipv6")]
+    allow_prefix: Vec<Ipv6Prefix>,
     /// The dmux-prefix of a new network. It stays inside until a site announces it.
     #[arg(long, default_value = "198.51.100.0/24")]
     prefix: Ipv4Prefix,
@@ -66,6 +73,18 @@ impl UpArgs {
             "this machine's address {own} is private; give its public one with --address, or this one for a private network"
         );
         Ok(own.to_string())
+    }
+
+    /// The options of the IPv6 router that this command changes.
+    fn router_options(&self) -> Options {
+        let mut options = Options::default();
+        if let Some(Some(prefix)) = self.ipv6 {
+            options.add("--prefix", prefix);
+        }
+        for prefix in &self.allow_prefix {
+            options.add("--allow-prefix", prefix);
+        }
+        options
     }
 
     fn plan(&self) -> anyhow::Result<Plan> {
@@ -120,7 +139,7 @@ impl UpArgs {
             print_line(format_args!("It would listen at {}.", site::open_ports()))?;
         }
         if self.ipv6.is_some() {
-            print_line("It would run an IPv6 router, and let the kernel forward IPv6.")?;
+            print_line("It would run an IPv6 router, and let the kernel forward its clients' packets.")?;
         }
         let how = if self.start.foreground { "in this process" } else { "as units, also at boot" };
         print_line(format_args!("It would start the daemons that do not run, {how}. Nothing is changed."))
@@ -148,10 +167,8 @@ impl UpArgs {
         )?;
 
         let name = site.gateway.name.replace(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c), "-");
-        folder
-            .join(&token, &format!("{name:.48}"), site.issuer.as_ref().map(|issuer| issuer.host.clone()))
-            .await
-            .map(drop)
+        folder.join(&token, &format!("{name:.48}"), site.issuer.as_ref().map(|issuer| issuer.host.clone())).await?;
+        self.start.reload_agent().await
     }
 
     async fn finish(&self) -> anyhow::Result<()> {
@@ -185,16 +202,18 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
         return args.print_plan(&args.plan()?);
     }
     args.start.check()?;
+    if !args.allow_prefix.is_empty() {
+        args.start.check_agent_is_current()?;
+    }
     let plan = args.plan()?;
 
     let lock = files.begin()?;
-    files.change_options(|options| {
-        options.serves_anybody |= args.start.serve_anybody;
-        options.arguments.extend(
-            args.ipv6
-                .flatten()
-                .map(|prefix| (format!("router-{IPV6}"), vec!["--prefix".to_owned(), prefix.to_string()])),
-        );
+    let router = args.router_options();
+    files.change_settings(|settings| {
+        settings.serves_anybody |= args.start.serve_anybody;
+        if !router.is_empty() {
+            settings.arguments.entry(Subject::Router(IPV6)).or_default().override_with(&router);
+        }
     })?;
     match plan {
         Plan::New(new) => new.write(files)?,

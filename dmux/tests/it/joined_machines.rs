@@ -254,7 +254,7 @@ fn a_site_later_gets_bgp_and_an_access_lan() {
         }
         let mac = crate::support::host_mac(1);
         cable(End::of(net.cloud.on("berlin"), "eth1"), End::of(net.cloud.on("desk"), "eth1").mac(mac)).unwrap();
-        net.start("berlin", "up --ipv6 2001:db8:7::/48");
+        net.start("berlin", "up --ipv6 2001:db8:7::/48 --allow-prefix 2001:db8:7::1/128");
         net.serve("server", "0.0.0.0:7");
         net.join("server", "member --group 7/udp");
         net.reaches("desk", "203.0.113.1:7");

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
 mod access;
+mod agent;
 mod announcements;
 mod attachment;
 mod audit;
@@ -30,6 +31,7 @@ mod host_status;
 mod hosts;
 mod i3;
 mod ipv6;
+mod isolation;
 mod joined_machines;
 mod joins;
 mod lab;

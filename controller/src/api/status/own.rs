@@ -20,6 +20,7 @@ use crate::groups::MemberState;
 use crate::internal::statistics::ListedMember;
 use crate::internal::{Diagnosis, Server};
 use crate::kernel_rules::MissingRule;
+use crate::machines::internal::PERSISTENT_DROPS;
 use crate::plan::State;
 use crate::problem::Problem;
 
@@ -333,9 +334,15 @@ impl OwnChecks<'_> {
         let last =
             self.service.status.agent.lock().as_ref().map(|(at, report)| (at.elapsed(), report.problems.clone()));
         match last {
-            Some((age, problems)) if age < AGENT_SILENCE => problems.iter().for_each(|problem| {
-                self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`")
-            }),
+            Some((age, problems)) if age < AGENT_SILENCE => {
+                for problem in &problems {
+                    if problem.starts_with(PERSISTENT_DROPS) {
+                        self.warn(Kind::Agent, problem, "check the sender; `dmux machine remove` shuts a machine out");
+                    } else {
+                        self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`");
+                    }
+                }
+            }
             _ => self.add(
                 outage,
                 Kind::Agent,

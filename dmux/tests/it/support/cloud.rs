@@ -1,6 +1,7 @@
 //! Machines that run `dmux up` and `dmux join`.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dmux_lab::cloud::{Cloud, INTERNET_V6, Place};
@@ -20,8 +21,13 @@ pub struct Network {
 impl Network {
     /// Rented machines and homes, each as names with spaces.
     pub fn new(rented: &str, homes: &str) -> Self {
+        Self::of_program(DMUX.as_ref(), rented, homes)
+    }
+
+    /// The same with another build of dmux.
+    pub fn of_program(dmux: &Path, rented: &str, homes: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let mut cloud = Cloud::new(folder.path(), DMUX.as_ref()).unwrap();
+        let mut cloud = Cloud::new(folder.path(), dmux).unwrap();
         for (names, place) in [(rented, Place::Rented), (homes, Place::Home)] {
             names.split_whitespace().for_each(|name| _ = cloud.add(name, place).unwrap());
         }
@@ -40,13 +46,18 @@ impl Network {
             .unwrap()
     }
 
+    /// All that `dmux LINE` prints, also if it fails.
+    pub fn output(&self, name: &str, line: &str) -> String {
+        let output = self.cloud.dmux(name, line).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
     /// Waits until the output of `dmux LINE` has a text.
     #[track_caller]
     pub fn shows(&self, name: &str, line: &str, text: &str) {
         let mut last = String::new();
         let has_it = || {
-            let output = self.cloud.dmux(name, line).output().unwrap();
-            last = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            last = self.output(name, line);
             last.contains(text).then_some(())
         };
         assert!(dmux_lab::wait::until(PATIENCE, text, has_it).is_ok(), "{line} lacks {text}: {last}");
@@ -81,6 +92,12 @@ impl Network {
     #[track_caller]
     pub fn join(&mut self, name: &str, kind: &str) {
         self.start(name, &format!("join {}", self.run("berlin", &format!("invite {kind}"))));
+    }
+
+    /// Joins with options for the daemon.
+    #[track_caller]
+    pub fn join_with(&mut self, name: &str, kind: &str, options: &str) {
+        self.start(name, &format!("join {} -- {options}", self.run("berlin", &format!("invite {kind}"))));
     }
 
     pub fn serve(&self, name: &str, address: &str) {

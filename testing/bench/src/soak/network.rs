@@ -107,7 +107,11 @@ impl Network {
     }
 
     fn sites(&mut self) -> Result<()> {
-        self.connect("berlin", "up", "--ipv6 2001:db8:7::/48 --certificate-lifetime 5m")?;
+        self.connect(
+            "berlin",
+            "up",
+            "--ipv6 2001:db8:7::/48 --allow-prefix 2001:db8:7::1/128 --certificate-lifetime 5m",
+        )?;
         self.run("berlin", "down")?;
         self.0.processes.get("berlin")?.succeeds()?;
         self.edit("berlin.log", |_| String::new())?;

@@ -1,0 +1,263 @@
+//! Whose answer a joined machine or an operator believes, when the sites disagree.
+//!
+//! A revoked site can make itself a cluster of one, and then claims a quorum. So no single site's word changes the list
+//! of sites: the machine asks all sites that it knows, and each has one vote.
+
+use std::time::Duration;
+
+use dmux_controller::machines::{Answer, Caller, JOIN_PORT, Refused, Request, Site};
+use dmux_controller::model::Fingerprint;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+/// Asks one site. It must prove its own key, so that it cannot vote for another site.
+pub async fn ask_site(caller: &Caller, site: &Site, request: &Request, within: Duration) -> Result<Answer, Refused> {
+    match timeout(within, caller.ask(&site.host, &[site.issuer].into(), request)).await {
+        Ok(answer) => answer,
+        Err(_) => Err(Refused::Unreachable(format!("{}:{JOIN_PORT}: no answer", site.host))),
+    }
+}
+
+/// Whether an answer can be taken without asking other sites.
+pub fn confirms(known: &Answer, answer: &Answer) -> bool {
+    answer.has_quorum && have_same_sites(known, answer)
+}
+
+/// Asks the sites of the `known` answer at once, and returns the answer to believe. A site passes in what its `own`
+/// controller has said.
+pub async fn ask_all(
+    caller: &Caller,
+    known: &Answer,
+    request: &Request,
+    mut own: Option<Result<Answer, Refused>>,
+    within: Duration,
+) -> Result<Answer, Refused> {
+    let mut ballot = Ballot::new(known);
+    let mut asked = FuturesUnordered::new();
+    for site in &known.network.sites {
+        if site.machine != known.network.own {
+            asked.push(async move { (site.issuer, ask_site(caller, site, request, within).await) });
+        } else if let Some(result) = own.take() {
+            ballot.add(site.issuer, result);
+        }
+    }
+
+    while !ballot.is_decided()
+        && let Some((site, result)) = asked.next().await
+    {
+        ballot.add(site, result);
+    }
+    ballot.result()
+}
+
+fn have_same_sites(one: &Answer, other: &Answer) -> bool {
+    let ours = &one.network.sites;
+    let theirs = &other.network.sites;
+    ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(ours, theirs)| is_same_site(ours, theirs))
+}
+
+/// Compares all that a machine needs to reach a site.
+fn is_same_site(one: &Site, other: &Site) -> bool {
+    let is_same_machine =
+        one.machine.public_key == other.machine.public_key && one.machine.number == other.machine.number;
+    is_same_machine && one.issuer == other.issuer && one.host == other.host
+}
+
+/// The answer of the site with this issuer.
+struct Vote {
+    site: Fingerprint,
+    answer: Answer,
+}
+
+impl Vote {
+    fn lists(&self, issuer: Fingerprint) -> bool {
+        self.answer.network.sites.iter().any(|site| site.issuer == issuer)
+    }
+}
+
+/// The credibility of an answer. Earlier fields count more.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The sites that vouch for the same list of sites.
+    supporters: usize,
+    /// No other site has dropped the sender from its list.
+    is_undisputed: bool,
+    /// The known sites that it still lists. A revoked site would want to drop all others.
+    kept_sites: usize,
+    has_quorum: bool,
+    applied: u64,
+}
+
+/// The answers to one question. Pure.
+struct Ballot<'a> {
+    known: &'a Answer,
+    votes: Vec<Vote>,
+    /// The most informative one.
+    refusal: Option<Refused>,
+}
+
+impl<'a> Ballot<'a> {
+    fn new(known: &'a Answer) -> Self {
+        Self { known, votes: Vec::new(), refusal: None }
+    }
+
+    fn add(&mut self, site: Fingerprint, result: Result<Answer, Refused>) {
+        match result {
+            // A site that is behind may lack another site only because it has not heard of it.
+            Ok(answer) if !answer.has_quorum && answer.applied < self.known.applied => {}
+            Ok(answer) => self.votes.push(Vote { site, answer }),
+            Err(refusal) => self.refusal = self.refusal.take().max(Some(refusal)),
+        }
+    }
+
+    /// Whether most of the known sites agree.
+    fn is_decided(&self) -> bool {
+        self.votes.iter().any(|vote| 2 * self.rank(vote).supporters > self.known.network.sites.len())
+    }
+
+    fn kept_sites(&self, vote: &Vote) -> usize {
+        self.known.network.sites.iter().filter(|site| vote.lists(site.issuer)).count()
+    }
+
+    /// A site without a quorum may have missed a revocation, so it vouches only for one that it knows.
+    fn vouches(&self, vote: &Vote) -> bool {
+        vote.answer.has_quorum || self.kept_sites(vote) < self.known.network.sites.len()
+    }
+
+    fn rank(&self, vote: &Vote) -> Rank {
+        let agreeing = self.votes.iter().filter(|other| have_same_sites(&other.answer, &vote.answer));
+        Rank {
+            supporters: agreeing.filter(|other| self.vouches(other)).count(),
+            is_undisputed: self.votes.iter().all(|other| other.lists(vote.site)),
+            kept_sites: self.kept_sites(vote),
+            has_quorum: vote.answer.has_quorum,
+            applied: vote.answer.applied,
+        }
+    }
+
+    fn result(self) -> Result<Answer, Refused> {
+        match self.votes.iter().max_by_key(|vote| self.rank(vote)) {
+            Some(vote) => Ok(vote.answer.clone()),
+            None => Err(self.refusal.unwrap_or(Refused::Unavailable("no site has a quorum".to_owned()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use dmux_controller::machines::{Grants, Issue, Machine, Network};
+
+    use super::*;
+
+    const BERLIN: u8 = 1;
+    const PARIS: u8 = 2;
+    const OSLO: u8 = 3;
+    const ALL: [u8; 3] = [BERLIN, PARIS, OSLO];
+    /// The log index of the known answer.
+    const KNOWN: u64 = 100;
+
+    fn issuer(site: u8) -> Fingerprint {
+        Fingerprint([site; 32])
+    }
+
+    fn machine(number: u8) -> Machine {
+        Machine { name: number.to_string(), number: number.into(), public_key: [number; 32], grants: Grants::new() }
+    }
+
+    fn site(number: u8) -> Site {
+        Site {
+            machine: machine(number),
+            host: format!("203.0.113.{number}"),
+            issuer: issuer(number),
+            gateway: Ipv4Addr::new(198, 19, 128, number),
+            has_one_address: true,
+            is_drained: false,
+        }
+    }
+
+    fn answer(sites: &[u8], applied: u64) -> Answer {
+        let network = Network {
+            own: machine(9),
+            prefix: "198.51.100.0/24".parse().unwrap(),
+            ipv6_prefix: None,
+            service: Ipv4Addr::UNSPECIFIED,
+            registration: Ipv4Addr::UNSPECIFIED,
+            certificate_lifetime_s: 60,
+            sites: sites.iter().copied().map(site).collect(),
+            last_ports: Vec::new(),
+            public_groups: Vec::new(),
+            machines: Vec::new(),
+        };
+        let issue = Issue { issuer: issuer(BERLIN), renew_at: 0, grants: Grants::new(), host: String::new() };
+        Answer { network, issue, files: Vec::new(), applied, has_quorum: true }
+    }
+
+    fn without_quorum(sites: &[u8], applied: u64) -> Answer {
+        Answer { has_quorum: false, ..answer(sites, applied) }
+    }
+
+    /// The answer that a machine with all three sites believes, whichever answer arrives first.
+    fn believed(votes: &[(u8, &Answer)]) -> Answer {
+        let known = answer(&ALL, KNOWN);
+        let mut results = Vec::new();
+        for first in 0..votes.len() {
+            let mut ballot = Ballot::new(&known);
+            for &(site, answer) in votes[first..].iter().chain(&votes[..first]) {
+                if !ballot.is_decided() {
+                    ballot.add(issuer(site), Ok(answer.clone()));
+                }
+            }
+            results.push(ballot.result().unwrap());
+        }
+        assert!(results.iter().all(|result| *result == results[0]));
+        results.remove(0)
+    }
+
+    #[test]
+    fn one_remaining_site_outweighs_a_revoked_one_that_claims_a_quorum() {
+        for remaining in [answer(&[BERLIN, PARIS], KNOWN + 1), without_quorum(&[BERLIN, PARIS], KNOWN + 1)] {
+            for claimed in [&ALL[..], &[OSLO], &[OSLO, 7, 8]] {
+                assert_eq!(believed(&[(OSLO, &answer(claimed, u64::MAX)), (BERLIN, &remaining)]), remaining);
+            }
+        }
+    }
+
+    #[test]
+    fn two_sites_outvote_one_that_drops_either_of_them() {
+        for honest in [answer(&ALL, KNOWN), answer(&[BERLIN, PARIS], KNOWN + 1)] {
+            let stolen = answer(&[PARIS, OSLO], u64::MAX);
+            assert_eq!(believed(&[(OSLO, &stolen), (BERLIN, &honest), (PARIS, &honest)]), honest);
+        }
+    }
+
+    #[test]
+    fn a_site_that_is_behind_drops_no_newer_site() {
+        let current = answer(&ALL, KNOWN);
+        assert_eq!(believed(&[(BERLIN, &without_quorum(&[BERLIN, PARIS], KNOWN - 1)), (OSLO, &current)]), current);
+    }
+
+    #[test]
+    fn without_any_quorum_the_newest_answer_counts() {
+        let newest = without_quorum(&ALL, KNOWN + 2);
+        assert_eq!(believed(&[(BERLIN, &without_quorum(&ALL, KNOWN + 1)), (OSLO, &newest)]), newest);
+    }
+
+    #[test]
+    fn the_only_survivor_is_believed() {
+        let restored = answer(&[OSLO], 1);
+        assert_eq!(believed(&[(OSLO, &restored)]), restored);
+    }
+
+    #[test]
+    fn one_site_alone_cannot_move_another() {
+        let known = answer(&ALL, KNOWN);
+        let mut moved = answer(&ALL, KNOWN + 1);
+        assert!(confirms(&known, &moved));
+
+        moved.network.sites[0].host = "192.0.2.66".to_owned();
+        assert!(!confirms(&known, &moved));
+    }
+}

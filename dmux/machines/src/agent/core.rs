@@ -1,0 +1,362 @@
+//! The decisions of the agent, without IO or clock: which daemons run, when to ask the sites, and what to report.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_controller::machines::internal::PERSISTENT_DROPS;
+use dmux_controller::machines::{Answer, Network, Refused, Report, Site, TunnelReport};
+use dmux_host::internal::agent::{DropCount, DropLog, RelayStatus};
+use dmux_wire::internal::AGENT_PORT;
+use dmux_wire::units::counted;
+
+use super::control::AgentStatus;
+use super::daemons::{self, Daemon};
+use crate::settings::Settings;
+
+/// The interval of a site's questions, by which revocations take effect. No machine asks more often by itself.
+pub(super) const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// Other machines ask at least this often, and [`QUESTIONS_IN_A_LIFETIME`] times while a certificate is valid.
+pub(super) const MAX_INTERVAL: Duration = Duration::from_mins(1);
+const QUESTIONS_IN_A_LIFETIME: u32 = 20;
+/// Time without any site that is logged. It is also the interval of questions then, because an answer may explain it.
+pub(super) const WITHOUT_SITE: Duration = Duration::from_secs(5);
+/// Maximum causes of drops in `dmux status`. `dmux agent status` lists all.
+const MAX_REPORTED_DROPS: usize = 8;
+
+/// The machine's files.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Stored {
+    pub settings: Settings,
+    /// The last answer of a site. `None` before the machine has joined.
+    pub answer: Option<Answer>,
+    /// controller.toml exists, which `up` and `join` write last.
+    pub has_configuration: bool,
+}
+
+/// A request to the sites for changes and for certificates.
+#[derive(Debug, Clone)]
+pub(super) struct Question {
+    pub known: Answer,
+    pub whom: Whom,
+    /// The device of this machine's IPv6 router, whose drops are read at the same time.
+    pub router_device: Option<String>,
+}
+
+/// Whom a question goes to first.
+#[derive(Debug, Clone)]
+pub(super) enum Whom {
+    /// A site asks its own controller, and reports to it.
+    OwnController(Report),
+    Nearest(Site),
+    /// No site is in use, or the sites disagree.
+    All,
+}
+
+/// The result of a question.
+#[derive(Debug, Clone)]
+pub(super) struct Outcome {
+    pub answer: Result<Answer, Refused>,
+    /// This machine is a site whose controller has answered.
+    pub has_controller: bool,
+    /// The packets that the IPv6 router has denied, by reason.
+    pub router_drops: Vec<(String, u64)>,
+}
+
+/// What the relay's map is made from.
+#[derive(Debug, Clone)]
+pub(super) struct View {
+    pub network: Network,
+    pub has_controller: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Event {
+    /// The files have been read: at the start, for a command, or after an edit.
+    Loaded(Stored),
+    Relay(RelayStatus),
+    Answered(Outcome),
+    Deadline,
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    /// Replaces a question that is under way.
+    Ask(Question),
+    Store(Answer),
+    /// Starts the relay, or gives it a new map.
+    SetView(View),
+    /// These two replace the switch and the controller, and all other daemons.
+    RunSite(Vec<Daemon>),
+    RunHosts(Vec<Daemon>),
+    /// Stop everything and begin again, because the machine has another key or address.
+    StartOver,
+    Inform(String),
+    Warn(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Asking {
+    #[default]
+    AtOnce,
+    UnderWay,
+    AnsweredAt(Duration),
+}
+
+/// The state of an agent with one key.
+#[derive(Debug, Default)]
+pub(super) struct Core {
+    /// No units run the site's switch and controller.
+    runs_site: bool,
+    stored: Stored,
+    relay: RelayStatus,
+    /// Routers, members and clients start with the first tunnel, and then outlast it.
+    has_had_tunnel: bool,
+    site_daemons: Vec<Daemon>,
+    host_daemons: Vec<Daemon>,
+    asking: Asking,
+    /// Why the last question has failed.
+    refusal: Option<Refused>,
+    /// When to log that no site answers.
+    warn_at: Option<Duration>,
+    router_drops: DropLog<String>,
+    had_persistent_drops: bool,
+}
+
+impl Core {
+    pub fn new(runs_site: bool) -> Self {
+        Self { runs_site, ..Self::default() }
+    }
+
+    pub fn on_event(&mut self, now: Duration, event: Event) -> Vec<Action> {
+        let mut actions = Vec::new();
+        match event {
+            Event::Loaded(stored) if self.is_of_another_machine(&stored) => return vec![Action::StartOver],
+            Event::Loaded(stored) => self.on_loaded(now, stored, &mut actions),
+            Event::Relay(status) => self.on_relay(now, status, &mut actions),
+            Event::Answered(outcome) => self.on_answered(now, outcome, &mut actions),
+            Event::Deadline => {}
+        }
+
+        self.reconcile_daemons(&mut actions);
+        self.ask_if_due(now, &mut actions);
+        if self.warn_at.is_some_and(|due| now >= due) {
+            self.warn_at = None;
+            actions.push(Action::Warn(format!(
+                "no site answers in its tunnel; check that one runs, and that firewalls pass UDP to its port {AGENT_PORT}"
+            )));
+        }
+        actions
+    }
+
+    /// When [`Event::Deadline`] is due.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.next_question().into_iter().chain(self.warn_at).min()
+    }
+
+    fn network(&self) -> Option<&Network> {
+        self.stored.answer.as_ref().map(|answer| &answer.network)
+    }
+
+    fn site_in_use(&self) -> Option<&Site> {
+        let nearest = self.relay.nearest?;
+        self.network()?.sites.iter().find(|site| site.machine.address() == nearest)
+    }
+
+    fn is_of_another_machine(&self, stored: &Stored) -> bool {
+        let Some(known) = self.network() else { return false };
+        let Some(Answer { network, .. }) = &stored.answer else { return true };
+        let shares_a_site = network.sites.iter().any(|site| known.sites.iter().any(|old| old.issuer == site.issuer));
+        let has_new_sites = network.sites != known.sites && !shares_a_site;
+        network.own.public_key != known.own.public_key || network.own.number != known.own.number || has_new_sites
+    }
+
+    fn on_loaded(&mut self, now: Duration, stored: Stored, actions: &mut Vec<Action>) {
+        self.stored.settings = stored.settings;
+        self.stored.has_configuration = stored.has_configuration;
+        // A question that is under way may be older than a join.
+        self.asking = Asking::AtOnce;
+
+        let Some(answer) = stored.answer else { return };
+        match &self.stored.answer {
+            // The file is behind if the disk is full.
+            Some(known) if known.applied >= answer.applied => return,
+            Some(_) => {}
+            None => self.warn_at = Some(now + WITHOUT_SITE),
+        }
+        actions.push(Action::SetView(View { network: answer.network.clone(), has_controller: false }));
+        self.stored.answer = Some(answer);
+    }
+
+    fn on_relay(&mut self, now: Duration, status: RelayStatus, actions: &mut Vec<Action>) {
+        let has_moved = status.nearest != self.relay.nearest;
+        self.relay = status;
+        if has_moved {
+            match self.site_in_use() {
+                Some(site) => {
+                    actions.push(Action::Inform(format!("this machine uses the site {}", site.machine.name)));
+                    self.has_had_tunnel = true;
+                    self.warn_at = None;
+                }
+                None => self.warn_at = Some(now + WITHOUT_SITE),
+            }
+        }
+
+        let persistent = self.persistent_drops(now);
+        let has_persistent_drops = !persistent.is_empty();
+        if !self.had_persistent_drops {
+            actions.extend(persistent.into_iter().map(Action::Warn));
+        }
+        self.had_persistent_drops = has_persistent_drops;
+    }
+
+    fn on_answered(&mut self, now: Duration, outcome: Outcome, actions: &mut Vec<Action>) {
+        self.asking = Asking::AnsweredAt(now);
+        for (reason, packets) in outcome.router_drops {
+            self.router_drops.set_total(now, reason, packets);
+        }
+
+        match outcome.answer {
+            Ok(answer) => {
+                self.refusal = None;
+                self.stored.answer = Some(answer.clone());
+                actions.push(Action::Store(answer));
+            }
+            Err(refusal) => {
+                if self.refusal.as_ref() != Some(&refusal) {
+                    actions.push(Action::Warn(not_renewed(&refusal)));
+                }
+                self.refusal = Some(refusal);
+            }
+        }
+
+        // Also after a refusal, because the map has addresses of this machine and from the DNS, which may have changed.
+        if let Some(network) = self.network() {
+            actions.push(Action::SetView(View { network: network.clone(), has_controller: outcome.has_controller }));
+        }
+    }
+
+    fn reconcile_daemons(&mut self, actions: &mut Vec<Action>) {
+        if self.runs_site && self.stored.has_configuration {
+            let wanted = daemons::of_site(&self.stored.settings);
+            if wanted != self.site_daemons {
+                self.site_daemons = wanted.clone();
+                actions.push(Action::RunSite(wanted));
+            }
+        }
+
+        if self.has_had_tunnel
+            && let Some(network) = self.network()
+        {
+            let wanted = daemons::of_grants(network, &self.stored.settings);
+            if wanted != self.host_daemons {
+                self.host_daemons = wanted.clone();
+                actions.push(Action::RunHosts(wanted));
+            }
+        }
+    }
+
+    fn next_question(&self) -> Option<Duration> {
+        let network = self.network()?;
+        let last = match self.asking {
+            Asking::AtOnce => return Some(Duration::ZERO),
+            Asking::UnderWay => return None,
+            Asking::AnsweredAt(last) => last,
+        };
+
+        let longest = if network.own.gateway().is_some() || self.relay.is_map_disputed {
+            MIN_INTERVAL
+        } else if self.site_in_use().is_none() {
+            WITHOUT_SITE
+        } else {
+            MAX_INTERVAL
+        };
+        let for_renewals = Duration::from_secs(network.certificate_lifetime_s.into()) / QUESTIONS_IN_A_LIFETIME;
+        Some(last + for_renewals.clamp(MIN_INTERVAL, longest))
+    }
+
+    fn ask_if_due(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        let Some(known) = &self.stored.answer else { return };
+        if self.next_question().is_none_or(|due| now < due) {
+            return;
+        }
+
+        let whom = if known.network.own.gateway().is_some() {
+            Whom::OwnController(self.report(now))
+        } else if self.relay.is_map_disputed {
+            // The site in use may be the one that the others have revoked.
+            Whom::All
+        } else {
+            self.site_in_use().cloned().map_or(Whom::All, Whom::Nearest)
+        };
+        let router_device = self.host_daemons.iter().find_map(Daemon::forwarded_device).map(str::to_owned);
+        actions.push(Action::Ask(Question { known: known.clone(), whom, router_device }));
+        self.asking = Asking::UnderWay;
+    }
+
+    /// What a site's controller shows in `dmux status` and `dmux get machines`.
+    fn report(&self, now: Duration) -> Report {
+        let mut report = Report { problems: self.relay.problems.clone(), tunnels: Vec::new() };
+        report.problems.extend(self.persistent_drops(now));
+        for tunnel in &self.relay.tunnels {
+            report.tunnels.push(TunnelReport {
+                machine: tunnel.machine,
+                source: tunnel.outer,
+                sent: tunnel.bytes_from,
+                received: tunnel.bytes_to,
+            });
+        }
+        report
+    }
+
+    /// The response to a command.
+    pub fn status(&self, now: Duration) -> AgentStatus {
+        let mut problems = self.relay.problems.clone();
+        problems.extend(self.refusal.iter().map(not_renewed));
+        AgentStatus {
+            site: self.site_in_use().map(|site| site.machine.name.clone()),
+            problems,
+            drops: self.drops(now).into_iter().map(|drops| drops.sentence).collect(),
+        }
+    }
+
+    fn persistent_drops(&self, now: Duration) -> Vec<String> {
+        let alarming = self.drops(now).into_iter().filter(|drops| drops.is_alarming);
+        alarming.take(MAX_REPORTED_DROPS).map(|drops| format!("{PERSISTENT_DROPS}{}", drops.sentence)).collect()
+    }
+
+    fn drops(&self, now: Duration) -> Vec<Drops> {
+        let mut all = Vec::new();
+        for DropCount { cause, packets, is_persistent } in &self.relay.drops {
+            let sender = cause.machine.map(|machine| format!(" from {}", self.name_of(machine))).unwrap_or_default();
+            all.push(Drops {
+                sentence: format!("{}{sender}, because {}", counted(*packets, "packet"), cause.reason),
+                is_alarming: *is_persistent && cause.reason.is_violation(),
+            });
+        }
+        for DropCount { cause, packets, is_persistent } in self.router_drops.counts(now) {
+            let sentence = format!("{} from IPv6 clients, because {cause}", counted(packets, "packet"));
+            all.push(Drops { sentence, is_alarming: is_persistent });
+        }
+        all
+    }
+
+    fn name_of(&self, address: Ipv4Addr) -> String {
+        let Some(network) = self.network() else { return address.to_string() };
+        let mut machines = network.sites.iter().map(|site| &site.machine).chain(&network.machines);
+        match machines.find(|machine| machine.address() == address) {
+            Some(machine) => machine.name.clone(),
+            None => address.to_string(),
+        }
+    }
+}
+
+/// The dropped packets of one cause.
+struct Drops {
+    sentence: String,
+    /// A machine keeps trying what it must not.
+    is_alarming: bool,
+}
+
+fn not_renewed(refusal: &Refused) -> String {
+    format!("this machine's certificates cannot be renewed: {refusal}")
+}

@@ -1,0 +1,218 @@
+//! Tests of the agent's core, with the settings and the daemons that it derives.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_controller::machines::{Grant, Issue, Machine, Network, Refused, Site};
+use dmux_controller::model::Fingerprint;
+use dmux_host::internal::agent::{DropCause, DropCount, DropReason};
+
+use super::core::{MAX_INTERVAL, MIN_INTERVAL, WITHOUT_SITE, Whom};
+use super::*;
+use crate::options::Options;
+use crate::settings::Settings;
+
+const START: Duration = Duration::ZERO;
+const WEB: &str = "member 198.51.100.3:80/tcp";
+const MAIL: &str = "member 198.51.100.3:25/tcp";
+const VPN: &str = "member 198.51.100.3:51820/udp";
+
+fn machine(name: &str, number: u8, grants: &[&str]) -> Machine {
+    let grants = grants.iter().map(|grant| grant.parse().unwrap()).collect();
+    Machine { name: name.to_owned(), number: number.into(), public_key: [number; 32], grants }
+}
+
+fn berlin() -> Machine {
+    machine("berlin", 1, &["site 1"])
+}
+
+fn laptop() -> Machine {
+    machine("laptop", 2, &["client"])
+}
+
+fn answer(own: Machine) -> Answer {
+    let issuer = Fingerprint([1; 32]);
+    let site = Site {
+        machine: berlin(),
+        host: "203.0.113.1".to_owned(),
+        issuer,
+        gateway: Ipv4Addr::new(198, 19, 128, 1),
+        has_one_address: true,
+        is_drained: false,
+    };
+    let issue = Issue { issuer, renew_at: 0, grants: own.grants.clone(), host: String::new() };
+    let network = Network {
+        own,
+        prefix: "198.51.100.0/24".parse().unwrap(),
+        ipv6_prefix: None,
+        service: Ipv4Addr::new(198, 51, 100, 1),
+        registration: Ipv4Addr::new(198, 51, 100, 2),
+        certificate_lifetime_s: 86_400,
+        sites: vec![site],
+        last_ports: Vec::new(),
+        public_groups: Vec::new(),
+        machines: vec![laptop()],
+    };
+    Answer { network, issue, files: Vec::new(), applied: 10, has_quorum: true }
+}
+
+fn loaded(own: Machine, settings: &str) -> Event {
+    let settings = toml::from_str(settings).unwrap();
+    Event::Loaded(Stored { settings, answer: Some(answer(own)), has_configuration: false })
+}
+
+fn answered(answer: Result<Answer, Refused>) -> Event {
+    Event::Answered(Outcome { answer, has_controller: false, router_drops: Vec::new() })
+}
+
+fn at_berlin() -> RelayStatus {
+    RelayStatus { nearest: Some(berlin().address()), ..RelayStatus::default() }
+}
+
+/// A core that has a tunnel, and whose first question is answered.
+fn connected(own: Machine) -> Core {
+    let mut core = Core::new(false);
+    core.on_event(START, loaded(own.clone(), ""));
+    core.on_event(START, Event::Relay(at_berlin()));
+    core.on_event(START, answered(Ok(answer(own))));
+    core
+}
+
+fn command_lines(grants: &[&str], settings: &Settings) -> Vec<String> {
+    let files = Files { dir: "/etc/dmux".into() };
+    let daemons = daemons::of_grants(&answer(machine("server", 3, grants)).network, settings);
+    daemons.iter().map(|daemon| daemon.command_line(&files, &[]).unwrap().join(" ")).collect()
+}
+
+fn join(settings: &mut Settings, grant: &str, options: &str) {
+    let options = Options::from(options.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+    settings.on_join(&grant.parse::<Grant>().unwrap(), true, None, &options);
+    *settings = toml::from_str(&toml::to_string(settings).unwrap()).unwrap();
+}
+
+#[test]
+fn daemons_start_with_the_first_tunnel_and_outlast_it() {
+    let mut core = Core::new(false);
+    let actions = core.on_event(START, loaded(laptop(), ""));
+    assert!(matches!(actions[..], [Action::SetView(_), Action::Ask(_)]), "{actions:?}");
+
+    let actions = core.on_event(START, Event::Relay(at_berlin()));
+    assert!(matches!(&actions[..], [Action::Inform(_), Action::RunHosts(all)] if all.len() == 1), "{actions:?}");
+
+    assert!(core.on_event(START, Event::Relay(RelayStatus::default())).is_empty());
+    assert_eq!(core.status(START).site, None);
+    assert!(matches!(core.on_event(WITHOUT_SITE, Event::Deadline)[..], [Action::Warn(_)]));
+}
+
+#[test]
+fn only_changed_settings_restart_a_daemon() {
+    let mut core = connected(laptop());
+    assert!(matches!(core.on_event(START, loaded(laptop(), ""))[..], [Action::Ask(_)]));
+
+    let actions = core.on_event(START, loaded(laptop(), "arguments.client = ['--mtu', '1300']"));
+    assert!(matches!(actions[..], [Action::RunHosts(_), Action::Ask(_)]), "{actions:?}");
+}
+
+#[test]
+fn a_new_key_or_network_starts_the_agent_over() {
+    let with_new_key = answer(Machine { public_key: [9; 32], ..laptop() });
+    let mut in_new_network = answer(laptop());
+    in_new_network.network.sites[0].issuer = Fingerprint([9; 32]);
+
+    for answer in [Some(with_new_key), Some(in_new_network), None] {
+        let actions = connected(laptop()).on_event(START, Event::Loaded(Stored { answer, ..Stored::default() }));
+        assert!(matches!(actions[..], [Action::StartOver]), "{actions:?}");
+    }
+}
+
+#[test]
+fn a_connected_machine_seldom_asks_and_only_its_site() {
+    let mut core = connected(laptop());
+    assert_eq!(core.deadline(), Some(MAX_INTERVAL));
+    let actions = core.on_event(MAX_INTERVAL, Event::Deadline);
+    assert!(matches!(actions[..], [Action::Ask(Question { whom: Whom::Nearest(_), .. })]), "{actions:?}");
+}
+
+#[test]
+fn a_disputed_map_is_put_to_all_sites_at_once() {
+    let disputed = RelayStatus { is_map_disputed: true, ..at_berlin() };
+    let actions = connected(laptop()).on_event(MIN_INTERVAL, Event::Relay(disputed));
+    assert!(matches!(actions[..], [Action::Ask(Question { whom: Whom::All, .. })]), "{actions:?}");
+}
+
+#[test]
+fn a_refusal_is_logged_once_and_stays_in_the_status() {
+    let mut core = connected(laptop());
+    let refused = || answered(Err(Refused::Final("revoked".to_owned())));
+    assert!(matches!(core.on_event(START, refused())[..], [Action::Warn(_), Action::SetView(_)]));
+    assert!(matches!(core.on_event(START, refused())[..], [Action::SetView(_)]));
+    assert!(core.status(START).problems[0].ends_with("revoked"));
+}
+
+#[test]
+fn a_site_reports_only_violations_that_keep_happening() {
+    let count =
+        |reason, machine, is_persistent| DropCount { cause: DropCause { reason, machine }, packets: 7, is_persistent };
+    let drops = vec![
+        count(DropReason::NoAnswer, Some(laptop().address()), true),
+        count(DropReason::NotGranted, Some(laptop().address()), false),
+        count(DropReason::Unauthenticated, None, true),
+    ];
+    let mut core = connected(berlin());
+    let actions = core.on_event(MIN_INTERVAL, Event::Relay(RelayStatus { drops, ..at_berlin() }));
+
+    let Some(Action::Ask(Question { whom: Whom::OwnController(report), .. })) = actions.last() else { panic!() };
+    assert_eq!(report.problems, ["packets keep being dropped: 7 packets from laptop, because they answer no visitor"]);
+    assert_eq!(core.status(MIN_INTERVAL).drops.len(), 3);
+}
+
+#[test]
+fn each_group_keeps_its_own_options() {
+    let mut settings = Settings::default();
+    join(&mut settings, WEB, "--check http:/");
+    join(&mut settings, MAIL, "");
+
+    let [mail, web] = &command_lines(&[WEB, MAIL], &settings)[..] else { panic!() };
+    assert!(web.contains(":80/tcp") && web.ends_with("--check http:/"), "{web}");
+    assert!(mail.contains(":25/tcp") && !mail.contains("--check"), "{mail}");
+    assert_ne!(web.contains("--tun"), mail.contains("--tun"), "two daemons need two devices");
+}
+
+#[test]
+fn options_of_an_earlier_release_stay_with_the_groups_of_that_time() {
+    let file =
+        "serves_anybody = false\n[ports]\n'198.51.100.3:80/tcp' = 8080\n[arguments]\nmember = ['--check', 'http:/']";
+    let mut settings = toml::from_str(file).unwrap();
+    join(&mut settings, VPN, "");
+
+    let common = "--registration 198.19.128.1 --credentials /etc/dmux/machine";
+    assert_eq!(
+        command_lines(&[WEB, VPN], &settings),
+        [
+            format!("member --group 198.51.100.3:80/tcp --server 198.19.0.3:8080 {common} --check http:/"),
+            format!("member --group 198.51.100.3:51820/udp --server 198.19.0.3:51820 {common}"),
+        ]
+    );
+}
+
+#[test]
+fn an_option_of_the_owner_replaces_that_of_the_agent() {
+    let mut settings = Settings::default();
+    join(&mut settings, "client", "--mtu=1300 --open 22/tcp --open 80/tcp");
+    assert_eq!(
+        command_lines(&["client"], &settings),
+        ["client --service 198.51.100.1 --inbound no --mtu=1300 --open 22/tcp --open 80/tcp"]
+    );
+}
+
+#[test]
+fn an_ipv6_router_is_closed_with_and_without_a_routed_prefix() {
+    for options in ["", "--prefix 2001:db8:7::/48"] {
+        let mut settings = Settings::default();
+        join(&mut settings, "router 41:2", options);
+
+        let line = &command_lines(&["router 41:2"], &settings)[0];
+        assert!(line.contains("--only-joined") && line.contains("--internet-only"), "{line}");
+        assert_eq!(line.contains("--masquerade"), options.is_empty());
+    }
+}

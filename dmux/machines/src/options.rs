@@ -1,0 +1,76 @@
+//! The options that a machine's owner gives to a daemon, after `--` or in options.toml. Pure.
+
+use serde::{Deserialize, Serialize};
+
+/// One option with its values, in the owner's own words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct OneOption {
+    /// As `--mtu`, also if it was written `--mtu=1300`.
+    name: String,
+    words: Vec<String>,
+}
+
+/// Options of a command line. The daemon itself checks them, so that `dmux join` takes all that the daemon has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<String>", into = "Vec<String>")]
+pub(crate) struct Options(Vec<OneOption>);
+
+impl Options {
+    pub fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|option| option.name == name)
+    }
+
+    /// The value of the first option with this name.
+    pub fn value(&self, name: &str) -> Option<&str> {
+        let option = self.0.iter().find(|option| option.name == name)?;
+        match option.words.as_slice() {
+            [joined] => joined.split_once('=').map(|(_, value)| value),
+            [_, value, ..] => Some(value),
+            [] => None,
+        }
+    }
+
+    pub fn add(&mut self, name: &str, value: impl ToString) {
+        self.0.push(OneOption { name: name.to_owned(), words: vec![name.to_owned(), value.to_string()] });
+    }
+
+    pub fn add_flag(&mut self, name: &str) {
+        self.0.push(OneOption { name: name.to_owned(), words: vec![name.to_owned()] });
+    }
+
+    /// Adds other options, which replace those of the same name.
+    pub fn override_with(&mut self, other: &Self) {
+        self.0.retain(|option| !other.has(&option.name));
+        self.0.extend(other.0.iter().cloned());
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn words(&self) -> Vec<String> {
+        self.0.iter().flat_map(|option| option.words.clone()).collect()
+    }
+}
+
+impl From<Vec<String>> for Options {
+    fn from(words: Vec<String>) -> Self {
+        let mut options: Vec<OneOption> = Vec::new();
+        for word in words {
+            match options.last_mut() {
+                Some(last) if !word.starts_with("--") => last.words.push(word),
+                _ => {
+                    let name = word.split_once('=').map_or(word.as_str(), |(name, _)| name).to_owned();
+                    options.push(OneOption { name, words: vec![word] });
+                }
+            }
+        }
+        Self(options)
+    }
+}
+
+impl From<Options> for Vec<String> {
+    fn from(options: Options) -> Self {
+        options.words()
+    }
+}
