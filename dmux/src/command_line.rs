@@ -1,8 +1,13 @@
-//! The rules that hold for all commands: the sections of the help, and the spellings of values.
+//! The rules that hold for all commands: the sections of the help, and the spellings of values and of lists.
 
-use std::ffi::OsString;
+use std::any::TypeId;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, ValueEnum};
+use dmux_cli::listing::Resource;
+use dmux_cli::names::{known_protocols, parse_protocol};
+use dmux_wire::ProtocolId;
 use dmux_wire::units::parse_yes_or_no;
 
 /// The commands by their use.
@@ -37,13 +42,47 @@ const OPTIONAL_ANSWERS: [&str; 3] = ["--multipoint", "--authenticate", "--lend-u
 
 /// Parses the arguments of this process, or ends it with the help or an error.
 pub fn parse(program: Command, arguments: impl IntoIterator<Item = OsString>) -> ArgMatches {
-    let arguments: Vec<_> = arguments.into_iter().map(with_home).collect();
+    let mut arguments: Vec<_> = arguments.into_iter().map(with_home).collect();
+    if let [_, command, verb, ..] = &mut arguments[..]
+        && let Some(resource) = listed_resource(command, verb)
+    {
+        *command = "get".into();
+        *verb = resource.name().into();
+    }
+
     let has_command = arguments.get(1).is_some_and(|first| program.find_subcommand(first).is_some());
     let mut program = ignoring_case(if has_command { program } else { with_sections(program) });
     let matches = program.try_get_matches_from_mut(&arguments);
     matches
         .or_else(|error| program.try_get_matches_from(with_joined_answers(arguments)).or(Err(error)))
         .unwrap_or_else(|error| error.exit())
+}
+
+/// The list of `dmux get` that `dmux group list` or a similar command stands for.
+fn listed_resource(command: &OsStr, verb: &OsStr) -> Option<Resource> {
+    if verb != "list" && verb != "ls" {
+        return None;
+    }
+    match command.to_str()? {
+        // `dmux switch FILE` loads a P4 program, whatever the file's name.
+        "switch" if Path::new(verb).is_file() => None,
+        "invite" => Some(Resource::Invitations),
+        "revoke" => Some(Resource::Revocations),
+        kind => Resource::from_str(kind, false).ok(),
+    }
+}
+
+/// Lets every option of the type [`ProtocolId`] accept the names of the known protocols.
+pub fn with_protocol_names(command: Command) -> Command {
+    command.mut_args(accept_protocol_names).mut_subcommands(with_protocol_names)
+}
+
+fn accept_protocol_names(argument: Arg) -> Arg {
+    if argument.get_value_parser().type_id() != TypeId::of::<ProtocolId>() {
+        return argument;
+    }
+    let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+    argument.value_parser(parse_protocol).help(format!("{help} [or a name: {}]", known_protocols()))
 }
 
 fn with_sections(program: Command) -> Command {
@@ -60,7 +99,7 @@ fn with_sections(program: Command) -> Command {
 }
 
 fn ignoring_case(command: Command) -> Command {
-    let ignore = |argument: clap::Arg| {
+    let ignore = |argument: Arg| {
         let has_choices = argument.get_action().takes_values() && !argument.get_possible_values().is_empty();
         argument.ignore_case(has_choices)
     };
@@ -96,6 +135,20 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn the_names_of_protocols_have_the_numbers_of_their_crates() {
+        assert_eq!(parse_protocol("multicast"), Ok(ProtocolId(dmux_frm::PROTOCOL)));
+        assert_eq!(parse_protocol("i3"), Ok(ProtocolId(dmux_i3::PROTOCOL)));
+    }
+
+    #[test]
+    fn list_keeps_its_meaning_as_a_subcommand_and_as_a_file_name() {
+        for command in ["context", "backup"] {
+            let matches = parse(crate::program(), ["dmux", command, "list"].map(OsString::from));
+            assert_eq!(matches.subcommand_name(), Some(command));
+        }
+    }
 
     #[test]
     fn the_help_has_each_command_once() {

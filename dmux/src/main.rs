@@ -5,6 +5,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod command_line;
+mod examples;
 mod logging;
 
 use std::io;
@@ -24,9 +25,9 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("DMUX_BUILT_
 /// Terms in the commands' help.
 const TERMS: &str = "\
 Terms:
-  gateway        a P4 switch and its controller; all gateways announce the same anycast prefix
+  gateway        a P4 switch and its controller; clients use the nearest gateway
   node           a controller as a member of the controllers' Raft cluster
-  protocol       a new network protocol, by its number; 41 is IPv6
+  protocol       a new network protocol, by its number or name; 41 is ipv6
   provider       an operator of routers, by its number; 1 means any provider
   router         a router of a new protocol, which registers at the nearest gateway
   peer           another operator's cluster, with which this one shares routers
@@ -98,9 +99,14 @@ impl Command {
             Self::Lab(args) => args.run(),
             Self::Machine(command) => command.run(),
             Self::Daemon(command) => command.run(),
-            Self::Operator(command) => command.run(Cli::command),
+            Self::Operator(command) => command.run(program),
         }
     }
+}
+
+/// The description of the whole command line, for the parser, the help, the manual and the completions.
+fn program() -> clap::Command {
+    examples::add_to_help(command_line::with_protocol_names(Cli::command()))
 }
 
 /// Allocator for P4Runtime messages, which consist of thousands of small allocations.
@@ -109,10 +115,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     dmux_metrics::build_info::set_commit(env!("DMUX_BUILT_COMMIT"));
-    completion_cmd::answer_shell(Cli::command);
+    completion_cmd::answer_shell(program);
 
     let arguments = dmux_daemons::spaced_pcap(dmux_daemons::from_bmv2(std::env::args_os().collect()));
-    let matches = command_line::parse(Cli::command(), arguments);
+    let matches = command_line::parse(program(), arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
     let runtime = match prepare(&cli.command) {

@@ -12,8 +12,8 @@ use crate::names::{self, Named};
 /// A metanet as an argument, or by the flags of earlier releases.
 #[derive(Debug, Clone, Args)]
 pub struct MetanetId {
-    /// Metanet: the number of its protocol, such as 41, or with the number of its provider, such as 41:7. For an
-    /// existing one, also its name.
+    /// Metanet: its protocol, such as 41 or ipv6, or its protocol and provider, such as 41:7. An existing metanet can
+    /// also be given by its name.
     #[arg(required = true, value_name = "METANET", value_parser = argument)]
     metanet: Option<Named<metalink::MetanetId>>,
     #[arg(long, hide = true, conflicts_with = "metanet")]
@@ -39,22 +39,14 @@ impl MetanetId {
 }
 
 fn argument(text: &str) -> Result<Named<metalink::MetanetId>, &'static str> {
-    let name = text.starts_with(char::is_alphabetic).then(|| Named::Name(text.to_owned()));
-    parse(text).map(Named::Id).or(name).ok_or("write PROTOCOL or PROTOCOL:PROVIDER, as in 41 or 41:7, or a name")
+    // A protocol's name is resolved later, because a metanet that has the same name takes precedence.
+    if text.starts_with(char::is_alphabetic) {
+        return Ok(Named::Name(text.to_owned()));
+    }
+    names::parse_metanet(text).map(Named::Id).ok_or("write PROTOCOL or PROTOCOL:PROVIDER, as in 41 or 41:7, or a name")
 }
 
-/// Parses PROTOCOL or PROTOCOL:PROVIDER.
-pub fn parse(text: &str) -> Option<metalink::MetanetId> {
-    let (protocol, provider) = text.split_once(':').map_or((text, None), |(a, b)| (a, Some(b)));
-    let protocol = ProtocolId(protocol.parse().ok().filter(|&p| p > 0)?);
-    let provider = match provider {
-        Some(provider) => ProviderId(provider.parse().ok().filter(|&p| p > 0)?),
-        None => ProviderId::ANY,
-    };
-    Some(metalink::MetanetId { protocol, provider })
-}
-
-/// Formats a metanet as [`parse`] reads it.
+/// Formats a metanet as [`names::parse_metanet`] reads it.
 pub fn shown(name: &MetanetName) -> String {
     let provider = if name.provider == 0 { ProviderId::ANY } else { ProviderId(name.provider) };
     match u16::try_from(name.protocol) {

@@ -1,5 +1,7 @@
 //! Objects by name: arguments that take a name in place of a number or address, and their lookup at the controller.
 
+mod protocols;
+
 use std::fmt;
 use std::future::ready;
 use std::net::SocketAddrV4;
@@ -12,6 +14,9 @@ use dmux_api::v1::{
 use dmux_api::{GatewayNames, collect_stream};
 use dmux_controller::model::GroupAddress;
 use dmux_wire::internal::twin;
+
+pub use protocols::{UnknownProtocol, known_protocols, parse_metanet, parse_protocol};
+pub(crate) use protocols::{with_protocol_name, with_protocol_number};
 
 use crate::api_client::{ApiArgs, status_error};
 use crate::output::note_group;
@@ -96,10 +101,15 @@ pub async fn metanets(api: &ApiArgs) -> anyhow::Result<Vec<Metanet>> {
     Ok(all.map_err(status_error)?.metanets)
 }
 
-/// The metanet with a name.
+/// The metanet with a name, or else that of the protocol with this name.
 pub async fn metanet(api: &ApiArgs, name: &str) -> anyhow::Result<MetanetName> {
     let ids: Vec<_> =
         metanets(api).await?.into_iter().filter(|known| known.name == name).filter_map(|known| known.id).collect();
+    if ids.is_empty()
+        && let Some(id) = parse_metanet(name)
+    {
+        return Ok(MetanetName { protocol: id.protocol.0.into(), provider: id.provider.0 });
+    }
     only("metanet", name, "metanets", ids.iter().map(|id| format!("{}:{}", id.protocol, id.provider)).collect())?;
     Ok(ids[0])
 }

@@ -32,7 +32,7 @@ use self::status::EndpointMonitor;
 use crate::credentials::Files;
 use dmux_cli::api_client::Format;
 use dmux_cli::input::network_address;
-use dmux_cli::metanet;
+use dmux_cli::names::parse_metanet;
 use dmux_cli::output::{self, print_warning};
 use dmux_cli::signals;
 
@@ -112,7 +112,7 @@ impl FromStr for Connect {
         let bad = || format!("{text:?}: write PROTOCOL[:PROVIDER]@RATE[:LEASE], as in 41@15M or 41:7@15M:long");
         let (metanet, rest) = text.split_once('@').ok_or_else(bad)?;
         let (rate, lease) = rest.split_once(':').unwrap_or((rest, "short"));
-        let metanet = metanet::parse(metanet).ok_or_else(bad)?;
+        let metanet = parse_metanet(metanet).ok_or_else(bad)?;
         let Rate(rate) = rate.parse()?;
         if rate == 0 {
             return Err("the rate must be more than 0 bit/s".into());
@@ -137,7 +137,7 @@ impl FromStr for Carry {
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("{text:?}: write PROTOCOL[:PROVIDER]=LINK, as in 41=udp:127.0.0.1:6001>127.0.0.1:6002");
         let (metanet, link) = text.split_once('=').ok_or_else(bad)?;
-        Ok(Self { metanet: metanet::parse(metanet).ok_or_else(bad)?, link: link.parse().map_err(|_| bad())? })
+        Ok(Self { metanet: parse_metanet(metanet).ok_or_else(bad)?, link: link.parse().map_err(|_| bad())? })
     }
 }
 
@@ -442,7 +442,7 @@ mod tests {
 
     #[test]
     fn metanets_rates_and_leases_are_understood() {
-        let args = parse("--interface eth0 --connect 41@15M --connect 41:7@15000001:long").unwrap();
+        let args = parse("--interface eth0 --connect 41@15M --connect ipv6:7@15000001:long").unwrap();
         let expected = [
             MetalinkRequest { metanet: metanet(41, 1), rate: 15_000_000, lease: Lease::Short },
             MetalinkRequest { metanet: metanet(41, 7), rate: 15_000_001, lease: Lease::Long },

@@ -20,7 +20,7 @@ pub(crate) const PROVIDER: ProviderId = ProviderId(2);
 
 /// Print a token with which a machine joins, by `dmux join`. It is a secret until it is used.
 ///
-/// `dmux get invitations` lists the open ones, and `dmux get machines` the machines.
+/// `dmux get invitations` lists the open invitations, and `dmux get machines` the machines.
 #[derive(Debug, Args)]
 pub struct InviteArgs {
     #[command(subcommand)]
@@ -38,10 +38,11 @@ pub struct InviteArgs {
 #[derive(Debug, Subcommand)]
 enum InviteCommand {
     /// Another gateway, with a controller. Its owner can change everything.
+    #[command(visible_alias = "gateway")]
     Site,
-    /// A router.
+    /// A protocol router.
     Router {
-        /// Number of its protocol: 41 is IPv6, 256 multicast, and 257 i3. Repeat for more.
+        /// Number of its protocol. Repeat for more.
         #[arg(long = "protocol", value_name = "ID", default_value = "41")]
         protocols: Vec<ProtocolId>,
         /// Number of its provider.
@@ -68,7 +69,7 @@ enum InviteCommand {
         #[arg(long, default_value = "read")]
         role: Role,
     },
-    /// End an invitation. Machines that have used it stay.
+    /// Withdraw an invitation. Machines that have used it stay.
     Withdraw {
         /// Its id in `dmux get invitations`.
         id: String,

@@ -113,6 +113,36 @@ fn values_are_read_as_people_type_them() {
 }
 
 #[test]
+fn list_after_a_kind_of_object_is_dmux_get() {
+    let gateway = Gateway::start(1);
+    gateway.run(&format!("group create {WEB} --name web"));
+    assert_eq!(gateway.run("group list web -o json"), gateway.run("get groups -o json"));
+    for (line, column) in [("router ls", "PROVIDER"), ("switch list", "ENTRIES"), ("revoke list", "FINGERPRINT")] {
+        assert!(gateway.run(line).contains(column), "{line}");
+    }
+}
+
+#[test]
+fn protocols_have_names_in_options_and_tables_but_not_in_json() {
+    let gateway = Gateway::start(1);
+    let api = gateway.api.address().to_string();
+    gateway.run("config set --protocol multicast --buckets 64");
+    assert!(gateway.run("config get").contains("256 (multicast)"));
+
+    gateway.run("filter deny 203.0.113.9 --protocol IPv6");
+    assert!(gateway.run("get filters").contains("41 (ipv6)"));
+    assert_eq!(get(&api, "filters")[0]["service"], "41");
+    refused(&["config", "set", "--protocol", "ipv7", "--api", &api], &["ipv6 = 41"]);
+}
+
+#[test]
+fn the_name_of_a_metanet_takes_precedence_over_that_of_a_protocol() {
+    let gateway = Gateway::start(1);
+    assert!(gateway.run("metanet create ipv6:7 --name i3 --by-owner").contains("metanet 41:7"));
+    assert!(gateway.run("metanet remove i3").contains("metanet 41:7"));
+}
+
+#[test]
 fn control_characters_reach_no_terminal() {
     let gateway = Gateway::start(1);
     let api = gateway.api.address().to_string();

@@ -8,9 +8,11 @@ use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Config, GetRequest, ProtocolConfig};
 use dmux_controller::model::{Policy, ProtocolConfig as Defaults};
 use dmux_mechanisms::Backoff;
+use dmux_wire::ProtocolId;
 use tonic::{Code, Response, Status};
 
 use crate::api_client::{ApiArgs, Connection, DEADLINE, Format, LINEARIZABLE_READ, status_error, to_json};
+use crate::names::with_protocol_name;
 use crate::output::{print_line, table};
 
 /// Pause between attempts, when other operators change the configuration at the same time.
@@ -44,7 +46,7 @@ enum Command {
 struct SetArgs {
     /// Number of the protocol.
     #[arg(long, value_name = "ID")]
-    protocol: u16,
+    protocol: ProtocolId,
     /// Selection policy: closest (the routers at the closest gateway), closest-router (the routers with the shortest
     /// path, including that from their gateway), or weighted (by weight, at all gateways within --margin-ms).
     #[arg(long, value_name = "POLICY")]
@@ -103,7 +105,7 @@ fn is_outdated(status: &Status) -> bool {
 }
 
 fn changed(mut config: Config, wanted: &SetArgs) -> Config {
-    let protocol = u32::from(wanted.protocol);
+    let protocol = u32::from(wanted.protocol.0);
     let at = config.protocols.iter().position(|known| known.protocol == protocol);
     if wanted.default {
         config.protocols.retain(|known| known.protocol != protocol);
@@ -127,7 +129,12 @@ fn shown(config: &Config) -> String {
     let Defaults { policy, buckets, margin_ms, .. } = Defaults::default();
     table.add_row(["others".into(), policy.to_string(), buckets.to_string(), format!("{margin_ms} ms")]);
     for p in &config.protocols {
-        let row = [p.protocol.to_string(), p.policy.clone(), p.buckets.to_string(), format!("{} ms", p.margin_ms)];
+        let row = [
+            with_protocol_name(&p.protocol.to_string()),
+            p.policy.clone(),
+            p.buckets.to_string(),
+            format!("{} ms", p.margin_ms),
+        ];
         table.add_row(row);
     }
     let ms = |time: Option<u32>| {
@@ -153,7 +160,7 @@ mod tests {
     use super::*;
 
     fn set(protocol: u16) -> SetArgs {
-        SetArgs { protocol, policy: None, buckets: None, margin_ms: None, default: false }
+        SetArgs { protocol: ProtocolId(protocol), policy: None, buckets: None, margin_ms: None, default: false }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use dmux_wire::text;
 use dmux_wire::units::{date, parse_time};
 
 use crate::api_client::{ApiArgs, ChangeArgs, status_error};
+use crate::names::with_protocol_number;
 use crate::output::{print_line, print_warning};
 
 /// Maximum size of a token on standard input, in bytes.
@@ -127,7 +128,9 @@ pub(crate) async fn run(args: PeerArgs) -> anyhow::Result<()> {
 async fn set(SetArgs { peer, export, import, margin, max_routers, expire_after, api }: SetArgs) -> anyhow::Result<()> {
     let list = |given: Vec<String>| {
         let is_entry = |entry: &String| !entry.trim().is_empty() && !entry.eq_ignore_ascii_case(NONE);
-        DestinationList { destinations: given.into_iter().filter(is_entry).collect() }
+        DestinationList {
+            destinations: given.into_iter().filter(is_entry).map(|entry| with_protocol_number(entry.trim())).collect(),
+        }
     };
     let request = PutPeerRequest {
         name: peer,

@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 use dmux_api::GatewayNames;
 use dmux_wire::text::escaped;
 
+use crate::names::with_protocol_name;
 use crate::output::{fit_to_terminal, table};
 
 /// The columns with ids of gateways, separated by commas.
 const GATEWAY_COLUMNS: [&str; 5] = ["GATEWAY", "GATEWAYS", "FROM", "TO", "CLIENTS GO TO"];
+/// The columns with numbers of protocols, separated by commas.
+const PROTOCOL_COLUMNS: [&str; 5] = ["PROTOCOL", "SERVICE", "EXPORTS", "IMPORTS", "OFFERS"];
 /// The columns that name an object, or a part of its name.
 const NAME_COLUMNS: [&str; 16] = [
     "NAME",
@@ -90,7 +93,7 @@ impl Columns {
         self.header.iter().any(|name| GATEWAY_COLUMNS.contains(name))
     }
 
-    /// Replaces the ids of gateways by their names.
+    /// Replaces the ids of gateways by their names, and adds the names of known protocols to their numbers.
     pub fn with_names(mut self, gateways: &GatewayNames) -> Self {
         self.gateways = gateways.clone();
         for column in self.positions(&GATEWAY_COLUMNS) {
@@ -99,11 +102,20 @@ impl Columns {
                 row.cells[column] = names.join(", ");
             }
         }
+        for column in self.positions(&PROTOCOL_COLUMNS) {
+            for row in &mut self.rows {
+                let protocols: Vec<_> = row.cells[column].split(", ").map(with_protocol_name).collect();
+                row.cells[column] = protocols.join(", ");
+            }
+        }
         self
     }
 
-    /// A value as the column shows it: a gateway's id becomes its name.
+    /// A value as the column shows it: a gateway's id becomes its name, and a known protocol has its number and its name.
     pub fn as_shown(&self, column: usize, value: &str) -> String {
+        if PROTOCOL_COLUMNS.contains(&self.header[column]) {
+            return with_protocol_name(value);
+        }
         if GATEWAY_COLUMNS.contains(&self.header[column]) { name_of(&self.gateways, value) } else { value.to_owned() }
     }
 

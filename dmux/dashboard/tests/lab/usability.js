@@ -75,14 +75,14 @@ export function usability(lab) {
       await eventually(async () => assert.equal((await rowsOf(page.locator("#view"))).length, 1));
       await press("button", "NAME");
       await page.locator("th[aria-sort=ascending]").waitFor();
-      await press("button", "41");
+      await press("button", "41 (ipv6)");
       await press("button", "Drain the router…");
       await tabTo(page, page.getByRole("button", { name: "Apply" }));
       await keyboard.press("Escape");
       // The focus returns to the row, and stays there during refreshes.
       await page.waitForResponse(/api\/list/);
       await page.waitForResponse(/api\/list/);
-      assert.equal(await page.evaluate(() => document.activeElement.textContent), "41");
+      assert.equal(await page.evaluate(() => document.activeElement.textContent), "41 (ipv6)");
 
       await press("link", "Charts");
       await tabTo(page, page.getByLabel("Time span"));

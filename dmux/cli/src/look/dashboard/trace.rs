@@ -55,7 +55,8 @@ impl TraceRequest {
         if let Some(group) = field::<GroupAddress>("group", &self.group)? {
             return Ok(Question::Member(FlowName { client, client_port, group: revealed(group) }));
         }
-        let protocol = field::<ProtocolId>("protocol", &self.protocol)?.context("give a protocol or a group")?.0.into();
+        let protocol = names::with_protocol_number(self.protocol.trim());
+        let protocol = field::<ProtocolId>("protocol", &protocol)?.context("give a protocol or a group")?.0.into();
         let provider = field::<ProviderId>("provider", &self.provider)?.map_or(0, |provider| provider.0);
         Ok(Question::Router(ExplainRequest {
             client,
@@ -104,7 +105,7 @@ mod tests {
     #[test]
     fn spaces_around_pasted_values_are_ignored() {
         let request = ExplainRequest { client: "203.0.113.9".into(), protocol: 41, ..ExplainRequest::default() };
-        let form = json!({ "client": " 203.0.113.9\t", "protocol": "41 ", "provider": " " });
+        let form = json!({ "client": " 203.0.113.9\t", "protocol": "ipv6 ", "provider": " " });
         assert_eq!(question(form), Ok(Question::Router(request)));
     }
 
@@ -114,7 +115,7 @@ mod tests {
             (json!({}), "give the client's IP address"),
             (json!({ "client": "2001:db8::x" }), "client \"2001:db8::x\""),
             (json!({ "client": "203.0.113.9" }), "give a protocol or a group"),
-            (json!({ "client": "203.0.113.9", "protocol": "ipv6" }), "protocol \"ipv6\""),
+            (json!({ "client": "203.0.113.9", "protocol": "ipv7" }), "protocol \"ipv7\""),
             (json!({ "client": "203.0.113.9", "group": "198.51.100.20" }), "group \"198.51.100.20\""),
             (json!({ "client": "203.0.113.9", "client_port": "65536" }), "client port"),
             (json!({ "metalink": "0" }), "metalink \"0\""),
