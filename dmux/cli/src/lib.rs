@@ -21,6 +21,7 @@ pub mod machine_folder;
 pub mod metanet;
 pub mod names;
 pub mod output;
+pub mod pasted_token;
 pub mod set_up;
 pub mod signals;
 pub mod site_answers;

@@ -14,6 +14,7 @@ use dmux_cli::change::peer_cmd::millis;
 use dmux_cli::names::{self, GroupWithPorts};
 use dmux_cli::output::revealed;
 use dmux_cli::output::{print_line, print_warning};
+use dmux_cli::pasted_token;
 
 /// The provider of routers unless another is given.
 pub(crate) const PROVIDER: ProviderId = ProviderId(2);
@@ -77,7 +78,8 @@ enum InviteCommand {
 }
 
 pub(crate) fn parse_token(text: &str) -> anyhow::Result<Token> {
-    Token::parse_after(TOKEN_PREFIX, "dmux invite", text).map_err(|refusal| anyhow!(refusal.text))
+    let text = pasted_token::extract(TOKEN_PREFIX, text)?;
+    Token::parse_after(TOKEN_PREFIX, "dmux invite", &text).map_err(|refusal| anyhow!(refusal.text))
 }
 
 async fn member(api: &ApiArgs, GroupWithPorts { group, last_port }: GroupWithPorts) -> anyhow::Result<Grant> {

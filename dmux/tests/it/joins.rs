@@ -122,8 +122,11 @@ fn bad_tokens_are_refused_with_their_cause() {
             "{outcomes:?}"
         );
 
-        std::fs::write(net.cloud.dir.join("token"), format!("\u{feff}{}\r\n", net.run("berlin", "invite client")))
-            .unwrap();
+        std::fs::write(
+            net.cloud.dir.join("token"),
+            format!("\u{feff}> “{}”\r\n> Bye\r\n", net.run("berlin", "invite client")),
+        )
+        .unwrap();
         net.start("c", "join --file ../token");
         net.has_ipv6("c");
         assert!(net.sh("c", &format!("{} join --dir dmux - <../token", crate::support::DMUX)).contains("c has joined"));

@@ -191,7 +191,7 @@ fn bad_tokens_are_refused_and_counted() {
     north.refuses("peer invite --valid-for 800h", &["30 days"]);
     assert_eq!(get(&south.api, "peers"), Value::Array(Vec::new()));
 
-    south.run(&format!("peer accept {token}"));
+    south.run(&format!("peer accept “{token}”"));
     west.refuses(&format!("peer accept {token}"), &["has been used"]);
     north.until_metric("dmux_peering_requests_refused_total{reason=\"token-used\"} 1");
     west.refuses(&format!("peer accept {}", north.run("peer invite --name south")), &["name south"]);

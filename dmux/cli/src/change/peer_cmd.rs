@@ -9,6 +9,7 @@ use dmux_wire::units::{date, parse_time};
 use crate::api_client::{ApiArgs, ChangeArgs, status_error};
 use crate::names::with_protocol_number;
 use crate::output::{print_line, print_warning};
+use crate::pasted_token::{self, PEER_PREFIX};
 
 /// Maximum size of a token on standard input, in bytes.
 const MAX_INPUT: u64 = 64 << 10;
@@ -107,6 +108,7 @@ pub(crate) async fn run(args: PeerArgs) -> anyhow::Result<()> {
                 "-" => text::read(std::io::stdin(), MAX_INPUT).context("the token cannot be read")?,
                 _ => token,
             };
+            let token = pasted_token::extract(PEER_PREFIX, &token)?;
             let request = AcceptPeerRequest { token, name: name.unwrap_or_default() };
             let peer = api.peering_patiently().await?.accept_peer(request).await.map_err(status_error)?.into_inner();
             let name = peer.name;
