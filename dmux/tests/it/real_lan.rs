@@ -340,6 +340,9 @@ fn two_hosts_talk_without_a_lease() {
         second.send(&datagram(HOST, &[7; 1496])).unwrap();
         assert_eq!(receive(&first), datagram(NEIGHBOUR, &[7; 1496]));
         assert!(!site.shows("dmux get metalinks", "berlin"));
+
+        let status = site.run(Some(&site.host), "dmux endpoint status");
+        assert!(status.contains("41: multipoint VLAN 200") && !status.contains("problem"), "{status}");
     });
 }
 

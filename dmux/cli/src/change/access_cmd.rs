@@ -152,8 +152,9 @@ fn lease_seconds(text: &str) -> Result<u32, String> {
 struct PutArgs {
     #[command(flatten)]
     link: LinkId,
-    /// Assignable capacity: the sum of all metalinks' rates, in each direction. Half of the slowest link between the
-    /// LAN's switches is a good value, because it leaves the rest to best-effort traffic.
+    /// Assignable capacity: the sum of all metalinks' rates, in each direction. Choose a value just below the LAN's
+    /// real speed, because the gateway limits all traffic into the LAN to this capacity while a metalink exists. To
+    /// lease only a part of the LAN, also give the access port a `rate` in the controller's configuration.
     #[arg(long, value_name = "RATE")]
     capacity: Rate,
     /// Maximum sum of the rates of one endpoint's metalinks [default: the capacity].

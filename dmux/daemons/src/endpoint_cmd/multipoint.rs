@@ -8,6 +8,7 @@ use dmux_host::endpoint::shown;
 use dmux_host::link::FrameLink;
 use serde_json::json;
 
+use super::status::EndpointMonitor;
 use super::{Carry, EndpointArgs, report_missing_gateway, say};
 use dmux_cli::api_client::Format;
 use dmux_cli::{signals, systemd};
@@ -17,9 +18,11 @@ pub(super) async fn run(args: &EndpointArgs, Carry { metanet, link }: Carry) -> 
     let program = FrameLink::open(link).context("--multipoint")?;
     let (port, mac) = args.port()?;
     let stop = signals::terminated().context("signals cannot be waited for")?;
+    let monitor = EndpointMonitor::start(args);
     let has_gateway = Cell::new(false);
     let carried = multipoint::run(port, mac, metanet, program, |channel| {
         has_gateway.set(true);
+        monitor.set_multipoint(metanet, channel);
         say(&line(&shown(metanet), channel, args.output));
     });
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dmux_host::endpoint::multipoint::Channel;
 use dmux_host::endpoint::{Event, shown};
 use dmux_host::sockets::SocketsEvent;
 use dmux_host::status::{self, Status};
@@ -17,6 +18,7 @@ use crate::status_rows::{self, Rows, age};
 use dmux_cli::api_client::Format;
 
 const NO_GATEWAY: &str = "no gateway answers; check that this is an access LAN, and that the gateway's controller runs";
+const NO_MULTIPOINT: &str = "the metanet is not on the multipoint VLAN; `dmux metanet create --multipoint` adds it";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -38,6 +40,9 @@ impl Status for EndpointStatus {}
 #[serde(default)]
 struct MetanetStatus {
     metalink: Option<MetalinkStatus>,
+    /// The channel of `--multipoint`, which takes the place of a metalink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    multipoint: Option<MultipointStatus>,
     /// Name of the protocol that a control daemon has registered.
     protocol: Option<String>,
     /// Reason why there is no metalink.
@@ -55,6 +60,12 @@ struct MetalinkStatus {
     silent: bool,
     #[serde(skip)]
     end: Option<Instant>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct MultipointStatus {
+    vid: u16,
+    mli: u32,
 }
 
 /// Collects the status of an endpoint.
@@ -135,6 +146,18 @@ impl EndpointMonitor {
         self.change(metanet, |status| status.metalink.iter_mut().for_each(|metalink| metalink.silent = is_silent));
     }
 
+    /// Records the gateway's offer to an endpoint with `--multipoint`, which never attaches.
+    pub fn set_multipoint(&self, metanet: MetanetId, channel: Option<Channel>) {
+        self.0.lock().problem = None;
+        self.change(metanet, |status| {
+            status.multipoint = channel.map(|Channel { vid, mli, .. }| MultipointStatus { vid, mli });
+            status.problem = match channel {
+                Some(_) => None,
+                None => Some(NO_MULTIPOINT.into()),
+            };
+        });
+    }
+
     pub fn on_sockets(&self, event: &SocketsEvent) {
         match event {
             SocketsEvent::Registered { metanet, name, .. } => {
@@ -171,7 +194,10 @@ fn rows(status: &EndpointStatus) -> Rows {
             Some(MetalinkStatus { mli, rate, lease_ms, .. }) => {
                 format!("metalink {mli}, {}, leased for {}", Rate(*rate), age(*lease_ms))
             }
-            None => format!("no metalink; {fallback}"),
+            None => match metanet.multipoint {
+                Some(MultipointStatus { vid, mli }) => format!("multipoint VLAN {vid}, shared MLI {mli}"),
+                None => format!("no metalink; {fallback}"),
+            },
         };
         rows.push(("metanet", format!("{name}{protocol}: {path}")));
         rows.extend(metanet.problem.clone().map(|problem| ("problem", problem)));
