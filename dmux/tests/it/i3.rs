@@ -9,9 +9,10 @@ mod private_triggers;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use dmux_wire::{ProtocolId, ProviderId};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::namespace::{Host, inside};
 use crate::support::{DMUX, Gateway, PATIENCE, Process, host_address, refused, succeed, wait};
@@ -154,6 +155,50 @@ fn the_example_meets_at_a_public_trigger_and_goes_on_by_private_ones() {
         assert_eq!(network.desk.run(send), Err("no host receives this topic".into()));
         network.laptop.run(move || drop(std::thread::spawn(move || run("receive greetings"))));
         wait("the receiver answers", || network.desk.run(send).ok());
+    });
+}
+
+/// ssh ends a login by writing its last message, closing the pipes of its ProxyCommand, and sending SIGHUP.
+#[test]
+fn a_proxy_that_ssh_hangs_up_counts_as_no_failure() {
+    inside(|| {
+        let network = Network::start();
+        let port = network.laptop.run(|| TcpListener::bind("127.0.0.1:22")).unwrap();
+        socket2::SockRef::from(&port).set_read_timeout(Some(PATIENCE)).unwrap();
+        let (_listener, ticket) = network.listen("listener", "--to 22");
+        let mut command = shell(&network.gateway, &network.desk, &format!("exec $DMUX i3 connect --dir desk {ticket}"));
+        let mut proxy = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (server, _) = port.accept().unwrap();
+
+        proxy.stdin.take().unwrap().write_all(b"disconnect").unwrap();
+        drop(proxy.stdout.take());
+        kill_process(Pid::from_child(&proxy), Signal::HUP).unwrap();
+        assert_eq!(std::io::read_to_string(server).unwrap(), "disconnect");
+        assert!(proxy.wait().unwrap().success());
+
+        let status = wait("the connection is closed", || {
+            let status = dmux_lab::run(&mut shell(&network.gateway, &network.laptop, "$DMUX i3 status")).ok()?;
+            status.contains("0 open").then_some(status)
+        });
+        assert!(status.contains("1 in all, 0 failed"), "{status}");
+    });
+}
+
+#[test]
+fn a_missing_server_is_not_blamed_on_the_service_address() {
+    inside(|| {
+        let laptop = Host::on(1, "port1");
+        let gateway = Gateway::start_on(&["port1"], 1);
+        let command = shell(&gateway, &laptop, "exec $DMUX i3 listen --dir laptop");
+        // A listener checks once, and waits only a second for the gateway's ICMP error, which a busy machine may delay.
+        let mut attempts = 0;
+        let warning = wait("a listener reaches the gateway", || {
+            attempts += 1;
+            let listener = Process::spawn(gateway.dir.path(), &format!("listener{attempts}"), &command).unwrap();
+            wait("the listener warns", || listener.log().contains("no i3 server answers").then_some(()));
+            Some(listener.log()).filter(|log| log.contains("is reached"))
+        });
+        assert!(warning.contains("start `dmux i3 server`") && !warning.contains("--service"), "{warning}");
     });
 }
 

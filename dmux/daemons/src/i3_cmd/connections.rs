@@ -2,7 +2,8 @@
 
 use std::io::{ErrorKind, IsTerminal};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::FromRawFd;
+use std::os::fd::{AsFd, FromRawFd};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use dmux_i3::quic::{Address, Admission, Connection, Failure, MAX_STREAMS, Node, NotForwarded, Stream, is_taken};
 use ed25519_dalek::SigningKey;
+use rustix::fs::{FileType, fstat};
 use rustix::net::sockopt::set_socket_linger;
 use rustix::process::Signal;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,6 +31,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failed `accept`, for example because the process has too many open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Time in which a ProxyCommand may close its connection after SIGHUP.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const TAKEN: &str = "another `dmux i3 listen` has this key: give it several --to, or this one another --dir";
 
 /// Wait for connections to this host's name. Without --to, the first one gets standard input and output.
@@ -87,6 +91,31 @@ async fn until_stopped(
     };
     node.close().await;
     outcome
+}
+
+fn is_pipe_or_socket(file: impl AsFd) -> bool {
+    let Ok(status) = fstat(file) else { return false };
+    matches!(FileType::from_raw_mode(status.st_mode), FileType::Fifo | FileType::Socket)
+}
+
+/// Runs a connection of the standard streams until it ends or SIGHUP comes.
+///
+/// ssh closes both pipes of its ProxyCommand and sends SIGHUP at once, while its last message is still on the way. So a
+/// proxy gets time to close in order; otherwise the listener would see a reset after each login. Other uses stop at once,
+/// because a terminal's hangup also kills the writer of their input, whose end must not pass for the end of the data.
+async fn until_hangup(connection: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let is_proxy = is_pipe_or_socket(std::io::stdin()) && is_pipe_or_socket(std::io::stdout());
+    let mut hangups = signals::hangups()?;
+    let mut connection = pin!(connection);
+    tokio::select! {
+        outcome = &mut connection => return outcome,
+        _ = hangups.recv() => {}
+    }
+
+    if is_proxy && let Ok(Ok(())) = timeout(CLOSE_TIMEOUT, connection).await {
+        return Ok(());
+    }
+    Err(ended_by(Signal::HUP))
 }
 
 async fn carry_standard_streams(stream: Stream, counters: &Counters) -> anyhow::Result<()> {
@@ -212,15 +241,10 @@ pub(crate) async fn connect(mut args: ConnectArgs) -> anyhow::Result<()> {
             };
             return Arc::new(dialler).serve(port, refused).await;
         }
-        // ssh ends its ProxyCommand with SIGHUP.
-        let mut hangups = signals::hangups()?;
         let carried = async {
             carry_standard_streams(Stream::open_to(&node.dial(address).await?, args.port).await?, &counters).await
         };
-        tokio::select! {
-            outcome = carried => outcome,
-            _ = hangups.recv() => Err(ended_by(Signal::HUP)),
-        }
+        until_hangup(carried).await
     });
     outcome.await.with_context(|| address.name.to_string())
 }

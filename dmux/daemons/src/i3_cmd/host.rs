@@ -1,11 +1,12 @@
 //! The tunnel and the status of `dmux i3 listen` and `dmux i3 connect`.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
+use dmux_host::silence_reports::find_cause_at;
 use dmux_host::status::{self, ClientStatus, Json};
 use dmux_host::tunnel::{Programs, Tunnel, TunnelConfig};
 use dmux_i3::Host;
@@ -137,12 +138,23 @@ impl HostArgs {
 
         let host = Host::piped(pipe, key);
         if tokio::time::timeout(REPORT_AFTER, host.private_id()).await.is_err() {
-            let cause = dmux_host::silence_reports::find_cause_at(service).await.replace("--registration", "--service");
-            tracing::warn!(
-                "no i3 server answers at {service}: {cause}; `dmux get routers` lists those of protocol {protocol}"
-            );
+            let cause = silence_cause(service).await;
+            tracing::warn!("no i3 server answers at {service}: {cause}");
             host.private_id().await;
         }
         Ok((host, counters))
     }
+}
+
+/// Cause and remedy if no server responds at a service address.
+async fn silence_cause(service: SocketAddr) -> String {
+    // The text is written for a registration address, at which the gateway itself responds. At a service address, a gateway
+    // that works sends nothing while it has no server.
+    let cause = find_cause_at(service).await;
+    if cause.starts_with("the address is reached") {
+        return "a gateway is reached, but it has no server for this host; start `dmux i3 server`, and check that \
+                `dmux get routers` lists it"
+            .into();
+    }
+    cause.replace("--registration", "--service")
 }
