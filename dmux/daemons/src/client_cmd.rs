@@ -34,26 +34,26 @@ use crate::host_metrics::MetricsArgs;
 use dmux_cli::input::Services;
 use dmux_cli::{key_file, signals};
 
-/// Give this machine IPv6 through the dmux network. Address and route are configured automatically, and removed at the
-/// end.
+/// Give this machine IPv6 through the dmux network. Address and route are configured automatically, and removed on
+/// exit.
 ///
 /// Requires root or CAP_NET_ADMIN. If the machine has IPv6 already, new connections only use dmux for the prefixes of
 /// --route.
 ///
-/// With --multicast it gives this machine's programs multicast instead.
+/// With --multicast it gives this machine's applications multicast instead.
 ///
-/// For another --protocol, either a program exchanges packets through --socket, or the kernel does, with the address of
-/// --address.
+/// For another --protocol, either an application exchanges packets through --socket, or the kernel does, with the
+/// address of --address.
 #[derive(Debug, Args)]
 pub struct ClientArgs {
-    /// Number of the tunnelled protocol; 41 is IPv6. Others need --socket or --address.
+    /// Number of the tunnelled protocol. Protocols other than IPv6 need --socket or --address.
     #[arg(long, value_name = "ID", default_value_t = IPV6)]
     protocol: ProtocolId,
     /// Send packets only to routers of this provider; 1 means any.
     #[arg(long, value_name = "ID", default_value_t = ProviderId::ANY)]
     provider: ProviderId,
-    /// Service address (IPv4, IPv6 or a name) and port. Of several sites of `dmux up`, separated by commas or behind one
-    /// name, the nearest that answers is used.
+    /// Service address (IPv4, IPv6 or a name) and port. Of several gateways of `dmux up`, separated by commas or behind
+    /// one name, the nearest that answers is used.
     #[arg(long, value_name = "ADDRESS[:PORT]", default_value = "198.51.100.1:51700")]
     service: Services,
     /// Network interface on an access LAN. If the gateway there offers the protocol, packets use a metalink instead of
@@ -67,23 +67,23 @@ pub struct ClientArgs {
     /// certificates.
     #[arg(long, value_name = "DIR", requires = "interface")]
     credentials: Option<PathBuf>,
-    /// Exchange packets with a program on this machine, at this address and UDP port, instead of with the kernel. Each
-    /// datagram carries one packet.
+    /// Exchange packets with an application on this machine, at this address and UDP port, instead of with the kernel.
+    /// Each datagram carries one packet.
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["address", "route", "only", "lan", "inbound", "open", "encrypt", "tun", "mtu", "no_offload"])]
     #[arg(value_parser = dmux_cli::input::socket_address)]
     socket: Option<SocketAddr>,
-    /// Send events to the program of --socket when its path changes or no router answers. Each datagram to it then
+    /// Send events to the application at --socket when its path changes or no router answers. Each datagram to it then
     /// begins with a byte for its kind (docs/guide/protocols.md).
     #[arg(long, requires = "socket")]
     events: bool,
-    /// Tunnel multicast instead of IPv6: programs join and send to groups as on a LAN (docs/guide/multicast.md).
+    /// Tunnel multicast instead of IPv6: applications join and send to groups as on a LAN (docs/guide/multicast.md).
     #[arg(long, conflicts_with_all = ["protocol", "socket", "address", "route", "inbound", "open", "encrypt", "authority", "mtu"])]
     multicast: bool,
     /// With --multicast: tunnel this group whatever its scope and its TTL, such as 239.255.0.1. Repeat for more.
     #[arg(long = "group", value_name = "GROUP", requires = "multicast", value_parser = multicast::group)]
     groups: Vec<IpAddr>,
     /// With --multicast: the file with the key that determines this machine's source addresses. It is created if it is
-    /// missing. Without it, they change at each start.
+    /// missing. Without the file, the addresses change at each start.
     #[arg(long, value_name = "FILE", requires = "multicast")]
     key: Option<PathBuf>,
     /// Address of the TUN device, such as 10.7.0.2/16. For IPv6 it is configured automatically.
@@ -101,7 +101,7 @@ pub struct ClientArgs {
     /// (docs/guide/home-routers.md). With --multicast, carry the groups of that LAN; this also requires CAP_NET_RAW.
     #[arg(long, value_name = "NAME")]
     lan: Option<String>,
-    /// Accept connections from outside. With "no", only answers to packets of this machine get in, as behind a home
+    /// Accept connections from outside. With "no", only replies to packets of this machine get in, as behind a home
     /// router.
     #[arg(long, value_enum, default_value_t = Inbound::Yes)]
     inbound: Inbound,
@@ -112,8 +112,8 @@ pub struct ClientArgs {
     /// Encrypt packets between this machine and the router. With "require", there is no IPv6 without encryption.
     #[arg(long, value_enum, default_value_t = Encrypt::No)]
     encrypt: Encrypt,
-    /// PEM file with the certificate of the network's authority (ca.crt), which certifies routers. With --encrypt, only
-    /// these are accepted; otherwise any router is.
+    /// PEM file with the certificate of the network's CA (ca.crt), which certifies routers. With --encrypt, only
+    /// routers of this CA are accepted; otherwise any router is.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
     /// Name of the TUN device. With --multicast the default is dmux-multicast.

@@ -42,8 +42,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Run an endpoint on an access LAN: attach to the gateway, and lease metalinks to metanets.
 ///
 /// Prints one line for each event. Without --connect it only shows which metanets the gateway offers. Packets of a
-/// metanet are exchanged with programs through sockets (--sockets), or with one program as UDP datagrams (--carry), and
-/// sent no faster than the granted rate. SIGTERM and SIGINT release the metalinks and stop.
+/// metanet are exchanged with applications through sockets (--sockets), or with one application as UDP datagrams
+/// (--carry), and sent no faster than the granted rate. SIGTERM and SIGINT release the metalinks and stop.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("port").args(["interface", "link"]))]
 #[command(group = ArgGroup::new("packets").args(["connect", "sockets"]).multiple(true))]
@@ -64,11 +64,13 @@ pub struct EndpointArgs {
     /// for more.
     #[arg(long, value_name = "PROTOCOL[:PROVIDER]@RATE[:LEASE]", requires = "port")]
     connect: Vec<Connect>,
-    /// Exchange the packets of a metanet with a program on this machine, one in each UDP datagram: 41=udp:LOCAL>REMOTE.
+    /// Exchange the packets of a metanet with an application on this machine, one in each UDP datagram:
+    /// 41=udp:LOCAL>REMOTE.
     #[arg(long, value_name = "PROTOCOL[:PROVIDER]=LINK", requires = "connect")]
     carry: Vec<Carry>,
-    /// Exchange the packets of a metanet with the other hosts of the LAN, best effort and without a lease, for a program on
-    /// this machine: 41=udp:LOCAL>REMOTE. Each datagram begins with the 6 bytes of the other host's MAC address.
+    /// Exchange the packets of a metanet with the other hosts of the LAN, best effort and without a lease, for an
+    /// application on this machine: 41=udp:LOCAL>REMOTE. Each datagram begins with the 6 bytes of the other host's MAC
+    /// address.
     #[arg(long, value_name = "PROTOCOL[:PROVIDER]=LINK", conflicts_with = "packets")]
     multipoint: Option<Carry>,
     /// Service address of the dmux network, or its name, to which packets are tunnelled while there is no metalink, or

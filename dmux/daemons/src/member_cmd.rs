@@ -35,11 +35,11 @@ use crate::credentials::Files;
 
 /// Make a server a member of an anycast group while this command runs.
 ///
-/// The server's program is unmodified: it receives the clients' packets from the gateway and answers the gateway. It
-/// gets new flows only while its health checks succeed.
+/// The server's application is unmodified: it receives the clients' packets from the gateway and answers the gateway.
+/// It gets new flows only while its health checks succeed.
 ///
-/// After SIGTERM its flows continue for 10 seconds, so that a restart of this command ends none. After SIGINT (Ctrl-C) it
-/// leaves the group at once.
+/// After SIGTERM its flows continue for 10 seconds, so that a restart of this command closes no connection. After
+/// SIGINT (Ctrl-C) it leaves the group at once.
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
 pub struct MemberArgs {
@@ -65,7 +65,7 @@ struct JoinArgs {
     /// The position of one group among them.
     #[arg(skip)]
     position: usize,
-    /// The address of this machine, if a 1:1 NAT gives it that of --server.
+    /// The address of this machine, if a 1:1 NAT maps the address of --server to it.
     #[arg(long, value_name = "ADDRESS", conflicts_with = "direct")]
     local_address: Option<std::net::Ipv4Addr>,
     /// Share of the group's new clients, relative to the other members.

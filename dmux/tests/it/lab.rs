@@ -160,7 +160,7 @@ fn the_lab_of_metalinks_runs_in_both_directions_on_both_switches() {
 
 #[test]
 #[ignore = "long, needs nft"]
-fn every_step_of_the_lab_of_rented_machines_holds() {
+fn every_step_of_the_lab_of_cloud_vms_holds() {
     let expected = "up join join join join program pages killed_gateway renewal returned stranger revoked";
     assert_eq!(names(&steps_of(&["--cloud"])).join(" "), expected);
 }

@@ -11,13 +11,13 @@ use crate::output::print_line;
 
 /// Allow or deny some clients of a group or a protocol, in all switches.
 ///
-/// The longest prefix that has a client decides, and without one it is allowed. So a list of allowed clients ends with
-/// `dmux filter deny 0.0.0.0/0`. `dmux get filters` lists the filters with their counters.
+/// The longest matching prefix decides, and a client without a matching filter is allowed. So a list of allowed clients
+/// ends with `dmux filter deny 0.0.0.0/0`. `dmux get filters` lists the filters with their counters.
 #[derive(Debug, Args)]
 pub struct FilterArgs {
     /// The change.
     action: Action,
-    /// Prefix of the clients, or the address of one.
+    /// Prefix of the clients, or the address of one client.
     #[arg(value_name = "PREFIX", value_parser = |text: &str| text.parse().map(|address| AnyPrefix::containing(address, u8::MAX)).or_else(|_| text.parse()))]
     clients: AnyPrefix,
     /// Name or address of the group.

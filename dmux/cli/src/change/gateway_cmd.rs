@@ -39,9 +39,9 @@ enum Command {
     HandOver(HandOverArgs),
     /// Withdraw the gateway's anycast prefixes, so that clients use other gateways, for example before maintenance.
     ///
-    /// The site's routers prefer other gateways at once, and the prefixes are withdrawn after some seconds. Routers and
-    /// endpoints keep their registrations. `dmux gateway undrain` ends it; a restart does not. Without a
-    /// quorum, give this command to the gateway's own controller.
+    /// The upstream routers prefer other gateways at once, and the prefixes are withdrawn after some seconds. Protocol
+    /// routers and endpoints keep their registrations. `dmux gateway undrain` ends the drain; a restart does not.
+    /// Without a quorum, give this command to the gateway's own controller.
     Drain(DrainArgs),
     /// Announce the gateway's anycast prefixes again.
     Undrain(DrainArgs),

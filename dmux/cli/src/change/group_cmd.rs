@@ -77,10 +77,10 @@ enum GroupCommand {
 
 #[derive(Debug, Args)]
 struct SetArgs {
-    /// Address of the group to which clients send: an address in the dmux-prefix, a port, and tcp or udp, such as
+    /// Address of the group to which clients send: an address in the anycast prefix, a port, and tcp or udp, such as
     /// 198.51.100.20:80/tcp. For an existing group, also its name. The port may be a range, as in :5000-5099/udp.
-    /// Without an address, as in 80/tcp, sites of `dmux up` offer the group at that of their machine.
-    /// A group at '[2001:db8::20]:80/tcp' has only IPv6 clients.
+    /// Without an address, as in 80/tcp, gateways of `dmux up` offer the group at their machine's address. A group at
+    /// '[2001:db8::20]:80/tcp' has only IPv6 clients.
     #[arg(value_name = "GROUP")]
     group: GroupWithPorts,
     /// Display name, at most 64 bytes. Required for a new group.

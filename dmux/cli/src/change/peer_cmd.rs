@@ -66,19 +66,20 @@ enum PeerCommand {
 struct SetArgs {
     /// Name of the peer.
     peer: String,
-    /// All protocols (41) and providers (41:7) whose routers the peer gets, separated by commas, or `none`.
+    /// All protocols (41 or ipv6) and providers (41:7) whose routers the peer gets, separated by commas, or `none`.
     #[arg(long, alias = "exports", value_name = "LIST", value_delimiter = ',')]
     export: Option<Vec<String>>,
-    /// All that are taken from the peer, in the same form. 41:7@FINGERPRINT trusts only that authority of the peer.
+    /// All protocols and providers whose routers are taken from the peer, in the same form. 41:7@FINGERPRINT trusts
+    /// only that CA of the peer.
     #[arg(long, alias = "imports", value_name = "LIST", value_delimiter = ',')]
     import: Option<Vec<String>>,
-    /// Own routers are preferred unless the peer's are closer by more than this. At first 10ms.
+    /// Own routers are preferred unless the peer's are closer by more than this. A new peer has 10ms.
     #[arg(long, value_name = "TIME", value_parser = millis)]
     margin: Option<u32>,
-    /// Quota of the peer's routers. At first 4096.
+    /// Quota of the peer's routers. A new peer has 4096.
     #[arg(long, value_name = "N")]
     max_routers: Option<u32>,
-    /// Time without a connection after which the peer's routers are removed. At first 24h.
+    /// Time without a connection after which the peer's routers are removed. A new peer has 24h.
     #[arg(long, value_name = "TIME", value_parser = millis)]
     expire_after: Option<u32>,
     #[command(flatten)]

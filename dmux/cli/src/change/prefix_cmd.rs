@@ -25,7 +25,7 @@ enum PrefixCommand {
     /// Create or change a prefix: which gateways announce it.
     #[command(aliases = ["put", "set"])]
     Create {
-        /// Prefix, outside of the dmux-prefix or a part of it. An IPv6 prefix needs no options.
+        /// Prefix, outside of the network's anycast prefix or a part of it. An IPv6 prefix needs no options.
         #[arg(value_name = "PREFIX")]
         prefix: AnyPrefix,
         /// Names or ids of the gateways that announce the prefix, separated by commas.
@@ -40,7 +40,7 @@ enum PrefixCommand {
         #[command(flatten)]
         api: ChangeArgs,
     },
-    /// Remove a prefix. A part of the dmux-prefix is served by all gateways again.
+    /// Remove a prefix. A part of the network's anycast prefix is served by all gateways again.
     #[command(alias = "delete")]
     Remove {
         /// The prefix.

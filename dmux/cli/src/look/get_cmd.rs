@@ -34,7 +34,7 @@ pub enum Output {
     Table,
     /// A table with more columns.
     Wide,
-    /// All fields as JSON, for programs.
+    /// All fields as JSON, for scripts.
     Json,
 }
 

@@ -23,7 +23,7 @@ use dmux_cli::{signals, systemd};
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Sockets")]
 pub(super) struct SocketsArgs {
-    /// Offer sockets to programs, for each protocol that a control daemon registers at this Unix socket [default:
+    /// Offer sockets to applications, for each protocol that a control daemon registers at this Unix socket [default:
     /// /run/dmux-endpoint/sockets]. Requires root and Linux 6.6. With --tunnel alone, no access LAN is needed.
     #[arg(
         long, value_name = "PATH", num_args = 0..=1, default_missing_value = dmux_metanet::DEFAULT_PATH,

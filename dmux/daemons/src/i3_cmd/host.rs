@@ -31,7 +31,8 @@ const REPORT_AFTER: Duration = Duration::from_millis(1500);
 // Without a doc comment, so that the help is that of the command.
 #[derive(Debug, Args)]
 pub struct ServiceArg {
-    /// Service address of the dmux network, or several. Names, tickets and nicknames carry it [default: that of the name, or 198.51.100.1:51700].
+    /// Service address of the dmux network, or several. Names, tickets and nicknames include this address [default: the
+    /// address in the name, or 198.51.100.1:51700].
     #[arg(long, value_name = "ADDRESS[:PORT]", value_parser = names::service)]
     pub service: Option<String>,
 }

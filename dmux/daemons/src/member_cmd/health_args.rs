@@ -20,15 +20,15 @@ const TIMES: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::fr
 pub(super) struct HealthArgs {
     /// Check of the server's health [default: the group's protocol]. `tcp`: it accepts connections. `http:/PATH` or
     /// `https:/PATH`: it answers a GET request. `udp`: something listens on its port, or it answers --send. `dns:NAME`:
-    /// it resolves the name. `script:FILE`: the program exits with status 0. `tcp:PORT`, `udp:PORT` and
+    /// it resolves the name. `script:FILE`: the script exits with status 0. `tcp:PORT`, `udp:PORT` and
     /// `https://NAME:PORT/PATH` set another port, and the name in the request.
     #[arg(long, value_name = "CHECK", conflicts_with = "unchecked")]
     check: Option<String>,
-    /// Question for a check by tcp or udp, with \r, \n, \0 and \x7f for other bytes.
+    /// Request to send in a check by tcp or udp, with \r, \n, \0 and \x7f for other bytes.
     #[arg(long, value_name = "TEXT", conflicts_with = "unchecked")]
     send: Option<String>,
-    /// Part of the answer to --send; for http and https the accepted statuses, such as 200 or 200-299,401
-    /// [default: 200-399].
+    /// Part of the response to --send; for http and https the accepted statuses, such as 200 or 200-299,401 [default:
+    /// 200-399].
     #[arg(long, value_name = "TEXT", conflicts_with = "unchecked")]
     expect: Option<String>,
     /// Part of the body that a check by http or https expects.

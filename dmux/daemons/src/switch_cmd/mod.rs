@@ -85,7 +85,7 @@ pub struct SwitchArgs {
     /// first. pcap=FILE captures both directions.
     #[arg(long = "port", short = 'i', visible_alias = "interface", value_name = "PORT")]
     ports: Vec<PortSpec>,
-    /// Number of threads that process packets [default: half the processors, 1 to 4].
+    /// Number of threads that process packets [default: half the CPUs, 1 to 4].
     ///
     /// Packets of a flow (the same pair of IP addresses, at one port) are never reordered, and register accesses of a
     /// packet are atomic. Ports that replay capture files use one thread.

@@ -1,4 +1,4 @@
-//! `dmux lab --cloud`: docs/guide/start.md on rented machines and in homes.
+//! `dmux lab --cloud`: docs/guide/start.md on cloud VMs and in homes.
 //!
 //! ```text
 //!   berlin ── 1:1 NAT ─┐            ┌─ NAT ── server
@@ -39,8 +39,7 @@ pub fn network(dir: &Path) -> anyhow::Result<Cloud> {
 
 /// Runs all steps.
 pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report) -> anyhow::Result<()> {
-    report
-        .say("dmux lab: three rented machines with one address each, and a server and a laptop behind home routers\n");
+    report.say("dmux lab: three cloud VMs with one address each, and a server and a laptop behind home routers\n");
     let berlin = cloud.machines["berlin"].public;
     let up = format!("up --address {berlin} --ipv6 --certificate-lifetime {}s", LIFETIME.as_secs());
     let success = start(cloud, "berlin", &up).await?;

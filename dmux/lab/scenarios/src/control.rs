@@ -38,11 +38,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub enum LabCommand {
-    /// Run a program on a machine of the held lab.
+    /// Run a command on a machine of the held lab.
     Exec {
         /// Name of the machine. "gateways" has the switches and the controllers.
         machine: String,
-        /// The program and its arguments.
+        /// The command and its arguments.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },

@@ -81,7 +81,7 @@ pub struct LabArgs {
     /// With --hold: add an anycast group, a metalink and steady traffic, and show the lab in `dmux dashboard`.
     #[arg(long, requires = "hold", conflicts_with_all = ["hosts", "anycast", "internet", "metalinks"])]
     dashboard: bool,
-    /// With --hold: start a network for your own programs of this protocol, with two routers and three hosts
+    /// With --hold: start a network for your own applications of this protocol, with two routers and three hosts
     /// (docs/guide/protocols.md). Requires `ip` and `unshare`.
     #[arg(long, value_name = "ID", requires = "hold")]
     #[arg(conflicts_with_all = ["dashboard", "hosts", "anycast", "internet", "disaster", "metalinks"])]
@@ -114,7 +114,7 @@ pub struct LabArgs {
     /// operator, and one operator's cluster dies.
     #[arg(long, conflicts_with_all = ["pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "multicast", "rendezvous", "disaster", "metalinks"])]
     federation: bool,
-    /// Run another lab: `dmux up` and `dmux join` on three rented machines, and on a server and a laptop behind NATs.
+    /// Run another lab: `dmux up` and `dmux join` on three cloud VMs, and on a server and a laptop behind NATs.
     /// Requires `ip`, `unshare` and `nft`.
     #[arg(long, conflicts_with_all = ["switch", "pcap", "dashboard", "protocol", "hosts", "anycast", "internet", "multicast", "rendezvous", "disaster", "federation", "metalinks"])]
     cloud: bool,

@@ -30,7 +30,7 @@ const MAX_COUNT: u32 = 10_000;
 /// Send IPv6 echo requests through the tunnel, and show which router answers and the round-trip times.
 #[derive(Debug, Args)]
 pub struct PingArgs {
-    /// Number of the protocol. For others than IPv6, `dmux router` answers while its program runs.
+    /// Number of the protocol. For protocols other than IPv6, `dmux router` replies while its application runs.
     #[arg(long, value_name = "ID")]
     protocol: ProtocolId,
     /// Number of the provider whose routers should answer; 1 means any.
@@ -56,7 +56,7 @@ pub struct PingArgs {
     /// Interval between requests, in ms.
     #[arg(long, value_name = "MS", default_value_t = 200, value_parser = millis_up_to(60_000))]
     interval_ms: u32,
-    /// Time to wait for the last answer, in ms.
+    /// Time to wait for the last reply, in ms.
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = millis_up_to(60_000))]
     timeout_ms: u32,
     /// Source address of the requests [default: chosen by the kernel].
