@@ -40,10 +40,10 @@ def install(guest: Guest) -> None:
     Path("www/file").write_bytes(os.urandom(FILE_BYTES))
     SERVER.start("web", f"{sys.executable} -m http.server --directory www --bind :: 8080")
     SERVER.start("echo", f"{DATAGRAMS} serve 203.0.113.7 7000")
-    SERVER.start("router", line("guide/hosts.md", "dmux router --protocol 41"))
-    LAPTOP.start("client", line("guide/hosts.md", "dmux client --service"))
+    SERVER.start("router", line("guide/hosts.md", "dmux router --registration"))
+    LAPTOP.start("client", line("guide/hosts.md", "dmux client --service").removesuffix(" --inbound no"))
     # The desktop has no IPv4 address, so only a metalink can carry its packets.
-    DESKTOP.start("client", line("guide/hosts.md", "dmux client --interface"))
+    DESKTOP.start("client", line("guide/hosts.md", "dmux client --service 198.51.100.1 --interface"))
 
 
 def configure(guest: Guest, options: str = "") -> None:

@@ -4,6 +4,7 @@ guest 10.0.1.10, gateway 10.0.1.1 ── bridge "site" ── edge 10.0.1.254, w
   └── card "access" ── bridge "lan" ── desktop                                    └─ server 203.0.113.7 and .100
 """
 
+import re
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -40,11 +41,9 @@ def blocks(page: str, mark: str) -> list[str]:
 
 
 def line(page: str, start: str) -> str:
-    """The first command of a page that starts with this text."""
-    lines = (
-        text.strip().removeprefix("$ ").removeprefix("sudo ")
-        for text in (ROOT / "docs" / page).read_text().splitlines()
-    )
+    """The first command of a page that starts with this text, without its prompt and `sudo`."""
+    joined = re.sub(r"\\\n *", "", (ROOT / "docs" / page).read_text())
+    lines = (re.sub(r"^(\w*\$|\w+#) ", "", text.strip()).removeprefix("sudo ") for text in joined.splitlines())
     return next(text for text in lines if text.startswith(start))
 
 

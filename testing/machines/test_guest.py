@@ -285,7 +285,7 @@ def test_a_shutdown_without_dbus_withdraws_the_prefix(guest):
 def test_the_units_of_multicast_and_i3_across_their_restart(guest):
     sh("dmux ca provider --ca authority --id 8 --protocol 256 --protocol 257 --name p8 --out p8")
     sh("dmux ca router --ca p8 --address 203.0.113.100 --name r8 --out r8")
-    routers = {"frm": line("guide/multicast.md", "dmux frm --address"), "i3": line("guide/i3.md", "dmux i3 server")}
+    routers = {"frm": line("guide/multicast.md", "dmux frm --registration"), "i3": line("guide/i3.md", "dmux i3 server")}
     processes = [
         SERVER.start(name, command.replace("7 --credentials r1", "8 --credentials r8"))
         for name, command in routers.items()
@@ -323,9 +323,7 @@ def without_the_site(guest):
 
 def test_one_command_for_each_machine_across_a_reboot(guest):
     def command(start):
-        return (
-            line("guide/start.md", start).partition("$ ")[2].removeprefix("sudo ").replace("203.0.113.1", "10.0.1.10")
-        )
+        return line("guide/start.md", start).replace("203.0.113.1", "10.0.1.10")
 
     def check():
         until("the client has IPv6", lambda: EDGE.sh("ping -c 1 -W 3 2001:db8:9::2"))
@@ -345,14 +343,14 @@ def test_one_command_for_each_machine_across_a_reboot(guest):
     undo = f"dmux down; rm -r {kept}; tar xf site.tar -C /; systemctl enable --now {UNITS}"
     with undone_by(guest, undo):
         # The IPv6 server is in the gateway's own network.
-        expect("is up", guest.sh(command("berlin$ sudo dmux up") + " --allow-prefix 2001:db8:9::2/128"))
+        expect("is up", guest.sh(command("dmux up") + " --allow-prefix 2001:db8:9::2/128"))
         joined = []
         for host, kind in ((EDGE, "client"), (SERVER, "member")):
             token = guest.sh(command(f"berlin$ dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
             joined.append(host.start("join", f"dmux join --foreground --dir joined-{kind} {token}"))
         check()
         before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
-        guest.sh(command("berlin$ sudo dmux up"))
+        guest.sh(command("dmux up"))
         assert guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}") == before
 
         guest.stop("reboot")

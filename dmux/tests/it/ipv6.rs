@@ -57,7 +57,7 @@ fn assert_echoes(mut stream: &TcpStream) {
 fn follow_guide(sites: &Sites) {
     manual(GUIDE)
         .lines()
-        .filter_map(|line| line.strip_prefix("    dmux "))
+        .filter_map(|line| line.strip_prefix("    berlin$ dmux "))
         .for_each(|line| _ = sites.run(1, &line.replace('\'', "")));
 }
 
