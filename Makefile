@@ -1,6 +1,6 @@
 # Shortcuts for developers. CONTRIBUTING.md says what each target needs.
 
-.PHONY: help lab test check test-long test-bmv2 test-machines run-tests bench deb p4 fuzz conformance compat clean
+.PHONY: help lab test check test-long test-bmv2 test-machines run-tests bench deb commands p4 fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
@@ -15,6 +15,7 @@ help:
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
 	@echo 'make fuzz   ten minutes of each fuzzer: of the embedded switch, of the encryption, of multicast and of i3'
+	@echo 'make commands  write docs/reference/commands.md from the help of all commands'
 	@echo 'make p4     recompile p4src/ into bmv2-configs/ and tofino-configs/ (needs p4c on PATH)'
 
 lab:
@@ -45,6 +46,10 @@ deb:
 	rm -rf "$${CARGO_TARGET_DIR:-target}/release/manual"
 	cargo run --quiet --release --bin dmux -- manual --out "$${CARGO_TARGET_DIR:-target}/release/manual"
 	cargo deb --no-build --strip -p dmux $(DEB_OPTIONS)
+
+commands:
+	cargo build --bin dmux
+	"$${CARGO_TARGET_DIR:-target}/debug/dmux" manual --markdown > docs/reference/commands.md
 
 p4:
 	p4src/compile.sh

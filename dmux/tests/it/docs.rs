@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use dmux_controller::config::ConfigFile;
 
+use crate::support::{manual, succeed};
+
 const MANUAL: [&str; 4] = ["docs", "docs/guide", "docs/reference", "docs/internals"];
 
 /// The path of a page, and its examples in TOML.
@@ -27,6 +29,12 @@ fn the_examples_of_a_configuration_can_be_loaded() {
     let section = examples[0].replace("\n#", "\n").replace("via = \"kernel\"", "via = \"bgp\"");
     let config = ConfigFile::parse(&format!("{before}{section}"), &path).expect("the example of an announcement");
     assert_eq!(config.routing.announce.map(|announce| announce.standby), Some(true));
+}
+
+#[test]
+fn the_reference_of_commands_is_current() {
+    let current = succeed(&["manual", "--markdown"]);
+    assert!(manual("reference/commands.md") == current, "docs/reference/commands.md is stale; run `make commands`");
 }
 
 /// The anchor of a heading, as GitHub generates it.

@@ -1,4 +1,6 @@
-//! `dmux manual`: manual pages and shell completions for packages.
+//! `dmux manual`: manual pages and shell completions for packages, and the reference of commands.
+
+mod markdown;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -13,8 +15,11 @@ use crate::output::print_line;
 #[derive(Debug, Args)]
 pub struct ManualArgs {
     /// Directory for dmux*.1, dmux.bash, _dmux and dmux.fish; created if missing.
-    #[arg(long, value_name = "DIR")]
-    out: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "markdown")]
+    out: Option<PathBuf>,
+    /// Print the help of all commands as one page of Markdown instead.
+    #[arg(long, conflicts_with = "out")]
+    markdown: bool,
 }
 
 /// Removes the `help` subcommands, because each would get a manual page without content.
@@ -24,7 +29,12 @@ fn without_help(program: Command) -> Command {
 
 /// Runs `dmux manual`.
 pub fn run(args: &ManualArgs, program: Command) -> anyhow::Result<()> {
-    let (out, mut program) = (&args.out, without_help(program));
+    let mut program = without_help(program);
+    if args.markdown {
+        return print_line(markdown::page(program).trim_end());
+    }
+
+    let out = args.out.as_ref().context("give --out or --markdown")?;
     let write = |program: &mut Command| -> std::io::Result<()> {
         fs::create_dir_all(out)?;
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
