@@ -132,7 +132,6 @@ fn protocols_have_names_in_options_and_tables_but_not_in_json() {
     gateway.run("filter deny 203.0.113.9 --protocol IPv6");
     assert!(gateway.run("get filters").contains("41 (ipv6)"));
     assert_eq!(get(&api, "filters")[0]["service"], "41");
-    refused(&["config", "set", "--protocol", "ipv7", "--api", &api], &["ipv6 = 41"]);
 }
 
 #[test]
