@@ -3,7 +3,7 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 11] = [
+const LATER_METHODS: [&str; 12] = [
     "clear_penalty",
     "close_flows",
     "drain_gateway",
@@ -15,6 +15,7 @@ const LATER_METHODS: [&str; 11] = [
     "get_status",
     "hand_over_leadership",
     "list_flows",
+    "remove_machine",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

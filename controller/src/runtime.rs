@@ -174,7 +174,7 @@ impl Controller {
         let recheck = Recheck::default();
         let issuer = listeners::issuer(&file).await?;
         let (remote, renewed) = match &config.api.remote {
-            Some(remote) => Some(remote_api(remote, &wall, &recheck, &memory).await?).unzip(),
+            Some(remote) => Some(remote_api(remote, config.gateway_id(), &wall, &recheck, &memory).await?).unzip(),
             None => (None, None),
         };
         let scrapes = match &config.metrics {
@@ -342,7 +342,7 @@ impl Controller {
         tasks.spawn(named("renewal of certificates", renewal.follow(certificates, current.subscribe())));
         let (clock, endings) = (wall.clone(), move || endings.read().clone());
         tasks.spawn(named("certificates' task", certificates::warn_daily(endings, move || clock.now())));
-        tasks.spawn(named("revocations' task", trust::follow(store.clone(), config.data.clone(), recheck)));
+        tasks.spawn(named("revocations' task", trust::follow(store.clone(), config.clone(), recheck)));
         tasks.spawn(named("switch session", switch.run()));
         tasks.spawn(named("shapers' task", shaping::keep(sessions.clone(), current.subscribe(), store.clone())));
         tasks.spawn(named("links' task", links::follow(sessions, current.subscribe(), cut_off, inputs.clone())));

@@ -21,6 +21,7 @@ const SECTIONS: [(&str, &[&str]); 6] = [
         "Change",
         &[
             "apply",
+            "machine",
             "gateway",
             "node",
             "group",

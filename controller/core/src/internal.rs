@@ -1,5 +1,10 @@
 //! For the crates of dmux: any release may change it.
 
+use std::collections::BTreeSet;
+
+use crate::admission::chain::Authorities;
+use crate::model::Fingerprint;
+
 pub use crate::admission::Refused;
 pub use crate::admission::expiry::{SITE_AUTHORITY, SeenCertificate, is_of_site, warn_from};
 pub use crate::model::format::{decode, encode};
@@ -20,6 +25,17 @@ pub mod census {
 
 pub mod change_log {
     pub use crate::groups::change_log::*;
+}
+
+pub mod machines {
+    pub use crate::model::machines::invitations::TokenMaker;
+    pub use crate::model::machines::removal::RemovedMachine;
+    pub use crate::model::machines::view::{MachinesView, Standing};
+}
+
+/// The authorities without those that have one of these keys. The result may trust nobody.
+pub fn authorities_without(all: &Authorities, keys: &BTreeSet<Fingerprint>) -> Authorities {
+    all.without(keys)
 }
 
 pub mod messages {

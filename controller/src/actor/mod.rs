@@ -19,6 +19,7 @@ pub(crate) mod routers;
 pub(crate) mod site;
 mod status;
 mod switch_events;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +59,7 @@ use self::site::punts::PuntReplies;
 use self::site::reconciliation::Reconciliation;
 use self::site::reload::{SiteReload, SiteUsers};
 use self::status::StatusPublisher;
+use self::trust::Trust;
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
 use crate::calls::PeerServices;
@@ -121,8 +123,7 @@ pub(crate) struct Actor {
     registration: RouterRegistration,
     probing: GatewayProbing,
     arp_takeover: ArpTakeover,
-    /// The number of revoked keys at the last change of the state.
-    revocations: usize,
+    trust: Trust,
     router_checks: RouterChecking,
     observations: Observations,
     mac_learning: MacLearning,
@@ -184,13 +185,14 @@ impl Actor {
         let of_lan: Vec<_> = routing.arp_gateways.iter().copied().map(dmux_wire::GatewayId).collect();
         let reconciler = Reconciler::new(options);
         let clock = Clock::start(wall);
-        let admission = AttachmentsConfig { gateway, authorities, secret };
+        let trust = store.read(|r| Trust::new(gateway, authorities, r));
+        let admission = AttachmentsConfig { gateway, authorities: trust.authorities(), secret };
         Self {
             clock_unit,
             registration: RouterRegistration::new(admission.clone()),
             probing: GatewayProbing::new(gateway, config.timers.probes(), of_lan.clone()),
             arp_takeover: ArpTakeover::new(of_lan),
-            revocations: 0,
+            trust,
             router_checks: RouterChecking::new(session.clone()),
             observations: Observations::default(),
             mac_learning: MacLearning::new(&config.site),
@@ -379,9 +381,8 @@ impl Actor {
                 }
             }
             Input::Authorities(authorities) => {
-                self.attachment.endpoints.set_authorities(authorities.clone());
-                self.registration.registrar.set_authorities(authorities);
-                self.end_distrusted();
+                self.trust.on_files(authorities);
+                self.trust_changed();
             }
             Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
             Input::Reconcile => cx.reconciler.audit_now(),
@@ -439,7 +440,10 @@ impl Actor {
     }
 
     /// Ends the service of members and endpoints whose keys are revoked, or whose authorities are removed.
-    fn end_distrusted(&mut self) {
+    fn trust_changed(&mut self) {
+        self.attachment.endpoints.set_authorities(self.trust.authorities());
+        self.registration.registrar.set_authorities(self.trust.authorities());
+
         let cx = &self.cx;
         for (group, member) in cx.store.read(|r| self.registration.registrar.distrusted_members(&r.0)) {
             self.groups.remove(group, member);
@@ -461,9 +465,8 @@ impl Actor {
     }
 
     fn replicated_changed(&mut self) {
-        let revocations = self.cx.store.read(|r| r.revocations().len());
-        if std::mem::replace(&mut self.revocations, revocations) != revocations {
-            self.end_distrusted();
+        if self.cx.store.read(|r| self.trust.follow(r)) {
+            self.trust_changed();
         }
         self.registration.provisional.replicated_changed(&self.cx);
         self.registration.follow_drains(&self.cx, self.cx.clock.mono());

@@ -34,7 +34,7 @@ use super::backend;
 use super::refusals::status_with_name;
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
-use crate::certificates::Role;
+use crate::certificates::{Operator, Role};
 use crate::config::ConfigFile;
 use crate::model::Command;
 use crate::plan::{Difference, plan};
@@ -44,8 +44,9 @@ use crate::site::SiteConfig;
 
 /// The audit log, in the data directory.
 pub(super) const FILE: &str = "changes.jsonl";
-/// Calls that support a dry run: they propose one command and have no other effect. `Apply` has its own.
-const DRY_RUN_CALLS: [&str; 27] = [
+/// Calls that support a dry run: they propose one command and have no other effect. `Apply` has its own, and
+/// `RemoveMachine` leaves out its other step.
+const DRY_RUN_CALLS: [&str; 28] = [
     "AdjustMetalink",
     "Apply",
     "ClaimMetalink",
@@ -66,6 +67,7 @@ const DRY_RUN_CALLS: [&str; 27] = [
     "PutPrefix",
     "PutScope",
     "RemoveAccessLink",
+    "RemoveMachine",
     "RemovePeer",
     "Revoke",
     "RevokeMetalink",
@@ -107,10 +109,6 @@ struct ActiveCall {
     /// The description of the change.
     what: Mutex<String>,
 }
-
-/// Name of the calling operator, from the client certificate.
-#[derive(Debug, Clone)]
-pub(crate) struct CallerName(pub(crate) String);
 
 /// The context of the dry run, if the call in progress is one.
 pub(crate) fn dry_run() -> Option<DryRun> {
@@ -302,7 +300,7 @@ where
             };
             *request.uri_mut() = uri;
         }
-        let by = request.extensions().get::<CallerName>().map(|CallerName(name)| name.clone()).unwrap_or_default();
+        let by = request.extensions().get::<Operator>().map(|operator| operator.name.clone()).unwrap_or_default();
         let answer = self.services.call(request);
         if !is_change(&path) {
             let store = self.changing.store.clone();

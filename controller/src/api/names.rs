@@ -4,7 +4,7 @@ use dmux_raft_store::Store;
 use dmux_wire::GatewayId;
 use dmux_wire::text::is_printable;
 
-use crate::model::Model;
+use crate::model::{Fingerprint, Model};
 use crate::replicated::Replicated;
 
 /// The gateways as commands and files name them.
@@ -30,6 +30,11 @@ impl GatewayNames {
 /// The name of one gateway for a message.
 pub(super) fn gateway_name(store: &Store<Replicated>, gateway: GatewayId) -> String {
     store.read(|r| GatewayNames::of(r).name(gateway))
+}
+
+/// The start of an invitation's id, by which operators know it.
+pub(super) fn invitation_name(id: &Fingerprint) -> String {
+    format!("{:.8}", id.to_string())
 }
 
 /// Refuses a new name with control characters. The state machine cannot do this, because its log may have such names.

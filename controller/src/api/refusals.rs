@@ -37,6 +37,7 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
         | R::NoSuchMetanet
         | R::NoSuchAccessLink
         | R::NoSuchMetalink
+        | R::NoSuchMachine
         | R::NoSuchGroup => Code::NotFound,
         R::BadConfig(_)
         | R::Peering(_)

@@ -11,6 +11,7 @@ use dmux_controller_core::internal::{SeenCertificate, is_of_site, warn_from};
 use dmux_raft_store::Store;
 use dmux_tls::internal::Recheck;
 use dmux_tls::{Acceptor, Refusals, TlsIdentity};
+use dmux_wire::GatewayId;
 use futures_util::TryStreamExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
@@ -24,9 +25,10 @@ use tonic::transport::Server;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tower_layer::layer_fn;
 
-use super::audit::{AuditLayer, CallerName};
+use super::audit::AuditLayer;
 use super::status_memory::{MAX_CERTIFICATES, StatusMemory};
 use crate::certificates::{Operator, Role};
+use crate::machines::check_operator;
 use crate::replicated::Replicated;
 
 /// Maximum number of concurrent calls of one connection.
@@ -38,6 +40,8 @@ pub(crate) struct Remote {
     /// The current certificates, which may be renewed.
     pub shown: watch::Receiver<TlsIdentity>,
     pub recheck: Recheck,
+    /// The gateway of this controller.
+    pub gateway: GatewayId,
     pub status: Arc<StatusMemory>,
 }
 
@@ -81,10 +85,12 @@ impl Remote {
             recheck.guard(stream, false)
         });
         let refusals = Refusals::default();
+        let gateway = self.gateway;
         let mut server = Server::builder()
             .concurrency_limit_per_connection(MAX_CONCURRENT_CALLS)
             .layer(layer_fn(move |services| PermissionCheck {
                 services,
+                gateway,
                 store: store.clone(),
                 refusals: refusals.clone(),
             }))
@@ -123,15 +129,16 @@ fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream
 #[derive(Clone)]
 struct PermissionCheck<S> {
     services: S,
+    gateway: GatewayId,
     store: Store<Replicated>,
     refusals: Refusals,
 }
 
 /// Returns the calling operator, if the call is permitted.
-fn authorize(store: &Store<Replicated>, request: &Request<Body>) -> Result<Operator, Status> {
+fn authorize(store: &Store<Replicated>, gateway: GatewayId, request: &Request<Body>) -> Result<Operator, Status> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-    let certificates = connection.and_then(TlsConnectInfo::peer_certs);
-    let shown = certificates.as_ref().and_then(|chain| Operator::read(chain.first()?));
+    let chain = connection.and_then(TlsConnectInfo::peer_certs).unwrap_or_default();
+    let shown = chain.first().and_then(|der| Operator::read(der));
     let operator = shown.ok_or_else(|| {
         Status::unauthenticated("an operator's certificate is required; issue one with `dmux ca operator`")
     })?;
@@ -140,8 +147,8 @@ fn authorize(store: &Store<Replicated>, request: &Request<Body>) -> Result<Opera
             format!("the certificate of {:?} has no role; `dmux ca operator` issues one that has", operator.name);
         return Err(Status::permission_denied(text));
     };
-    if store.read(|r| r.revoked(&[operator.fingerprint]).is_some()) {
-        return Err(Status::unauthenticated(format!("the key of {:?} is revoked", operator.name)));
+    if let Err(why) = store.read(|r| check_operator(r, gateway, &operator, &chain)) {
+        return Err(Status::unauthenticated(format!("the key of {:?} {why}", operator.name)));
     }
     let needed = Role::needed_for(request.uri().path());
     if role < needed {
@@ -165,9 +172,9 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match authorize(&self.store, &request) {
+        match authorize(&self.store, self.gateway, &request) {
             Ok(operator) => {
-                request.extensions_mut().insert(CallerName(operator.name));
+                request.extensions_mut().insert(operator);
                 Box::pin(self.services.call(request))
             }
             Err(status) => {

@@ -3,8 +3,13 @@
 //! A machine sends one request in a connection of mutual TLS, as between peers. It proves only that it has its key, and
 //! knows the sites by the keys of their authorities. So neither a clock nor a valid certificate is needed.
 
+mod decision;
+mod ended_authorities;
 mod issuer;
 mod messages;
+mod operators;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -14,8 +19,10 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use dmux_controller_core::model::machines::*;
+pub(crate) use ended_authorities::EndedAuthorities;
 pub use issuer::{SiteIssuer, create_key};
 pub use messages::*;
+pub(crate) use operators::check_operator;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -24,6 +31,11 @@ use crate::model::{Fingerprint, Model};
 use crate::peering::Dial;
 use crate::peering::tls::{Identity, Tls};
 use crate::registration::chain::certificate_fingerprint;
+
+/// For the crates of dmux: any release may change it.
+pub mod internal {
+    pub use super::decision::{Applicant, Certificates, Decision, Denial, JoinStep, Responder, decide_join};
+}
 
 /// TCP port of a site's issuer.
 pub const JOIN_PORT: u16 = 51_712;

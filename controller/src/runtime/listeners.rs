@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dmux_tls::TlsIdentity;
 use dmux_tls::internal::Recheck;
+use dmux_wire::GatewayId;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -25,6 +26,7 @@ pub(super) async fn issuer(file: &ConfigFile) -> Result<Option<(TcpListener, Sit
 
 pub(super) async fn remote_api(
     config: &RemoteApiConfig,
+    gateway: GatewayId,
     wall: &WallClock,
     recheck: &Recheck,
     status: &Arc<StatusMemory>,
@@ -40,6 +42,7 @@ pub(super) async fn remote_api(
         Remote {
             listener: listener.into_std().map_err(unusable)?,
             shown,
+            gateway,
             recheck: recheck.clone(),
             status: status.clone(),
         },

@@ -202,6 +202,11 @@ impl ApiArgs {
         Ok(MachinesClient::new(self.channel().await?))
     }
 
+    /// The same for a removal, which may have to wait for an election.
+    pub async fn machines_patiently(&self) -> anyhow::Result<MachinesClient<Connection>> {
+        Ok(MachinesClient::new(self.open(LONG_DEADLINE).await?))
+    }
+
     /// Connects to the service for filters of clients.
     pub async fn filters(&self) -> anyhow::Result<FiltersClient<Connection>> {
         Ok(FiltersClient::new(self.channel().await?))

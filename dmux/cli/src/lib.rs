@@ -18,6 +18,7 @@ pub mod key_file;
 pub mod listing;
 pub mod look;
 pub mod machine_folder;
+mod machine_names;
 pub mod metanet;
 pub mod names;
 pub mod output;
@@ -32,8 +33,8 @@ use std::pin::Pin;
 use clap::Subcommand;
 
 use change::{
-    access_cmd, backup_cmd, config_cmd, filter_cmd, gateway_cmd, group_cmd, node_cmd, peer_cmd, prefix_cmd,
-    registry_cmd, settings_cmd,
+    access_cmd, backup_cmd, config_cmd, filter_cmd, gateway_cmd, group_cmd, machine_cmd, node_cmd, peer_cmd,
+    prefix_cmd, registry_cmd, settings_cmd,
 };
 use look::{dashboard, explain_cmd, get_cmd, ping_cmd, status_cmd, watch_cmd};
 use set_up::{ca_cmd, completion_cmd, context_cmd, manual_cmd, site_cmd};
@@ -73,6 +74,7 @@ pub enum Command {
     Metanet(access_cmd::MetanetArgs),
     Metalink(access_cmd::MetalinkArgs),
     Gateway(gateway_cmd::GatewayArgs),
+    Machine(machine_cmd::MachineArgs),
     Node(node_cmd::NodeArgs),
     Backup(backup_cmd::BackupArgs),
     Restore(backup_cmd::RestoreArgs),
@@ -108,6 +110,7 @@ impl Command {
                 Self::Metanet(args) => access_cmd::metanet(args).await,
                 Self::Metalink(args) => access_cmd::metalink(args).await,
                 Self::Gateway(args) => gateway_cmd::run(args).await,
+                Self::Machine(args) => machine_cmd::run(args).await,
                 Self::Node(args) => node_cmd::run(args).await,
                 Self::Backup(args) => backup_cmd::backup(args).await,
                 Self::Restore(args) => backup_cmd::restore(&args),

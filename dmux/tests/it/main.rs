@@ -38,6 +38,7 @@ mod lab;
 mod lan;
 mod lan_first;
 mod lending;
+mod machine_removal;
 mod maintenance;
 mod many;
 mod member_checks;

@@ -16,6 +16,7 @@
 //! access link. The chain in a registration starts with the router's certificate and omits the authority's. Extended
 //! key usage, where present, must include client authentication.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -196,6 +197,12 @@ impl Authorities {
             Ok(Anchor { trust, fingerprint: fingerprint(parsed.public_key().raw), not_after })
         };
         Ok(Self { anchors: certificates.iter().enumerate().map(anchor).collect::<Result<_, _>>()? })
+    }
+
+    /// These authorities, except those with one of the keys.
+    pub(crate) fn without(&self, keys: &BTreeSet<Fingerprint>) -> Self {
+        let kept = self.anchors.iter().filter(|anchor| !keys.contains(&anchor.fingerprint));
+        Self { anchors: kept.cloned().collect() }
     }
 
     /// Whether the fingerprint of an authority [begins so](Fingerprint::short).

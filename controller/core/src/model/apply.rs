@@ -68,6 +68,8 @@ impl Model {
             Command::SetIpv6Prefix { prefix, .. } => self.set_ipv6_prefix(*prefix),
             Command::SetIpv6Address { twin, address, .. } => self.set_ipv6_address(*twin, *address),
             Command::SetIpv6Scope { group, clients, to, .. } => self.set_ipv6_scope(*group, *clients, *to),
+            Command::InviteMachine { at, id, invitation, maker } => self.invite_machine(*at, *id, invitation, maker),
+            Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
         };
         outcome.unwrap_or_else(Reply::Refused)
     }
@@ -128,7 +130,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
+    pub(super) fn remove_gateway(&mut self, at: u64, id: GatewayId) -> Result<Reply, Refusal> {
         if self.foreign_gateway(id).is_some() {
             return Err(Refusal::UnknownGateway(id));
         }
@@ -143,7 +145,7 @@ impl Model {
         if let Some(removed) = self.state.gateways.remove(&id) {
             self.index.move_gateway(id, Some(removed.unicast), None);
             self.remove_listener(at, id);
-            self.state.machines.remove_site(id);
+            self.remove_site(id);
             // Keep the switch's owner: if epochs restarted, a deposed controller could write again.
             self.state.latencies.retain(|&(from, to), _| from != id && to != id);
             self.state.coordinates.remove(&id);

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::filters::Service;
 use super::format::encode;
-use super::machines::MachineChange;
+use super::machines::invitations::TokenMaker;
+use super::machines::{MachineChange, MachineInvitation};
 use super::peering::{PeeringChange, SignedRegistration};
 use super::{
     AccessLink, AnycastPrefix, Cell, Claim, Config, Destination, Fingerprint, Gateway, Group, GroupAddress, Ipv4Prefix,
@@ -96,7 +97,8 @@ pub enum Command {
     },
     /// Records a gateway's network coordinate, from which other gateways estimate their distance.
     RecordCoordinate { at: u64, from: GatewayId, coordinate: Coordinate },
-    /// Revokes a key: removes the registrations and metalinks that depend on it, and refuses later ones.
+    /// Revokes a key: removes the registrations and metalinks that depend on it, and refuses later ones. From
+    /// format version 25 on, it also ends the invitations whose tokens the holder of the key may have.
     Revoke {
         at: u64,
         /// The key of a router's or a provider's certificate.
@@ -257,6 +259,12 @@ pub enum Command {
     /// Sets the scope of some IPv6 clients, or removes it.
     #[doc(hidden)]
     SetIpv6Scope { at: u64, group: GroupAddress, clients: Ipv6Prefix, to: Option<GroupAddress> },
+    /// Adds an invitation for machines, and records who has made it. `id` is the hash of the token's secret.
+    #[doc(hidden)]
+    InviteMachine { at: u64, id: Fingerprint, invitation: MachineInvitation, maker: Box<TokenMaker> },
+    /// Removes a joined machine for good, with its gateway and the tokens that it may have: [`Reply::Revoked`].
+    #[doc(hidden)]
+    RemoveMachine { at: u64, key: Fingerprint },
 }
 
 impl PeeringChange {
@@ -308,6 +316,14 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// [`Reply::Revoked`] with these counts.
+    pub(super) fn revoked(registrations: usize, metalinks: usize) -> Self {
+        Self::Revoked {
+            registrations: u32::try_from(registrations).unwrap_or(u32::MAX),
+            metalinks: u32::try_from(metalinks).unwrap_or(u32::MAX),
+        }
+    }
+
     /// The refusal, if the reply is one.
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {

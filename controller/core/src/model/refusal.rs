@@ -84,7 +84,10 @@ pub enum Refusal {
     #[error("the revocation cannot be accepted: {0}")]
     BadRevocation(String),
     /// The limit [`MAX_REVOCATIONS`](super::MAX_REVOCATIONS) is reached.
-    #[error("{0} keys are revoked already; undo the revocations of keys with expired certificates")]
+    #[error(
+        "{0} keys are revoked already; remove revoked machines with `dmux machine remove`, or undo the revocations of \
+         other keys whose certificates have expired"
+    )]
     TooManyRevocations(usize),
     /// The gateway still has access links.
     #[error("gateway {} has {}, which must be removed first", .gateway.0, counted(.links, "access link"))]
@@ -193,6 +196,15 @@ pub enum Refusal {
     Machine(#[from] super::machines::MachineRefusal),
     #[error("there are {0} filters already; remove one, or join some in a shorter prefix")]
     TooManyFilters(usize),
+    /// No joined machine has the key.
+    #[error("there is no such machine; `dmux get machines` lists all")]
+    NoSuchMachine,
+    /// The machine runs the only gateway.
+    #[error("this machine is the last gateway, so it cannot be removed; to end the network, run `dmux down` on it")]
+    LastGateway,
+    /// The key is that of a removed machine.
+    #[error("this machine was removed, which cannot be undone; it can join again with a new key and a new token")]
+    MachineRemoved,
 }
 
 fn rate(bits: &u64) -> Rate {

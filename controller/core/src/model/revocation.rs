@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dmux_wire::{GatewayId, ProtocolId, ProviderId};
 use serde::{Deserialize, Serialize};
 
-use super::{Fingerprint, Model, Refusal, Registration, RegistrationKey, Reply};
+use super::{Fingerprint, Level, Model, Refusal, Registration, RegistrationKey, Reply};
 
 /// Maximum revocations. They stay until an operator removes them, for example after the certificates have expired.
 pub const MAX_REVOCATIONS: usize = 4096;
@@ -43,8 +43,12 @@ pub struct Revocation {
 pub(super) type Revocations = BTreeMap<Fingerprint, Revocation>;
 
 impl Model {
-    /// Revokes a key, and removes every registration and metalink that depends on it.
+    /// Revokes a key, and removes every registration, metalink and invitation that depends on it.
     pub(super) fn revoke(&mut self, at: u64, fingerprint: Fingerprint, note: &str) -> Result<Reply, Refusal> {
+        if self.state.machines.is_removed(&fingerprint) {
+            return Ok(Reply::revoked(0, 0));
+        }
+
         let revoked = &mut self.state.revocations;
         if note.len() > MAX_REVOCATION_NOTE {
             return Err(Refusal::BadRevocation(format!(
@@ -56,19 +60,26 @@ impl Model {
             return Err(Refusal::TooManyRevocations(MAX_REVOCATIONS));
         }
         revoked.entry(fingerprint).or_insert_with(|| Revocation { at, note: note.to_owned(), routers: Vec::new() });
-        let rests = |r: &Registration| r.chain.contains(&fingerprint);
-        let gone: Vec<(RegistrationKey, u64)> = self
-            .registrations()
-            .filter(|registered| rests(&registered.registration))
-            .map(|registered| (registered.registration.key, registered.registration.sequence))
-            .collect();
+
+        if self.level() >= Level::V25 {
+            self.withdraw_invitations_known_to(&fingerprint);
+        }
+
+        let gone = self.registrations_with_key(&fingerprint);
         self.remember_revoked(&fingerprint, &gone);
         for &(key, sequence) in &gone {
             self.remove_registration(at, key, sequence);
         }
         let metalinks = self.revoke_metalinks(at, &fingerprint);
-        let count = |gone: usize| u32::try_from(gone).unwrap_or(u32::MAX);
-        Ok(Reply::Revoked { registrations: count(gone.len()), metalinks: count(metalinks) })
+        Ok(Reply::revoked(gone.len(), metalinks))
+    }
+
+    /// The registrations whose certificate chains have a key, each with its sequence number.
+    pub(super) fn registrations_with_key(&self, fingerprint: &Fingerprint) -> Vec<(RegistrationKey, u64)> {
+        self.registrations()
+            .filter(|registered| registered.registration.chain.contains(fingerprint))
+            .map(|registered| (registered.registration.key, registered.registration.sequence))
+            .collect()
     }
 
     fn remember_revoked(&mut self, fingerprint: &Fingerprint, gone: &[(RegistrationKey, u64)]) {
@@ -85,14 +96,22 @@ impl Model {
 
     /// Undoes a revocation. The routers have to register again.
     pub(super) fn unrevoke(&mut self, at: u64, fingerprint: &Fingerprint) -> Result<Reply, Refusal> {
+        if self.state.machines.is_removed(fingerprint) {
+            return Err(Refusal::MachineRemoved);
+        }
         self.state.revocations.remove(fingerprint);
         self.settle_all(at);
         Ok(Reply::Done)
     }
 
-    /// The first revoked key of a chain.
+    /// Whether a key is revoked, or is that of a removed machine.
+    pub(super) fn is_refused(&self, fingerprint: &Fingerprint) -> bool {
+        self.state.revocations.contains_key(fingerprint) || self.state.machines.is_removed(fingerprint)
+    }
+
+    /// The first key of a chain that is revoked, or is that of a removed machine.
     pub fn revoked<'a>(&self, chain: &'a [Fingerprint]) -> Option<&'a Fingerprint> {
-        chain.iter().find(|fingerprint| self.state.revocations.contains_key(fingerprint))
+        chain.iter().find(|fingerprint| self.is_refused(fingerprint))
     }
 
     /// The registrations of a protocol that were removed by a revocation, each with the revoked key. Routers that have

@@ -8,6 +8,7 @@ use crate::coordinates::Coordinate;
 
 mod gateways;
 mod groups;
+mod machines;
 mod metalinks;
 
 const G1: GatewayId = GatewayId(1);

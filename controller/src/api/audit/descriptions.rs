@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dmux_wire::units::{date, exact_time};
+use dmux_wire::units::{counted, date, exact_time};
 use dmux_wire::{GatewayId, Rate};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::api::names::GatewayNames;
+use crate::api::names::{GatewayNames, invitation_name};
 use crate::internal::Ipv6View;
 use crate::internal::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
 use crate::internal::model::{
-    AnycastPrefix, Command, Destination, Endpoint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
+    AnycastPrefix, Command, Destination, Endpoint, Fingerprint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
 };
-use crate::machines::{Grant, MachineChange};
+use crate::machines::{Grant, MachineChange, MachineInvitation};
 
 /// Fields that hold a rate, in bit/s.
 const RATES: [&str; 3] = ["capacity", "endpoint_maximum", "admit_up_to"];
@@ -100,14 +100,14 @@ fn with_twins(model: &Model, command: &Command) -> String {
         Command::RemovePrefix { prefix, .. } => format!("prefix {prefix}: deleted"),
         Command::Peering { change, .. } => peering(model, change),
         Command::Machines { change, .. } => match &**change {
-            MachineChange::Invite { id, invitation } => format!(
-                "invitation {:.8}: new for {}: {}",
-                id.to_string(),
-                dmux_wire::units::counted(invitation.uses_left, "machine"),
-                Grant::list(&invitation.grants)
-            ),
-            MachineChange::Withdraw { id } => format!("invitation {:.8}: withdrawn", id.to_string()),
+            MachineChange::Invite { id, invitation } => new_invitation(id, invitation),
+            MachineChange::Withdraw { id } => format!("invitation {}: withdrawn", invitation_name(id)),
             other => format!("{other:?}"),
+        },
+        Command::InviteMachine { id, invitation, .. } => new_invitation(id, invitation),
+        Command::RemoveMachine { key, .. } => match model.machines().get(key) {
+            Some(machine) => format!("machine {} ({}): removed", machine.name, Grant::list(&machine.grants)),
+            None => format!("machine with key {key}: removed"),
         },
         Command::SetFilter { service, clients, is_allowed, .. } => {
             let what = is_allowed.map_or("filter removed", |is_allowed| if is_allowed { "allowed" } else { "denied" });
@@ -128,6 +128,11 @@ fn with_twins(model: &Model, command: &Command) -> String {
         // Commands of controllers, which are not changes by an operator.
         other => format!("{other:?}"),
     }
+}
+
+fn new_invitation(id: &Fingerprint, invitation: &MachineInvitation) -> String {
+    let machines = counted(invitation.uses_left, "machine");
+    format!("invitation {}: new for {machines}: {}", invitation_name(id), Grant::list(&invitation.grants))
 }
 
 fn peering(model: &Model, change: &PeeringChange) -> String {

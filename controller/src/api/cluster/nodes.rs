@@ -248,7 +248,8 @@ fn nodes(model: &Model, status: &dmux_raft_store::Status, answering: &BTreeSet<N
     v1::NodeList { nodes, quorum: majority && status.leader.is_some(), told_by: status.id }
 }
 
-fn status_of(error: MemberError) -> Status {
+/// The gRPC status of a failed change of the membership.
+pub(in crate::api) fn status_of(error: MemberError) -> Status {
     match error {
         MemberError::Refused(why) if why.contains("no member") => {
             Status::not_found(format!("{why}; `dmux get nodes` shows all"))

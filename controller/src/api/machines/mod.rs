@@ -1,4 +1,11 @@
 //! Machines that join by a token.
+//!
+//! ```text
+//!  operator ──gRPC──▶ service ──▶ list, removal ──┐
+//!  machine ───TLS───▶ listener ───────────────────┴──▶ the replicated state
+//! ```
 
+mod list;
 pub(super) mod listener;
+mod removal;
 pub(super) mod service;

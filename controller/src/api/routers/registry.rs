@@ -20,8 +20,10 @@ use crate::actor::inbox::Input;
 use crate::api::backend::require_format;
 use crate::api::backend::stopping;
 use crate::api::cluster::gateways::ANSWER_WITHIN;
+use crate::api::names::invitation_name;
 use crate::api::proposal::propose;
 use crate::config::ControllerConfig;
+use crate::internal::machines::MachinesView;
 use crate::internal::model::{Command, Fingerprint, Level, Model, RegistrationKey, Reply};
 use crate::registration::chain::certificate_fingerprint;
 use crate::replicated::Replicated;
@@ -136,10 +138,17 @@ impl Registry for RegistryService {
         };
         let note = if note.is_empty() { subject } else { note };
         check_quorum_without(&self.store, fingerprint).await?;
-        match self.propose(Command::Revoke { at: self.wall.unix_ms(), fingerprint, note }).await? {
-            Reply::Revoked { registrations, metalinks } => {
-                Ok(Response::new(v1::RevokeReply { fingerprint: fingerprint.to_string(), registrations, metalinks }))
-            }
+
+        let at = self.wall.unix_ms();
+        let ending = self.store.read(|r| MachinesView(r).invitations_ending_with(&fingerprint, at));
+        let invitations = ending.iter().map(invitation_name).collect();
+        match self.propose(Command::Revoke { at, fingerprint, note }).await? {
+            Reply::Revoked { registrations, metalinks } => Ok(Response::new(v1::RevokeReply {
+                fingerprint: fingerprint.to_string(),
+                registrations,
+                metalinks,
+                invitations,
+            })),
             other => Err(Status::internal(format!("the cluster answered a revocation with {other:?}"))),
         }
     }
@@ -219,7 +228,8 @@ fn key_of(name: Option<&RegistrationName>) -> Result<RegistrationKey, Status> {
     Ok(RegistrationKey { protocol, router })
 }
 
-fn fingerprint_of(text: &str) -> Result<Fingerprint, Status> {
+/// Parses the fingerprint in a request.
+pub(in crate::api) fn fingerprint_of(text: &str) -> Result<Fingerprint, Status> {
     text.parse().map_err(|e: crate::internal::model::FingerprintError| Status::invalid_argument(e.to_string()))
 }
 
@@ -277,7 +287,7 @@ fn refusal_status(refused: &Refused) -> Status {
 }
 
 /// Refuses the revocation of a key that the cluster needs for its quorum, because nobody could undo it.
-async fn check_quorum_without(store: &Store<Replicated>, key: Fingerprint) -> Result<(), Status> {
+pub(in crate::api) async fn check_quorum_without(store: &Store<Replicated>, key: Fingerprint) -> Result<(), Status> {
     let mut nodes = Vec::new();
     let mut remaining = 0;
     for (node, chain) in store.voter_certificates(ANSWER_WITHIN).await {

@@ -16,17 +16,27 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tonic::Code;
 
+use super::machine_cmd::{print_withdrawn, warn_of_ways_back};
 use crate::api_client::{ChangeArgs, status_error};
 use crate::input::read_text;
 use crate::listing::{Listing, Resource};
+use crate::machine_names::{self, Found};
 use crate::names::{HostRef, Named, only};
 use crate::output::print_line;
 
-/// Revoke the key of a router, provider, endpoint, server or operator at all gateways.
+const REVOKE_EXAMPLES: &str = "\
+Examples:
+  dmux revoke --cert r1/router.crt     a router whose key was stolen
+  dmux revoke --machine laptop         shut out a joined machine; `dmux machine remove` does that for good
+  dmux revoke --machine laptop --undo  admit that machine again";
+
+/// Revoke the key of a router, provider, endpoint, server, operator or machine at all gateways.
 ///
 /// All certificates for the key become invalid. Registrations and metalinks that depend on it end at once, and new ones
-/// are refused. `dmux get revocations` lists revoked keys.
+/// are refused. The tokens that the key's holder has made or joined with end, too; for a gateway, all open tokens do.
+/// `dmux get revocations` lists revoked keys.
 #[derive(Debug, Args)]
+#[command(after_help = REVOKE_EXAMPLES)]
 pub struct RevokeArgs {
     /// PEM file whose first certificate has the key: router.crt for a router, ca.crt for a provider.
     #[arg(long, value_name = "FILE", required_unless_present_any = ["fingerprint", "machine"], conflicts_with = "fingerprint")]
@@ -40,7 +50,7 @@ pub struct RevokeArgs {
     /// Note for other operators, at most 128 bytes [default: the certificate's name].
     #[arg(long, default_value = "", hide_default_value = true)]
     note: String,
-    /// Undo the revocation.
+    /// Undo the revocation. Tokens that have ended with it stay invalid.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
@@ -110,32 +120,53 @@ pub struct DrainArgs {
 
 /// Runs `dmux revoke`.
 pub(crate) async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
-    let (fingerprint, subject) = match (&args.cert, args.fingerprint) {
-        (Some(path), _) => named(path)?,
-        (None, Some(fingerprint)) => (fingerprint, String::new()),
-        (None, None) => {
-            let request = dmux_api::v1::GetRequest { local: true, ..Default::default() };
-            let all =
-                args.api.machines().await?.get_machines(request).await.map_err(status_error)?.into_inner().machines;
-            let Some(machine) = all.into_iter().find(|machine| Some(&machine.name) == args.machine.as_ref()) else {
-                bail!("there is no such machine; `dmux get machines` lists all")
-            };
-            (machine.fingerprint.parse()?, machine.name)
-        }
-    };
-    let mut client = args.api.registry().await?;
-    if args.undo {
-        let request = UnrevokeRequest { fingerprint: fingerprint.to_string() };
-        client.unrevoke(request).await.map_err(status_error)?;
-        print_line(format_args!("{fingerprint} is no longer revoked"))?;
-        return Ok(());
+    if let Some(name) = &args.machine {
+        return revoke_machine(&args, name).await;
     }
-    let note = if args.note.is_empty() { subject } else { args.note };
-    let request = RevokeRequest { key: Some(Key::Fingerprint(fingerprint.to_string())), note };
-    let reply = client.revoke(request).await.map_err(status_error)?.into_inner();
-    let RevokeReply { fingerprint, registrations, metalinks } = reply;
-    print_line(format_args!("revoked {fingerprint}; registrations removed: {registrations}, metalinks: {metalinks}"))?;
+
+    let (fingerprint, subject) = match &args.cert {
+        Some(path) => named(path)?,
+        None => (args.fingerprint.context("give --cert, --fingerprint or --machine")?, String::new()),
+    };
+    if args.undo {
+        return undo_revocation(&args, fingerprint).await;
+    }
+    revoke_key(&args, fingerprint, &subject).await.map(drop)
+}
+
+async fn revoke_machine(args: &RevokeArgs, name: &str) -> anyhow::Result<()> {
+    let list = machine_names::current_list(&args.api, name).await?;
+    let machine = match machine_names::find(&list, name)? {
+        Found::Removed(_) if !args.undo => return print_line(format_args!("machine {name} is removed already")),
+        // The cluster refuses to undo a removal, and says why.
+        Found::Listed(machine) | Found::Removed(machine) => machine,
+    };
+
+    let fingerprint = machine.fingerprint.parse()?;
+    if args.undo {
+        return undo_revocation(args, fingerprint).await;
+    }
+    let withdrawn = revoke_key(args, fingerprint, &machine.name).await?;
+    warn_of_ways_back(&list, machine, &withdrawn);
     Ok(())
+}
+
+/// Returns the invitations that have ended with the key.
+async fn revoke_key(args: &RevokeArgs, fingerprint: Fingerprint, holder: &str) -> anyhow::Result<Vec<String>> {
+    let note = if args.note.is_empty() { holder } else { &args.note };
+    let request = RevokeRequest { key: Some(Key::Fingerprint(fingerprint.to_string())), note: note.to_owned() };
+    let reply = args.api.registry().await?.revoke(request).await.map_err(status_error)?.into_inner();
+
+    let RevokeReply { fingerprint, registrations, metalinks, invitations } = reply;
+    print_line(format_args!("revoked {fingerprint}; registrations removed: {registrations}, metalinks: {metalinks}"))?;
+    print_withdrawn(&invitations)?;
+    Ok(invitations)
+}
+
+async fn undo_revocation(args: &RevokeArgs, fingerprint: Fingerprint) -> anyhow::Result<()> {
+    let request = UnrevokeRequest { fingerprint: fingerprint.to_string() };
+    args.api.registry().await?.unrevoke(request).await.map_err(status_error)?;
+    print_line(format_args!("{fingerprint} is no longer revoked"))
 }
 
 /// Runs `dmux router drain`.

@@ -28,13 +28,14 @@ pub(super) fn machines(list: &[Machine]) -> Columns {
 }
 
 pub(super) fn invitations(list: &[MachineInvitation]) -> Columns {
-    let mut t = Columns::new(&["INVITATION", "GRANTS", "USES LEFT", "EXPIRES"], &["UNIX TIME"]);
+    let mut t = Columns::new(&["INVITATION", "GRANTS", "USES LEFT", "EXPIRES", "MADE BY"], &["UNIX TIME"]);
     for open in list {
         t.row([
             open.id.clone(),
             open.grants.join(", "),
             open.uses_left.to_string(),
             in_time(open.expires_at_ms),
+            if open.made_by.is_empty() { "-".to_owned() } else { open.made_by.clone() },
             (open.expires_at_ms / 1000).to_string(),
         ]);
     }

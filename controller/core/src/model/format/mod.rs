@@ -63,10 +63,12 @@ impl Level {
     pub const V23: Self = Self(23);
     /// Adds the IPv6 prefix, and IPv6 addresses, scopes and filters.
     pub const V24: Self = Self(24);
+    /// Adds the removal of machines, and the makers of invitations. A revocation ends invitations.
+    pub const V25: Self = Self(25);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V24;
+    pub const NEWEST: Self = Self::V25;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

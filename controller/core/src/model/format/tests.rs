@@ -11,7 +11,7 @@ use super::types::{OlderTypes, TYPES, older_types};
 use super::*;
 
 /// The released format versions, each with the CRC-32 of its lines in `types.txt` and of all lines before.
-const RELEASED: [(Level, u32); 7] = [
+const RELEASED: [(Level, u32); 10] = [
     (Level::V15, 0xaa9993e1),
     (Level::V16, 0xe2caf0df),
     (Level::V17, 0x28651576),
@@ -19,6 +19,9 @@ const RELEASED: [(Level, u32); 7] = [
     (Level::V19, 0x48d6e39d),
     (Level::V20, 0x6abb99b5),
     (Level::V21, 0xf642b07b),
+    (Level::V22, 0x6f33aca2),
+    (Level::V23, 0x53e1ac79),
+    (Level::V24, 0x072d3957),
 ];
 
 /// The lines of a type: version, name, type.

@@ -1,0 +1,77 @@
+//! The CAs of the gateways that machines can join. Each such gateway publishes its own.
+
+use std::collections::BTreeSet;
+
+use dmux_wire::GatewayId;
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_ISSUERS, Machine, MachineRefusal};
+use crate::model::{Change, Fingerprint, Level, Model, Refusal};
+
+/// Maximum retired issuers that are remembered. An issuer matters only while an outdated file still has its CAs.
+const MAX_RETIRED_ISSUERS: usize = 128;
+
+/// The public part of a site's issuer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issuer {
+    /// The address or name of its machine.
+    pub host: String,
+    /// The key of `machines_authority`.
+    pub fingerprint: Fingerprint,
+    /// Certificates in PEM.
+    pub machines_authority: String,
+    pub controllers_authority: String,
+    /// Clients reach the site at its machine's address, and not by anycast.
+    pub has_one_address: bool,
+}
+
+#[doc(hidden)]
+impl Model {
+    /// The issuers, without those of revoked machines.
+    pub fn issuers(&self) -> impl Iterator<Item = (GatewayId, &Issuer)> {
+        let revoked = self.revoked_gateways();
+        let all = self.state.machines.issuers.iter().map(|(gateway, issuer)| (*gateway, issuer));
+        all.filter(move |(gateway, _)| !revoked.contains(gateway))
+    }
+
+    /// The gateways whose machines are revoked.
+    pub(super) fn revoked_gateways(&self) -> BTreeSet<GatewayId> {
+        let revoked_machines = self.revocations().filter_map(|(key, _)| self.machines().get(key));
+        revoked_machines.filter_map(Machine::gateway).collect()
+    }
+
+    pub(super) fn put_issuer(&mut self, gateway: GatewayId, issuer: &Issuer) -> Result<(), Refusal> {
+        self.known_gateway(gateway)?;
+        let others = self.issuers().filter(|(other, _)| *other != gateway).count();
+        if others >= MAX_ISSUERS {
+            return Err(MachineRefusal::TooManySites.into());
+        }
+
+        let replaced = self.state.machines.issuers.insert(gateway, issuer.clone());
+        if let Some(replaced) = replaced
+            && !has_same_authorities(&replaced, issuer)
+        {
+            self.retire_issuer(replaced);
+        }
+        // The plan for IPv6 depends on `has_one_address`.
+        self.note(Change::Ipv6);
+        Ok(())
+    }
+
+    /// Records that an issuer's CAs have ended, so that controllers refuse them even if a file still has them.
+    pub(super) fn retire_issuer(&mut self, issuer: Issuer) {
+        if self.level() < Level::V25 {
+            return;
+        }
+        let retired = &mut self.state.machines.retired_issuers;
+        retired.retain(|known| !has_same_authorities(known, &issuer));
+        if retired.len() >= MAX_RETIRED_ISSUERS {
+            retired.remove(0);
+        }
+        retired.push(issuer);
+    }
+}
+
+fn has_same_authorities(one: &Issuer, other: &Issuer) -> bool {
+    one.machines_authority == other.machines_authority && one.controllers_authority == other.controllers_authority
+}

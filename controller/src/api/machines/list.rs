@@ -1,0 +1,113 @@
+//! The answer to `GetMachines`: the machines and invitations of the replicated state, with the traffic at all gateways.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dmux_api::v1::machines_client::MachinesClient;
+use dmux_api::v1::{self, GetRequest};
+
+use crate::api::names::{GatewayNames, invitation_name};
+use crate::api::services::GroupsService;
+use crate::calls::PeerChannel;
+use crate::internal::machines::{MachinesView, TokenMaker};
+use crate::machines::{Grant, MachineInvitation, TunnelReport};
+use crate::model::{Fingerprint, Model};
+
+/// Deadline for the traffic counts of another gateway.
+const PEER_DEADLINE: Duration = Duration::from_secs(2);
+
+/// An invitation without its token.
+pub(super) fn invitation_message(
+    id: &Fingerprint,
+    invitation: &MachineInvitation,
+    maker: Option<&TokenMaker>,
+    names: &GatewayNames,
+) -> v1::MachineInvitation {
+    let made_by = match maker {
+        Some(TokenMaker::Gateway(gateway)) => format!("gateway {}", names.name(*gateway)),
+        Some(TokenMaker::Operator { name, .. }) => format!("operator {name}"),
+        None => String::new(),
+    };
+    v1::MachineInvitation {
+        id: invitation_name(id),
+        grants: invitation.grants.iter().map(Grant::to_string).collect(),
+        expires_at_ms: invitation.expires_at,
+        uses_left: invitation.uses_left,
+        token: String::new(),
+        made_by,
+    }
+}
+
+/// The list with the traffic of this gateway's tunnels. Its machines are sorted by name.
+pub(super) fn own_list(model: &Model, tunnels: &[TunnelReport], unix_ms: u64) -> v1::MachineList {
+    let view = MachinesView(model);
+    let mut list =
+        v1::MachineList { public_group_address: model.public_group_address().to_string(), ..Default::default() };
+
+    let tunnels: BTreeMap<_, _> = tunnels.iter().map(|tunnel| (tunnel.machine, tunnel)).collect();
+    for (key, machine) in model.machines() {
+        let mut message = v1::Machine {
+            name: machine.name.clone(),
+            address: machine.address().to_string(),
+            grants: machine.grants.iter().map(Grant::to_string).collect(),
+            fingerprint: key.to_string(),
+            revoked: model.revoked(&[*key]).is_some(),
+            ..Default::default()
+        };
+        if let Some(tunnel) = tunnels.get(&machine.address()) {
+            message.source = tunnel.source.map(|source| source.to_string()).unwrap_or_default();
+            message.sent_bytes = tunnel.sent;
+            message.received_bytes = tunnel.received;
+        }
+        list.machines.push(message);
+    }
+    list.machines.sort_by(|a, b| a.name.cmp(&b.name));
+
+    for (key, removed) in view.removed() {
+        list.removed.push(v1::Machine {
+            name: removed.name.clone(),
+            address: removed.address().to_string(),
+            fingerprint: key.to_string(),
+            ..Default::default()
+        });
+    }
+
+    let names = GatewayNames::of(model);
+    for (id, invitation) in view.open_invitations(unix_ms) {
+        list.invitations.push(invitation_message(id, invitation, view.maker(id), &names));
+    }
+    list
+}
+
+/// Adds the traffic at the other gateways to a list, and names those that do not answer.
+pub(super) async fn add_other_gateways(cluster: &GroupsService, list: &mut v1::MachineList) {
+    let names = cluster.store.read(|r| GatewayNames::of(r));
+    let request = GetRequest { local: true, ..GetRequest::default() };
+    for (gateway, answer) in cluster.call_other_gateways(PEER_DEADLINE, |_, peer| list_of(peer, request)).await {
+        match answer {
+            Ok(theirs) => add_traffic(&mut list.machines, &theirs.machines),
+            Err(why) => list.silent.push(format!("the traffic at gateway {} is missing: {why}", names.name(gateway))),
+        }
+    }
+}
+
+/// The list of another controller, in the form that `call_other_gateways` takes.
+pub(super) async fn list_of(peer: PeerChannel, request: GetRequest) -> Result<v1::MachineList, String> {
+    match MachinesClient::new(peer).get_machines(request).await {
+        Ok(list) => Ok(list.into_inner()),
+        Err(status) => Err(status.message().to_owned()),
+    }
+}
+
+fn add_traffic(machines: &mut [v1::Machine], at_other_gateway: &[v1::Machine]) {
+    // By key, because a replica that is behind may still have a removed machine of the same name.
+    let by_key: BTreeMap<_, _> = at_other_gateway.iter().map(|theirs| (theirs.fingerprint.as_str(), theirs)).collect();
+    for machine in machines {
+        let Some(theirs) = by_key.get(machine.fingerprint.as_str()) else { continue };
+        machine.sent_bytes = machine.sent_bytes.saturating_add(theirs.sent_bytes);
+        machine.received_bytes = machine.received_bytes.saturating_add(theirs.received_bytes);
+        if machine.source.is_empty() {
+            machine.source.clone_from(&theirs.source);
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! What a gateway answers to a machine. Pure: the listener in `api/machines/` and the simulation both call it.
+//!
+//! ```text
+//!  request with a token ──▶ decide_join ──▶ command for the cluster
+//!  every request ─────────▶ Responder::decide ──▶ the network, and the certificates to keep or to issue
+//! ```
+
+use std::net::{IpAddr, SocketAddrV4};
+use std::ops::Bound;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::{Grant, Issue, Join, Machine, MachineChange, MachineRefusal, Network, Refused, Request, Site};
+use crate::internal::Ipv6View;
+use crate::internal::machines::{MachinesView, Standing};
+use crate::model::{Command, Fingerprint, GroupAddress, Model, Transport};
+use crate::peering::Token;
+
+/// Maximum error of the clock of a machine that joins, in seconds.
+const MAX_CLOCK_ERROR_S: u64 = 60;
+/// More groups than an agent opens ports for, so that it reports the excess.
+const MAX_PUBLIC_GROUPS: usize = 1024;
+
+/// The sender of a request. The TLS handshake has proved that it has this key, and nothing else.
+#[derive(Debug, Clone, Copy)]
+pub struct Applicant {
+    /// The fingerprint of `public_key`.
+    pub key: Fingerprint,
+    pub public_key: [u8; 32],
+    pub source: IpAddr,
+}
+
+/// The reason why a machine is not served.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Denial {
+    #[error(
+        "this machine was removed from the network, and its key is revoked for good; to join again, delete its \
+         directory `machine`, and ask for a token"
+    )]
+    Removed,
+    #[error(transparent)]
+    Refused(#[from] MachineRefusal),
+    #[error("this machine's clock is {error_s} s off; set it (`timedatectl set-ntp true`), and repeat the command")]
+    WrongClock { error_s: u64 },
+    #[error("the cluster does not know this machine; join with a new token")]
+    Unknown,
+    /// The answering gateway is not among the trusted ones: it is new, or revoked.
+    #[error("this site has not joined its cluster yet; repeat the command")]
+    UntrustedResponder,
+}
+
+impl From<Denial> for Refused {
+    fn from(denial: Denial) -> Self {
+        let text = denial.to_string();
+        match denial {
+            Denial::Removed | Denial::Refused(_) | Denial::WrongClock { .. } => Self::Final(text),
+            // This replica may be behind, so the machine should ask the other gateways.
+            Denial::Unknown | Denial::UntrustedResponder => Self::Unavailable(text),
+        }
+    }
+}
+
+/// What a valid token requires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum JoinStep {
+    /// The machine has the token's grants already.
+    Done,
+    /// The cluster has to apply `command`, which is expected to result in `machine`.
+    Propose { command: Box<Command>, machine: Machine },
+}
+
+/// Checks a token. `now` is the time since the Unix epoch.
+pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Duration) -> Result<JoinStep, Denial> {
+    let Applicant { key, public_key, .. } = *applicant;
+    if MachinesView(model).standing(&key) == Standing::Removed {
+        return Err(Denial::Removed);
+    }
+
+    let at = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    let id = Token::invitation_of(&join.secret);
+    let Some(machine) = model.check_join(at, id, key, (public_key, &join.name))? else {
+        return Ok(JoinStep::Done);
+    };
+
+    // Only a client works without valid certificates.
+    let needs_clock = machine.grants.iter().any(|grant| *grant != Grant::Client);
+    let error_s = join.unix_s.abs_diff(now.as_secs());
+    if needs_clock && error_s > MAX_CLOCK_ERROR_S {
+        return Err(Denial::WrongClock { error_s });
+    }
+
+    let command = MachineChange::Join { id, key, public_key, name: join.name.clone() }.at(at);
+    Ok(JoinStep::Propose { command: Box::new(command), machine })
+}
+
+/// The gateway that answers.
+#[derive(Debug, Clone, Copy)]
+pub struct Responder {
+    /// The key of its CA for machines.
+    pub issuer: Fingerprint,
+    pub certificate_lifetime_s: u32,
+    /// All controllers have had the time to load its CAs. Before that, it replaces no certificate that still works.
+    pub is_established: bool,
+}
+
+/// What a trusted machine gets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    pub network: Network,
+    pub certificates: Certificates,
+}
+
+/// The certificates of a machine after an answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Certificates {
+    /// Those that it holds.
+    Keep(Issue),
+    /// New ones. `host` is the address or name of a gateway, and empty for other machines.
+    Issue { host: String },
+}
+
+impl Responder {
+    /// Decides about a request, after its join if it has one. `now` is the time since the Unix epoch.
+    pub fn decide(
+        &self,
+        model: &Model,
+        applicant: &Applicant,
+        request: &Request,
+        now: Duration,
+    ) -> Result<Decision, Denial> {
+        let machine = match MachinesView(model).standing(&applicant.key) {
+            Standing::Trusted(machine) => machine,
+            Standing::Revoked => return Err(MachineRefusal::Revoked.into()),
+            Standing::Removed => return Err(Denial::Removed),
+            Standing::Unknown => return Err(Denial::Unknown),
+        };
+
+        let network = self.network(model, machine);
+        if !has_issuer(&network, self.issuer) {
+            return Err(Denial::UntrustedResponder);
+        }
+
+        let host = certified_host(&network, request, applicant.source);
+        let certificates = match &request.held {
+            Some(held) if !self.replaces(held, &network, &host, now) => Certificates::Keep(held.clone()),
+            _ => Certificates::Issue { host },
+        };
+        Ok(Decision { network, certificates })
+    }
+
+    /// Whether a machine gets new certificates in place of those that it holds.
+    fn replaces(&self, held: &Issue, network: &Network, host: &str, now: Duration) -> bool {
+        let is_outdated = held.grants != network.own.grants || held.host != host;
+        if is_outdated || !has_issuer(network, held.issuer) {
+            return true;
+        }
+        if !self.is_established {
+            return false;
+        }
+
+        // A gateway changes to its own CA, so that the removal of another gateway cannot cut it off from the cluster.
+        let is_own_machine = own_site(network).is_some_and(|site| site.issuer == self.issuer);
+        if is_own_machine && held.issuer != self.issuer {
+            return true;
+        }
+
+        // A renewal that is more than a lifetime away stems from a wrong clock, or from a longer lifetime.
+        let is_due = held.renew_at < now.as_secs();
+        let is_too_late = held.renew_at >= now.as_secs() + u64::from(self.certificate_lifetime_s);
+        is_due || is_too_late
+    }
+
+    /// The part of the state that a machine may know.
+    fn network(&self, model: &Model, own: &Machine) -> Network {
+        let config = model.config();
+        let mut network = Network {
+            own: own.clone(),
+            prefix: config.dmux_prefix,
+            ipv6_prefix: Ipv6View(model).prefix(),
+            service: config.services.values().next().copied().unwrap_or(config.registration),
+            registration: config.registration,
+            certificate_lifetime_s: self.certificate_lifetime_s,
+            sites: sites(model),
+            last_ports: Vec::new(),
+            public_groups: Vec::new(),
+            machines: Vec::new(),
+        };
+
+        let is_gateway = own.gateway().is_some();
+        for (&group, &last_port) in model.last_ports() {
+            if is_gateway || own.grants.contains(&Grant::Member { group }) {
+                network.last_ports.push((group, last_port));
+            }
+        }
+
+        // A gateway's agent keeps tunnels for exactly these machines.
+        if is_gateway {
+            network.machines = model.trusted_machines().cloned().collect();
+            network.public_groups = public_groups(model);
+        }
+        network
+    }
+}
+
+fn has_issuer(network: &Network, issuer: Fingerprint) -> bool {
+    network.sites.iter().any(|site| site.issuer == issuer)
+}
+
+/// The gateway of the asking machine, once that gateway has published its issuer.
+fn own_site(network: &Network) -> Option<&Site> {
+    network.sites.iter().find(|site| site.machine == network.own)
+}
+
+/// The address or name in the certificate of a gateway's controller. Empty for other machines.
+fn certified_host(network: &Network, request: &Request, source: IpAddr) -> String {
+    if network.own.gateway().is_none() {
+        return String::new();
+    }
+    if let Some(published) = own_site(network) {
+        return published.host.clone();
+    }
+    if let Some(wanted) = &request.host {
+        return wanted.clone();
+    }
+    if let Some(held) = &request.held
+        && !held.host.is_empty()
+    {
+        return held.host.clone();
+    }
+    source.to_string()
+}
+
+/// The gateways that have an issuer and a trusted machine.
+fn sites(model: &Model) -> Vec<Site> {
+    let machines: Vec<_> = model.trusted_machines().filter(|machine| machine.gateway().is_some()).collect();
+    let mut sites = Vec::new();
+    for (id, issuer) in model.issuers() {
+        let Some(&machine) = machines.iter().find(|machine| machine.gateway() == Some(id)) else { continue };
+        let Some(gateway) = model.gateway(id) else { continue };
+        sites.push(Site {
+            machine: machine.clone(),
+            host: issuer.host.clone(),
+            issuer: issuer.fingerprint,
+            gateway: gateway.unicast,
+            has_one_address: issuer.has_one_address,
+            is_drained: model.is_gateway_drained(id),
+        });
+    }
+    sites
+}
+
+/// The groups that gateways with one address offer at that of their machine.
+fn public_groups(model: &Model) -> Vec<GroupAddress> {
+    let address = model.public_group_address();
+    let first = GroupAddress { address: SocketAddrV4::new(address, 0), transport: Transport::Tcp };
+    let from_there = model.groups_from(Bound::Included(first)).map(|group| group.address);
+    from_there.take_while(|group| *group.address.ip() == address).take(MAX_PUBLIC_GROUPS).collect()
+}
