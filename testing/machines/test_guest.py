@@ -285,7 +285,10 @@ def test_a_shutdown_without_dbus_withdraws_the_prefix(guest):
 def test_the_units_of_multicast_and_i3_across_their_restart(guest):
     sh("dmux ca provider --ca authority --id 8 --protocol 256 --protocol 257 --name p8 --out p8")
     sh("dmux ca router --ca p8 --address 203.0.113.100 --name r8 --out r8")
-    routers = {"frm": line("guide/multicast.md", "dmux frm --registration"), "i3": line("guide/i3.md", "dmux i3 server")}
+    routers = {
+        "frm": line("guide/multicast.md", "dmux frm --registration"),
+        "i3": line("guide/i3.md", "dmux i3 server"),
+    }
     processes = [
         SERVER.start(name, command.replace("7 --credentials r1", "8 --credentials r8"))
         for name, command in routers.items()
