@@ -28,6 +28,8 @@ mod group_paths;
 mod group_restarts;
 mod groups;
 mod histories;
+mod machine_removals;
+mod machines;
 mod net;
 mod node;
 mod outages;
@@ -58,6 +60,7 @@ pub use federation::{
 };
 pub use group_restarts::restarts_change_no_decision;
 pub use groups::{FailoverTimes, a_group_outlives_its_parts};
+pub use machine_removals::removed_machines_stay_out;
 pub use outages::outages_are_not_counted_as_flaps;
 pub use run::{Failure, Report, run};
 pub use scenarios::{a_clock_is_set, a_controller_is_wiped, keys_are_revoked};

@@ -15,6 +15,7 @@ use crate::check::{self, Checks};
 use crate::endpoint::Endpoint;
 use crate::faults::{self, Fault};
 use crate::histories::{AppliedStates, MOVED_SERVICE};
+use crate::machines::Machines;
 use crate::node::Node;
 use crate::quorum_loss;
 use crate::router::Router;
@@ -79,6 +80,8 @@ pub enum ScheduledEvent {
     /// Checks the invariants ([`Checks::during`]).
     Look,
     Churn,
+    /// A step of the joined machines and their operators.
+    Machines,
     /// Creates access links and metanets.
     Promises,
     /// A fault, or its end.
@@ -95,6 +98,8 @@ pub struct Run {
     pub routers: Vec<Router>,
     /// One endpoint at each site, or none.
     pub endpoints: Vec<Endpoint>,
+    /// The machines that join by tokens, if the run has any.
+    pub machines: Option<Machines>,
     /// The running servers of the group.
     servers: BTreeMap<usize, Server>,
     due: BTreeMap<(Duration, u64), ScheduledEvent>,
@@ -131,6 +136,7 @@ impl Run {
             replaced_nodes: Vec::new(),
             routers: Vec::new(),
             endpoints: Vec::new(),
+            machines: None,
             servers: BTreeMap::new(),
             due: BTreeMap::new(),
             count: 0,
@@ -231,6 +237,12 @@ impl Run {
                     self.change_configuration();
                     let pause = Duration::from_millis(self.world.net.pick(300..1_500));
                     self.plan(at + pause, ScheduledEvent::Churn);
+                }
+                ScheduledEvent::Machines => {
+                    if let Some(machines) = &mut self.machines {
+                        machines.step(&self.nodes)?;
+                        self.plan(at + LOOK, ScheduledEvent::Machines);
+                    }
                 }
                 ScheduledEvent::Promises => self.create_services(),
                 ScheduledEvent::Fault(fault) => {
@@ -394,7 +406,7 @@ impl Run {
     /// Ends all faults.
     pub async fn heal(&mut self) -> Result<(), String> {
         self.world.log(|| "everything heals".into());
-        self.due.retain(|_, due| matches!(due, ScheduledEvent::Look));
+        self.due.retain(|_, due| matches!(due, ScheduledEvent::Look | ScheduledEvent::Machines));
         self.world.net.heal();
         self.world.set_walls_right();
         // A replaced controller is finally turned off.

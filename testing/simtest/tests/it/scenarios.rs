@@ -10,7 +10,7 @@ use dmux_simtest::{
     a_leader_cannot_be_called, a_leader_hangs, a_leader_loses_its_majority, a_metalink_outlasts_the_quorum,
     a_peering_breaks, a_replaced_controller_returns, a_site_of_a_peer_dies, a_snapshot_is_interrupted,
     claims_are_exact, continents_agree, imports_outlast_the_quorum, keys_are_revoked, leadership_is_handed_over,
-    outages_are_not_counted_as_flaps, restarts_change_no_decision, the_quorum_is_lost,
+    outages_are_not_counted_as_flaps, removed_machines_stay_out, restarts_change_no_decision, the_quorum_is_lost,
 };
 
 const SEEDS: u64 = 10;
@@ -32,6 +32,11 @@ fn each_of<F: Future<Output = Result<(), Failure>> + 'static>(seeds: Range<u64>,
 #[test]
 fn a_revocation_takes_effect_at_all_gateways_within_a_second_and_for_good() {
     each(keys_are_revoked);
+}
+
+#[test]
+fn a_removed_machine_is_never_served_again() {
+    each_of(common::seeds(0..dmux_tiers::size(2, 30)), removed_machines_stay_out);
 }
 
 #[test]
