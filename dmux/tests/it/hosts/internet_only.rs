@@ -137,7 +137,9 @@ fn a_client_learns_the_mtu_of_the_routers_uplink() {
         let network = Network::start(&[]);
         network.machine.ip(&format!("route replace default via {NEIGHBOUR} mtu lock 1300"));
         talk(&mut connect(&network.laptop, network.server));
-        let route = network.laptop.ip(&format!("route get {}", network.server.ip()));
+        // The kernel notes the MTU at the client's route for its own source address.
+        let own = address(&network.laptop, "dmux0").expect("an address");
+        let route = network.laptop.ip(&format!("route get {} from {own}", network.server.ip()));
         assert!(route.contains("mtu 1300"), "{route}");
     });
 }
