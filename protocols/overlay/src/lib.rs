@@ -3,7 +3,7 @@
 //! | module | content |
 //! | --- | --- |
 //! | [`hosts`] | the hosts that have returned a cookie |
-//! | [`mesh`], `link`, `handshake` | sessions with the other certified routers |
+//! | [`mesh`], `link`, `handshake`, `keyring` | sessions with the other certified routers |
 //! | [`daemon`] | the interface of a router |
 //! | [`pipe`], [`socket`] | the ways to `dmux router` and `dmux client`; all other modules are pure |
 
@@ -13,6 +13,7 @@ pub mod daemon;
 pub mod encoding;
 mod handshake;
 pub mod hosts;
+mod keyring;
 mod link;
 pub mod mesh;
 pub mod pipe;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::{decode, encode};
 use crate::handshake::{Handshake, Keys, SEALED};
+use crate::keyring::{Keyring, Opened};
 
 /// Intervals of silence after which a session ends.
 const HOLD_INTERVALS: u32 = 6;
@@ -51,7 +52,8 @@ enum Frame<Update> {
         sequence: u64,
         updates: Vec<Update>,
     },
-    /// The sequence number of the next updates that the sender expects. It is also the keepalive.
+    /// The sequence number of the next updates that the sender expects. It is also the keepalive. A message of the
+    /// [`Keyring`] may follow.
     Ack(u64),
 }
 
@@ -80,7 +82,8 @@ pub struct Link<Update> {
 
 #[derive(Debug)]
 struct Session<Update> {
-    keys: Keys,
+    keys: Keyring,
+    /// The counters run on when the keys change.
     sent: u64,
     received: ReplayWindow,
     /// Sequence number of the next updates from the neighbour, and of the first unacknowledged ones to it.
@@ -133,11 +136,11 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             return Handshake::is_message(datagram).then_some(Received::Nothing).ok_or(Rejection::NotANeighbour);
         }
 
-        let (frame, packet) =
-            decode(session.open(datagram).ok_or(Rejection::NotANeighbour)?).map_err(|_| Rejection::Malformed)?;
+        let (frame, rest) =
+            decode(session.open(now, datagram).ok_or(Rejection::NotANeighbour)?).map_err(|_| Rejection::Malformed)?;
         self.received_at = now;
         Ok(match frame {
-            Frame::Packet => Received::Packet(packet),
+            Frame::Packet => Received::Packet(rest),
             Frame::Updates { sequence, updates } => {
                 self.send_at = now;
                 if sequence != session.expected {
@@ -147,6 +150,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
                 Received::Updates(updates)
             }
             Frame::Ack(expected) => {
+                session.keys.receive(now, &mut self.handshake, rest);
                 while session.acknowledged < expected && session.unacknowledged.pop_front().is_some() {
                     session.acknowledged += 1;
                 }
@@ -161,7 +165,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
 
         self.received_at = now;
         let session = self.session.insert(Session {
-            keys,
+            keys: Keyring::new(now, keys),
             sent: 0,
             received: ReplayWindow::default(),
             expected: 0,
@@ -174,7 +178,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
 
     /// Whether the session has the handshake of release 4118787.
     pub fn lacks_forward_secrecy(&self) -> bool {
-        matches!(self.session, Some(Session { keys: Keys::Earlier { .. }, .. }))
+        self.session.as_ref().is_some_and(|session| matches!(session.keys.current(), Keys::Earlier { .. }))
     }
 
     /// The datagram with a packet. `None` without a session.
@@ -194,7 +198,11 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         if now >= self.send_at {
             self.send_at = now + self.interval;
             match &mut self.session {
-                Some(session) => datagrams.extend(session.seal(&Frame::<Update>::Ack(session.expected), &[])),
+                Some(session) => {
+                    session.keys.tick(now, &self.handshake);
+                    let message = session.keys.message().to_vec();
+                    datagrams.extend(session.seal(&Frame::<Update>::Ack(session.expected), &message));
+                }
                 None if active => datagrams.extend(self.handshake.calls().into_iter().flatten()),
                 None => {}
             }
@@ -226,24 +234,28 @@ impl<Update> Session<Update> {
 
     fn seal(&mut self, frame: &impl Serialize, packet: &[u8]) -> Option<Vec<u8>> {
         self.sent += 1;
-        self.keys.seal(self.sent, &encode(frame, packet))
+        self.keys.current().seal(self.sent, &encode(frame, packet))
     }
 
     /// `None` if the datagram is forged or replayed.
-    fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (counter, body) = self.keys.open(datagram)?;
+    fn open<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Option<&'a [u8]> {
+        let Opened { counter, content } = self.keys.open(now, datagram)?;
         if !self.received.is_new(counter) {
             return None;
         }
 
         self.received.receive(counter);
-        Some(body)
+        Some(content)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
     use super::*;
+    use crate::keyring::{KEEP_PREVIOUS, REKEY_AFTER};
 
     type Link = super::Link<u8>;
 
@@ -350,6 +362,70 @@ mod tests {
         assert_eq!(accepted, [true, true, false, false, true, true, false, false]);
     }
 
+    fn session() -> [Link; 2] {
+        let mut a = link(1, 1, 2, 10);
+        let mut b = link(2, 2, 1, 20);
+        handshake(&mut a, &mut b);
+        [a, b]
+    }
+
+    struct InFlight {
+        arrival: Duration,
+        to: usize,
+        datagram: Vec<u8>,
+    }
+
+    /// Exchanges packets and keepalives on a path that loses and reorders them. All that arrive must be accepted.
+    fn converse(links: &mut [Link; 2], seconds: std::ops::Range<u64>, random: &mut StdRng) {
+        let mut path = Vec::new();
+        for now in seconds.map(Duration::from_secs) {
+            for (from, link) in links.iter_mut().enumerate() {
+                let mut datagrams = link.poll(now, true, std::iter::empty());
+                datagrams.push(link.seal_packet(&(), b"news").unwrap());
+                datagrams.retain(|_| random.random_ratio(2, 3));
+                for datagram in datagrams {
+                    let delay = Duration::from_secs(random.random_range(0..KEEP_PREVIOUS.as_secs()));
+                    path.push(InFlight { arrival: now + delay, to: 1 - from, datagram });
+                }
+            }
+            for mut arrived in path.extract_if(.., |sent| sent.arrival <= now) {
+                links[arrived.to].receive(now, &mut arrived.datagram).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn keys_change_again_and_again_without_the_loss_of_a_datagram() {
+        let period = 2 * REKEY_AFTER.as_secs();
+        for seed in 0..5 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut links = session();
+            for start in (0..4).map(|round| round * period) {
+                let held_back = links.each_mut().map(|link| link.seal_packet(&(), b"old").unwrap());
+                converse(&mut links, start..start + period, &mut random);
+
+                // Asks the keys themselves, because the replay window also rejects old datagrams.
+                for (receiver, mut datagram) in links.iter_mut().rev().zip(held_back) {
+                    let keys = &mut receiver.session.as_mut().unwrap().keys;
+                    assert!(keys.open(Duration::from_secs(start + period), &mut datagram).is_none(), "seed {seed}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_neighbour_that_cannot_change_keys_keeps_its_session() {
+        let [mut a, b] = session();
+        // Release 0.1.1 has one set of keys, and reads only the frame of a keepalive.
+        let mut earlier = b.session.unwrap();
+        for now in (1..3 * REKEY_AFTER.as_secs()).map(Duration::from_secs) {
+            let mut keepalive = a.poll(now, true, std::iter::empty()).remove(0);
+            let (_, content) = earlier.keys.current().open(&mut keepalive).unwrap();
+            assert_eq!(decode::<Frame<u8>>(&keepalive[content]).unwrap().0, Frame::Ack(0));
+            a.receive(now, &mut earlier.seal(&Frame::<u8>::Ack(0), &[]).unwrap()).unwrap();
+        }
+    }
+
     #[test]
     fn updates_arrive_once_and_in_order_although_a_third_of_all_datagrams_is_lost() {
         let mut a = link(1, 1, 2, 10);
@@ -357,8 +433,8 @@ mod tests {
         handshake(&mut a, &mut b);
         let mut updates = 0..=u8::MAX;
         let mut received = Vec::new();
-        let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(1);
-        let mut passes = |_: &Vec<u8>| rand::RngExt::random_ratio(&mut random, 2, 3);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut passes = |_: &Vec<u8>| random.random_ratio(2, 3);
         for now in (0..200).map(Duration::from_secs) {
             for mut datagram in a.poll(now, true, &mut updates).into_iter().filter(&mut passes) {
                 if let Ok(Received::Updates(some)) = b.receive(now, &mut datagram) {

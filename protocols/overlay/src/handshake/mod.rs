@@ -5,6 +5,7 @@
 mod earlier;
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::time::Duration;
 
 use dmux_mechanisms::RateLimiter;
@@ -20,6 +21,8 @@ pub const HELLO: u8 = 0;
 pub const SEALED: u8 = 1;
 const INITIATION: u8 = 2;
 const RESPONSE: u8 = 3;
+/// Length of the first byte and the counter of a sealed datagram.
+const HEADER_LEN: usize = 1 + size_of::<u64>();
 const TAG_LEN: usize = 16;
 /// Length of both Noise messages: an ephemeral key and a tag.
 const MESSAGE_LEN: usize = 32 + TAG_LEN;
@@ -35,7 +38,7 @@ pub enum Keys {
 impl Keys {
     pub fn seal(&self, counter: u64, plain: &[u8]) -> Option<Vec<u8>> {
         let mut datagram = [&[SEALED][..], &counter.to_be_bytes(), plain, &[0; TAG_LEN]].concat();
-        let body = &mut datagram[1 + size_of_val(&counter)..];
+        let body = &mut datagram[HEADER_LEN..];
         match self {
             Self::Noise(state) => _ = state.write_message(counter, plain, body).ok()?,
             Self::Earlier { sealing, .. } => {
@@ -48,15 +51,23 @@ impl Keys {
         Some(datagram)
     }
 
-    /// The counter and the content. `None` if the datagram is forged.
-    pub fn open<'a>(&self, datagram: &'a mut [u8]) -> Option<(u64, &'a [u8])> {
+    /// Decrypts in place, and returns the counter and the place of the content. `None` if the datagram is forged. Keys of
+    /// Noise then leave it unchanged, so that other keys can be tried.
+    pub fn open(&self, datagram: &mut [u8]) -> Option<(u64, Range<usize>)> {
         let (counter, body) = datagram.get_mut(1..)?.split_first_chunk_mut()?;
         let counter = u64::from_be_bytes(*counter);
         let length = match self {
-            Self::Noise(state) => state.read_message(counter, &Vec::from(&*body), body).ok()?,
+            Self::Noise(state) => {
+                let sealed = body.to_vec();
+                let Ok(length) = state.read_message(counter, &sealed, body) else {
+                    body.copy_from_slice(&sealed);
+                    return None;
+                };
+                length
+            }
             Self::Earlier { opening, .. } => opening.open_in_place(nonce(counter), Aad::empty(), body).ok()?.len(),
         };
-        Some((counter, &body[..length]))
+        Some((counter, HEADER_LEN..HEADER_LEN + length))
     }
 }
 
@@ -66,12 +77,27 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
+/// A handshake that waits for its response.
+#[derive(Debug)]
+pub struct Initiated {
+    state: HandshakeState,
+    pub initiation: Vec<u8>,
+}
+
+impl Initiated {
+    /// The new keys. `None` if the response is invalid.
+    pub fn finish(mut self, response: &[u8]) -> Option<Keys> {
+        self.state.read_message(response.strip_prefix(&[RESPONSE])?, &mut [0; TAG_LEN]).ok()?;
+        keys(self.state)
+    }
+}
+
 /// An answered initiation. Its repetition gets the same response.
 #[derive(Debug)]
-struct Answered {
+pub struct Answered {
     initiation: Vec<u8>,
-    response: Vec<u8>,
-    keys: Keys,
+    pub response: Vec<u8>,
+    pub keys: Keys,
 }
 
 #[derive(Debug)]
@@ -80,8 +106,8 @@ pub struct Handshake {
     key: SigningKey,
     neighbours_key: [u8; 32],
     /// Whether this router's initiation counts if both have sent one.
-    has_precedence: bool,
-    initiated: Option<(HandshakeState, Vec<u8>)>,
+    pub has_precedence: bool,
+    initiated: Option<Initiated>,
     answered: Option<Answered>,
     exchanges: RateLimiter,
     pub earlier: Earlier,
@@ -119,14 +145,31 @@ impl Handshake {
         if initiates { builder.build_initiator() } else { builder.build_responder() }
     }
 
+    /// Begins a handshake with a new ephemeral key.
+    pub fn initiate(&self) -> Option<Initiated> {
+        let mut state = self.start(true).ok()?;
+        let initiation = message(INITIATION, &mut state)?;
+        Some(Initiated { state, initiation })
+    }
+
+    /// Answers an initiation. `None` if it is invalid, or there are too many.
+    pub fn answer(&mut self, now: Duration, initiation: &[u8]) -> Option<Answered> {
+        if !self.exchanges.admits_one(now, MAX_EXCHANGES) {
+            return None;
+        }
+
+        let mut state = self.start(false).ok()?;
+        state.read_message(initiation.strip_prefix(&[INITIATION])?, &mut [0; TAG_LEN]).ok()?;
+        let response = message(RESPONSE, &mut state)?;
+        Some(Answered { initiation: initiation.to_vec(), response, keys: keys(state)? })
+    }
+
     /// The first datagrams of both handshakes.
     pub fn calls(&mut self) -> Option<[Vec<u8>; 2]> {
         if self.initiated.is_none() {
-            let mut state = self.start(true).ok()?;
-            let initiation = message(INITIATION, &mut state)?;
-            self.initiated = Some((state, initiation));
+            self.initiated = self.initiate();
         }
-        Some([self.initiated.as_ref()?.1.clone(), self.earlier.hello(0)?])
+        Some([self.initiated.as_ref()?.initiation.clone(), self.earlier.hello(0)?])
     }
 
     /// The answer to a datagram, and the keys if the session begins. `None` if it is refused.
@@ -144,19 +187,17 @@ impl Handshake {
                 Some((Some(answered.response.clone()), None))
             }
             ((&INITIATION, _), _) if self.has_precedence && self.initiated.is_some() => {
-                Some((Some(self.initiated.as_ref()?.1.clone()), None))
+                Some((Some(self.initiated.as_ref()?.initiation.clone()), None))
             }
-            ((&INITIATION, body), _) if self.exchanges.admits_one(now, MAX_EXCHANGES) => {
-                let mut state = self.start(false).ok()?;
-                state.read_message(body, &mut [0; TAG_LEN]).ok()?;
-                let response = message(RESPONSE, &mut state)?;
-                self.answered =
-                    Some(Answered { initiation: datagram.to_vec(), response: response.clone(), keys: keys(state)? });
+            ((&INITIATION, _), _) => {
+                let answered = self.answer(now, datagram)?;
+                let response = answered.response.clone();
+                self.answered = Some(answered);
                 Some((Some(response), None))
             }
             ((&RESPONSE, body), _) if self.exchanges.admits_one(now, MAX_EXCHANGES) => {
-                self.initiated.as_mut()?.0.read_message(body, &mut [0; TAG_LEN]).ok()?;
-                Some((None, keys(self.initiated.take()?.0)))
+                self.initiated.as_mut()?.state.read_message(body, &mut [0; TAG_LEN]).ok()?;
+                Some((None, keys(self.initiated.take()?.state)))
             }
             _ => None,
         }
