@@ -34,6 +34,7 @@ pub mod credentials;
 mod device;
 pub mod dsr;
 pub mod endpoint;
+mod file_limit;
 mod forwarding;
 mod gateway_check;
 pub mod interface;
@@ -89,6 +90,7 @@ pub mod internal {
         pub use crate::forwarding::{ClientForwarding, restore};
     }
 
+    pub use crate::file_limit::raise_file_limit;
     pub use crate::status::denials::{Denial, Denials};
     pub use crate::status::router::denied_client_packets;
 }

@@ -4,9 +4,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use dmux_controller_core::peering::{MAX_MESSAGE, wire};
+use dmux_tls::internal::Place;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::tls::Identity;
 use crate::model::peering::{PeeringRefusal, Reason};
@@ -37,8 +38,10 @@ pub struct Connection {
     /// The certificates that the other side has presented, in DER.
     pub(crate) chain: Vec<Vec<u8>>,
     pub(crate) source: Option<std::net::SocketAddr>,
-    /// Counts the connections of one source address.
-    pub(super) permit: Option<std::sync::Arc<()>>,
+    /// The place of an accepted connection until its first message, which newer connections may take.
+    pub(super) place: Option<Place>,
+    /// Counts the connections of a listener.
+    pub(super) permit: Option<OwnedSemaphorePermit>,
     /// This cluster's certificate, on a dialled connection. A change is a renewal since the handshake.
     pub(super) identity: Option<watch::Receiver<Option<Identity>>>,
 }
@@ -53,7 +56,15 @@ fn malformed() -> PeeringRefusal {
 
 impl Connection {
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, chain: Vec<Vec<u8>>) -> Self {
-        Self { stream: Box::new(stream), received: Vec::new(), chain, source: None, permit: None, identity: None }
+        Self {
+            stream: Box::new(stream),
+            received: Vec::new(),
+            chain,
+            source: None,
+            place: None,
+            permit: None,
+            identity: None,
+        }
     }
 
     /// Whether the presented certificate has been renewed. The peer would close the connection when it expires.
@@ -89,11 +100,17 @@ impl Connection {
                 if let Some(bytes) = rest.get(..length) {
                     let message = bytes.to_vec();
                     self.received.drain(..size_of::<u32>() + length);
+                    self.place = None;
                     return Ok(message);
                 }
             }
             self.received.reserve(READ_BYTES);
-            match self.stream.read_buf(&mut self.received).await {
+            let read = self.stream.read_buf(&mut self.received);
+            let result = match &mut self.place {
+                Some(place) => place.unless_evicted(read).await.ok_or_else(|| unavailable("the listener is full"))?,
+                None => read.await,
+            };
+            match result {
                 Ok(1..) => {}
                 Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => return Err(unavailable(error)),
                 _ => return Err(unavailable("it has closed the connection")),

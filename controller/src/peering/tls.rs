@@ -4,19 +4,17 @@
 //! [`authenticate`](dmux_controller_core::peering::authenticate) then verifies the chain against that cluster's
 //! authorities. So no authority of a peer is trusted anywhere else.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_tls::HANDSHAKE_TIMEOUT;
-use dmux_tls::internal::{Trust, Verifier, handshakes};
+use dmux_tls::internal::{PendingConnections, Place, Trust, Verifier, handshakes};
 use rustls::crypto::ring;
 use rustls::{ClientConfig, CommonState, Error, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -26,9 +24,10 @@ use super::connection::{Connection, Dial, Dialled};
 /// The application protocol (ALPN), so that a connection to another port of a controller fails in its handshake.
 const PROTOCOL: &[u8] = b"dmux-peering";
 
-/// Maximum number of connections from one address, and from all.
-const MAX_PER_SOURCE: usize = 64;
-const MAX_CONNECTIONS: usize = 512;
+/// Maximum number of connections whose first message has not arrived. A further one evicts another.
+const MAX_PENDING: usize = 512;
+/// Maximum number of all connections. Idle ones cannot reach it, because a stranger's ends with its first answer.
+const MAX_CONNECTIONS: usize = 4096;
 
 /// Pause after a failed `accept`, such as for a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -100,11 +99,16 @@ impl Dial for Tls {
 impl Tls {
     /// Passes on the connections of a listener after their handshakes. Runs for ever.
     pub async fn listen(self, listener: TcpListener, accepted: mpsc::Sender<Connection>) {
-        let mut permits = Permits::default();
-        let mut connections = pin!(handshakes(TcpListenerStream::new(listener), |tcp, _| {
+        self.listen_with(PendingConnections::new(MAX_PENDING), listener, accepted).await;
+    }
+
+    async fn listen_with(self, pending: PendingConnections, listener: TcpListener, accepted: mpsc::Sender<Connection>) {
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let mut connections = pin!(handshakes(TcpListenerStream::new(listener), |tcp| {
             let identity = self.0.borrow().clone()?;
-            let permit = permits.take(tcp.peer_addr().ok()?.ip())?;
-            Some(accept(identity, tcp, permit))
+            let source = tcp.peer_addr().ok()?.ip();
+            let permit = permits.clone().try_acquire_owned().ok()?;
+            Some(accept(identity, tcp, pending.admit(Some(source)), permit))
         }));
         while let Some(next) = connections.next().await {
             match next {
@@ -116,33 +120,27 @@ impl Tls {
     }
 }
 
-/// Each connection holds a clone of its source's permit.
-#[derive(Default)]
-struct Permits(BTreeMap<IpAddr, Arc<()>>);
-
-impl Permits {
-    fn take(&mut self, source: IpAddr) -> Option<Arc<()>> {
-        self.0.retain(|_, permit| Arc::strong_count(permit) > 1);
-        let open: usize = self.0.values().map(|permit| Arc::strong_count(permit) - 1).sum();
-        let permit = self.0.entry(source).or_default();
-        // A flood must not shut out this machine's agent.
-        if (open < MAX_CONNECTIONS || source.is_loopback()) && Arc::strong_count(permit) <= MAX_PER_SOURCE {
-            Some(permit.clone())
-        } else {
-            None
-        }
-    }
-}
-
-async fn accept(identity: Identity, tcp: TcpStream, permit: Arc<()>) -> Option<Connection> {
+async fn accept(
+    identity: Identity,
+    tcp: TcpStream,
+    mut place: Place,
+    permit: OwnedSemaphorePermit,
+) -> Option<Connection> {
     // Without this, updates are only slower.
     let _ = tcp.set_nodelay(true);
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(identity.server).accept(tcp)).await {
+    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(identity.server).accept(tcp));
+    let Some(result) = place.unless_evicted(handshake).await else {
+        tracing::debug!("a TLS handshake at the listener for peers was evicted by newer connections");
+        return None;
+    };
+    match result {
         Ok(Ok(stream)) => {
             let chain = presented(stream.get_ref().1);
             let source = stream.get_ref().0.peer_addr().ok();
             let mut connection = Connection::new(stream, chain);
             connection.source = source;
+            // Anybody can complete the handshake, so the connection stays pending until its first message.
+            connection.place = Some(place);
             connection.permit = Some(permit);
             return Some(connection);
         }
@@ -163,5 +161,71 @@ struct KeyHolder;
 impl Trust for KeyHolder {
     fn verify_chain(&self, _: &[u8], _: &[CertificateDer<'_>], _: UnixTime) -> Result<(), Error> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REQUEST: &[u8] = b"request";
+    /// Few places, because all tests of this process share its descriptors.
+    const PLACES: usize = 16;
+
+    fn tls() -> Tls {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
+        let identity = Identity::new(vec![certificate.into()], PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+        Tls(watch::channel(Some(identity.unwrap())).1)
+    }
+
+    /// Starts a server that returns each message, and has no timeout. Returns its address.
+    async fn echo_server() -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (accepted, mut connections) = mpsc::channel(1);
+        tokio::spawn(tls().listen_with(PendingConnections::new(PLACES), listener, accepted));
+        tokio::spawn(async move {
+            while let Some(connection) = connections.recv().await {
+                tokio::spawn(echo(connection));
+            }
+        });
+        address
+    }
+
+    async fn echo(mut connection: Connection) {
+        while let Ok(message) = connection.receive_bytes(REQUEST.len()).await {
+            connection.send_bytes(&message).await.unwrap();
+        }
+    }
+
+    async fn is_served(connection: &mut Connection) -> bool {
+        connection.send_bytes(REQUEST).await.is_ok() && connection.receive_bytes(REQUEST.len()).await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn connections_without_a_handshake_keep_nobody_out() {
+        let address = echo_server().await;
+        let mut idle = Vec::new();
+        for _ in 0..5 * PLACES {
+            idle.push(TcpStream::connect(&address).await.unwrap());
+        }
+        assert!(is_served(&mut tls().dial(&address).await.unwrap()).await);
+    }
+
+    #[tokio::test]
+    async fn connections_without_a_request_evict_each_other_and_no_peer() {
+        let address = echo_server().await;
+        let client = tls();
+        let mut peer = client.dial(&address).await.unwrap();
+        assert!(is_served(&mut peer).await);
+
+        let mut idle = Vec::new();
+        for _ in 0..2 * PLACES {
+            idle.push(client.dial(&address).await.unwrap());
+        }
+        assert!(is_served(&mut client.dial(&address).await.unwrap()).await);
+        assert!(is_served(&mut peer).await);
+        assert!(!is_served(&mut idle[0]).await);
     }
 }

@@ -43,7 +43,6 @@ use dmux_wire::MacAddr;
 use dmux_wire::checksum::crc32c;
 use dmux_wire::metalink::MetanetId;
 use parking_lot::Mutex;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, SockAddr, Socket, Type};
 use thiserror::Error;
 use tokio::io::unix::AsyncFd;
@@ -141,7 +140,7 @@ impl SocketService {
     /// host's network namespace.
     pub fn start(config: SocketsConfig) -> Result<(Self, mpsc::UnboundedReceiver<SocketsEvent>), SocketsError> {
         Datapath::preflight_check().map_err(SocketsError::Kernel)?;
-        raise_file_limit();
+        crate::file_limit::raise_file_limit();
         let unusable = |reason| SocketsError::Path { path: config.path.clone(), reason };
         let path = std::path::absolute(&config.path).map_err(unusable)?;
         let lock = lock_file(&path).map_err(unusable)?;
@@ -204,11 +203,4 @@ fn listen(path: &Path) -> io::Result<AsyncFd<Socket>> {
     fs::set_permissions(path, Permissions::from_mode(0o666))?;
     listener.listen(BACKLOG)?;
     polled(listener)
-}
-
-/// The usual soft limit of 1024 open files is too low for all protocols and requests.
-fn raise_file_limit() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    // With the old limit, only fewer sockets fit.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }

@@ -6,10 +6,10 @@ use futures_util::{Stream, StreamExt, stream};
 use tokio::task::JoinSet;
 
 /// The connections whose handshakes succeed, and the errors of `incoming`. Each handshake has its own task. `start`
-/// also gets the number of running ones, and may refuse the connection.
+/// may refuse the connection.
 pub fn handshakes<C, T, F>(
     incoming: impl Stream<Item = io::Result<C>>,
-    start: impl FnMut(C, usize) -> Option<F>,
+    start: impl FnMut(C) -> Option<F>,
 ) -> impl Stream<Item = io::Result<T>>
 where
     T: Send + 'static,
@@ -22,7 +22,7 @@ where
                     break Ok(connection);
                 },
                 next = incoming.next() => match next? {
-                    Ok(connection) => if let Some(handshake) = start(connection, running.len()) {
+                    Ok(connection) => if let Some(handshake) = start(connection) {
                         running.spawn(handshake);
                     },
                     Err(error) => break Err(error),

@@ -4,6 +4,7 @@
 mod compat;
 mod files;
 mod handshakes;
+mod pending;
 mod recheck;
 mod refusal_reason;
 mod refusals;
@@ -29,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 pub use tokio_rustls::server::TlsStream;
 
 pub use files::{FileWatch, follow};
+use pending::{PendingConnections, Place};
 pub use refusals::Refusals;
 
 #[doc(hidden)]
@@ -38,6 +40,7 @@ pub use compat::*;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::handshakes::handshakes;
+    pub use crate::pending::{PendingConnections, Place};
     pub use crate::recheck::{IsRevoked, Recheck};
     pub use crate::servers::Servers;
     pub use crate::verifier::{Trust, Verifier};
@@ -45,7 +48,7 @@ pub mod internal {
 
 /// Timeout of a handshake. Allows for some round trips on the longest path, and for a busy machine.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of concurrent handshakes, more than a cluster has members. Further connections are closed.
+/// Maximum number of concurrent handshakes, more than a cluster has members. A further one evicts another.
 pub const MAX_HANDSHAKES: usize = 4096;
 
 /// A server's certificate and key, and the CA of its clients. All in PEM.
@@ -115,13 +118,10 @@ impl Acceptor {
     where
         C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        handshakes::handshakes(incoming, move |connection, running| {
+        let pending = PendingConnections::new(MAX_HANDSHAKES);
+        handshakes::handshakes(incoming, move |connection| {
             let source = source(&connection);
-            if running >= MAX_HANDSHAKES {
-                self.log_refusal(source, "there are too many concurrent TLS handshakes");
-                return None;
-            }
-            Some(self.clone().admit(connection, source))
+            Some(self.clone().admit(connection, source, pending.admit(source)))
         })
     }
 
@@ -129,8 +129,13 @@ impl Acceptor {
         self,
         connection: C,
         source: Option<IpAddr>,
+        mut place: Place,
     ) -> Option<TlsStream<C>> {
-        match self.handshake(connection).await {
+        let Some(result) = place.unless_evicted(self.handshake(connection)).await else {
+            self.log_refusal(source, "there are too many concurrent TLS handshakes");
+            return None;
+        };
+        match result {
             Ok(connection) => return Some(connection),
             Err(Some(reason)) => self.log_refusal(source, &reason),
             // Debug level, because port scans and TCP health checks end here too.

@@ -147,3 +147,18 @@ async fn a_silent_client_does_not_delay_other_handshakes() {
         tokio::join!(connections.next(), client.connect(ServerName::try_from("server").unwrap(), far));
     handshake.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_gets_in_although_silent_ones_have_all_places() {
+    let ours = Authority::new();
+    let server = Acceptor::new("the test", &ours.identity("server"), Refusals::default()).unwrap();
+    let (silent, _their_ends): (Vec<_>, Vec<_>) = (0..MAX_HANDSHAKES).map(|_| tokio::io::duplex(64)).unzip();
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let incoming = stream::iter(silent.into_iter().chain([near]).map(Ok)).chain(stream::pending());
+    let mut connections = Box::pin(server.connections(incoming, |_| None));
+    let accepted = tokio::spawn(async move { connections.next().await });
+
+    let client = ours.client(Some(ours.issue("client", 2999)));
+    let _connected = client.connect(ServerName::try_from("server").unwrap(), far).await.unwrap();
+    accepted.await.unwrap().unwrap().unwrap();
+}

@@ -152,6 +152,7 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         let settings = Settings { dataplane, p4runtime, device_id, cpu_port, priority_queues, ports };
         return if args.bmv2.cables { carry_frames(&settings).await } else { become_bmv2(&settings) };
     }
+    dmux_host::internal::raise_file_limit();
     let stop = dmux_cli::signals::terminated()?;
     let program = args.program.read()?;
     let has_program = program.is_some();
