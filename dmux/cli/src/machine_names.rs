@@ -21,16 +21,10 @@ pub(crate) enum NameError {
 }
 
 /// The list in which to look up a name. It is up to date, because a name passes to a new machine after a removal.
-pub(crate) async fn current_list(api: &ApiArgs, given: &str) -> anyhow::Result<MachineList> {
+pub(crate) async fn current_list(api: &ApiArgs) -> anyhow::Result<MachineList> {
     let mut client = api.machines().await?;
     let request = GetRequest { local: true, up_to_date: true, ..GetRequest::default() };
-    let list = client.get_machines(request).await.map_err(status_error)?.into_inner();
-
-    // The operator has to choose, and only all gateways together know which machine is connected.
-    if let Err(NameError::Ambiguous { .. }) = find(&list, given) {
-        return Ok(client.get_machines(GetRequest::default()).await.map_err(status_error)?.into_inner());
-    }
-    Ok(list)
+    Ok(client.get_machines(request).await.map_err(status_error)?.into_inner())
 }
 
 /// The machine that a name selects.
@@ -74,16 +68,10 @@ fn numbered_name(machine: &Machine) -> String {
     format!("{}+{number}", requested_name(machine))
 }
 
-/// A line by which an operator can tell the machine from its namesakes.
+/// A line about one of several namesakes. It omits the tunnel, because a dead machine looks connected for a while.
 fn choice(machine: &Machine) -> String {
-    let state = if machine.revoked {
-        "revoked".to_owned()
-    } else if machine.source.is_empty() {
-        "not connected".to_owned()
-    } else {
-        format!("connected from {}", machine.source)
-    };
-    format!("  {}  {}, {}, {state}", numbered_name(machine), machine.address, machine.grants.join(", "))
+    let revoked = if machine.revoked { ", revoked" } else { "" };
+    format!("  {}  {}, {}{revoked}", numbered_name(machine), machine.address, machine.grants.join(", "))
 }
 
 #[cfg(test)]

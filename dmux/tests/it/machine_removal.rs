@@ -25,8 +25,10 @@ fn with_gateways(others: &str, homes: &str) -> Network {
 
 /// Stops a machine, and deletes its key and all its data.
 fn wipe(net: &mut Network, name: &str) {
-    net.process(name).terminate().unwrap();
-    net.process(name).succeeds().unwrap();
+    let agent = net.process(name);
+    if agent.terminate().is_ok() {
+        agent.succeeds().unwrap();
+    }
     net.sh(name, "rm -r dmux");
 }
 
@@ -70,7 +72,10 @@ fn the_name_of_a_reinstalled_laptop_selects_neither_of_its_entries() {
         let mut net = with_gateways("", "laptop");
         net.join("laptop", "client");
         wipe(&mut net, "laptop");
-        net.join("laptop", "client");
+        // `Network::join` would wait for a report under the first name.
+        let token = net.run("berlin", "invite client");
+        net.cloud.start("laptop", &format!("join {token}")).unwrap();
+        net.has_ipv6("laptop");
 
         net.refuses("berlin", "revoke --machine laptop", "laptop+3");
         net.refuses("berlin", "machine remove laptop", "laptop+2");

@@ -47,7 +47,7 @@ enum Command {
 /// Runs `dmux machine`.
 pub(crate) async fn run(args: MachineArgs) -> anyhow::Result<()> {
     let Command::Remove { name, api } = args.command;
-    let list = machine_names::current_list(&api, &name).await?;
+    let list = machine_names::current_list(&api).await?;
     let machine = match machine_names::find(&list, &name)? {
         Found::Listed(machine) => machine,
         Found::Removed(_) => return print_line(format_args!("machine {name} is removed already")),

@@ -135,7 +135,7 @@ pub(crate) async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
 }
 
 async fn revoke_machine(args: &RevokeArgs, name: &str) -> anyhow::Result<()> {
-    let list = machine_names::current_list(&args.api, name).await?;
+    let list = machine_names::current_list(&args.api).await?;
     let machine = match machine_names::find(&list, name)? {
         Found::Removed(_) if !args.undo => return print_line(format_args!("machine {name} is removed already")),
         // The cluster refuses to undo a removal, and says why.

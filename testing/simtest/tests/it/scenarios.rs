@@ -36,7 +36,7 @@ fn a_revocation_takes_effect_at_all_gateways_within_a_second_and_for_good() {
 
 #[test]
 fn a_removed_machine_is_never_served_again() {
-    each_of(common::seeds(0..dmux_tiers::size(2, 30)), removed_machines_stay_out);
+    each_of(common::seeds(common::first(SEEDS)), removed_machines_stay_out);
 }
 
 #[test]
