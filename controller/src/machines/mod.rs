@@ -3,6 +3,7 @@
 //! A machine sends one request in a connection of mutual TLS, as between peers. It proves only that it has its key, and
 //! knows the sites by the keys of their authorities. So neither a clock nor a valid certificate is needed.
 
+mod authority_files;
 mod decision;
 mod ended_authorities;
 mod issuer;
@@ -18,6 +19,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::Duration;
 
+pub(crate) use authority_files::pem_blocks;
 pub use dmux_controller_core::model::machines::*;
 pub(crate) use ended_authorities::EndedAuthorities;
 pub use issuer::{SiteIssuer, create_key};
@@ -34,7 +36,12 @@ use crate::registration::chain::certificate_fingerprint;
 
 /// For the crates of dmux: any release may change it.
 pub mod internal {
+    pub use super::authority_files::merge_authorities;
     pub use super::decision::{Applicant, Certificates, Decision, Denial, JoinStep, Responder, decide_join};
+
+    /// The start of those problems in an agent's report that are no outage. A report has no room for a severity, because
+    /// its type is released.
+    pub const PERSISTENT_DROPS: &str = "packets keep being dropped: ";
 }
 
 /// TCP port of a site's issuer.
@@ -75,13 +82,6 @@ pub fn replace_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     };
     let written = write().inspect_err(|_| drop(fs::remove_file(&beside)));
     written.map_err(|error| io::Error::new(error.kind(), format!("{}: cannot be written: {error}", path.display())))
-}
-
-/// For the crates of dmux: any release may change it.
-pub mod internal {
-    /// The start of those problems in an agent's report that are no outage. A report has no room for a severity, because
-    /// its type is released.
-    pub const PERSISTENT_DROPS: &str = "packets keep being dropped: ";
 }
 
 /// A machine's side of the exchange.

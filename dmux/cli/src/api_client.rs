@@ -48,7 +48,7 @@ const MAX_MESSAGE: usize = 256 << 20;
 pub enum Format {
     /// Text.
     Table,
-    /// All fields as JSON, for programs.
+    /// All fields as JSON, for scripts.
     Json,
 }
 

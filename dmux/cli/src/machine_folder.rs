@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use dmux_controller::machines::{Answer, Caller, Join, Refused, Request, create_key, replace_file};
+use dmux_controller::machines::internal::merge_authorities;
+use dmux_controller::machines::{Answer, Caller, Join, Machine, Refused, Request, create_key, replace_file};
 use dmux_controller::peering::Token;
 use parking_lot::Mutex;
 
@@ -26,6 +27,14 @@ const ALIASES: [&str; 4] = ["router", "member", "endpoint", "operator"];
 const RENEW_WITHIN: Duration = Duration::from_secs(15);
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(10);
+
+/// What has become of the answer to an agent's question.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Renewal {
+    Stored,
+    /// The folder has the newer answer to a `dmux join`.
+    Overtaken,
+}
 
 #[derive(Debug, Clone)]
 pub struct MachineFolder(pub PathBuf);
@@ -70,13 +79,23 @@ impl MachineFolder {
         self.write(answer)
     }
 
-    /// As [`store`](Self::store), unless the machine has joined with another key since the request.
-    pub fn store_renewal(&self, answer: &Answer) -> anyhow::Result<()> {
+    /// As [`store`](Self::store), unless a join has changed the machine since it was `asked_as`.
+    pub fn store_renewal(&self, asked_as: &Machine, answer: &Answer) -> anyhow::Result<Renewal> {
         let _lock = self.lock()?;
-        if self.answer()?.is_some_and(|stored| stored.network.own.public_key != answer.network.own.public_key) {
-            return Ok(());
+        if self.answer()?.is_some_and(|stored| stored.network.own != *asked_as) {
+            return Ok(Renewal::Overtaken);
         }
-        self.write(answer)
+        self.write(answer)?;
+        Ok(Renewal::Stored)
+    }
+
+    /// For a gateway: keeps its hand-made CAs in place of those in another gateway's answer.
+    pub fn with_own_authorities(&self, mut answer: Answer) -> Answer {
+        for (name, offered) in answer.files.iter_mut().filter(|(name, _)| name == "ca.crt") {
+            let held = fs::read_to_string(self.0.join(name)).unwrap_or_default();
+            *offered = merge_authorities(&held, offered);
+        }
+        answer
     }
 
     /// Keeps the agent and a command from writing at once.

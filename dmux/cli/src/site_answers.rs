@@ -12,11 +12,28 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 /// Asks one site. It must prove its own key, so that it cannot vote for another site.
-pub async fn ask_site(caller: &Caller, site: &Site, request: &Request, within: Duration) -> Result<Answer, Refused> {
+pub async fn ask_site(
+    caller: &Caller,
+    known: &Answer,
+    site: &Site,
+    request: &Request,
+    within: Duration,
+) -> Result<Answer, Refused> {
     match timeout(within, caller.ask(&site.host, &[site.issuer].into(), request)).await {
-        Ok(answer) => answer,
+        Ok(answer) => Ok(with_own_identity(known, answer?)),
         Err(_) => Err(Refused::Unreachable(format!("{}:{JOIN_PORT}: no answer", site.host))),
     }
+}
+
+/// Only a `dmux join` on this machine changes what the machine is. Otherwise a stolen gateway could make a laptop a
+/// member, a router or a site, and so open the laptop's ports and its network.
+fn with_own_identity(known: &Answer, mut answer: Answer) -> Answer {
+    let own = &known.network.own;
+    answer.network.own = own.clone();
+    if own.gateway().is_none() {
+        answer.network.sites.retain(|site| site.machine.number != own.number);
+    }
+    answer
 }
 
 /// Whether an answer can be taken without asking other sites.
@@ -36,8 +53,8 @@ pub async fn ask_all(
     let mut ballot = Ballot::new(known);
     let mut asked = FuturesUnordered::new();
     for site in &known.network.sites {
-        if site.machine != known.network.own {
-            asked.push(async move { (site.issuer, ask_site(caller, site, request, within).await) });
+        if site.machine.number != known.network.own.number {
+            asked.push(async move { (site.issuer, ask_site(caller, known, site, request, within).await) });
         } else if let Some(result) = own.take() {
             ballot.add(site.issuer, result);
         }
@@ -95,11 +112,13 @@ struct Ballot<'a> {
     votes: Vec<Vote>,
     /// The most informative one.
     refusal: Option<Refused>,
+    /// The sites that say that this machine is revoked or removed.
+    final_refusals: usize,
 }
 
 impl<'a> Ballot<'a> {
     fn new(known: &'a Answer) -> Self {
-        Self { known, votes: Vec::new(), refusal: None }
+        Self { known, votes: Vec::new(), refusal: None, final_refusals: 0 }
     }
 
     fn add(&mut self, site: Fingerprint, result: Result<Answer, Refused>) {
@@ -107,7 +126,12 @@ impl<'a> Ballot<'a> {
             // A site that is behind may lack another site only because it has not heard of it.
             Ok(answer) if !answer.has_quorum && answer.applied < self.known.applied => {}
             Ok(answer) => self.votes.push(Vote { site, answer }),
-            Err(refusal) => self.refusal = self.refusal.take().max(Some(refusal)),
+            Err(refusal) => {
+                if matches!(refusal, Refused::Final(_)) {
+                    self.final_refusals += 1;
+                }
+                self.refusal = self.refusal.take().max(Some(refusal));
+            }
         }
     }
 
@@ -120,7 +144,7 @@ impl<'a> Ballot<'a> {
         self.known.network.sites.iter().filter(|site| vote.lists(site.issuer)).count()
     }
 
-    /// A site without a quorum may have missed a revocation, so it vouches only for one that it knows.
+    /// A site without a quorum may have missed a revocation, so its answer counts as support only if it drops a site.
     fn vouches(&self, vote: &Vote) -> bool {
         vote.answer.has_quorum || self.kept_sites(vote) < self.known.network.sites.len()
     }
@@ -137,10 +161,29 @@ impl<'a> Ballot<'a> {
     }
 
     fn result(self) -> Result<Answer, Refused> {
-        match self.votes.iter().max_by_key(|vote| self.rank(vote)) {
-            Some(vote) => Ok(vote.answer.clone()),
-            None => Err(self.refusal.unwrap_or(Refused::Unavailable("no site has a quorum".to_owned()))),
+        // The controller of a removed gateway never hears of the removal, and goes on answering its own agent.
+        if let Some(refusal) = &self.refusal
+            && 2 * self.final_refusals > self.known.network.sites.len()
+        {
+            return Err(refusal.clone());
         }
+
+        let Some(best) = self.votes.iter().max_by_key(|vote| self.rank(vote)) else {
+            return Err(self.refusal.unwrap_or(Refused::Unavailable("no site has a quorum".to_owned())));
+        };
+        if self.votes.iter().any(|other| self.is_deadlock(best, other)) {
+            return Err(Refused::Unavailable(
+                "two gateways have removed each other; stop the one that has left the network".to_owned(),
+            ));
+        }
+        Ok(best.answer.clone())
+    }
+
+    /// Whether two sites drop each other, and only their own claims about quorum and log could decide.
+    fn is_deadlock(&self, one: &Vote, other: &Vote) -> bool {
+        let drop_each_other = !one.lists(other.site) && !other.lists(one.site);
+        let have_equal_support = self.rank(one).supporters == self.rank(other).supporters;
+        drop_each_other && have_equal_support && self.kept_sites(one) == self.kept_sites(other)
     }
 }
 
@@ -243,6 +286,38 @@ mod tests {
     fn without_any_quorum_the_newest_answer_counts() {
         let newest = without_quorum(&ALL, KNOWN + 2);
         assert_eq!(believed(&[(BERLIN, &without_quorum(&ALL, KNOWN + 1)), (OSLO, &newest)]), newest);
+    }
+
+    #[test]
+    fn neither_of_two_sites_that_drop_each_other_is_believed() {
+        let known = answer(&[BERLIN, OSLO], KNOWN);
+        let mut ballot = Ballot::new(&known);
+        ballot.add(issuer(BERLIN), Ok(answer(&[BERLIN], KNOWN + 1)));
+        ballot.add(issuer(OSLO), Ok(answer(&[OSLO], u64::MAX)));
+        assert!(ballot.result().unwrap_err().to_string().contains("removed each other"));
+    }
+
+    #[test]
+    fn no_site_can_change_what_a_machine_is() {
+        let known = answer(&ALL, KNOWN);
+        let mut forged = known.clone();
+        forged.network.sites.push(Site { machine: known.network.own.clone(), ..site(7) });
+        forged.network.own = machine(BERLIN);
+        forged.network.own.grants.insert("member 198.51.100.3:22/tcp".parse().unwrap());
+        assert_eq!(with_own_identity(&known, forged), known);
+    }
+
+    #[test]
+    fn only_a_majority_tells_a_site_that_it_is_removed() {
+        let known = answer(&ALL, KNOWN);
+        for refusing in [&[BERLIN][..], &[BERLIN, PARIS]] {
+            let mut ballot = Ballot::new(&known);
+            ballot.add(issuer(OSLO), Ok(without_quorum(&ALL, KNOWN)));
+            for site in refusing {
+                ballot.add(issuer(*site), Err(Refused::Final("removed".to_owned())));
+            }
+            assert_eq!(ballot.result().is_err(), refusing.len() == 2);
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ use crate::internal::machines::{MachinesView, Standing};
 use crate::machines::internal::{Applicant, Certificates, Decision, Denial, JoinStep, Responder, decide_join};
 use crate::machines::{
     AGENT_HOP, Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, Refused, Request, SiteIssuer,
-    site_authorities,
+    pem_blocks, site_authorities,
 };
 use crate::model::peering::PeeringRefusal;
 use crate::model::{Level, Model};
@@ -41,8 +41,6 @@ const MAX_REQUEST: usize = 16 << 10;
 const PUBLISH_EVERY: Duration = Duration::from_millis(500);
 /// Time in which all controllers load a new gateway's CAs.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(4);
-const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE";
-const PEM_END: &str = "-----END CERTIFICATE-----";
 
 /// The reason why a connection ends without an answer.
 #[derive(Debug, Error)]
@@ -225,9 +223,7 @@ impl Listener {
         let Ok(text) = std::fs::read_to_string(&tls.ca) else { return authorities };
 
         let ended = store.read(|r| EndedAuthorities::of(r, config.gateway_id()));
-        for part in text.split_inclusive(PEM_END) {
-            let Some(begin) = part.find(PEM_BEGIN) else { continue };
-            let block = &part[begin..];
+        for block in pem_blocks(&text) {
             if !authorities.contains(block) && is_hand_made(block, &ended) {
                 authorities.push_str(block);
                 authorities.push('\n');

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_controller::machines::internal::PERSISTENT_DROPS;
-use dmux_controller::machines::{Answer, Network, Refused, Report, Site, TunnelReport};
+use dmux_controller::machines::{Answer, Machine, Network, Refused, Report, Site, TunnelReport};
 use dmux_host::internal::agent::{DropCount, DropLog, RelayStatus};
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::units::counted;
@@ -82,7 +82,11 @@ pub(super) enum Event {
 pub(super) enum Action {
     /// Replaces a question that is under way.
     Ask(Question),
-    Store(Answer),
+    /// `asked_as` is this machine before the answer.
+    Store {
+        asked_as: Machine,
+        answer: Answer,
+    },
     /// Starts the relay, or gives it a new map.
     SetView(View),
     /// These two replace the switch and the controller, and all other daemons.
@@ -165,9 +169,10 @@ impl Core {
     fn is_of_another_machine(&self, stored: &Stored) -> bool {
         let Some(known) = self.network() else { return false };
         let Some(Answer { network, .. }) = &stored.answer else { return true };
+        // A network has no identity besides the CAs of its sites.
         let shares_a_site = network.sites.iter().any(|site| known.sites.iter().any(|old| old.issuer == site.issuer));
-        let has_new_sites = network.sites != known.sites && !shares_a_site;
-        network.own.public_key != known.own.public_key || network.own.number != known.own.number || has_new_sites
+        let is_another_network = network.sites != known.sites && !shares_a_site;
+        network.own.public_key != known.own.public_key || network.own.number != known.own.number || is_another_network
     }
 
     fn on_loaded(&mut self, now: Duration, stored: Stored, actions: &mut Vec<Action>) {
@@ -178,8 +183,8 @@ impl Core {
 
         let Some(answer) = stored.answer else { return };
         match &self.stored.answer {
-            // The file is behind if the disk is full.
-            Some(known) if known.applied >= answer.applied => return,
+            // The file is news only after a join. Otherwise it may be behind, as on a full disk.
+            Some(known) if known.network.own == answer.network.own && known.applied >= answer.applied => return,
             Some(_) => {}
             None => self.warn_at = Some(now + WITHOUT_SITE),
         }
@@ -218,8 +223,9 @@ impl Core {
         match outcome.answer {
             Ok(answer) => {
                 self.refusal = None;
-                self.stored.answer = Some(answer.clone());
-                actions.push(Action::Store(answer));
+                if let Some(before) = self.stored.answer.replace(answer.clone()) {
+                    actions.push(Action::Store { asked_as: before.network.own, answer });
+                }
             }
             Err(refusal) => {
                 if self.refusal.as_ref() != Some(&refusal) {
@@ -256,16 +262,18 @@ impl Core {
     }
 
     fn next_question(&self) -> Option<Duration> {
-        let network = self.network()?;
+        let Answer { network, issue, .. } = self.stored.answer.as_ref()?;
         let last = match self.asking {
             Asking::AtOnce => return Some(Duration::ZERO),
             Asking::UnderWay => return None,
             Asking::AnsweredAt(last) => last,
         };
 
+        // A site that has not yet applied a join issues a certificate without the new grant.
+        let lacks_a_grant = !issue.grants.is_superset(&network.own.grants);
         let longest = if network.own.gateway().is_some() || self.relay.is_map_disputed {
             MIN_INTERVAL
-        } else if self.site_in_use().is_none() {
+        } else if self.site_in_use().is_none() || lacks_a_grant {
             WITHOUT_SITE
         } else {
             MAX_INTERVAL

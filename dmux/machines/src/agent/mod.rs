@@ -21,7 +21,8 @@ use std::path::Path;
 use std::pin::{Pin, pin};
 
 use anyhow::bail;
-use dmux_controller::machines::{Answer, Caller};
+use dmux_cli::machine_folder::Renewal;
+use dmux_controller::machines::{Answer, Caller, Machine};
 use dmux_host::internal::agent::RelayStatus;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -188,10 +189,13 @@ impl Agent<'_> {
 
     /// Passes an event to the core, and performs its actions. `None` while the agent goes on.
     fn handle(&mut self, event: Event) -> anyhow::Result<Option<End>> {
+        let mut is_overtaken = false;
         for action in self.core.on_event(self.started.elapsed(), event) {
             match action {
                 Action::Ask(question) => self.ask(question)?,
-                Action::Store(answer) => self.store(&answer),
+                Action::Store { asked_as, answer } => {
+                    is_overtaken = self.store(&asked_as, &answer) == Some(Renewal::Overtaken)
+                }
                 Action::SetView(view) => drop(self.view.send_replace(Some(view))),
                 Action::RunSite(daemons) => drop(self.site.send_replace(daemons)),
                 Action::RunHosts(daemons) => drop(self.hosts.send_replace(daemons)),
@@ -200,7 +204,9 @@ impl Agent<'_> {
                 Action::Warn(text) => tracing::warn!("{text}"),
             }
         }
-        Ok(None)
+
+        // A join may be interrupted before it has told the agent.
+        if is_overtaken { self.reload() } else { Ok(None) }
     }
 
     fn ask(&mut self, question: Question) -> anyhow::Result<()> {
@@ -216,13 +222,14 @@ impl Agent<'_> {
     }
 
     /// An answer holds even if the disk is full, so a failure is only logged, and once.
-    fn store(&mut self, answer: &Answer) {
-        let result = self.files.machine().store_renewal(answer);
+    fn store(&mut self, asked_as: &Machine, answer: &Answer) -> Option<Renewal> {
+        let result = self.files.machine().store_renewal(asked_as, answer);
         if let Err(error) = &result
             && !self.cannot_store
         {
             tracing::warn!("this machine's certificates cannot be renewed: {error:#}");
         }
         self.cannot_store = result.is_err();
+        result.ok()
     }
 }

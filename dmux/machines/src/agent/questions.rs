@@ -31,10 +31,13 @@ pub(super) async fn ask(caller: Caller, folder: MachineFolder, question: Questio
             has_controller = own.is_ok();
             match own {
                 Ok(answer) if answer.has_quorum => Ok(answer),
-                own => ask_all(&caller, &known, &request, Some(own), ALL_WITHIN).await,
+                own => {
+                    let answer = ask_all(&caller, &known, &request, Some(own), ALL_WITHIN).await;
+                    answer.map(|answer| folder.with_own_authorities(answer))
+                }
             }
         }
-        Whom::Nearest(site) => match ask_site(&caller, &site, &request, FIRST_WITHIN).await {
+        Whom::Nearest(site) => match ask_site(&caller, &known, &site, &request, FIRST_WITHIN).await {
             Ok(answer) if confirms(&known, &answer) => Ok(answer),
             // One site's word is not enough to change the list of sites.
             _ => ask_all(&caller, &known, &request, None, ALL_WITHIN).await,

@@ -114,6 +114,15 @@ fn only_changed_settings_restart_a_daemon() {
 }
 
 #[test]
+fn a_further_join_counts_although_the_agent_has_a_later_answer() {
+    let mut core = connected(laptop());
+    core.on_event(START, answered(Ok(Answer { applied: 99, ..answer(laptop()) })));
+
+    let actions = core.on_event(START, loaded(machine("laptop", 2, &["client", WEB]), ""));
+    assert!(matches!(&actions[..], [Action::SetView(_), Action::RunHosts(all), _] if all.len() == 2), "{actions:?}");
+}
+
+#[test]
 fn a_new_key_or_network_starts_the_agent_over() {
     let with_new_key = answer(Machine { public_key: [9; 32], ..laptop() });
     let mut in_new_network = answer(laptop());
