@@ -43,7 +43,7 @@ use dmux_cli::{signals, systemd};
 /// SIGUSR1 drains the router: it keeps its clients and gets no new ones. A second SIGUSR1 ends the draining. SIGTERM
 /// and SIGINT deregister it and stop.
 ///
-/// Choose what happens to the clients' packets: --tun (the kernel routes IPv6), --socket (a program of yours handles
+/// Choose what happens to the clients' packets: --tun (the kernel routes IPv6), --socket (an application of yours handles
 /// them) or --echo (for tests).
 #[derive(Debug, Args)]
 // The group shows whether the options are given. clap leaves it empty in a struct that flattens another.
@@ -120,15 +120,15 @@ pub struct RouterArgs {
     /// Disable segmentation and receive offloads, for kernels and interfaces that corrupt offloaded packets. Slower.
     #[arg(long, requires = "tun")]
     no_offload: bool,
-    /// Exchange the clients' packets with a program on this machine, at this address and UDP port. The program can
-    /// implement any protocol (docs/guide/protocols.md). The router is registered only while the program runs.
+    /// Exchange the clients' packets with an application on this machine, at this address and UDP port. The application can
+    /// implement any protocol (docs/guide/protocols.md). The router is registered only while the application runs.
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with_all = ["tun", "echo"])]
     #[arg(value_parser = dmux_cli::input::socket_address)]
     socket: Option<SocketAddr>,
-    /// Send events to the program of --socket: hosts that have moved or are still there, and the protocol's other routers.
+    /// Send events to the application of --socket: hosts that have moved or are still there, and the protocol's other routers.
     #[arg(long, requires = "socket")]
     events: bool,
-    /// Let hops fragment the packets of the program of --socket. Otherwise those that exceed a host's path MTU are lost.
+    /// Let hops fragment the packets of the application of --socket. Otherwise those that exceed a host's path MTU are lost.
     #[arg(long, requires = "socket", conflicts_with = "link")]
     fragments: bool,
     /// Encrypt packets between clients and this router. With "auto", each client decides; with "require", clients without
@@ -150,7 +150,7 @@ pub struct RouterArgs {
 // The options of all routers about their gateways and clients.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 struct ReachArgs {
-    /// Registration address of the dmux network, or its name. The port is 51700 unless given. Of several sites of `dmux up`,
+    /// Registration address of the dmux network, or its name. The port is 51700 unless given. Of several gateways of `dmux up`,
     /// separated by commas or behind one name, the nearest that answers is used.
     #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]")]
     registration: Gateways,

@@ -21,7 +21,7 @@ pub struct AgentArgs {
 
 #[derive(Debug, Subcommand)]
 enum AgentCommand {
-    /// Show the site that this machine uses, and the packets that its agent has dropped. Requires root.
+    /// Show the gateway that this machine uses, and the packets that its agent has dropped. Requires root.
     Status(Files),
 }
 

@@ -32,7 +32,7 @@ pub struct JoinArgs {
     /// Read the token from this file.
     #[arg(long, short)]
     file: Option<PathBuf>,
-    /// For a site: its public IPv4 address or DNS name [default: the address that the other site sees].
+    /// For a gateway: its public IPv4 address or DNS name [default: the address that the other gateway sees].
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
     /// For a member: the server's port, if it is not the group's. The server then sees gateways as its clients.

@@ -28,7 +28,7 @@ const OWN_TOKEN_MS: u32 = 60_000;
 
 /// Make this machine the first gateway of a new network. One IPv4 address is enough.
 ///
-/// A second run changes nothing, and starts what `dmux down` has stopped. A site of `dmux site new` gets an agent, so
+/// A second run changes nothing, and starts what `dmux down` has stopped. A gateway of `dmux site new` gets an agent, so
 /// that machines can join it.
 #[derive(Debug, Args)]
 pub struct UpArgs {
@@ -42,10 +42,10 @@ pub struct UpArgs {
     /// an earlier one. By default, clients reach only the internet.
     #[arg(long, value_name = "PREFIX", requires = "ipv6")]
     allow_prefix: Vec<Ipv6Prefix>,
-    /// The dmux-prefix of a new network. It stays inside until a site announces it.
+    /// The anycast prefix of a new network. It stays inside until a gateway announces it.
     #[arg(long, default_value = "198.51.100.0/24")]
     prefix: Ipv4Prefix,
-    /// Lifetime of a new site's certificates, at least a minute. They renew themselves after two thirds.
+    /// Lifetime of a new gateway's certificates, at least a minute. They renew themselves after two thirds.
     #[arg(long, value_name = "TIME", default_value = "720h", value_parser = parse_seconds)]
     certificate_lifetime: u32,
     /// Print the plan, and change nothing.

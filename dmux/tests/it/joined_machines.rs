@@ -59,7 +59,10 @@ fn the_guide_leads_from_one_machine_to_three_gateways() {
         net.start("berlin", "up");
         follow(&mut net, "Tokens and machines");
         net.misses("laptop", "[2001:db8:ffff::9]:7");
-        wait("the laptop names the cause", || net.process("laptop").log().contains("revoked").then_some(()));
+        wait("the laptop names the cause", || net.process("laptop").log().contains("removed").then_some(()));
+        net.shows("berlin", "status", "all is well");
+        follow(&mut net, "Remove a gateway");
+        net.shows("berlin", "status", "2 of 2");
     });
 }
 
@@ -138,8 +141,8 @@ fn a_group_has_a_range_of_ports_and_filters() {
         net.reaches("stranger", "203.0.113.1:7");
 
         let unfiltered = net.run("berlin", "export");
-        for line in manual("guide/groups.md").lines().filter(|line| line.starts_with("    dmux filter")) {
-            net.run("berlin", &line.replace("dmux ", "").replace("web", "udp-5000"));
+        for line in manual("guide/groups.md").lines().filter(|line| line.starts_with("    berlin$ dmux filter")) {
+            net.run("berlin", &line.replace("berlin$ dmux ", "").replace("web", "udp-5000"));
         }
         let filtered = net.run("berlin", "export");
         net.misses("stranger", "203.0.113.1:5007");
