@@ -139,13 +139,13 @@ fn upgrade_in_order(order: [&str; 5]) {
 }
 
 #[test]
-#[ignore = "long, needs nft and dmux-0.1.1"]
+#[ignore = "long, alone, needs nft and dmux-0.1.1"]
 fn a_network_of_the_last_release_upgrades_its_gateways_first() {
     inside(|| upgrade_in_order(["berlin", "paris", "oslo", "server", "laptop"]));
 }
 
 #[test]
-#[ignore = "long, needs nft and dmux-0.1.1"]
+#[ignore = "long, alone, needs nft and dmux-0.1.1"]
 fn a_network_of_the_last_release_upgrades_its_gateways_last() {
     inside(|| upgrade_in_order(["laptop", "server", "oslo", "paris", "berlin"]));
 }
