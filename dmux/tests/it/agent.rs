@@ -27,7 +27,7 @@ fn with_a_server() -> Network {
 fn a_server_joins_and_follows_its_settings_until_it_is_stopped() {
     inside(|| {
         let mut net = with_a_server();
-        assert!(net.run("server", "agent status").starts_with("site     berlin"));
+        net.shows("server", "agent status", "site     berlin");
 
         net.sh("server", "echo 'no TOML' >dmux/machine/options.toml");
         wait("the agent names the file", || net.process("server").log().contains("options.toml").then_some(()));
