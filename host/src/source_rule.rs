@@ -17,6 +17,10 @@ fn family(address: IpAddr) -> AddressFamily {
 }
 
 pub(crate) fn route(to: AnyPrefix, device: u32, table: u32) -> RouteNetlinkMessage {
+    RouteNetlinkMessage::NewRoute(route_message(to, device, table))
+}
+
+fn route_message(to: AnyPrefix, device: u32, table: u32) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header = RouteHeader {
         address_family: family(to.address()),
@@ -31,7 +35,7 @@ pub(crate) fn route(to: AnyPrefix, device: u32, table: u32) -> RouteNetlinkMessa
         RouteAttribute::Oif(device),
         RouteAttribute::Table(table),
     ];
-    RouteNetlinkMessage::NewRoute(message)
+    message
 }
 
 pub(crate) fn rule(source: IpAddr, table: u32) -> RuleMessage {
@@ -61,4 +65,10 @@ pub(crate) fn add_missing(socket: &Netlink, all: impl IntoIterator<Item = RouteN
 pub(crate) fn remove(socket: &Netlink, rule: RuleMessage) {
     // A rule that stays has no effect, because its table ends with the device.
     let _ = socket.request(&netlink::encode(&RouteNetlinkMessage::DelRule(rule), NLM_F_ACK));
+}
+
+pub(crate) fn remove_route(socket: &Netlink, to: AnyPrefix, device: u32, table: u32) {
+    // A network manager may have removed it already.
+    let message = RouteNetlinkMessage::DelRoute(route_message(to, device, table));
+    let _ = socket.request(&netlink::encode(&message, NLM_F_ACK));
 }

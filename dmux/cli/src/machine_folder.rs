@@ -18,8 +18,10 @@ use crate::site_answers::ask_all;
 pub const KEY: &str = "machine.key";
 const CERTIFICATE: &str = "machine.crt";
 const NETWORK: &str = "network.json";
+/// The files with the CAs of controllers, and with those of all other machines.
+const AUTHORITIES: [&str; 2] = ["ca.crt", "operators.crt"];
 /// The only files that a site's answer may write.
-const FROM_SITES: [&str; 4] = [CERTIFICATE, "controller.crt", "ca.crt", "operators.crt"];
+const FROM_SITES: [&str; 4] = [CERTIFICATE, "controller.crt", AUTHORITIES[0], AUTHORITIES[1]];
 /// The names by which the commands with `--credentials` find the machine's key and certificate.
 const ALIASES: [&str; 4] = ["router", "member", "endpoint", "operator"];
 
@@ -89,9 +91,9 @@ impl MachineFolder {
         Ok(Renewal::Stored)
     }
 
-    /// For a gateway: keeps its hand-made CAs in place of those in another gateway's answer.
+    /// For a gateway: takes only the gateways' CAs from another gateway's answer, and keeps its own hand-made CAs.
     pub fn with_own_authorities(&self, mut answer: Answer) -> Answer {
-        for (name, offered) in answer.files.iter_mut().filter(|(name, _)| name == "ca.crt") {
+        for (name, offered) in answer.files.iter_mut().filter(|(name, _)| AUTHORITIES.contains(&name.as_str())) {
             let held = fs::read_to_string(self.0.join(name)).unwrap_or_default();
             *offered = merge_authorities(&held, offered);
         }

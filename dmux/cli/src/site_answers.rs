@@ -1,7 +1,8 @@
 //! Whose answer a joined machine or an operator believes, when the sites disagree.
 //!
-//! A revoked site can make itself a cluster of one, and then claims a quorum. So no single site's word changes the list
-//! of sites: the machine asks all sites that it knows, and each has one vote.
+//! A revoked site can make itself a cluster of one, and then claims a quorum. So no single site's word changes the
+//! *layout*, which is the list of sites and the network's addresses: the machine asks all sites that it knows, and each has
+//! one vote. The rest of an answer, such as certificates, comes from the one site that wins.
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub async fn ask_site(
 fn with_own_identity(known: &Answer, mut answer: Answer) -> Answer {
     let own = &known.network.own;
     answer.network.own = own.clone();
+    // A machine acts as a site if the list of sites has its number.
     if own.gateway().is_none() {
         answer.network.sites.retain(|site| site.machine.number != own.number);
     }
@@ -38,7 +40,7 @@ fn with_own_identity(known: &Answer, mut answer: Answer) -> Answer {
 
 /// Whether an answer can be taken without asking other sites.
 pub fn confirms(known: &Answer, answer: &Answer) -> bool {
-    answer.has_quorum && have_same_sites(known, answer)
+    answer.has_quorum && have_same_layout(known, answer)
 }
 
 /// Asks the sites of the `known` answer at once, and returns the answer to believe. A site passes in what its `own`
@@ -68,17 +70,28 @@ pub async fn ask_all(
     ballot.result()
 }
 
+fn have_same_layout(one: &Answer, other: &Answer) -> bool {
+    have_same_sites(one, other) && have_same_addresses(one, other)
+}
+
+/// Compares the addresses that a machine routes into its tunnels.
+fn have_same_addresses(one: &Answer, other: &Answer) -> bool {
+    let ours = &one.network;
+    let theirs = &other.network;
+    ours.prefix == theirs.prefix && ours.service == theirs.service && ours.registration == theirs.registration
+}
+
 fn have_same_sites(one: &Answer, other: &Answer) -> bool {
     let ours = &one.network.sites;
     let theirs = &other.network.sites;
     ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(ours, theirs)| is_same_site(ours, theirs))
 }
 
-/// Compares all that a machine needs to reach a site.
+/// Compares the keys and addresses of two sites.
 fn is_same_site(one: &Site, other: &Site) -> bool {
     let is_same_machine =
         one.machine.public_key == other.machine.public_key && one.machine.number == other.machine.number;
-    is_same_machine && one.issuer == other.issuer && one.host == other.host
+    is_same_machine && one.issuer == other.issuer && one.host == other.host && one.gateway == other.gateway
 }
 
 /// The answer of the site with this issuer.
@@ -96,13 +109,15 @@ impl Vote {
 /// The credibility of an answer. Earlier fields count more.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// The sites that vouch for the same list of sites.
+    /// The sites that vouch for the same layout.
     supporters: usize,
     /// No other site has dropped the sender from its list.
     is_undisputed: bool,
     /// The known sites that it still lists. A revoked site would want to drop all others.
     kept_sites: usize,
     has_quorum: bool,
+    /// It changes none of the network's addresses. This counts before the log index, which the sender only claims.
+    keeps_addresses: bool,
     applied: u64,
 }
 
@@ -144,18 +159,20 @@ impl<'a> Ballot<'a> {
         self.known.network.sites.iter().filter(|site| vote.lists(site.issuer)).count()
     }
 
-    /// A site without a quorum may have missed a revocation, so its answer counts as support only if it drops a site.
+    /// Whether an answer counts as support. A site without a quorum may have missed a revocation, so its full list of
+    /// sites proves nothing. If it has dropped a site, it has seen a revocation that a quorum committed.
     fn vouches(&self, vote: &Vote) -> bool {
         vote.answer.has_quorum || self.kept_sites(vote) < self.known.network.sites.len()
     }
 
     fn rank(&self, vote: &Vote) -> Rank {
-        let agreeing = self.votes.iter().filter(|other| have_same_sites(&other.answer, &vote.answer));
+        let agreeing = self.votes.iter().filter(|other| have_same_layout(&other.answer, &vote.answer));
         Rank {
             supporters: agreeing.filter(|other| self.vouches(other)).count(),
             is_undisputed: self.votes.iter().all(|other| other.lists(vote.site)),
             kept_sites: self.kept_sites(vote),
             has_quorum: vote.answer.has_quorum,
+            keeps_addresses: have_same_addresses(self.known, &vote.answer),
             applied: vote.answer.applied,
         }
     }
@@ -326,6 +343,33 @@ mod tests {
         assert_eq!(believed(&[(OSLO, &restored)]), restored);
     }
 
+    /// Answers that differ from the known one in one of the network's addresses, and claim the highest log index.
+    fn with_other_addresses() -> [Answer; 3] {
+        let other = Ipv4Addr::new(203, 0, 113, 2);
+        let mut answers = [(); 3].map(|()| answer(&ALL, u64::MAX));
+        answers[0].network.prefix = "203.0.113.0/24".parse().unwrap();
+        answers[1].network.service = other;
+        answers[2].network.registration = other;
+        answers
+    }
+
+    #[test]
+    fn one_site_alone_cannot_change_the_addresses() {
+        let honest = answer(&ALL, KNOWN);
+        for forged in with_other_addresses() {
+            assert!(!confirms(&honest, &forged));
+            assert_eq!(believed(&[(OSLO, &forged), (BERLIN, &honest)]), honest);
+        }
+    }
+
+    #[test]
+    fn a_majority_changes_the_addresses() {
+        let behind = answer(&ALL, KNOWN);
+        for changed in with_other_addresses() {
+            assert_eq!(believed(&[(OSLO, &changed), (BERLIN, &behind), (PARIS, &changed)]), changed);
+        }
+    }
+
     #[test]
     fn one_site_alone_cannot_move_another() {
         let known = answer(&ALL, KNOWN);
@@ -334,5 +378,9 @@ mod tests {
 
         moved.network.sites[0].host = "192.0.2.66".to_owned();
         assert!(!confirms(&known, &moved));
+
+        let mut with_other_switch = answer(&ALL, KNOWN + 1);
+        with_other_switch.network.sites[0].gateway = Ipv4Addr::new(192, 0, 2, 66);
+        assert!(!confirms(&known, &with_other_switch));
     }
 }

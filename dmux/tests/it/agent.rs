@@ -75,19 +75,44 @@ fn machines_and_operators_leave_a_revoked_site_that_claims_a_quorum() {
         net.process("berlin").succeeds().unwrap();
         net.run("berlin", "node force-new-cluster --config dmux/controller.toml");
         net.start("berlin", "up");
-        net.shows("laptop", "agent status", "site     berlin");
+        // The laptop's tunnel must work again. Otherwise it would leave berlin only because berlin is unresponsive.
+        net.has_ipv6("laptop");
         net.shows("paris", "revoke --machine berlin", "revoked ");
 
         // The laptop reaches only one of the remaining sites.
         net.sh("laptop", "ip route add 203.0.113.2 via 10.0.0.1");
+        net.forgets("laptop", "berlin");
         net.shows("laptop", "agent status", "site     paris");
-        assert!(!net.sh("laptop", "cat dmux/machine/network.json").contains("berlin"));
 
         // Only the remaining sites know of the revocation.
         net.shows("oslo", "get machines", "revoked");
         net.shows("desk", "get machines", "revoked");
         ip("link set berlin nomaster");
         net.run("desk", "invite client");
+    });
+}
+
+#[test]
+fn the_route_of_a_former_prefix_is_removed() {
+    inside(|| {
+        let mut net = Network::new("", "");
+        for name in ["berlin", "laptop"] {
+            net.cloud.add(name, Place::Open).unwrap();
+        }
+        net.start("berlin", "up");
+        net.join("laptop", "client");
+        net.run("laptop", "down");
+        net.process("laptop").succeeds().unwrap();
+
+        // A stolen gateway has left a false prefix, and the agent starts with it.
+        net.sh("laptop", "sed -i 's|198.51.100.0/24|192.0.2.0/24|' dmux/machine/network.json");
+        net.sh("laptop", "ip route add unreachable 203.0.113.1");
+        net.cloud.start("laptop", "up").unwrap();
+        wait("the false route", || net.sh("laptop", "ip route").find("192.0.2.0/24"));
+
+        net.sh("laptop", "ip route delete unreachable 203.0.113.1");
+        wait("the true route", || net.sh("laptop", "ip route").find("198.51.100.0/24"));
+        assert!(!net.sh("laptop", "ip route").contains("192.0.2.0/24"));
     });
 }
 

@@ -175,8 +175,11 @@ fn each_protocol_carries_its_longest_packets_through_each_fault() {
             ("laptop", 2, "client_connected"),
             ("laptop", 2, "multicast_groups"),
         ] {
-            let text = net.sh(name, &format!("curl -s --noproxy '*' 127.0.0.1:{port}/metrics"));
-            assert!(text.contains(&format!("\ndmux_{metric} 1\n")), "{metric}: {text}");
+            // The last fault still drops packets, so a gauge may be 0 for a moment.
+            wait(&format!("{metric} is 1 on {name}"), || {
+                let text = net.sh(name, &format!("curl -s --noproxy '*' 127.0.0.1:{port}/metrics"));
+                text.find(&format!("\ndmux_{metric} 1\n"))
+            });
         }
     });
 }

@@ -211,6 +211,9 @@ fn each_cell_of_the_table_holds() {
             net.has_ipv6(name);
         }
         net.run("berlin", "revoke --machine revoked");
+        for site in ["berlin", "gateway"] {
+            net.forgets(site, "revoked");
+        }
         net.misses("revoked", &format!("[{INTERNET_V6}]:7"));
 
         // All attempts go on until the open cells have passed, and until dmux reports the others, which takes ten seconds.

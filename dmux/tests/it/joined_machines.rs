@@ -57,6 +57,8 @@ fn the_guide_leads_from_one_machine_to_three_gateways() {
         net.process("berlin").kill();
         timed("to another gateway and router", || net.has_ipv6("laptop"));
         net.start("berlin", "up");
+        // The next steps need a quorum, for which `up` does not wait.
+        net.shows("berlin", "status", "3 of 3 answer; leader: ");
         follow(&mut net, "Tokens and machines");
         net.misses("laptop", "[2001:db8:ffff::9]:7");
         wait("the laptop names the cause", || net.process("laptop").log().contains("removed").then_some(()));
@@ -149,8 +151,13 @@ fn a_group_has_a_range_of_ports_and_filters() {
         net.reaches("stranger", "203.0.113.1:53");
         net.reaches("friend", "203.0.113.1:5007");
         net.shows("berlin", "explain --group udp-5000 --client 203.0.113.4", "0.0.0.0/0 denies");
-        let filters = net.run("berlin", "get filters");
-        assert!(filters.lines().count() == 3 && filters.lines().all(|line| !line.trim().ends_with(" 0")), "{filters}");
+        wait("both filters have counted packets", || {
+            net.misses("stranger", "203.0.113.1:5007");
+            net.reaches("friend", "203.0.113.1:5007");
+            let filters = net.run("berlin", "get filters");
+            assert_eq!(filters.lines().count(), 3, "{filters}");
+            filters.lines().all(|line| !line.trim().ends_with(" 0")).then_some(())
+        });
         for settings in [filtered.replace("5009", "5008"), unfiltered, filtered] {
             std::fs::write(net.cloud.dir.join("settings"), &settings).unwrap();
             net.run("berlin", "apply --prune -f ../settings");

@@ -19,6 +19,7 @@ const NAME: &str = "dmux-agent";
 pub(super) const MTU: u16 = 9000;
 /// The routing table for packets from the inner address and from those of groups.
 const TABLE: u32 = AGENT_PORT as u32;
+const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 pub(super) struct InnerDevice {
     pub device: Device,
@@ -26,6 +27,8 @@ pub(super) struct InnerDevice {
     netlink: Netlink,
     /// The sources that have a rule.
     sources: Vec<Ipv4Addr>,
+    /// The destinations that have a route in the main table.
+    routed: Vec<Ipv4Prefix>,
 }
 
 impl InnerDevice {
@@ -34,10 +37,12 @@ impl InnerDevice {
         let sysctls = vec![Sysctl::LOOSE_RP_FILTER, Sysctl::IPV6_OFF];
         device.up(Settings { sysctls, address: Some((own.into(), INNER_PREFIX.length())), routes: Vec::new() })?;
         let index = dmux_kernel::link::index_of(NAME).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
-        Ok(Self { device, index, netlink: Netlink::open(libc::NETLINK_ROUTE)?, sources: Vec::new() })
+        let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
+        Ok(Self { device, index, netlink, sources: Vec::new(), routed: Vec::new() })
     }
 
-    /// Adds the routes and rules that are missing, also after a network manager has removed them.
+    /// Adds the routes and rules that are missing, also after a network manager has removed them. Removes the
+    /// routes of an earlier map.
     pub fn restore(&mut self, map: &Map) -> io::Result<()> {
         let own = map.peers.get(&map.own).cloned().unwrap_or_default();
         self.sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]).collect();
@@ -49,18 +54,13 @@ impl InnerDevice {
         }
         wanted.push(self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), TABLE));
 
-        let main = RouteHeader::RT_TABLE_MAIN.into();
-        if own.is_client || map.has_one_address() {
-            wanted.push(self.route(map.prefix, main));
+        let routed = map.routed_prefixes();
+        for stale in self.routed.iter().filter(|prefix| !routed.contains(prefix)) {
+            source_rule::remove_route(&self.netlink, AnyPrefix::V4(*stale), self.index, MAIN_TABLE);
         }
+        wanted.extend(routed.iter().map(|prefix| self.route(*prefix, MAIN_TABLE)));
+        self.routed = routed;
 
-        // A UDP server at 0.0.0.0 answers from the address of the route to its gateway.
-        for site in &map.sites {
-            let carries_a_tunnel = map.sites.iter().any(|other| other.outer == Some(site.gateway));
-            if !own.groups.is_empty() && !carries_a_tunnel {
-                wanted.push(self.route(Ipv4Prefix::host(site.gateway), main));
-            }
-        }
         source_rule::add_missing(&self.netlink, wanted)
     }
 

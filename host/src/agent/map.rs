@@ -89,6 +89,25 @@ impl Map {
         self.site(self.own).is_some_and(|own| own.has_one_address)
     }
 
+    /// The destinations that this machine's own programs reach through the tunnels.
+    pub(super) fn routed_prefixes(&self) -> Vec<Ipv4Prefix> {
+        let own = self.peers.get(&self.own).cloned().unwrap_or_default();
+        let mut prefixes = Vec::new();
+        if own.is_client || self.has_one_address() {
+            prefixes.push(self.prefix);
+        }
+
+        // A UDP server at 0.0.0.0 answers from the address of the route to its gateway.
+        if !own.groups.is_empty() {
+            prefixes.extend(self.sites.iter().map(|site| Ipv4Prefix::host(site.gateway)));
+        }
+
+        // Such a route would break the tunnel to that site. A stolen gateway could use it to hide the other sites.
+        let public_addresses: Vec<_> = self.sites.iter().filter_map(|site| site.outer).collect();
+        prefixes.retain(|prefix| !public_addresses.iter().any(|address| prefix.contains(*address)));
+        prefixes
+    }
+
     pub(super) fn site(&self, machine: Ipv4Addr) -> Option<&Site> {
         self.sites.iter().find(|site| site.machine == machine)
     }

@@ -39,7 +39,7 @@ pub(super) async fn ask(caller: Caller, folder: MachineFolder, question: Questio
         }
         Whom::Nearest(site) => match ask_site(&caller, &known, &site, &request, FIRST_WITHIN).await {
             Ok(answer) if confirms(&known, &answer) => Ok(answer),
-            // One site's word is not enough to change the list of sites.
+            // One site's word is not enough to change the list of sites, or the network's addresses.
             _ => ask_all(&caller, &known, &request, None, ALL_WITHIN).await,
         },
         Whom::All => ask_all(&caller, &known, &request, None, ALL_WITHIN).await,

@@ -63,6 +63,14 @@ impl Network {
         assert!(dmux_lab::wait::until(PATIENCE, text, has_it).is_ok(), "{line} lacks {text}: {last}");
     }
 
+    /// Waits until the agent of a machine no longer knows another machine. Its traffic proves nothing about that, because
+    /// a machine also moves to a site that is nearer, and loses packets for other reasons.
+    #[track_caller]
+    pub fn forgets(&self, name: &str, other: &str) {
+        let is_gone = || !self.sh(name, "cat dmux/machine/network.json").contains(other);
+        wait(&format!("{name} forgets {other}"), || is_gone().then_some(()));
+    }
+
     #[track_caller]
     pub fn refuses(&self, name: &str, line: &str, cause: &str) {
         let mut command = self.spawn(name, line);

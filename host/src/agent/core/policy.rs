@@ -170,6 +170,11 @@ impl Crossing<'_> {
             IpAddr::V6(_) => return Party::Outside,
         };
 
+        // First, because a stolen gateway could call this machine's address a switch's, to which anybody may send.
+        if map.peers.contains_key(&address) {
+            return Party::Machine(self.roles(address));
+        }
+
         let is_flow_address = self.flow_addresses.is_some_and(|addresses| addresses.contains(address));
         if address == map.registration || map.site_of_gateway(address).is_some() || is_flow_address {
             Party::Gateway
@@ -192,7 +197,8 @@ impl Crossing<'_> {
             },
             // A site knows all machines, so this one has been removed.
             None if self.map.is_site(self.map.own) => Roles::default(),
-            // Other machines know only the sites. They take a site's word that the sender is a router.
+            // A machine that is no site knows only itself and the sites. Between other machines, a site passes only the
+            // packets of routers, so the sender must be one. That role opens only the routers' dmux ports.
             None => Roles { router: true, ..Roles::default() },
         }
     }

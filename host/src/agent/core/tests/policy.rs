@@ -127,3 +127,32 @@ proptest! {
         prop_assert!(Agent::of(BERLIN).pass(Hop::Tunnel(MEMBER), &packet).is_err());
     }
 }
+
+#[test]
+fn a_false_map_opens_no_port_of_a_client() {
+    let as_registration = Map { registration: LAPTOP, ..map(LAPTOP) };
+    let as_service = Map { prefix: "198.19.0.0/24".parse().unwrap(), ..map(LAPTOP) };
+    let mut as_switch = map(LAPTOP);
+    as_switch.sites[1].gateway = LAPTOP;
+
+    for false_map in [as_registration, as_service, as_switch] {
+        let mut laptop = Agent { core: Core::new(false_map), now: Duration::ZERO };
+        for source in [at(BERLIN_SWITCH, 9), at(BERLIN, 9), VISITOR.to_owned()] {
+            for packet in openings(&source, &at(LAPTOP, 22)) {
+                assert!(laptop.pass(Hop::Tunnel(BERLIN), &packet).is_err(), "from {source}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_false_prefix_takes_no_tunnel_from_a_client() {
+    let mut map = map(LAPTOP);
+    map.sites[1].outer = Some(Ipv4Addr::new(203, 0, 113, 2));
+    assert_eq!(map.routed_prefixes(), [map.prefix]);
+
+    for false_prefix in ["203.0.113.2/32", "128.0.0.0/1"] {
+        map.prefix = false_prefix.parse().unwrap();
+        assert_eq!(map.routed_prefixes(), [], "{false_prefix}");
+    }
+}
