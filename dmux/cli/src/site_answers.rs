@@ -211,6 +211,7 @@ mod tests {
     use dmux_controller::machines::{Grants, Issue, Machine, Network};
 
     use super::*;
+    use crate::machine_folder::MachineFolder;
 
     const BERLIN: u8 = 1;
     const PARIS: u8 = 2;
@@ -322,6 +323,18 @@ mod tests {
         forged.network.own = machine(BERLIN);
         forged.network.own.grants.insert("member 198.51.100.3:22/tcp".parse().unwrap());
         assert_eq!(with_own_identity(&known, forged), known);
+    }
+
+    #[test]
+    fn no_site_can_plant_a_ca_at_another() {
+        let planted = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        let files = ["ca.crt", "operators.crt"].map(|name| (name.to_owned(), planted.to_owned()));
+        let offered = Answer { files: files.to_vec(), ..answer(&ALL, KNOWN) };
+
+        let without_files = MachineFolder("/nonexistent".into());
+        for (name, text) in without_files.with_own_authorities(offered).files {
+            assert_eq!(text, "", "{name}");
+        }
     }
 
     #[test]

@@ -271,9 +271,11 @@ impl Core {
 
         // A site that has not yet applied a join issues a certificate without the new grant.
         let lacks_a_grant = !issue.grants.is_superset(&network.own.grants);
+        // The tunnel may work although the question has failed, as just after a boot.
+        let has_failed = matches!(self.refusal, Some(Refused::Unreachable(_) | Refused::Unavailable(_)));
         let longest = if network.own.gateway().is_some() || self.relay.is_map_disputed {
             MIN_INTERVAL
-        } else if self.site_in_use().is_none() || lacks_a_grant {
+        } else if self.site_in_use().is_none() || lacks_a_grant || has_failed {
             WITHOUT_SITE
         } else {
             MAX_INTERVAL

@@ -143,6 +143,13 @@ fn a_connected_machine_seldom_asks_and_only_its_site() {
 }
 
 #[test]
+fn a_failed_question_is_repeated_soon_although_the_tunnel_works() {
+    let mut core = connected(laptop());
+    core.on_event(START, answered(Err(Refused::Unreachable("no route".to_owned()))));
+    assert_eq!(core.deadline(), Some(WITHOUT_SITE));
+}
+
+#[test]
 fn a_disputed_map_is_put_to_all_sites_at_once() {
     let disputed = RelayStatus { is_map_disputed: true, ..at_berlin() };
     let actions = connected(laptop()).on_event(MIN_INTERVAL, Event::Relay(disputed));
