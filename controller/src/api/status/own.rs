@@ -37,6 +37,7 @@ const PORT_FAULT_MS: u64 = 600_000;
 const BFD_WITHIN_MS: u64 = 5000;
 /// Time without a report after which the agent counts as stopped.
 const AGENT_SILENCE: Duration = Duration::from_secs(10);
+const WAIT_FOR_SWITCH: &str = "wait; if it lasts, read the controller's log";
 const RESTART_SWITCH: &str = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
 
 /// Whether a BGP session is established without the BFD that is configured for it.
@@ -189,9 +190,13 @@ impl OwnChecks<'_> {
                 let cause = format!("its switch at {at} is disconnected{detail}");
                 self.add(outage, Kind::SwitchDown, &cause, RESTART_SWITCH);
             }
-            State::Pipeline | State::Reading => {
+            State::Pipeline => {
+                let cause = format!("its switch at {at} has not loaded the P4 program yet{detail}");
+                self.add(outage, Kind::SwitchDown, &cause, WAIT_FOR_SWITCH);
+            }
+            State::Reading => {
                 let cause = format!("its switch at {at} is being programmed{detail}");
-                self.warn(Kind::SwitchDown, &cause, "wait; if it lasts, read the controller's log");
+                self.warn(Kind::SwitchDown, &cause, WAIT_FOR_SWITCH);
             }
             State::Writing | State::Verifying | State::Refused | State::Synced => {}
         }

@@ -87,7 +87,8 @@ impl Target {
             role: Role::default(),
             connect_timeout: Duration::from_secs(3),
             call_timeout: Duration::from_secs(5),
-            pipeline_timeout: Duration::from_secs(30),
+            // BMv2 allocates all tables at once. A load that times out only waits behind itself when it is repeated.
+            pipeline_timeout: Duration::from_mins(2),
         }
     }
 
