@@ -60,6 +60,10 @@ pub mod lines {
     pub use crate::site::lines::*;
 }
 
+pub mod switch_input {
+    pub use crate::site::switch_input::*;
+}
+
 pub mod icmpv6 {
     pub use crate::arp_icmp::icmpv6::*;
 }

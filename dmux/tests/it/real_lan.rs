@@ -6,6 +6,8 @@
 //!                                             └─ neighbour
 //! ```
 
+mod floods;
+
 use std::net::UdpSocket;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,15 +30,28 @@ const NEIGHBOUR: MacAddr = MacAddr([2, 0, 0, 0, 5, 3]);
 const ECHOES: usize = 100;
 const ROUTER: &str = "dmux router --address 10.0.1.254 --protocol 41 --provider 7 --credentials outside --echo";
 
-/// The first line of the guides that has this text, without the prompt that names its machine.
+/// The first line of a guide that has this text, without the prompt that names its machine.
+fn command_in(guide: &str, with: &str) -> String {
+    let line = manual(guide).lines().find(|line| line.contains(with)).expect(with);
+    match line.split_once("# ") {
+        Some((machine, command)) if !machine.contains(' ') => command.to_owned(),
+        _ => line.to_owned(),
+    }
+}
+
+/// A line of the guide of metalinks, at a thousandth of its rates.
 fn line(with: &str) -> String {
-    let mut lines = manual(GUIDE).lines().chain(manual(BMV2_GUIDE).lines());
-    let line = lines.find(|line| line.contains(with)).expect(with);
-    let command = match line.split_once("# ") {
-        Some((machine, command)) if !machine.contains(' ') => command,
-        _ => line,
-    };
-    command.replace("0M", "0k")
+    command_in(GUIDE, with).replace("0M", "0k")
+}
+
+fn bmv2_line(with: &str) -> String {
+    command_in(BMV2_GUIDE, with)
+}
+
+/// The commands that start a gateway.
+struct Daemons {
+    switch: String,
+    controller: String,
 }
 
 struct Site {
@@ -74,35 +89,66 @@ impl Site {
     }
 
     fn start_with(kind: SwitchKind) -> Self {
-        let mut site = Self::cabled(kind);
+        let site = Self::cabled(kind);
         for interface in ["wan", "host"] {
             site.run(
                 Some(&site.cables),
                 &format!("tc qdisc add dev {interface} root tbf rate 1mbit burst 3k limit 12k"),
             );
         }
-        for machine in [&site.host, &site.neighbour] {
-            site.run(Some(machine), &line("ip route add default"));
+
+        let mut daemons = site.configure();
+        site.set_rate("wan", &line("rate = "));
+        if site.is_bmv2 {
+            site.set_rate("access", &line("rate = "));
+            site.add_kernel_queues(&mut daemons);
+        }
+        site.run_daemons(&daemons, &line("dmux access-link create"))
+    }
+
+    fn configure(&self) -> Daemons {
+        for machine in [&self.host, &self.neighbour] {
+            self.run(Some(machine), &line("ip route add default"));
         }
 
-        let printed = site.at_gateway(&line("dmux site new"));
-        site.edit("role = \"wan\"", &format!("role = \"wan\"\n{}", line("rate = ")));
+        let printed = self.at_gateway(&line("dmux site new"));
         let further = manual(GUIDE).split("```toml\n").last().and_then(|rest| rest.split("```").next()).unwrap();
-        site.edit("[[site.ports]]", &format!("[site]\n{}\n{further}\n[[site.ports]]", line("metalink_dscp = ")));
-        let mut daemons: Vec<_> =
-            printed.lines().filter_map(|line| line.strip_prefix("  ")).map(str::to_owned).collect();
+        self.edit("[[site.ports]]", &format!("[site]\n{}\n{further}\n[[site.ports]]", line("metalink_dscp = ")));
+
+        let mut commands = printed.lines().filter_map(|line| line.strip_prefix("  ")).map(str::to_owned);
+        Daemons { switch: commands.next().unwrap(), controller: commands.next().unwrap() }
+    }
+
+    /// `setting` is a line with the key `rate`.
+    fn set_rate(&self, role: &str, setting: &str) {
+        self.edit(&format!("role = \"{role}\""), &format!("role = \"{role}\"\n{setting}"));
+    }
+
+    /// Follows the guide of BMv2. The embedded switch can take BMv2's place behind the queues.
+    fn add_kernel_queues(&self, daemons: &mut Daemons) {
+        self.edit("[site]\n", &format!("[site]\n{}\n", bmv2_line("max_packet_rate = ")));
+        self.at_gateway(&bmv2_line("dmux site queues --config"));
+        daemons.switch = if self.is_bmv2 {
+            bmv2_line(&format!("{BMV2} --no-p4"))
+        } else {
+            daemons.switch.replace("1@eth0", "1@dmux-port1").replace("2@eth1", "2@dmux-port2")
+        };
+    }
+
+    /// Starts the gateway, creates its access link by a command, and issues the routers' certificates.
+    fn run_daemons(self, daemons: &Daemons, create_link: &str) -> Self {
+        let mut site = self;
         if site.is_bmv2 {
-            daemons[0] = line(&format!("{BMV2} --no-p4"));
             site.run(None, "ethtool -K site tx off");
             site.run(Some(&site.host), "ethtool -K eth0 tx off");
             site.run(Some(&site.neighbour), "ethtool -K eth0 tx off");
         }
-        for daemon in daemons {
-            site.running.push(site.spawn(Some(&site.gateway), &daemon));
+        for daemon in [&daemons.switch, &daemons.controller] {
+            site.running.push(site.spawn(Some(&site.gateway), daemon));
         }
 
         site.wait_for("dmux get switches", "synced");
-        site.at_gateway(&line("dmux access-link create"));
+        site.at_gateway(create_link);
         site.at_gateway(&line("dmux metanet create"));
         site.at_gateway("dmux ca provider --ca dmux/authority --id 7 --protocol 41 --name provider --out provider");
         site.at_gateway("dmux ca router --ca provider --address 10.0.1.254 --name outside --out outside");
@@ -241,11 +287,6 @@ fn fill_lines() {
     let _router = site.spawn(None, ROUTER);
     let (_endpoint, program) = site.endpoint(&site.host, "--connect", "lease");
     site.wait_for("dmux get routers", "live");
-    if site.is_bmv2 {
-        site.wait_for("dmux status", "dmux site queues --port 2@");
-        site.edit("role = \"access\"", &format!("role = \"access\"\n{}", line("rate = ")));
-        site.at_gateway(&line("dmux site queues --config"));
-    }
     site.wait_for("dmux status", "all is well");
     let mut alone: Vec<_> = (0..21).map(|_| echo(&program)).collect();
     alone.sort();

@@ -114,6 +114,14 @@ pub fn index_of(name: &str) -> Option<i32> {
     rustix::net::netdevice::name_to_index(socket, name).ok()?.try_into().ok()
 }
 
+/// The indexes of the interfaces that some process reads by a packet socket, in this thread's network namespace.
+pub fn with_packet_sockets() -> io::Result<Vec<i32>> {
+    /// The position of the column `Iface`.
+    const INTERFACE: usize = 4;
+    let table = std::fs::read_to_string("/proc/thread-self/net/packet")?;
+    Ok(table.lines().filter_map(|line| line.split_whitespace().nth(INTERFACE)?.parse().ok()).collect())
+}
+
 /// Number of frames that an interface has received.
 pub fn received_frames(socket: &Netlink, index: u32) -> Option<u64> {
     let payload = socket.get(&query(index)).ok()?;

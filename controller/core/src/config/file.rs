@@ -19,6 +19,7 @@ use super::{
 };
 use crate::site::ipv6::Ipv6Site;
 use crate::site::lines::MIN_LINE_RATE;
+use crate::site::switch_input::PacketRate;
 use crate::site::{AccessLan, NextHop, Port, PortRole, PuntRate, Route, SiteConfig, default_cpu_port};
 
 /// Shortest and longest time that a next hop may leave ARP requests unanswered.
@@ -43,6 +44,9 @@ pub struct RoutingConfig {
     pub metalink_dscp: Option<Dscp>,
     /// The operator has given the ports' queues their priorities, where the controller cannot see it.
     pub has_priority_queues: bool,
+    /// What a slow switch can forward. `None`: as much as its links carry.
+    #[doc(hidden)]
+    pub max_packet_rate: Option<PacketRate>,
     /// The gateways of this LAN, of which the first that works answers ARP for the dmux-prefix.
     pub arp_gateways: Vec<u16>,
     /// `None`: the gateway has no IPv6.
@@ -237,6 +241,7 @@ struct SiteKeys {
     metalink_dscp: Option<u8>,
     #[serde(default)]
     has_priority_queues: bool,
+    max_packet_rate: Option<PacketRate>,
     #[serde(default)]
     arp_gateways: Vec<u16>,
     ipv6: Option<Ipv6Site>,
@@ -304,6 +309,7 @@ impl Keys {
         routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
         routing.port_rates = ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect();
         routing.has_priority_queues = site.has_priority_queues;
+        routing.max_packet_rate = site.max_packet_rate;
         routing.arp_gateways = site.arp_gateways;
         routing.ipv6 = site.ipv6;
         if let Some(dscp) = site.metalink_dscp.filter(|dscp| *dscp != 0) {

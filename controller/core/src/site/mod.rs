@@ -33,6 +33,7 @@ pub(crate) mod ipv6;
 pub(crate) mod lines;
 pub(crate) mod next_hop_cells;
 mod rates;
+pub(crate) mod switch_input;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

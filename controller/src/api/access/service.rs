@@ -27,6 +27,7 @@ use crate::attachment::NotProgrammed;
 use crate::calls::PeerChannel;
 use crate::internal::model::{Command, MetalinkId, Mli, Model, Refusal, Reply};
 use crate::messages::metanet_id;
+use crate::model::AccessLink;
 
 /// Maximum number of metalinks on a page, which keeps a page below gRPC's 4 MiB.
 pub(crate) const MAX_PAGE: usize = 10_000;
@@ -42,6 +43,28 @@ impl AccessService {
     async fn up_to_date<T>(&self, look: impl FnOnce(&Model) -> T) -> Result<T, Status> {
         backend::up_to_date(&self.store, self.within).await?;
         Ok(self.store.read(|r| look(r)))
+    }
+
+    /// Refuses a capacity that this gateway's switch cannot forward. The limits of other gateways are only in their own
+    /// files, so `dmux status` checks those.
+    fn check_own_switch_carries(&self, link: &AccessLink) -> Result<(), Status> {
+        let Some(packet_rate) = self.current.borrow().routing.max_packet_rate else { return Ok(()) };
+        if link.key.gateway != self.gateway {
+            return Ok(());
+        }
+
+        let checked = self.store.read(|r| {
+            // A link may always shrink, so that several links can come down to the limit one after the other.
+            if r.access_link(&link.key).is_some_and(|before| link.capacity < before.capacity) {
+                return Ok(());
+            }
+            let others = r.access_links_of(self.gateway).filter(|other| other.key != link.key);
+            packet_rate.check_capacities(others.map(|other| other.capacity).chain([link.capacity]))
+        });
+        checked.map_err(|excess| {
+            let gateway = gateway_name(&self.store, self.gateway);
+            Status::failed_precondition(format!("gateway {gateway}: {excess}; give a lower capacity"))
+        })
     }
 
     /// The metanets, by protocol and provider. Each is read separately, because its lists may be long.
@@ -149,6 +172,7 @@ impl Access for AccessService {
         request: Request<v1::AccessLink>,
     ) -> Result<Response<v1::PutAccessLinkReply>, Status> {
         let link = link_of(&request.into_inner()).map_err(Status::invalid_argument)?;
+        self.check_own_switch_carries(&link)?;
         self.propose(Command::PutAccessLink { at: self.wall.unix_ms(), link }).await?;
         Ok(Response::new(v1::PutAccessLinkReply {}))
     }

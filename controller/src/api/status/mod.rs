@@ -5,12 +5,14 @@
 //! | `own` | a controller, its switch, announcement, next hops and members |
 //! | `clients` | the routers and members that this gateway's clients get |
 //! | `priorities` | ports that cannot keep the promises of metalinks |
+//! | `kernel_queues` | for `priorities`: the queues of `dmux site queues` |
 //! | `services` | routers, groups and peers of the whole cluster |
 //! | `findings` | the list |
 
 mod clients;
 mod findings;
 mod ipv6;
+mod kernel_queues;
 mod own;
 mod priorities;
 mod services;

@@ -1,46 +1,73 @@
 //! Ports at which other traffic can displace that of metalinks.
 
-use dmux_kernel::qdisc::RootQdisc;
 use dmux_p4rt::port_shaping::PortShaping;
 use dmux_tables::internal::{Table, TrafficClassTable};
 use dmux_wire::Rate;
 
+use super::kernel_queues::KernelQueues;
 use crate::api::services::DmuxService;
-use crate::internal::lines::{Line, qdisc_handle};
+use crate::config::ConfigFile;
+use crate::internal::lines::Line;
+use crate::model::Model;
 use crate::problem::Problem;
 use crate::switch::shaping::own_lines;
 
 /// Time for which drops in an interface's queue are reported.
 const OVERFLOW_MS: u64 = 600_000;
+const PROMISE_LESS: &str = "promise less: `dmux access-link create NAME --capacity RATE`";
 const RELOAD: &str = "then `systemctl reload dmux-controller`";
 
 pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     let file = service.current.borrow().clone();
     let mut lines = service.store.read(|r| own_lines(&file, r));
     lines.retain(|_, line| line.promised > 0);
-    let mut problems = Vec::new();
-    if lines.is_empty() {
-        return problems;
+    if lines.is_empty() && file.routing.max_packet_rate.is_none() {
+        return Vec::new();
     }
 
-    if !service.tables.contains(&TrafficClassTable::TABLE_ID) {
+    let mut problems = Vec::new();
+    if !lines.is_empty() && !service.tables.contains(&TrafficClassTable::TABLE_ID) {
         let cause = "its switch's program gives metalinks no priority on the uplinks";
         problems.push(Problem::new(cause.into(), "name this release's program in `switch.pipeline`".into()));
     }
+    problems.extend(service.store.read(|r| excess_capacity(&file, r)));
+
+    // A switch that does not answer has a finding of its own.
     let Some(session) = service.session() else { return problems };
     let Ok(shapers) = session.read_port_shaping().await else { return problems };
-    let qdiscs = tokio::task::spawn_blocking(RootQdisc::all).await.ok().and_then(Result::ok).unwrap_or_default();
+    let shaper_of = |port: u16| shapers.as_ref()?.get(&port.into());
+    for (&port, &line) in &lines {
+        problems.extend(overbooked(port, line, shaper_of(port)));
+    }
+    if file.routing.has_priority_queues {
+        return problems;
+    }
 
-    for (port, line) in lines {
-        let shaper = shapers.as_ref().and_then(|shapers| shapers.get(&port.into()));
-        problems.extend(overbooked(port, line, shaper));
-        if file.routing.has_priority_queues || qdiscs.iter().any(|qdisc| qdisc.handle == qdisc_handle(port)) {
-            continue;
-        }
+    let ports: Vec<_> = file.site.ports.iter().map(|port| port.number).collect();
+    let to_read = ports.clone();
+    let kernel = tokio::task::spawn_blocking(move || KernelQueues::read(&to_read)).await.unwrap_or_default();
+    problems.extend(kernel.output_problems(&file.routing.port_rates));
+    for &port in lines.keys().filter(|port| !kernel.has_output_queue(**port)) {
         let is_in_queue_0 = file.site.access_links.iter().any(|link| link.queue == 0 && link.ports.contains(&port));
-        problems.extend(without_priority(port, shaper, is_in_queue_0));
+        problems.extend(without_priority(port, shaper_of(port), is_in_queue_0));
+    }
+
+    // A switch without a shaper whose frames pass the kernel's queues is BMv2.
+    let is_bmv2 = shapers.is_none() && ports.iter().any(|port| kernel.has_output_queue(*port));
+    if let Some(packet_rate) = file.routing.max_packet_rate {
+        problems.extend(kernel.input_problem(packet_rate, &ports));
+    } else if is_bmv2 {
+        let cause = "metalinks have no priority at BMv2's input, where a flood that BMv2 cannot forward displaces them";
+        problems.push(Problem::new(cause.into(), "set `max_packet_rate`, as in docs/guide/bmv2.md".into()));
     }
     problems
+}
+
+/// Another controller, or `dmux apply`, may have set a capacity that this controller would refuse.
+fn excess_capacity(file: &ConfigFile, model: &Model) -> Option<Problem> {
+    let capacities = model.access_links_of(file.gateway_id()).map(|link| link.capacity);
+    let excess = file.routing.max_packet_rate?.check_capacities(capacities).err()?;
+    Some(Problem::new(excess.to_string(), PROMISE_LESS.into()))
 }
 
 fn overbooked(port: u16, line: Line, shaper: Option<&PortShaping>) -> Option<Problem> {
@@ -49,7 +76,7 @@ fn overbooked(port: u16, line: Line, shaper: Option<&PortShaping>) -> Option<Pro
         return None;
     }
     let cause = format!("port {port} carries {}, and metalinks have {} with priority", Rate(rate), Rate(line.promised));
-    Some(Problem::new(cause, "promise less: `dmux access-link create NAME --capacity RATE`".into()))
+    Some(Problem::new(cause, PROMISE_LESS.into()))
 }
 
 fn without_priority(port: u16, shaper: Option<&PortShaping>, is_in_queue_0: bool) -> Option<Problem> {

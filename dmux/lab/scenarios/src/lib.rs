@@ -174,7 +174,9 @@ async fn run(args: LabArgs) -> anyhow::Result<()> {
     }
     let privileges = if args.protocol.is_some() { Privileges::highest() } else { Privileges::UserNamespace };
     let needs_tun = args.hosts || args.multicast || args.cloud;
-    if needs_tun || args.anycast || args.internet || args.rendezvous || args.protocol.is_some() {
+    let needs_kernel_queues = args.metalinks && args.switch != Switches::Embedded;
+    let has_machines = args.anycast || args.internet || args.rendezvous || args.protocol.is_some();
+    if needs_tun || needs_kernel_queues || has_machines {
         namespace::enter(privileges)?;
     }
     if args.rendezvous {

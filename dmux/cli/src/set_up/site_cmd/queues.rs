@@ -1,7 +1,16 @@
-//! `dmux site queues`: the kernel's priority queues, for a switch without a shaper, such as BMv2.
+//! `dmux site queues`: prints the commands for the kernel's priority queues, for a switch without a shaper, such as BMv2.
 //!
-//! The kernel cannot see the program's queue, so filters recognise the frames by what only the gateway sends: the
-//! provisioned VLAN, which it does not bridge, and its own address, which it does not accept as a source.
+//! Each port gets an output queue at the rate of its link. With `max_packet_rate`, all ports also share an input queue:
+//!
+//! ```text
+//!          ┌── copy ──▶ dmux-pipe1 ──▶ input queue (dmux-input) ──▶┐
+//!   eth0 ──┤                                                       ├── dmux-port1 ── BMv2
+//!          └◀── output queue ◀── copy ◀── dmux-pipe1 ◀─────────────┘
+//! ```
+//!
+//! BMv2 gets a veth pair, because it captures an interface's frames before any filter or queue of that interface.
+
+mod filters;
 
 use std::path::PathBuf;
 
@@ -9,94 +18,221 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::internal::lines::qdisc_handle;
-use dmux_wire::{DMUX_PORT, ethernet};
+use dmux_controller::internal::switch_input::{FRAME_COST, INPUT_HANDLE, PacketRate, ROOT_CLASS, switch_interface};
 
+use self::filters::{Class, DROP_ALL, Filter, MATCH_ALL, Tags};
 use crate::output::print_line;
 
-/// Minor numbers of the classes, the highest priority first.
-const METALINKS: u8 = 2;
-const CONTROL: u8 = 3;
-const BEST_EFFORT: u8 = 4;
-/// Each queue holds a tenth of a second, and at least some frames.
+/// The IFB device that holds the input queue.
+const INPUT: &str = "dmux-input";
+/// Frames that the input queue may pass at once.
+const INPUT_BURST_FRAMES: u64 = 8;
+/// Frames in each class of the input queue.
+const INPUT_QUEUE_FRAMES: u32 = 256;
+/// The MTU of the veth pairs, which passes jumbo frames.
+const VETH_MTU: u16 = 9216;
+/// The preference of our filters. A later run replaces these, and leaves an operator's own filters alone.
+const PREFERENCE: u16 = 5170;
+/// Bytes of preamble, check sequence and gap, which a frame also occupies on its link.
+const LINK_OVERHEAD: u16 = 24;
+/// An output queue may pass one frame at once, and the bytes of 100 µs.
+const FULL_FRAME_BYTES: u64 = 1600;
+const OUTPUT_BURSTS_PER_SECOND: u64 = 10_000;
+/// Each class of an output queue holds a tenth of a second, within these bounds.
+const QUEUES_PER_SECOND: u64 = 10;
 const MIN_QUEUE_BYTES: u64 = 32 << 10;
 const MAX_QUEUE_BYTES: u64 = 16 << 20;
 
 #[derive(Debug, Args)]
 pub struct QueuesArgs {
-    /// Configuration of the controller. Each port needs its `rate` there.
+    /// Configuration of the controller. Each port needs its `rate` there. With `max_packet_rate` under `[site]`, the
+    /// commands also protect BMv2's input, and BMv2 has to open the interfaces dmux-portNUMBER.
     #[arg(long, value_name = "FILE", default_value = "/etc/dmux/controller.toml")]
     config: PathBuf,
-    /// A port of the switch and its interface, as for BMv2's -i. Repeat for more.
+    /// A port of the switch and its interface. Repeat for each port.
     #[arg(short = 'i', long = "port", value_name = "NUMBER@INTERFACE", required = true, value_parser = port)]
-    ports: Vec<(u16, String)>,
+    ports: Vec<Port>,
 }
 
-fn port(text: &str) -> anyhow::Result<(u16, String)> {
+#[derive(Debug, Clone)]
+struct Port {
+    number: u16,
+    interface: String,
+}
+
+fn port(text: &str) -> anyhow::Result<Port> {
     let (number, interface) = text.split_once('@').context("write it as 2@eth1")?;
     let is_plain = !interface.is_empty() && interface.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     ensure!(is_plain, "the interface's name may have letters, digits, dots, hyphens and underscores");
-    Ok((number.parse().context("write it as 2@eth1")?, interface.to_owned()))
+
+    let number = number.parse().context("write it as 2@eth1")?;
+    ensure!(
+        interface != switch_interface(number),
+        "name the port's real interface, such as eth1; {interface} is for BMv2"
+    );
+    Ok(Port { number, interface: interface.to_owned() })
 }
 
 pub fn run(args: &QueuesArgs) -> anyhow::Result<()> {
     let file = ConfigFile::read(&args.config)?;
-    let mut lines = vec!["set -e".to_owned()];
-    for (port, interface) in &args.ports {
-        let rate = file.routing.port_rates.get(port).with_context(|| {
+    let mut script = Script { file: &file, lines: vec!["set -e".to_owned()] };
+
+    for port in &args.ports {
+        let rate = file.routing.port_rates.get(&port.number).with_context(|| {
             format!(
-                "{}: no port {port} has a `rate`; give it one just below that of its line, as in rate = \"95M\"",
-                args.config.display()
+                "{}: no port {} has a `rate`; give it one just below that of its link, as in rate = \"95M\"",
+                args.config.display(),
+                port.number
             )
         })?;
-        lines.extend(commands(&file, *port, interface, *rate));
+        script.add_output_queue(port, *rate);
     }
-    print_line(lines.join("\n"))
+
+    if let Some(packet_rate) = file.routing.max_packet_rate {
+        script.add_input_queue(packet_rate);
+        for port in &args.ports {
+            script.add_veth_pair(port);
+        }
+    }
+    print_line(script.lines.join("\n"))
 }
 
-fn commands(file: &ConfigFile, port: u16, interface: &str, rate: u64) -> Vec<String> {
-    let root = format!("{:x}:", qdisc_handle(port));
-    let add = |object| format!("tc {object} add dev {interface}");
-    let line = format!("ceil {rate}bit overhead 24 quantum 1600");
-    let mut commands = vec![
-        format!("tc qdisc delete dev {interface} root 2>/dev/null || true"),
-        format!("{} root handle {root} htb default {BEST_EFFORT}", add("qdisc")),
-        format!("{} parent {root} classid {root}1 htb rate {rate}bit {line}", add("class")),
-    ];
-
-    // Classes borrow all of their rate, in the order of their priorities.
-    let limit = (rate / 80).clamp(MIN_QUEUE_BYTES, MAX_QUEUE_BYTES);
-    for class in [METALINKS, CONTROL, BEST_EFFORT] {
-        commands
-            .push(format!("{} parent {root}1 classid {root}{class} htb rate 1kbit {line} prio {class}", add("class")));
-        commands.push(format!("{} parent {root}{class} bfifo limit {limit}", add("qdisc")));
-    }
-    for (class, matches) in filters(file, port) {
-        commands
-            .push(format!("{} parent {root} protocol all prio 1 u32 {matches} flowid {root}{class}", add("filter")));
-    }
-    commands
+/// An HTB discipline whose classes are served in the order of their priorities.
+struct PriorityQueue<'a> {
+    device: &'a str,
+    handle: u16,
+    /// In bit/s.
+    rate: u64,
+    /// Bytes that are added to the length of each frame.
+    overhead: u16,
+    /// Bytes that may pass at once, to make up for a late timer.
+    burst: u64,
 }
 
-/// Offsets count from the header behind the EtherType, and behind the tag if there is one.
-fn filters(file: &ConfigFile, port: u16) -> Vec<(u8, String)> {
-    let of_type = |ether_type: u16| format!("match u16 {ether_type:#x} 0xffff at -2");
-    let own = format!("{} match ip src {}/32", of_type(ethernet::IPV4), file.gateway.address);
-    let shim = format!("{own} match ip protocol 17 0xff match ip sport {DMUX_PORT} 0xffff");
-    let dscp = file.routing.metalink_dscp.map_or(0, |dscp| dscp.get() << 2);
-    let mut filters = vec![
-        // Kind 1 with flag M; kinds 4 and 5; checks of members.
-        (METALINKS, format!("{shim} match u16 0x1101 0xffff at 28 match u8 {dscp:#x} 0xfc at 1")),
-        (CONTROL, format!("{shim} match u8 0x14 0xfe at 28")),
-        (CONTROL, format!("{own} match ip sport {} 0xffff", DMUX_PORT + 1)),
-        (CONTROL, format!("{} match ip src {}/32", of_type(ethernet::IPV4), file.dmux.registration)),
-        (CONTROL, of_type(ethernet::ARP)),
-    ];
-    if let Some(link) = file.site.access_links.iter().find(|link| link.ports.contains(&port)) {
-        let tag =
-            format!("match u16 {:#x} 0xffff at -6 match u16 {} 0xfff at -4", ethernet::VLAN, link.provisioned_vid);
-        filters.push((METALINKS, format!("{tag} {}", of_type(ethernet::SUBSTRATE))));
-        // Discovery.
-        filters.push((CONTROL, format!("{} match u32 0 0xffffff at 0", of_type(ethernet::SUBSTRATE))));
+/// Shell commands. They can run again after a change of the configuration, while the switch keeps its interfaces.
+struct Script<'a> {
+    file: &'a ConfigFile,
+    lines: Vec<String>,
+}
+
+impl Script<'_> {
+    fn add_output_queue(&mut self, port: &Port, rate: u64) {
+        let queue = PriorityQueue {
+            device: &port.interface,
+            handle: qdisc_handle(port.number),
+            rate,
+            overhead: LINK_OVERHEAD,
+            burst: FULL_FRAME_BYTES + rate / 8 / OUTPUT_BURSTS_PER_SECOND,
+        };
+        self.lines.push(format!("# Port {}: output queue", port.number));
+
+        if self.file.routing.max_packet_rate.is_some() {
+            let bytes = (rate / 8 / QUEUES_PER_SECOND).clamp(MIN_QUEUE_BYTES, MAX_QUEUE_BYTES);
+            self.add_queue(&queue, |_| format!("bfifo limit {bytes}"));
+            self.add_filters(&queue, &filters::of_output(self.file, port.number, Tags::Stripped));
+        } else {
+            self.add_queue(&queue, |class| format!("pfifo limit {}", frames_within_socket_buffer(class)));
+            self.add_filters(&queue, &filters::of_output(self.file, port.number, Tags::InFrame));
+        }
     }
-    filters
+
+    fn add_input_queue(&mut self, packet_rate: PacketRate) {
+        let queue = PriorityQueue {
+            device: INPUT,
+            handle: INPUT_HANDLE,
+            rate: packet_rate.htb_rate(),
+            overhead: FRAME_COST,
+            burst: INPUT_BURST_FRAMES * u64::from(FRAME_COST),
+        };
+
+        self.lines.push("# All ports: input queue".to_owned());
+        self.add_device(INPUT, "ifb");
+        self.set_up(INPUT);
+        self.add_queue(&queue, |_| format!("pfifo limit {INPUT_QUEUE_FRAMES}"));
+        self.add_filters(&queue, &filters::of_input(self.file));
+    }
+
+    fn add_veth_pair(&mut self, port: &Port) {
+        let Port { number, interface } = port;
+        let inner = switch_interface(*number);
+        let pipe = format!("dmux-pipe{number}");
+        self.lines.push(format!("# Port {number}: start BMv2 with -i {number}@{inner}"));
+        self.add_device(&pipe, &format!("veth peer name {inner}"));
+
+        // This machine's own stack gets the frames at the real interface, where its firewall expects them, and not again.
+        self.set_filter(&inner, "ingress", DROP_ALL);
+        self.set_up(&inner);
+
+        // A copy is not charged to BMv2's socket, so BMv2 never blocks while the copy waits in the output queue.
+        self.set_filter(&pipe, "ingress", &format!("{MATCH_ALL} action mirred egress mirror dev {interface} drop"));
+        self.set_filter(&pipe, "egress", &format!("{MATCH_ALL} action mirred egress redirect dev {INPUT}"));
+        self.set_up(&pipe);
+
+        self.set_filter(interface, "ingress", &format!("{MATCH_ALL} action mirred egress mirror dev {pipe} continue"));
+        self.lines.push(format!("ip link set dev {interface} promisc on"));
+    }
+
+    fn add_device(&mut self, name: &str, kind: &str) {
+        self.lines.push(format!("ip link show dev {name} >/dev/null 2>&1 || ip link add name {name} type {kind}"));
+    }
+
+    /// Without an IPv6 address, the kernel sends nothing on the device by itself.
+    fn set_up(&mut self, device: &str) {
+        self.lines.push(format!("ip link set dev {device} addrgenmode none 2>/dev/null || true"));
+        self.lines.push(format!("ip link set dev {device} mtu {VETH_MTU} up"));
+    }
+
+    /// `hook` is `ingress` or `egress`.
+    fn set_filter(&mut self, device: &str, hook: &str, filter: &str) {
+        self.lines.push(format!("tc qdisc replace dev {device} clsact"));
+        self.lines.push(format!("tc filter delete dev {device} {hook} pref {PREFERENCE} 2>/dev/null || true"));
+        self.lines.push(format!("tc filter add dev {device} {hook} pref {PREFERENCE} protocol all {filter}"));
+    }
+
+    /// `leaf` gives the discipline of each class.
+    fn add_queue(&mut self, queue: &PriorityQueue<'_>, leaf: impl Fn(Class) -> String) {
+        let PriorityQueue { device, handle, rate, overhead, burst } = queue;
+        let root = format!("{handle:x}:{ROOT_CLASS}");
+        let limits = format!("ceil {rate}bit overhead {overhead} cburst {burst} quantum {FULL_FRAME_BYTES}");
+        let default = Class::BestEffort as u8;
+        self.lines.extend([
+            format!("tc qdisc delete dev {device} root 2>/dev/null || true"),
+            format!("tc qdisc add dev {device} root handle {handle:x}: htb default {default}"),
+            format!(
+                "tc class add dev {device} parent {handle:x}: classid {root} htb rate {rate}bit burst {burst} {limits}"
+            ),
+        ]);
+
+        // The classes have next to no rate of their own. They borrow it, in the order of their priorities.
+        for class in Class::ALL {
+            let minor = class as u8;
+            let id = format!("{handle:x}:{minor}");
+            self.lines.extend([
+                format!("tc class add dev {device} parent {root} classid {id} htb rate 1kbit {limits} prio {minor}"),
+                format!("tc qdisc add dev {device} parent {id} {}", leaf(class)),
+            ]);
+        }
+    }
+
+    fn add_filters(&mut self, queue: &PriorityQueue<'_>, filters: &[Filter]) {
+        let PriorityQueue { device, handle, .. } = queue;
+        // Each filter has a preference of its own, because classifiers of different kinds cannot share one.
+        for (preference, Filter { class, selector }) in (1..).zip(filters) {
+            let flow = format!("{handle:x}:{}", *class as u8);
+            self.lines.push(format!(
+                "tc filter add dev {device} parent {handle:x}: pref {preference} {selector} flowid {flow}"
+            ));
+        }
+    }
+}
+
+/// The length of a class if BMv2 sends straight to the interface. Waiting frames are then charged to BMv2's socket, whose
+/// buffer holds 92 full frames by default. If all classes together held more, BMv2 would block, and its frames would
+/// wait in BMv2 without any priority.
+fn frames_within_socket_buffer(class: Class) -> u32 {
+    match class {
+        Class::Metalinks => 32,
+        Class::Control => 16,
+        Class::BestEffort => 40,
+    }
 }

@@ -1,4 +1,4 @@
-//! The port of an Ethernet switch with 802.1p: it sends at the link's rate, the highest PCP first.
+//! For `--from-hosts`, the port of the LAN's Ethernet switch towards the gateway, with 802.1p: it sends at the link's rate, the highest PCP first.
 
 use std::time::Duration;
 

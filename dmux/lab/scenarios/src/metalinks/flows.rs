@@ -151,14 +151,13 @@ impl Flow {
 
 /// Sends all flows for this time. Returns the received bits by flow and [`BIN`].
 pub fn run(site: &Site, flows: &[Flow], length: Duration) -> anyhow::Result<Vec<Vec<u64>>> {
-    let Setup { is_bmv2, from_hosts } = site.setup;
     let outlets: BTreeSet<_> = flows.iter().map(|flow| flow.ports[1]).collect();
     let begin = Instant::now();
     for &port in &outlets {
         let relay = site.relay(port)?;
         // The gateway learns the receiver, and so does not flood.
         relay.port.send(&legacy_frame(receiver_mac(port), MacAddr::BROADCAST))?;
-        relay.count(flows, begin, length, (is_bmv2 && !from_hosts).then(|| PriorityCable::new(site.setup.link())));
+        relay.count(flows, begin, length);
     }
 
     send(site, flows, begin)?;

@@ -9,8 +9,9 @@
 //! ```
 //! Switch, controller, routers and endpoint are processes that work as in production. The lab relays their frames,
 //! injects more traffic than may pass, and counts the received frames by flow and time. With `--from-hosts` all flows
-//! take the other direction, as in the paper.
+//! take the other direction, as in the paper. BMv2 gets its priorities from the kernel, as at a real site (`bmv2`).
 
+mod bmv2;
 mod cable;
 mod figure;
 mod flows;

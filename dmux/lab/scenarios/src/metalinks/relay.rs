@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use parking_lot::Mutex;
 
-use super::cable::PriorityCable;
 use super::flows::{BIN, Flow, FlowKey};
 
 /// Time until a dropped relay's threads end.
@@ -39,29 +38,19 @@ pub struct Relay {
 struct Counting {
     flows: Vec<Flow>,
     begin: Instant,
-    /// The cable behind the port, if the switch does not shape.
-    cable: Option<PriorityCable>,
     /// Bits by flow and [`BIN`].
     counts: Vec<Vec<u64>>,
 }
 
 impl Counting {
     fn count(&mut self, frame: &[u8]) {
-        let now = self.begin.elapsed();
-        let bin = (now.as_nanos() / BIN.as_nanos()) as usize;
-        match &mut self.cable {
-            Some(cable) => cable.offer(now, frame, |frame| add(&self.flows, &mut self.counts, bin, frame)),
-            None => add(&self.flows, &mut self.counts, bin, frame),
+        let bin = (self.begin.elapsed().as_nanos() / BIN.as_nanos()) as usize;
+        let mark = FlowKey::of(frame);
+        if let Some(n) = self.flows.iter().position(|flow| Some(flow.mark) == mark)
+            && let Some(cell) = self.counts[n].get_mut(bin)
+        {
+            *cell += self.flows[n].bits();
         }
-    }
-}
-
-fn add(flows: &[Flow], counts: &mut [Vec<u64>], bin: usize, frame: &[u8]) {
-    let mark = FlowKey::of(frame);
-    if let Some(n) = flows.iter().position(|flow| Some(flow.mark) == mark)
-        && let Some(cell) = counts[n].get_mut(bin)
-    {
-        *cell += flows[n].bits();
     }
 }
 
@@ -96,9 +85,9 @@ impl Relay {
     }
 
     /// Starts counting the frames that leave the switch's port.
-    pub fn count(&self, flows: &[Flow], begin: Instant, length: Duration, cable: Option<PriorityCable>) {
+    pub fn count(&self, flows: &[Flow], begin: Instant, length: Duration) {
         let bins = (length.as_nanos() / BIN.as_nanos()) as usize;
-        let counting = Counting { flows: flows.to_vec(), begin, cable, counts: vec![vec![0; bins]; flows.len()] };
+        let counting = Counting { flows: flows.to_vec(), begin, counts: vec![vec![0; bins]; flows.len()] };
         *self.counting.lock() = Some(counting);
     }
 

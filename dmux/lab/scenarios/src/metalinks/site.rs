@@ -16,10 +16,11 @@ use dmux_p4rt::client::{Session, Target};
 use dmux_tables::P4INFO_TEXT;
 use dmux_wire::{GatewayId, MacAddr, ProtocolId, ProviderId};
 use serde_json::Value;
+use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
-use super::Setup;
 use super::relay::{Ends, Relay};
+use super::{Setup, bmv2};
 use crate::operator::{LOAD_PATIENCE, Operator};
 use crate::setup::testbed;
 use crate::topology::PIPELINE;
@@ -101,15 +102,14 @@ pub struct Site {
     relays: Vec<Relay>,
     /// The link from each process to its relay.
     links: Vec<LinkSpec>,
+    /// With BMv2: the tasks between the relays and its interfaces.
+    _patches: JoinSet<()>,
 }
 
 impl Site {
     /// Starts the switch, the controller and the routers.
     pub fn start(dir: &Path, setup: Setup) -> anyhow::Result<Self> {
         let mut gateway = Gateway::new(GATEWAY.0.0, "gateway")?;
-        if setup.is_bmv2 {
-            gateway.switch.kind = SwitchKind::CabledBmv2;
-        }
         gateway.set_only_member();
         gateway.set_pipeline(Path::new(PIPELINE));
         gateway.set("cluster.heartbeat_ms", 50);
@@ -131,7 +131,16 @@ impl Site {
         }
         gateway.add_access_lan("lan", &lan);
         gateway.set_port_rate(ENDPOINT_PORT, setup.link());
-        let mut site = Self { setup, testbed: testbed(dir)?, gateway, processes: Processes::default(), relays, links };
+
+        let testbed = testbed(dir)?;
+        let mut patches = JoinSet::new();
+        if setup.is_bmv2 {
+            gateway.switch.kind = SwitchKind::Bmv2;
+            patches = bmv2::set_up(&testbed, &mut gateway, setup.link())?;
+        }
+
+        let processes = Processes::default();
+        let mut site = Self { setup, testbed, gateway, processes, relays, links, _patches: patches };
         // A compilation during the experiment would disturb its rates.
         site.testbed.compiles_at_load = true;
         site.processes.add_all(site.testbed.start_gateway(&site.gateway)?);

@@ -1,0 +1,123 @@
+//! The queues that `dmux site queues` has made on this machine, and whether they still fit the configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dmux_kernel::link;
+use dmux_kernel::qdisc::RootQdisc;
+use dmux_wire::Rate;
+
+use crate::internal::lines::qdisc_handle;
+use crate::internal::switch_input::{INPUT_HANDLE, PacketRate, ROOT_CLASS, switch_interface};
+use crate::problem::Problem;
+
+const RUN_AGAIN: &str = "run `dmux site queues … | sh` again, with all ports";
+
+#[derive(Debug, Default)]
+pub(super) struct KernelQueues {
+    /// The rates of the ports' output queues in bytes per second, which is HTB's unit.
+    output_rates: BTreeMap<u16, u64>,
+    input_rate: Option<u64>,
+    /// The ports whose frames the switch takes from the input queue.
+    ports_behind_input: BTreeSet<u16>,
+}
+
+impl KernelQueues {
+    /// Asks the kernel, and so may block. What cannot be read counts as missing.
+    pub fn read(ports: &[u16]) -> Self {
+        let qdiscs = RootQdisc::all().unwrap_or_default();
+        let rate_of = |handle| qdiscs.iter().find(|qdisc| qdisc.handle == handle)?.htb_rate(ROOT_CLASS);
+        let captured = link::with_packet_sockets().unwrap_or_default();
+
+        let mut queues = Self { input_rate: rate_of(INPUT_HANDLE), ..Self::default() };
+        for &port in ports {
+            if let Some(rate) = rate_of(qdisc_handle(port)) {
+                queues.output_rates.insert(port, rate);
+            }
+            if link::index_of(&switch_interface(port)).is_some_and(|index| captured.contains(&index)) {
+                queues.ports_behind_input.insert(port);
+            }
+        }
+        queues
+    }
+
+    pub fn has_output_queue(&self, port: u16) -> bool {
+        self.output_rates.contains_key(&port)
+    }
+
+    /// Compares the output queues with the `configured` rates of the ports, in bit/s.
+    pub fn output_problems(&self, configured: &BTreeMap<u16, u64>) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for (port, &rate) in configured {
+            if let Some(&actual) = self.output_rates.get(port)
+                && actual != rate / 8
+            {
+                let cause = format!("port {port} has a `rate` of {}, but its queue {}", Rate(rate), Rate(actual * 8));
+                problems.push(Problem::new(cause, RUN_AGAIN.into()));
+            }
+        }
+        problems
+    }
+
+    /// Checks that the frames of all `ports` pass an input queue with the configured rate.
+    pub fn input_problem(&self, packet_rate: PacketRate, ports: &[u16]) -> Option<Problem> {
+        let Some(actual) = self.input_rate else {
+            let cause = "its switch has a `max_packet_rate`, but the kernel has no queue that keeps it";
+            return Some(Problem::new(cause.into(), "run `dmux site queues … | sh` after each boot".into()));
+        };
+        if actual != packet_rate.htb_rate() / 8 {
+            let cause = "the queue in front of its switch was made for another `max_packet_rate`";
+            return Some(Problem::new(cause.into(), RUN_AGAIN.into()));
+        }
+
+        let &port = ports.iter().find(|port| !self.ports_behind_input.contains(port))?;
+        let cause =
+            format!("a flood at port {port} bypasses the queue in front of its switch, and can displace metalinks");
+        let remedy = format!("{RUN_AGAIN}, and start BMv2 with `-i {port}@{}`", switch_interface(port));
+        Some(Problem::new(cause, remedy))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PORTS: [u16; 2] = [1, 2];
+
+    fn packet_rate(rate: u32) -> PacketRate {
+        PacketRate::try_from(rate).unwrap()
+    }
+
+    /// Queues for 2,000 packets a second, and for 16 Mbit/s at port 1.
+    fn queues() -> KernelQueues {
+        KernelQueues {
+            output_rates: [(1, 2_000_000)].into(),
+            input_rate: Some(packet_rate(2000).htb_rate() / 8),
+            ports_behind_input: PORTS.into(),
+        }
+    }
+
+    #[test]
+    fn an_output_queue_has_to_follow_the_rate_of_its_port() {
+        assert!(queues().output_problems(&[(1, 16_000_001), (2, 5_000_000)].into()).is_empty());
+
+        let problems = queues().output_problems(&[(1, 8_000_000)].into());
+        assert_eq!(problems[0].cause, "port 1 has a `rate` of 8 Mbit/s, but its queue 16 Mbit/s");
+    }
+
+    #[test]
+    fn the_input_queue_has_to_exist_with_the_configured_rate() {
+        assert!(queues().input_problem(packet_rate(2000), &PORTS).is_none());
+
+        let outdated = queues().input_problem(packet_rate(3000), &PORTS).unwrap();
+        assert!(outdated.cause.contains("another `max_packet_rate`"));
+
+        let after_boot = KernelQueues::default().input_problem(packet_rate(2000), &PORTS).unwrap();
+        assert!(after_boot.cause.contains("no queue"));
+    }
+
+    #[test]
+    fn each_port_has_to_pass_the_input_queue() {
+        let bypass = queues().input_problem(packet_rate(2000), &[1, 2, 3]).unwrap();
+        assert!(bypass.remedy.contains("-i 3@dmux-port3"));
+    }
+}
