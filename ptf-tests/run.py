@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the PTF tests of the gateway against the embedded switch, and also against BMv2 if it is on PATH.
+"""Runs the PTF tests of the gateway against the embedded switch if dmux is built, and against BMv2 if it is on PATH.
 
 Both must give the same results. The tests run in a new network namespace with veth pairs, which requires root or unprivileged
-user namespaces. Requires the packages of requirements.txt. The last line of the output is "N passed, N failed".
+user namespaces. Requires the packages of requirements.txt. The last line of the output is "N passed, N failed",
+with ", N skipped" if a switch lacks what some tests need.
 """
 
 import argparse
@@ -23,12 +24,13 @@ sys.path.insert(0, str(HERE))
 
 import namespace  # noqa: E402
 import targets  # noqa: E402
+from dmuxtest.parameters import Parameters  # noqa: E402
 
-PORTS = (1, 2, 3, 4)
+# 170 and 341 differ in each of a port's nine bits.
+PORTS = (1, 2, 170, 341)
 # Larger than any frame of the tests, so that only the switch enforces MTUs.
 VETH_MTU = 4000
-PROTOS = ["google/rpc/status.proto", "p4/v1/p4data.proto", "p4/v1/p4runtime.proto", "p4/config/v1/p4types.proto",
-          "p4/config/v1/p4info.proto"]
+DMUX = ROOT / "target" / "debug" / "dmux"
 
 
 def check_packages():
@@ -43,18 +45,6 @@ def there(module: str) -> bool:
         return importlib.util.find_spec(module) is not None
     except ModuleNotFoundError:
         return False
-
-
-def generate_stubs():
-    """Generates P4Runtime's Python messages from the .proto files in this repository, if those are newer."""
-    stamp = BUILD / "stubs" / ".generated"
-    sources = [ROOT / "proto" / name for name in PROTOS]
-    if stamp.exists() and all(stamp.stat().st_mtime > s.stat().st_mtime for s in sources):
-        return
-    stamp.parent.mkdir(parents=True, exist_ok=True)
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}", f"--python_out={stamp.parent}",
-                    f"--grpc_python_out={stamp.parent}", *PROTOS], check=True)
-    stamp.touch()
 
 
 def outcomes_of(name: str) -> str:
@@ -77,12 +67,14 @@ def compare_outcomes(names: list[str]) -> str | None:
 
 
 class Counts:
-    def __init__(self, passed=0, failed=0):
+    def __init__(self, passed=0, failed=0, skipped=()):
         self.passed = passed
         self.failed = failed
+        # The reason of each skipped test.
+        self.skipped = list(skipped)
 
     def __str__(self):
-        return f"{self.passed} passed, {self.failed} failed"
+        return f"{self.passed} passed, {self.failed} failed" + (f", {len(self.skipped)} skipped" if self.skipped else "")
 
 
 def count(output: str, status: int) -> Counts:
@@ -92,8 +84,9 @@ def count(output: str, status: int) -> Counts:
         return Counts(failed=1)
     # A test with several failed subtests counts once: its line does not end with ok.
     passed = len(re.findall(r"(?:\.\.\. |^)ok$", output, re.MULTILINE))
-    failed = int(ran[1]) - passed
-    return Counts(passed, max(failed, 1 if status else 0))
+    skipped = re.findall(r"(?:\.\.\. |^)skipped '(.*)'$", output, re.MULTILINE)
+    failed = int(ran[1]) - passed - len(skipped)
+    return Counts(passed, max(failed, 1 if status else 0), skipped)
 
 
 def run_target(name: str, arguments, results) -> None:
@@ -109,8 +102,11 @@ def run_target(name: str, arguments, results) -> None:
             log = Path(scratch) / "switch.log"
             options = ["--force-kernel-path"] if arguments.kernel else [] if arguments.tiered else ["--compile-at-load"]
             with targets.Target(name, arguments.dmux, {p: f"veth{p}" for p in PORTS}, log, options) as target:
-                output, status = run_ptf(name, target.address, {p: f"ptf{p}" for p in PORTS}, arguments, scratch)
+                output, status = run_ptf(name, {p: f"ptf{p}" for p in PORTS}, arguments, scratch)
                 counts = count(output, status)
+                if name == "embedded" and counts.skipped:
+                    print("embedded: skipped tests count as failed, because this switch has all that they need", flush=True)
+                    counts = Counts(counts.passed, counts.failed + len(counts.skipped))
                 if target.died:
                     counts.failed += 1
                     print(f"{name}: the switch ended during the tests", flush=True)
@@ -122,7 +118,7 @@ def run_target(name: str, arguments, results) -> None:
                 print(f"---- the end of {name}'s log ----\n{target.tail()}", flush=True)
     except RuntimeError as error:
         print(f"{name}: {error}", flush=True)
-    results.put((counts.passed, counts.failed))
+    results.put(counts)
 
 
 def port_of(text: str) -> tuple[int, str]:
@@ -135,23 +131,30 @@ def port_of(text: str) -> tuple[int, str]:
 def run_at_address(arguments: argparse.Namespace) -> Counts:
     """Tests a switch that runs already."""
     with tempfile.TemporaryDirectory(prefix="dmux-ptf-") as scratch:
-        return count(*run_ptf("running", arguments.address, dict(arguments.port), arguments, scratch))
+        return count(*run_ptf("running", dict(arguments.port), arguments, scratch))
 
 
-def run_ptf(name, address, interfaces, arguments, scratch) -> tuple[str, int]:
+def run_ptf(name, interfaces, arguments, scratch) -> tuple[str, int]:
+    """Runs the plain command of README.md. It gets only the parameters that differ from the tests' defaults."""
     ptf = Path(sys.executable).parent / "ptf"
-    folder = "mutants" if arguments.mutants else "tayga" if arguments.tayga else "tests"
-    command = [sys.executable, str(ptf), "--test-dir", str(HERE / folder), "--log-dir", os.path.join(scratch, "ptf"),
-               "--platform", "eth"]
+    folder = "mutants" if arguments.mutants is not None else "tayga" if arguments.tayga else "tests"
+    command = [sys.executable, str(ptf), "--test-dir", str(HERE / folder)]
+    if folder != "tests":
+        command += ["--pypath", str(HERE / "tests")]
     for port, interface in interfaces.items():
         command += ["-i", f"{port}@{interface}"]
-    parameters = {"grpcaddr": address, "pipeline": os.path.abspath(arguments.pipeline), "flow_addresses": arguments.flow_addresses,
-                  "outcomes": outcomes_of(name), "ports": tuple(interfaces), "cpu_port": arguments.cpu_port,
-                  "device_id": arguments.device_id, "election_id": arguments.election_id}
-    # Only the embedded switch has a shaper, which makes its queues visible.
-    tests = arguments.tests or ([] if name == "embedded" else ["all", "^test_queues"])
-    command += ["-t", ";".join(f"{name}={value!r}" for name, value in parameters.items()), *tests]
-    environment = dict(os.environ, PYTHONPATH=os.pathsep.join([str(HERE), str(HERE / "tests"), str(BUILD / "stubs")]), PYTHONDONTWRITEBYTECODE="1")
+    parameters = {"pipeline": os.path.abspath(arguments.pipeline), "flow_addresses": arguments.flow_addresses,
+                  "mutants": arguments.mutants or ""}
+    if arguments.address:
+        parameters.update(grpcaddr=arguments.address, cpu_port=arguments.cpu_port, device_id=arguments.device_id,
+                          election_id=arguments.election_id)
+    if arguments.compares:
+        parameters["outcomes"] = outcomes_of(name)
+    changed = [f"{key}={value!r}" for key, value in parameters.items() if value != getattr(Parameters, key)]
+    if changed:
+        command += ["-t", ";".join(changed)]
+    command += arguments.tests
+    environment = dict(os.environ, PYTHONDONTWRITEBYTECODE="1")
     process = subprocess.Popen(command, cwd=scratch, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                                text=True, errors="replace", preexec_fn=namespace.die_with_parent)
     lines = []
@@ -161,11 +164,24 @@ def run_ptf(name, address, interfaces, arguments, scratch) -> tuple[str, int]:
     return "".join(lines), process.wait()
 
 
+def choose_targets(arguments: argparse.Namespace) -> list[str]:
+    if arguments.address:
+        return []
+    if arguments.target:
+        return [arguments.target]
+    if not targets.bmv2_is_there():
+        return ["embedded"]
+    if arguments.dmux == str(DMUX) and not DMUX.exists() and not arguments.kernel:
+        print(f"ptf: only BMv2 is tested, because {DMUX} is not built", flush=True)
+        return ["bmv2"]
+    return ["embedded", "bmv2"]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--target", choices=sorted(targets.COMMANDS), help="one target only (default: all that are there)")
-    parser.add_argument("--dmux", default=str(ROOT / "target" / "debug" / "dmux"), help="the program dmux (%(default)s)")
-    parser.add_argument("--pipeline", default=str(ROOT / "bmv2-configs" / "gateway"),
+    parser.add_argument("--dmux", default=str(DMUX), help="the program dmux (%(default)s)")
+    parser.add_argument("--pipeline", default=Parameters.pipeline,
                         help="what goes before .json and .p4info.txtpb (%(default)s)")
     parser.add_argument("--flow-addresses", type=int, choices=(1, 2, 4, 8, 16), default=1,
                         help="gateway addresses for flows of anycast groups, for which the program gets registers (%(default)s)")
@@ -175,7 +191,8 @@ def main() -> int:
     parser.add_argument("tests", nargs="*", help="tests to run, as PTF names them: test_route, test_route.Ecmp (default: all)")
     parser.add_argument("--kernel", action="store_true", help="force the kernel path of the embedded switch (needs root)")
     parser.add_argument("--tayga", action="store_true", help="compare the translation of IPv6 with that of tayga")
-    parser.add_argument("--mutants", action="store_true", help="check that the tests notice changes of the program (minutes)")
+    parser.add_argument("--mutants", nargs="?", const="", metavar="PATTERN",
+                        help="check that the tests notice changes of the program (minutes): all, or those whose names match")
     running = parser.add_argument_group("a switch that runs already; the tests replace its program and entries")
     running.add_argument("--address", metavar="HOST:PORT", help="its P4Runtime server")
     running.add_argument("--port", metavar="NUMBER@INTERFACE", type=port_of, action="append", default=[],
@@ -186,21 +203,21 @@ def main() -> int:
     arguments = parser.parse_args()
     if len(dict(arguments.port)) != (len(PORTS) if arguments.address else 0):
         parser.error(f"give --address together with {len(PORTS)} different --port")
-    if arguments.mutants:
+    if arguments.mutants is not None:
         arguments.target = "embedded"
         arguments.tiered = True
+        # Only then do the numbers of flow addresses vary.
+        arguments.flow_addresses = 16
 
-    chosen = [arguments.target] if arguments.target else ["embedded"] + (["bmv2"] if targets.bmv2_is_there() else [])
-    if arguments.address:
-        chosen = []
+    chosen = choose_targets(arguments)
+    arguments.compares = len(chosen) > 1
     try:
         if "embedded" in chosen:
             targets.check_dmux(arguments.dmux)
         if "bmv2" in chosen and not targets.bmv2_is_there():
             raise RuntimeError("simple_switch_grpc is not on PATH; install BMv2, or leave --target away")
         check_packages()
-        generate_stubs()
-    except (RuntimeError, subprocess.CalledProcessError) as error:
+    except RuntimeError as error:
         print(f"run.py: {error}", file=sys.stderr)
         return 2
 
@@ -213,15 +230,18 @@ def main() -> int:
         process = context.Process(target=run_target, args=(name, arguments, results))
         process.start()
         process.join()
-        passed, failed = results.get() if not results.empty() else (0, 1)
-        print(f"ptf, {name}: {Counts(passed, failed)}", flush=True)
-        total.passed += passed
-        total.failed += failed
-    if len(chosen) > 1:
+        counts = results.get() if not results.empty() else Counts(failed=1)
+        print(f"ptf, {name}: {counts}", flush=True)
+        total.passed += counts.passed
+        total.failed += counts.failed
+        total.skipped += counts.skipped
+    if arguments.compares:
         difference = compare_outcomes(chosen)
         if difference:
             total.failed += 1
             print(f"ptf: the targets differ: {difference}", flush=True)
+    if total.skipped:
+        print("; ".join(sorted(set(total.skipped))))
     print(total)
     return 1 if total.failed or not total.passed else 0
 

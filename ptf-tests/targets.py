@@ -10,18 +10,14 @@ from pathlib import Path
 
 import namespace
 
+# The defaults of the tests, so that each run also checks the plain `ptf` command. The port is free in a new namespace.
+ADDRESS = "127.0.0.1:9559"
 DEVICE_ID = 1
 CPU_PORT = 510
 # Priority queues per port; provisioned metalinks use the highest.
 QUEUES = 8
 START_TIMEOUT = 30
 STOP_TIMEOUT = 10
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 def embedded_command(dmux: str, address: str, interfaces: dict[int, str]) -> list[str]:
@@ -52,7 +48,7 @@ class Target:
 
     def __init__(self, name: str, dmux: str, interfaces: dict[int, str], log: Path, options: list[str]):
         self.name = name
-        self.address = f"127.0.0.1:{free_port()}"
+        self.address = ADDRESS
         self.log = log
         self._command = COMMANDS[name](dmux, self.address, interfaces)
         if name == "embedded":

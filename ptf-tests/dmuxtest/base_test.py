@@ -1,6 +1,7 @@
 """Base class of all tests: compares the complete state of the switch after each frame, and reverts all writes."""
 
 import json
+import os
 import queue
 import time
 
@@ -11,12 +12,13 @@ from ptf import testutils
 
 from p4.v1 import p4runtime_pb2
 
-from dmuxtest import packets, tofino
+from dmuxtest import packets, parameters, tofino
 from dmuxtest.p4info import P4Info
 from dmuxtest.p4runtime import Client
 
-CPU_PORT = testutils.test_param_get("cpu_port")
-WAN_PORTS = testutils.test_param_get("ports")
+PARAMETERS = parameters.parse(testutils.TEST_PARAMS if ptf.config["test_params"] else {})
+CPU_PORT = PARAMETERS.cpu_port
+WAN_PORTS = parameters.ports(ptf.config["interfaces"])
 ROLE_WAN, ROLE_CPU, ROLE_ACCESS = 1, 2, 3
 FRAME_TIMEOUT = 20
 # Frames between two fences, because BMv2's receive buffer has room for about eight.
@@ -53,10 +55,9 @@ class Switch:
     _instance = None
 
     def __init__(self):
-        prefix = testutils.test_param_get("pipeline")
+        prefix = PARAMETERS.pipeline
         self.p4info = P4Info(f"{prefix}.p4info.txtpb")
-        self.client = Client(testutils.test_param_get("grpcaddr"), testutils.test_param_get("device_id"),
-                             testutils.test_param_get("election_id"))
+        self.client = Client(PARAMETERS.grpcaddr, PARAMETERS.device_id, PARAMETERS.election_id)
         self.client.become_primary()
         if "cpu_port" in self.p4info.tables:
             self.client.set_pipeline(self.p4info.message, tofino.device_config(prefix))
@@ -66,13 +67,19 @@ class Switch:
             return
         with open(f"{prefix}.json", encoding="utf-8") as file:
             program = json.load(file)
-        resize_flow_registers(self.p4info.message, program, int(testutils.test_param_get("flow_addresses")))
-        self.client.set_pipeline(self.p4info.message, json.dumps(program).encode())
+        resize_flow_registers(self.p4info.message, program, PARAMETERS.flow_addresses)
+        self.program = json.dumps(program)
+        self.client.set_pipeline(self.p4info.message, self.program.encode())
 
     @classmethod
     def get(cls) -> "Switch":
         if cls._instance is None:
-            cls._instance = cls()
+            try:
+                cls._instance = cls()
+            except grpc.FutureTimeoutError:
+                # Ends the run, because every further test would wait as long.
+                print(f"no P4Runtime server at {PARAMETERS.grpcaddr}; start the switch, or set grpcaddr", flush=True)
+                os._exit(1)
         return cls._instance
 
 
@@ -109,6 +116,8 @@ class SwitchTest(BaseTest):
         self._digests = set()
         self._groups = set()
         self._fences = 0
+        # For fences. A test that changes the address of a port also changes it here.
+        self.port_macs = {port: port_mac(port) for port in WAN_PORTS}
 
     def tearDown(self):
         self._undo()
@@ -204,14 +213,14 @@ class SwitchTest(BaseTest):
         self._write_meter(name, index, (rate, burst))
         self._configured_meters.add((name, index))
 
-    def set_direct_meter(self, table, match, rate, burst):
-        """Sets the rate of one entry in bytes per second."""
+    def set_direct_meter(self, table, match, rate, burst, peak=None):
+        """Sets the rate of one entry in bytes per second. Up to the rate and burst of `peak`, frames are yellow."""
         update = p4runtime_pb2.Update(type=MODIFY)
         meter = update.entity.direct_meter_entry
         meter.table_entry.CopyFrom(self.entry(table, match))
         self._metered.append(self.entry(table, match))
-        meter.config.cir = meter.config.pir = rate
-        meter.config.cburst = meter.config.pburst = burst
+        meter.config.cir, meter.config.cburst = rate, burst
+        meter.config.pir, meter.config.pburst = peak or (rate, burst)
         self.client.write([update])
 
     def cell(self, counter, index) -> tuple[int, int]:
@@ -237,6 +246,10 @@ class SwitchTest(BaseTest):
         except grpc.RpcError as error:
             self.assertEqual(error.code(), grpc.StatusCode.UNIMPLEMENTED)
             return False
+
+    def require_registers(self):
+        if not self.has_registers():
+            self.skipTest("the switch has no registers in P4Runtime")
 
     def register(self, name, index) -> int:
         (answer,) = self.client.read(self._register_entity(name, index))
@@ -364,7 +377,7 @@ class SwitchTest(BaseTest):
         return packets.ethernet(dst, "02:00:00:00:00:fe", FENCE_TYPE, self._fences.to_bytes(46, "big"))
 
     def _pass_controller_fence(self, port) -> list:
-        fence = self._fence(port_mac(port))
+        fence = self._fence(self.port_macs[port])
         self.send(port, fence)
         punted = []
         while True:

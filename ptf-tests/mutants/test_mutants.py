@@ -1,103 +1,104 @@
-"""Removes each statement and inverts each condition of the compiled program, and expects that a test fails."""
+"""Loads each mutant of the compiled program (mutations.py), and expects that a test fails."""
 
+import gc
 import importlib
 import json
 import re
 import unittest
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
 
-from ptf import testutils
+import _setup  # noqa: F401
+import mutations
 from ptf.base_tests import BaseTest
+from test_values import ValuesTest, usable_bits, widths
 
 from dmuxtest import base_test
+from dmuxtest.base_test import PARAMETERS
 
 HERE = Path(__file__).parent
-# The shim, tunnel, metalink and meter stages, and their tests.
-SHARED = ["access", "deliver", "demux", "metalink", "normalise", "return", "rewrite", "service", "traffic_class"]
-OF_V1MODEL = ["decisions", "packet_io", "verdict"]
-STAGES = {f"{name}.p4" for name in [*SHARED, *(f"arch/v1model/{name}" for name in OF_V1MODEL)]}
-SOURCES = {stage: (HERE / "../../p4src" / stage).read_text() for stage in STAGES}
-TESTS = ["acceptance", "metalink", "traffic_class", "queues", "access", "deliver", "return", "demux", "service"]
-TESTS += ["punt", "packet_io", "probe", "route", "answer", "admit", "draining"]
+# The tests of the stages in mutations.py.
+OF_STAGES = ["acceptance", "values_tunnel", "values_metalink", "metalink", "traffic_class", "queues", "access"]
+OF_STAGES += ["deliver", "return", "demux", "service", "punt", "packet_io", "probe", "route", "answer", "admit"]
+OF_STAGES += ["draining", "values_route"]
+OF_OTHER_VALUES = ["values_group", "values_ipv6"]
 # Seconds. Many mutants lose a fence.
 FRAME_TIMEOUT = 2
 
 
-def stage_of(action):
-    """The file of an action. p4c names its own actions by file and line, and locates a statement at its constant."""
-    for stage, source in SOURCES.items():
-        if f"action {action}(" in source or re.fullmatch(Path(stage).stem + r"\d[\d_]*", action):
-            return stage
-    return None
+def tests_of(names):
+    modules = [importlib.import_module(f"test_{name}") for name in names]
+    return [item for module in modules for item in vars(module).values() if hasattr(item, "runTest")]
 
 
-def places(program):
-    """The compiler's copies of each statement and condition, by file, action or line, and text."""
-    found = defaultdict(list)
-    for action in program["actions"]:
-        stage_of_action = stage_of(action["name"])
-        for statement in action["primitives"]:
-            source = statement.get("source_info", {})
-            if source.get("filename") in STAGES:
-                found[source["filename"], str(source["line"]), source["source_fragment"]].append(statement)
-            elif stage_of_action and statement["op"] == "assign":
-                field, value = (parameter["value"] for parameter in statement["parameters"])
-                name = re.sub(r"scalars\.(userMetadata\._)?|\d+$", "", ".".join(field))
-                text = f"{name} = {value if isinstance(value, str) else '...'}"
-                found[stage_of_action, re.sub(r"_\d+$", "", action["name"]), text].append(statement)
-    for condition in (condition for pipeline in program["pipelines"] for condition in pipeline["conditionals"]):
-        source = condition.get("source_info", {})
-        if source.get("filename") in STAGES:
-            found[source["filename"], str(source["line"]), source["source_fragment"]].append(condition)
-    return found
-
-
-def mutant(text, place):
-    program = json.loads(text)
-    for node in places(program)[place]:
-        if "op" in node:
-            node.update(op="no_op", parameters=[])
-        else:
-            node.update(true_next=node["false_next"], false_next=node["true_next"])
-    return json.dumps(program)
-
-
-def first_failure(program, tests):
+def load(program):
     switch = base_test.Switch.get()
     switch.client.set_pipeline(switch.p4info.message, program.encode())
     for messages in (switch.client.packets, switch.client.digests):
         while not messages.empty():
             messages.get()
-    for test in tests:
-        result = unittest.TestResult()
-        result.failfast = True
-        test().run(result)
-        if not result.wasSuccessful():
-            return test
-    return None
+
+
+def passes(test):
+    result = unittest.TestResult()
+    result.failfast = True
+    test.run(result)
+    return result.wasSuccessful()
+
+
+def first_failure(program, tests):
+    load(program)
+    return next((test for test in tests if not passes(test())), None)
 
 
 class EachSurvivorHasAReason(BaseTest):
+    def usages(self, original, tests):
+        """Runs the tests on the program itself, and returns how they use each key and parameter."""
+        load(original)
+        written = defaultdict(Counter)
+        for test in (each() for each in tests):
+            self.assertTrue(passes(test), f"the program itself passes {test}")
+            if isinstance(test, ValuesTest):
+                for name in filter(test.varies, test.written):
+                    written[name].update(test.written[name])
+
+        usages = {}
+        for name, width in widths(base_test.Switch.get().p4info).items():
+            ((most_common, _),) = written[name].most_common(1)
+            usages[name] = mutations.Usage(most_common, top_bit=usable_bits(name, width).bit_length() - 1)
+        return usages
+
     def runTest(self):
         base_test.FRAME_TIMEOUT = FRAME_TIMEOUT
-        modules = [importlib.import_module(f"test_{name}") for name in TESTS]
-        tests = [item for module in modules for item in vars(module).values() if hasattr(item, "runTest")]
-        text = Path(testutils.test_param_get("pipeline") + ".json").read_text()
-        self.assertIsNone(first_failure(text, tests), "the program itself passes")
+        of_stages = tests_of(OF_STAGES)
+        all_tests = of_stages + tests_of(OF_OTHER_VALUES)
+        of_values = [test for test in all_tests if issubclass(test, ValuesTest)]
+        original = base_test.Switch.get().program
+        mutants = mutations.mutants(json.loads(original), self.usages(original, all_tests))
+        chosen = [mutant for mutant in mutants if re.search(PARAMETERS.mutants, mutant.name)]
+        self.assertTrue(chosen, f"no mutant matches {PARAMETERS.mutants}")
 
-        all_places = sorted(places(json.loads(text)))
+        # Otherwise each copy of the program makes the garbage collector visit all of Scapy.
+        gc.freeze()
         survivors = set()
-        for place in all_places:
-            killer = first_failure(mutant(text, place), tests)
-            print(*place, killer.__name__ if killer else "SURVIVES", flush=True)
-            if killer:
-                self.assertIsNone(first_failure(text, [killer]), "the test fails because of the mutant")
-                # The next statement is probably of the same stage.
-                tests.insert(0, tests.pop(tests.index(killer)))
-            else:
-                survivors.add(f"{place[0]}: {place[2]}")
+        passes_alone = set()
+        for mutant in chosen:
+            changed = json.loads(original)
+            mutant.change(changed)
+            tests = [test for test in of_values if test.varies(mutant.value)] if mutant.value else of_stages
+            killer = first_failure(json.dumps(changed), tests)
+            print(mutant.name, mutant.position, killer.__name__ if killer else "SURVIVES", flush=True)
+            if killer is None:
+                survivors.add(mutant.name)
+                continue
 
-        print(f"{len(all_places)} mutants, {len(survivors)} survivors", flush=True)
+            if killer not in passes_alone:
+                self.assertIsNone(first_failure(original, [killer]), "the test fails because of the mutant")
+                passes_alone.add(killer)
+            # The next mutant is probably of the same stage.
+            tests.insert(0, tests.pop(tests.index(killer)))
+
+        print(f"{len(chosen)} mutants, {len(survivors)} survivors", flush=True)
         lines = (HERE / "survivors.txt").read_text().splitlines()
-        self.assertEqual(survivors, {line for line in lines if line and not line.startswith("#")})
+        listed = {line for line in lines if line and not line.startswith("#") and re.search(PARAMETERS.mutants, line)}
+        self.assertEqual(survivors, listed)

@@ -5,6 +5,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+import _setup  # noqa: F401
 import test_ipv6 as t
 from scapy.layers import inet6 as v6
 from scapy.layers.inet import ICMP, IP, TCP, UDP, fragment

@@ -289,8 +289,7 @@ class AnsweredQuestionsGiveWay(FlowTableTest):
     """A DNS service needs more ports in two minutes than there are."""
 
     def runTest(self):
-        if not self.has_registers():
-            return
+        self.require_registers()
         client = (CLIENT, 5050)
         ports = list(flow_ports(client, (GROUP, PORT)))
         first, second = ports[:SET], ports[SET:]
@@ -315,8 +314,7 @@ class HalfOpenFlowsGiveWay(FlowTableTest):
     """The packet of a forged source does not occupy a port for long, but a late answer reaches no other client."""
 
     def runTest(self):
-        if not self.has_registers():
-            return
+        self.require_registers()
         client = (CLIENT, 5051)
         ports = list(flow_ports(client, (GROUP, PORT)))
         for packet in (udp, tcp):
@@ -342,8 +340,7 @@ class LateAnswersReachNoOtherClient(FlowTableTest):
     """The port of an unanswered question is the last choice for a client of the same member, also after the flow has expired."""
 
     def runTest(self):
-        if not self.has_registers():
-            return
+        self.require_registers()
         # Both sets are free of other tests' flows.
         clients = ((client, list(flow_ports(client, (GROUP, PORT)))) for client in self.CLIENTS)
         client, ports = next(end for end in clients if not any(self.register("flow_until", port) for port in end[1]))
@@ -384,8 +381,7 @@ class LifetimesOfFlows(FlowTableTest):
         self.assertIn(ticks, range(until - self.now(), until - before + 1))
 
     def runTest(self):
-        if not self.has_registers():
-            return
+        self.require_registers()
         FIN, SYN, RST, ACK = self.FIN, self.SYN, self.RST, self.ACK
 
         def question(client, flow_port):

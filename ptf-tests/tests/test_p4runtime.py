@@ -3,7 +3,7 @@
 from p4.v1 import p4runtime_pb2
 
 from dmuxtest.base_test import DELETE, INSERT, MODIFY
-from dmuxtest.gateway import PROTOCOL, ROUTER_INDEX, GatewayTest, from_client, to_router
+from dmuxtest.gateway import PROTOCOL, ROUTER_INDEX, ROUTER_SIDE, GatewayTest, from_client, to_router
 from dmuxtest.p4runtime import WriteError
 
 
@@ -172,5 +172,5 @@ class ManyEntries(GatewayTest):
         self.insert_all([self.entry("router", {"router": n}, "tunnel", dst=0x0A000000 + n, dst_port=n) for n in range(1, 1001)])
         self.assertEqual(len(self.read_table("router")), 1001)
         self.modify("demux", {"protocol": PROTOCOL, "provider": 1}, "to_router", router=1000)
-        self.insert("ipv4_route", {"dst": ("10.0.0.0", 16)}, "via", nexthop=2)
+        self.insert("ipv4_route", {"dst": ("10.0.0.0", 16)}, "via", nexthop=ROUTER_SIDE)
         self.assert_tunnels(from_client(b"x"), to_router(b"x", dst="10.0.3.232", dst_port=1000))

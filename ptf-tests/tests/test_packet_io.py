@@ -2,7 +2,7 @@
 
 from dmuxtest import packets as p
 from dmuxtest.base_test import CPU_PORT, WAN_PORTS
-from dmuxtest.gateway import CLIENT, FAR_SIDE, GATEWAY, ROUTER, ROUTER_PORT, ROUTER_SIDE, SERVICE, MTU, GatewayTest, \
+from dmuxtest.gateway import CLIENT, CLIENT_SIDE, FAR_SIDE, GATEWAY, ROUTER, ROUTER_PORT, ROUTER_SIDE, SERVICE, MTU, GatewayTest, \
     from_client, into, out_of, to_router, transit_packet
 
 
@@ -44,13 +44,13 @@ class RoutedWhateverItsMac(GatewayTest):
     def runTest(self):
         packet = p.datagram(SERVICE, CLIENT, p.DMUX_PORT, 5555, p.shim(p.CONTROL, 0, 0))
         frame = p.ethernet("00:00:00:00:00:00", "00:00:00:00:00:00", p.ETHER_IPV4, packet)
-        self.check(self.exchange_packet_out(frame, submit=1), sent={1: out_of(1, packet)})
+        self.check(self.exchange_packet_out(frame, submit=1), sent={CLIENT_SIDE: out_of(CLIENT_SIDE, packet)})
 
 
 class RoutedIcmp(GatewayTest):
     def runTest(self):
         packet = p.ipv4(GATEWAY, CLIENT, 1, b"\x03\x04" + bytes(40))
-        self.check(self.exchange_packet_out(into(1, packet), submit=1), sent={1: out_of(1, packet)})
+        self.check(self.exchange_packet_out(into(1, packet), submit=1), sent={CLIENT_SIDE: out_of(CLIENT_SIDE, packet)})
 
 
 class RoutedIsNotAServiceRequest(GatewayTest):

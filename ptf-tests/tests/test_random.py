@@ -4,9 +4,8 @@ import json
 import random
 import struct
 
-from ptf import testutils
-
 from dmuxtest import packets as p
+from dmuxtest.base_test import PARAMETERS
 from dmuxtest.gateway import CLIENT, CLIENT_SIDE, GATEWAY, GATEWAY_SIDE, ROUTER_SIDE, GatewayTest, control_packet, from_client, \
     from_router, into, neighbour_mac, probe_packet, transit_packet
 
@@ -80,7 +79,7 @@ class RandomFrames(GatewayTest):
                 "punted": [({k: v for k, v in metadata.items() if k != "t_in"}, f.hex()) for metadata, f in outcome.punted],
             })
         # run.py compares the targets' files.
-        path = testutils.test_param_get("outcomes")
+        path = PARAMETERS.outcomes
         if path:
             with open(path, "w", encoding="ascii") as file:
                 json.dump(outcomes, file)

@@ -1,7 +1,7 @@
 """Return: every byte of an IPvN router's packet to a client; only registered routers may send it."""
 
 from dmuxtest import packets as p
-from dmuxtest.gateway import CLIENT, CLIENT_PORT, PROTOCOL, ROUTER, ROUTER_PORT, ROUTER_SIDE, SERVICE, GatewayTest, \
+from dmuxtest.gateway import CLIENT, CLIENT_PORT, CLIENT_SIDE, PROTOCOL, ROUTER, ROUTER_PORT, ROUTER_SIDE, SERVICE, GatewayTest, \
     from_router, into, out_of, to_client
 
 
@@ -54,7 +54,8 @@ class ReturnFlagsAreCleared(GatewayTest):
 
 class ReturnWithPadding(GatewayTest):
     def runTest(self):
-        self.assert_sends(ROUTER_SIDE, into(ROUTER_SIDE, from_router() + bytes(10)), 1, out_of(1, to_client() + bytes(10)))
+        self.assert_sends(ROUTER_SIDE, into(ROUTER_SIDE, from_router() + bytes(10)), CLIENT_SIDE,
+                          out_of(CLIENT_SIDE, to_client() + bytes(10)))
 
 
 class ReturnKeepsProtocolAndProvider(GatewayTest):

@@ -4,6 +4,7 @@ import struct
 import zlib
 
 from dmuxtest import packets as p
+from dmuxtest.base_test import neighbour_mac, port_mac
 from dmuxtest.gateway import CLIENT_SIDE, FAR_SIDE, GATEWAY_SIDE, MTU, PEER, REGISTRATION, ROUTER_SIDE, GatewayTest, \
     from_client, from_router, into, out_of, to_client, to_router, transit_packet
 
@@ -188,8 +189,8 @@ class TooBigIsNotAboutPadding(GatewayTest):
 
 class MtuOfItsOwn(GatewayTest):
     def runTest(self):
-        self.modify("nexthop", {"nexthop": ROUTER_SIDE}, "set_nexthop", port=ROUTER_SIDE, src_mac="02:00:00:00:01:02",
-                    dst_mac="02:00:00:00:02:02", mtu=600)
+        self.modify("nexthop", {"nexthop": ROUTER_SIDE}, "set_nexthop", port=ROUTER_SIDE, src_mac=port_mac(ROUTER_SIDE),
+                    dst_mac=neighbour_mac(ROUTER_SIDE), mtu=600)
         self.assert_tunnels(from_client(bytes(556)), to_router(bytes(556)))
         frame = into(CLIENT_SIDE, from_client(bytes(557)))
         self.assert_drops(CLIENT_SIDE, frame, "too_big", punted=[self.punt(CLIENT_SIDE, frame, "too_big", path_mtu=592)])
@@ -199,9 +200,9 @@ class LargestMtu(GatewayTest):
     """16-bit lengths do not overflow."""
 
     def runTest(self):
-        for side, mac in ((CLIENT_SIDE, 1), (ROUTER_SIDE, 2)):
-            self.modify("nexthop", {"nexthop": side}, "set_nexthop", port=side, src_mac=f"02:00:00:00:01:0{mac}",
-                        dst_mac=f"02:00:00:00:02:0{mac}", mtu=65535)
+        for side in (CLIENT_SIDE, ROUTER_SIDE):
+            self.modify("nexthop", {"nexthop": side}, "set_nexthop", port=side, src_mac=port_mac(side),
+                        dst_mac=neighbour_mac(side), mtu=65535)
         self.assert_tunnels(from_client(bytes(2000)), to_router(bytes(2000)))
         self.assert_returns(from_router(bytes(2000)), to_client(bytes(2000)))
 

@@ -92,6 +92,7 @@ class QueriesAreReturnedIfAMemberIsHere(SecondChanceTest):
 
 class ReturnsAreLimited(SecondChanceTest):
     def runTest(self):
+        self.require_registers()
         segment = g.tcp((CLIENT, 6008), WEB)
         self.assert_tunnelled(segment, (FIRST, 1), FIRST, 2)
 
@@ -99,23 +100,32 @@ class ReturnsAreLimited(SecondChanceTest):
             self.set_register("returned", 0, self.register("returned", 0) & ~0xFFFF | 20_000)
             return "unknown_flow" in self.exchange(*arriving(segment, FIRST, 1)).drops
 
-        if self.has_registers():
-            self.wait_until(is_dropped_at_the_limit)
-            self.wait_until(lambda: not self.exchange(*arriving(segment, FIRST, 1)).drops)
+        self.wait_until(is_dropped_at_the_limit)
+        self.wait_until(lambda: not self.exchange(*arriving(segment, FIRST, 1)).drops)
+
+
+def sweep_of(port):
+    return into(CLIENT_SIDE, g.udp((GATEWAY, CHECK_PORT), (GATEWAY, port + g.SET - 1)))
+
+
+class ASweepKeepsANewFlow(g.FlowTableTest):
+    def runTest(self):
+        client = (CLIENT, 6009)
+        port = next(g.flow_ports(client, WEB))
+        self.assert_reaches(g.udp, client, g.MEMBER, port)
+        self.assertEqual(self.exchange_packet_out(sweep_of(port), submit=AS_RECEIVED).drops, {})
+        self.assert_answers(g.udp, g.MEMBER, client, port)
 
 
 class ASweepClearsOnlyOldFlows(g.FlowTableTest):
     def runTest(self):
-        client = (CLIENT, 6009)
-        port = next(g.flow_ports(client, WEB))
-        sweep = into(CLIENT_SIDE, g.udp((GATEWAY, CHECK_PORT), (GATEWAY, port + g.SET - 1)))
+        self.require_registers()
+        client, port = self.unused(self.CLIENTS)
         self.assert_reaches(g.udp, client, g.MEMBER, port)
-        self.assertEqual(self.exchange_packet_out(sweep, submit=AS_RECEIVED).drops, {})
-        self.assert_answers(g.udp, g.MEMBER, client, port)
 
         # 190 days, one day and five minutes after the expiry, and before it.
         cases = ((-15_600_000, False), (-83_000, False), (-300, True), (7096, True))
-        for left, stays in cases if self.has_registers() else ():
+        for left, stays in cases:
             self.set_left(left, port)
-            self.exchange_packet_out(sweep, submit=AS_RECEIVED)
+            self.exchange_packet_out(sweep_of(port), submit=AS_RECEIVED)
             self.assertEqual(self.register("flow_until", port) != 0, stays, left)
