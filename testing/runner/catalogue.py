@@ -59,9 +59,16 @@ def system_tests_on_bmv2(binary: rust.Binary, selection: Path) -> Step:
     return replace(step, environment={**step.environment, "DMUX_TEST_SWITCH": "bmv2"}, needs=[BMV2])
 
 
+def mininet_guide(dmux: Path) -> Step:
+    """Runs the commands of docs/guide/mininet.md."""
+    command: list[str | Path] = [tools.P4RUNTIME_SHELL_PYTHON, "bmv2-configs/sample/test_guide.py", "--dmux", dmux]
+    needs = ["root", BMV2, "mn", "ethtool"]
+    return Step("BMv2: Mininet guide", command, needs=needs, prepare=tools.install_p4runtime_shell)
+
+
 def on_bmv2(dmux: Path, binaries: Sequence[rust.Binary]) -> list[Step]:
     """PTF and the system tests with BMv2 as their switch, and the comparison of both switches."""
-    steps = [ptf("BMv2: PTF", dmux, [], [BMV2])]
+    steps = [ptf("BMv2: PTF", dmux, [], [BMV2]), mininet_guide(dmux)]
 
     for binary in binaries:
         selection = binary.folder / "tests" / "on_bmv2.txt"

@@ -18,6 +18,9 @@ PIP = [str(PYTHON), "-m", "pip", "install", "--quiet", "--disable-pip-version-ch
 # they do not work with current protobuf versions.
 PUBLISHED = VENV / "published"
 PUBLISHED_PACKAGE = "p4runtime==1.6.0"
+# p4runtime-shell needs an older protobuf than PTF, so it has a virtual environment of its own.
+P4RUNTIME_SHELL = ROOT / "target" / "p4runtime-shell"
+P4RUNTIME_SHELL_PYTHON = P4RUNTIME_SHELL / "bin" / "python"
 BMV2 = "simple_switch_grpc"
 # Folders with generated or installed Python files.
 FOREIGN_FOLDERS = {".git", ".venv", "build", "node_modules", "target"}
@@ -59,6 +62,17 @@ def install_linters() -> None:
     # The type checker reads the packages that the checked files import.
     install_ptf()
     install_once(requirements, VENV / "linters.sha256", install)
+
+
+def install_p4runtime_shell() -> None:
+    requirements = ROOT / "bmv2-configs" / "sample" / "requirements.txt"
+
+    def install() -> None:
+        venv.create(P4RUNTIME_SHELL, with_pip=True, clear=True)
+        pip = [str(P4RUNTIME_SHELL_PYTHON), *PIP[1:]]
+        subprocess.run([*pip, "-r", requirements], check=True)
+
+    install_once(requirements, P4RUNTIME_SHELL / "requirements.sha256", install)
 
 
 def install_node_modules() -> None:

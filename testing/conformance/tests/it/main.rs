@@ -6,4 +6,6 @@ mod fuzz;
 mod lock;
 mod planned;
 mod programs;
+mod runtime_json;
+mod sample_entries;
 mod tofino;
