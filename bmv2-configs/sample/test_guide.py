@@ -117,6 +117,8 @@ def check_meter(lines: list[str]) -> None:
 
 def follow_guide(dmux: Path, home: Path) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    # BMv2 reads the states of its interfaces there, and the inherited mount shows those of the outer namespace.
+    subprocess.run(["mount", "-t", "sysfs", "sysfs", "/sys"], check=True)
     # dmux's daemons put their sockets there.
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)
     (home / "p4runtime-shell").symlink_to(sys.prefix)
