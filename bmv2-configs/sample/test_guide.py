@@ -29,6 +29,8 @@ REPEATED = ("dmux get ",)
 BURST = 20
 METERED_REPLIES = re.compile(rf"(sent {BURST} of: .*\ngot )(?!{BURST} )(\d+)")
 DROP_COUNTER = re.compile(r"byte_count: \d+\npacket_count: (\d+)")
+# A shell's notice of a background job. Mininet hides that of a host only if it arrives in one piece.
+JOB_STARTED = re.compile(r"^\[\d+\] \d+$", re.MULTILINE)
 TERMINAL_CODES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\x1b\][^\x07]*\x07")
 
 
@@ -60,7 +62,8 @@ def commands_of(page: str) -> list[Command]:
 
 def without_timing(lines: list[str]) -> str:
     text = METERED_REPLIES.sub(r"\1some", "\n".join(lines))
-    return DROP_COUNTER.sub("some drops", text)
+    text = DROP_COUNTER.sub("some drops", text)
+    return JOB_STARTED.sub("", text)
 
 
 def prints_what_is_shown(command: Command) -> bool:
