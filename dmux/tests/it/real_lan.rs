@@ -138,11 +138,6 @@ impl Site {
     /// Starts the gateway, creates its access link by a command, and issues the routers' certificates.
     fn run_daemons(self, daemons: &Daemons, create_link: &str) -> Self {
         let mut site = self;
-        if site.is_bmv2 {
-            site.run(None, "ethtool -K site tx off");
-            site.run(Some(&site.host), "ethtool -K eth0 tx off");
-            site.run(Some(&site.neighbour), "ethtool -K eth0 tx off");
-        }
         for daemon in [&daemons.switch, &daemons.controller] {
             site.running.push(site.spawn(Some(&site.gateway), daemon));
         }

@@ -53,7 +53,7 @@ enum SiteCommand {
     /// Write a controller's configuration, and print the commands that start the switch and the controller. Port 1 of
     /// the switch is a network interface of this machine.
     New(Box<NewArgs>),
-    /// Print the `tc` and `ip` commands that give metalinks priority on the interfaces of BMv2. `dmux switch` needs none.
+    /// Print the shell commands that give metalinks priority on the interfaces of BMv2. `dmux switch` needs none.
     Queues(queues::QueuesArgs),
 }
 

@@ -56,6 +56,8 @@ fn lease(kind: SwitchKind, queues: Queues) -> Leased {
         Queues::InKernel => site.add_kernel_queues(&mut daemons),
         Queues::OnlyOutputInKernel => {
             site.at_gateway(&bmv2_line("dmux site queues --config"));
+            site.run(None, "ethtool -K site tx off");
+            site.run(Some(&site.host), "ethtool -K eth0 tx off");
             let guide = bmv2_line(&format!("{BMV2} --no-p4"));
             daemons.switch = guide.replace("dmux-port1", "eth0").replace("dmux-port2", "eth1");
         }
@@ -155,7 +157,7 @@ impl Leased {
     fn assert_overtakes(&self, flood: Flood) {
         for outcome in self.beside(flood) {
             assert!(outcome.flood_loss_percent > 0, "{flood:?} fills a queue");
-            assert!(outcome.round_trip < outcome.flood_delay, "the metalink waits behind {flood:?}");
+            assert!(2 * outcome.round_trip < outcome.flood_delay, "the metalink waits behind {flood:?}");
         }
     }
 

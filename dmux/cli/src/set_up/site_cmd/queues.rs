@@ -29,8 +29,7 @@ const INPUT: &str = "dmux-input";
 const INPUT_BURST_FRAMES: u64 = 8;
 /// Frames in each class of the input queue.
 const INPUT_QUEUE_FRAMES: u32 = 256;
-/// The MTU of the veth pairs, which passes jumbo frames.
-const VETH_MTU: u16 = 9216;
+const NO_ETHTOOL: &str = "BMv2 will lose frames: install ethtool, repeat this command, and restart BMv2";
 /// The preference of our filters. A later run replaces these, and leaves an operator's own filters alone.
 const PREFERENCE: u16 = 5170;
 /// Bytes of preamble, check sequence and gap, which a frame also occupies on its link.
@@ -159,6 +158,16 @@ impl Script<'_> {
         self.lines.push(format!("# Port {number}: start BMv2 with -i {number}@{inner}"));
         self.add_device(&pipe, &format!("veth peer name {inner}"));
 
+        // libpcap divides a buffer of fixed size into slots for the longest frame. With offloads that would be 64 KiB, and
+        // BMv2 would have only 31 slots. Without offloads, the kernel also completes checksums and splits merged segments.
+        self.lines.push(format!(r"mtu=$(ip -o link show dev {interface} | sed 's/.* mtu \([0-9]*\).*/\1/')"));
+        for device in [&pipe, &inner] {
+            self.lines.push(format!("ip link set dev {device} mtu $mtu"));
+            self.lines.push(format!(
+                "ethtool -K {device} tx off tso off gso off gro off >/dev/null || echo '{NO_ETHTOOL}' >&2"
+            ));
+        }
+
         // This machine's own stack gets the frames at the real interface, where its firewall expects them, and not again.
         self.set_filter(&inner, "ingress", DROP_ALL);
         self.set_up(&inner);
@@ -179,7 +188,7 @@ impl Script<'_> {
     /// Without an IPv6 address, the kernel sends nothing on the device by itself.
     fn set_up(&mut self, device: &str) {
         self.lines.push(format!("ip link set dev {device} addrgenmode none 2>/dev/null || true"));
-        self.lines.push(format!("ip link set dev {device} mtu {VETH_MTU} up"));
+        self.lines.push(format!("ip link set dev {device} up"));
     }
 
     /// `hook` is `ingress` or `egress`.
