@@ -1,5 +1,6 @@
 """Values of the access, metalink and meter stages. test_values.py describes these tests."""
 
+import zlib
 from dataclasses import dataclass
 
 from ptf.testutils import group
@@ -117,6 +118,22 @@ class FromAnEndpoint(LinkTest):
             self.assert_needs(self.entries["access_vlan"], link.port, frame, "wrong_vlan")
             self.assert_needs(self.entries["endpoint"], link.port, frame, "unknown_endpoint")
             self.assert_needs(rx, link.port, frame, "unknown_metalink")
+
+
+@group("test_metalink")
+class NextHopOfAnEndpoint(LinkTest):
+    """The hash that selects a next hop covers all bits of the MLI and of the gateway's address."""
+
+    def runTest(self):
+        for _ in self.rounds():
+            link = self.add_link(self.ports()[0])
+            self.receive(link)
+            addresses = link.mli.to_bytes(4, "big") + p.ipv4_address(link.gateway_addr)
+            no_ports = bytes(4)
+            member = zlib.crc32(addresses + bytes([p.UDP]) + no_ports) & g.WORD
+            self.write("ipv4_route", {"dst": (g.ROUTER, 32)}, "via_group", first=0, mask=g.WORD)
+            self.insert_all([self.nexthop(member, ROUTER_SIDE)])
+            self.assert_sends(link.port, link.upward(), ROUTER_SIDE, self.tunnelled(link))
 
 
 class DownwardTest(ValuesTest):

@@ -198,3 +198,10 @@ class FilteredClientsOfAProtocol(ValuesTest):
             frame = into(CLIENT_SIDE, g.from_client(src=client, protocol=protocol))
             self.assert_drops(CLIENT_SIDE, frame, "filtered")
             self.assert_needs(entry, CLIENT_SIDE, frame, "no_route")
+
+
+class AFaultComesBeforeTheFilter(g.GatewayTest):
+    def runTest(self):
+        self.insert("protocol_filter", {"protocol": g.PROTOCOL}, "deny_client")
+        self.assert_client_dropped(g.from_client(DATA, p.FORWARD), "bad_shim_kind")
+        self.assert_client_dropped(g.from_client(DATA, length=len(DATA) + 100), "bad_udp_length")
