@@ -195,6 +195,25 @@ fn a_table_that_fills_up_and_a_certificate_that_ends_are_found() {
 }
 
 #[test]
+fn a_switch_without_its_program_serves_no_clients() {
+    let (folder, testbed) = testbed();
+    // Only the switch notices that this program has an unknown primitive.
+    let json = fs::read_to_string(format!("{PROGRAM}.json")).unwrap();
+    fs::write(folder.path().join("refused.json"), json.replace("\"op\":\"assign\"", "\"op\":\"unknown\"")).unwrap();
+    fs::copy(format!("{PROGRAM}.p4info.txtpb"), folder.path().join("refused.p4info.txtpb")).unwrap();
+
+    let [mut only] = controllers(1);
+    only.set_pipeline(&folder.path().join("refused"));
+    let _processes = testbed.start_gateway(&only).unwrap();
+
+    let text = wait("the status names the cause", || {
+        let (_, text) = status(&only.api.to_string(), &[]);
+        text.contains("has not loaded the P4 program").then_some(text)
+    });
+    assert!(text.starts_with("clients are affected"), "{text}");
+}
+
+#[test]
 fn a_bundle_has_all_lists_and_no_key() {
     let gateway = Gateway::start(1);
     let file = gateway.testbed.path("bundle.json");

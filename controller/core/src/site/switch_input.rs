@@ -16,6 +16,10 @@ pub const ROOT_CLASS: u16 = 1;
 /// Bytes that HTB adds to each frame. HTB limits only bytes, but with this overhead all frames cost about the same.
 pub const FRAME_COST: u16 = 65_000;
 
+/// The part of the packets that control frames get in any case. Otherwise metalinks with short packets could starve ARP,
+/// and the controller would declare its next hops dead.
+const CONTROL_PERCENT: u64 = 10;
+
 const VALID_RATES: RangeInclusive<u32> = 100..=1_000_000;
 /// The frame length with which a promise in bit/s is converted to packets.
 const FULL_FRAME_BYTES: u64 = 1500;
@@ -54,9 +58,15 @@ impl PacketRate {
         u64::from(self.0) * u64::from(FRAME_COST) * 8
     }
 
+    /// The part of [`Self::htb_rate`] that is reserved for control frames.
+    pub fn htb_rate_of_control(self) -> u64 {
+        self.htb_rate() * CONTROL_PERCENT / 100
+    }
+
     /// The most that all metalinks together can get, in bit/s. Each has its rate in both directions at once.
     pub fn max_capacity(self) -> u64 {
-        u64::from(self.0) * FULL_FRAME_BYTES * 8 / 2
+        let packets_of_metalinks = u64::from(self.0) * (100 - CONTROL_PERCENT) / 100;
+        packets_of_metalinks * FULL_FRAME_BYTES * 8 / 2
     }
 
     /// Checks the capacities of all access links of the switch, in bit/s.
@@ -78,10 +88,10 @@ mod tests {
     #[test]
     fn the_links_of_a_switch_share_its_packets_in_both_directions() {
         let packet_rate = PacketRate::try_from(1000).unwrap();
-        assert_eq!(packet_rate.check_capacities([4_000_000, 2_000_000]), Ok(()));
+        assert_eq!(packet_rate.check_capacities([4_000_000, 1_400_000]), Ok(()));
 
         let excess = packet_rate.check_capacities([4_000_000, 3_000_000]).unwrap_err().to_string();
-        assert!(excess.contains("promise 7 Mbit/s") && excess.contains("only 6 Mbit/s"), "{excess}");
+        assert!(excess.contains("promise 7 Mbit/s") && excess.contains("only 5400 kbit/s"), "{excess}");
         assert!(packet_rate.check_capacities([u64::MAX, 1]).is_err());
     }
 

@@ -39,6 +39,7 @@ pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     for (&port, &line) in &lines {
         problems.extend(overbooked(port, line, shaper_of(port)));
     }
+    // The switch and its queues may be on another machine, so this key turns all checks of queues off.
     if file.routing.has_priority_queues {
         return problems;
     }
@@ -84,7 +85,8 @@ fn without_priority(port: u16, shaper: Option<&PortShaping>, is_in_queue_0: bool
     let (why, remedy) = match shaper {
         None => (
             "its switch has no shaper",
-            format!("for BMv2, `dmux site queues --port {port}@INTERFACE | sh`; for Tofino, see docs/guide/tofino.md"),
+            "for BMv2, run `dmux site queues` as in docs/guide/bmv2.md; for Tofino, see docs/guide/tofino.md"
+                .to_owned(),
         ),
         Some(_) if is_in_queue_0 => {
             ("they are in queue 0", format!("set `queue = 7` in [[site.access_links]], {RELOAD}"))

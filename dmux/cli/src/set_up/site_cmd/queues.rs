@@ -3,12 +3,16 @@
 //! Each port gets an output queue at the rate of its link. With `max_packet_rate`, all ports also share an input queue:
 //!
 //! ```text
-//!          ┌── copy ──▶ dmux-pipe1 ──▶ input queue (dmux-input) ──▶┐
-//!   eth0 ──┤                                                       ├── dmux-port1 ── BMv2
-//!          └◀── output queue ◀── copy ◀── dmux-pipe1 ◀─────────────┘
+//!   in:   eth0 ─ copy ─▶ dmux-pipe1 ═══════════ veth pair ═══▶ dmux-port1 ──▶ BMv2
+//!                          │    ▲
+//!                          ▼    │
+//!                        dmux-input, the input queue of all ports
+//!
+//!   out:  eth0 with its output queue ◀─ copy ─ dmux-pipe1 ◀═══ dmux-port1 ◀── BMv2
 //! ```
 //!
 //! BMv2 gets a veth pair, because it captures an interface's frames before any filter or queue of that interface.
+//! dmux-input is an IFB device, which returns each frame to the place from which it was redirected.
 
 mod filters;
 
@@ -32,6 +36,8 @@ const INPUT_QUEUE_FRAMES: u32 = 256;
 const NO_ETHTOOL: &str = "BMv2 will lose frames: install ethtool, repeat this command, and restart BMv2";
 /// The preference of our filters. A later run replaces these, and leaves an operator's own filters alone.
 const PREFERENCE: u16 = 5170;
+/// The rate of a class that should only borrow, in bit/s. HTB refuses 0.
+const NEXT_TO_NOTHING: u64 = 1000;
 /// Bytes of preamble, check sequence and gap, which a frame also occupies on its link.
 const LINK_OVERHEAD: u16 = 24;
 /// An output queue may pass one frame at once, and the bytes of 100 µs.
@@ -102,6 +108,8 @@ struct PriorityQueue<'a> {
     handle: u16,
     /// In bit/s.
     rate: u64,
+    /// The part of the rate that control frames get even beside metalinks.
+    reserved_for_control: u64,
     /// Bytes that are added to the length of each frame.
     overhead: u16,
     /// Bytes that may pass at once, to make up for a late timer.
@@ -120,6 +128,8 @@ impl Script<'_> {
             device: &port.interface,
             handle: qdisc_handle(port.number),
             rate,
+            // The meters have already limited the metalinks here, and they may need the whole link.
+            reserved_for_control: NEXT_TO_NOTHING,
             overhead: LINK_OVERHEAD,
             burst: FULL_FRAME_BYTES + rate / 8 / OUTPUT_BURSTS_PER_SECOND,
         };
@@ -140,6 +150,7 @@ impl Script<'_> {
             device: INPUT,
             handle: INPUT_HANDLE,
             rate: packet_rate.htb_rate(),
+            reserved_for_control: packet_rate.htb_rate_of_control(),
             overhead: FRAME_COST,
             burst: INPUT_BURST_FRAMES * u64::from(FRAME_COST),
         };
@@ -173,6 +184,7 @@ impl Script<'_> {
         self.set_up(&inner);
 
         // A copy is not charged to BMv2's socket, so BMv2 never blocks while the copy waits in the output queue.
+        // `drop` then frees the original.
         self.set_filter(&pipe, "ingress", &format!("{MATCH_ALL} action mirred egress mirror dev {interface} drop"));
         self.set_filter(&pipe, "egress", &format!("{MATCH_ALL} action mirred egress redirect dev {INPUT}"));
         self.set_up(&pipe);
@@ -200,7 +212,7 @@ impl Script<'_> {
 
     /// `leaf` gives the discipline of each class.
     fn add_queue(&mut self, queue: &PriorityQueue<'_>, leaf: impl Fn(Class) -> String) {
-        let PriorityQueue { device, handle, rate, overhead, burst } = queue;
+        let PriorityQueue { device, handle, rate, reserved_for_control, overhead, burst } = queue;
         let root = format!("{handle:x}:{ROOT_CLASS}");
         let limits = format!("ceil {rate}bit overhead {overhead} cburst {burst} quantum {FULL_FRAME_BYTES}");
         let default = Class::BestEffort as u8;
@@ -212,12 +224,13 @@ impl Script<'_> {
             ),
         ]);
 
-        // The classes have next to no rate of their own. They borrow it, in the order of their priorities.
+        // What a class needs beyond its own rate, it borrows from the root, in the order of the priorities.
         for class in Class::ALL {
+            let own = if class == Class::Control { *reserved_for_control } else { NEXT_TO_NOTHING };
             let minor = class as u8;
             let id = format!("{handle:x}:{minor}");
             self.lines.extend([
-                format!("tc class add dev {device} parent {root} classid {id} htb rate 1kbit {limits} prio {minor}"),
+                format!("tc class add dev {device} parent {root} classid {id} htb rate {own}bit {limits} prio {minor}"),
                 format!("tc qdisc add dev {device} parent {id} {}", leaf(class)),
             ]);
         }

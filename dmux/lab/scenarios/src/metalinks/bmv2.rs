@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 /// The guide's `max_packet_rate`.
 const MAX_PACKET_RATE: i64 = 2000;
+const VETH_QUEUES: u32 = 1;
 /// Frames that wait in each direction of a patch. The patch is faster than the links, so they only bridge its stalls.
 const PATCH_FRAMES: usize = 1024;
 
@@ -30,7 +31,7 @@ pub fn set_up(testbed: &Testbed, gateway: &mut Gateway, rate: u64) -> anyhow::Re
     for link in std::mem::take(&mut gateway.switch.ports) {
         let link: PortSpec = link.parse()?;
         let number = link.number;
-        silent_cable(&format!("eth{number}"), &format!("far{number}"), 1)?;
+        silent_cable(&format!("eth{number}"), &format!("far{number}"), VETH_QUEUES)?;
         patches.spawn(patch(Cable::open(&link)?, Cable::open(&format!("{number}@far{number}").parse()?)?));
 
         gateway.set_port_rate(number, rate);

@@ -4,10 +4,10 @@
 //! classifiers `u32` and `bpf`, which small kernels also have. The offsets of `u32` count from the header behind the
 //! EtherType.
 
-use std::net::Ipv4Addr;
-
 use dmux_controller::config::ConfigFile;
-use dmux_wire::{DMUX_PORT, ShimKind, ethernet, ipv4};
+use dmux_controller::internal::path_checks::frames::CHECK_PORT;
+use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
+use dmux_wire::{DMUX_PORT, Ipv4Prefix, ShimKind, ethernet, ipv4};
 
 /// Selects all frames, for an action.
 pub(super) const MATCH_ALL: &str = "u32 match u32 0 0";
@@ -25,8 +25,12 @@ const SHIM_AT: u8 = 28;
 /// The shim's first byte is its version and its kind. Its second byte has the flags.
 const SHIM_VERSION: u8 = 0x10;
 const FLAG_METALINK: u8 = 1;
-/// The source port of the controller's health checks of members.
-const CHECK_PORT: u16 = DMUX_PORT + 1;
+/// Offset of the next header in IPv6, and the types of RFC 4861.
+const NEXT_HEADER_AT: u8 = 6;
+const NEIGHBOUR_SOLICITATION: u8 = 135;
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+const BFD_PORT: u16 = 3784;
+const BGP_PORT: u16 = 179;
 
 /// The classes of a queue with their minor numbers, the highest priority first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,23 +68,25 @@ fn by_u32(class: Class, matches: &[&str]) -> Filter {
 /// The filters for frames that leave a port. No host can claim the class of metalinks here: the gateway does not bridge
 /// the provisioned VLAN, and does not accept its own address as a source.
 pub(super) fn of_output(file: &ConfigFile, port: u16, tags: Tags) -> Vec<Filter> {
-    let own = ipv4_with("src", file.gateway.address);
-    let dmux_port = udp_with("sport", DMUX_PORT);
-    // Packets above their metalink's rate lack the DSCP.
+    let own = ipv4_with("src", Ipv4Prefix::host(file.gateway.address));
+    // With `metalink_dscp`, packets above their metalink's rate lack the mark. Without it, they cannot be told apart.
     let tos = file.routing.metalink_dscp.map_or(0, |dscp| dscp.get() << 2);
     let within_rate = format!("match u8 {tos:#x} 0xfc at {TOS_AT}");
+    let forwarded = shim_of_metalink(ShimKind::Forward);
 
-    let mut filters = vec![
-        by_u32(Class::Metalinks, &[&own, &dmux_port, &shim_of_metalink(ShimKind::Forward), &within_rate]),
-        by_u32(Class::Control, &[&own, &dmux_port, &shim_of(ShimKind::Control)]),
-        by_u32(Class::Control, &[&own, &dmux_port, &shim_of(ShimKind::Probe)]),
-        by_u32(Class::Control, &[&own, &format!("match ip sport {CHECK_PORT} 0xffff")]),
-        by_u32(Class::Control, &[&ipv4_with("src", file.dmux.registration)]),
-        by_u32(Class::Control, &[&ether_type(ethernet::ARP)]),
-    ];
+    let mut filters =
+        vec![by_u32(Class::Metalinks, &[&own, &with_port(ipv4::UDP, "sport", DMUX_PORT), &forwarded, &within_rate])];
     if let Some(link) = file.site.access_links.iter().find(|link| link.ports.contains(&port)) {
         filters.push(metaframes(link.provisioned_vid, tags));
-        filters.push(discovery());
+    }
+    filters.extend(control_of_switch(file, "src", "sport"));
+
+    // The controller's own sessions leave by the same queue. Their packets arrive without passing the input queue.
+    filters.push(by_u32(Class::Control, &[&with_port(ipv4::UDP, "dport", BFD_PORT)]));
+    for session_port in [BGP_PORT, file.cluster.listen.port()] {
+        for field in ["sport", "dport"] {
+            filters.push(by_u32(Class::Control, &[&with_port(ipv4::TCP, field, session_port)]));
+        }
     }
     filters
 }
@@ -88,22 +94,41 @@ pub(super) fn of_output(file: &ConfigFile, port: u16, tags: Tags) -> Vec<Filter>
 /// The filters for frames that arrive at any port. A sender can claim a class here, as it can at an Ethernet switch,
 /// because only the P4 program knows the metalinks and the routers.
 pub(super) fn of_input(file: &ConfigFile) -> Vec<Filter> {
-    let own = ipv4_with("dst", file.gateway.address);
-    let dmux_port = udp_with("dport", DMUX_PORT);
+    let own = ipv4_with("dst", Ipv4Prefix::host(file.gateway.address));
+    let returned = shim_of_metalink(ShimKind::Return);
 
-    let mut filters = vec![
-        by_u32(Class::Metalinks, &[&own, &dmux_port, &shim_of_metalink(ShimKind::Return)]),
-        by_u32(Class::Control, &[&own, &dmux_port, &shim_of(ShimKind::Control)]),
-        by_u32(Class::Control, &[&own, &dmux_port, &shim_of(ShimKind::Probe)]),
-        by_u32(Class::Control, &[&own, &format!("match ip dport {CHECK_PORT} 0xffff")]),
-        by_u32(Class::Control, &[&ipv4_with("dst", file.dmux.registration)]),
-        by_u32(Class::Control, &[&ether_type(ethernet::ARP)]),
-    ];
+    let mut filters = vec![by_u32(Class::Metalinks, &[&own, &with_port(ipv4::UDP, "dport", DMUX_PORT), &returned])];
     for link in &file.site.access_links {
         filters.push(metaframes(link.provisioned_vid, Tags::Stripped));
     }
-    filters.push(discovery());
+    filters.extend(control_of_switch(file, "dst", "dport"));
     filters
+}
+
+/// The control frames that pass the switch. `address` and `port` name the fields that have the gateway's end.
+fn control_of_switch(file: &ConfigFile, address: &str, port: &str) -> Vec<Filter> {
+    // At any address, because each anycast prefix has its own for registrations.
+    let dmux_port = with_port(ipv4::UDP, port, DMUX_PORT);
+    let mut filters = vec![
+        by_u32(Class::Control, &[&dmux_port, &shim_of(ShimKind::Control)]),
+        by_u32(Class::Control, &[&dmux_port, &shim_of(ShimKind::Probe)]),
+        by_u32(Class::Control, &[&ether_type(ethernet::ARP)]),
+        neighbour_discovery(NEIGHBOUR_SOLICITATION),
+        neighbour_discovery(NEIGHBOUR_ADVERTISEMENT),
+        discovery(),
+    ];
+
+    let check_port = format!("match ip {port} {CHECK_PORT} 0xffff");
+    for own in [Ipv4Prefix::host(file.gateway.address)].into_iter().chain(file.gateway.flow_addresses) {
+        filters.push(by_u32(Class::Control, &[&ipv4_with(address, own), &check_port]));
+    }
+    filters
+}
+
+fn neighbour_discovery(message_type: u8) -> Filter {
+    let is_icmpv6 = format!("match u8 {ICMPV6} 0xff at {NEXT_HEADER_AT}");
+    let has_type = format!("match u8 {message_type} 0xff at {IPV6_LEN}");
+    by_u32(Class::Control, &[&ether_type(ethernet::IPV6), &is_icmpv6, &has_type])
 }
 
 fn ether_type(value: u16) -> String {
@@ -111,13 +136,13 @@ fn ether_type(value: u16) -> String {
 }
 
 /// `field` is `src` or `dst`.
-fn ipv4_with(field: &str, address: Ipv4Addr) -> String {
-    format!("{} match ip {field} {address}/32", ether_type(ethernet::IPV4))
+fn ipv4_with(field: &str, prefix: Ipv4Prefix) -> String {
+    format!("{} match ip {field} {prefix}", ether_type(ethernet::IPV4))
 }
 
 /// `field` is `sport` or `dport`.
-fn udp_with(field: &str, port: u16) -> String {
-    format!("match ip protocol {} 0xff match ip {field} {port} 0xffff", ipv4::UDP)
+fn with_port(protocol: u8, field: &str, port: u16) -> String {
+    format!("{} match ip protocol {protocol} 0xff match ip {field} {port} 0xffff", ether_type(ethernet::IPV4))
 }
 
 fn shim_of(kind: ShimKind) -> String {
