@@ -23,6 +23,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for BFD before the first attempt. Some neighbours begin BFD only with a BGP session.
 /// BFD's handshake has three packets, and a BFD session that is down may send only one a second.
 const PATH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between BFD and the first attempt. BFD's handshake can be over before the neighbour's BGP daemon has heard that
+/// the BFD session of the previous process went down. That news would end the new BGP session.
+const PATH_SETTLING: Duration = Duration::from_millis(500);
 /// Time for OPEN and KEEPALIVE, however slowly their bytes arrive.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the next attempt.
@@ -48,6 +51,8 @@ pub struct Session {
     state: State,
     /// In Idle, the time of the next attempt; otherwise the time limit of the neighbour. `None`: never.
     expires: Option<Duration>,
+    /// The first attempt waits for BFD.
+    is_awaiting_path: bool,
     next_keepalive: Option<Duration>,
     /// Negotiated; zero: neither keepalives nor a limit.
     hold: Duration,
@@ -93,6 +98,7 @@ impl Session {
             config,
             state: State::Idle,
             expires,
+            is_awaiting_path: false,
             next_keepalive: None,
             hold: Duration::ZERO,
             neighbour_has_four_octet_as: false,
@@ -269,11 +275,16 @@ impl Session {
     /// the BFD session of the previous process. Its end would end a new BGP session, too, and remove the routes.
     #[doc(hidden)]
     pub fn await_path(&mut self, now: Duration) {
-        // The neighbour keeps the routes only for the restart time.
-        let patience = PATH_TIMEOUT.min(Duration::from_secs(self.config.restart_s.into()) / 4);
+        let patience = self.within_restart_time(PATH_TIMEOUT);
         if self.state == State::Idle {
             self.expires = self.expires.map(|_| now + patience);
+            self.is_awaiting_path = true;
         }
+    }
+
+    /// Limits a wait before the first attempt, because the neighbour keeps the routes only for the restart time.
+    fn within_restart_time(&self, wait: Duration) -> Duration {
+        wait.min(Duration::from_secs(self.config.restart_s.into()) / 4)
     }
 
     /// BFD lost the neighbour.
@@ -288,12 +299,14 @@ impl Session {
     pub fn path_up(&mut self, now: Duration) {
         let is_rejected = self.last_error.as_ref().is_some_and(SessionError::is_rejection);
         if self.state == State::Idle && self.expires.is_some() && !is_rejected {
-            self.expires = Some(now);
+            let pause = if self.is_awaiting_path { self.within_restart_time(PATH_SETTLING) } else { Duration::ZERO };
+            self.expires = Some(now + pause);
             self.tick(now);
         }
     }
 
     fn connect(&mut self, now: Duration) {
+        self.is_awaiting_path = false;
         self.state = State::Connect;
         self.expires = Some(now + CONNECT_TIMEOUT);
         self.actions.push_back(Action::Connect);

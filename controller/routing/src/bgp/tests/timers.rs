@@ -124,7 +124,20 @@ fn the_first_attempt_waits_for_bfd_but_only_a_part_of_the_restart_time() {
         let mut session = Session::new(SessionConfig { restart_s, ..gateway() }, START, 1);
         session.await_path(START);
         assert_eq!(session.deadline(), Some(START + Duration::from_millis(patience_ms)));
+    }
+}
+
+#[test]
+fn the_first_attempt_gives_the_neighbour_time_to_hear_of_the_former_bfd_session() {
+    for (restart_s, pause_ms) in [(60, 500), (1, 250)] {
+        let mut session = Session::new(SessionConfig { restart_s, ..gateway() }, START, 1);
+        session.await_path(START);
         session.path_up(START);
+        assert_eq!(session.next_action(), None);
+
+        let due = START + Duration::from_millis(pause_ms);
+        assert_eq!(session.deadline(), Some(due));
+        session.tick(due);
         assert_eq!(session.next_action(), Some(Action::Connect));
     }
 }
