@@ -23,6 +23,7 @@ use dmux_api::v1::peering_client::PeeringClient;
 use dmux_api::v1::registry_client::RegistryClient;
 use dmux_api::v1::settings_client::SettingsClient;
 use dmux_controller::certificates::{Expiry, Operator, Pem, check_pair};
+use futures_util::future::BoxFuture;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use thiserror::Error;
@@ -245,7 +246,12 @@ impl ApiArgs {
         all.write_to(&crate::contexts::file()?)
     }
 
-    async fn open(&self, deadline: Duration) -> anyhow::Result<Connection> {
+    /// Boxed, so that the crates of other commands do not each compile a client of HTTP/2.
+    fn open(&self, deadline: Duration) -> BoxFuture<'_, anyhow::Result<Connection>> {
+        Box::pin(self.renew_and_connect(deadline))
+    }
+
+    async fn renew_and_connect(&self, deadline: Duration) -> anyhow::Result<Connection> {
         if let Err(error) = self.renew().await {
             print_warning(format_args!("the operator's certificate is not renewed: {error:#}"));
         }

@@ -21,6 +21,7 @@ use clap::ValueEnum;
 use dmux_api::v1::{Coordinate, GetRequest, ListFlowsRequest, ListMembersRequest};
 use dmux_api::{GatewayNames, collect_stream};
 use dmux_wire::units::rough_time;
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -241,7 +242,18 @@ impl Listing {
     }
 
     /// Queries a controller. `max_pairs` limits latencies, whose number grows with the square of the gateways.
-    pub async fn read(
+    ///
+    /// Boxed, so that the daemons' crate does not compile the code of all lists again, with optimisation.
+    pub fn read(
+        api: &ApiArgs,
+        resource: Resource,
+        request: GetRequest,
+        max_pairs: Option<usize>,
+    ) -> BoxFuture<'_, anyhow::Result<Self>> {
+        Box::pin(Self::query(api, resource, request, max_pairs))
+    }
+
+    async fn query(
         api: &ApiArgs,
         resource: Resource,
         request: GetRequest,

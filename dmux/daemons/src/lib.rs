@@ -1,7 +1,8 @@
 //! The daemons of dmux as commands: each reads its options and files, opens its sockets and runs until a signal.
 //!
 //! Their logic is in `dmux-controller`, `dmux-softswitch`, `dmux-host` and the crates of the protocols. rustc compiles
-//! their async loops here, so a release optimises this crate, unlike the command line and the labs.
+//! their async loops here, except the controller's, so a release optimises this crate, unlike the command line and the
+//! labs.
 //!
 //! This crate is a part of the `dmux` binary and not for direct use: any release may change it.
 
