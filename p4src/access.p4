@@ -13,6 +13,7 @@
 #define DMUX_ACCESS_P4
 
 control AccessLink(in headers_t hdr, inout metadata_t meta) {
+    @brief("Sets the access link, its multicast group, and the gateway's id and address.")
     @name(".set_access_link")
     @id(ACTION_SET_ACCESS_LINK)
     action set_access_link(bit<16> link, bit<16> flood_group, bit<16> gateway, @format(IPV4_ADDRESS) bit<32> gateway_addr) {
@@ -23,6 +24,7 @@ control AccessLink(in headers_t hdr, inout metadata_t meta) {
     }
 
     STAGE(0)
+    @brief("The access link that a port belongs to.")
     @name(".access_port")
     @id(TABLE_ACCESS_PORT)
     table access_port {
@@ -32,12 +34,14 @@ control AccessLink(in headers_t hdr, inout metadata_t meta) {
         size = ACCESS_PORT_SIZE;
     }
 
+    @brief("Marks the VLAN of metalinks, which leads only to the gateway.")
     @name(".provisioned")
     @id(ACTION_PROVISIONED)
     action provisioned() {
         meta.vlan_use = VLAN_PROVISIONED;
     }
 
+    @brief("Marks the VLAN on which the endpoints of a metanet reach each other.")
     @name(".multipoint")
     @id(ACTION_MULTIPOINT)
     action multipoint() {
@@ -45,6 +49,7 @@ control AccessLink(in headers_t hdr, inout metadata_t meta) {
     }
 
     /* Untagged frames have VID 0. */
+    @brief("The use of a VLAN on an access link. VLANs without an entry are bridged, except their substrate frames.")
     @name(".access_vlan")
     @id(TABLE_ACCESS_VLAN)
     table access_vlan {
@@ -64,11 +69,13 @@ control AccessLink(in headers_t hdr, inout metadata_t meta) {
 }
 
 control SharedMli(in headers_t hdr, inout metadata_t meta) {
+    @brief("Lets frames with this MLI be bridged.")
     @name(".shared")
     @id(ACTION_SHARED)
     action shared() { }
 
-    /* MLIs of metanets on the multipoint VLAN ("shared mode": one MLI for all endpoints). */
+    /* "Shared mode": a metanet has one MLI for all endpoints. */
+    @brief("The MLIs that are bridged on the multipoint VLAN of an access link.")
     @name(".shared_mli")
     @id(TABLE_SHARED_MLI)
     table shared_mli {
@@ -91,6 +98,7 @@ control Discovery(inout metadata_t meta) {
 
     DIRECT_FRAME_METER(".discovery_meter", METER_DISCOVERY, discovery_meter)
 
+    @brief("Punts discoveries within the port's rate, and drops the excess.")
     @name(".discover")
     @id(ACTION_DISCOVER)
     action discover() {
@@ -99,6 +107,7 @@ control Discovery(inout metadata_t meta) {
 
     /* Any station may send discoveries. Each port has a separate rate limit, so a flood at one port does not affect the
      * others. */
+    @brief("The ports that accept substrate discovery, each with a meter.")
     @name(".discovery_port")
     @id(TABLE_DISCOVERY_PORT)
     table discovery_port {

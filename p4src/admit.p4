@@ -36,6 +36,7 @@ control PriorityTag(in headers_t hdr, inout metadata_t meta) {
 
 control PortRole(in headers_t hdr, inout metadata_t meta) {
     /* The XOR is zero for a frame that is addressed to the port. */
+    @brief("Sets the port's role (1 WAN, 2 controller, 3 access LAN) and its MAC address.")
     @name(".set_role")
     @id(ACTION_SET_ROLE)
     action set_role(bit<8> role, @format(MAC_ADDRESS) bit<48> mac) {
@@ -43,6 +44,7 @@ control PortRole(in headers_t hdr, inout metadata_t meta) {
         meta.mac_difference = hdr.ethernet.dst ^ mac;
     }
 
+    @brief("The role and the MAC address of each port. Frames from other ports are dropped.")
     @name(".port_role")
     @id(TABLE_PORT_ROLE)
     table port_role {
@@ -58,16 +60,19 @@ control PortRole(in headers_t hdr, inout metadata_t meta) {
 }
 
 control SourceGuard(in headers_t hdr, inout metadata_t meta) {
+    @brief("Accepts the source.")
     @name(".allow")
     @id(ACTION_ALLOW)
     action allow() { }
 
+    @brief("Drops the packet as spoofed.")
     @name(".deny")
     @id(ACTION_DENY)
     action deny() {
         meta.spoofed = true;
     }
 
+    @brief("IPv4 sources that the gateway refuses, such as its own addresses.")
     @name(".source_guard")
     @id(TABLE_SOURCE_GUARD)
     table source_guard {

@@ -15,7 +15,7 @@ control AnswerArp(in headers_t hdr, inout metadata_t meta) {
     apply {
         /* On an access port, a request may be unicast to another station. A request from a group address is ignored,
          * because the reply would go to the whole group. */
-        if (meta.sender_difference != 0 && hdr.ethernet.src[40:40] == 0 && (FOR_US(meta) || BROADCAST(hdr, meta))) {
+        if (meta.sender_difference != 0 && hdr.ethernet.src[40:40] == 0 && (meta.arch.for_us || meta.arch.broadcast)) {
             meta.drop_reason = DropReason.NONE;
             meta.punt_reason = PuntReason.NONE;
             meta.flood = false;
@@ -25,9 +25,9 @@ control AnswerArp(in headers_t hdr, inout metadata_t meta) {
             meta.hop.src_mac = hdr.ethernet.dst ^ meta.mac_difference;
         } else {
             meta.drop_reason = DropReason.NONE;
-            if (meta.role == ROLE_ACCESS && !FOR_US(meta)) {
+            if (meta.role == ROLE_ACCESS && !meta.arch.for_us) {
                 meta.path = Path.LAN;
-                TO_LAN(meta);
+                meta.egress_port = meta.lan_port;
             } else if (meta.punt_reason == PuntReason.NONE) {
                 meta.drop_reason = DropReason.UNSUPPORTED_ETHERTYPE;
             }

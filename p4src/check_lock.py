@@ -13,7 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 LOCK = ROOT / "bmv2-configs" / "gateway.lock"
-OUTPUTS = ["bmv2-configs/gateway.json", "bmv2-configs/gateway.p4info.txtpb"] + [
+OUTPUTS = [f"bmv2-configs/{name}.{kind}" for name in ("gateway", "gateway-core") for kind in ("json", "p4info.txtpb")] + [
     f"tofino-configs/{name}"
     for name in ("gateway.bfrt.json", "gateway.context.json", "gateway.p4info.txtpb", "gateway.tofino.bin", "resources.md")
 ]

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Compiles the gateway into bmv2-configs/ (arch/v1model/shell.p4) and tofino-configs/ (arch/tna/shell.p4). Requires p4c 1.2.5 or later
-# and Python 3. Without p4c's Tofino backend (ENABLE_TOFINO), a changed Tofino program is marked as stale. The outputs are reproducible: they
-# contain no paths of this machine.
+# Compiles the gateway into bmv2-configs/ (arch/v1model/shell.p4, in both profiles) and tofino-configs/ (arch/tna/shell.p4).
+# Requires p4c 1.2.5 or later and Python 3. Without p4c's Tofino backend (ENABLE_TOFINO), a changed Tofino program is marked
+# as stale. The outputs are reproducible: they contain no paths of this machine.
 set -eu
 
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -21,16 +21,15 @@ out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 cd "$root/p4src"
 
-# Hash of the preprocessed Tofino program, without the compiler's include files.
+# Hash of the preprocessed Tofino program, without the compiler's include files. Descriptions do not count, because
+# tofino.py copies them from the P4Info for v1model.
 mkdir "$out/own"
 touch "$out/own/core.p4" "$out/own/tna.p4"
-program=$(cpp -P -undef -nostdinc -I "$out/own" arch/tna/shell.p4 | tr -s ' \n' ' ' | sha256sum | cut -d ' ' -f 1)
+program=$(cpp -P -undef -nostdinc -I "$out/own" arch/tna/shell.p4 | sed 's/@brief("[^"]*")//g' | tr -s ' \n' ' ' |
+    sha256sum | cut -d ' ' -f 1)
 compiled=$(awk '$1 == "tofino-program" { print $2 }' "$root/bmv2-configs/gateway.lock")
 
-# The check of header validity cannot follow a packet through the translation between the families.
-p4c --target bmv2 --arch v1model --std p4-16 --Wdisable=invalid-header -DV1MODEL_VERSION=20200408 \
-    --p4runtime-files "$root/bmv2-configs/gateway.p4info.txtpb" -o "$out" arch/v1model/shell.p4
-python3 - "$out/shell.json" "$root/bmv2-configs/gateway.json" <<'PYTHON'
+cat >"$out/tidy.py" <<'PYTHON'
 import collections
 import json
 import posixpath
@@ -96,6 +95,19 @@ with open(sys.argv[2], "w") as target:
     target.write(text(program) + "\n")
 PYTHON
 
+# compile_profile NAME [OPTION...] writes bmv2-configs/NAME.json and NAME.p4info.txtpb.
+compile_profile() {
+    name=$1
+    shift
+    # The check of header validity cannot follow a packet through the translation between the families.
+    p4c --target bmv2 --arch v1model --std p4-16 --Wdisable=invalid-header -DV1MODEL_VERSION=20200408 "$@" \
+        --p4runtime-files "$root/bmv2-configs/$name.p4info.txtpb" -o "$out" arch/v1model/shell.p4
+    python3 "$out/tidy.py" "$out/shell.json" "$root/bmv2-configs/$name.json"
+}
+compile_profile gateway
+# The core profile leaves the constants of groups and IPv6 unused.
+compile_profile gateway-core -DCORE_PROFILE --Wdisable=unused
+
 stale="$root/tofino-configs/STALE"
 rm -f "$stale"
 if [ "$program" = "$compiled" ]; then
@@ -109,4 +121,5 @@ else
         --p4runtime-files "$out/tofino/gateway.p4info.txtpb" -o "$out/tofino" arch/tna/shell.p4
     python3 "$root/p4src/tofino.py" "$out/tofino"
 fi
+python3 "$root/p4src/tofino.py" --describe
 python3 "$root/p4src/check_lock.py" --write "$version" "$program"

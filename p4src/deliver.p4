@@ -12,6 +12,7 @@ control Deliver(inout metadata_t meta) {
     @id(COUNTER_ROUTER)
     DIRECT_COUNTER(router_counter);
 
+    @brief("Tunnels the packet to the router's address and port.")
     @name(".tunnel")
     @id(ACTION_TUNNEL)
     action tunnel(@format(IPV4_ADDRESS) bit<32> dst, bit<16> dst_port) {
@@ -22,6 +23,7 @@ control Deliver(inout metadata_t meta) {
     }
 
     /* For a router that is an endpoint of an access LAN. */
+    @brief("Sends the packet to the router by a metalink.")
     @name(".to_metalink")
     @id(ACTION_TO_METALINK)
     action to_metalink(bit<24> mli, bit<16> gateway) {
@@ -32,6 +34,7 @@ control Deliver(inout metadata_t meta) {
         router_counter.count();
     }
 
+    @brief("The tunnel or the metalink that leads to a router.")
     @name(".router")
     @id(TABLE_ROUTER)
     table router {

@@ -11,7 +11,7 @@
 #ifndef DMUX_DEMUX_P4
 #define DMUX_DEMUX_P4
 
-/* Selects a single router, for a destination or for a bucket. */
+@brief("Selects one router.")
 @name(".to_router")
 @id(ACTION_TO_ROUTER)
 action to_router(inout metadata_t meta, @refers_to("router", "router") bit<32> router) {
@@ -20,6 +20,7 @@ action to_router(inout metadata_t meta, @refers_to("router", "router") bit<32> r
 
 control Demux(in headers_t hdr, inout metadata_t meta) {
     /* The mask is the number of the set's buckets, a power of two, minus one. */
+    @brief("Selects a set of routers. The client's hash and the mask give its bucket.")
     @name(".to_set")
     @id(ACTION_TO_SET)
     action to_set(@refers_to("bucket", "set") bit<32> set, bit<16> mask) {
@@ -28,6 +29,7 @@ control Demux(in headers_t hdr, inout metadata_t meta) {
         MASK_BUCKET(meta, mask);
     }
 
+    @brief("Drops and punts a packet that no router serves.")
     @name(".no_route")
     @id(ACTION_NO_ROUTE)
     action no_route() {
@@ -36,6 +38,7 @@ control Demux(in headers_t hdr, inout metadata_t meta) {
 
     /* "Any provider" is provider 1, with a normal entry. */
     STAGE(1)
+    @brief("The router, or the set of routers, for the protocol and provider in a client's shim.")
     @name(".demux")
     @id(TABLE_DEMUX)
     table demux {
@@ -56,6 +59,7 @@ control Demux(in headers_t hdr, inout metadata_t meta) {
 /* A hash bucket of a set of routers. */
 control Bucket(inout metadata_t meta) {
     /* `idle` is in ticks of 2^20 µs (arch/v1model/objects.p4). */
+    @brief("Selects the draining router for its recent clients, and its successor for all others.")
     @name(".to_draining")
     @id(ACTION_TO_DRAINING)
     action to_draining(@refers_to("router", "router") bit<32> leaving, @refers_to("router", "router") bit<32> router,
@@ -67,6 +71,7 @@ control Bucket(inout metadata_t meta) {
     }
 
     STAGE(2)
+    @brief("The router for each hash bucket of a set.")
     @name(".bucket")
     @id(TABLE_BUCKET)
     table bucket {

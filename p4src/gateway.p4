@@ -1,17 +1,34 @@
-/* The dmux gateway.
+/* The dmux gateway: its stages, and the files that all targets share.
  *
- *            ┌─────────────────────────────── ingress ───────────────────────────────┐            ┌─ egress ─┐
- *   parser ─▶│ admit ─▶ punt ─▶ service ─┬─ demux ─▶ deliver ─┬─▶ route ─▶ verdict ──│─▶ queue ─▶ │  stamp   │─▶ deparser
- *            │   │               ▲   ▲   ├─ return ───────────┤       or    │        │            │  probe,  │
- *            │   └──▶ access ────┼───┘   ├─ probe ────────────┤   metalink  │        │            │  prune   │
- *            │           │     metalink  └─ transit ──────────┘         punt, drop or│            └──────────┘
- *            │           └─────▶ lan ──────────────────────────────────────▶rewrite  │
- *            └───────────────────────────────────────────────────────────────────────┘
+ * A frame passes the stages of ingress from top to bottom. Its path, on the right, says which of them apply.
  *
- * Stages write their decisions to metadata. Only the verdict at the end punts, drops, counts and rewrites. So a punted
- * frame equals the received one, and each frame counts under one reason. Each stage has a file with its name. Anycast
- * groups (group.p4, arch/tna/proxy.p4) run beside demux, return and probe. Architecture-specific code is
- * in arch/, which also contains the main programs for p4c: arch/v1model/shell.p4 and arch/tna/shell.p4.
+ *   parser
+ *   admit           is the frame valid, and where is it from?        TRANSIT, ARP, ACCESS, ORIGINATE or PACKET_OUT
+ *   punt            is it for the controller?                        TRANSIT, ARP
+ *   access          what kind of frame of an access LAN is it?       ACCESS    ─▶ METAFRAME, LAN or ARP
+ *   metalink in     is it within its metalink's rate?                METAFRAME ─▶ TUNNEL or BACK
+ *   service         is it for a service of the gateway?              TRANSIT   ─▶ TUNNEL, BACK or REFLECT
+ *   filter          is its client allowed?                           TUNNEL
+ *   group           is it for an anycast group, or from a member?    TRANSIT   ─▶ GROUP
+ *   demux           which router serves its protocol?                TUNNEL
+ *   deliver         where is that router?                            TUNNEL
+ *   return          may this router answer, and to which client?     BACK
+ *   probe           is the prober a known gateway?                   REFLECT
+ *   metalink out    which port, VLAN and queue; within the rate?     TUNNEL and BACK, to a metalink
+ *   route           which next hop?                                  all others that have no port yet
+ *   answer          is it an ARP request or a ping for the gateway?  ARP, and all to the gateway's addresses
+ *   check hop       do its TTL and the MTU let it pass?              all with a next hop or a metalink
+ *   verdict         punt, drop and count, or rewrite and queue       all
+ *   egress          stamp probes, flood no frame back to its port
+ *   deparser
+ *
+ * Stages write their decisions to metadata, and only the verdict at the end punts, drops, counts and rewrites. So a punted
+ * frame equals the received one, and each frame counts under one reason. The exceptions are three conversions on the way
+ * in: of a metaframe, of another gateway's tunnel, and of IPv6.
+ *
+ * arch/ has the main programs for p4c, and all that differs between targets. arch/v1model/shell.p4 applies the stages in
+ * this order, and adds three for IPv6; its core profile has neither these, nor filter and group. arch/tna/shell.p4 makes
+ * the lookups as early as it can, because Tofino has few stages.
  */
 
 #ifndef DMUX_GATEWAY_P4

@@ -28,13 +28,15 @@ control LeaveTunnel(inout headers_t hdr, inout metadata_t meta) {
     bit<2> ecn;
     bit<16> sum;
 
+    @brief("Accepts the tunnel of another gateway.")
     @name(".accept_proxied")
     @id(ACTION_ACCEPT_PROXIED)
     action accept_proxied() {
         meta.arch.from_proxy = true;
     }
 
-    /* Matches tunnels between other gateways and this one. All other tunnels are forwarded like any packet. */
+    /* All other tunnels are forwarded like any packet. */
+    @brief("The tunnels by which other gateways send clients of anycast groups to this one.")
     @name(".proxy_source")
     @id(TABLE_PROXY_SOURCE)
     table proxy_source {
@@ -92,20 +94,6 @@ control LeaveTunnel(inout headers_t hdr, inout metadata_t meta) {
     }
 }
 
-/* Punts a packet that nothing receives, so that the controller informs its sender: a client of a group without members,
- * or a server whose flow has ended. Resets get no answer (RFC 9293, 3.10.7.1), nor do late answers by UDP, which are
- * ordinary, nor dmux's own messages, which are repeated. */
-control Unreachable(in headers_t hdr, inout metadata_t meta) {
-    apply {
-        if (meta.role != ROLE_CPU && meta.path != Path.ORIGINATE && !hdr.inner.isValid() && !meta.arch.from_proxy &&
-            meta.protocol != IP_PROTOCOL_IPV6 &&
-            ((hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST == 0) ||
-             (hdr.udp.isValid() && hdr.udp.dst_port != DMUX_PORT && meta.drop_reason != DropReason.UNKNOWN_FLOW))) {
-            meta.punt_reason = PuntReason.UNREACHABLE;
-        }
-    }
-}
-
 /* The ports of packets without a transport header: an ICMP error has those of the quoted packet, and a fragment those of its
  * datagram. Others belong to no flow. */
 control FindPorts(in headers_t hdr, inout metadata_t meta) {
@@ -135,7 +123,7 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     Flows() flows;
     Unreachable() unreachable;
 
-    /* Some ports of the address belong to groups. */
+    @brief("Marks an address at which some ports belong to groups.")
     @name(".group_address")
     @id(ACTION_GROUP_ADDRESS)
     action group_address() {
@@ -143,13 +131,14 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     }
 
     /* All ports of the address are for flows, except those of services. */
+    @brief("Marks the address from which members get their flows.")
     @name(".flow_address")
     @id(ACTION_FLOW_ADDRESS)
     action flow_address() {
         meta.arch.anycast = ANYCAST_FLOW;
     }
 
-    /* The same if the gateway has several such addresses. */
+    @brief("Marks one of several addresses from which members get their flows.")
     @name(".numbered_flow_address")
     @id(ACTION_NUMBERED_FLOW_ADDRESS)
     action numbered_flow_address(bit<8> number) {
@@ -158,6 +147,7 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     }
 
     /* The only lookup for packets that do not belong to a group. */
+    @brief("The addresses of anycast groups, and those whose ports identify flows.")
     @name(".anycast_address")
     @id(TABLE_ANYCAST_ADDRESS)
     table anycast_address {
@@ -167,6 +157,7 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
         size = ANYCAST_ADDRESS_SIZE;
     }
 
+    @brief("Names the first port of the range.")
     @name(".to_first_port")
     @id(ACTION_TO_FIRST_PORT)
     action to_first_port(bit<16> first) {
@@ -174,6 +165,7 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     }
 
     /* The further ports of groups with a range. They keep their numbers on the way to a member. */
+    @brief("Maps each port of a group's range to the first one.")
     @name(".group_ports")
     @id(TABLE_GROUP_PORTS)
     table group_ports {
@@ -188,11 +180,12 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     }
 
     /* The mask is the number of the group's buckets, a power of two, minus one. */
+    @brief("Balances the group's clients over its buckets, by their addresses.")
     @name(".to_members")
     @id(ACTION_TO_MEMBERS)
     action to_members(bit<16> mask, @format(IPV4_ADDRESS) bit<32> gateway_addr) {
         meta.path = Path.GROUP;
-        MASK_BUCKET(meta, mask);
+        meta.arch.bucket_mask = mask;
         meta.arch.proxied_mask = mask;
         meta.new_src = gateway_addr;
         meta.arch.flow_addr = gateway_addr;
@@ -202,12 +195,13 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
     /* The same with all options of gateways and groups: members see clients at several addresses from flow_addr on
      * (last_flow_addr is the number of the last one, a power of two minus one), the flows of a client may go to several
      * members, and tunnelled packets have separate buckets. */
+    @brief("As to_members, with flow addresses, a choice of affinity, and buckets for packets from other gateways.")
     @name(".to_members_by")
     @id(ACTION_TO_MEMBERS_BY)
     action to_members_by(bit<16> mask, @format(IPV4_ADDRESS) bit<32> gateway_addr, @format(IPV4_ADDRESS) bit<32> flow_addr,
                          bit<8> last_flow_addr, bit<1> affinity, bit<16> first_proxied, bit<16> proxied_mask) {
         meta.path = Path.GROUP;
-        MASK_BUCKET(meta, mask);
+        meta.arch.bucket_mask = mask;
         meta.arch.first_proxied = first_proxied;
         meta.arch.proxied_mask = proxied_mask;
         meta.new_src = gateway_addr;
@@ -216,14 +210,14 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
         meta.arch.affinity = affinity == 1;
     }
 
-    /* As to_members_by, but each packet is copied to several members: copies is the multicast group that creates the
-     * copies. The number of a copy is added to its bucket. */
+    /* The parameters are those of to_members_by. The number of a copy is added to its bucket. */
+    @brief("Copies each packet to several members, by a multicast group.")
     @name(".to_copies")
     @id(ACTION_TO_COPIES)
     action to_copies(bit<16> mask, @format(IPV4_ADDRESS) bit<32> gateway_addr, @format(IPV4_ADDRESS) bit<32> flow_addr,
                      bit<8> last_flow_addr, bit<1> affinity, bit<16> copies) {
         meta.path = Path.GROUP;
-        MASK_BUCKET(meta, mask);
+        meta.arch.bucket_mask = mask;
         meta.new_src = gateway_addr;
         meta.arch.flow_addr = flow_addr;
         meta.arch.flow_number = last_flow_addr[3:0];
@@ -231,6 +225,7 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
         meta.arch.copies = copies;
     }
 
+    @brief("The anycast groups, by address, protocol and port.")
     @name(".group")
     @id(TABLE_GROUP)
     table group {
@@ -284,6 +279,38 @@ control Group(inout headers_t hdr, inout metadata_t meta) {
             meta.drop_reason = DropReason.NO_SERVICE;
             if (hdr.ipv4.fragment_offset != 0) {
                 meta.drop_reason = DropReason.FRAGMENT;
+            }
+        }
+    }
+}
+
+/* Applies to the packets in transit, among which are those of groups. They take the path GROUP. A packet to a
+ * service never gets here, because ServiceStage gives it another path or drops it. */
+control GroupStage(inout headers_t hdr, inout metadata_t meta) {
+    apply {
+        bool goes_on = meta.drop_reason == DropReason.NONE && meta.punt_reason == PuntReason.NONE;
+        if (meta.path == Path.TRANSIT && goes_on && !meta.arch.ipv6.leaves) {
+            Group.apply(hdr, meta);
+        }
+    }
+}
+
+/* In egress: sends each copy of a packet through ingress again. In their multicast group, the egress ports are only the
+ * numbers of the copies. */
+control RecirculateCopy(inout metadata_t meta, inout standard_metadata_t intrinsic) {
+    apply {
+        if (meta.flood && meta.arch.copies != 0) {
+            meta.arch.copy = intrinsic.egress_port[7:0];
+            meta.arch.again = true;
+            if (meta.arch.ipv6.leaves) {
+                meta.arch.piece = meta.arch.copy;
+            }
+
+            /* Number 0 is the original, which would be copied again, without end. */
+            if (meta.arch.copy == 0) {
+                mark_to_drop(intrinsic);
+            } else {
+                recirculate_preserving_field_list(FIELDS_AGAIN);
             }
         }
     }

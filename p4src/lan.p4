@@ -11,10 +11,12 @@
 #define DMUX_LAN_P4
 
 control Lan(in headers_t hdr, inout metadata_t meta) {
+    @brief("Reports nothing, because the station is known at this port.")
     @name(".known_source")
     @id(ACTION_KNOWN_SOURCE)
     action known_source() { }
 
+    @brief("Reports the station to the controller.")
     @name(".new_source")
     @id(ACTION_NEW_SOURCE)
     action new_source() {
@@ -23,6 +25,7 @@ control Lan(in headers_t hdr, inout metadata_t meta) {
 
     /* Entries have an idle timeout, after which the controller deletes them. */
     STAGE(6)
+    @brief("The stations that the controller has learned. Others are reported by the digest lan_source_t.")
     @name(".lan_source")
     @id(TABLE_LAN_SOURCE)
     table lan_source {
@@ -37,21 +40,24 @@ control Lan(in headers_t hdr, inout metadata_t meta) {
         size = LAN_SIZE;
     }
 
+    @brief("Bridges the frame to one port.")
     @name(".to_port")
     @id(ACTION_TO_PORT)
     action to_port(bit<9> port) {
-        LAN_PORT(meta) = port;
+        meta.lan_port = port;
         meta.port_difference = meta.ingress_port ^ port;
     }
 
+    @brief("Bridges the frame to all other ports of the access link.")
     @name(".flood")
     @id(ACTION_FLOOD)
     action flood() {
         meta.flood = true;
-        LAN_PORT(meta) = NO_PORT;
+        meta.lan_port = NO_PORT;
         meta.port_difference = 1;
     }
 
+    @brief("The port of a station on an access LAN. Frames to other addresses are flooded.")
     @name(".lan_forward")
     @id(TABLE_LAN_FORWARD)
     table lan_forward {

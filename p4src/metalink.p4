@@ -1,6 +1,6 @@
 /* Metalink: converts metaframes from a metalink to tunnelled packets, and packets to a metalink to substrate frames.
  *
- *   endpoint ─▶ metalink_rx ─┬─ metalink ─────────▶ in profile? ─▶ Normalise: as if tunnelled ─▶ demux, or back
+ *   endpoint ─▶ metalink_rx ─┬─ metalink ─────────▶ meter ─▶ Normalise: as if tunnelled ─▶ demux, or back
  *                            └─ metalink_control ─▶ punted
  *   deliver, return ─▶ metalink_tx ─▶ in profile? ... verdict ... MetalinkRewrite: Eth | tag | substrate | metaframe
  *                                                               to an IPvN router: Eth | tag | substrate (S) | shim | origin | ...
@@ -12,6 +12,7 @@
 #define DMUX_METALINK_P4
 
 control Endpoint(in headers_t hdr, inout metadata_t meta) {
+    @brief("Names the endpoint that has sent the frame.")
     @name(".set_endpoint")
     @id(ACTION_SET_ENDPOINT)
     action set_endpoint(@refers_to("metalink_rx", "endpoint") bit<32> endpoint) {
@@ -21,6 +22,7 @@ control Endpoint(in headers_t hdr, inout metadata_t meta) {
     /* Only the MLIs of the endpoint that is attached at this port with this address are valid. So a frame with a forged
      * source never uses the meter of another endpoint. */
     STAGE(0)
+    @brief("The endpoints of access LANs, by port and MAC address.")
     @name(".endpoint")
     @id(TABLE_ENDPOINT)
     table endpoint_table {
@@ -45,6 +47,7 @@ control MetalinkIn(inout headers_t hdr, inout metadata_t meta) {
 
     DIRECT_METER(".metalink_rx_meter", METER_METALINK_RX, metalink_rx_meter)
 
+    @brief("Meters a metaframe, and passes it on for this protocol and provider. With police 1, excess frames are dropped.")
     @name(".metalink")
     @id(ACTION_METALINK)
     action metalink(bit<16> protocol, bit<32> provider, bit<32> cell, bit<8> police) {
@@ -56,6 +59,7 @@ control MetalinkIn(inout headers_t hdr, inout metadata_t meta) {
         READ_METER(metalink_rx_meter, meta.color);
     }
 
+    @brief("Punts the control messages of an endpoint within their rate, and drops the excess.")
     @name(".metalink_control")
     @id(ACTION_METALINK_CONTROL)
     action metalink_control(bit<32> cell) {
@@ -67,6 +71,7 @@ control MetalinkIn(inout headers_t hdr, inout metadata_t meta) {
     }
 
     STAGE(4)
+    @brief("The metalinks of each endpoint, with a meter for the frames from it.")
     @name(".metalink_rx")
     @id(TABLE_METALINK_RX)
     table metalink_rx {
@@ -122,6 +127,7 @@ control MetalinkOut(in headers_t hdr, inout metadata_t meta) {
 
     DIRECT_METER(".metalink_tx_meter", METER_METALINK_TX, metalink_tx_meter)
 
+    @brief("Meters the frame, and sets its port, MAC addresses, VLAN, priority (PCP), queue and MTU.")
     @name(".send_metalink")
     @id(ACTION_SEND_METALINK)
     action send_metalink(bit<9> port, @format(MAC_ADDRESS) bit<48> src_mac, @format(MAC_ADDRESS) bit<48> dst_mac,
@@ -140,6 +146,7 @@ control MetalinkOut(in headers_t hdr, inout metadata_t meta) {
     }
 
     /* Runs in ingress, because it selects port and queue. Only routers with the metalink's protocol may send to it. */
+    @brief("The port, VLAN tag and queue of each metalink, with a meter for the frames to it.")
     @name(".metalink_tx")
     @id(TABLE_METALINK_TX)
     table metalink_tx {

@@ -11,12 +11,14 @@
 #define DMUX_PROBE_P4
 
 control Probe(in headers_t hdr, inout metadata_t meta) {
+    @brief("Sends the probe back to its source.")
     @name(".known_peer")
     @id(ACTION_KNOWN_PEER)
     action known_peer() {
         meta.dst = hdr.ipv4.src;
     }
 
+    @brief("The gateways whose latency probes are reflected.")
     @name(".probe_peer")
     @id(TABLE_PROBE_PEER)
     table probe_peer {

@@ -10,6 +10,7 @@
 #define DMUX_PUNT_P4
 
 control Punt(in headers_t hdr, inout metadata_t meta) {
+    @brief("Sends the frame to the controller, within the rate of this reason.")
     @name(".punt")
     @id(ACTION_PUNT)
     action punt(PuntReason reason) {
@@ -17,6 +18,7 @@ control Punt(in headers_t hdr, inout metadata_t meta) {
     }
 
     /* Fields that a frame does not have are zero, except shim_kind, which is 0xFF. An ARP reply has protocol 2. */
+    @brief("Frames for the controller: control messages, probe replies, ARP that the switch does not answer, and ICMP errors about routers.")
     @name(".punt")
     @id(TABLE_PUNT)
     table punt_rules {

@@ -15,6 +15,7 @@ control Returner(in headers_t hdr, inout metadata_t meta) {
     @id(COUNTER_RETURN_SOURCE)
     DIRECT_COUNTER(return_source_counter);
 
+    @brief("Accepts and counts the router's packet.")
     @name(".accept_return")
     @id(ACTION_ACCEPT_RETURN)
     action accept_return() {
@@ -22,6 +23,7 @@ control Returner(in headers_t hdr, inout metadata_t meta) {
     }
 
     FIRST_STAGES(40960)
+    @brief("The routers that may return packets, by address, port and protocol.")
     @name(".return_source")
     @id(TABLE_RETURN_SOURCE)
     table return_source {
@@ -42,6 +44,7 @@ control Returner(in headers_t hdr, inout metadata_t meta) {
 }
 
 control Return(in headers_t hdr, inout metadata_t meta) {
+    @brief("Sets the source address and port of the reply.")
     @name(".set_service_source")
     @id(ACTION_SET_SERVICE_SOURCE)
     action set_service_source(@format(IPV4_ADDRESS) bit<32> src, bit<16> src_port) {
@@ -49,6 +52,7 @@ control Return(in headers_t hdr, inout metadata_t meta) {
         meta.new_src_port = src_port;
     }
 
+    @brief("The service address and port from which a client gets the replies of its router.")
     @name(".service_source")
     @id(TABLE_SERVICE_SOURCE)
     table service_source {

@@ -1,6 +1,6 @@
 /* Route: selects the next hop for a packet by meta.dst (its destination, or the address that an earlier stage has set).
  *
- *   ipv4_route ─┬─ via ─────────────────────────────▶ nexthop ─▶ TTL ─▶ MTU ─▶ ... verdict ... RouteRewrite
+ *   ipv4_route ─┬─ via ─────────────────────────────▶ nexthop ─▶ ... check hop, verdict ... RouteRewrite
  *               ├─ via_group ─▶ first + (hash & mask) ─▶
  *               └─ drop_local: ours. ARP requests and pings are answered (answer.p4), all else is dropped
  *
@@ -11,6 +11,7 @@
 #define DMUX_ROUTE_P4
 
 control Route(in headers_t hdr, inout metadata_t meta) {
+    @brief("Selects one next hop.")
     @name(".via")
     @id(ACTION_VIA)
     action via(@refers_to("nexthop", "nexthop") bit<16> nexthop) {
@@ -19,6 +20,7 @@ control Route(in headers_t hdr, inout metadata_t meta) {
     }
 
     /* mask is the number of members, a power of two, minus one. */
+    @brief("Selects the next hop first + (hash & mask), by the hash of addresses, protocol and ports.")
     @name(".via_group")
     @id(ACTION_VIA_GROUP)
     action via_group(@refers_to("nexthop", "nexthop") bit<16> first, bit<16> mask) {
@@ -27,6 +29,7 @@ control Route(in headers_t hdr, inout metadata_t meta) {
         MASK_MEMBER(meta, mask);
     }
 
+    @brief("Marks an address of the gateway: ARP requests and pings are answered, and other packets without a service are dropped or punted.")
     @name(".drop_local")
     @id(ACTION_DROP_LOCAL)
     action drop_local() {
@@ -36,6 +39,7 @@ control Route(in headers_t hdr, inout metadata_t meta) {
         meta.sender_difference = hdr.arp_request.sender ^ hdr.arp_request.target;
     }
 
+    @brief("IPv4 routes, and the gateway's own addresses.")
     @name(".ipv4_route")
     @id(TABLE_IPV4_ROUTE)
     table ipv4_route {
@@ -76,6 +80,7 @@ control Answer(in headers_t hdr, inout metadata_t meta) {
 control Hop(in headers_t hdr, inout metadata_t meta) {
     ChooseMember() choose_member;
 
+    @brief("Sets the output port, the MAC addresses and the MTU.")
     @name(".set_nexthop")
     @id(ACTION_SET_NEXTHOP)
     action set_nexthop(bit<9> port, @format(MAC_ADDRESS) bit<48> src_mac, @format(MAC_ADDRESS) bit<48> dst_mac, bit<16> mtu) {
@@ -85,6 +90,7 @@ control Hop(in headers_t hdr, inout metadata_t meta) {
         meta.hop.room = (length_t)mtu - meta.length;
     }
 
+    @brief("The port, the MAC addresses and the MTU of each next hop.")
     @name(".nexthop")
     @id(TABLE_NEXTHOP)
     table nexthop {

@@ -42,19 +42,20 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
     Way way_to_other;
 
     /* The group, and the bucket parameters of its entry in the table `group`. */
+    @brief("Uses the buckets of the group at this address and port.")
     @name(".to_scope")
     @id(ACTION_TO_SCOPE)
     action to_scope(@format(IPV4_ADDRESS) bit<32> dst, bit<16> dst_port, bit<16> mask, bit<1> affinity, bit<16> first_proxied,
                     bit<16> proxied_mask) {
         group_dst = dst;
         group_dst_port = dst_port;
-        MASK_BUCKET(meta, mask);
+        meta.arch.bucket_mask = mask;
         meta.arch.affinity = affinity == 1;
         meta.arch.first_proxied = first_proxied;
         meta.arch.proxied_mask = proxied_mask;
     }
 
-    /* Clients whose new flows go to the members of another group. */
+    @brief("Clients, by IPv4 address or the stand-in of an IPv6 one, whose new flows go to the members of another group.")
     @name(".group_scope")
     @id(TABLE_GROUP_SCOPE)
     table group_scope {
@@ -69,6 +70,7 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         size = GROUP_SCOPE_SIZE;
     }
 
+    @brief("IPv6 clients whose new flows go to the members of another group.")
     @name(".ipv6_scope")
     @id(TABLE_IPV6_SCOPE)
     table ipv6_scope {
@@ -83,6 +85,7 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         size = GROUP_SCOPE_SIZE;
     }
 
+    @brief("Selects a member, which gets the flow by translation.")
     @name(".to_member")
     @id(ACTION_TO_MEMBER)
     action to_member(@format(IPV4_ADDRESS) bit<32> dst, bit<16> dst_port) {
@@ -90,8 +93,8 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         meta.new_dst_port = dst_port;
     }
 
-    /* Selects a member or a gateway. `other` gets the packets that the member itself sends to the group; 0.0.0.0 drops
-     * them. */
+    /* `other` gets the packets that the member itself sends to the group; 0.0.0.0 drops them. */
+    @brief("Selects a member or gateway and the way to it, and another one for that member's own packets.")
     @name(".to_member_by")
     @id(ACTION_TO_MEMBER_BY)
     action to_member_by(@format(IPV4_ADDRESS) bit<32> dst, bit<16> dst_port, Way way, @format(IPV4_ADDRESS) bit<32> other,
@@ -105,7 +108,8 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         way_to_other = other_way;
     }
 
-    /* Selects another gateway where a member has joined: its address, and a number that identifies the group there. */
+    /* That gateway's address, and a number that identifies the group there. */
+    @brief("Selects another gateway that has a member.")
     @name(".to_proxy")
     @id(ACTION_TO_PROXY)
     action to_proxy(@format(IPV4_ADDRESS) bit<32> dst, bit<16> number) {
@@ -114,7 +118,7 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         meta.arch.way = Way.PROXY;
     }
 
-    /* Member for new flows, by hash bucket. */
+    @brief("The member, or the other gateway, for each hash bucket of a group's new flows.")
     @name(".group_bucket")
     @id(TABLE_GROUP_BUCKET)
     table group_bucket {
@@ -144,7 +148,7 @@ control SelectMember(inout headers_t hdr, inout metadata_t meta) {
         if (meta.arch.group == 0) {
             meta.arch.group = 1;
         }
-        if (IS_MID_CONNECTION(hdr) && !meta.arch.from_proxy) {
+        if (is_mid_connection(hdr) && !meta.arch.from_proxy) {
             second_chance.apply(group_dst, group_dst_port, meta);
         }
         if (meta.arch.new_mark == 0) {

@@ -13,6 +13,7 @@
 #define DMUX_SERVICE_P4
 
 control Service(in headers_t hdr, inout metadata_t meta) {
+    @brief("Accepts tunnelled packets of clients. They are forwarded with gateway_addr as their source, and the service's index in their origin header.")
     @name(".shim_service")
     @id(ACTION_SHIM_SERVICE)
     action shim_service(@refers_to("service_source", "service_index") bit<16> service_index,
@@ -25,6 +26,7 @@ control Service(in headers_t hdr, inout metadata_t meta) {
         meta.new_src = gateway_addr;
     }
 
+    @brief("Accepts the returns of routers and the probes of other gateways.")
     @name(".gateway_service")
     @id(ACTION_GATEWAY_SERVICE)
     action gateway_service() {
@@ -36,6 +38,7 @@ control Service(in headers_t hdr, inout metadata_t meta) {
     }
 
     STAGE(0)
+    @brief("The gateway's services, by address, protocol and port. Other packets are in transit.")
     @name(".local_service")
     @id(TABLE_LOCAL_SERVICE)
     table local_service {

@@ -2,6 +2,7 @@
 """Creates tofino-configs/ from the output of p4c's Tofino backend. Called by compile.sh.
 
     tofino.py DIR      DIR is the output directory of p4c; gateway.p4info.txtpb and bfrt.json are in it
+    tofino.py --describe     copies the descriptions of tables and actions from the P4Info for v1model
 """
 
 import json
@@ -17,6 +18,8 @@ CONFIGS = ROOT / "tofino-configs"
 # An object in the text format of a P4Info: its kind, id and name.
 OBJECT = re.compile(r'^(\w+) \{\n  preamble \{\n    id: (\d+)\n    name: "([^"]+)"', re.MULTILINE)
 REFERENCE = re.compile(r"^( *(?:id|direct_resource_ids|direct_table_id): )(\d+)$", re.MULTILINE)
+# An OBJECT with the rest of its preamble, which ends with its description if it has one.
+DESCRIBED = re.compile(OBJECT.pattern + r"\n(?:    (?!doc ).*\n)*(    doc \{\n(?:      .*\n)*    \}\n)?", re.MULTILINE)
 
 # Resources per stage of Tofino 1.
 STAGE = {"logical tables": 16, "SRAM blocks": 80, "TCAM blocks": 24, "hash bits": 416}
@@ -28,6 +31,18 @@ def same_ids(text: str, model: str) -> str:
     wanted = {(kind, name): id for kind, id, name in OBJECT.findall(model)}
     ids = {id: wanted.get((kind, name), id) for kind, id, name in OBJECT.findall(text)}
     return REFERENCE.sub(lambda match: match[1] + ids.get(match[2], match[2]), text)
+
+
+def same_descriptions(text: str, model: str) -> str:
+    """Gives each object the description of that of the same kind and name in `model`. So a change of descriptions needs no
+    Tofino backend."""
+    wanted = {(kind, name): description for kind, _, name, description in DESCRIBED.findall(model)}
+
+    def described(match: re.Match[str]) -> str:
+        own = match[4] or ""
+        return match[0].removesuffix(own) + wanted.get((match[1], match[3]), own)
+
+    return DESCRIBED.sub(described, text)
 
 
 def owner(name: str, tables: set[str]) -> str:
@@ -63,6 +78,10 @@ def resources(stages: list, tables: set[str]) -> str:
 
 
 def main() -> int:
+    if sys.argv[1] == "--describe":
+        p4info_file = CONFIGS / "gateway.p4info.txtpb"
+        p4info_file.write_text(same_descriptions(p4info_file.read_text(), MODEL.read_text()))
+        return 0
     out = Path(sys.argv[1])
     # ARP is not the first transition of its state.
     if "parse_arp" not in json.dumps(json.loads((out / "pipe" / "context.json").read_text())["parser"]):

@@ -47,17 +47,17 @@ def there(module: str) -> bool:
         return False
 
 
-def outcomes_of(name: str) -> str:
+def outcomes_of(name: str, pipeline: str) -> str:
     """The file to which test_random writes the result of each frame."""
-    return str(BUILD / f"outcomes-{name}.json")
+    return str(BUILD / f"outcomes-{name}-{Path(pipeline).name}.json")
 
 
-def compare_outcomes(names: list[str]) -> str | None:
+def compare_outcomes(names: list[str], pipeline: str) -> str | None:
     """Compares the targets' results frame by frame. Returns the first difference, or None; also None if a target has no results."""
     runs = []
     for name in names:
         try:
-            runs.append(json.loads(Path(outcomes_of(name)).read_text(encoding="ascii")))
+            runs.append(json.loads(Path(outcomes_of(name, pipeline)).read_text(encoding="ascii")))
         except FileNotFoundError:
             return None
     for number, outcomes in enumerate(zip(*runs)):
@@ -149,7 +149,7 @@ def run_ptf(name, interfaces, arguments, scratch) -> tuple[str, int]:
         parameters.update(grpcaddr=arguments.address, cpu_port=arguments.cpu_port, device_id=arguments.device_id,
                           election_id=arguments.election_id)
     if arguments.compares:
-        parameters["outcomes"] = outcomes_of(name)
+        parameters["outcomes"] = outcomes_of(name, arguments.pipeline)
     changed = [f"{key}={value!r}" for key, value in parameters.items() if value != getattr(Parameters, key)]
     if changed:
         command += ["-t", ";".join(changed)]
@@ -224,7 +224,7 @@ def main() -> int:
     total = run_at_address(arguments) if arguments.address else Counts()
     context = multiprocessing.get_context("fork")
     for name in chosen:
-        Path(outcomes_of(name)).unlink(missing_ok=True)
+        Path(outcomes_of(name, arguments.pipeline)).unlink(missing_ok=True)
     for name in chosen:
         results = context.SimpleQueue()
         process = context.Process(target=run_target, args=(name, arguments, results))
@@ -236,7 +236,7 @@ def main() -> int:
         total.failed += counts.failed
         total.skipped += counts.skipped
     if arguments.compares:
-        difference = compare_outcomes(chosen)
+        difference = compare_outcomes(chosen, arguments.pipeline)
         if difference:
             total.failed += 1
             print(f"ptf: the targets differ: {difference}", flush=True)

@@ -342,6 +342,7 @@ struct metadata_t {
 }
 
 /* Drops with a given reason: the default action of every table that must hit. */
+@brief("Drops the frame, and counts it under this reason.")
 @name(".drop")
 @id(ACTION_DROP)
 action drop(inout DropReason result, DropReason reason) {

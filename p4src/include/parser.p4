@@ -327,9 +327,13 @@ control GatewayDeparser(packet_out packet, in headers_t hdr) {
         packet.emit(hdr.quoted_fragment);
         packet.emit(hdr.quoted_ports);
 #endif
-#ifdef WITH_FLOWS
+#ifdef WITH_GROUPS
         packet.emit(hdr.quoted);
+#endif
+#ifdef EXTRACTS_TCP
         packet.emit(hdr.tcp);
+#endif
+#ifdef WITH_GROUPS
         packet.emit(hdr.mss);
 #endif
         packet.emit(hdr.udp);

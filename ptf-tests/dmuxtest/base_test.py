@@ -242,7 +242,7 @@ class SwitchTest(BaseTest):
     def has_registers(self) -> bool:
         """Whether the switch supports registers in P4Runtime. BMv2 does not."""
         try:
-            return bool(self.client.read(self._register_entity("flow_until", 0)))
+            return bool(self.client.read(self._register_entity("client_seen", 0)))
         except grpc.RpcError as error:
             self.assertEqual(error.code(), grpc.StatusCode.UNIMPLEMENTED)
             return False

@@ -17,6 +17,7 @@ ROUNDS = 2
 # First bytes of addresses that are ordinary for the program, also when inverted. 0.0.0.0/8 represents metalinks,
 # 240.0.0.0/5 IPv6 clients, and fe80::/10 and ff00::/8 are not routed.
 ORDINARY_FIRST_BYTES = range(0x10, 0xF0)
+MAX_DRAWS = 100_000
 GROUP_BIT = 1 << 40
 
 
@@ -58,12 +59,13 @@ class Values:
         self._drawn: set[tuple[int, int]] = set()
 
     def _draw(self, width: int, is_usable: Callable[[int], bool]) -> int:
-        while True:
+        for _ in range(MAX_DRAWS):
             value = self._random.getrandbits(width)
             inverse = value ^ ones(width)
             if (width, value) not in self._drawn and is_usable(value) and is_usable(inverse):
                 self._drawn.add((width, value))
                 return inverse if self.is_inverted else value
+        raise ValueError(f"no usable value of {width} bits is left")
 
     def bits(self, width: int, but: Collection[int] = ()) -> int:
         """A number that is not 0, which is what a field holds if the program forgets it."""

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 Json = dict[str, Any]
 
 P4SRC = Path(__file__).resolve().parents[2] / "p4src"
-# The shim, tunnel, metalink and meter stages.
+# The shim, tunnel, metalink and meter stages, and the conditions under which each stage applies.
 SHARED = ["access", "deliver", "demux", "metalink", "normalise", "return", "rewrite", "service", "traffic_class"]
-OF_V1MODEL = ["decisions", "packet_io", "verdict"]
+OF_V1MODEL = ["decisions", "packet_io", "stages", "verdict"]
 STAGES = {f"{name}.p4" for name in [*SHARED, *(f"arch/v1model/{name}" for name in OF_V1MODEL)]}
 SOURCES = {stage: (P4SRC / stage).read_text() for stage in STAGES}
 # The stages copy fields of this width only for reasons and paths, whose top bits are always 0.

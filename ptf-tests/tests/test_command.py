@@ -14,7 +14,7 @@ from dmuxtest.parameters import ROOT
 class AFreshCheckoutListsItsTests(BaseTest):
     def runTest(self):
         with tempfile.TemporaryDirectory(prefix="dmux-ptf-") as checkout:
-            for name in ("ptf-tests", "proto"):
+            for name in ("ptf-tests", "proto", "bmv2-configs"):
                 shutil.copytree(ROOT / name, Path(checkout, name), ignore=shutil.ignore_patterns("build"))
             ptf = Path(sys.argv[0]).resolve()
             command = [sys.executable, "-E", ptf, "--test-dir", "ptf-tests/tests", "--list"]

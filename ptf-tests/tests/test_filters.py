@@ -3,11 +3,13 @@
 import test_group as g
 
 from dmuxtest import packets as p
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import CLIENT, CLIENT_SIDE, GATEWAY, PROTOCOL, ROUTER_SIDE, from_client, into, out_of, to_router
 
 WEB = (g.GROUP, g.PORT)
 
 
+@needs_table("group_filter")
 class TheLongestPrefixDecidesForAProtocol(g.GroupTest):
     def runTest(self):
         self.insert("protocol_filter", {"protocol": PROTOCOL + 1}, "deny_client")
@@ -19,6 +21,7 @@ class TheLongestPrefixDecidesForAProtocol(g.GroupTest):
         self.assertEqual(self.direct_count("protocol_filter", {"protocol": PROTOCOL})[0], 1)
 
 
+@needs_table("group_filter")
 class AFilterAlsoStopsAnOpenFlow(g.GroupTest):
     def runTest(self):
         client = (CLIENT, 5601)
@@ -32,6 +35,7 @@ class AFilterAlsoStopsAnOpenFlow(g.GroupTest):
         self.assert_reaches(g.udp, client, g.MEMBER, flow_port)
 
 
+@needs_table("group_filter")
 class AFurtherPortKeepsItsNumber(g.GroupTest):
     def runTest(self):
         client, further, member = (CLIENT, 5602), (g.GROUP, 83), (g.MEMBER[0], 83)

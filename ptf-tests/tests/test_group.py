@@ -4,6 +4,7 @@ import itertools
 import zlib
 
 from dmuxtest import packets as p
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import CLIENT, CLIENT_SIDE, GATEWAY, ROUTER, ROUTER_SIDE, GatewayTest, into, out_of
 
 GROUP = "198.51.100.20"
@@ -53,6 +54,7 @@ def of_group(member, protocol, group=(GROUP, PORT)):
     return {"dst": member[0], "dst_port": member[1], "group": number or 1}
 
 
+@needs_table("group")
 class GroupTest(GatewayTest):
     """A group for UDP and TCP. All new flows go to MEMBER; OTHER is also a member."""
 

@@ -12,6 +12,7 @@ from scapy.packet import Raw
 from dmuxtest import gateway as w
 from dmuxtest import packets as p
 from dmuxtest.base_test import neighbour_mac, port_mac
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import CLIENT_SIDE, GATEWAY, ROUTER_SIDE
 
 PREFIX, SERVICE, GROUP = "2001:db8:a::", "2001:db8:a::1", "2001:db8:a::20"
@@ -91,6 +92,7 @@ def pieces(packet, identification, *starts):
         yield IPv6(src=packet.src, dst=packet.dst, hlim=packet.hlim) / header / data[start:end]
 
 
+@needs_table("ipv6_address")
 class Ipv6Test(g.GroupTest):
     def setUp(self):
         super().setUp()

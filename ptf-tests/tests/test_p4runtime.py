@@ -48,6 +48,20 @@ class ReadBackIsWhatWasWritten(GatewayTest):
               dst_mac=(1 << 48) - 1, vid=4095, pcp=7, queue=7, mtu=65535, cell=16383),
             e("lan_source", {"port": 509, "vid": 4095, "src": (1 << 48) - 1}, "known_source"),
             e("lan_forward", {"link": 65535, "vid": 4095, "dst": 0}, "to_port", port=509),
+            e("traffic_class", {"conforming": (1, 1), "dscp_ecn": (0xFC, 0xFC)}, "mark", priority=1, queue=7, dscp=63),
+        ])
+        if "group" in self.p4info.tables:
+            self.insert_groups_and_ipv6()
+        for table in self.p4info.tables:
+            with self.subTest(table=table):
+                written = [x for x in self._inserted if x.table_id == self.p4info.tables[table].preamble.id]
+                self.assertTrue(written, "each table has an entry in this test")
+                read = [x for x in self.read_table(table) if not x.is_default_action]
+                self.assertEqual(sorted(map(comparable, read)), sorted(map(comparable, written)))
+
+    def insert_groups_and_ipv6(self):
+        e = self.entry
+        self.insert_all([
             e("anycast_address", {"dst": 0xFFFFFFFF}, "group_address"),
             e("anycast_address", {"dst": 0}, "flow_address"),
             e("anycast_address", {"dst": 1}, "numbered_flow_address", number=255),
@@ -65,7 +79,6 @@ class ReadBackIsWhatWasWritten(GatewayTest):
               flow_addr="192.0.2.16", last_flow_addr=255, affinity=1, copies=65535),
             e("group_scope", {"dst": 1, "protocol": 17, "dst_port": 0, "client": ("128.0.0.0", 1)}, "to_scope", dst=0xFFFFFFFF,
               dst_port=65535, mask=65535, affinity=1, first_proxied=65535, proxied_mask=65535),
-            e("traffic_class", {"conforming": (1, 1), "dscp_ecn": (0xFC, 0xFC)}, "mark", priority=1, queue=7, dscp=63),
             e("protocol_filter", {"protocol": 65535, "client": ("128.0.0.0", 1)}, "allow_client"),
             e("group_filter", {"dst": 1, "protocol": 6, "dst_port": 0, "client": ("192.0.2.9", 32)}, "deny_client"),
             e("group_ports", {"dst": 1, "protocol": 6, "dst_port": (0x8000, 1)}, "to_first_port", first=65535),
@@ -81,12 +94,6 @@ class ReadBackIsWhatWasWritten(GatewayTest):
             e("ipv6_scope", {"dst": 1, "protocol": 17, "dst_port": 0, "client": (2, 127)}, "to_scope", dst=2, dst_port=65535,
               mask=65535, affinity=1, first_proxied=65535, proxied_mask=65535),
         ])
-        for table in self.p4info.tables:
-            with self.subTest(table=table):
-                written = [x for x in self._inserted if x.table_id == self.p4info.tables[table].preamble.id]
-                self.assertTrue(written, "each table has an entry in this test")
-                read = [x for x in self.read_table(table) if not x.is_default_action]
-                self.assertEqual(sorted(map(comparable, read)), sorted(map(comparable, written)))
 
 
 class ReadOfManyKeysWithMissingEntries(GatewayTest):

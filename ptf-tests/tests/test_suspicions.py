@@ -5,6 +5,7 @@ import time
 from test_group import GROUP, MEMBER, OTHER, PORT, GroupTest, flow_ports, tcp, udp
 
 from dmuxtest import packets as p
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import ADDRESS, BYTE, CLIENT, CLIENT_SIDE, GATEWAY, ROUTER, ROUTER_SIDE, GatewayTest, into
 
 DIGEST = "suspicion_t"
@@ -26,6 +27,7 @@ def error_about(packet, code=PORT_UNREACHABLE):
     return into(ROUTER_SIDE, p.ipv4(ROUTER, GATEWAY, p.ICMP, p.icmp(3, bytes(4) + packet[:28], code=code)))
 
 
+@needs_table("group")
 class ErrorsAboutPacketsToRouters(GatewayTest):
     def runTest(self):
         key = {"dst": (GATEWAY, ADDRESS), "protocol": (p.ICMP, BYTE), "probe_type": (UNDELIVERABLE, BYTE)}

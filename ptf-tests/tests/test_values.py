@@ -195,5 +195,6 @@ class EachValueHasATest(BaseTest):
             tests.append(classes.pop())
             classes += tests[-1].__subclasses__()
 
+        tests = [test for test in tests if not getattr(test, "_disabled", False)]
         names = widths(P4Info(f"{PARAMETERS.pipeline}.p4info.txtpb"))
         self.assertEqual([name for name in names if not any(test.varies(name) for test in tests)], [])

@@ -10,6 +10,7 @@ from test_group import DIRECT, MEMBER, PEER, PROXY, TRANSLATED, flow_ends, flow_
 from test_values import FLOW_ADDRESS_BITS, MASKS, ValuesTest
 
 from dmuxtest import packets as p
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import CLIENT, CLIENT_SIDE, GATEWAY, ROUTER_SIDE, WORD, into, out_of
 
 SYN = 0x02
@@ -25,6 +26,7 @@ def to_gateway(packet, dst, src=GATEWAY, mark=0):
     return out_of(ROUTER_SIDE, tunnelled(src, dst, packet, identification=mark << 8, ttl=63))
 
 
+@needs_table("group")
 class GroupValuesTest(ValuesTest):
     def add_anycast_group(self, address=None, port=None, protocol=None):
         """Adds a group without buckets: `self.group` and `self.key`. `self.packet` builds its packets."""

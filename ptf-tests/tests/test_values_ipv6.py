@@ -13,6 +13,7 @@ from test_values import ValuesTest
 from test_values_group import GroupValuesTest
 
 from dmuxtest import packets as p
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import CLIENT_SIDE, GATEWAY, MTU, ROUTER_SIDE
 
 ETHER_IPV6 = 0x86DD
@@ -33,6 +34,7 @@ def datagram(src, dst, length=100, **header):
     return IPv6(src=src, dst=dst, **header) / UDP(sport=7, dport=9) / bytes(length - IPV6_AND_UDP_BYTES)
 
 
+@needs_table("ipv6_address")
 class GuardsAndRoutesOfAnswers(ValuesTest):
     VARIES = ("ipv6_guard.*", "deny_ipv6.*", "ipv6_route.*", "via_ipv6.*")
 

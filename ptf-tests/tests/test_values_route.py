@@ -150,9 +150,7 @@ class PuntRules(ValuesTest):
             self.assert_rule_punts({"probe_type": (probe_type, BYTE)}, frame, "no_ipv4_route")
 
 
-class ClassesOfTraffic(ValuesTest, test_group.GroupTest, a.AccessTest):
-    VARIES = ("traffic_class.*", "mark.dscp")
-
+class TrafficClassTest(ValuesTest):
     def assert_marks(self, exchange, path, role, conforming, dscp_ecn):
         """`exchange` sends a frame whose packet leaves at the routers' port."""
         dscp = self.values.bits(6)
@@ -171,14 +169,24 @@ class ClassesOfTraffic(ValuesTest, test_group.GroupTest, a.AccessTest):
         self.assertEqual(unmarked[DSCP_ECN], dscp_ecn)
         self.delete_entry(entry)
 
+
+class ClassesOfTraffic(TrafficClassTest, a.AccessTest):
+    VARIES = ("traffic_class.*", "mark.dscp")
+
     def runTest(self):
         for v in self.rounds():
             # The table is not asked about a client's packet without a DSCP.
             tos = v.bits(8, but=range(4))
             transit = into(CLIENT_SIDE, g.transit_packet(tos=tos))
-            to_group = test_group.udp((g.CLIENT, v.bits(16)), (test_group.GROUP, test_group.PORT), tos=tos)
 
             self.assert_marks(partial(self.exchange, CLIENT_SIDE, transit), TRANSIT, ROLE_WAN, 0, tos)
-            self.assert_marks(partial(self.exchange, CLIENT_SIDE, into(CLIENT_SIDE, to_group)), GROUP, ROLE_WAN, 0, tos)
             self.assert_marks(partial(self.exchange_packet_out, transit, submit=1), ORIGINATE, ROLE_CPU, 0, tos)
             self.assert_marks(partial(self.exchange, a.NEAR_PORT, a.upward()), TUNNEL, ROLE_ACCESS, 1, 0)
+
+
+class TheClassOfGroups(TrafficClassTest, test_group.GroupTest):
+    def runTest(self):
+        for v in self.rounds():
+            tos = v.bits(8, but=range(4))
+            to_group = test_group.udp((g.CLIENT, v.bits(16)), (test_group.GROUP, test_group.PORT), tos=tos)
+            self.assert_marks(partial(self.exchange, CLIENT_SIDE, into(CLIENT_SIDE, to_group)), GROUP, ROLE_WAN, 0, tos)

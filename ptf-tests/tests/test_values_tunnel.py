@@ -6,6 +6,7 @@ from test_values import MASKS, ValuesTest
 
 from dmuxtest import gateway as g
 from dmuxtest import packets as p
+from dmuxtest.features import needs_table
 from dmuxtest.gateway import CLIENT_SIDE, ROUTER_SIDE, into, out_of
 from dmuxtest.values import ones
 
@@ -188,6 +189,7 @@ class IdleTimeOfADrainingBucket(DrainingValuesTest):
             self.assertFalse(self.stays(client, age=self.idle + 1))
 
 
+@needs_table("protocol_filter")
 class FilteredClientsOfAProtocol(ValuesTest):
     VARIES = ("protocol_filter.*",)
 
@@ -200,6 +202,7 @@ class FilteredClientsOfAProtocol(ValuesTest):
             self.assert_needs(entry, CLIENT_SIDE, frame, "no_route")
 
 
+@needs_table("protocol_filter")
 class AFaultComesBeforeTheFilter(g.GatewayTest):
     def runTest(self):
         self.insert("protocol_filter", {"protocol": g.PROTOCOL}, "deny_client")

@@ -10,6 +10,8 @@ import tools
 from steps import Step, doctests, plain, tap
 from tools import BMV2, PYTHON, ROOT
 
+CORE_PROFILE = ["--pipeline", "bmv2-configs/gateway-core"]
+
 
 def ptf(name: str, dmux: Path, options: Sequence[str], needs: Sequence[str] = ()) -> Step:
     command: list[str | Path] = [PYTHON, "ptf-tests/run.py", "--dmux", dmux, *options]
@@ -26,6 +28,7 @@ def everyday(dmux: Path) -> list[Step]:
         ptf("PTF", dmux, []),
         # The first run tests the machine code, this one the switch's default: the interpreter first.
         ptf("PTF, many flows", dmux, ["--tiered", "--flow-addresses", "16", "test_group"]),
+        ptf("PTF, core profile", dmux, CORE_PROFILE),
         Step("PTF, P4Runtime messages", descriptors, plain, prepare=tools.install_ptf),
         Step("documentation", ["cargo", "test", "--doc", "--locked"], doctests, is_computing=True),
     ]
@@ -68,7 +71,11 @@ def mininet_guide(dmux: Path) -> Step:
 
 def on_bmv2(dmux: Path, binaries: Sequence[rust.Binary]) -> list[Step]:
     """PTF and the system tests with BMv2 as their switch, and the comparison of both switches."""
-    steps = [ptf("BMv2: PTF", dmux, [], [BMV2]), mininet_guide(dmux)]
+    steps = [
+        ptf("BMv2: PTF", dmux, [], [BMV2]),
+        ptf("BMv2: PTF, core profile", dmux, CORE_PROFILE, [BMV2]),
+        mininet_guide(dmux),
+    ]
 
     for binary in binaries:
         selection = binary.folder / "tests" / "on_bmv2.txt"

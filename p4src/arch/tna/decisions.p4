@@ -176,7 +176,7 @@ control Access(inout headers_t hdr, inout metadata_t meta) {
     apply {
         if (meta.link_fault != DropReason.NONE) {
             meta.drop_reason = meta.link_fault;
-        } else if (PARSE_FAILED(meta) && (meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
+        } else if ((meta.arch.parser_error != 0) && (meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
             meta.drop_reason = DropReason.PARSE_ERROR;
         } else if (hdr.substrate.isValid() && hdr.substrate.version != SUBSTRATE_VERSION) {
             meta.drop_reason = DropReason.BAD_SUBSTRATE;

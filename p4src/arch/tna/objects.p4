@@ -201,9 +201,6 @@ control ReportViolation(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-/* The port that lan_forward has found. */
-#define TO_LAN(META) META.egress_port = META.lan_port
-
 /* The hash is already computed, beside the first tables (shell.p4). */
 #define MASK_MEMBER(META, MASK) META.arch.member = META.flow_hash & MASK
 

@@ -23,7 +23,6 @@ const bit<8> REFUSED = 0xFF;
 
 /* Type of lengths that are subtracted from each other. No frame on Tofino has 2^15 bytes. */
 typedef bit<16> length_t;
-#define NEGATIVE(LENGTH) (LENGTH & 0x8000 != 0)
 
 /* The result of the last lookup travels as a header. */
 #define HOP header
@@ -122,6 +121,7 @@ struct arch_metadata_t {
     /* Port to the controller. */
     bit<9> cpu_port;
     bit<3> digest_type;
+    /* A copy, because Normalise writes the header in the stage of traffic_class. */
     bit<8> dscp_ecn;
     bool rx_red;
     bool tx_red;
@@ -186,14 +186,8 @@ header bridge_h {
 #define FIRST_STAGES(ENTRIES) @stage(0, ENTRIES) @stage(1)
 /* The length of a frame is not available in ingress. */
 #define CUT_OFF(META) false
-#define FOR_US(META) META.arch.for_us
-#define BROADCAST(HDR, META) META.arch.broadcast
-/* A copy, because Normalise writes the header in the stage of traffic_class. */
-#define RECEIVED_DSCP_ECN(HDR, META) META.arch.dscp_ecn
 #define FROM_CPU_PORT(STATE) CPU_PORT_2: STATE; CPU_PORT_4: STATE;
 #define MASK_BUCKET(META, MASK) META.bucket = META.bucket & MASK
-#define LAN_PORT(META) META.lan_port
-#define PARSE_FAILED(META) (META.arch.parser_error != 0)
 #define ARCH_HEADERS bridge_h bridge; ipv4_h inner;
 #define GROUP_STATES "../arch/tna/group_states.p4"
 #include "../../include/headers.p4"
@@ -421,7 +415,7 @@ control TnaIngress(inout headers_t hdr, inout metadata_t meta, in ingress_intrin
         if (meta.flood && meta.path == Path.LAN) {
             for_queue.mcast_grp_a = meta.flood_group;
         }
-        if (meta.new_source && meta.role == ROLE_ACCESS && !FOR_US(meta) && hdr.ethernet.src[40:40] == 0 &&
+        if (meta.new_source && meta.role == ROLE_ACCESS && !meta.arch.for_us && hdr.ethernet.src[40:40] == 0 &&
             (meta.path == Path.LAN || meta.path == Path.ARP)) {
             for_deparser.digest_type = DIGEST_LAN_SOURCE;
         } else {

@@ -26,19 +26,10 @@ control GatewayVerifyChecksum(inout headers_t hdr, inout metadata_t meta) {
          * anyway. */
         verify_checksum(hdr.ipv4.isValid() && hdr.ipv4.ihl == 5, IPV4_CHECKSUM_WORDS(hdr.ipv4), hdr.ipv4.checksum,
                         HashAlgorithm.csum16);
+#ifdef WITH_IPV6
         verify_checksum_with_payload(hdr.target.isValid() && !hdr.ipv4.isValid(),
             { ICMPV6_WORDS(hdr), hdr.target.high, hdr.target.low }, hdr.icmp.checksum, HashAlgorithm.csum16);
-    }
-}
-
-/* The checksum after one covered 16-bit word has changed (RFC 1624). */
-control UpdateSum(in bit<16> checksum, in bit<16> before, in bit<16> now, out bit<16> result) {
-    bit<32> sum;
-
-    apply {
-        sum = (16w0 ++ checksum) + (16w0 ++ before) + (16w0 ++ ~now);
-        sum = (16w0 ++ sum[15:0]) + (16w0 ++ sum[31:16]);
-        result = sum[15:0] + sum[31:16];
+#endif
     }
 }
 
@@ -64,7 +55,19 @@ control SaveOldWords(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-/* The same for UDP and TCP between a client and a member of a group. */
+#ifdef WITH_GROUPS
+/* The checksum after one covered 16-bit word has changed (RFC 1624). */
+control UpdateSum(in bit<16> checksum, in bit<16> before, in bit<16> now, out bit<16> result) {
+    bit<32> sum;
+
+    apply {
+        sum = (16w0 ++ checksum) + (16w0 ++ before) + (16w0 ++ ~now);
+        sum = (16w0 ++ sum[15:0]) + (16w0 ++ sum[31:16]);
+        result = sum[15:0] + sum[31:16];
+    }
+}
+
+/* As SaveOldWords, for UDP and TCP between a client and a member of a group. */
 control SaveFlowWords(in headers_t hdr, inout metadata_t meta) {
     apply {
         if (hdr.quoted.isValid()) {
@@ -91,6 +94,7 @@ control SaveFlowWords(in headers_t hdr, inout metadata_t meta) {
         }
     }
 }
+#endif
 
 /* The last step for a packet. The updates run in this order, and each condition is evaluated at that point. */
 control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
@@ -113,6 +117,7 @@ control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
               hdr.probe.t_reflect_in, hdr.probe.t_reflect_out, hdr.probe.reserved2 },
             hdr.udp.checksum, HashAlgorithm.csum16);
 
+#ifdef WITH_GROUPS
         update_checksum(meta.arch.udp_translated,
             { meta.arch.delta.checksum, meta.arch.delta.src, meta.arch.delta.dst, meta.arch.delta.src_port, meta.arch.delta.dst_port,
               meta.arch.delta.ipv6, hdr.ipv4.src, hdr.ipv4.dst, hdr.udp.src_port, hdr.udp.dst_port },
@@ -130,7 +135,9 @@ control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
         update_checksum(meta.arch.error_translated,
             { meta.arch.delta.checksum, meta.arch.delta.src_port, meta.arch.delta.dst_port, hdr.quoted.src_port, hdr.quoted.dst_port },
             hdr.icmp.checksum, HashAlgorithm.csum16);
+#endif
 
+#ifdef WITH_IPV6
         /* IPv6 requires the checksum that IPv4 may omit. Fields of an invalid header do not count. */
         update_checksum_with_payload(meta.arch.ipv6.sum == SUM_UDP,
             { IPV6_ADDRESSES(hdr.ipv6), 8w0, IP_PROTOCOL_UDP, hdr.udp.len, hdr.udp.src_port, hdr.udp.dst_port, hdr.udp.len,
@@ -145,6 +152,7 @@ control GatewayComputeChecksum(inout headers_t hdr, inout metadata_t meta) {
               hdr.quoted_ipv6.payload_len, hdr.quoted_ipv6.next_header, hdr.quoted_ipv6.hop_limit,
               IPV6_ADDRESSES(hdr.quoted_ipv6), hdr.quoted_ports.src_port, hdr.quoted_ports.dst_port },
             hdr.icmp.checksum, HashAlgorithm.csum16);
+#endif
 
         /* The checksum of the word 0 is 0xFFFF, as which a computed 0 is sent. */
         update_checksum(hdr.udp.checksum == 0 && (meta.udp_changed || meta.arch.udp_translated || meta.stamp != Stamp.NONE ||

@@ -5,10 +5,12 @@
 
 control Admit(inout headers_t hdr, inout metadata_t meta) {
     apply {
+        /* A frame from the controller that is shorter than packet_out also counts. */
+        bool from_cpu = hdr.packet_out.isValid() || (meta.parse_failed && meta.ingress_port == CPU_PORT);
+
         /* The CPU port must have the CPU role and no other port may have it, because packet_out selects a frame's
          * egress port. A miss leaves no role. */
-        if ((FROM_CPU(hdr, meta) && meta.role != ROLE_CPU) ||
-            (!FROM_CPU(hdr, meta) && meta.role != ROLE_WAN && meta.role != ROLE_ACCESS)) {
+        if ((from_cpu && meta.role != ROLE_CPU) || (!from_cpu && meta.role != ROLE_WAN && meta.role != ROLE_ACCESS)) {
             meta.drop_reason = DropReason.NO_PORT_ROLE;
         } else if (meta.path == Path.PACKET_OUT && hdr.packet_out.egress_port >= (bit<16>)CPU_PORT) {
             /* The egress port does not exist, or is the CPU port, where frames need a packet_in header. */
@@ -16,11 +18,12 @@ control Admit(inout headers_t hdr, inout metadata_t meta) {
         } else if (meta.path == Path.PACKET_OUT) {
             meta.egress_port = hdr.packet_out.egress_port[8:0];
         } else if (meta.role == ROLE_ACCESS &&
-                   (!FOR_US(meta) || meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
+                   (!meta.arch.for_us || meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
             meta.path = Path.ACCESS;
-        } else if (PARSE_FAILED(meta)) {
+        } else if (meta.parse_failed) {
             meta.drop_reason = DropReason.PARSE_ERROR;
-        } else if (meta.role != ROLE_CPU && !FOR_US(meta) && (meta.ether_type != ETHER_TYPE_ARP || !BROADCAST(hdr, meta))) {
+        } else if (meta.role != ROLE_CPU && !meta.arch.for_us &&
+                   (meta.ether_type != ETHER_TYPE_ARP || !meta.arch.broadcast)) {
             /* ARP is the only broadcast traffic that a gateway serves. */
             meta.drop_reason = DropReason.NOT_FOR_US;
         } else if (meta.ipv4_fault != DropReason.NONE) {
@@ -36,7 +39,7 @@ control Admit(inout headers_t hdr, inout metadata_t meta) {
 
 control Bridge(in headers_t hdr, inout metadata_t meta) {
     apply {
-        if (FOR_US(meta)) {
+        if (meta.arch.for_us) {
             /* Neither a frame to be bridged nor a supported protocol. */
             meta.drop_reason = DropReason.UNSUPPORTED_ETHERTYPE;
         } else if (meta.port_difference == 0) {
@@ -46,37 +49,41 @@ control Bridge(in headers_t hdr, inout metadata_t meta) {
             meta.path = Path.ARP;
         } else {
             meta.path = Path.LAN;
+            meta.egress_port = meta.lan_port;
+        }
+
+        bool is_from_station = hdr.ethernet.src[40:40] == 0;
+        if (meta.new_source && is_from_station && meta.drop_reason == DropReason.NONE) {
+            ReportSource.apply(hdr, meta);
         }
     }
 }
 
 control Access(inout headers_t hdr, inout metadata_t meta) {
-    MetalinkIn() metalink_in;
     Discovery() discovery;
     Bridge() bridge;
 
     apply {
         if (meta.link_fault != DropReason.NONE) {
             meta.drop_reason = meta.link_fault;
-        } else if (PARSE_FAILED(meta) && (meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
+        } else if (meta.parse_failed && (meta.ether_type == ETHER_TYPE_VLAN || meta.ether_type == ETHER_TYPE_SUBSTRATE)) {
             meta.drop_reason = DropReason.PARSE_ERROR;
         } else if (hdr.substrate.isValid() && hdr.substrate.version != SUBSTRATE_VERSION) {
             meta.drop_reason = DropReason.BAD_SUBSTRATE;
         } else if (hdr.substrate.isValid() && hdr.substrate.mli == MLI_DISCOVERY) {
-            if (FOR_US(meta) || BROADCAST(hdr, meta)) {
+            if (meta.arch.for_us || meta.arch.broadcast) {
                 discovery.apply(meta);
             } else {
                 meta.drop_reason = DropReason.NOT_FOR_US;
             }
         } else if (meta.vlan_use == VLAN_PROVISIONED) {
-            if (!FOR_US(meta)) {
+            if (!meta.arch.for_us) {
                 meta.drop_reason = DropReason.NOT_FOR_US;
             } else if (!hdr.substrate.isValid()) {
                 meta.drop_reason = DropReason.BAD_SUBSTRATE;
             } else if (meta.endpoint_fault != DropReason.NONE) {
                 meta.drop_reason = meta.endpoint_fault;
             } else {
-                metalink_in.apply(hdr, meta);
                 meta.path = Path.METAFRAME;
             }
         } else if (meta.vlan_use == VLAN_MULTIPOINT && !hdr.substrate.isValid()) {

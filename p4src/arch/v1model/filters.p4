@@ -4,10 +4,12 @@
 #ifndef DMUX_V1MODEL_FILTERS_P4
 #define DMUX_V1MODEL_FILTERS_P4
 
+@brief("Lets the client's packet pass.")
 @name(".allow_client")
 @id(ACTION_ALLOW_CLIENT)
 action allow_client() { }
 
+@brief("Drops the client's packet as filtered.")
 @name(".deny_client")
 @id(ACTION_DENY_CLIENT)
 action deny_client(inout DropReason reason) {
@@ -19,6 +21,7 @@ control ProtocolFilter(in headers_t hdr, inout metadata_t meta) {
     @id(COUNTER_PROTOCOL_FILTER)
     DIRECT_COUNTER(counted);
 
+    @brief("The allowed and denied clients of a protocol, by IPv4 address or the stand-in of an IPv6 one. A miss allows.")
     @name(".protocol_filter")
     @id(TABLE_PROTOCOL_FILTER)
     table protocol_filter {
@@ -36,6 +39,7 @@ control ProtocolFilter(in headers_t hdr, inout metadata_t meta) {
     @id(COUNTER_IPV6_PROTOCOL_FILTER)
     DIRECT_COUNTER(ipv6_counted);
 
+    @brief("The allowed and denied IPv6 clients of a protocol. After a miss, protocol_filter decides.")
     @name(".ipv6_protocol_filter")
     @id(TABLE_IPV6_PROTOCOL_FILTER)
     table ipv6_protocol_filter {
@@ -60,11 +64,21 @@ control ProtocolFilter(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
+/* Applies to the packets of tunnel clients. Those from metalinks and from the controller are not filtered. */
+control FilterStage(in headers_t hdr, inout metadata_t meta) {
+    apply {
+        if (meta.path == Path.TUNNEL && !meta.from_metalink && meta.role != ROLE_CPU) {
+            ProtocolFilter.apply(hdr, meta);
+        }
+    }
+}
+
 control GroupFilter(in headers_t hdr, inout metadata_t meta) {
     @name(".group_filter_counter")
     @id(COUNTER_GROUP_FILTER)
     DIRECT_COUNTER(counted);
 
+    @brief("The allowed and denied clients of an anycast group, by IPv4 address or the stand-in of an IPv6 one. A miss allows.")
     @name(".group_filter")
     @id(TABLE_GROUP_FILTER)
     table group_filter {
@@ -84,6 +98,7 @@ control GroupFilter(in headers_t hdr, inout metadata_t meta) {
     @id(COUNTER_IPV6_GROUP_FILTER)
     DIRECT_COUNTER(ipv6_counted);
 
+    @brief("The allowed and denied IPv6 clients of an anycast group. After a miss, group_filter decides.")
     @name(".ipv6_group_filter")
     @id(TABLE_IPV6_GROUP_FILTER)
     table ipv6_group_filter {

@@ -36,10 +36,9 @@
  * addresses. A cell takes 32 bytes in the embedded switch, and 460 in BMv2. */
 #define FLOW_CELLS 131072
 
-/* Unrolled loops over the 8 cells of a set. FIRST nests its conditions, so that the first match is selected. */
-#define EACH(DO) DO(0) DO(1) DO(2) DO(3) DO(4) DO(5) DO(6) DO(7)
-#define FIRST(IS) IS(0) IS(1) IS(2) IS(3) IS(4) IS(5) IS(6) IS(7) NO_SLOT))))))))
-const bit<8> NO_SLOT = 8;
+/* The 8 cells of a set are its slots. BMv2 has no loops, so an action for one slot is called 8 times. */
+const bit<8> SLOTS = 8;
+const bit<8> NO_SLOT = SLOTS;
 
 /* Lower ports are for services, and some networks drop all other packets with such a source port. */
 const bit<16> FIRST_FLOW_PORT = 1024;
@@ -60,7 +59,7 @@ const bit<24> HALF_OPEN_AGE = 5;
 /* Time since the expiry of a UDP flow in which the member may still send to its client, as a remaining lifetime below zero:
  * 256 ticks, 4 1/2 minutes. */
 const bit<24> LATE_ANSWERS = 0xFFFF00;
-/* The same after which a sweep clears a cell: 19 hours. */
+/* Time since the expiry, in the same form, after which a sweep clears a cell: 19 hours. */
 const bit<24> SWEPT = 0xFF0000;
 
 /* States in flow_until. */
@@ -81,6 +80,12 @@ const bit<24> IN_USE = 0xFFFFFF;
 const bit<24> AFTER_ENDED = 0x800000;
 /* No member's address and port. */
 const bit<48> NO_MEMBER = 0xFFFFFFFFFFFF;
+
+/* All ones if the condition holds, else 0. A conditional expression would need a variable for each slot, and every
+ * packet pays for variables. */
+bit<24> ones_if(in bool condition) {
+    return 24w0 - (23w0 ++ (bit<1>)condition);
+}
 
 /* The index of a set's first cell, from 17 bits of a hash: 4 for the address, 13 for the port. */
 control FlowSet(in bit<17> number, in bit<4> addresses, in bit<1> is_tcp, out bit<32> set) {
@@ -148,6 +153,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     /* The rank of a cell, and below it (8 bits) its number in both sets; and the lowest one. */
     bit<32> rank;
     bit<32> best;
+    /* What is added to the slots of a set in that number: 0 for the first set, SLOTS for the second. */
     bit<8> first_slot;
     bit<8> unanswered;
     bit<1> talks;
@@ -171,45 +177,83 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     /* All possible cells are in use. This only matters to the gateway that translates addresses. */
     bool full;
 
-#define SLOT_VARIABLES(N) bit<64> client##N; bit<32> group##N; bit<40> until##N;
-    EACH(SLOT_VARIABLES)
+    /* The client and the group's address in a cell, and its state. */
+    bit<64> cell_client;
+    bit<32> cell_group;
+    bit<40> cell_until;
+    bit<64> cell_ipv6_high;
+    bit<64> cell_ipv6_low;
 
-    /* Finds the flow's cell. */
+    /* Lowers `slot` to n if that cell has the flow's client, group and copy. */
+    @hidden
+    action try_slot(in bit<8> n) {
+        cell = set + (bit<32>)n;
+        flow_client.read(cell_client, cell);
+        flow_group.read(cell_group, cell);
+        flow_until.read(cell_until, cell);
+        bool is_other = cell_client != client || cell_group != hdr.ipv4.dst || cell_until[29:28] != copy;
+        bit<8> candidate = n | ones_if(is_other)[7:0];
+
+        /* The minimum of both, by a saturating subtraction: the compiler copies an expression to each use of its variable, and
+         * this form uses `candidate` once. */
+        slot = slot - (slot |-| candidate);
+    }
+
+    /* Finds the flow's cell in a set. */
     @hidden
     action find() {
-#define READ_OWNER(N) cell = set + N; flow_client.read(client##N, cell); flow_group.read(group##N, cell); flow_until.read(until##N, cell);
-        EACH(READ_OWNER)
-#define IS_OWNER(N) (client##N == client && group##N == hdr.ipv4.dst && until##N[29:28] == copy ? 8w##N : 
-        slot = FIRST(IS_OWNER);
+        slot = NO_SLOT;
+        try_slot(0); try_slot(1); try_slot(2); try_slot(3);
+        try_slot(4); try_slot(5); try_slot(6); try_slot(7);
         cell = set + (bit<32>)slot;
     }
 
-    /* Conditional expressions would need a variable each, and every packet pays for variables. The compiler copies an expression to
-     * each use of its variable, so the lowest rank is found by a saturating subtraction, which uses `rank` once. */
-#define ONES_IF(CONDITION) (24w0 - (23w0 ++ (bit<1>)(CONDITION)))
+    /* Lowers `best` to the rank of slot n. An unused or expired cell has the lowest rank (0), then the oldest ended flow,
+     * then the oldest half-open one. Last comes an expired UDP flow whose member is the chosen one, and may still answer.
+     * `same_member` keeps such late answers from the new client; TCP detects them itself. */
+    @hidden
+    action rank_slot(in bit<8> n) {
+        cell = set + (bit<32>)n;
+        flow_until.read(until, cell);
+        flow_member.read(to, cell);
+        left = until[23:0] - now;
+        same_member = ones_if(to[63:16] == chosen);
 
-    /* Finds the lowest rank in a set: that of a free cell (0), else of the oldest ended flow, else of the oldest half-open one,
-     * else of the flow that expired first. Late answers to the last two must not reach the new client; TCP detects such packets
-     * itself. */
+        /* Each of these is IN_USE, all ones, unless the cell is of its kind. */
+        bit<24> as_free = ones_if(until != 0 && left <= FLOW_TCP);
+        bit<24> as_ended = (left + 1) | ones_if(until & ENDED == 0 || left >= replaceable);
+        bit<24> as_half_open = left | AFTER_ENDED | same_member | ones_if(until & HALF_OPEN == 0 || left > FLOW_NEW - HALF_OPEN_AGE);
+        /* 0, unless the cell is free, but the chosen member may still answer its last client. */
+        bit<24> as_expired = left & same_member & ones_if(until & ENDED == 0 && left >= LATE_ANSWERS);
+
+        rank = ((as_free & as_ended & as_half_open) | as_expired) ++ (first_slot + n);
+        best = best - (best |-| rank);
+    }
+
+    /* Finds the lowest rank in a set. */
     @hidden
     action find_free() {
-#define RANK(N) cell = set + N; flow_until.read(until, cell); flow_member.read(to, cell); left = until[23:0] - now; \
-        same_member = ONES_IF(to[63:16] == chosen); \
-        rank = ((((left + 1) | ONES_IF(until & ENDED == 0 || left >= replaceable)) & \
-                (left | AFTER_ENDED | same_member | ONES_IF(until & HALF_OPEN == 0 || left > FLOW_NEW - HALF_OPEN_AGE)) & \
-                ONES_IF(until != 0 && left <= FLOW_TCP)) | \
-                (left & same_member & ONES_IF(until & ENDED == 0 && left >= LATE_ANSWERS))) ++ (first_slot + N); \
-        best = best - (best |-| rank);
-        EACH(RANK)
+        rank_slot(0); rank_slot(1); rank_slot(2); rank_slot(3);
+        rank_slot(4); rank_slot(5); rank_slot(6); rank_slot(7);
+    }
+
+    /* Clears slot n if its flow has expired long ago. */
+    @hidden
+    action sweep_slot(in bit<8> n) {
+        cell = set + (bit<32>)n;
+        flow_until.read(until, cell);
+        left = until[23:0] - now;
+        bool is_kept = left <= FLOW_TCP + 1 || left >= SWEPT;
+        flow_until.write(cell, until & (40w0 - (39w0 ++ (bit<1>)is_kept)));
     }
 
     @hidden
     action sweep() {
-#define SWEEP(N) cell = set + N; flow_until.read(until, cell); left = until[23:0] - now; \
-        flow_until.write(cell, until & (40w0 - (39w0 ++ (bit<1>)(left <= FLOW_TCP + 1 || left >= SWEPT))));
-        EACH(SWEEP)
+        sweep_slot(0); sweep_slot(1); sweep_slot(2); sweep_slot(3);
+        sweep_slot(4); sweep_slot(5); sweep_slot(6); sweep_slot(7);
     }
 
+    @brief("Confirms a member that gets its flows by translation.")
     @name(".known_member")
     @id(ACTION_KNOWN_MEMBER)
     action known_member() {
@@ -218,6 +262,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         member_counter.count();
     }
 
+    @brief("Confirms another gateway that has members.")
     @name(".known_proxy")
     @id(ACTION_KNOWN_PROXY)
     action known_proxy() {
@@ -226,6 +271,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         member_counter.count();
     }
 
+    @brief("Confirms a member that gets its flows in a tunnel, and answers directly.")
     @name(".known_direct")
     @id(ACTION_KNOWN_DIRECT)
     action known_direct() {
@@ -234,8 +280,8 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         member_counter.count();
     }
 
-    /* Members of each group that have joined at this gateway, and gateways with other members. A miss means that the member
-     * has left the group, and its flows get another one. */
+    /* A miss means that the member has left the group, and its flows get another one. */
+    @brief("The members of each group, and the gateways that have further ones. Counts the clients' packets to them.")
     @name(".member")
     @id(TABLE_MEMBER)
     table member {
@@ -280,10 +326,10 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
             /* Usually the flow has the first cell. */
             cell = set;
             slot = 0;
-            flow_client.read(client0, cell);
-            flow_group.read(group0, cell);
-            flow_until.read(until0, cell);
-            if (client0 != client || group0 != hdr.ipv4.dst || until0[29:28] != copy) {
+            flow_client.read(cell_client, cell);
+            flow_group.read(cell_group, cell);
+            flow_until.read(cell_until, cell);
+            if (cell_client != client || cell_group != hdr.ipv4.dst || cell_until[29:28] != copy) {
                 find();
             }
             if (slot == NO_SLOT) {
@@ -310,7 +356,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
             }
             if (meta.arch.mark != 0) {
                 /* A returned segment is that of a client here. Earlier ones may have moved the cell on. */
-                meta.arch.from_proxy = IS_TRY(meta.arch.mark);
+                meta.arch.from_proxy = meta.arch.mark & MARK_TRY != 0;
                 if (meta.arch.mark == MARK_QUERY || (known && to[63:32] == meta.arch.peer && until & SECOND_CHANCE != 0)) {
                     known = false;
                 }
@@ -321,16 +367,16 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 meta.arch.group = to[15:0];
                 if (meta.arch.ipv6.enters) {
                     /* Another client may have the same stand-in and port. */
-                    flow_ipv6_high.read(client0, cell);
-                    flow_ipv6_low.read(client1, cell);
-                    if (client0 != meta.arch.ipv6.client_high || client1 != meta.arch.ipv6.client_low) {
+                    flow_ipv6_high.read(cell_ipv6_high, cell);
+                    flow_ipv6_low.read(cell_ipv6_low, cell);
+                    if (cell_ipv6_high != meta.arch.ipv6.client_high || cell_ipv6_low != meta.arch.ipv6.client_low) {
                         meta.drop_reason = DropReason.FLOWS_FULL;
                     }
                 }
             } else if (hdr.ipv4.fragment_offset != 0) {
                 /* The first fragment was dropped. */
                 meta.drop_reason = DropReason.FRAGMENT;
-            } else if (IS_TRY(meta.arch.mark) && meta.arch.mark != MARK_QUERY) {
+            } else if (meta.arch.mark & MARK_TRY != 0 && meta.arch.mark != MARK_QUERY) {
                 returns = true;
             } else if (meta.drop_reason == DropReason.NONE) {
                 until = 0;
@@ -356,7 +402,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                     find_free();
                     if (best[31:8] != 0) {
                         set = second;
-                        first_slot = NO_SLOT;
+                        first_slot = SLOTS;
                         find_free();
                     }
                     until = 0;
@@ -409,11 +455,11 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                     if (meta.arch.from_proxy && meta.arch.way == Way.PROXY) {
                         /* The flow's member is not here, and the packet must not go to a third gateway. */
                         keep = false;
-                        returns = IS_TRY(meta.arch.mark);
+                        returns = meta.arch.mark & MARK_TRY != 0;
                         if (!returns) {
                             meta.drop_reason = DropReason.NO_SERVICE;
                         }
-                    } else if (until & SECOND_CHANCE != 0 && IS_MID_CONNECTION(hdr)) {
+                    } else if (until & SECOND_CHANCE != 0 && is_mid_connection(hdr)) {
                         meta.arch.new_mark = meta.arch.mark + 1;
                     }
                 }
@@ -442,7 +488,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 meta.new_src_port = client[15:0];
                 known = true;
                 copy = until[29:28];
-                if (IS_STAND_IN(meta.dst)) {
+                if (meta.dst[31:27] == STAND_INS) {
                     flow_ipv6_high.read(meta.arch.ipv6.client_high, cell);
                     flow_ipv6_low.read(meta.arch.ipv6.client_low, cell);
                 }
@@ -458,7 +504,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         /* One call: p4c makes a list for each `digest`, and BMv2 acknowledges only one list of a name. */
         if ((from_client && keep && meta.arch.way != Way.PROXY) || (!from_client && known)) {
             watch_member.apply(hdr, meta, from_client ? meta.dst ++ meta.new_dst_port : address ++ meta.src_port, from_client,
-                               IS_UNDELIVERABLE(hdr) || (hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST != 0 && until & HALF_OPEN != 0));
+                               is_undeliverable(hdr) || (hdr.tcp.isValid() && hdr.tcp.flags & TCP_RST != 0 && until & HALF_OPEN != 0));
         }
         if (from_client && meta.arch.group_port != meta.dst_port) {
             meta.new_dst_port = meta.dst_port;

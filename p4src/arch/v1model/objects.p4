@@ -146,10 +146,6 @@ control ReportSource(in headers_t hdr, in metadata_t meta) {
     }
 }
 
-/* lan_forward sets the egress port itself. */
-#define LAN_PORT(META) META.egress_port
-#define TO_LAN(META)
-
 /* Used in the action that selects a group of next hops. */
 #define MASK_MEMBER(META, MASK) META.arch.member_mask = MASK
 

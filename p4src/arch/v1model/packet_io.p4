@@ -1,7 +1,27 @@
-/* v1model: outputs of the pipeline: to the controller, to a port, or drop. */
+/* v1model: the pipeline's input, and its outputs: to the controller, to ports, or drop. */
 
 #ifndef DMUX_V1MODEL_PACKET_IO_P4
 #define DMUX_V1MODEL_PACKET_IO_P4
+
+/* Copies what the target knows about a frame to the metadata of the shared controls. */
+control ReadIntrinsic(in headers_t hdr, inout metadata_t meta, in standard_metadata_t intrinsic) {
+    apply {
+        /* A packet that passes again keeps the port and the time of its first pass. */
+        if (!meta.arch.again) {
+            meta.arch.ingress_port = intrinsic.ingress_port;
+            meta.arch.t_in = intrinsic.ingress_global_timestamp;
+        }
+        meta.ingress_port = meta.arch.ingress_port;
+        meta.t_in = meta.arch.t_in;
+
+        meta.frame_len = intrinsic.packet_length;
+        if (hdr.packet_out.isValid()) {
+            meta.frame_len = intrinsic.packet_length - PACKET_OUT_BYTES;
+        }
+        meta.parse_failed = intrinsic.parser_error != error.NoError;
+        meta.checksum_failed = intrinsic.checksum_error == 1;
+    }
+}
 
 control SendToController(inout headers_t hdr, in metadata_t meta, inout standard_metadata_t intrinsic) {
     apply {
@@ -26,7 +46,7 @@ control CheckFrameLength(in headers_t hdr, inout metadata_t meta) {
     }
 }
 
-/* A metaframe in profile continues as a tunnelled packet, in the same pass. */
+/* A metaframe that is neither dropped nor punted continues as a tunnelled packet, in the same pass. */
 control EnterTunnel(inout headers_t hdr, inout metadata_t meta) {
     Normalise() normalise;
 
@@ -47,10 +67,19 @@ control SendToPort(in bit<9> port, in bit<3> queue, inout standard_metadata_t in
     }
 }
 
-/* Sends to every port of the multicast group. Egress drops the copy for the ingress port. */
+/* Sends to every port of the multicast group. PruneFlood drops the copy for the ingress port. */
 control SendToGroup(in bit<16> group, inout standard_metadata_t intrinsic) {
     apply {
         intrinsic.mcast_grp = group;
+    }
+}
+
+/* In egress: a flooded frame does not return to its LAN. */
+control PruneFlood(in metadata_t meta, inout standard_metadata_t intrinsic) {
+    apply {
+        if (meta.flood && meta.arch.copies == 0 && intrinsic.egress_port == meta.ingress_port) {
+            mark_to_drop(intrinsic);
+        }
     }
 }
 

@@ -3,16 +3,25 @@
 #ifndef DMUX_V1MODEL_PORTABILITY_P4
 #define DMUX_V1MODEL_PORTABILITY_P4
 
-/* The parser has the states of group_states.p4, which extract these headers. */
-#define WITH_FLOWS
+/* The parser's further states, and the headers that they extract. */
+#ifdef WITH_GROUPS
 #define GROUP_STATES "../arch/v1model/group_states.p4"
-#define ARCH_HEADERS tcp_h tcp; mss_h mss; quoted_h quoted; ipv4_h inner; ipv6_h ipv6; fragment_h fragment; target_h target; \
-    mac_option_h mac_option; ipv6_h quoted_ipv6; fragment_h quoted_fragment; ports_h quoted_ports;
+#define GROUP_HEADERS mss_h mss; quoted_h quoted;
+#else
+#define GROUP_STATES "../arch/v1model/tcp_states.p4"
+#define GROUP_HEADERS
+#endif
 
-/* The program has the stages of ipv6/. */
-#define WITH_IPV6
+#ifdef WITH_IPV6
+#define IPV6_HEADERS ipv6_h ipv6; fragment_h fragment; target_h target; mac_option_h mac_option; ipv6_h quoted_ipv6; \
+    fragment_h quoted_fragment; ports_h quoted_ports;
+#else
+#define IPV6_HEADERS
+#endif
 
-#define NEGATIVE(LENGTH) (LENGTH[31:31] == 1)
+/* The deparser emits `tcp`, which other targets only look at. */
+#define EXTRACTS_TCP
+#define ARCH_HEADERS tcp_h tcp; ipv4_h inner; GROUP_HEADERS IPV6_HEADERS
 
 /* The result of the last lookup is ordinary metadata. */
 #define HOP struct
@@ -30,8 +39,6 @@
 /* The length of a frame excludes its frame check sequence. */
 #define COUNTED_FCS_BYTES 0
 
-/* The frame ended within a header. */
-#define PARSE_FAILED(META) META.parse_failed
 /* The path of a metaframe once it is a tunnelled packet. */
 #define SET_PATH(META, PATH) META.path = PATH
 /* Stage of a table in a hardware pipeline. This target has no stages. */
@@ -39,11 +46,6 @@
 #define FIRST_STAGES(ENTRIES)
 /* The IPv4 packet's length exceeds its frame. */
 #define CUT_OFF(META) META.cut_off
-#define FOR_US(META) (META.mac_difference == 0)
-#define BROADCAST(HDR, META) (HDR.ethernet.dst == 0xFFFFFFFFFFFF)
-#define RECEIVED_DSCP_ECN(HDR, META) HDR.ipv4.dscp_ecn
-/* A frame from the controller that is shorter than packet_out also counts. */
-#define FROM_CPU(HDR, META) (HDR.packet_out.isValid() || (META.parse_failed && META.ingress_port == CPU_PORT))
 #define FROM_CPU_PORT(STATE) CPU_PORT: STATE;
 
 #endif

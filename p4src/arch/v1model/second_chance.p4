@@ -24,8 +24,12 @@ const bit<16> CHECK_PORT = DMUX_PORT + 1;
 /* Returned packets in a tick of 2^20 µs. Beyond that, a forged segment takes one tunnel, as to any member elsewhere. */
 const bit<16> MAX_RETURNED = 20000;
 
-#define IS_TRY(MARK) (MARK[0:0] == 1)
-#define IS_MID_CONNECTION(HDR) (HDR.tcp.isValid() && HDR.tcp.flags & TCP_SYN == 0)
+/* The lowest bit of a mark, which is set on the way to a gateway that is tried, and clear on the way back. */
+const bit<8> MARK_TRY = 0x01;
+
+bool is_mid_connection(in headers_t hdr) {
+    return hdr.tcp.isValid() && hdr.tcp.flags & TCP_SYN == 0;
+}
 
 /* A mark counts only on the packets that it is made for, because some firewalls change identifications. */
 control ReadMark(in headers_t hdr, inout metadata_t meta) {
@@ -39,7 +43,7 @@ control ReadMark(in headers_t hdr, inout metadata_t meta) {
                 meta.punt_reason = PuntReason.CONTROL;
             }
         }
-        if (IS_MID_CONNECTION(hdr) && hdr.ipv4.identification[15:8] <= LAST_MARK) {
+        if (is_mid_connection(hdr) && hdr.ipv4.identification[15:8] <= LAST_MARK) {
             meta.arch.mark = hdr.ipv4.identification[15:8];
         }
     }
@@ -47,6 +51,7 @@ control ReadMark(in headers_t hdr, inout metadata_t meta) {
 
 control SecondChance(in bit<32> group_dst, in bit<16> group_dst_port, inout metadata_t meta) {
     /* The parameters are those of `to_proxy`. */
+    @brief("Tunnels the segment to a gateway that may have its flow.")
     @name(".try_gateway")
     @id(ACTION_TRY_GATEWAY)
     action try_gateway(@format(IPV4_ADDRESS) bit<32> dst, bit<16> number) {
@@ -57,6 +62,7 @@ control SecondChance(in bit<32> group_dst, in bit<16> group_dst_port, inout meta
     }
 
     /* The next gateway to try after one has returned the segment; after 0.0.0.0, the first. */
+    @brief("The next gateway to ask for a TCP connection that has no flow here.")
     @name(".second_chance")
     @id(TABLE_SECOND_CHANCE)
     table second_chance {

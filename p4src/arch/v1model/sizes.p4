@@ -10,10 +10,19 @@ const int PUNT_SIZE = 512;
 const int LOCAL_SERVICE_SIZE = 4096;
 const int PROBE_PEER_SIZE = 4096;
 const int DEMUX_SIZE = 65536;
-/* Twice 131072: the buckets of all destinations (512 sets of 256, or fewer and larger ones), and their backup buckets. */
+
+/* The controllers admit as many routers and buckets as the smallest switch holds. Their other limits are fixed, so the
+ * other tables have the same size in both profiles. Half of the buckets are backup buckets. */
+#ifdef CORE_PROFILE
+const int BUCKET_SIZE = 65536;
+const int ROUTER_SIZE = 8192;
+#else
+/* 512 sets of 256, or fewer and larger ones. */
 const int BUCKET_SIZE = 262144;
 const int ROUTER_SIZE = 131072;
-const int RETURN_SOURCE_SIZE = 131072;
+#endif
+const int RETURN_SOURCE_SIZE = ROUTER_SIZE;
+
 const int SERVICE_SOURCE_SIZE = 4096;
 const int IPV4_ROUTE_SIZE = 16384;
 const int NEXTHOP_SIZE = 4096;

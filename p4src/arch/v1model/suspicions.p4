@@ -13,12 +13,14 @@ const bit<32> MEMBER_SILENCE = 78;
 const bit<8> UNDELIVERABLE = 0xFF;
 
 /* "Fragmentation needed" is no sign of a failure. */
-#define IS_UNDELIVERABLE(HDR) (HDR.quoted.isValid() && HDR.icmp.type == ICMP_UNREACHABLE && HDR.icmp.code != ICMP_FRAGMENTATION_NEEDED)
+bool is_undeliverable(in headers_t hdr) {
+    return hdr.quoted.isValid() && hdr.icmp.type == ICMP_UNREACHABLE && hdr.icmp.code != ICMP_FRAGMENTATION_NEEDED;
+}
 
 /* Lets a punt entry match the errors about packets from dmux's port, and from the next one, which checks members. */
 control MarkUndeliverable(in headers_t hdr, inout metadata_t meta) {
     apply {
-        if (IS_UNDELIVERABLE(hdr) && hdr.quoted.src_port & 0xFFFE == DMUX_PORT) {
+        if (is_undeliverable(hdr) && hdr.quoted.src_port & 0xFFFE == DMUX_PORT) {
             meta.probe_type = UNDELIVERABLE;
         }
     }

@@ -13,6 +13,8 @@ typedef standard_metadata_t intrinsic_t;
  * packet_out cannot name this port or a higher one. */
 const bit<9> CPU_PORT = 510;
 
+const bit<48> BROADCAST_MAC = 0xFFFFFFFFFFFF;
+
 /* Colours of meters (RFC 2698). */
 typedef bit<2> color_t;
 const color_t COLOR_RED = 2;
@@ -52,6 +54,13 @@ struct arch_metadata_t {
     bit<8> piece;
     @field_list(FIELDS_AGAIN)
     bit<16> pieces;
+    /* The frame's destination is the port's MAC address, or the broadcast address. */
+    bool for_us;
+    bool broadcast;
+    /* The frame is an ARP request, or its destination is an address of the gateway. */
+    bool may_answer;
+    /* As received, for the table traffic_class. */
+    bit<8> dscp_ecn;
     ipv6_metadata_t ipv6;
     bit<16> bucket_mask;
     checksum_delta_t delta;

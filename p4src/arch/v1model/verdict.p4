@@ -13,23 +13,6 @@
 #ifndef DMUX_VERDICT_P4
 #define DMUX_VERDICT_P4
 
-/* Checks TTL and MTU. */
-control CheckHop(in headers_t hdr, inout metadata_t meta) {
-    apply {
-        /* A packet that this switch or its controller originates has not passed a hop yet. */
-        if (hdr.ipv4.ttl <= 1 && !meta.to_metalink && meta.path != Path.ORIGINATE && meta.path != Path.REFLECT) {
-            meta.drop_reason = DropReason.TTL_EXPIRED;
-            meta.punt_reason = PuntReason.TTL_EXPIRED;
-        } else if (NEGATIVE(meta.hop.room)) {
-            meta.drop_reason = DropReason.TOO_BIG;
-            /* The controller already has the MTU for its own packets, so they are not punted. */
-            if (meta.path != Path.ORIGINATE) {
-                meta.punt_reason = PuntReason.TOO_BIG;
-            }
-        }
-    }
-}
-
 control Verdict(inout headers_t hdr, inout metadata_t meta, inout intrinsic_t intrinsic) {
     PuntMeter() punt_meter;
     CountDrop() count_drop;
@@ -59,6 +42,10 @@ control Verdict(inout headers_t hdr, inout metadata_t meta, inout intrinsic_t in
             /* Most packets are best effort and unmarked, and need no lookup. */
             if (meta.conforming == 1 || (hdr.ipv4.isValid() && hdr.ipv4.dscp_ecn[7:2] != 0) || meta.role == ROLE_CPU ||
                 meta.path == Path.REFLECT || meta.path == Path.ARP) {
+                /* In BMv2, the fields of an invalid header are those of an earlier packet. */
+                if (hdr.ipv4.isValid()) {
+                    meta.arch.dscp_ecn = hdr.ipv4.dscp_ecn;
+                }
                 traffic_class.apply(hdr, meta);
             }
             if (meta.path != Path.PACKET_OUT && meta.path != Path.LAN) {

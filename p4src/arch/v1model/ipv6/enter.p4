@@ -17,9 +17,9 @@ register<bit<64>, bit<32>>(1) ipv6_exit;
 control NeighbourDiscovery(in headers_t hdr, inout metadata_t meta, in bool is_answered) {
     apply {
         if (hdr.ipv6.hop_limit != 255 || hdr.icmp.code != 0 || meta.checksum_failed || meta.arch.from_proxy ||
-            hdr.ethernet.src[40:40] == 1 || IS_MULTICAST(hdr.ipv6.src_high)) {
+            hdr.ethernet.src[40:40] == 1 || hdr.ipv6.src_high[63:56] == MULTICAST) {
             meta.drop_reason = DropReason.BAD_NEIGHBOUR_DISCOVERY;
-        } else if (hdr.icmp.type == ICMPV6_ADVERTISEMENT && FOR_US(meta)) {
+        } else if (hdr.icmp.type == ICMPV6_ADVERTISEMENT && meta.arch.for_us) {
             meta.punt_reason = PuntReason.ARP_REPLY;
         } else if (hdr.icmp.type == ICMPV6_SOLICITATION && is_answered && meta.role != ROLE_CPU) {
             meta.path = Path.ARP;
@@ -41,7 +41,7 @@ control FromClient(inout headers_t hdr, inout metadata_t meta) {
         meta.arch.ipv6.client_high = hdr.ipv6.src_high;
         meta.arch.ipv6.client_low = hdr.ipv6.src_low;
         hdr.ipv4.dst = meta.dst;
-        hdr.ipv4.src = STAND_IN(hdr.ipv6.src_high, hdr.ipv6.src_low);
+        hdr.ipv4.src = stand_in(hdr.ipv6.src_high, hdr.ipv6.src_low);
         /* The client cannot make its packets shorter than the minimum MTU, so routers may fragment those. */
         if (hdr.ipv6.payload_len <= IPV6_MIN_MTU - IPV6_BYTES) {
             hdr.ipv4.dont_fragment = 0;
@@ -66,7 +66,7 @@ control FromClient(inout headers_t hdr, inout metadata_t meta) {
             }
         } else if (hdr.shim.isValid()) {
             /* Routers limit and balance by address, so a /64 is one client. */
-            hdr.ipv4.src = STAND_IN(hdr.ipv6.src_high, 64w0);
+            hdr.ipv4.src = stand_in(hdr.ipv6.src_high, 64w0);
         } else if (hdr.quoted_ports.isValid()) {
             hdr.ipv4.identification = hdr.icmp.checksum;
             error_from_ipv6.apply(hdr, meta);
@@ -94,17 +94,20 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
     bool is_answered;
     bit<64> tunnel;
 
+    @brief("Accepts a tunnel from another gateway.")
     @name(".from_gateway") @id(ACTION_FROM_GATEWAY)
     action from_gateway() {
         meta.arch.from_proxy = true;
     }
 
+    @brief("Accepts a tunnel with the answers of a direct member.")
     @name(".from_direct_member") @id(ACTION_FROM_DIRECT_MEMBER)
     action from_direct_member() {
         from_member = true;
     }
 
-    /* The tunnels that end here. Others are forwarded like any packet. */
+    /* Other tunnels are forwarded like any packet. */
+    @brief("The tunnels of IPv6 in IPv4 that end at this gateway.")
     @name(".ipv6_peer") @id(TABLE_IPV6_PEER)
     table ipv6_peer {
         key = {
@@ -120,12 +123,14 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
         size = IPV6_PEER_SIZE;
     }
 
+    @brief("Accepts the source.")
     @name(".allow_ipv6") @id(ACTION_ALLOW_IPV6)
     action allow_ipv6() {
         has_ipv6 = true;
     }
 
-    /* With `answers`, packets in transit pass, because they may be those of other gateways. */
+    /* Packets in transit from such a source may be the answers of other gateways. */
+    @brief("Refuses the source. With answers 1, its packets may still pass in transit.")
     @name(".deny_ipv6") @id(ACTION_DENY_IPV6)
     action deny_ipv6(bit<1> answers) {
         has_ipv6 = true;
@@ -133,7 +138,7 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
         is_answer = answers == 1;
     }
 
-    /* A gateway without IPv6 has no entries. */
+    @brief("IPv6 sources that the gateway accepts or refuses. A miss drops the packet, so a gateway without entries has no IPv6.")
     @name(".ipv6_guard") @id(TABLE_IPV6_GUARD)
     table ipv6_guard {
         key = {
@@ -148,13 +153,14 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
         size = IPV6_ADDRESS_SIZE;
     }
 
-    /* With `advertised`, solicitations are answered. */
+    @brief("Marks an address of the gateway: pings are answered, and with advertised 1 neighbour solicitations too.")
     @name(".own_address") @id(ACTION_OWN_ADDRESS)
     action own_address(bit<1> advertised) {
         is_own = true;
         is_answered = advertised == 1;
     }
 
+    @brief("As own_address, and hands other packets to the service or group with this IPv4 address.")
     @name(".to_twin") @id(ACTION_TO_TWIN)
     action to_twin(@format(IPV4_ADDRESS) bit<32> twin, bit<1> advertised) {
         is_own = true;
@@ -162,6 +168,7 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
         meta.dst = twin;
     }
 
+    @brief("The gateway's IPv6 addresses, and those of its services and groups.")
     @name(".ipv6_address") @id(TABLE_IPV6_ADDRESS)
     table ipv6_address {
         key = {
@@ -192,7 +199,7 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
         } else if (meta.drop_reason == DropReason.NONE && meta.path == Path.TRANSIT &&
                    (hdr.ipv4.dscp_ecn[1:0] != ECN_CE || hdr.ipv6.dscp_ecn[1:0] != 0)) {
             ipv6_peer.apply();
-            if (meta.arch.from_proxy && IS_MID_CONNECTION(hdr) && hdr.ipv4.identification[15:8] <= LAST_MARK) {
+            if (meta.arch.from_proxy && is_mid_connection(hdr) && hdr.ipv4.identification[15:8] <= LAST_MARK) {
                 meta.arch.mark = hdr.ipv4.identification[15:8];
                 meta.arch.peer = hdr.ipv4.src;
             }
@@ -247,14 +254,14 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
                 meta.punt_reason = PuntReason.ECHO;
                 meta.egress_port = meta.ingress_port;
                 meta.hop.src_mac = hdr.ethernet.dst;
-            } else if (IS_LINK_LOCAL(hdr.ipv6.src_high) && !(is_own && hdr.quoted_ports.isValid())) {
+            } else if (hdr.ipv6.src_high[63:54] == LINK_LOCAL && !(is_own && hdr.quoted_ports.isValid())) {
                 meta.drop_reason = DropReason.SPOOFED_SOURCE;
             } else if (hdr.ipv6.next_header == IP_PROTOCOL_HOP_BY_HOP ||
                        (is_own && (hdr.ipv6.next_header == IP_PROTOCOL_ROUTING || hdr.ipv6.next_header == IP_PROTOCOL_OPTIONS))) {
                 meta.drop_reason = DropReason.IP_OPTIONS;
             } else if (meta.dst != 0) {
                 from_client.apply(hdr, meta);
-                if (meta.arch.from_proxy && (meta.arch.mark == 0 || IS_TRY(meta.arch.mark))) {
+                if (meta.arch.from_proxy && (meta.arch.mark == 0 || meta.arch.mark & MARK_TRY != 0)) {
                     ipv6_exit.write(0, tunnel);
                 }
             } else if (is_own) {
@@ -263,6 +270,15 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
             }
         }
         meta.arch.ipv6.may_exit = from_member || meta.path == Path.ORIGINATE;
+    }
+}
+
+/* Applies to every IPv6 packet, also to one in a tunnel. */
+control EnterIpv6Stage(inout headers_t hdr, inout metadata_t meta) {
+    apply {
+        if (hdr.ipv6.isValid()) {
+            EnterIpv6.apply(hdr, meta);
+        }
     }
 }
 

@@ -10,7 +10,7 @@ control ErrorFromIpv6(inout headers_t hdr, inout metadata_t meta) {
         meta.arch.ipv6.client_low = hdr.quoted_ipv6.dst_low;
         hdr.quoted = { 4, 5, hdr.quoted_ipv6.dscp_ecn, hdr.quoted_ipv6.payload_len + IPV4_BYTES, 0, 3w0b010, 0,
                        hdr.quoted_ipv6.hop_limit, hdr.quoted_ipv6.next_header, 0, meta.dst,
-                       STAND_IN(hdr.quoted_ipv6.dst_high, hdr.quoted_ipv6.dst_low),
+                       stand_in(hdr.quoted_ipv6.dst_high, hdr.quoted_ipv6.dst_low),
                        hdr.quoted_ports.src_port, hdr.quoted_ports.dst_port };
         bit<16> growth = GROWTH_IPV6;
         if (hdr.quoted_fragment.isValid()) {

@@ -15,6 +15,7 @@ control RouteIpv6(inout headers_t hdr, inout metadata_t meta) {
     bit<64> tunnel;
 
     /* `pieces` is the multicast group that makes two copies. */
+    @brief("Sends the answer as IPv6, from this address.")
     @name(".from_twin") @id(ACTION_FROM_TWIN)
     action from_twin(@format(IPV6_ADDRESS) bit<128> src, bit<16> pieces) {
         meta.arch.ipv6.leaves = true;
@@ -25,6 +26,7 @@ control RouteIpv6(inout headers_t hdr, inout metadata_t meta) {
         meta.arch.pieces = pieces;
     }
 
+    @brief("The IPv6 address from which a service or group answers, by its IPv4 address.")
     @name(".ipv6_source") @id(TABLE_IPV6_SOURCE)
     table ipv6_source {
         key = {
@@ -38,6 +40,7 @@ control RouteIpv6(inout headers_t hdr, inout metadata_t meta) {
         size = IPV6_ADDRESS_SIZE;
     }
 
+    @brief("Sets the output port, the MAC addresses and the MTU.")
     @name(".via_ipv6") @id(ACTION_VIA_IPV6)
     action via_ipv6(bit<9> port, @format(MAC_ADDRESS) bit<48> src_mac, @format(MAC_ADDRESS) bit<48> dst_mac, bit<16> mtu) {
         meta.routed = true;
@@ -47,7 +50,7 @@ control RouteIpv6(inout headers_t hdr, inout metadata_t meta) {
         meta.hop.room = (length_t)mtu - (length_t)hdr.ipv4.total_len - meta.growth;
     }
 
-    /* A route has an entry for each of eight shares of its destinations (ECMP). */
+    @brief("IPv6 routes, with a next hop for each of eight shares of the destinations.")
     @name(".ipv6_route") @id(TABLE_IPV6_ROUTE)
     table ipv6_route {
         key = {
@@ -88,8 +91,8 @@ control RouteIpv6(inout headers_t hdr, inout metadata_t meta) {
             meta.flood_group = meta.arch.pieces;
             meta.arch.copies = meta.arch.pieces;
         } else if (meta.arch.ipv6.leaves && meta.drop_reason == DropReason.NONE) {
-            if (!IS_LINK_LOCAL(meta.arch.ipv6.client_high) && !IS_MULTICAST(meta.arch.ipv6.client_high)) {
-                share = 5w0 ++ STAND_IN(meta.arch.ipv6.client_high, meta.arch.ipv6.client_low)[26:24];
+            if (meta.arch.ipv6.client_high[63:54] != LINK_LOCAL && meta.arch.ipv6.client_high[63:56] != MULTICAST) {
+                share = 5w0 ++ stand_in(meta.arch.ipv6.client_high, meta.arch.ipv6.client_low)[26:24];
                 ipv6_route.apply();
             }
             if (!meta.routed) {
@@ -102,6 +105,19 @@ control RouteIpv6(inout headers_t hdr, inout metadata_t meta) {
                     meta.growth = meta.growth + GROWTH_PROXY;
                 }
             }
+        }
+    }
+}
+
+/* Applies to the packets that came as IPv6 or answer an IPv6 client, if they are to be routed. */
+control RouteIpv6Stage(inout headers_t hdr, inout metadata_t meta) {
+    apply {
+        bool came_as_ipv6 = meta.arch.ipv6.enters && meta.path != Path.ARP && meta.path != Path.LAN;
+        bool is_answer = (meta.path == Path.GROUP || meta.path == Path.BACK) && !meta.to_metalink;
+        bool is_to_ipv6_client = meta.dst[31:27] == STAND_INS && is_answer;
+        bool goes_on = meta.drop_reason == DropReason.NONE && meta.punt_reason == PuntReason.NONE;
+        if ((came_as_ipv6 || is_to_ipv6_client) && goes_on) {
+            RouteIpv6.apply(hdr, meta);
         }
     }
 }
@@ -142,9 +158,15 @@ control AnswerIpv6(inout headers_t hdr, inout metadata_t meta) {
     }
 }
 
-#define HALVES(WORD) ((16w0 ++ WORD[63:32]) + (16w0 ++ WORD[31:0]))
+bit<48> sum_of_halves(in bit<64> word) {
+    return (16w0 ++ word[63:32]) + (16w0 ++ word[31:0]);
+}
+
 /* A number with the same Internet checksum as both addresses. */
-#define ADDRESS_SUM(H) (HALVES(H.src_high) + HALVES(H.src_low) + HALVES(H.dst_high) + HALVES(H.dst_low))
+bit<48> address_sum(in ipv6_h ipv6) {
+    return sum_of_halves(ipv6.src_high) + sum_of_halves(ipv6.src_low) + sum_of_halves(ipv6.dst_high) +
+           sum_of_halves(ipv6.dst_low);
+}
 
 /* Runs after the verdict, which has rewritten hdr.ipv4, and leaves the headers of the frame's family. */
 @noWarn("invalid-header")
@@ -176,7 +198,7 @@ control Ipv6Rewrite(inout headers_t hdr, inout metadata_t meta) {
             } else {
                 meta.arch.delta.src = 0;
                 meta.arch.delta.dst = 0;
-                meta.arch.delta.ipv6 = ~ADDRESS_SUM(hdr.ipv6);
+                meta.arch.delta.ipv6 = ~address_sum(hdr.ipv6);
                 hdr.ipv6.setInvalid();
                 hdr.fragment.setInvalid();
             }
@@ -184,7 +206,7 @@ control Ipv6Rewrite(inout headers_t hdr, inout metadata_t meta) {
             hdr.ipv6 = { 6, hdr.ipv4.dscp_ecn, 0, hdr.ipv4.total_len + meta.arch.ipv6.growth - IPV6_BYTES, hdr.ipv4.protocol,
                          hdr.ipv4.ttl, meta.arch.ipv6.own_high, meta.arch.ipv6.own_low, meta.arch.ipv6.client_high,
                          meta.arch.ipv6.client_low };
-            meta.arch.delta.ipv6 = ADDRESS_SUM(hdr.ipv6);
+            meta.arch.delta.ipv6 = address_sum(hdr.ipv6);
             if (meta.arch.ipv6.growth == GROWTH_IPV6 + FRAGMENT_BYTES) {
                 hdr.ipv6.next_header = IP_PROTOCOL_FRAGMENT;
                 hdr.fragment = { hdr.ipv4.protocol, 0, hdr.ipv4.fragment_offset, 0, hdr.ipv4.more_fragments,
@@ -222,6 +244,15 @@ control Ipv6Rewrite(inout headers_t hdr, inout metadata_t meta) {
             if (meta.arch.piece == HEAD) {
                 truncate(head_bytes);
             }
+        }
+    }
+}
+
+/* Applies to the packets that came or leave as IPv6, also to dropped and punted ones. */
+control RewriteIpv6Stage(inout headers_t hdr, inout metadata_t meta) {
+    apply {
+        if (meta.arch.ipv6.enters || meta.arch.ipv6.leaves) {
+            Ipv6Rewrite.apply(hdr, meta);
         }
     }
 }

@@ -28,6 +28,21 @@ control TunnelClients(in headers_t hdr, inout metadata_t meta) {
     /* The highest rank: whether the cell is the client's, whether it is free, its age, and its number from the end. */
     bit<20> best;
 
+    /* Raises `best` to the rank of the client's cell n. */
+    @hidden
+    action rank_cell(in bit<2> n) {
+        keys.read(held, cell + (bit<32>)n);
+        bit<16> age = (meta.t_in[35:20] - held[15:0]) * (15w0 ++ (bit<1>)(held != 0));
+        bit<20> rank = (bit<1>)(held[63:16] == client) ++ (bit<1>)(held == 0) ++ age ++ ~n;
+        best = best + (rank |-| best);
+    }
+
+    @hidden
+    action rank_cells() {
+        best = 0;
+        rank_cell(0); rank_cell(1); rank_cell(2); rank_cell(3);
+    }
+
     apply {
         client = hdr.ipv4.src ++ hdr.udp.src_port;
         if (meta.path == Path.BACK) {
@@ -36,11 +51,7 @@ control TunnelClients(in headers_t hdr, inout metadata_t meta) {
         cell = 15w0 ++ (client[30:16] + (5w0 ++ client[9:0])) ++ 2w0;
         keys.read(held, cell);
         if (held[63:16] != client) {
-            best = 0;
-#define RANK_CLIENT(N) keys.read(held, cell + N); \
-            best = best + (((bit<1>)(held[63:16] == client) ++ (bit<1>)(held == 0) ++ \
-                            ((meta.t_in[35:20] - held[15:0]) * (15w0 ++ (bit<1>)(held != 0))) ++ ~2w##N) |-| best);
-            RANK_CLIENT(0) RANK_CLIENT(1) RANK_CLIENT(2) RANK_CLIENT(3)
+            rank_cells();
             cell = cell + (30w0 ++ ~best[1:0]);
             keys.read(held, cell);
         }

@@ -36,10 +36,14 @@ const bit<8> TAIL = 2;
 
 /* A client's stand-in is in 240.0.0.0/5, which the source guard denies to IPv4. wire/src/twin.rs computes the same. */
 const bit<5> STAND_INS = 0x1E;
-#define STAND_IN(HIGH, LOW) (STAND_INS ++ ((((HIGH) * 64w0x9E3779B97F4A7C15) ^ (LOW)) * 64w0xBF58476D1CE4E5B9)[63:37])
-#define IS_STAND_IN(ADDRESS) (ADDRESS[31:27] == STAND_INS)
-#define IS_LINK_LOCAL(HIGH) (HIGH[63:54] == 0x3FA)
-#define IS_MULTICAST(HIGH) (HIGH[63:56] == 0xFF)
+
+bit<32> stand_in(in bit<64> high, in bit<64> low) {
+    return STAND_INS ++ (((high * 64w0x9E3779B97F4A7C15) ^ low) * 64w0xBF58476D1CE4E5B9)[63:37];
+}
+
+/* The first bits of fe80::/10 and of ff00::/8. */
+const bit<10> LINK_LOCAL = 0x3FA;
+const bit<8> MULTICAST = 0xFF;
 
 header ipv6_h {
     bit<4> version;
