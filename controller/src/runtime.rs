@@ -29,6 +29,7 @@ use dmux_p4rt::client::Session;
 use dmux_raft_store::{Listen, Start, Store, StoreBuilder, StoreConfig, StoreError, Timing};
 use dmux_tls::internal::Recheck;
 use dmux_wire::GatewayId;
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
@@ -97,7 +98,7 @@ pub enum ControllerError {
     /// The switch's program has registers for fewer flow addresses.
     #[error(
         "gateway.flow_addresses: there are {wanted}, and the switch's program has cells for the flows of {has}; \
-         remove switch.pipeline, because the built-in program has cells for all of them, or give fewer flow_addresses"
+         remove switch.pipeline, because the default program has cells for all of them, or give fewer or no flow_addresses"
     )]
     FlowAddresses { wanted: u32, has: u32 },
     /// A file that the configuration names cannot be read.
@@ -157,8 +158,18 @@ impl Controller {
     /// Opens the store, listens, and starts all tasks. Returns when everything listens, which may be before the cluster
     /// and the switch are reachable.
     pub async fn start(config: impl Into<ConfigFile>, start: Start) -> Result<Self, ControllerError> {
+        Self::start_boxed(config.into(), start).await
+    }
+
+    /// rustc compiles an `async fn`, with all tasks that it spawns, in each crate that awaits it. Behind this box, the
+    /// controller is compiled once, in this crate.
+    #[inline(never)]
+    fn start_boxed(file: ConfigFile, start: Start) -> BoxFuture<'static, Result<Self, ControllerError>> {
+        Box::pin(Self::start_tasks(file, start))
+    }
+
+    async fn start_tasks(mut file: ConfigFile, start: Start) -> Result<Self, ControllerError> {
         let started_by = start.clone();
-        let mut file = config.into();
         let ConfigFile { controller: config, routing, .. } = file.clone();
         let config = Arc::new(config);
         let wall = WallClock::system();
@@ -166,6 +177,9 @@ impl Controller {
         let Loaded { pipeline, authorities, warnings, own, endings } =
             Loaded::of(&config, routing.ipv6.is_some(), &wall)?;
         let endings: Endings = Arc::new(RwLock::new(endings));
+        if let Some(missing) = pipeline.missing_features() {
+            tracing::info!("{missing}");
+        }
         let pipeline = Arc::new(pipeline);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let secret = random_bytes().ok_or(ControllerError::Random)?;

@@ -21,13 +21,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// prevent a start.
 pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let wall = WallClock::system();
-    let Loaded { mut warnings, endings, .. } = Loaded::of(config, true, &wall)?;
+    let Loaded { mut warnings, endings, pipeline, .. } = Loaded::of(config, true, &wall)?;
     if warnings.is_empty() {
         warnings.extend(endings.iter().filter_map(|ending| ending.warning(wall.now())));
     }
     if let Some(remote) = &config.api.remote {
         warnings.extend(operator_api_identity(remote, &wall)?.1.iter().map(ToString::to_string));
     }
+    warnings.extend(pipeline.missing_features());
     warnings.extend(shared_authorities(config)?);
     warnings.extend(disk::low_space(&config.data).map(|problem| problem.to_string()));
     Ok(warnings)

@@ -89,6 +89,13 @@ const BUILT_IN: &str = "the built-in program";
 /// File name prefix of the program for 16 flow addresses. Earlier releases had its files, and configurations name them.
 const MANY_FLOWS: &str = "gateway-16";
 
+/// File name prefix of the core profile: the program without anycast groups, filters and IPv6 clients.
+const CORE: &str = "gateway-core";
+
+/// The features that a program may leave out, each with a table that shows it.
+const OPTIONAL_FEATURES: [(&str, &str); 3] =
+    [("anycast groups", "group"), ("filters of clients", "group_filter"), ("IPv6 clients", "ipv6_address")];
+
 /// A compiled program with its cookie.
 #[derive(Debug)]
 pub struct Pipeline {
@@ -102,14 +109,21 @@ impl Pipeline {
     /// Reads `<prefix>.p4info.txtpb` and the program: for BMv2 `<prefix>.json`, for Tofino `<prefix>.tofino.bin`,
     /// `<prefix>.context.json` and `<prefix>.bfrt.json`.
     ///
-    /// If `gateway-16` has no files, it is the built-in program for 16 flow addresses.
+    /// Two names need no files: `gateway-core` is then the built-in core profile, and `gateway-16` the built-in program
+    /// for 16 flow addresses.
     pub fn read(prefix: &Path) -> Result<Self, PipelineError> {
-        match Files::read(prefix) {
-            Err(PipelineError::NoProgram { .. }) if prefix.file_name().is_some_and(|name| name == MANY_FLOWS) => {
-                Self::built_in_for(MAX_FLOW_ADDRESSES)
-            }
-            files => Self::new(files?),
+        let name = prefix.file_name().and_then(|name| name.to_str());
+        match (Files::read(prefix), name) {
+            (Err(PipelineError::NoProgram { .. }), Some(CORE)) => Self::built_in_core(),
+            (Err(PipelineError::NoProgram { .. }), Some(MANY_FLOWS)) => Self::built_in_for(MAX_FLOW_ADDRESSES),
+            (files, _) => Self::new(files?),
         }
+    }
+
+    fn built_in_core() -> Result<Self, PipelineError> {
+        let device_config = include_bytes!("../../../bmv2-configs/gateway-core.json").to_vec();
+        let p4info = (BUILT_IN.into(), include_str!("../../../bmv2-configs/gateway-core.p4info.txtpb").into());
+        Self::new(Files { target: Target::Bmv2, device_config, p4info })
     }
 
     /// The built-in program, for BMv2 and the embedded switch.
@@ -207,6 +221,17 @@ impl Pipeline {
             }
         }
         warnings
+    }
+
+    /// A message that names the features which the program leaves out, if there are any.
+    pub(crate) fn missing_features(&self) -> Option<String> {
+        let is_missing = |(_, table): &(&str, &str)| self.p4info.table_named(table).is_none();
+        let missing: Vec<&str> = OPTIONAL_FEATURES.into_iter().filter(is_missing).map(|(feature, _)| feature).collect();
+        let list = match missing.split_last()? {
+            (only, []) => (*only).to_owned(),
+            (last, others) => format!("{} and {last}", others.join(", ")),
+        };
+        Some(format!("switch.pipeline: the program lacks {list}"))
     }
 
     /// Whether the program supports policies of anycast groups, and several flow addresses.

@@ -13,6 +13,7 @@ mod cli;
 mod client_views;
 mod clocks;
 mod connections;
+mod core_profile;
 mod dependencies;
 mod docs;
 mod earlier_names;

@@ -33,7 +33,7 @@ impl OwnChecks<'_> {
 
         let remedy = match service.current.borrow().routing.ipv6 {
             _ if !service.tables.contains(&Ipv6AddressTable::TABLE_ID) => {
-                "let them join at a gateway with the built-in program"
+                "let them join at a gateway with the full program"
             }
             None => "add [site.ipv6] to its configuration, which may be empty, and restart its controller",
             Some(_) => return,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use dmux_p4rt::p4::config::v1;
+use dmux_p4rt::p4info::Table;
 use dmux_p4rt::tofino::{Profile, TofinoConfig};
 use dmux_tables::P4INFO_TEXT;
 use dmux_wire::MacAddr;
@@ -238,6 +239,57 @@ fn the_program_for_tofino_is_the_gateway() {
     let size = |table| pipeline.p4info().table_named(table).unwrap().size;
     let least = [("router", 65_536), ("return_source", 65_536), ("ipv4_route", 16_384), ("metalink_rx", 32_768)];
     assert_eq!(least.map(|(table, _)| size(table)), least.map(|(_, size)| size));
+}
+
+#[test]
+fn the_core_profile_is_built_in() {
+    let committed =
+        Pipeline::read(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../bmv2-configs/gateway-core")).unwrap();
+    let without_files = Pipeline::read(&Program::new(&[]).0.join("gateway-core")).unwrap();
+    assert_eq!(without_files.cookie(), committed.cookie());
+}
+
+#[test]
+fn the_core_profile_is_smaller_only_where_the_controllers_adapt() {
+    let core = Pipeline::built_in_core().unwrap();
+    let full = Pipeline::built_in().unwrap();
+    let is_smaller = |table: &&Table| table.size < full.p4info().table_named(&table.name).unwrap().size;
+    let smaller: BTreeSet<&str> = core.p4info().tables().iter().filter(is_smaller).map(|table| &*table.name).collect();
+    assert_eq!(smaller, BTreeSet::from(["bucket", "return_source", "router"]));
+}
+
+#[test]
+fn the_features_that_a_program_lacks_are_named() {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
+    let missing = |prefix| Pipeline::read(&root.join(prefix)).unwrap().missing_features();
+    assert_eq!(missing("bmv2-configs/gateway"), None);
+    assert_eq!(
+        missing("bmv2-configs/gateway-core").unwrap(),
+        "switch.pipeline: the program lacks anycast groups, filters of clients and IPv6 clients"
+    );
+    assert_eq!(
+        missing("tofino-configs/gateway").unwrap(),
+        "switch.pipeline: the program lacks filters of clients and IPv6 clients"
+    );
+}
+
+#[test]
+fn each_table_and_action_has_a_description() {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
+    for prefix in ["bmv2-configs/gateway", "bmv2-configs/gateway-core"] {
+        let pipeline = Pipeline::read(&root.join(prefix)).unwrap();
+        let p4info = pipeline.p4info().raw();
+        let tables = p4info.tables.iter().map(|table| &table.preamble);
+        let actions = p4info.actions.iter().map(|action| &action.preamble);
+        for preamble in tables.chain(actions).flatten() {
+            // NoAction is from the compiler's core.p4.
+            assert!(
+                preamble.doc.is_some() || preamble.name == "NoAction",
+                "{prefix}: {} needs a @brief",
+                preamble.name
+            );
+        }
+    }
 }
 
 #[test]

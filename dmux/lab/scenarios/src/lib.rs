@@ -20,6 +20,7 @@ mod internet;
 mod machines;
 mod metalinks;
 mod operator;
+mod programs;
 mod protocol;
 mod report;
 mod setup;
@@ -41,6 +42,7 @@ use dmux_lab::SwitchKind;
 use dmux_lab::namespace::{self, Privileges};
 use dmux_wire::ProtocolId;
 use internet::Scenario;
+use programs::Program;
 use report::Report;
 use setup::Lab;
 use topology::Topology;
@@ -244,8 +246,17 @@ async fn run(args: LabArgs) -> anyhow::Result<()> {
     } else {
         Topology::new(args.pcap.as_deref())
     }?;
+    // In a lab that is held, its user may create groups.
+    let needs_groups = args.anycast || args.hold;
+    let on_bmv2 = if needs_groups { Program::FullWithSmallTables } else { Program::Core };
+    if args.switch != Switches::Embedded {
+        on_bmv2.write(&dir)?;
+    }
     for gateway in &mut topology.gateways {
         gateway.switch.kind = args.switch.kind_at(gateway.id);
+        if gateway.switch.kind != SwitchKind::Embedded {
+            gateway.set_pipeline(on_bmv2.prefix());
+        }
     }
     let mut lab = Lab::prepare(topology, &dir)?;
 

@@ -6,17 +6,16 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use dmux_controller::runtime::Pipeline;
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::{Process, Processes, Router, Testbed};
 
-use crate::topology::{PIPELINE, PROVIDERS, Role, Topology};
+use crate::programs::Program;
+use crate::topology::{PROVIDERS, Role, Topology};
 
 /// A testbed with the program and a CA. Its processes run this binary.
 pub fn testbed(dir: &Path) -> anyhow::Result<Testbed> {
     let testbed = Testbed::new(&std::env::current_exe()?, dir)?;
-    fs::write(dir.join(format!("{PIPELINE}.json")), Pipeline::built_in()?.to_config().p4_device_config)?;
-    fs::write(dir.join(format!("{PIPELINE}.p4info.txtpb")), dmux_tables::P4INFO_TEXT)?;
+    Program::Full.write(dir)?;
     testbed.create_authority()?;
     Ok(testbed)
 }

@@ -18,6 +18,8 @@ use dmux_host::loopback::free_address;
 use dmux_lab::{Cluster, Gateway, far_end, free_link};
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 
+use crate::programs::Program;
+
 /// Protocol of the lab: IPv6, by its IP protocol number.
 pub const PROTOCOL: ProtocolId = ProtocolId(41);
 /// Ids of the two providers.
@@ -39,8 +41,6 @@ pub const GROUP_CLIENT: &str = "c3";
 pub const ACCESS_GATEWAY: u16 = 1;
 pub const ACCESS_LINK: &str = "lan";
 const ACCESS_PORT: u16 = 5;
-/// Name of the program's files in the lab's directory, without extensions.
-pub const PIPELINE: &str = "gateway";
 /// Timers are much shorter than the defaults, to keep the lab short.
 const TIMERS: [(&str, i64); 4] =
     [("cluster.heartbeat_ms", 50), ("dmux.keepalive_ms", 200), ("dmux.expire_after_ms", 700), ("timers.probe_ms", 100)];
@@ -227,7 +227,7 @@ impl Topology {
     }
 
     fn build(hosts: Vec<Host>, links: &[(u16, u16, Duration)], pcap: Option<&Path>) -> anyhow::Result<Self> {
-        let mut cluster = Cluster::new(&["berlin", "paris", "oslo"], Path::new(PIPELINE))?;
+        let mut cluster = Cluster::new(&["berlin", "paris", "oslo"], Program::Full.prefix())?;
         for (key, ms) in TIMERS {
             cluster.set(key, ms);
         }

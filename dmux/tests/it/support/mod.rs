@@ -164,6 +164,8 @@ struct Site<'a> {
     before: Option<&'a dyn Fn(SocketAddr) -> SocketAddr>,
     /// `None`: the kind of all tests.
     switch: Option<SwitchKind>,
+    /// The value of `switch.pipeline`.
+    program: &'a str,
 }
 
 const SITE: Site<'_> = Site {
@@ -176,6 +178,7 @@ const SITE: Site<'_> = Site {
     others: 0,
     before: None,
     switch: None,
+    program: PROGRAM,
 };
 const ACCESS: Site<'_> = Site { lan: 2, wan: 1, ..SITE };
 
@@ -206,6 +209,11 @@ impl Gateway {
     /// As `start_on`, with this kind of switch.
     pub fn start_with_switch(kind: SwitchKind, interfaces: &[&str], hosts: u16) -> Self {
         Self::start_site(&Site { wan: hosts, interfaces, switch: Some(kind), ..SITE })
+    }
+
+    /// Starts a gateway with two WAN hosts, this kind of switch, and this value of `switch.pipeline`.
+    pub fn start_with_program(kind: SwitchKind, program: &str) -> Self {
+        Self::start_site(&Site { wan: 2, switch: Some(kind), program, ..SITE })
     }
 
     /// Starts a gateway with network interfaces instead of the first hosts' links.
@@ -265,6 +273,7 @@ impl Gateway {
         }
         let (own, others) = gateways.split_first_mut().expect("a gateway");
         own.switch.kind = site.switch.unwrap_or(own.switch.kind);
+        own.set_pipeline(Path::new(site.program));
         let mut links = Vec::new();
         for port in 1..=site.lan + site.wan {
             let link = free_link().unwrap();

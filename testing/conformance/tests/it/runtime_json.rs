@@ -14,7 +14,7 @@ use dmux_wire::MacAddr;
 
 /// The whole file, for a directory beside the program. The format has no place for digests, which are left out.
 pub fn file<'a>(entries: &[Entry], static_entities: impl Iterator<Item = &'a StaticEntity>) -> String {
-    let info = P4Info::from_text(dmux_tables::P4INFO_TEXT).unwrap();
+    let info = P4Info::from_text(include_str!("../../../../bmv2-configs/gateway-core.p4info.txtpb")).unwrap();
     let entries: Vec<String> = entries.iter().map(|entry| table_entry(&info, &entry.encode())).collect();
     let entries = entries.join(",\n");
     let groups: Vec<String> = static_entities.filter_map(multicast_group).collect();
@@ -23,8 +23,8 @@ pub fn file<'a>(entries: &[Entry], static_entities: impl Iterator<Item = &'a Sta
     format!(
         r#"{{
   "target": "bmv2",
-  "p4info": "../gateway.p4info.txtpb",
-  "bmv2_json": "../gateway.json",
+  "p4info": "../gateway-core.p4info.txtpb",
+  "bmv2_json": "../gateway-core.json",
   "table_entries": [
 {entries}
   ],

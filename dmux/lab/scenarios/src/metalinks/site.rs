@@ -22,8 +22,8 @@ use tonic::transport::{Channel, Endpoint};
 use super::relay::{Ends, Relay};
 use super::{Setup, bmv2};
 use crate::operator::{LOAD_PATIENCE, Operator};
+use crate::programs::Program;
 use crate::setup::testbed;
-use crate::topology::PIPELINE;
 
 /// Id and address of the gateway.
 pub const GATEWAY: (GatewayId, Ipv4Addr) = (GatewayId(1), Ipv4Addr::new(192, 0, 2, 1));
@@ -111,7 +111,8 @@ impl Site {
     pub fn start(dir: &Path, setup: Setup) -> anyhow::Result<Self> {
         let mut gateway = Gateway::new(GATEWAY.0.0, "gateway")?;
         gateway.set_only_member();
-        gateway.set_pipeline(Path::new(PIPELINE));
+        let program = if setup.is_bmv2 { Program::Core } else { Program::Full };
+        gateway.set_pipeline(program.prefix());
         gateway.set("cluster.heartbeat_ms", 50);
         let mut relays = Vec::new();
         let mut links = Vec::new();
