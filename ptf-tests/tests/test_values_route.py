@@ -183,6 +183,12 @@ class ClassesOfTraffic(TrafficClassTest, a.AccessTest):
             self.assert_marks(partial(self.exchange_packet_out, transit, submit=1), ORIGINATE, ROLE_CPU, 0, tos)
             self.assert_marks(partial(self.exchange, a.NEAR_PORT, a.upward()), TUNNEL, ROLE_ACCESS, 1, 0)
 
+            # The class of groups is not that of transit, also in a program without groups.
+            entry = self.write("traffic_class", {"path": (GROUP, BYTE)}, "mark", priority=1, queue=0, dscp=v.bits(6))
+            (unmarked,) = self.exchange(CLIENT_SIDE, transit).sent[ROUTER_SIDE]
+            self.assertEqual(unmarked[DSCP_ECN], tos)
+            self.delete_entry(entry)
+
 
 class TheClassOfGroups(TrafficClassTest, test_group.GroupTest):
     def runTest(self):

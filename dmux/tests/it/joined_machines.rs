@@ -48,7 +48,11 @@ fn the_guide_leads_from_one_machine_to_three_gateways() {
         for n in 1..=3 {
             net.sh("laptop", &format!("curl -sS --noproxy '*' -m 10 --retry 5 --retry-all-errors -O 203.0.113.{n}/file; cmp file ../server/file"));
         }
-        assert!(web.log().contains("203.0.113.4 - "));
+        // A new member gets its first visitors by translation, and sees their addresses only once it is direct.
+        wait("the server sees the laptop's address", || {
+            net.sh("laptop", "curl -sS --noproxy '*' -m 10 --retry 5 --retry-all-errors -I 203.0.113.1/file");
+            web.log().contains("203.0.113.4 - ").then_some(())
+        });
         net.shows("oslo", "get certificates", "member ");
         net.shows("oslo", "status", "all is well");
 

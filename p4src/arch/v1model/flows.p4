@@ -36,7 +36,7 @@
  * addresses. A cell takes 32 bytes in the embedded switch, and 460 in BMv2. */
 #define FLOW_CELLS 131072
 
-/* The 8 cells of a set are its slots. BMv2 has no loops, so an action for one slot is called 8 times. */
+/* The 8 cells of a set are its slots. BMv2 has no loops, so the step for one slot is repeated 8 times. */
 const bit<8> SLOTS = 8;
 const bit<8> NO_SLOT = SLOTS;
 
@@ -177,34 +177,22 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     /* All possible cells are in use. This only matters to the gateway that translates addresses. */
     bool full;
 
-    /* The client and the group's address in a cell, and its state. */
-    bit<64> cell_client;
-    bit<32> cell_group;
-    bit<40> cell_until;
-    bit<64> cell_ipv6_high;
-    bit<64> cell_ipv6_low;
+    /* The client, the group's address and the state in each slot. */
+#define SLOT_VARIABLES(N) bit<64> client##N; bit<32> group##N; bit<40> until##N;
+    SLOT_VARIABLES(0) SLOT_VARIABLES(1) SLOT_VARIABLES(2) SLOT_VARIABLES(3)
+    SLOT_VARIABLES(4) SLOT_VARIABLES(5) SLOT_VARIABLES(6) SLOT_VARIABLES(7)
 
-    /* Lowers `slot` to n if that cell has the flow's client, group and copy. */
-    @hidden
-    action try_slot(in bit<8> n) {
-        cell = set + (bit<32>)n;
-        flow_client.read(cell_client, cell);
-        flow_group.read(cell_group, cell);
-        flow_until.read(cell_until, cell);
-        bool is_other = cell_client != client || cell_group != hdr.ipv4.dst || cell_until[29:28] != copy;
-        bit<8> candidate = n | ones_if(is_other)[7:0];
+#define READ_SLOT(N) cell = set + N; flow_client.read(client##N, cell); flow_group.read(group##N, cell); flow_until.read(until##N, cell);
+#define HAS_FLOW(N) (client##N == client && group##N == hdr.ipv4.dst && until##N[29:28] == copy)
 
-        /* The minimum of both, by a saturating subtraction: the compiler copies an expression to each use of its variable, and
-         * this form uses `candidate` once. */
-        slot = slot - (slot |-| candidate);
-    }
-
-    /* Finds the flow's cell in a set. */
+    /* Finds the flow's cell in a set. It reads all slots before it compares any, and so needs macros: with an action for one
+     * slot, new flows take a third longer. */
     @hidden
     action find() {
-        slot = NO_SLOT;
-        try_slot(0); try_slot(1); try_slot(2); try_slot(3);
-        try_slot(4); try_slot(5); try_slot(6); try_slot(7);
+        READ_SLOT(0) READ_SLOT(1) READ_SLOT(2) READ_SLOT(3)
+        READ_SLOT(4) READ_SLOT(5) READ_SLOT(6) READ_SLOT(7)
+        slot = HAS_FLOW(0) ? 8w0 : (HAS_FLOW(1) ? 8w1 : (HAS_FLOW(2) ? 8w2 : (HAS_FLOW(3) ? 8w3 :
+              (HAS_FLOW(4) ? 8w4 : (HAS_FLOW(5) ? 8w5 : (HAS_FLOW(6) ? 8w6 : (HAS_FLOW(7) ? 8w7 : NO_SLOT)))))));
         cell = set + (bit<32>)slot;
     }
 
@@ -226,7 +214,9 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         /* 0, unless the cell is free, but the chosen member may still answer its last client. */
         bit<24> as_expired = left & same_member & ones_if(until & ENDED == 0 && left >= LATE_ANSWERS);
 
-        rank = ((as_free & as_ended & as_half_open) | as_expired) ++ (first_slot + n);
+        rank = ((as_ended & as_half_open & as_free) | as_expired) ++ (first_slot + n);
+        /* The minimum, by a saturating subtraction: the compiler copies an expression to each use of its variable, and this
+         * form uses `rank` once. */
         best = best - (best |-| rank);
     }
 
@@ -326,10 +316,10 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
             /* Usually the flow has the first cell. */
             cell = set;
             slot = 0;
-            flow_client.read(cell_client, cell);
-            flow_group.read(cell_group, cell);
-            flow_until.read(cell_until, cell);
-            if (cell_client != client || cell_group != hdr.ipv4.dst || cell_until[29:28] != copy) {
+            flow_client.read(client0, cell);
+            flow_group.read(group0, cell);
+            flow_until.read(until0, cell);
+            if (!HAS_FLOW(0)) {
                 find();
             }
             if (slot == NO_SLOT) {
@@ -367,9 +357,9 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 meta.arch.group = to[15:0];
                 if (meta.arch.ipv6.enters) {
                     /* Another client may have the same stand-in and port. */
-                    flow_ipv6_high.read(cell_ipv6_high, cell);
-                    flow_ipv6_low.read(cell_ipv6_low, cell);
-                    if (cell_ipv6_high != meta.arch.ipv6.client_high || cell_ipv6_low != meta.arch.ipv6.client_low) {
+                    flow_ipv6_high.read(client0, cell);
+                    flow_ipv6_low.read(client1, cell);
+                    if (client0 != meta.arch.ipv6.client_high || client1 != meta.arch.ipv6.client_low) {
                         meta.drop_reason = DropReason.FLOWS_FULL;
                     }
                 }

@@ -11,8 +11,9 @@ use anyhow::Context;
 use dmux_controller::runtime::Pipeline;
 use serde_json::Value;
 
-/// The most entries of a table in [`Program::FullWithSmallTables`].
-const SMALL_TABLE: u64 = 16_384;
+/// The most entries of a table in [`Program::FullWithSmallTables`]. No table with a direct meter is larger, because BMv2
+/// aborts if the sizes of the two differ.
+const SMALL_TABLE: u64 = 32_768;
 
 /// A program that a lab's controllers can load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,6 +108,20 @@ mod tests {
             assert!(same["max_size"].as_u64().unwrap() <= SMALL_TABLE, "{}", table.name);
         }
         assert_eq!(small.p4info().raw().registers, load(Program::Full).p4info().raw().registers);
+    }
+
+    #[test]
+    fn direct_meters_have_the_size_of_their_tables() {
+        let small = load(Program::FullWithSmallTables);
+        let json: Value = serde_json::from_slice(&small.to_config().p4_device_config).unwrap();
+        let meters = json["meter_arrays"].as_array().unwrap();
+        let direct: Vec<&Value> = meters.iter().filter(|meter| meter["is_direct"] == true).collect();
+
+        assert!(!direct.is_empty());
+        for meter in direct {
+            let table = small.p4info().table_named(meter["binding"].as_str().unwrap()).unwrap();
+            assert_eq!(meter["size"], table.size, "{}", table.name);
+        }
     }
 
     #[test]

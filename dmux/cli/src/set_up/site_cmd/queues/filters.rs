@@ -4,6 +4,7 @@
 //! classifiers `u32` and `bpf`, which small kernels also have. The offsets of `u32` count from the header behind the
 //! EtherType.
 
+use dmux_controller::announce::bfd;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::internal::path_checks::frames::CHECK_PORT;
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
@@ -29,7 +30,6 @@ const FLAG_METALINK: u8 = 1;
 const NEXT_HEADER_AT: u8 = 6;
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
-const BFD_PORT: u16 = 3784;
 const BGP_PORT: u16 = 179;
 
 /// The classes of a queue with their minor numbers, the highest priority first.
@@ -82,7 +82,7 @@ pub(super) fn of_output(file: &ConfigFile, port: u16, tags: Tags) -> Vec<Filter>
     filters.extend(control_of_switch(file, "src", "sport"));
 
     // The controller's own sessions leave by the same queue. Their packets arrive without passing the input queue.
-    filters.push(by_u32(Class::Control, &[&with_port(ipv4::UDP, "dport", BFD_PORT)]));
+    filters.push(by_u32(Class::Control, &[&with_port(ipv4::UDP, "dport", bfd::PORT)]));
     for session_port in [BGP_PORT, file.cluster.listen.port()] {
         for field in ["sport", "dport"] {
             filters.push(by_u32(Class::Control, &[&with_port(ipv4::TCP, field, session_port)]));
