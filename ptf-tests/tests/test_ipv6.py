@@ -376,6 +376,9 @@ class BadPacketsAreCountedAndHarmNoFlow(Ipv6Test):
         for source in ("ff02::1", "::ffff:10.0.0.1", "::", "::1", "fe80::1", GROUP, PREFIX):
             self.drops(flow.question(src=source), "spoofed_source")
         self.drops(flow.question(plen=100), "bad_ip_length")
+        # A priority tag is no part of the packet, so it does not make up for missing bytes.
+        cut_short = p.tagged(0, 0x86DD, bytes(flow.question(100))[:-4], pcp=3)
+        self.assert_drops(CLIENT_SIDE, w.into(CLIENT_SIDE, cut_short, p.ETHER_VLAN), "bad_ip_length")
         self.drops(IPv6(src=CLIENT, dst=HOP) / datagram, "not_for_us")
 
         first, _ = pieces(flow.question(2000), 77, 1232)
