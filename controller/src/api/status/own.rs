@@ -306,7 +306,7 @@ impl OwnChecks<'_> {
 
         let has_groups = tables.contains(&GroupTable::TABLE_ID);
         let fault = if has_groups { "ignores the scopes and copies" } else { "drops the clients" };
-        let remedy = "remove switch.pipeline, or give the group an anycast prefix without this gateway (`dmux prefix`)";
+        let remedy = "load the full program, or give the group an anycast prefix without this gateway (`dmux prefix`)";
         store.read(|r| {
             for group in r.groups_from(Bound::Unbounded).filter(|group| r.serves(config.gateway_id(), group.address)) {
                 if !has_groups || group.policy.copies > 1 || !r.scopes(group.address).is_empty() {
@@ -326,7 +326,7 @@ impl OwnChecks<'_> {
                 severity,
                 Kind::GroupUnserved,
                 "its switch's program ignores filters and ranges of ports",
-                "remove switch.pipeline, so that it gets the full program, or drain the gateway",
+                "load the full program, or drain the gateway",
             );
         }
     }
