@@ -3,7 +3,7 @@
 use prost::Message;
 
 /// Methods that a service gained after its first release. Programs that implement the service's trait lack them.
-const LATER_METHODS: [&str; 12] = [
+const LATER_METHODS: [&str; 13] = [
     "clear_penalty",
     "close_flows",
     "drain_gateway",
@@ -16,6 +16,7 @@ const LATER_METHODS: [&str; 12] = [
     "hand_over_leadership",
     "list_flows",
     "remove_machine",
+    "withdraw_group",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

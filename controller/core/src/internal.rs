@@ -29,6 +29,7 @@ pub mod change_log {
 
 pub mod machines {
     pub use crate::model::machines::invitations::TokenMaker;
+    pub use crate::model::machines::member_grants::MemberGrants;
     pub use crate::model::machines::removal::RemovedMachine;
     pub use crate::model::machines::view::{MachinesView, Standing};
 }

@@ -46,7 +46,7 @@ use crate::site::SiteConfig;
 pub(super) const FILE: &str = "changes.jsonl";
 /// Calls that support a dry run: they propose one command and have no other effect. `Apply` has its own, and
 /// `RemoveMachine` leaves out its other step.
-const DRY_RUN_CALLS: [&str; 28] = [
+const DRY_RUN_CALLS: [&str; 30] = [
     "AdjustMetalink",
     "Apply",
     "ClaimMetalink",
@@ -59,6 +59,7 @@ const DRY_RUN_CALLS: [&str; 28] = [
     "DrainGateway",
     "DrainMember",
     "HandOver",
+    "InviteMachine",
     "PutAccessLink",
     "PutConfig",
     "PutGroup",
@@ -74,6 +75,7 @@ const DRY_RUN_CALLS: [&str; 28] = [
     "SetFilter",
     "SetMemberWeight",
     "Unrevoke",
+    "WithdrawGroup",
     "WithdrawInvitation",
 ];
 /// Calls that are not logged: routers, members and pings make them all the time, and they are not changes by an

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use dmux_controller::machines::{Answer, Caller, JOIN_PORT, Refused, Request, Site};
+use dmux_controller::machines::{Answer, Caller, Grants, JOIN_PORT, Machine, Refused, Request, Site};
 use dmux_controller::model::Fingerprint;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -26,16 +26,38 @@ pub async fn ask_site(
     }
 }
 
-/// Only a `dmux join` on this machine changes what the machine is. Otherwise a stolen gateway could make a laptop a
-/// member, a router or a site, and so open the laptop's ports and its network.
+/// Only a `dmux join` on this machine adds to what the machine is. Otherwise a stolen gateway could make a laptop a
+/// member, a router or a site, and so open the laptop's ports and its network. An answer can only take groups away, as
+/// after `dmux machine withdraw`.
 fn with_own_identity(known: &Answer, mut answer: Answer) -> Answer {
-    let own = &known.network.own;
-    answer.network.own = own.clone();
+    let mut own = known.network.own.clone();
+    let remaining = without_withdrawn_groups(&own, &answer.network.own);
+    if answer.has_quorum && remaining != own.grants {
+        if answer.applied >= known.applied {
+            own.grants = remaining;
+        } else {
+            // The site may not have applied this machine's last join. If its log index became the known one, its next
+            // answer would count as a withdrawal.
+            answer.applied = known.applied;
+        }
+    }
+
     // A machine acts as a site if the list of sites has its number.
     if own.gateway().is_none() {
         answer.network.sites.retain(|site| site.machine.number != own.number);
     }
+    answer.network.own = own;
     answer
+}
+
+/// The grants of this machine, without the groups that a site no longer lists for it.
+fn without_withdrawn_groups(own: &Machine, listed: &Machine) -> Grants {
+    let mut remaining = own.grants.clone();
+    remaining.retain(|grant| grant.group().is_none() || listed.grants.contains(grant));
+
+    // The cluster never withdraws a machine's last grant.
+    let is_credible = listed.public_key == own.public_key && !remaining.is_empty();
+    if is_credible { remaining } else { own.grants.clone() }
 }
 
 /// Whether an answer can be taken without asking other sites.
@@ -208,7 +230,7 @@ impl<'a> Ballot<'a> {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use dmux_controller::machines::{Grants, Issue, Machine, Network};
+    use dmux_controller::machines::{Issue, Network};
 
     use super::*;
     use crate::machine_folder::MachineFolder;
@@ -323,6 +345,44 @@ mod tests {
         forged.network.own = machine(BERLIN);
         forged.network.own.grants.insert("member 198.51.100.3:22/tcp".parse().unwrap());
         assert_eq!(with_own_identity(&known, forged), known);
+    }
+
+    const WEB: &str = "member 198.51.100.3:80/tcp";
+    const MAIL: &str = "member 198.51.100.3:25/tcp";
+
+    fn granting(grants: &[&str], applied: u64) -> Answer {
+        let mut answer = answer(&ALL, applied);
+        answer.network.own.grants = grants.iter().map(|grant| grant.parse().unwrap()).collect();
+        answer
+    }
+
+    #[test]
+    fn a_current_answer_takes_groups_away_and_changes_no_other_grant() {
+        let known = granting(&[WEB, MAIL, "client"], KNOWN);
+        let offered = granting(&[MAIL, "member 198.51.100.3:22/tcp", "router 41:2"], KNOWN + 1);
+        assert_eq!(with_own_identity(&known, offered), granting(&[MAIL, "client"], KNOWN + 1));
+    }
+
+    #[test]
+    fn a_site_without_a_quorum_takes_no_group_away() {
+        let known = granting(&[WEB, MAIL], KNOWN);
+        let offered = Answer { has_quorum: false, ..granting(&[MAIL], KNOWN + 1) };
+        assert_eq!(with_own_identity(&known, offered).network.own, known.network.own);
+    }
+
+    #[test]
+    fn a_site_that_has_not_applied_a_join_takes_no_group_away_however_often_it_answers() {
+        let joined = granting(&[WEB, MAIL], KNOWN);
+        let behind = granting(&[MAIL], KNOWN - 1);
+        let first = with_own_identity(&joined, behind.clone());
+        let second = with_own_identity(&first, behind);
+        assert_eq!(second.network.own, joined.network.own);
+    }
+
+    #[test]
+    fn no_site_takes_the_last_grant_away() {
+        let known = granting(&[WEB], KNOWN);
+        assert_eq!(with_own_identity(&known, granting(&[], KNOWN + 1)).network.own, known.network.own);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `dmux machine remove`, and what `dmux revoke --machine` shares with it.
+//! `dmux machine remove` and `withdraw`, and what `dmux revoke --machine` shares with them.
 
 use std::time::Duration;
 
@@ -189,5 +189,52 @@ fn a_controller_whose_agent_hangs_refuses_the_authority_of_a_removed_gateway() {
         });
         assert!(is_in_file(&net));
         net.process("berlin").signal(Signal::CONT).unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn a_server_that_ignores_a_withdrawal_loses_that_group_and_keeps_the_other() {
+    const WITHDRAW: &str = "machine withdraw server --group 7000/udp";
+    const WITHDRAWN: &str = "203.0.113.1:7000";
+    const KEPT: &str = "203.0.113.1:7001";
+
+    inside(|| {
+        let mut net = with_gateways("", "server visitor");
+        net.serve("server", "0.0.0.0:7000");
+        net.serve("server", "0.0.0.0:7001");
+        let token = net.run("berlin", "invite member --group 7000/udp --uses 2");
+        net.start("server", &format!("join {token}"));
+        net.join("server", "member --group 7001/udp");
+        net.reaches("visitor", WITHDRAWN);
+        net.reaches("visitor", KEPT);
+
+        assert!(net.run("berlin", &format!("{WITHDRAW} --dry-run")).contains("7000/udp withdrawn"));
+        assert!(net.run("berlin", "get machines").contains("7000/udp"));
+
+        // The agent cannot ask for news, so its member goes on renewing with a valid certificate.
+        let deaf = "table ip deaf { chain out { type filter hook output priority 0; tcp dport 51712 reject; }; }";
+        net.sh("server", &format!("nft '{deaf}'"));
+        assert!(net.run("berlin", WITHDRAW).contains("invitations withdrawn"));
+        assert!(!net.run("berlin", "get members").contains("7000/udp"));
+        wait("a renewal is refused", || net.process("server").log().contains("no grant for the group").then_some(()));
+        let members = net.run("berlin", "get members");
+        assert!(!members.contains("7000/udp") && members.contains("7001/udp"), "{members}");
+        net.misses("visitor", WITHDRAWN);
+        net.reaches("visitor", KEPT);
+
+        assert!(net.run("berlin", WITHDRAW).contains("has no grant"));
+        net.refuses("berlin", "machine withdraw server --group udp-7001", "dmux machine remove");
+        net.shows("berlin", "get changes", "machine server: group 198.51.100.3:7000/udp withdrawn");
+
+        // `dmux up` makes the agent ask at once.
+        net.sh("server", "nft delete table ip deaf");
+        net.run("server", "up");
+        net.forgets("server", ":7000");
+        net.refuses("server", &format!("join --foreground {token}"), "withdrawn");
+        net.reaches("visitor", KEPT);
+
+        net.join("server", "member --group 7000/udp");
+        net.reaches("visitor", WITHDRAWN);
     });
 }

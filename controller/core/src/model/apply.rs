@@ -70,6 +70,7 @@ impl Model {
             Command::SetIpv6Scope { group, clients, to, .. } => self.set_ipv6_scope(*group, *clients, *to),
             Command::InviteMachine { at, id, invitation, maker } => self.invite_machine(*at, *id, invitation, maker),
             Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
+            Command::WithdrawGroup { key, group, .. } => self.withdraw_group(key, *group),
         };
         outcome.unwrap_or_else(Reply::Refused)
     }

@@ -265,6 +265,9 @@ pub enum Command {
     /// Removes a joined machine for good, with its gateway and the tokens that it may have: [`Reply::Revoked`].
     #[doc(hidden)]
     RemoveMachine { at: u64, key: Fingerprint },
+    /// Takes the grant of one anycast group from a joined machine, with the tokens by which it could get the grant back.
+    #[doc(hidden)]
+    WithdrawGroup { at: u64, key: Fingerprint, group: GroupAddress },
 }
 
 impl PeeringChange {

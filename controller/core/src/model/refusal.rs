@@ -205,6 +205,11 @@ pub enum Refusal {
     /// The key is that of a removed machine.
     #[error("this machine was removed, which cannot be undone; it can join again with a new key and a new token")]
     MachineRemoved,
+    /// The machine would have no grant left.
+    #[error(
+        "this group is the machine's last grant, so nothing is changed; remove the machine with `dmux machine remove`"
+    )]
+    LastGrant,
 }
 
 fn rate(bits: &u64) -> Rate {

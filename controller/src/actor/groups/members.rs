@@ -13,8 +13,8 @@ use dmux_wire::failed_checks::FailedChecks;
 use super::flow_sweep::FlowSweep;
 use super::member_checks::MemberChecking;
 use super::membership::MemberNames;
-use super::membership::ONLY_DIRECT;
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
+use super::membership::{NO_GRANT, ONLY_DIRECT};
 use super::peer_exchange::PeerExchange;
 use crate::actor::context::Context;
 use crate::groups::{MemberState, MemberStatus, Members, Share};
@@ -22,6 +22,7 @@ use crate::internal::Ipv6View;
 use crate::internal::Refused;
 use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
+use crate::internal::machines::MemberGrants;
 use crate::internal::members::{ServerReport, reported_count};
 use crate::internal::messages::MemberQuery;
 use crate::internal::model::{Change, GroupAddress, Model, Refusal};
@@ -48,6 +49,9 @@ pub(crate) struct AnycastGroups {
     names: Arc<MemberNames>,
     /// The log index up to which `members` has the operators' settings.
     followed: Option<u64>,
+    grants: MemberGrants,
+    /// The log index up to which `members` has lost the members without a grant.
+    grants_followed: Option<u64>,
     /// The end of [`FIRST_CHECKS`].
     restored_until: Duration,
     /// Earliest time for the next frame that fetches the switch's clock.
@@ -66,6 +70,9 @@ impl AnycastGroups {
     pub fn adopt<'a>(&mut self, listening: Duration, entries: impl Iterator<Item = &'a Entry>) {
         self.members.adopt_entries(listening, entries);
         self.restored_until = listening + FIRST_CHECKS;
+        // A group may have been withdrawn from one of these members while no controller ran.
+        self.grants = MemberGrants::default();
+        self.grants_followed = None;
         // The first plan for the switch has to be complete.
         self.plans = RateLimiter::default();
     }
@@ -145,6 +152,7 @@ impl AnycastGroups {
                 Refused::new(RefusalCode::NoSuchGroup, wrong_gateway_text(registration))
             }
             JoinError::Refused(why) => Refused::new(RefusalCode::NoSuchGroup, why.to_string()),
+            JoinError::NoGrant => Refused::new(RefusalCode::NoSuchGroup, NO_GRANT),
             JoinError::OnlyDirect => Refused::new(RefusalCode::NoSuchGroup, ONLY_DIRECT),
             JoinError::NoGroupsHere => {
                 Refused::new(RefusalCode::NoSuchGroup, "this gateway's switch runs a program without anycast groups")
@@ -198,6 +206,10 @@ impl AnycastGroups {
         if cx.state.read(|r| r.group(group).is_none()) {
             return Err(JoinError::Refused(Refusal::NoSuchGroup));
         }
+        cx.state.read(|r| self.follow_grants(r));
+        if !self.grants.permits(*member.ip(), group) {
+            return Err(JoinError::NoGrant);
+        }
         let (elsewhere, is_scope) = cx.state.read(|r| {
             let prefix = r.anycast_prefix(*group.address.ip()).filter(|prefix| !prefix.is_served_by(cx.gateway()));
             (prefix.map(|prefix| prefix.registration), r.is_scope(group))
@@ -235,6 +247,7 @@ impl AnycastGroups {
         now: Duration,
     ) -> Option<Duration> {
         cx.state.read(|r| self.follow_settings(r));
+        cx.state.read(|r| self.follow_grants(r));
         let due = self.members.tick(registrar.listening_clock(now));
         let due = due.and_then(|end| registrar.when_listening(end));
         let checks_due = self.checks.tick(cx, &mut self.members, now);
@@ -303,6 +316,29 @@ impl AnycastGroups {
         };
         for group in groups {
             self.members.set_settings(group, model.member_settings(group).clone());
+        }
+    }
+
+    /// Follows the grants of joined machines, and removes the members whose machines lack the grant of their group.
+    fn follow_grants(&mut self, model: &Model) {
+        if self.grants_followed == Some(model.applied()) {
+            return;
+        }
+        self.grants_followed = Some(model.applied());
+        if !self.grants.follow(model) {
+            return;
+        }
+
+        let mut without_grant = Vec::new();
+        for (group, member, _) in self.members.statuses() {
+            if !self.grants.permits(*member.ip(), group) {
+                without_grant.push((group, member));
+            }
+        }
+        for (group, member) in without_grant {
+            let shown = Ipv6View(model).revealed(group);
+            tracing::info!(group = %shown, %member, "the member's machine has no grant for the group");
+            self.members.leave(group, member);
         }
     }
 

@@ -73,6 +73,8 @@ pub(crate) enum JoinError {
     OnlyDirect,
     /// Other gateways serve the group's prefix. Members join at this address.
     Elsewhere(Ipv4Addr),
+    /// The server is a joined machine without the grant of this group.
+    NoGrant,
 }
 
 /// Error text for a server that joins at a gateway that does not serve the group's prefix.
@@ -86,3 +88,6 @@ pub(crate) type MemberNames = BTreeMap<(GroupAddress, SocketAddrV4), String>;
 /// The text of [`JoinError::OnlyDirect`].
 pub(crate) const ONLY_DIRECT: &str =
     "this gateway's switch only tunnels: give --direct, or --registration with the address of another gateway";
+
+/// The text of [`JoinError::NoGrant`].
+pub(crate) const NO_GRANT: &str = "this machine has no grant for the group; join with a token of `dmux invite member`";

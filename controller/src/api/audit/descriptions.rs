@@ -109,6 +109,13 @@ fn with_twins(model: &Model, command: &Command) -> String {
             Some(machine) => format!("machine {} ({}): removed", machine.name, Grant::list(&machine.grants)),
             None => format!("machine with key {key}: removed"),
         },
+        Command::WithdrawGroup { key, group, .. } => match model.machines().get(key) {
+            Some(machine) if machine.grants.contains(&Grant::Member { group: *group }) => {
+                format!("machine {}: group {group} withdrawn", machine.name)
+            }
+            Some(machine) => format!("machine {}: unchanged, because it has no grant for group {group}", machine.name),
+            None => format!("machine with key {key}: group {group} withdrawn"),
+        },
         Command::SetFilter { service, clients, is_allowed, .. } => {
             let what = is_allowed.map_or("filter removed", |is_allowed| if is_allowed { "allowed" } else { "denied" });
             format!("clients {clients} of {service}: {what}")

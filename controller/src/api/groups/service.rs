@@ -15,8 +15,8 @@ use tonic::{Request, Response, Status};
 
 use super::members::{READ_WITHIN, to_parts};
 use super::messages::{group, member, prefix};
-use crate::actor::groups::membership::ONLY_DIRECT;
 use crate::actor::groups::membership::{JoinError, Membership, wrong_gateway_text};
+use crate::actor::groups::membership::{NO_GRANT, ONLY_DIRECT};
 use crate::api::names::check_name;
 use crate::api::parts::{self, Parts};
 use crate::api::proposal::propose;
@@ -232,6 +232,7 @@ impl Groups for GroupsService {
             Err(JoinError::Elsewhere(registration)) => {
                 Err(Status::failed_precondition(wrong_gateway_text(registration)))
             }
+            Err(JoinError::NoGrant) => Err(Status::permission_denied(NO_GRANT)),
             Err(JoinError::OnlyDirect) => Err(Status::failed_precondition(ONLY_DIRECT)),
             Err(JoinError::NoGroupsHere) => Err(Status::failed_precondition(
                 "this gateway's switch runs a program without anycast groups; join at another gateway",

@@ -1,4 +1,4 @@
-//! `RemoveMachine`: the steps of a removal.
+//! `RemoveMachine`: the steps of a removal. `WithdrawGroup` has only the checks, its command and the confirmations.
 //!
 //! ```text
 //!  checks ──▶ remove the Raft node of a gateway ──▶ Command::RemoveMachine ──▶ confirmations of the other gateways
@@ -23,7 +23,7 @@ use crate::api::routers::registry::check_quorum_without;
 use crate::api::services::GroupsService;
 use crate::api::{audit, backend};
 use crate::internal::machines::MachinesView;
-use crate::internal::model::{Command, Fingerprint, Level, Model, NodeId, Reply};
+use crate::internal::model::{Command, Fingerprint, GroupAddress, Level, Model, NodeId, Reply};
 
 /// Deadline for the answer of another controller.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -71,7 +71,30 @@ pub(super) async fn remove(cluster: &GroupsService, key: Fingerprint) -> Result<
         registrations,
         metalinks,
         invitations: invitations.iter().map(invitation_name).collect(),
-        silent: unconfirmed(cluster).await,
+        silent: unconfirmed(cluster, "removal").await,
+    })
+}
+
+/// Takes the grant of a group from the machine with this key.
+pub(super) async fn withdraw_group(
+    cluster: &GroupsService,
+    key: Fingerprint,
+    group: GroupAddress,
+) -> Result<v1::WithdrawGroupReply, Status> {
+    let GroupsService { store, wall, within, .. } = cluster;
+    let command = Command::WithdrawGroup { at: wall.unix_ms(), key, group };
+    audit::describe_command(store, &command);
+
+    backend::up_to_date(store, *within).await?;
+    backend::require_format(store, Level::V26).await?;
+    let checked = store.read(|r| MachinesView(r).check_withdrawal(&key, group, wall.unix_ms()));
+    let invitations = checked.map_err(|refusal| status_of(&refusal))?;
+
+    propose(store, command, *within).await?;
+    Ok(v1::WithdrawGroupReply {
+        withdrawn: invitations.is_some(),
+        invitations: invitations.iter().flatten().map(invitation_name).collect(),
+        silent: unconfirmed(cluster, "withdrawal").await,
     })
 }
 
@@ -147,8 +170,8 @@ async fn remove_node(cluster: &GroupsService, node: NodeId) -> Result<(), Status
     )))
 }
 
-/// A sentence for each other gateway that may not have applied the removal.
-async fn unconfirmed(cluster: &GroupsService) -> Vec<String> {
+/// A sentence for each other gateway that may not have applied a change. `change` is its noun.
+async fn unconfirmed(cluster: &GroupsService, change: &str) -> Vec<String> {
     // A controller answers a linearizable read only when it has all earlier changes.
     let request = GetRequest { local: true, up_to_date: true, ..GetRequest::default() };
     let mut sentences = Vec::new();
@@ -156,7 +179,7 @@ async fn unconfirmed(cluster: &GroupsService) -> Vec<String> {
         if let Err(why) = answer {
             let name = gateway_name(&cluster.store, gateway);
             sentences.push(format!(
-                "gateway {name} has not confirmed the removal, and may serve the machine until it has a quorum: {why}"
+                "gateway {name} has not confirmed the {change}, and may serve the machine until it has a quorum: {why}"
             ));
         }
     }

@@ -1,5 +1,5 @@
-//! The `Machines` service (proto/dmux/api/v1/machines.proto): operators make and withdraw tokens, and list and remove
-//! machines.
+//! The `Machines` service (proto/dmux/api/v1/machines.proto): operators make and withdraw tokens, list and remove
+//! machines, and withdraw groups from them.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::{list, removal};
 use crate::api::backend;
+use crate::api::groups::messages::group;
 use crate::api::names::{GatewayNames, invitation_name};
 use crate::api::proposal::propose;
 use crate::api::routers::registry::fingerprint_of;
@@ -148,5 +149,14 @@ impl Machines for MachinesService {
     ) -> Result<Response<v1::RemoveMachineReply>, Status> {
         let key = fingerprint_of(&request.get_ref().fingerprint)?;
         removal::remove(&self.cluster, key).await.map(Response::new)
+    }
+
+    async fn withdraw_group(
+        &self,
+        request: Request<v1::WithdrawGroupRequest>,
+    ) -> Result<Response<v1::WithdrawGroupReply>, Status> {
+        let key = fingerprint_of(&request.get_ref().fingerprint)?;
+        let group = group(&request.get_ref().group)?;
+        removal::withdraw_group(&self.cluster, key, group).await.map(Response::new)
     }
 }

@@ -65,10 +65,12 @@ impl Level {
     pub const V24: Self = Self(24);
     /// Adds the removal of machines, and the makers of invitations. A revocation ends invitations.
     pub const V25: Self = Self(25);
+    /// Adds the withdrawal of a group from a machine.
+    pub const V26: Self = Self(26);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V25;
+    pub const NEWEST: Self = Self::V26;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

@@ -11,6 +11,7 @@ mod grant;
 pub(crate) mod invitations;
 mod issuers;
 mod join;
+pub(crate) mod member_grants;
 pub(crate) mod removal;
 pub(crate) mod view;
 

@@ -7,7 +7,7 @@ use dmux_wire::GatewayId;
 use super::invitations::TokenMaker;
 use super::removal::RemovedMachine;
 use super::{Issuer, Machine, MachineInvitation};
-use crate::model::{Fingerprint, Level, Model, Refusal};
+use crate::model::{Fingerprint, GroupAddress, Level, Model, Refusal};
 
 /// What a key is to the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +70,17 @@ impl<'a> MachinesView<'a> {
         }
         let known = self.0.invitations_known_to(key);
         self.open_invitations(at).map(|(id, _)| *id).filter(|id| known.contains(id)).collect()
+    }
+
+    /// The open invitations that end when a group is withdrawn from a machine. `None` if it does not have the grant.
+    pub fn check_withdrawal(
+        self,
+        key: &Fingerprint,
+        group: GroupAddress,
+        at: u64,
+    ) -> Result<Option<Vec<Fingerprint>>, Refusal> {
+        let Some(ways_back) = self.0.check_withdrawal(key, group)? else { return Ok(None) };
+        Ok(Some(self.open_invitations(at).map(|(id, _)| *id).filter(|id| ways_back.contains(id)).collect()))
     }
 
     /// The issuers that are retired, and those of revoked machines, as the controller of gateway `own` sees them.

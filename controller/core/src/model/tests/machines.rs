@@ -4,9 +4,10 @@ use dmux_wire::MacAddr;
 
 use super::*;
 use crate::model::machines::invitations::TokenMaker;
+use crate::model::machines::member_grants::MemberGrants;
 use crate::model::machines::removal::MAX_REMOVED;
 use crate::model::machines::view::{MachinesView, Standing};
-use crate::model::machines::{Issuer, Machine, MachineChange, MachineInvitation, MachineRefusal};
+use crate::model::machines::{Grant, Issuer, Machine, MachineChange, MachineInvitation, MachineRefusal};
 
 const NOW: u64 = 1_000;
 const EXPIRY: u64 = 2_000;
@@ -346,4 +347,106 @@ fn removals_never_run_out_of_room_and_a_forgotten_key_stays_out() {
     assert_eq!(net.view().standing(&PARIS), Standing::Removed);
     net.must(Command::Unrevoke { at: NOW, fingerprint: LAPTOP });
     assert_eq!(net.view().standing(&LAPTOP), Standing::Unknown);
+}
+
+const SERVER: Fingerprint = Fingerprint([106; 32]);
+const WEB: &str = "member 198.51.100.3:80/tcp";
+const MAIL: &str = "member 198.51.100.3:25/tcp";
+
+fn group_of(grant: &str) -> crate::model::GroupAddress {
+    grant.parse::<Grant>().unwrap().group().unwrap()
+}
+
+fn withdraw(key: Fingerprint, grant: &str) -> Command {
+    Command::WithdrawGroup { at: NOW, key, group: group_of(grant) }
+}
+
+#[test]
+fn a_withdrawal_takes_one_group_from_one_machine() {
+    let mut net = Network::new();
+    net.add(SERVER, "server", WEB);
+    net.add(SERVER, "server", MAIL);
+    let other = net.add(NEWCOMER, "other", WEB);
+
+    net.must(withdraw(SERVER, WEB));
+    assert_eq!(Grant::list(&net.0.model.machines()[&SERVER].grants), MAIL);
+    assert_eq!(net.0.model.machines()[&NEWCOMER], other);
+}
+
+#[test]
+fn a_repeated_withdrawal_changes_nothing() {
+    let mut net = Network::new();
+    net.add(PARIS, "paris", WEB);
+    net.must(withdraw(PARIS, WEB));
+    // A gateway may know every token, so a first withdrawal would end this one.
+    let later = net.token(WEB, 1, AT_BERLIN);
+
+    assert_eq!(net.view().check_withdrawal(&PARIS, group_of(WEB), NOW), Ok(None));
+    net.must(withdraw(PARIS, WEB));
+    assert!(net.admits(later));
+}
+
+#[test]
+fn a_withdrawal_ends_only_the_tokens_that_would_return_the_grant() {
+    let mut net = Network::new();
+    let used_for_web = net.token(WEB, 2, AT_BERLIN);
+    let used_for_mail = net.token(MAIL, 2, AT_BERLIN);
+    let of_another_server = net.token(WEB, 1, AT_BERLIN);
+    net.must(join(used_for_web, SERVER, "server").at(NOW));
+    net.must(join(used_for_mail, SERVER, "server").at(NOW));
+
+    assert_eq!(net.view().check_withdrawal(&SERVER, group_of(WEB), NOW), Ok(Some(vec![used_for_web])));
+    net.must(withdraw(SERVER, WEB));
+    assert_eq!(net.refusal(join(used_for_web, SERVER, "server").at(NOW)), MachineRefusal::UnknownToken.into());
+    assert!(net.admits(used_for_mail));
+    assert!(net.admits(of_another_server));
+}
+
+#[test]
+fn a_withdrawn_group_returns_only_by_a_new_token() {
+    let mut net = Network::new();
+    let used_up = net.token(WEB, 1, AT_BERLIN);
+    net.must(join(used_up, LAPTOP, "laptop").at(NOW));
+    net.must(withdraw(LAPTOP, WEB));
+
+    assert_eq!(net.refusal(join(used_up, LAPTOP, "laptop").at(NOW)), MachineRefusal::UsedToken.into());
+    assert_eq!(Grant::list(&net.add(LAPTOP, "laptop", WEB).grants), format!("{WEB}, client"));
+}
+
+#[test]
+fn the_last_grant_of_a_machine_is_not_withdrawn() {
+    let mut net = Network::new();
+    let token = net.token(WEB, 2, AT_BERLIN);
+    net.must(join(token, SERVER, "server").at(NOW));
+
+    assert_eq!(net.refusal(withdraw(SERVER, WEB)), Refusal::LastGrant);
+    assert_eq!(Grant::list(&net.0.model.machines()[&SERVER].grants), WEB);
+    assert!(net.admits(token));
+}
+
+#[test]
+fn nothing_is_withdrawn_from_an_unknown_or_removed_machine() {
+    let mut net = Network::new();
+    net.must(remove(LAPTOP));
+    assert_eq!(net.refusal(withdraw(SERVER, WEB)), Refusal::NoSuchMachine);
+    assert_eq!(net.refusal(withdraw(LAPTOP, WEB)), Refusal::MachineRemoved);
+}
+
+#[test]
+fn a_joined_machine_may_serve_only_the_groups_of_its_grants() {
+    let mut net = Network::new();
+    net.add(SERVER, "server", WEB);
+    let server = net.add(SERVER, "server", MAIL).address();
+    let mut grants = MemberGrants::default();
+    assert!(grants.follow(&net.0.model));
+    assert!(!grants.follow(&net.0.model));
+    assert!(grants.permits(server, group_of(WEB)));
+
+    net.must(withdraw(SERVER, WEB));
+    assert!(grants.follow(&net.0.model));
+    assert!(!grants.permits(server, group_of(WEB)));
+    assert!(grants.permits(server, group_of(MAIL)));
+
+    let never_joined = std::net::Ipv4Addr::new(203, 0, 113, 7);
+    assert!(grants.permits(never_joined, group_of(WEB)));
 }
