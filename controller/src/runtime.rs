@@ -303,6 +303,7 @@ impl Controller {
         let via = routing.announce.as_ref().map(|announce| announce.via);
         let announcement = OwnAnnouncement { via, status, sessions: session_states.subscribe() };
         let groups = api::GroupsService {
+            current: current.subscribe(),
             snapshot: actor.snapshot(),
             gateway: config.gateway_id(),
             store: store.clone(),

@@ -15,6 +15,7 @@ mod operator;
 mod parts;
 mod peering;
 mod proposal;
+mod public_addresses;
 mod refusals;
 pub(crate) mod remote;
 pub(crate) mod routers;

@@ -79,6 +79,7 @@ mod tests {
             switch_by: u32::MAX,
             silent_ms: Some(u64::MAX),
             drained: true,
+            public_addresses: vec![text(253), text(39)],
         };
         assert!(Gateways { gateways: vec![gateway; MAX_GATEWAYS], ..Gateways::default() }.encoded_len() < MAX_MESSAGE);
         let revocation = Revocation { fingerprint: text(64), revoked_at_ms: u64::MAX, note: text(MAX_REVOCATION_NOTE) };

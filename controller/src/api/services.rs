@@ -76,6 +76,8 @@ pub(crate) struct AccessService {
 
 pub(crate) struct GroupsService {
     pub gateway: GatewayId,
+    /// The configuration after the last reload.
+    pub current: watch::Receiver<Arc<ConfigFile>>,
     pub snapshot: watch::Receiver<Snapshot>,
     pub store: Store<Replicated>,
     pub session: watch::Receiver<Option<Session>>,

@@ -28,6 +28,7 @@ use serde_json::Value;
 pub use access::MetalinkState;
 pub use columns::{Columns, Filter, Row};
 pub use groups::list_members;
+pub(crate) use machines::{MachineState, runs_gateway};
 
 use crate::api_client::{ApiArgs, status_error, to_json};
 use crate::input::unix_now;
@@ -348,7 +349,7 @@ impl Listing {
                 let warnings = access::unconfigured_links(&answer.links, &names::gateways(api).await?);
                 Self::new(answer.links, access::capacity).warn(warnings)
             }
-            Resource::Groups => Self::new(names::groups(api).await?, groups::groups),
+            Resource::Groups => Self::new(names::requested_groups(api, request).await?, groups::groups),
             Resource::Members => {
                 let request = ListMembersRequest { group: String::new(), local: request.local };
                 let answer = groups::list_members(&mut api.groups().await?, request).await?;

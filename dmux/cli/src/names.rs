@@ -88,8 +88,13 @@ pub async fn gateways(api: &ApiArgs) -> anyhow::Result<GatewayNames> {
     Ok(GatewayNames::new(answer.gateways.into_iter().map(|gateway| (gateway.id, gateway.name)).chain(foreign)))
 }
 
+/// The groups, without the public IPv6 addresses that only other controllers know.
 pub async fn groups(api: &ApiArgs) -> anyhow::Result<Vec<Group>> {
-    let streamed = api.groups().await?.stream_groups(GetRequest::default()).await;
+    requested_groups(api, LOCAL).await
+}
+
+pub(crate) async fn requested_groups(api: &ApiArgs, request: GetRequest) -> anyhow::Result<Vec<Group>> {
+    let streamed = api.groups().await?.stream_groups(request).await;
     let unsupported = Err(tonic::Status::unimplemented("it has no anycast groups"));
     Ok(collect_stream(ready(streamed), ready(unsupported)).await.map_err(status_error)?.groups)
 }

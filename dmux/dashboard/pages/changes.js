@@ -93,6 +93,63 @@ function metanetActions({ id, name, admit_up_to, allow, deny, multipoint }) {
   return [{ label: "Change the metanet", command: "metanet set", fields, parts }];
 }
 
+/** @returns {Action} */
+export function inviteAction() {
+  const fields = [
+    { label: "Kind", name: "kind", value: "client", choices: ["client", "member", "router", "gateway", "operator"] },
+    { label: "Groups, as in 80/tcp", name: "group", value: "", kind: "member" },
+    { label: "Protocols", name: "protocol", value: "ipv6", kind: "router" },
+    { label: "Role", name: "role", value: "read", choices: ["read", "operate", "admin"], kind: "operator" },
+    { label: "Number of machines", name: "uses", value: "1" },
+    { label: "Valid for", name: "valid-for", value: "24h" },
+  ];
+  /** @type {Action["parts"]} */
+  const parts = (values) => {
+    const options = [option("uses", values.uses), option("valid-for", values["valid-for"])];
+    for (const { name } of fields.filter(({ kind }) => kind === values.kind)) {
+      // An empty field becomes an empty value, so that the command's message names the option.
+      options.push(...(values[name].match(/[^\s,]+/g) ?? [""]).map((item) => option(name, item)));
+    }
+    return { command: `invite ${values.kind}`, options };
+  };
+  // All kinds require the same role.
+  return { label: "Invite a machine", command: "invite client", fields, parts, outcome: joinCommand };
+}
+
+/**
+ * The outcome of an invitation. Nothing but this dialog has the token.
+ * @param {string} token
+ */
+function joinCommand(token) {
+  return [
+    html("p", { class: "notice good" }, "Run this on the machine. The token is a secret, and is shown only this once."),
+    html("pre", { class: "secret" }, `sudo dmux join ${token}`),
+  ];
+}
+
+/**
+ * @param {Machine} machine
+ * @returns {Action[]}
+ */
+function machineActions({ fingerprint, grants }) {
+  // The key, because the name may pass to another machine between the dry run and the change.
+  const operands = [fingerprint];
+  /** @type {Action[]} */
+  const actions = [{ label: "Remove the machine", command: "machine remove", parts: () => ({ operands }) }];
+
+  const groups = grants.flatMap((grant) => grant.match(/^member (.+)/)?.[1] ?? []);
+  // A machine's last grant cannot be withdrawn.
+  if (groups.length && grants.length > 1) {
+    actions.push({
+      label: "Withdraw a group",
+      command: "machine withdraw",
+      fields: [{ label: "Group", name: "group", value: groups[0], choices: groups }],
+      parts: (values) => ({ operands, options: [option("group", values.group)] }),
+    });
+  }
+  return actions;
+}
+
 /**
  * @param {string} name
  * @param {string | null} value
@@ -132,6 +189,12 @@ function offers(resource, object) {
     }
     case "metanets":
       return { actions: metanetActions(/** @type {Metanet} */ (object)) };
+    case "machines":
+      return { actions: machineActions(/** @type {Machine} */ (object)) };
+    case "invitations": {
+      const parts = () => ({ operands: [/** @type {{id: string}} */ (object).id] });
+      return { actions: [{ label: "Withdraw the invitation", command: "invite withdraw", parts }] };
+    }
     case "metalinks":
     case "leases": {
       const { id } = /** @type {{id: {gateway: number, mli: number}}} */ (object);
@@ -222,7 +285,7 @@ export function actionButtons(about, actions) {
 }
 
 /** @param {Action} action */
-function openChange({ label, command, fields = [], parts }) {
+function openChange({ label, command, fields = [], parts, outcome }) {
   const controls = fields.map(({ value, choices }) => {
     const options = choices?.map((choice) => html("option", { selected: choice === value }, choice));
     return options ? html("select", {}, ...options) : html("input", { value, autocomplete: "off" });
@@ -234,7 +297,13 @@ function openChange({ label, command, fields = [], parts }) {
   /** Number of the form's current values. A dry run of earlier ones is not shown. */
   let version = 0;
 
+  function showFieldsOfKind() {
+    const chosen = controls[fields.findIndex(({ name }) => name === "kind")]?.value;
+    for (const [n, { kind }] of fields.entries()) inputs[n].hidden = !!kind && kind !== chosen;
+  }
+
   function discard() {
+    showFieldsOfKind();
     fill(result);
     return ++version;
   }
@@ -259,13 +328,19 @@ function openChange({ label, command, fields = [], parts }) {
     apply.addEventListener("click", async () => {
       apply.disabled = true;
       write(apply, "Applying…");
-      const done = (/** @type {{output: string}} */ { output }) => html("p", { class: "notice good" }, output);
-      fill(result, await call("apply", { confirmation }).then(done, failure));
+      fill(result, ...(await call("apply", { confirmation }).then(done, (error) => [failure(error)])));
       form.closest("dialog")?.querySelector("button")?.focus();
     });
     return [html("p", {}, "Dry run of ", html("code", {}, command)), html("pre", {}, output), apply];
   }
 
+  /** @param {Requests["apply"][1]} applied */
+  function done({ output, warnings }) {
+    const content = outcome?.(output) ?? [html("p", { class: "notice good" }, output)];
+    return [...content, ...warnings.map((warning) => html("p", { class: "notice" }, warning))];
+  }
+
+  showFieldsOfKind();
   openDialog(label, form, result);
   (controls[0] ?? submit).focus();
   if (!fields.length) dryRun();

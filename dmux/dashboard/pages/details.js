@@ -2,6 +2,7 @@
 
 import { actionButtons, gatewayActions } from "./changes.js";
 import { fill, html, notices, set, write } from "./dom.js";
+import { total } from "./machines.js";
 import { link } from "./route.js";
 import { table } from "./table.js";
 
@@ -9,9 +10,10 @@ import { table } from "./table.js";
 const MAX_ROWS = 5;
 /** Title, list, its column with the gateway, and the columns that are shown. */
 const SECTIONS = /** @type {const} */ ([
+  ["Machines", "machines", "gateway", ["NAME", "GRANTS", "STATE"]],
   ["Announcement and BGP neighbours", "announcements", "gateway", ["PREFIXES", "STATE", "NEIGHBOUR", "BGP"]],
   ["Routers", "routers", "gateway", ["NAME", "PROTOCOL", "ROUTER", "STATE"]],
-  ["Members of anycast groups", "members", "gateway", ["GROUP", "MEMBER", "STATE"]],
+  ["Members of anycast groups", "members", "gateway", ["GROUP", "MEMBER", "STATE", "NAME"]],
   ["Access LANs", "access-links", "gateway", ["LINK", "CAPACITY", "FREE", "METALINKS"]],
   ["Round trips", "latencies", "from", ["TO", "RTT", "LOSS", "SOURCE"]],
 ]);
@@ -50,7 +52,9 @@ export function gatewayDetails(about, close) {
       element.hidden = !site;
       if (!site) return;
       write(title, `${site.name}: ${site.condition}`);
-      const own = `gateway ${site.id} · ${site.address} · controller: ${site.role || "unknown"}`;
+      const isInner = site.public_addresses.length > 0;
+      const addresses = isInner ? `${site.public_addresses.join(", ")} (inside: ${site.address})` : site.address;
+      const own = `gateway ${site.id} · ${addresses} · controller: ${site.role || "unknown"}`;
       write(facts, site.peer ? `gateway of peer ${site.peer} · ${site.address}` : own);
       notices(faults, site.faults);
       // Buttons are replaced only if they change, because one may have the focus.
@@ -60,13 +64,19 @@ export function gatewayDetails(about, close) {
         fill(actions, ...(site.peer ? [] : [...actionButtons(about, gatewayActions(site.id, site.drained)), trace]));
       }
       /** @type {Record<string, number>} */
-      const counts = { routers: site.routers, members: site.groups, "access-links": site.access_links };
+      const counts = {
+        machines: total(site.machines),
+        routers: site.routers,
+        members: site.groups,
+        "access-links": site.access_links,
+      };
       const loads = sections.map(({ resource, key, heading, rows, element }) => {
         element.hidden = counts[resource] === 0 || (!!site.peer && resource !== "routers");
         if (element.hidden) return null;
         const filter = `${key}=${site.id}`;
         set(heading, { href: link("lists", { of: resource, filter }) });
-        return rows.load({ resource, filter, sort: resource === "latencies" ? "RTT" : "", limit: MAX_ROWS }, freshness);
+        const sort = resource === "latencies" ? "RTT" : "";
+        return rows.load({ resource, filter, sort, wide: resource === "machines", limit: MAX_ROWS }, freshness);
       });
       await Promise.all(loads);
     },

@@ -2,6 +2,7 @@
 
 import { counted, fill, html, milliseconds, set, svg, sync, write } from "./dom.js";
 import { bounds, layout } from "./layout.js";
+import { machineLayer, machineSummary, total } from "./machines.js";
 
 /** Outline of each condition's mark around the current point, so that colour is not the only sign. */
 export const SHAPES = {
@@ -18,6 +19,8 @@ const SUMMARIES_FROM = 80;
 const MAX_CELL = 320;
 /** Room for labels around the outermost gateways, px. */
 const MARGIN = { x: 90, top: 30, bottom: 70 };
+/** The same with room for the fans of machines. */
+const MARGIN_WITH_MACHINES = { x: 200, top: 135, bottom: 95 };
 /** Maximum length of a name on the map, in characters. */
 const MAX_NAME = 20;
 /** Movement from which a press is a drag, px. */
@@ -40,19 +43,23 @@ export function summary(site) {
   if (site.access_links) objects.push(counted(site.access_links, "LAN"));
   const sessions = site.neighbours ? `, BGP ${site.established}/${site.neighbours}` : "";
   const isAnnouncing = site.announcement && site.announcement !== "not configured";
-  return [objects.join(" · "), isAnnouncing ? site.announcement + sessions : ""];
+  const announcement = isAnnouncing ? site.announcement + sessions : "";
+  return [objects.join(" · "), site.public_addresses[0], announcement, machineSummary(site.machines)].filter(Boolean);
 }
 
 /**
  * Draws the map. Marks are elements of their own only while they are large enough for names; otherwise there is one
  * path for each condition, because a browser takes too long to move a thousand elements.
  * @param {(id: number) => void} select called for a click on a gateway, or an arrow key
+ * @param {(machine: Machine) => void} open called for a click on a machine
  */
-export function drawing(select) {
+export function drawing(select, open) {
   const [measured, estimated] = [svg("path", { class: "link" }), svg("path", { class: "link estimated" })];
   const [roundTrips, small, marks] = [svg("g", { class: "round-trips" }), svg("g"), svg("g")];
   const ring = svg("circle", { class: "ring", r: 17 });
-  const picture = svg("svg", { "aria-hidden": "true" }, measured, estimated, roundTrips, ring, small, marks);
+  const machines = machineLayer();
+  const layers = [measured, estimated, machines.element, roundTrips, ring, small, marks];
+  const picture = svg("svg", { "aria-hidden": "true" }, ...layers);
   const label = "Map of the gateways. Arrow keys select a gateway; plus and minus zoom.";
   const element = html("div", { class: "drawing", tabindex: 0, role: "application", "aria-label": label }, picture);
 
@@ -65,6 +72,9 @@ export function drawing(select) {
   let selected = 0;
   /** @type {(site: Site) => boolean} */
   let isFound = () => true;
+  /** @type {(text: string) => boolean} */
+  let matches = () => true;
+  let margin = MARGIN;
   /** Size of the picture, px. */
   let size = { x: 0, y: 0 };
   /** The cell in the middle of the picture, and the zoom beyond a picture of all gateways. */
@@ -73,15 +83,15 @@ export function drawing(select) {
 
   /** Size of a cell, px. */
   function cell() {
-    const x = Math.max(1, size.x - 2 * Math.min(MARGIN.x, size.x / 4.5)) / (whole.width || 1);
-    const y = Math.max(1, size.y - MARGIN.top - MARGIN.bottom) / (whole.height || 1);
+    const x = Math.max(1, size.x - 2 * Math.min(margin.x, size.x / 4.5)) / (whole.width || 1);
+    const y = Math.max(1, size.y - margin.top - margin.bottom) / (whole.height || 1);
     return { x: Math.min(MAX_CELL, x * camera.zoom), y: Math.min(MAX_CELL / 2, y * camera.zoom) };
   }
 
   /** @returns {Map<number, Point>} places in the picture, px */
   function project() {
     const { x, y } = cell();
-    const middle = { x: size.x / 2, y: (size.y + MARGIN.top - MARGIN.bottom) / 2 };
+    const middle = { x: size.x / 2, y: (size.y + margin.top - margin.bottom) / 2 };
     const pixels = (/** @type {Point} */ p) => ({
       x: Math.round(middle.x + (p.x - camera.x) * x),
       y: Math.round(middle.y + (p.y - camera.y) * y),
@@ -117,6 +127,7 @@ export function drawing(select) {
         write(text, milliseconds(rtt_us));
       },
     );
+    machines.draw(hasNames ? sites : [], at, size.x, matches);
     drawMarks(hasNames ? sites : [], place, hasSummaries && !data.outline);
     drawSmallMarks(hasNames ? [] : sites, place, Math.max(0.25, Math.min(1, width / 36)));
     set(ring, { cx: place(selected).x, cy: place(selected).y, visibility: !at.has(selected) && "hidden" });
@@ -128,7 +139,7 @@ export function drawing(select) {
    * @param {boolean} hasSummaries
    */
   function drawMarks(sites, place, hasSummaries) {
-    const create = () => svg("g", {}, svg("path"), ...[33, 48, 62].map((y) => svg("text", { y })));
+    const create = () => svg("g", {}, svg("path"), ...[33, 48, 62, 76, 90].map((y) => svg("text", { y })));
     sync(marks, sites, create, (mark, site) => {
       const { x, y } = place(site.id);
       const kind = `gateway ${site.condition}${isFound(site) ? "" : " faint"}`;
@@ -231,7 +242,10 @@ export function drawing(select) {
   });
   element.addEventListener("pointerup", (event) => {
     const pointer = pointOf(event);
-    if (press && press.moved < DRAG_FROM) {
+    const isClick = press && press.moved < DRAG_FROM;
+    const machine = isClick && machines.at(pointer);
+    if (machine) open(machine);
+    else if (isClick) {
       // Labels are below their marks.
       const isNear = (/** @type {Point} */ p) => Math.abs(pointer.x - p.x) < 50 && Math.abs(pointer.y - p.y - 20) < 45;
       selectBest((p) => (isNear(p) ? Math.hypot(pointer.x - p.x, pointer.y - p.y) : Infinity));
@@ -265,6 +279,8 @@ export function drawing(select) {
       data = next;
       if (content === drawnContent) return;
       drawnContent = content;
+      const hasMachines = next.sites.some((site) => site.public_addresses.length || total(site.machines));
+      margin = hasMachines ? MARGIN_WITH_MACHINES : MARGIN;
       const ids = next.sites.map((site) => site.id);
       // Gateways move only if the network has changed, and not with each measurement.
       const known = [next.links.length, Object.keys(next.positions).length].map((n) => Math.ceil(Math.log2(n + 1)));
@@ -281,12 +297,13 @@ export function drawing(select) {
      * Marks a gateway, and moves it into the picture.
      * @param {number} id 0: none
      * @param {(site: Site) => boolean} found the others are faint
+     * @param {(text: string) => boolean} matching the same for the description of a machine
      */
-    highlight(id, found) {
+    highlight(id, found, matching) {
       const [place, at] = [places.get(id), project().get(id)];
       const isOutside = at && (at.x < 0 || at.x > size.x || at.y < 0 || at.y > size.y);
       if (id !== selected && place && isOutside) camera = { ...camera, ...place };
-      [selected, isFound] = [id, found];
+      [selected, isFound, matches] = [id, found, matching];
       draw();
     },
   };

@@ -1,5 +1,6 @@
 // The view "Lists": everything that `dmux get` shows.
 
+import { actionButtons, inviteAction } from "./changes.js";
 import { chartGroup } from "./charts.js";
 import { html, labelled, notices, set, write } from "./dom.js";
 import { amend, link } from "./route.js";
@@ -46,7 +47,8 @@ export function listsView(about) {
   });
   const charts = chartGroup(about);
   const links = about.resources.map(({ name }) => html("a", { href: link("lists", { of: name }) }, name));
-  const tools = [labelled("Filter", filter), gatewayField, labelled("More columns", wide), previous, next];
+  const [invite] = actionButtons(about, [inviteAction()]);
+  const tools = [labelled("Filter", filter), gatewayField, labelled("More columns", wide), previous, next, invite];
   const element = html(
     "div",
     { class: "lists" },
@@ -104,6 +106,7 @@ export function listsView(about) {
       ];
       // Only this list can be too long to be read whole.
       gatewayField.hidden = resource.name !== "latencies";
+      invite.hidden = !["machines", "invitations"].includes(resource.name);
       notices(warnings, []);
       reportAge(null);
       await Promise.all([load("recent"), charts.show(CHARTS.get(resource.name) ?? [])]);

@@ -1,11 +1,13 @@
-// The view "Map": the findings, the picture of the gateways, the details of one, and the controller's events.
+// The view "Map": the findings, the picture of the gateways and their machines, the details of one, and the controller's events.
 
 import { call, Disconnected, latestOnly, messageOf } from "./api.js";
+import { actionButtons, inviteAction, openObject } from "./changes.js";
 import { gatewayDetails } from "./details.js";
 import { grouped, html, labelled, notices, set, svg, sync, write } from "./dom.js";
 import { drawing, SHAPES } from "./drawing.js";
 import { findings } from "./findings.js";
-import { amend } from "./route.js";
+import { MACHINE_SHAPES, total } from "./machines.js";
+import { amend, link } from "./route.js";
 import { reportAge } from "./status.js";
 
 /**
@@ -18,7 +20,7 @@ export function mapView(about, feed) {
   let data = null;
   let selected = 0;
   const latest = latestOnly();
-  const picture = drawing(select);
+  const picture = drawing(select, (machine) => openObject(about, "machines", { object: { ...machine }, cells: [] }));
   const details = gatewayDetails(about, () => {
     select(0);
     picture.element.focus();
@@ -31,6 +33,17 @@ export function mapView(about, feed) {
     const text = html("span");
     return { condition, text, item: html("li", {}, mark, text) };
   });
+  const machineCounts = Object.entries(MACHINE_SHAPES).map(([state, d]) => {
+    const mark = svg("svg", { viewBox: "-10 -10 20 20", class: state }, svg("path", { d }));
+    const text = html("a", { href: link("lists", { of: "machines", filter: `state=${state}` }) });
+    return { state: /** @type {MachineState} */ (state), text, item: html("li", {}, mark, text) };
+  });
+  const machineTools = html(
+    "div",
+    { class: "tools", hidden: true },
+    ...actionButtons(about, [inviteAction()]),
+    html("ul", { class: "legend" }, html("li", {}, "Machines:"), ...machineCounts.map(({ item }) => item)),
+  );
   const button = (/** @type {string} */ text, /** @type {string} */ label, /** @type {() => void} */ onclick) =>
     html("button", { type: "button", "aria-label": label, onclick }, text);
   const tools = html(
@@ -49,19 +62,23 @@ export function mapView(about, feed) {
     "div",
     { class: "map" },
     html("h1", { class: "unseen" }, "Map"),
-    html("div", {}, status.element, tools, warnings, picture.element),
+    html("div", {}, status.element, tools, machineTools, warnings, picture.element),
     details.element,
     html("div", {}, html("h2", { id: "events" }, "Events"), events),
   );
 
+  /** @param {string} text */
+  function matches(text) {
+    return text.toLowerCase().includes(find.value.trim().toLowerCase());
+  }
+
   /** @param {Site} site */
-  function isFound({ id, name, address, condition }) {
-    const wanted = find.value.trim().toLowerCase();
-    return `${id}` === wanted || `${name} ${address} ${condition}`.toLowerCase().includes(wanted);
+  function isFound({ id, name, address, public_addresses, condition }) {
+    return `${id}` === find.value.trim() || matches([name, address, ...public_addresses, condition].join(" "));
   }
 
   function highlight() {
-    picture.highlight(selected, isFound);
+    picture.highlight(selected, isFound, matches);
   }
 
   /** @param {Event} event */
@@ -107,7 +124,16 @@ export function mapView(about, feed) {
     for (const { condition, text } of counts) {
       write(text, `${grouped(data.sites.filter((site) => site.condition === condition).length)} ${condition}`);
     }
+    showMachineCounts(data);
     picture.update(data);
+  }
+
+  /** @param {MapData} data */
+  function showMachineCounts({ sites, outline }) {
+    machineTools.hidden = outline || !sites.some((site) => site.public_addresses.length || total(site.machines));
+    for (const { state, text } of machineCounts) {
+      write(text, `${grouped(sites.reduce((sum, site) => sum + site.machines[state], 0))} ${state}`);
+    }
   }
 
   function showEvents() {

@@ -7,7 +7,7 @@ import { grouped, html, set, sync, write } from "./dom.js";
 /** Columns with states, and the states that need attention. */
 const STATE_COLUMNS = new Set(["STATE", "CONTROLLER", "SWITCH", "ROLE", "LINK", "BGP", "BFD", "RESULT", "PROGRAMMED"]);
 const FAULT =
-  /^(silent|suspect|dampened|failing|withdrawn|(api |controller )?unreachable|disconnected|no answer|no link|no:|down$|missing$|cut off|refuse|expired|valid for [12]?\d days)/;
+  /^(silent|revoked|suspect|dampened|failing|withdrawn|(api |controller )?unreachable|disconnected|no answer|no link|no:|down$|missing$|cut off|refuse|expired|valid for [12]?\d days)/;
 
 /**
  * @param {About} about

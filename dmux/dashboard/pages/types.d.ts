@@ -10,7 +10,7 @@ interface Requests {
   chart: [{ name: string; filter: string; span_s: number }, Chart];
   trace: [Record<string, string>, Trace];
   "dry-run": [Change, { command: string; output: string; confirmation: string }];
-  apply: [{ confirmation: string }, { output: string }];
+  apply: [{ confirmation: string }, { output: string; warnings: string[] }];
 }
 
 /** A part of the page that the address selects. */
@@ -62,6 +62,8 @@ interface Site {
   id: number;
   name: string;
   address: string;
+  /** Empty unless the gateway has one address. `address` is then its inner one. */
+  public_addresses: string[];
   role: string;
   /** Empty for a gateway of this cluster. */
   peer: string;
@@ -74,6 +76,26 @@ interface Site {
   routers: number;
   groups: number;
   access_links: number;
+  machines: Machines;
+}
+
+type MachineState = "connected" | "silent" | "revoked";
+
+interface Machine {
+  name: string;
+  address: string;
+  grants: string[];
+  fingerprint: string;
+}
+
+interface MachineMark {
+  state: MachineState;
+  machine: Machine;
+}
+
+/** The numbers of a gateway's machines, and the few that are drawn. */
+interface Machines extends Record<MachineState, number> {
+  marks: MachineMark[];
 }
 
 interface Link {
@@ -145,10 +167,15 @@ interface Change {
 interface Action {
   label: string;
   command: string;
-  /** Fields of its form: label, name, initial value, and the permitted values if there are few. */
-  fields?: { label: string; name: string; value: string; choices?: string[] }[];
+  /**
+   * Fields of its form: label, name, initial value, and the permitted values if there are few. A field with a `kind` is
+   * shown only while the field named "kind" has that value.
+   */
+  fields?: { label: string; name: string; value: string; choices?: string[]; kind?: string }[];
   /** Options and operands, from the values of all fields and of the changed ones. */
   parts(values: Record<string, string>, changed: [string, string][]): Partial<Change>;
+  /** Shows the output of the applied command, if a notice is not enough. */
+  outcome?(output: string): HTMLElement[];
 }
 
 interface Router {

@@ -60,6 +60,7 @@ mod peers;
 mod ping;
 mod programs;
 mod protocols;
+mod public_addresses;
 mod real_lan;
 mod registry;
 mod rejoin;

@@ -12,6 +12,7 @@ use dmux_wire::GatewayId;
 use tokio::task::JoinSet;
 
 use crate::actor::inbox::Snapshot;
+use crate::api::public_addresses::PublicAddresses;
 use crate::api::services::DmuxService;
 use crate::calls::PeerChannel;
 use crate::model::{Gateway, Model, NodeId};
@@ -26,7 +27,16 @@ const MAX_PROBE_SOURCES: usize = 3;
 impl DmuxService {
     /// The gateways, by id. [`MAX_GATEWAYS`](crate::model::MAX_GATEWAYS) of them fit into one message.
     pub(crate) async fn gateways(&self, local: bool) -> v1::Gateways {
-        let answering = if local { None } else { Some(self.store.reachable_members(ANSWER_WITHIN).await) };
+        let own = self.config.gateway_id();
+        let has_ipv6 = self.current.borrow().routing.ipv6.is_some();
+        let mut public = PublicAddresses::known_here(&self.store, own, has_ipv6);
+        let mut answering = None;
+        if !local {
+            let (members, ()) =
+                tokio::join!(self.store.reachable_members(ANSWER_WITHIN), public.ask_other_gateways(&self.store, own));
+            answering = Some(members);
+        }
+
         let switch =
             own_switch(&self.snapshot.borrow(), self.session().map(|session| session.arbitration().is_primary()));
         let reports = match &answering {
@@ -42,7 +52,7 @@ impl DmuxService {
             peers: &self.snapshot.borrow().peers.clone(),
             reports: &reports,
         };
-        let gateways = self.store.read(|r| gateways(r, &seen));
+        let gateways = self.store.read(|r| gateways(r, &seen, |gateway| public.of_gateway(gateway)));
         let foreign =
             self.store.read(|r| r.foreign_sites().map(|(alias, at)| self.foreign_gateway(r, alias, at)).collect());
         v1::Gateways { gateways, level: raft.level.into(), held_back_by: raft.held_back_by, foreign }
@@ -147,7 +157,11 @@ pub(crate) fn silent_ms(raft: &Status, reports: &[GatewayReport], gateway: &Gate
     reports.iter().find(|report| report.by_leader)?.gateways.get(&gateway.id.0.into())?.silent_ms
 }
 
-fn gateways(model: &Model, seen: &ControllerView<'_>) -> Vec<v1::Gateway> {
+fn gateways(
+    model: &Model,
+    seen: &ControllerView<'_>,
+    public_addresses: impl Fn(GatewayId) -> Vec<String>,
+) -> Vec<v1::Gateway> {
     let told = |g: &Gateway| {
         let peer = seen.peers.get(&g.id);
         let role = if g.node == seen.node { own_role(seen.raft) } else { role(seen.raft, seen.answering, g.node) };
@@ -172,6 +186,7 @@ fn gateways(model: &Model, seen: &ControllerView<'_>) -> Vec<v1::Gateway> {
             drained: model.is_gateway_drained(g.id),
             switch_by: by.map_or(0, |by| by.0.into()),
             silent_ms: silent_ms(seen.raft, seen.reports, g).filter(silent),
+            public_addresses: public_addresses(g.id),
         }
     };
     model.gateways().map(told).collect()
@@ -286,7 +301,7 @@ mod tests {
             peers: &peers,
             reports: &reports,
         };
-        let blind = gateways(&model, &seen(SwitchReachability::Disconnected));
+        let blind = gateways(&model, &seen(SwitchReachability::Disconnected), |_| Vec::new());
         let told: Vec<_> = blind.iter().map(|g| (g.switch(), g.switch_by, g.reachable, g.unasked)).collect();
         let expected = [
             (SwitchReachability::Disconnected, 0, false, false),
@@ -297,7 +312,7 @@ mod tests {
         ];
         assert_eq!(told, expected);
         assert_eq!(blind.iter().map(|g| g.silent_ms).collect::<Vec<_>>(), [None, None, None, Some(4000), None]);
-        let own = gateways(&model, &seen(Reachable));
+        let own = gateways(&model, &seen(Reachable), |_| Vec::new());
         assert!(own[1..].iter().all(|g| !g.reachable && g.switch_by == 0), "its own probes count");
     }
 }

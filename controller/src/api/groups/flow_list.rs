@@ -19,7 +19,7 @@ use crate::api::refusals::status_of;
 use crate::api::services::GroupsService;
 use crate::calls::PeerChannel;
 use crate::groups::Cell;
-use crate::internal::model::{GroupAddress, Refusal};
+use crate::internal::model::{GroupAddress, Model, Refusal};
 use crate::internal::statistics::ListedMember;
 use crate::switch::flow_cells;
 
@@ -36,6 +36,20 @@ struct FlowFilter {
     group: Option<GroupAddress>,
     member: Option<SocketAddrV4>,
     limit: usize,
+}
+
+/// Names the joined machines whose inner addresses the flows have.
+fn add_machine_names(model: &Model, flows: &mut [v1::MemberFlow]) {
+    let names: HashMap<_, _> = model.machines().values().map(|machine| (machine.address(), &machine.name)).collect();
+    for flow in flows {
+        for (end, machine) in [(&flow.member, &mut flow.member_machine), (&flow.client, &mut flow.client_machine)] {
+            if let Ok(end) = end.parse::<SocketAddrV4>()
+                && let Some(name) = names.get(end.ip())
+            {
+                machine.clone_from(name);
+            }
+        }
+    }
 }
 
 impl GroupsService {
@@ -75,6 +89,7 @@ impl GroupsService {
             (flow.group.parse::<GroupAddress>().ok(), address(&flow.member), address(&flow.client))
         });
         all.flows.truncate(filter.limit);
+        self.store.read(|r| add_machine_names(r, &mut all.flows));
         Ok(all)
     }
 
@@ -133,6 +148,7 @@ impl GroupsService {
                     member: listed.member.to_string(),
                     closing: cell.is_closing(),
                     ends_in_ms: cell.left(clock_us).unwrap_or_default().as_millis() as u64,
+                    ..Default::default()
                 });
             }
         }

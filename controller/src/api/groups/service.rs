@@ -20,6 +20,7 @@ use crate::actor::groups::membership::{NO_GRANT, ONLY_DIRECT};
 use crate::api::names::check_name;
 use crate::api::parts::{self, Parts};
 use crate::api::proposal::propose;
+use crate::api::public_addresses::PublicAddresses;
 use crate::api::refusals::status_of;
 use crate::api::services::GroupsService;
 use crate::api::{audit, backend};
@@ -151,6 +152,12 @@ impl Groups for GroupsService {
         if request.get_ref().up_to_date {
             backend::up_to_date(&self.store, self.within).await?;
         }
+        let has_ipv6 = self.current.borrow().routing.ipv6.is_some();
+        let mut public = PublicAddresses::known_here(&self.store, self.gateway, has_ipv6);
+        if !request.get_ref().local {
+            public.ask_other_gateways(&self.store, self.gateway).await;
+        }
+
         // The number of members, and how many of them are backups.
         let mut members: BTreeMap<GroupAddress, (u32, u32)> = BTreeMap::new();
         for listed in self.request_members(Membership::ListMembers).await? {
@@ -193,6 +200,7 @@ impl Groups for GroupsService {
             }),
             serving: serving.get(&address).into_iter().flat_map(|at| &at.gateways).map(|at| at.0.into()).collect(),
             scopes: scopes.remove(&address).unwrap_or_default(),
+            public_addresses: public.of_group(address, last_ports.get(&address).copied()),
         });
         Ok(parts::stream(parts::split_list(groups, |groups| v1::GroupList { groups })))
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dmux_api::v1::machines_client::MachinesClient;
 use dmux_api::v1::{self, GetRequest};
+use dmux_wire::GatewayId;
 
 use crate::api::names::{GatewayNames, invitation_name};
 use crate::api::services::GroupsService;
@@ -38,8 +39,8 @@ pub(super) fn invitation_message(
     }
 }
 
-/// The list with the traffic of this gateway's tunnels. Its machines are sorted by name.
-pub(super) fn own_list(model: &Model, tunnels: &[TunnelReport], unix_ms: u64) -> v1::MachineList {
+/// The list with the traffic of the tunnels at gateway `own`. Its machines are sorted by name.
+pub(super) fn own_list(model: &Model, own: GatewayId, tunnels: &[TunnelReport], unix_ms: u64) -> v1::MachineList {
     let view = MachinesView(model);
     let mut list =
         v1::MachineList { public_group_address: model.public_group_address().to_string(), ..Default::default() };
@@ -58,6 +59,11 @@ pub(super) fn own_list(model: &Model, tunnels: &[TunnelReport], unix_ms: u64) ->
             message.source = tunnel.source.map(|source| source.to_string()).unwrap_or_default();
             message.sent_bytes = tunnel.sent;
             message.received_bytes = tunnel.received;
+        }
+        if let Some(gateway) = machine.gateway() {
+            message.gateway = gateway.0.into();
+        } else if TunnelUse::of(&message) != TunnelUse::default() {
+            message.gateway = own.0.into();
         }
         list.machines.push(message);
     }
@@ -83,9 +89,10 @@ pub(super) fn own_list(model: &Model, tunnels: &[TunnelReport], unix_ms: u64) ->
 pub(super) async fn add_other_gateways(cluster: &GroupsService, list: &mut v1::MachineList) {
     let names = cluster.store.read(|r| GatewayNames::of(r));
     let request = GetRequest { local: true, ..GetRequest::default() };
+    let mut busiest: Vec<_> = list.machines.iter().map(TunnelUse::of).collect();
     for (gateway, answer) in cluster.call_other_gateways(PEER_DEADLINE, |_, peer| list_of(peer, request)).await {
         match answer {
-            Ok(theirs) => add_traffic(&mut list.machines, &theirs.machines),
+            Ok(theirs) => add_traffic(&mut list.machines, &mut busiest, &theirs.machines),
             Err(why) => list.silent.push(format!("the traffic at gateway {} is missing: {why}", names.name(gateway))),
         }
     }
@@ -99,15 +106,63 @@ pub(super) async fn list_of(peer: PeerChannel, request: GetRequest) -> Result<v1
     }
 }
 
-fn add_traffic(machines: &mut [v1::Machine], at_other_gateway: &[v1::Machine]) {
+/// How much a machine uses its tunnel to one gateway. Earlier fields count more.
+///
+/// A machine has tunnels to several gateways, and does not report which of them it prefers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct TunnelUse {
+    is_connected: bool,
+    bytes: u64,
+}
+
+impl TunnelUse {
+    /// `machine` is from the list of a single gateway.
+    fn of(machine: &v1::Machine) -> Self {
+        Self {
+            is_connected: !machine.source.is_empty(),
+            bytes: machine.sent_bytes.saturating_add(machine.received_bytes),
+        }
+    }
+}
+
+/// `busiest` has, for each machine, the use of the tunnel to its `gateway`.
+fn add_traffic(machines: &mut [v1::Machine], busiest: &mut [TunnelUse], at_other_gateway: &[v1::Machine]) {
     // By key, because a replica that is behind may still have a removed machine of the same name.
     let by_key: BTreeMap<_, _> = at_other_gateway.iter().map(|theirs| (theirs.fingerprint.as_str(), theirs)).collect();
-    for machine in machines {
+    for (machine, busiest) in machines.iter_mut().zip(busiest) {
         let Some(theirs) = by_key.get(machine.fingerprint.as_str()) else { continue };
         machine.sent_bytes = machine.sent_bytes.saturating_add(theirs.sent_bytes);
         machine.received_bytes = machine.received_bytes.saturating_add(theirs.received_bytes);
         if machine.source.is_empty() {
             machine.source.clone_from(&theirs.source);
         }
+
+        // Controllers of earlier releases name no gateway.
+        if theirs.gateway != 0 && TunnelUse::of(theirs) > *busiest {
+            *busiest = TunnelUse::of(theirs);
+            machine.gateway = theirs.gateway;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONNECTED: &str = "203.0.113.9:4000";
+    const SILENT: &str = "";
+
+    fn seen_at(gateway: u32, source: &str, sent_bytes: u64) -> v1::Machine {
+        v1::Machine { gateway, source: source.into(), sent_bytes, ..Default::default() }
+    }
+
+    #[test]
+    fn a_machine_is_at_the_gateway_of_its_busiest_tunnel_that_is_up() {
+        let mut machines = [seen_at(1, CONNECTED, 300)];
+        let mut busiest = [TunnelUse::of(&machines[0])];
+        for theirs in [seen_at(2, SILENT, 9000), seen_at(3, CONNECTED, 500), seen_at(4, CONNECTED, 400)] {
+            add_traffic(&mut machines, &mut busiest, &[theirs]);
+        }
+        assert_eq!(machines[0].gateway, 3);
     }
 }

@@ -136,7 +136,7 @@ impl Machines for MachinesService {
             Some((_, report)) => report.tunnels.clone(),
             None => Vec::new(),
         };
-        let mut list = store.read(|r| list::own_list(r, &tunnels, wall.unix_ms()));
+        let mut list = store.read(|r| list::own_list(r, self.cluster.gateway, &tunnels, wall.unix_ms()));
         if !request.local && !list.machines.is_empty() {
             list::add_other_gateways(&self.cluster, &mut list).await;
         }

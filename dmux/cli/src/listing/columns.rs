@@ -13,8 +13,11 @@ const GATEWAY_COLUMNS: [&str; 5] = ["GATEWAY", "GATEWAYS", "FROM", "TO", "CLIENT
 /// The columns with numbers of protocols, separated by commas.
 const PROTOCOL_COLUMNS: [&str; 5] = ["PROTOCOL", "SERVICE", "EXPORTS", "IMPORTS", "OFFERS"];
 /// The columns that name an object, or a part of its name.
-const NAME_COLUMNS: [&str; 16] = [
+const NAME_COLUMNS: [&str; 19] = [
     "NAME",
+    "MEMBER NAME",
+    "CLIENT NAME",
+    "PUBLIC ADDRESSES",
     "NODE",
     "ROUTER",
     "GROUP",
@@ -86,6 +89,21 @@ impl Columns {
     fn push(&mut self, object: usize, cells: impl IntoIterator<Item = String>) {
         let cells = cells.into_iter().map(|cell| escaped(&cell, &[]).into_owned());
         self.rows.push(Row { object, cells: cells.collect() });
+    }
+
+    /// Adds a column at the end of the narrow format, unless all its cells are empty. `cells` has one for each object.
+    pub(crate) fn column_if_used(&mut self, name: &'static str, cells: impl IntoIterator<Item = String>) {
+        let cells: Vec<_> = cells.into_iter().collect();
+        if cells.iter().all(String::is_empty) {
+            return;
+        }
+
+        self.header.insert(self.narrow, name);
+        for row in &mut self.rows {
+            let cell = cells.get(row.object).filter(|cell| !cell.is_empty()).map_or("-", String::as_str);
+            row.cells.insert(self.narrow, escaped(cell, &[]).into_owned());
+        }
+        self.narrow += 1;
     }
 
     /// Whether any column has ids of gateways.

@@ -31,6 +31,7 @@ pub(super) fn gateways(list: &[Gateway]) -> Columns {
             g.api.clone(),
         ]);
     }
+    t.column_if_used("PUBLIC ADDRESSES", list.iter().map(|gateway| gateway.public_addresses.join(", ")));
     t
 }
 
@@ -109,6 +110,20 @@ mod tests {
         let row = wide.lines().nth(1).unwrap_or_default();
         assert!(row.contains("controller unreachable") && row.contains('?'), "{wide}");
         assert!(!row.contains(" 0 ") && !row.contains("none"), "{wide}");
+    }
+
+    #[test]
+    fn public_addresses_have_a_column_only_if_a_gateway_has_some() {
+        let with_uplink = Gateway { id: 1, node: 7, ..Gateway::default() };
+        let public_addresses = vec!["203.0.113.2".into(), "2001:db8::2".into()];
+        let with_one_address = Gateway { id: 2, public_addresses, ..Gateway::default() };
+        assert!(!gateways(std::slice::from_ref(&with_uplink)).text(true).contains("PUBLIC"));
+
+        let table = gateways(&[with_uplink, with_one_address]);
+        let last = table.narrow - 1;
+        assert_eq!(table.header[last..=last + 1], ["PUBLIC ADDRESSES", "NODE"]);
+        assert_eq!(table.rows[0].cells[last..=last + 1], ["-", "7"]);
+        assert_eq!(table.rows[1].cells[last], "203.0.113.2, 2001:db8::2");
     }
 
     #[test]

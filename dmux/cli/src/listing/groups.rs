@@ -38,6 +38,7 @@ pub(super) fn groups(list: &[Group]) -> Columns {
             g.ipv6_address.clone().unwrap_or_else(|| "-".into()),
         ]);
     }
+    t.column_if_used("PUBLIC ADDRESSES", list.iter().map(|group| group.public_addresses.join(", ")));
     t
 }
 
@@ -137,6 +138,8 @@ pub(super) fn flows(list: &[MemberFlow]) -> Columns {
             rough_time(Duration::from_millis(flow.ends_in_ms)),
         ]);
     }
+    t.column_if_used("MEMBER NAME", list.iter().map(|flow| flow.member_machine.clone()));
+    t.column_if_used("CLIENT NAME", list.iter().map(|flow| flow.client_machine.clone()));
     t
 }
 

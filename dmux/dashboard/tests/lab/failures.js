@@ -12,7 +12,7 @@ export function failures(lab) {
       const [{ endpoint }] = (await lab.json("get", "switches")).filter(({ gateway }) => gateway === 3);
       await lab.whileStopped(endpoint, async () => {
         await page.locator('.gateway.down[data-id="3"]').waitFor();
-        await says(page.locator(".legend"), /1 down/);
+        await says(page.locator(".legend:visible"), /1 down/);
         await says(page.locator("aside"), /switch: (unreachable|no answer)/);
         await says(page.locator(".events"), /gateway oslo is unreachable/);
         await says(page.locator(".findings"), /critical \[switch-down\] oslo/);

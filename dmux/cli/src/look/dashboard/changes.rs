@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use dmux_controller::certificates::{Operator, Role};
 use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -32,7 +32,7 @@ struct Permitted {
     options: &'static [&'static str],
 }
 
-const PERMITTED: [Permitted; 10] = [
+const PERMITTED: [Permitted; 18] = [
     Permitted { command: "router drain", call: "Drain", options: &["protocol"] },
     Permitted { command: "router undrain", call: "Drain", options: &["protocol"] },
     Permitted { command: "router clear-penalty", call: "ClearPenalty", options: &["protocol"] },
@@ -51,6 +51,14 @@ const PERMITTED: [Permitted; 10] = [
         call: "PutMetanet",
         options: &["name", "admit-up-to", "by-owner", "allow", "deny", "multipoint"],
     },
+    Permitted { command: "invite client", call: "InviteMachine", options: &["uses", "valid-for"] },
+    Permitted { command: "invite member", call: "InviteMachine", options: &["uses", "valid-for", "group"] },
+    Permitted { command: "invite router", call: "InviteMachine", options: &["uses", "valid-for", "protocol"] },
+    Permitted { command: "invite gateway", call: "InviteMachine", options: &["uses", "valid-for"] },
+    Permitted { command: "invite operator", call: "InviteMachine", options: &["uses", "valid-for", "role"] },
+    Permitted { command: "invite withdraw", call: "WithdrawInvitation", options: &[] },
+    Permitted { command: "machine remove", call: "RemoveMachine", options: &[] },
+    Permitted { command: "machine withdraw", call: "WithdrawGroup", options: &["group"] },
 ];
 
 /// A command line in parts.
@@ -103,17 +111,18 @@ pub struct Changes(Mutex<VecDeque<Pending>>);
 impl Changes {
     /// Runs a change with `--dry-run`. The answer has the confirmation that applies it.
     pub(crate) async fn dry_run(&self, api: &ApiArgs, change: Change) -> anyhow::Result<Value> {
-        let output = run(change.arguments(&[api.options(), vec!["--dry-run".into()]].concat())?).await?;
+        let Printed { output, .. } =
+            run(change.arguments(&[api.options(), vec!["--dry-run".into()]].concat())?).await?;
         let words: Vec<_> = change.arguments(&[])?.iter().map(|word| quoted(word)).collect();
         let confirmation = self.remember(change, Instant::now());
         Ok(json!({ "command": format!("dmux {}", words.join(" ")), "output": output, "confirmation": confirmation }))
     }
 
-    /// Runs the change of a dry run, once.
+    /// Runs the change of a dry run, once. The answer is not kept, because it may have the token of an invitation.
     pub(crate) async fn apply(&self, api: &ApiArgs, confirmation: &str) -> anyhow::Result<Value> {
         let change = self.take(confirmation, Instant::now());
         let change = change.context("the dry run has expired or was applied; make a new one")?;
-        Ok(json!({ "output": run(change.arguments(&api.options())?).await? }))
+        Ok(json!(run(change.arguments(&api.options())?).await?))
     }
 
     fn remember(&self, change: Change, at: Instant) -> String {
@@ -130,8 +139,16 @@ impl Changes {
     }
 }
 
+/// What a successful command has printed.
+#[derive(Serialize)]
+struct Printed {
+    output: String,
+    /// The lines of its standard error, such as the gateways that have not confirmed a removal.
+    warnings: Vec<String>,
+}
+
 /// Runs `dmux`. Returns its output, or fails with its message.
-async fn run(arguments: Vec<String>) -> anyhow::Result<String> {
+async fn run(arguments: Vec<String>) -> anyhow::Result<Printed> {
     let mut command = Command::new(OWN_PROGRAM);
     command.arg0("dmux").args(arguments).env_remove("DMUX_API").env_remove("DMUX_CONTEXT").env("NO_COLOR", "1");
     let output = tokio::time::timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output())
@@ -144,7 +161,10 @@ async fn run(arguments: Vec<String>) -> anyhow::Result<String> {
         let message = message.split("\n\n").next().unwrap_or_default().trim();
         bail!("{}", message.trim_start_matches("dmux: ").trim_start_matches("error: "));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    Ok(Printed {
+        output: String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        warnings: String::from_utf8_lossy(&output.stderr).lines().map(str::to_owned).collect(),
+    })
 }
 
 /// A word for a POSIX shell.
@@ -192,7 +212,11 @@ mod tests {
         let fingerprint = "00".repeat(32).parse().expect("a fingerprint");
         let of = |role| forbidden(Some(&Operator { name: "alice".into(), role, fingerprint }));
         assert_eq!([of(None).len(), of(Some(Role::Read)).len()], [PERMITTED.len(); 2]);
-        assert_eq!(of(Some(Role::Operate)), [("metanet set", "admin".to_owned())].into());
+        let for_operate = of(Some(Role::Operate));
+        for Permitted { command, .. } in &PERMITTED {
+            let needs_admin = ["metanet ", "invite ", "machine "].iter().any(|start| command.starts_with(start));
+            assert_eq!(for_operate.get(command).map(String::as_str), needs_admin.then_some("admin"), "{command}");
+        }
         assert!(of(Some(Role::Admin)).is_empty() && forbidden(None).is_empty());
     }
 

@@ -1,15 +1,17 @@
-//! The map: the gateways with their condition and the number of their objects, and the links between them.
+//! The map: the gateways with their condition, the number of their objects and their joined machines, and the links
+//! between the gateways.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dmux_api::states::{AnnouncementState, BgpState, LatencySource, NodeRole, PeerState, SwitchReachability};
-use dmux_api::v1::{AccessLink, Announcement, ForeignGateway, Gateway, Latency, Member, Peer, Router, Switch};
+use dmux_api::v1::{AccessLink, Announcement, ForeignGateway, Gateway, Latency, Machine, Member, Peer, Router, Switch};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::cache::{Cache, Cached, Freshness, Query};
-use crate::listing::Resource;
+use super::machines::MachinesAtGateway;
+use crate::listing::{Resource, runs_gateway};
 use crate::output::error_text;
 
 /// Maximum number of gateways with a link for each pair.
@@ -44,6 +46,8 @@ struct Site {
     id: u32,
     name: String,
     address: String,
+    /// As `Gateway.public_addresses`.
+    public_addresses: Vec<String>,
     role: String,
     /// Empty for a gateway of this cluster.
     peer: String,
@@ -59,6 +63,7 @@ struct Site {
     /// Number of groups with members at the gateway.
     groups: usize,
     access_links: usize,
+    machines: MachinesAtGateway,
 }
 
 impl Site {
@@ -67,6 +72,7 @@ impl Site {
             id: gateway.id,
             name: gateway.name.clone(),
             address: gateway.address.clone(),
+            public_addresses: gateway.public_addresses.clone(),
             role: gateway.role.clone(),
             ..Self::default()
         };
@@ -141,6 +147,7 @@ struct Objects<'a> {
     members: &'a [Member],
     access_links: &'a [AccessLink],
     peers: &'a [Peer],
+    machines: &'a [Machine],
 }
 
 fn sites(gateways: &[Gateway], objects: &Objects<'_>) -> Vec<Site> {
@@ -164,7 +171,24 @@ fn sites(gateways: &[Gateway], objects: &Objects<'_>) -> Vec<Site> {
     for id in objects.access_links.iter().filter_map(|link| link.id.as_ref()) {
         at(id.gateway, &|site| site.access_links += 1);
     }
+    add_machines(&mut sites, objects.machines);
     sites.into_values().collect()
+}
+
+fn add_machines(sites: &mut BTreeMap<u32, Site>, machines: &[Machine]) {
+    // A machine whose traffic no gateway knows, such as a revoked one, is drawn at the first gateway that it could use.
+    let own_sites = sites.values().filter(|site| site.peer.is_empty());
+    let fallback = own_sites.min_by_key(|site| site.public_addresses.is_empty()).map_or(0, |site| site.id);
+
+    for machine in machines {
+        let has_site = sites.contains_key(&machine.gateway);
+        let Some(site) = sites.get_mut(if has_site { &machine.gateway } else { &fallback }) else { return };
+        if !has_site || !runs_gateway(machine) {
+            site.machines.add(machine);
+        } else if machine.revoked {
+            site.fault(Condition::Down, format!("its machine {} is revoked", machine.name));
+        }
+    }
 }
 
 /// A link between two gateways.
@@ -208,7 +232,7 @@ pub(crate) async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }
         true => Some(cache.get(Query::all(resource), freshness).await),
         false => None,
     };
-    let (gateways, latencies, switches, announcements, routers, members, access_links, peers) = tokio::join!(
+    let (gateways, latencies, switches, announcements, routers, members, access_links, peers, machines) = tokio::join!(
         cache.get(Query { local: outline, ..Query::all(Resource::Gateways) }, freshness),
         get(Resource::Latencies, true),
         get(Resource::Switches, !outline),
@@ -216,8 +240,9 @@ pub(crate) async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }
         get(Resource::Routers, !outline),
         get(Resource::Members, !outline),
         get(Resource::AccessLinks, !outline),
-        // Controllers of earlier releases have no such list, so its absence is no warning.
+        // Controllers of earlier releases lack these lists, so their absence is no warning.
         get(Resource::Peers, true),
+        get(Resource::Machines, !outline),
     );
     let gateways = gateways?;
     let mut warnings: BTreeSet<_> = gateways.warnings().into_iter().collect();
@@ -236,6 +261,7 @@ pub(crate) async fn answer(cache: &Arc<Cache>, MapRequest { outline, freshness }
         members: objects_of(&members),
         access_links: objects_of(&access_links),
         peers: objects_of(&peers),
+        machines: objects_of(&machines),
     };
     let sites = sites(gateways.snapshot.listing.objects(), &objects);
     let mut links = links(objects_of(&latencies), gateways.snapshot.listing.objects::<Gateway>().len());
@@ -300,6 +326,21 @@ mod tests {
         assert_eq!(conditions, [Healthy, Degraded, Down, Unknown, Drained, Degraded]);
         assert_eq!((sites[5].established, sites[5].neighbours), (1, 2));
         assert_eq!(sites[5].faults, ["BGP session with 10.0.1.254: idle"]);
+    }
+
+    #[test]
+    fn each_machine_is_at_one_gateway_or_is_that_gateway() {
+        let gateways = [1, 2].map(|id| Gateway { id, reachable: true, ..Gateway::default() });
+        let machine = |grant: &str, gateway| Machine { grants: vec![grant.into()], gateway, ..Machine::default() };
+        let never_seen = machine("client", 0);
+        let without_entry = machine("site 3", 3);
+        let revoked_gateway = Machine { revoked: true, ..machine("site 2", 2) };
+        let machines = [machine("site 1", 1), revoked_gateway, machine("client", 2), never_seen, without_entry];
+
+        let sites = sites(&gateways, &Objects { machines: &machines, ..Objects::default() });
+        let silent: Vec<_> = sites.iter().map(|site| json!(site.machines)["silent"].clone()).collect();
+        assert_eq!(silent, [2, 1]);
+        assert_eq!([sites[0].condition, sites[1].condition], [Condition::Healthy, Condition::Down]);
     }
 
     #[test]

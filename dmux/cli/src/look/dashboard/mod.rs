@@ -13,6 +13,7 @@ mod charts;
 mod events;
 mod guard;
 mod history;
+mod machines;
 mod map;
 mod pages;
 mod prometheus;

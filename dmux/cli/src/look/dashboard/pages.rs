@@ -18,6 +18,7 @@ const FILES: &[(&str, &str)] = files![
     "index.html",
     "layout.js",
     "lists.js",
+    "machines.js",
     "main.js",
     "map.js",
     "route.js",
