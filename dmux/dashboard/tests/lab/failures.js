@@ -16,7 +16,7 @@ export function failures(lab) {
         await says(page.locator("aside"), /switch: (unreachable|no answer)/);
         await says(page.locator(".events"), /gateway oslo is unreachable/);
         await says(page.locator(".findings"), /critical \[switch-down\] oslo/);
-        assert.equal((await page.locator(".link.estimated").getAttribute("d")).match(/M/g).length, 2);
+        assert.equal((await page.locator("svg > .link.estimated").getAttribute("d")).match(/M/g).length, 2);
       });
       await page.locator('.gateway.healthy[data-id="3"]').waitFor();
       await eventually(async () => assert.doesNotMatch(await page.locator(".findings").innerText(), /switch-down/));
