@@ -12,6 +12,7 @@
 //! | `agent` | the tunnels of machines that have joined, and the ports of a site with one address |
 //! | `nearest` | the choice among several gateways, in place of anycast |
 //! | `masquerade` | IPv6 for clients from a machine without a prefix |
+//! | `firewall` | the rules that let the packets of a joined machine pass its firewall |
 //! | `forwarding` | IPv6 forwarding for a router's clients alone |
 //! | [`ping`] | probes of the whole path, and their results (pure) |
 //! | [`privileges`] | capabilities that a running daemon drops |
@@ -35,6 +36,7 @@ mod device;
 pub mod dsr;
 pub mod endpoint;
 mod file_limit;
+mod firewall;
 mod forwarding;
 mod gateway_check;
 pub mod interface;
@@ -73,15 +75,23 @@ pub use compat::*;
 pub mod internal {
     /// The packets of `dmux agent`.
     pub mod agent {
+        pub use crate::agent::device::DEVICE;
         pub use crate::agent::drops::{DropCause, DropCount, DropLog, DropReason};
+        pub use crate::agent::port_test::PortState;
         pub use crate::agent::relay::run_relay;
         pub use crate::agent::status::{RelayStatus, TunnelStatus};
+    }
+
+    /// dmux's rules in a host's firewall.
+    pub mod firewall {
+        pub use crate::firewall::{Firewall, FirewallFault, GROUP_DEVICES, Guard, Needs, guard, remove_rules};
     }
 
     /// The daemon of `dmux member`.
     pub mod member {
         pub use crate::member::daemon::{
-            Gateway, JoinError, Lease, MemberError, Nearest, Notice, Server, Share, Stop, serve,
+            Gateway, JoinError, Lease, MemberError, MemberStatus, MembershipStatus, Nearest, Notice, Server, Share,
+            Stop, memberships, serve,
         };
     }
 

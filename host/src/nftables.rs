@@ -1,6 +1,8 @@
 //! nftables rules, most of which end with the process. They need no nftables program. `netlink-packet-route` has no
 //! messages of netfilter, so they are built here.
 
+pub(crate) mod foreign;
+
 use std::ffi::c_int;
 use std::io;
 
@@ -32,6 +34,8 @@ mod nf_tables {
     pub(super) const NFTA_VERDICT_CODE: u16 = 1;
     pub(super) const NFTA_META_DREG: u16 = 1;
     pub(super) const NFTA_META_KEY: u16 = 2;
+    pub(super) const NFTA_META_SREG: u16 = 3;
+    pub(super) const NFTA_CT_SREG: u16 = 4;
     pub(super) const NFTA_CT_DREG: u16 = 1;
     pub(super) const NFTA_CT_KEY: u16 = 2;
     pub(super) const NFTA_PAYLOAD_DREG: u16 = 1;
@@ -104,6 +108,9 @@ pub(crate) enum Expression<'a> {
     Meta(c_int),
     /// Loads a property of a packet's connection, such as `NFT_CT_STATE`, in the machine's byte order.
     Conntrack(c_int),
+    /// These two store the register as the mark of the packet, and as that of its connection.
+    SetMark,
+    SetConnectionMark,
     /// Loads bytes of the IP header.
     NetworkHeader {
         offset: c_int,
@@ -156,6 +163,12 @@ impl Expression<'_> {
         match self {
             Self::Meta(key) => expression("meta", &[register(NFTA_META_DREG), number(NFTA_META_KEY, key)]),
             Self::Conntrack(key) => expression("ct", &[register(NFTA_CT_DREG), number(NFTA_CT_KEY, key)]),
+            Self::SetMark => {
+                expression("meta", &[number(NFTA_META_KEY, libc::NFT_META_MARK), register(NFTA_META_SREG)])
+            }
+            Self::SetConnectionMark => {
+                expression("ct", &[number(NFTA_CT_KEY, libc::NFT_CT_MARK), register(NFTA_CT_SREG)])
+            }
             Self::NetworkHeader { offset, length } => payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, length),
             Self::TransportHeader { offset, length } => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length),
             Self::DestinationType => expression(

@@ -11,6 +11,9 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 const PRIORITY: u32 = 5170;
+/// The firewall mark of a container's answers to visitors, which `firewall::containers` sets. It has none of the bits that
+/// Kubernetes, Podman, Calico, Cilium and Tailscale use.
+pub(crate) const ANSWER_MARK: u32 = 0x1051;
 
 fn family(address: IpAddr) -> AddressFamily {
     if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
@@ -39,13 +42,23 @@ fn route_message(to: AnyPrefix, device: u32, table: u32) -> RouteMessage {
 }
 
 pub(crate) fn rule(source: IpAddr, table: u32) -> RuleMessage {
-    let mut message = RuleMessage::default();
-    message.header.family = family(source);
+    let mut message = selecting(family(source), RuleAttribute::Source(source), table);
     message.header.src_len = if source.is_ipv4() { 32 } else { 128 };
+    message
+}
+
+/// The rule for a container's answers, which get the group's address only after the choice of their route.
+pub(crate) fn marked_rule(family: AddressFamily, table: u32) -> RuleMessage {
+    selecting(family, RuleAttribute::FwMark(ANSWER_MARK), table)
+}
+
+fn selecting(family: AddressFamily, selector: RuleAttribute, table: u32) -> RuleMessage {
+    let mut message = RuleMessage::default();
+    message.header.family = family;
     message.header.action = RuleAction::ToTable;
     // systemd-networkd deletes the rules of all other protocols when it starts.
     message.attributes = vec![
-        RuleAttribute::Source(source),
+        selector,
         RuleAttribute::Table(table),
         RuleAttribute::Priority(PRIORITY),
         RuleAttribute::Protocol(RouteProtocol::Kernel),

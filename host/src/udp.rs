@@ -49,6 +49,8 @@ pub struct UdpTransport {
     arrived: Mutex<ReceivedBatch>,
     /// The socket has a DSCP for answers to metalinks.
     marks_metalinks: bool,
+    /// A full send buffer loses datagrams, and delays no caller.
+    never_waits: bool,
 }
 
 /// Received datagrams that are not handed on yet.
@@ -69,14 +71,17 @@ impl UdpTransport {
     }
 
     async fn bind_any(local: SocketAddr) -> io::Result<Self> {
-        let socket = UdpSocket::bind(local).await?;
+        Self::of(UdpSocket::bind(local).await?)
+    }
+
+    fn of(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
         // Larger buffers only reduce loss under load, so a refusal is not an error.
         let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER);
         let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER);
         // Datagrams that exceed the path MTU fail with EMSGSIZE instead of being fragmented.
         set_option(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DO)?;
-        if local.is_ipv6() {
+        if socket.local_addr()?.is_ipv6() {
             set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, &libc::IPV6_PMTUDISC_DO)?;
         }
         // The state's own value stays 1 after any refused batch, also if the path MTU was the reason.
@@ -91,7 +96,30 @@ impl UdpTransport {
             fragmentable: FRAGMENTABLE,
             arrived: Mutex::default(),
             marks_metalinks: false,
+            never_waits: false,
         })
+    }
+
+    /// For a socket that many peers share, so that none may delay the others. Hops may fragment its datagrams.
+    pub(crate) fn shared(socket: UdpSocket) -> io::Result<Self> {
+        Ok(Self { never_waits: true, ..Self::of(socket)?.with_all_fragments() })
+    }
+
+    pub(crate) fn socket(&self) -> &UdpSocket {
+        &self.socket
+    }
+
+    /// Sends a probe of the path MTU: nothing may fragment it, and the kernel's own estimate does not limit it.
+    pub(crate) fn send_probe(&self, to: SocketAddr, payload: &[u8]) -> io::Result<()> {
+        let mut are_fragments_allowed = self.fragments.as_ref().map(Mutex::lock);
+        set_option(&self.socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_PROBE)?;
+        let sent = socket2::SockRef::from(&self.socket).send_to(payload, &to.into());
+
+        set_option(&self.socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DO)?;
+        if let Some(are_allowed) = &mut are_fragments_allowed {
+            **are_allowed = false;
+        }
+        sent.map(drop)
     }
 
     /// Replaces the socket by one with another port, in the family of `to`, and returns its address. Queued datagrams are lost.
@@ -156,7 +184,7 @@ impl UdpTransport {
             }
             self.state.try_send((&self.socket).into(), &transmit)
         };
-        self.socket.async_io(Interest::WRITABLE, send).await
+        if self.never_waits { send() } else { self.socket.async_io(Interest::WRITABLE, send).await }
     }
 
     /// Sets whether datagrams of this length may be fragmented. The setting cannot change while the guard exists.
@@ -272,7 +300,10 @@ impl ReceivedBatch {
         &mut self,
         receive: impl FnOnce(&mut [IoSliceMut<'_>], &mut [RecvMeta]) -> io::Result<usize>,
     ) -> io::Result<()> {
-        self.buffers.resize(BATCH_SIZE * MAX_PAYLOAD, 0);
+        if self.buffers.is_empty() {
+            // Unlike `resize`, this touches no page, so only the buffers in use take memory.
+            self.buffers = vec![0; BATCH_SIZE * MAX_PAYLOAD];
+        }
         let mut chunks = self.buffers.chunks_exact_mut(MAX_PAYLOAD);
         let mut buffers: [_; BATCH_SIZE] = std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
         (self.filled, self.at) = (0..0, 0);

@@ -26,9 +26,19 @@ pub(super) struct IpHeader {
 impl IpHeader {
     /// Appends the header for a payload of this protocol and length.
     pub fn emit(self, protocol: u8, length: usize, out: &mut Vec<u8>) -> Result<(), DropReason> {
+        self.emit_numbered(0, protocol, length, out)
+    }
+
+    fn emit_numbered(
+        self,
+        identification: u16,
+        protocol: u8,
+        length: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DropReason> {
         match (self.source, self.destination) {
             (IpAddr::V4(from), IpAddr::V4(to)) => {
-                Ok(Ipv4 { tos: self.tos, ..Ipv4::new(from, to, protocol) }.emit(length, out)?)
+                Ok(Ipv4 { tos: self.tos, identification, ..Ipv4::new(from, to, protocol) }.emit(length, out)?)
             }
             (IpAddr::V6(from), IpAddr::V6(to)) => {
                 Ok(Ipv6 { traffic_class: self.tos, ..Ipv6::new(from, to, protocol) }.emit(length, out)?)
@@ -60,6 +70,8 @@ pub(super) fn emit_datagram(
 pub(super) struct Batch {
     bytes: Vec<u8>,
     packets: Vec<Range<usize>>,
+    /// That of the last TCP segment. Only segments with consecutive numbers can be coalesced again.
+    identification: u16,
     /// A reason for each received packet that could not be added.
     pub dropped: Vec<DropReason>,
 }
@@ -96,7 +108,8 @@ impl Batch {
             }
 
             let start = self.bytes.len();
-            ip.emit(TCP, part.wire_len(), &mut self.bytes)?;
+            self.identification = self.identification.wrapping_add(1);
+            ip.emit_numbered(self.identification, TCP, part.wire_len(), &mut self.bytes)?;
             part.emit(ip.source, ip.destination, &mut self.bytes)?;
             self.packets.push(start..self.bytes.len());
         }

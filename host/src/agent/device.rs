@@ -7,14 +7,19 @@ use dmux_kernel::netlink::Netlink;
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::internal::AnyPrefix;
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
+use dmux_wire::ipv4::TCP;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::RouteHeader;
 
-use super::map::Map;
+use super::map::{Map, Ports};
+use super::packet::{IPV4_IN_IPV4, Packet};
 use crate::device::{Device, DeviceConfig, Settings, Sysctl};
-use crate::source_rule::{self, rule};
+use crate::kernel;
+use crate::source_rule::{self, marked_rule, rule};
 
-const NAME: &str = "dmux-agent";
+/// The name of the device.
+pub const DEVICE: &str = "dmux-agent";
 /// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
 pub(super) const MTU: u16 = 9000;
 /// The routing table for packets from the inner address and from those of groups.
@@ -29,16 +34,28 @@ pub(super) struct InnerDevice {
     sources: Vec<Ipv4Addr>,
     /// The destinations that have a route in the main table.
     routed: Vec<Ipv4Prefix>,
+    /// This machine's TCP groups whose address the kernel has, which `dmux member --direct` gives it.
+    direct_groups: Vec<Ports>,
+    /// At a member: the source address of this machine's packets to the sites.
+    pub uplink: Option<Ipv4Addr>,
 }
 
 impl InnerDevice {
     pub fn create(own: Ipv4Addr) -> io::Result<Self> {
-        let mut device = Device::create(&DeviceConfig { name: NAME.into(), mtu: MTU, offload: true })?;
+        let mut device = Device::create(&DeviceConfig { name: DEVICE.into(), mtu: MTU, offload: true })?;
         let sysctls = vec![Sysctl::LOOSE_RP_FILTER, Sysctl::IPV6_OFF];
         device.up(Settings { sysctls, address: Some((own.into(), INNER_PREFIX.length())), routes: Vec::new() })?;
-        let index = dmux_kernel::link::index_of(NAME).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
+        let index = dmux_kernel::link::index_of(DEVICE).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
         let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
-        Ok(Self { device, index, netlink, sources: Vec::new(), routed: Vec::new() })
+        Ok(Self {
+            device,
+            index,
+            netlink,
+            sources: Vec::new(),
+            routed: Vec::new(),
+            direct_groups: Vec::new(),
+            uplink: None,
+        })
     }
 
     /// Adds the routes and rules that are missing, also after a network manager has removed them. Removes the
@@ -47,10 +64,24 @@ impl InnerDevice {
         let own = map.peers.get(&map.own).cloned().unwrap_or_default();
         self.sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]).collect();
 
+        self.direct_groups = own.groups.clone();
+        self.direct_groups.retain(|group| group.protocol == TCP && kernel::has(*group.first.ip()));
+        self.uplink =
+            if own.groups.is_empty() { None } else { map.sites.iter().find_map(|site| kernel::source_to(site.outer?)) };
+
+        if map.has_one_address() {
+            // After a failure, the relay's test finds that the kernel does not forward.
+            let _ = Sysctl::IPV4_FORWARDING.set(DEVICE);
+            let _ = Sysctl::ACCEPT_LOCAL.set(DEVICE);
+        }
+
         // Packets from these addresses always enter the device, whatever their destination.
         let mut wanted = Vec::new();
         for source in &self.sources {
             wanted.push(RouteNetlinkMessage::NewRule(rule((*source).into(), TABLE)));
+        }
+        if !own.groups.is_empty() {
+            wanted.push(RouteNetlinkMessage::NewRule(marked_rule(AddressFamily::Inet, TABLE)));
         }
         wanted.push(self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), TABLE));
 
@@ -64,6 +95,16 @@ impl InnerDevice {
         source_rule::add_missing(&self.netlink, wanted)
     }
 
+    /// Whether the kernel can take the visitor's segment out of this tunnel at once. That saves the way through
+    /// `dmux member`, which unwraps all other tunnels.
+    pub fn takes_unwrapped(&self, tunnel: &Packet<'_>) -> bool {
+        if tunnel.flow.protocol != IPV4_IN_IPV4 || tunnel.is_fragment {
+            return false;
+        }
+        let Some(inner) = tunnel.tunnelled() else { return false };
+        inner.is_ipv4_segment() && self.direct_groups.iter().any(|group| group.contains(inner.flow.destination))
+    }
+
     fn route(&self, to: Ipv4Prefix, table: u32) -> RouteNetlinkMessage {
         source_rule::route(AnyPrefix::V4(to), self.index, table)
     }
@@ -74,5 +115,6 @@ impl Drop for InnerDevice {
         for source in &self.sources {
             source_rule::remove(&self.netlink, rule((*source).into(), TABLE));
         }
+        source_rule::remove(&self.netlink, marked_rule(AddressFamily::Inet, TABLE));
     }
 }

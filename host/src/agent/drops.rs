@@ -33,6 +33,10 @@ pub enum DropReason {
     NoSession,
     #[error("no public port can send them")]
     NoPublicPort,
+    #[error("they were too long for their tunnel, and a part of them was lost")]
+    MissingPart,
+    #[error("another machine with the sender's key has the tunnel")]
+    SecondMachine,
 }
 
 impl DropReason {

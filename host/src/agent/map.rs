@@ -1,7 +1,7 @@
 //! The network, as an agent knows it.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
@@ -17,6 +17,10 @@ pub struct Ports {
 }
 
 impl Ports {
+    pub(super) fn contains(self, address: SocketAddr) -> bool {
+        address.ip() == *self.first.ip() && (self.first.port()..=self.last).contains(&address.port())
+    }
+
     /// Whether a server at these ports can be the origin of a packet. The caller checks the address.
     pub(super) fn can_send(self, packet: &Packet<'_>) -> bool {
         let flow = match packet.content {

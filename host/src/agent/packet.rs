@@ -1,12 +1,12 @@
 //! An IP packet of either family, as far as the agent's decisions depend on it. Pure.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
 use dmux_wire::internal::{Tcp, twin};
 use dmux_wire::ipv4::{ICMP, IPV4_LEN, TCP, UDP};
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
-use dmux_wire::{Ipv4, Ipv6, Udp};
+use dmux_wire::{Ipv4, Ipv6, Udp, checksum};
 
 use super::drops::DropReason;
 use crate::device::mss_clamp::clamp_segment;
@@ -16,6 +16,12 @@ pub(super) const IPV4_IN_IPV4: u8 = 4;
 pub(super) const IPV6_IN_IPV4: u8 = twin::TUNNEL;
 /// Maximum segment size, with which a group's packet in both tunnels fits a cloud's MTU of 1460 bytes.
 pub(super) const MSS: u16 = 1340;
+/// The headers of a segment in the tunnel to a direct member: IPv4 twice, and TCP.
+const SEGMENT_HEADERS: u16 = 60;
+/// The place of the checksum in a TCP header.
+const TCP_CHECKSUM_AT: usize = 16;
+/// An inner address that no machine and no gateway has.
+pub(super) const SPARE_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 0);
 
 /// The fragment header of IPv6 (RFC 8200 §4.5).
 const IPV6_FRAGMENT: u8 = 44;
@@ -167,6 +173,22 @@ impl<'a> Packet<'a> {
         }
     }
 
+    /// Whether this is a TCP segment with the flag SYN, or tunnels one.
+    pub fn has_syn(&self) -> bool {
+        match self.content {
+            Content::Tcp(header) => header.has(Tcp::SYN),
+            Content::Tunnel => {
+                self.tunnelled().is_some_and(|inner| matches!(inner.content, Content::Tcp(tcp) if tcp.has(Tcp::SYN)))
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether this is a whole TCP segment over IPv4.
+    pub fn is_ipv4_segment(&self) -> bool {
+        matches!(self.content, Content::Tcp(_)) && !self.is_fragment && self.flow.source.is_ipv4()
+    }
+
     pub fn is_icmp_error(&self) -> bool {
         matches!(self.content, Content::IcmpError(_))
     }
@@ -203,11 +225,39 @@ fn quoted_header(quoted: &[u8]) -> Result<(Flow, &[u8]), DropReason> {
     Ok((Flow::between(src.into(), dst.into(), next_header), payload))
 }
 
-/// Limits the segments of a TCP connection over IPv4 to [`MSS`], also inside the tunnel to a member.
-pub(super) fn clamp_mss(bytes: &mut [u8]) {
+/// Changes the header of a packet that [is an IPv4 segment](Packet::is_ipv4_segment), and updates both checksums.
+/// `scratch` saves an allocation for each packet.
+pub(super) fn rewrite_segment(
+    bytes: &mut [u8],
+    scratch: &mut Vec<u8>,
+    change: impl FnOnce(&mut Ipv4),
+) -> Result<(), DropReason> {
+    let parsed = Ipv4::parse(bytes)?;
+    let old = parsed.header;
+    let mut new = old;
+    change(&mut new);
+    scratch.clear();
+    new.emit(parsed.payload.len(), scratch)?;
+
+    let (header, segment) = bytes.split_at_mut(IPV4_LEN);
+    let field = segment.get_mut(TCP_CHECKSUM_AT..).and_then(<[u8]>::first_chunk_mut).ok_or(DropReason::Malformed)?;
+    header.copy_from_slice(scratch);
+    *field = checksum::update(u16::from_be_bytes(*field), sum_of_addresses(old), sum_of_addresses(new)).to_be_bytes();
+    Ok(())
+}
+
+/// The part of TCP's pseudo-header that depends on the addresses.
+fn sum_of_addresses(header: Ipv4) -> u16 {
+    !checksum::Sum::default().bytes(&header.src.octets()).bytes(&header.dst.octets()).finish()
+}
+
+/// Limits the segments of a TCP connection over IPv4 to [`MSS`], and to what fits a tunnel with this MTU. It also does so
+/// inside the tunnel to a member.
+pub(super) fn clamp_mss(bytes: &mut [u8], mtu: Option<u16>) {
+    let mss = mtu.map_or(MSS, |mtu| MSS.min(mtu - SEGMENT_HEADERS));
     let start = if plain_protocol(bytes) == Some(IPV4_IN_IPV4) { IPV4_LEN } else { 0 };
     if plain_protocol(&bytes[start..]) == Some(TCP) {
-        clamp_segment(&mut bytes[start + IPV4_LEN..], MSS);
+        clamp_segment(&mut bytes[start + IPV4_LEN..], mss);
     }
 }
 
@@ -216,5 +266,28 @@ fn plain_protocol(bytes: &[u8]) -> Option<u8> {
     match Packet::parse_ipv4(bytes) {
         Ok(packet) if !packet.is_fragment => Some(packet.flow.protocol),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dmux_wire::internal::TcpSegment;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_rewritten_segment_has_valid_checksums(old: [Ipv4Addr; 2], new: [Ipv4Addr; 2], payload: Vec<u8>) {
+            let mut segment = Vec::new();
+            let whole = TcpSegment { header: Tcp::default(), options: &[], payload: &payload };
+            whole.emit(old[0].into(), old[1].into(), &mut segment).unwrap();
+            let mut packet = Ipv4::new(old[0], old[1], TCP).packet(&segment).unwrap();
+
+            rewrite_segment(&mut packet, &mut Vec::new(), |header| [header.src, header.dst] = new).unwrap();
+            let rewritten = Ipv4::parse(&packet).unwrap();
+            prop_assert_eq!([rewritten.header.src, rewritten.header.dst], new);
+            prop_assert!(Tcp::has_valid_checksum(rewritten.payload, new[0].into(), new[1].into()));
+        }
     }
 }

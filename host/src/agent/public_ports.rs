@@ -24,6 +24,7 @@ use super::batch::{Batch, IpHeader};
 use super::drops::DropReason;
 use super::map::Map;
 use super::packet::Packet;
+use super::port_test::PortState;
 use super::sockets::{bind, send, tune};
 use crate::nearest::PROBE;
 
@@ -37,7 +38,7 @@ const SERVICE_PORT: PortId = PortId { protocol: UDP, number: DMUX_PORT };
 const DESTINATION_PORT_AT: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct PortId {
+pub(super) struct PortId {
     protocol: u8,
     number: u16,
 }
@@ -274,6 +275,11 @@ impl PublicPorts {
                 return Poll::Ready(());
             }
 
+            if let Some((protocol, number)) = PortState::parse_question(payload) {
+                send(socket, from, &self.state_of(PortId { protocol, number }).answer());
+                return Poll::Ready(());
+            }
+
             let destination = self.inner.for_datagram(id, payload);
             if let Err(reason) = destination.and_then(|to| batch.push_datagram(from, to, payload)) {
                 batch.dropped.push(reason);
@@ -283,8 +289,16 @@ impl PublicPorts {
         Poll::Pending
     }
 
-    /// Sends a packet from the machine's address, if it is from one of these ports.
-    pub fn send(&mut self, packet: &Packet<'_>) -> Result<(), DropReason> {
+    fn state_of(&self, id: PortId) -> PortState {
+        match self.ports.get(&id) {
+            Some(Port::Udp(_) | Port::Tcp { .. }) => PortState::Open,
+            Some(Port::Failed(_)) => PortState::Taken,
+            None => PortState::Unknown,
+        }
+    }
+
+    /// The port from which a packet may leave the machine's address.
+    pub fn port_of(&self, packet: &Packet<'_>) -> Result<PortId, DropReason> {
         let id = PortId { protocol: packet.flow.protocol, number: packet.flow.source.port() };
         let to = packet.flow.destination;
         let is_public = id == SERVICE_PORT || self.inner.groups == Some(packet.flow.source.ip());
@@ -295,8 +309,13 @@ impl PublicPorts {
         if to.ip().is_loopback() || to.ip().is_unspecified() {
             return Err(DropReason::NoRoute);
         }
+        if self.state_of(id) == PortState::Open { Ok(id) } else { Err(DropReason::NoPublicPort) }
+    }
 
-        match self.ports.get(&id) {
+    /// Sends a packet from the machine's address, if it is from one of these ports.
+    pub fn send(&mut self, packet: &Packet<'_>) -> Result<(), DropReason> {
+        let to = packet.flow.destination;
+        match self.ports.get(&self.port_of(packet)?) {
             Some(Port::Udp(socket)) => {
                 let (_, payload) = Udp::parse_header(packet.payload)?;
                 send(socket, to, payload);

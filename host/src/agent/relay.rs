@@ -3,13 +3,14 @@
 
 use std::future::{pending, poll_fn};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use dmux_wire::internal::AGENT_PORT;
-use dmux_wire::{Arp, Ipv4Prefix};
+use dmux_wire::ipv4::IPV4_LEN;
+use dmux_wire::{Arp, Ipv4, Ipv4Prefix};
 use ed25519_dalek::SigningKey;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -19,12 +20,16 @@ use super::cable::{AGENT_MAC, CABLE, Cable};
 use super::core::{Action, Core, Hop, Probe, Verdict};
 use super::device::InnerDevice;
 use super::drops::DropReason;
+use super::forwarding_test::ForwardingTest;
 use super::map::Map;
-use super::packet::{Packet, clamp_mss};
+use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
 use super::public_ports::PublicPorts;
 use super::sockets::BUFFER;
 use super::status::RelayStatus;
 use super::tunnels::{Received, Tunnels};
+
+/// Datagrams that are read from the tunnels before the other sources get their turn: a few full batches of one stream.
+const MAX_DATAGRAMS: usize = 4 * BATCH;
 
 /// Passes a machine's packets until the sender of the maps is dropped. `flow_addresses` are those of a site's gateway.
 pub async fn run_relay(
@@ -48,6 +53,8 @@ pub struct Relay {
     cable: Option<Cable>,
     /// Only at a site with one address: the ports of each address family.
     public: Vec<PublicPorts>,
+    forwarding: ForwardingTest,
+    scratch: Vec<u8>,
     started: Instant,
 }
 
@@ -60,8 +67,11 @@ impl Relay {
             core: Core::new(map),
             cable: None,
             public: Vec::new(),
+            forwarding: ForwardingTest::default(),
+            scratch: Vec::new(),
             started: Instant::now(),
         };
+        relay.core.instance = rand::random();
         relay.follow_map()?;
         Ok(relay)
     }
@@ -94,6 +104,7 @@ impl Relay {
         mut report: impl FnMut(RelayStatus),
     ) -> io::Result<()> {
         let mut received = vec![0; BUFFER];
+        let mut datagram = vec![0; BUFFER];
         let mut decrypted = vec![0; BUFFER];
         let mut batch = Batch::default();
         let mut from_public = Batch::default();
@@ -104,6 +115,7 @@ impl Relay {
                 self.perform(now, action, &mut report);
             }
 
+            self.tunnels.flush().await;
             self.kernel.device.flush();
             if let Some(cable) = &mut self.cable {
                 cable.flush();
@@ -122,9 +134,13 @@ impl Relay {
                 }
                 result = self.kernel.device.receive(|packet| batch.push(packet)) => {
                     result?;
+                    self.read_rest_of_kernel(&mut batch)?;
                     self.pass_batch(Hop::Kernel, &mut batch);
                 }
-                _ = self.tunnels.socket.readable() => self.read_tunnels(&mut received, &mut decrypted),
+                first = self.tunnels.socket.receive_from(&mut datagram) => {
+                    let (from, range) = first?;
+                    self.read_tunnels(from, range.end, &mut datagram, &mut decrypted);
+                }
                 _ = readable(self.cable.as_ref()) => self.read_cable(&mut batch)?,
                 () = &mut timer => {}
                 changed = maps.changed() => {
@@ -136,15 +152,34 @@ impl Relay {
         }
     }
 
-    fn read_tunnels(&mut self, received: &mut [u8], decrypted: &mut [u8]) {
+    /// Adds the packets that wait in the device, so that they share the system calls of their next hop.
+    fn read_rest_of_kernel(&mut self, batch: &mut Batch) -> io::Result<()> {
+        while !batch.is_full() {
+            let receive = pin!(self.kernel.device.receive(|packet| batch.push(packet)));
+            match receive.poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(result) => result?,
+                Poll::Pending => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes on the datagram of this length in the buffer, and those that the socket has received with it.
+    fn read_tunnels(&mut self, mut from: SocketAddr, mut length: usize, buffer: &mut [u8], decrypted: &mut [u8]) {
         let now = self.started.elapsed();
-        for _ in 0..BATCH {
-            let Ok((length, from)) = self.tunnels.socket.try_recv_from(received) else { break };
-            match self.tunnels.receive(now, from, &received[..length], decrypted) {
+        for count in 1.. {
+            match self.tunnels.receive(now, from, &buffer[..length], decrypted) {
                 Ok(Received::Packet { machine, packet }) => self.pass(now, Hop::Tunnel(machine), packet),
-                Ok(Received::Control) => {}
+                Ok(Received::Nothing) => {}
                 Err(reason) => self.core.on_drop(now, Hop::Public, reason),
             }
+
+            if count == MAX_DATAGRAMS {
+                break;
+            }
+            let Some((next_from, range)) = self.tunnels.socket.next_from(buffer) else { break };
+            from = next_from;
+            length = range.end;
         }
     }
 
@@ -168,40 +203,111 @@ impl Relay {
 
     /// Forwards a packet, or counts its drop.
     fn pass(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) {
-        clamp_mss(bytes);
         if let Err(reason) = self.forward(now, from, bytes) {
             tracing::debug!(?from, ?reason, flow = ?Packet::parse(bytes).map(|packet| packet.flow), "a packet is dropped");
             self.core.on_drop(now, from, reason);
         }
     }
 
-    fn forward(&mut self, now: Duration, from: Hop, bytes: &[u8]) -> Result<(), DropReason> {
-        let packet = Packet::parse(bytes)?;
-        match self.core.on_packet(now, from, &packet)? {
-            Verdict::Consumed => {}
-            Verdict::Answer { machine, probe } => self.send_probe(machine, probe)?,
-            Verdict::Forward(Hop::Kernel) => self.kernel.device.send(bytes),
-            Verdict::Forward(Hop::Switch) => {
+    fn forward(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
+        let mut packet = Packet::parse(bytes)?;
+        if from == Hop::Kernel && packet.flow.destination.ip() == SPARE_ADDRESS {
+            if self.forwarding.takes(now, &packet) {
+                return Ok(());
+            }
+            // It answers a visit from this machine itself: see `unwrap_for_kernel`.
+            let uplink = self.kernel.uplink.ok_or(DropReason::NoRoute)?;
+            if !packet.is_ipv4_segment() {
+                return Err(DropReason::NoRoute);
+            }
+            rewrite_segment(bytes, &mut self.scratch, |header| header.dst = uplink)?;
+            packet = Packet::parse(bytes)?;
+        }
+
+        let to = match self.core.on_packet(now, from, &packet)? {
+            Verdict::Forward(to) => to,
+            Verdict::Probe { machine, instance, answer } => return self.on_probe(now, machine, instance, answer),
+        };
+
+        if packet.has_syn() {
+            let mtu = self.core.mtu(from).into_iter().chain(self.core.mtu(to)).min();
+            clamp_mss(bytes, mtu);
+            packet = Packet::parse(bytes)?;
+        }
+
+        match to {
+            Hop::Kernel if self.kernel.takes_unwrapped(&packet) => self.unwrap_for_kernel(bytes)?,
+            Hop::Kernel => self.kernel.device.send(bytes),
+            Hop::Switch => {
                 let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
                 cable.send_packet(self.core.map().switch_mac, packet.flow, bytes);
             }
-            Verdict::Forward(Hop::Public) => {
+            Hop::Public => {
                 let is_ipv4 = packet.flow.destination.is_ipv4();
                 let ports = self.public.iter_mut().find(|ports| ports.local.is_ipv4() == is_ipv4);
-                ports.ok_or(DropReason::NoPublicPort)?.send(&packet)?;
+                let ports = ports.ok_or(DropReason::NoPublicPort)?;
+                match ports.local {
+                    IpAddr::V4(local) if packet.is_ipv4_segment() && self.forwarding.has_passed(now) => {
+                        ports.port_of(&packet)?;
+                        self.forward_to_visitor(local, bytes)?;
+                    }
+                    _ => ports.send(&packet)?,
+                }
             }
-            Verdict::Forward(Hop::Tunnel(machine)) => {
-                if let Err(reason) = self.tunnels.send(machine, bytes) {
+            Hop::Tunnel(machine) => {
+                if let Err(reason) = self.tunnels.send(machine, bytes, self.core.mtu(to)) {
                     let site = self.core.detour(now, from).ok_or(reason)?;
-                    self.tunnels.send(site, bytes)?;
+                    self.tunnels.send(site, bytes, self.core.mtu(Hop::Tunnel(site)))?;
                 }
             }
         }
         Ok(())
     }
 
+    /// Gives the kernel the visitor's segment in a switch's tunnel.
+    fn unwrap_for_kernel(&mut self, tunnel: &mut [u8]) -> Result<(), DropReason> {
+        let segment = &mut tunnel[IPV4_LEN..];
+        // A server without a NAT sees its own address when it visits its group, and its kernel would drop that packet.
+        if Some(Ipv4::parse(segment)?.header.src) == self.kernel.uplink {
+            rewrite_segment(segment, &mut self.scratch, |header| header.src = SPARE_ADDRESS)?;
+        }
+        self.kernel.device.send(segment);
+        Ok(())
+    }
+
+    /// Has the kernel forward a segment from the machine's address. The device coalesces it with its neighbours.
+    fn forward_to_visitor(&mut self, local: Ipv4Addr, segment: &mut [u8]) -> Result<(), DropReason> {
+        rewrite_segment(segment, &mut self.scratch, |header| {
+            // Hops may fragment it, because their errors would not reach the server.
+            let new = Ipv4::new(local, header.dst, header.protocol);
+            *header = Ipv4 { identification: header.identification, dont_fragment: false, ..new };
+        })?;
+        self.kernel.device.send(segment);
+        Ok(())
+    }
+
+    fn on_probe(
+        &mut self,
+        now: Duration,
+        machine: Ipv4Addr,
+        instance: Option<u64>,
+        answer: Option<Probe>,
+    ) -> Result<(), DropReason> {
+        if let Some(instance) = instance {
+            self.tunnels.on_instance(now, machine, instance);
+        }
+        match answer {
+            Some(answer) => self.send_probe(machine, answer),
+            None => Ok(()),
+        }
+    }
+
     fn send_probe(&mut self, machine: Ipv4Addr, probe: Probe) -> Result<(), DropReason> {
-        self.tunnels.send(machine, &probe.packet(self.core.map().own, machine)?)
+        let packet = probe.packet(self.core.map().own, machine)?;
+        match probe.echo_length {
+            Some(_) => self.tunnels.send_unfragmented(machine, &packet),
+            None => self.tunnels.send(machine, &packet, None),
+        }
     }
 
     fn perform(&mut self, now: Duration, action: Action, report: &mut impl FnMut(RelayStatus)) {
@@ -222,9 +328,22 @@ impl Relay {
             }
             Action::Upkeep => {
                 self.tunnels.tick(now);
+                self.test_forwarding(now);
                 let problems = self.repair(now);
-                report(RelayStatus { problems, tunnels: self.tunnels.status(), ..self.core.status(now) });
+                let tunnels = self.tunnels.status(now, |machine| self.core.mtu(Hop::Tunnel(machine)));
+                report(RelayStatus { problems, tunnels, ..self.core.status(now) });
             }
+        }
+    }
+
+    fn test_forwarding(&mut self, now: Duration) {
+        let map = self.core.map();
+        if map.has_one_address()
+            && let Some(local) = map.local
+            && self.forwarding.is_due(now)
+            && let Ok(packet) = ForwardingTest::packet(local)
+        {
+            self.kernel.device.send(&packet);
         }
     }
 

@@ -22,16 +22,20 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Makes room for bursts. Hops may fragment the packets, because no error would reach the sender of their content.
 pub(super) fn tune(socket: &impl AsFd) -> io::Result<()> {
-    // Larger buffers only reduce loss under load, so a refusal is not an error.
-    for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE, libc::SO_SNDBUF] {
-        let _ = set_option(socket, libc::SOL_SOCKET, option, &SOCKET_BUFFER);
-    }
+    enlarge_buffers(socket);
     // Raw sockets of IPv6 do not have the option.
     match set_option(socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DONT) {
         Err(error) if error.raw_os_error() == Some(libc::ENOPROTOOPT) => {}
         result => result?,
     }
     socket2::SockRef::from(socket).set_nonblocking(true)
+}
+
+/// Larger buffers only reduce loss under load, so a refusal is not an error.
+pub(super) fn enlarge_buffers(socket: &impl AsFd) {
+    for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE, libc::SO_SNDBUF, libc::SO_SNDBUFFORCE] {
+        let _ = set_option(socket, libc::SOL_SOCKET, option, &SOCKET_BUFFER);
+    }
 }
 
 /// Sends a datagram, or loses it as a network would.

@@ -24,6 +24,10 @@ pub struct TunnelStatus {
     pub machine: Ipv4Addr,
     /// Where its datagrams come from. `None` without a session.
     pub outer: Option<SocketAddr>,
+    /// Where a second machine with the same key is kept out.
+    pub rival: Option<SocketAddr>,
+    /// `None` before the first measurement, and for an agent of 0.1.1.
+    pub mtu: Option<u16>,
     pub bytes_from: u64,
     pub bytes_to: u64,
 }

@@ -12,12 +12,16 @@ use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use ed25519_dalek::{SigningKey, VerifyingKey};
-use tokio::net::UdpSocket;
 
 use super::drops::DropReason;
+use super::holder::Holder;
 use super::map::Map;
-use super::sockets::{BUFFER, bind, send};
+use super::outbox::Outbox;
+use super::packet::is_ipv6;
+use super::parts::{self, Arrival, Reassembly};
+use super::sockets::{BUFFER, bind, enlarge_buffers};
 use super::status::TunnelStatus;
+use crate::udp::UdpTransport;
 
 /// Handshake messages in a second beyond which sources need cookies.
 const HANDSHAKES_WITHOUT_COOKIE: u64 = 400;
@@ -25,6 +29,8 @@ const HANDSHAKES_WITHOUT_COOKIE: u64 = 400;
 const HANDSHAKE_EVERY: Duration = Duration::from_secs(1);
 /// Silence after which a machine's session is dropped: three probes. A machine whose clock has gone back is accepted then.
 const FORGET_AFTER: Duration = Duration::from_secs(35);
+/// The header and the authentication tag of a data message.
+const DATA_OVERHEAD: usize = 32;
 
 struct Session {
     noise: Box<Tunn>,
@@ -32,6 +38,7 @@ struct Session {
     outer: Option<SocketAddr>,
     heard: Duration,
     next_handshake: Duration,
+    reassembly: Reassembly,
 }
 
 struct Tunnel {
@@ -39,6 +46,7 @@ struct Tunnel {
     public_key: [u8; 32],
     key: PublicKey,
     session: Option<Session>,
+    holder: Holder,
     bytes_from: u64,
     bytes_to: u64,
 }
@@ -47,13 +55,14 @@ struct Tunnel {
 pub(super) enum Received<'a> {
     /// An IPv4 packet from the machine with this inner address.
     Packet { machine: Ipv4Addr, packet: &'a mut [u8] },
-    /// A message of WireGuard itself, which has been handled.
-    Control,
+    /// A message of WireGuard itself, or a part of a packet. It has been handled.
+    Nothing,
 }
 
 /// The tunnels to the machines of the map, which share one socket.
 pub(super) struct Tunnels {
-    pub socket: UdpSocket,
+    pub socket: UdpTransport,
+    outbox: Outbox,
     secret: StaticSecret,
     public: PublicKey,
     limiter: Arc<RateLimiter>,
@@ -61,11 +70,40 @@ pub(super) struct Tunnels {
     all: BTreeMap<Ipv4Addr, Tunnel>,
     by_key: HashMap<PublicKey, Ipv4Addr>,
     out: Vec<u8>,
+    /// The identification of the last packet that was sent in parts.
+    last_split: u16,
 }
 
-fn send_result(socket: &UdpSocket, to: Option<SocketAddr>, result: &TunnResult<'_>) {
+fn send_result(outbox: &mut Outbox, to: Option<SocketAddr>, result: &TunnResult<'_>) {
     if let (Some(to), TunnResult::WriteToNetwork(bytes)) = (to, result) {
-        send(socket, to, bytes);
+        outbox.push(to, bytes);
+    }
+}
+
+fn open_socket(port: u16) -> io::Result<UdpTransport> {
+    let transport = UdpTransport::shared(bind((Ipv4Addr::UNSPECIFIED, port).into())?)?;
+    enlarge_buffers(transport.socket());
+    Ok(transport)
+}
+
+impl Tunnel {
+    /// The keys and the address of a session that can carry a packet of this length, which is counted.
+    fn carry(&mut self, length: usize) -> Result<(&mut Tunn, SocketAddr), DropReason> {
+        let Some(Session { noise, outer: Some(outer), .. }) = &mut self.session else {
+            return Err(DropReason::NoSession);
+        };
+        if noise.time_since_last_handshake().is_none() {
+            return Err(DropReason::NoSession);
+        }
+        self.bytes_to += length as u64;
+        Ok((noise, *outer))
+    }
+}
+
+fn encrypt(noise: &mut Tunn, packet: &[u8], to: SocketAddr, outbox: &mut Outbox) {
+    if let TunnResult::WriteToNetwork(datagram) = noise.encapsulate(packet, outbox.room(packet.len() + DATA_OVERHEAD)) {
+        let length = datagram.len();
+        outbox.commit(to, length);
     }
 }
 
@@ -75,19 +113,21 @@ impl Tunnels {
         let public = PublicKey::from(&secret);
         let limiter = Arc::new(RateLimiter::new(&public, HANDSHAKES_WITHOUT_COOKIE));
         Ok(Self {
-            socket: bind((Ipv4Addr::UNSPECIFIED, 0).into())?,
+            socket: open_socket(0)?,
+            outbox: Outbox::default(),
             secret,
             public,
             limiter,
             all: BTreeMap::new(),
             by_key: HashMap::new(),
             out: vec![0; BUFFER],
+            last_split: 0,
         })
     }
 
     /// Moves to another UDP port; 0 is any.
     pub fn bind(&mut self, port: u16) -> io::Result<()> {
-        self.socket = bind((Ipv4Addr::UNSPECIFIED, port).into())?;
+        self.socket = open_socket(port)?;
         Ok(())
     }
 
@@ -102,7 +142,14 @@ impl Tunnels {
             }
             let Ok(key) = VerifyingKey::from_bytes(&peer.public_key) else { continue };
             let key = PublicKey::from(key.to_montgomery().to_bytes());
-            let tunnel = Tunnel { public_key: peer.public_key, key, session: None, bytes_from: 0, bytes_to: 0 };
+            let tunnel = Tunnel {
+                public_key: peer.public_key,
+                key,
+                session: None,
+                holder: Holder::default(),
+                bytes_from: 0,
+                bytes_to: 0,
+            };
             self.all.insert(*machine, tunnel);
         }
         self.by_key = self.all.iter().map(|(machine, tunnel)| (tunnel.key, *machine)).collect();
@@ -113,7 +160,13 @@ impl Tunnels {
         let Some(tunnel @ Tunnel { session: None, .. }) = self.all.get_mut(&machine) else { return };
         let noise =
             Tunn::new(self.secret.clone(), tunnel.key, None, None, index_of(machine), Some(self.limiter.clone()));
-        tunnel.session = Some(Session { noise: Box::new(noise), outer: None, heard: now, next_handshake: now });
+        tunnel.session = Some(Session {
+            noise: Box::new(noise),
+            outer: None,
+            heard: now,
+            next_handshake: now,
+            reassembly: Reassembly::default(),
+        });
     }
 
     /// Starts a handshake with a site that does not answer, if one is due.
@@ -126,21 +179,36 @@ impl Tunnels {
 
         session.next_handshake = now + HANDSHAKE_EVERY;
         session.outer = Some((outer, AGENT_PORT).into());
-        send_result(&self.socket, session.outer, &session.noise.format_handshake_initiation(&mut self.out, true));
+        send_result(&mut self.outbox, session.outer, &session.noise.format_handshake_initiation(&mut self.out, true));
     }
 
-    /// Encrypts and sends a packet.
-    pub fn send(&mut self, machine: Ipv4Addr, packet: &[u8]) -> Result<(), DropReason> {
-        let Some(Tunnel { session: Some(session), bytes_to, .. }) = self.all.get_mut(&machine) else {
-            return Err(DropReason::NoSession);
-        };
-        if session.outer.is_none() || session.noise.time_since_last_handshake().is_none() {
-            return Err(DropReason::NoSession);
+    /// Encrypts a packet, and sends it at the next [`flush`](Self::flush). It is split if it exceeds the tunnel's MTU.
+    pub fn send(&mut self, machine: Ipv4Addr, packet: &[u8], mtu: Option<u16>) -> Result<(), DropReason> {
+        let (noise, to) = self.all.get_mut(&machine).ok_or(DropReason::NoSession)?.carry(packet.len())?;
+        match mtu {
+            Some(mtu) if packet.len() > mtu.into() => {
+                self.last_split = self.last_split.wrapping_add(1);
+                for part in parts::split(packet, mtu, self.last_split)? {
+                    encrypt(noise, &part, to, &mut self.outbox);
+                }
+            }
+            _ => encrypt(noise, packet, to, &mut self.outbox),
         }
-
-        send_result(&self.socket, session.outer, &session.noise.encapsulate(packet, &mut self.out));
-        *bytes_to += packet.len() as u64;
         Ok(())
+    }
+
+    /// Sends a probe of the MTU, which arrives whole or not at all.
+    pub fn send_unfragmented(&mut self, machine: Ipv4Addr, packet: &[u8]) -> Result<(), DropReason> {
+        let (noise, to) = self.all.get_mut(&machine).ok_or(DropReason::NoSession)?.carry(packet.len())?;
+        if let TunnResult::WriteToNetwork(datagram) = noise.encapsulate(packet, &mut self.out) {
+            // A probe that exceeds the interface's MTU stays unanswered, which is its result.
+            let _ = self.socket.send_probe(to, datagram);
+        }
+        Ok(())
+    }
+
+    pub async fn flush(&mut self) {
+        self.outbox.flush(&self.socket).await;
     }
 
     /// Authenticates a datagram, and decrypts its packet into `room`.
@@ -152,23 +220,49 @@ impl Tunnels {
         room: &'a mut [u8],
     ) -> Result<Received<'a>, DropReason> {
         let machine = self.claimed_sender(now, from, datagram)?;
-        let Some(Tunnel { session: Some(session), bytes_from, .. }) = self.all.get_mut(&machine) else {
+        let Some(Tunnel { session: Some(session), holder, bytes_from, .. }) = self.all.get_mut(&machine) else {
             return Err(DropReason::Unauthenticated);
         };
+        if !holder.admits(now, from) {
+            if matches!(Tunn::parse_incoming_packet(datagram), Ok(Packet::HandshakeInit(_))) {
+                holder.on_refused_handshake(now, from);
+            }
+            return Err(DropReason::SecondMachine);
+        }
 
         let result = session.noise.decapsulate(Some(from.ip()), datagram, room);
-        send_result(&self.socket, Some(from), &result);
-        match result {
-            TunnResult::WriteToTunnelV4(packet, _) => {
-                // Only data moves a session, because a handshake can be replayed.
-                session.outer = Some(from);
-                session.heard = now;
-                *bytes_from += packet.len() as u64;
-                Ok(Received::Packet { machine, packet })
+        send_result(&mut self.outbox, Some(from), &result);
+        let mut length = match result {
+            TunnResult::WriteToTunnelV4(packet, _) => packet.len(),
+            TunnResult::WriteToTunnelV6(..) => return Err(DropReason::NoRoute),
+            TunnResult::Done | TunnResult::WriteToNetwork(_) => return Ok(Received::Nothing),
+            TunnResult::Err(_) => return Err(DropReason::Unauthenticated),
+        };
+
+        // Only data moves a session, because a handshake can be replayed.
+        session.outer = Some(from);
+        session.heard = now;
+        *bytes_from += length as u64;
+
+        match session.reassembly.add(&room[..length])? {
+            Arrival::NoPart => {}
+            Arrival::Incomplete => return Ok(Received::Nothing),
+            // Tunnels carry only IPv4, whole or in parts.
+            Arrival::Whole(packet) if is_ipv6(&packet) => return Err(DropReason::NoRoute),
+            Arrival::Whole(packet) => {
+                length = packet.len();
+                room[..length].copy_from_slice(&packet);
             }
-            TunnResult::WriteToTunnelV6(..) => Err(DropReason::NoRoute),
-            TunnResult::Done | TunnResult::WriteToNetwork(_) => Ok(Received::Control),
-            TunnResult::Err(_) => Err(DropReason::Unauthenticated),
+        }
+        Ok(Received::Packet { machine, packet: &mut room[..length] })
+    }
+
+    /// Notes the instance in the probe that [`receive`](Self::receive) has just returned.
+    pub fn on_instance(&mut self, now: Duration, machine: Ipv4Addr, instance: u64) {
+        if let Some(Tunnel { session: Some(Session { outer: Some(outer), .. }), holder, .. }) =
+            self.all.get_mut(&machine)
+        {
+            holder.on_probe(now, instance, *outer);
         }
     }
 
@@ -177,7 +271,7 @@ impl Tunnels {
         let message = match self.limiter.verify_packet(Some(from.ip()), datagram, &mut self.out) {
             Ok(message) => message,
             Err(cookie) => {
-                send_result(&self.socket, Some(from), &cookie);
+                send_result(&mut self.outbox, Some(from), &cookie);
                 return Err(DropReason::Unauthenticated);
             }
         };
@@ -204,17 +298,24 @@ impl Tunnels {
         for Tunnel { session, .. } in self.all.values_mut() {
             session.take_if(|session| now >= session.heard + FORGET_AFTER);
             if let Some(session) = session {
-                send_result(&self.socket, session.outer, &session.noise.update_timers(&mut self.out));
+                send_result(&mut self.outbox, session.outer, &session.noise.update_timers(&mut self.out));
             }
         }
     }
 
     /// The tunnels that have had a session.
-    pub fn status(&self) -> Vec<TunnelStatus> {
+    pub fn status(&self, now: Duration, mtu: impl Fn(Ipv4Addr) -> Option<u16>) -> Vec<TunnelStatus> {
         let mut used = Vec::new();
         for (&machine, tunnel) in self.all.iter().filter(|(_, tunnel)| tunnel.bytes_from > 0) {
             let outer = tunnel.session.as_ref().and_then(|session| session.outer);
-            used.push(TunnelStatus { machine, outer, bytes_from: tunnel.bytes_from, bytes_to: tunnel.bytes_to });
+            used.push(TunnelStatus {
+                machine,
+                outer,
+                rival: tunnel.holder.rival(now),
+                mtu: mtu(machine),
+                bytes_from: tunnel.bytes_from,
+                bytes_to: tunnel.bytes_to,
+            });
         }
         used
     }

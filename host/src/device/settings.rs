@@ -36,6 +36,9 @@ impl Sysctl {
     pub(crate) const IPV6_OFF: Self = Self { value: "1", ..Self::IPV6_ON };
     pub(crate) const NO_ADVERTISEMENTS: Self = Self { family: "ipv6", name: "accept_ra", value: "0" };
     pub(crate) const LOOSE_RP_FILTER: Self = Self { family: "ipv4", name: "rp_filter", value: "2" };
+    /// These two let the kernel forward the device's packets, also those with a source address of this machine.
+    pub(crate) const IPV4_FORWARDING: Self = Self { family: "ipv4", name: "forwarding", value: "1" };
+    pub(crate) const ACCEPT_LOCAL: Self = Self { family: "ipv4", name: "accept_local", value: "1" };
 
     /// Returns whether the value was another one.
     pub(crate) fn set(self, device: &str) -> io::Result<bool> {

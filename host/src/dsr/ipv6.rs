@@ -12,8 +12,8 @@ use dmux_wire::internal::{AnyPrefix, Ipv6Prefix, twin};
 use dmux_wire::ipv6::{ICMPV6, UDP};
 use dmux_wire::offload::PartialChecksum;
 use dmux_wire::{Ipv4, Ipv6};
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::rule::RuleMessage;
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -48,12 +48,17 @@ pub(super) struct Ipv6Interface {
     pub joins: watch::Receiver<Joins>,
 }
 
-/// The rule for packets from the group's address.
-struct Rule(Netlink, RuleMessage);
+/// The rules that send answers into the device: those from the group's address, and those of containers.
+struct Rules {
+    netlink: Netlink,
+    all: [RuleMessage; 2],
+}
 
-impl Drop for Rule {
+impl Drop for Rules {
     fn drop(&mut self) {
-        source_rule::remove(&self.0, self.1.clone());
+        for rule in &self.all {
+            source_rule::remove(&self.netlink, rule.clone());
+        }
     }
 }
 
@@ -97,12 +102,13 @@ impl Ipv6Interface {
         device.up(Settings { sysctls, address: Some((address.into(), 128)), routes: Vec::new() })?;
         let index = dmux_kernel::link::index_of(&self.name).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
         let table = TABLES.wrapping_add(index);
-        let rule = Rule(Netlink::open(libc::NETLINK_ROUTE)?, source_rule::rule(address.into(), table));
-        let routing = [
-            source_rule::route(AnyPrefix::V6(Ipv6Prefix::ALL), index, table),
-            RouteNetlinkMessage::NewRule(rule.1.clone()),
-        ];
-        source_rule::add_missing(&rule.0, routing.clone())?;
+        let rules = Rules {
+            netlink: Netlink::open(libc::NETLINK_ROUTE)?,
+            all: [source_rule::rule(address.into(), table), source_rule::marked_rule(AddressFamily::Inet6, table)],
+        };
+        let mut routing = vec![source_rule::route(AnyPrefix::V6(Ipv6Prefix::ALL), index, table)];
+        routing.extend(rules.all.clone().map(RouteNetlinkMessage::NewRule));
+        source_rule::add_missing(&rules.netlink, routing.clone())?;
 
         let mut return_paths = ReturnPaths::default();
         let mut buffer = vec![0; MAX_PACKET];
@@ -120,7 +126,7 @@ impl Ipv6Interface {
                     self.accept(&mut buffer[..length?], address, &mut return_paths).into_iter().for_each(|packet| device.send(packet));
                 }
                 // Fails while an administrator keeps the device down, which is logged already.
-                _ = restore.tick() => drop(source_rule::add_missing(&rule.0, routing.clone())),
+                _ = restore.tick() => drop(source_rule::add_missing(&rules.netlink, routing.clone())),
             }
         }
     }

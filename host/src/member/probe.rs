@@ -12,11 +12,16 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::check::{Check, CheckError, Exchange, unescape};
 use super::health::FailureKind;
 use super::{dns, http, script};
+use crate::agent::device::DEVICE as AGENT_DEVICE;
+use crate::firewall::may_have_containers;
+use crate::kernel;
 
 /// Time in which an ICMP error arrives if nothing listens on a UDP port.
 const UDP_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum bytes of an answer in which the expected part is searched.
 const MAX_ANSWER: usize = 16 * 1024;
+/// An address for documentation, which has the default route. Nothing is sent to it.
+const ANY_REMOTE_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 255);
 
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,19 +103,18 @@ impl Probe {
         let options = SockRef::from(&socket);
         let set = options.set_tcp_quickack(false).and_then(|()| options.set_linger(Some(Duration::ZERO)));
         set.map_err(|error| local_failure(&error))?;
-        self.connected(to, socket.connect(to.into())).await.map(drop)
+        self.connect_by(socket, to).await.map(drop)
     }
 
     async fn connect(&self, to: SocketAddrV4) -> Result<TcpStream, Failure> {
-        self.connected(to, TcpStream::connect(SocketAddr::V4(to))).await
+        self.connect_by(TcpSocket::new_v4().map_err(|error| local_failure(&error))?, to).await
     }
 
-    async fn connected(
-        &self,
-        to: SocketAddrV4,
-        connecting: impl Future<Output = io::Result<TcpStream>>,
-    ) -> Result<TcpStream, Failure> {
-        match timeout(self.timeout, connecting).await {
+    async fn connect_by(&self, socket: TcpSocket, to: SocketAddrV4) -> Result<TcpStream, Failure> {
+        if let Some(source) = source_for_containers(to) {
+            socket.bind(SocketAddr::from((source, 0))).map_err(|error| local_failure(&error))?;
+        }
+        match timeout(self.timeout, socket.connect(to.into())).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(network_failure(to, "tcp", &error)),
             Err(_) => {
@@ -181,14 +185,44 @@ enum Asked {
     Nothing,
 }
 
-/// Sends a datagram and waits for the answer. A connected socket receives ICMP errors.
+/// The source address for a check of a joined machine's own server, if that server may be a container.
+///
+/// The kernel would choose the checked address, and the agent routes all packets from there into its tunnels, also those that
+/// are translated for a container.
+fn source_for_containers(to: SocketAddrV4) -> Option<Ipv4Addr> {
+    let has_joined = || dmux_kernel::link::index_of(AGENT_DEVICE).is_some();
+    if to.ip().is_loopback() || !has_joined() || !may_have_containers() || !kernel::has(*to.ip()) {
+        return None;
+    }
+    kernel::source_to(ANY_REMOTE_HOST)
+}
+
+/// Sends a datagram and waits for the answer.
 async fn ask(
     to: SocketAddrV4,
     question: &[u8],
     within: Duration,
     is_expected: impl Fn(&[u8]) -> bool,
 ) -> Result<Asked, Failure> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.map_err(|error| local_failure(&error))?;
+    let usual = ask_from(Ipv4Addr::UNSPECIFIED, to, question, within, &is_expected);
+    let Some(source) = source_for_containers(to) else { return usual.await };
+
+    // Both sources are needed, because a plain server on all addresses answers the second one from the wrong address.
+    tokio::select! {
+        outcome = usual => outcome,
+        outcome @ Ok(Asked::Expected(_)) = ask_from(source, to, question, within, &is_expected) => outcome,
+    }
+}
+
+/// A connected socket receives ICMP errors.
+async fn ask_from(
+    source: Ipv4Addr,
+    to: SocketAddrV4,
+    question: &[u8],
+    within: Duration,
+    is_expected: &impl Fn(&[u8]) -> bool,
+) -> Result<Asked, Failure> {
+    let socket = UdpSocket::bind((source, 0)).await.map_err(|error| local_failure(&error))?;
     let mut outcome = Asked::Nothing;
     let asking = async {
         socket.connect(to).await?;

@@ -25,7 +25,7 @@ mod lan;
 mod local_end;
 mod metalink;
 mod network_monitor;
-mod path_mtu;
+pub(crate) mod path_mtu;
 mod paths;
 mod port_changes;
 mod program;

@@ -34,9 +34,11 @@ const RETRY_INTERVAL: Backoff = Backoff { min: Duration::from_secs(1), max: Dura
 
 /// State of the discovery. Pure.
 #[derive(Debug)]
-pub(super) struct PathMtuDiscovery {
+pub(crate) struct PathMtuDiscovery {
     /// The device's MTU.
     mtu: u16,
+    /// The shorter lengths that are probed.
+    steps: &'static [u16],
     /// The kernel's path MTU to the gateway, if it reported a lower one.
     kernel_mtu: Option<u16>,
     due: Duration,
@@ -57,9 +59,15 @@ pub(super) struct PathMtuDiscovery {
 }
 
 impl PathMtuDiscovery {
-    pub(super) fn new(mtu: u16) -> Self {
+    pub(crate) fn new(mtu: u16) -> Self {
+        Self::with_steps(mtu, &LENGTHS)
+    }
+
+    /// For a tunnel with other headers than the client's.
+    pub(crate) fn with_steps(mtu: u16, steps: &'static [u16]) -> Self {
         Self {
             mtu,
+            steps,
             kernel_mtu: None,
             due: Duration::ZERO,
             is_probing: false,
@@ -74,34 +82,34 @@ impl PathMtuDiscovery {
     }
 
     /// Time of the next call of [`lengths`](Self::lengths).
-    pub(super) fn due(&self) -> Duration {
+    pub(crate) fn due(&self) -> Duration {
         self.due
     }
 
     /// Starts again, because the path has changed.
-    pub(super) fn restart(&mut self, now: Duration) {
-        *self = Self { due: now, is_reported: self.is_reported, ..Self::new(self.mtu) };
+    pub(crate) fn restart(&mut self, now: Duration) {
+        *self = Self { due: now, is_reported: self.is_reported, ..Self::with_steps(self.mtu, self.steps) };
     }
 
     /// Starts the next round now.
-    pub(super) fn probe_now(&mut self, now: Duration) {
+    pub(crate) fn probe_now(&mut self, now: Duration) {
         if !self.is_probing {
             self.due = self.due.min(now);
         }
     }
 
     /// Whether the next probes repeat those of a round.
-    pub(super) fn is_probing(&self) -> bool {
+    pub(crate) fn is_probing(&self) -> bool {
         self.is_probing
     }
 
     /// Sets the round-trip time, for which probes wait in addition.
-    pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
+    pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
     }
 
     /// Handles a packet of the programs, in either direction: the next round is due sooner.
-    pub(super) fn carried(&mut self, now: Duration, length: usize) {
+    pub(crate) fn carried(&mut self, now: Duration, length: usize) {
         let interval = if length > MIN_PROBE.into() { STREAM_INTERVAL } else { ACTIVE_INTERVAL };
         if self.is_probing {
             self.interval = Some(self.interval.map_or(interval, |before| before.min(interval)));
@@ -127,7 +135,7 @@ impl PathMtuDiscovery {
     }
 
     /// Lengths to probe now; empty if none is due or the round is over.
-    pub(super) fn lengths(&mut self, now: Duration) -> Vec<u16> {
+    pub(crate) fn lengths(&mut self, now: Duration) -> Vec<u16> {
         if now < self.due {
             return Vec::new();
         }
@@ -143,7 +151,7 @@ impl PathMtuDiscovery {
         self.is_probing = true;
         self.tries += 1;
         self.due = now + *wait + self.round_trip;
-        let mut lengths: Vec<_> = [longest].into_iter().chain(known).chain(LENGTHS).collect();
+        let mut lengths: Vec<_> = [longest].into_iter().chain(known).chain(self.steps.iter().copied()).collect();
         lengths.retain(|length| *length <= longest && *length >= shortest && *length > self.passed);
         lengths.sort_unstable_by(|a, b| b.cmp(a));
         lengths.dedup();
@@ -151,7 +159,7 @@ impl PathMtuDiscovery {
     }
 
     /// Handles an error of the kernel: packets longer than `longest` do not fit. Returns the length that is known to.
-    pub(super) fn refused(&mut self, now: Duration, longest: usize) -> usize {
+    pub(crate) fn refused(&mut self, now: Duration, longest: usize) -> usize {
         let longest = u16::try_from(longest).unwrap_or(u16::MAX).min(self.mtu);
         if self.kernel_mtu != Some(longest) {
             (self.kernel_mtu, self.tries, self.due) = (Some(longest), 0, now);
@@ -162,13 +170,13 @@ impl PathMtuDiscovery {
     }
 
     /// Handles an echoed probe.
-    pub(super) fn returned(&mut self, length: usize) {
+    pub(crate) fn returned(&mut self, length: usize) {
         let length = u16::try_from(length).ok().filter(|length| *length <= self.longest());
         self.passed = self.passed.max(length.unwrap_or_default());
     }
 
     /// The path MTU, once it is known: the longest probe has returned, or the timeout has passed.
-    pub(super) fn passes(&self, now: Duration) -> Option<u16> {
+    pub(crate) fn passes(&self, now: Duration) -> Option<u16> {
         // A stream's congestion also loses probes, so a known path is narrower only after all repetitions.
         let is_narrower = self.known.is_some_and(|known| self.passed < known.min(self.longest()));
         let tries = if is_narrower { PROBE_TIMEOUTS.len() } else { 1 };
@@ -179,7 +187,7 @@ impl PathMtuDiscovery {
     /// A report for the router, if the path MTU is known and smaller than the device's, or was. `own`: the device's
     /// link-local address, by which the router identifies the client. Must be called before [`lengths`](Self::lengths),
     /// each time: the repetitions replace lost reports.
-    pub(super) fn report(&mut self, now: Duration, own: Ipv6Addr) -> Option<Vec<u8>> {
+    pub(crate) fn report(&mut self, now: Duration, own: Ipv6Addr) -> Option<Vec<u8>> {
         let mtu = self.passes(now)?;
         let is_smaller = mtu < self.mtu;
         if !is_smaller && !self.is_reported {

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //!   packet ─▶ parse ─┬─▶ `flows`: an answer? ─▶ `routes`: where to? ─▶ `policy`: allowed? ─▶ `flows`: note it
-//!                    └─▶ `probe` ─▶ `sites`: which site is the nearest?
+//!                    └─▶ `probe` ─┬─▶ `sites`: which site is the nearest?
+//!                                 └─▶ `mtus`: how long may a tunnel's packets be?
 //! ```
 
 mod flows;
+mod mtus;
 mod policy;
 mod probe;
 mod routes;
@@ -21,9 +23,10 @@ use dmux_mechanisms::SourceLimiter;
 use dmux_wire::{DMUX_PORT, Ipv4Prefix, SHIM_LEN, Udp};
 
 use self::flows::Flows;
+use self::mtus::{MtuProbe, Mtus};
 use self::policy::{Crossing, Permit};
-use self::probe::PROBE_PROTOCOL;
 pub(super) use self::probe::Probe;
+use self::probe::{PROBE_PROTOCOL, Sender};
 pub(super) use self::routes::Hop;
 use self::routes::Route;
 use self::sites::Sites;
@@ -51,13 +54,12 @@ const LOW_RATE_OF_ALL: u32 = 5000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Forward(Hop),
-    /// It was a probe, which gets this answer.
-    Answer {
+    /// It was a probe from the agent with this instance. A request gets an answer.
+    Probe {
         machine: Ipv4Addr,
-        probe: Probe,
+        instance: Option<u64>,
+        answer: Option<Probe>,
     },
-    /// It was the answer to a probe.
-    Consumed,
 }
 
 /// What to do at a deadline.
@@ -94,7 +96,10 @@ pub(super) struct Core {
     map: Map,
     /// The further addresses from which this site's switch sends to members.
     pub flow_addresses: Option<Ipv4Prefix>,
+    /// The number by which others tell this agent from one with the same key.
+    pub instance: u64,
     sites: Sites,
+    mtus: Mtus,
     /// The flows from visitors to services and groups.
     visits: Flows,
     /// The flows from this machine's programs. They have their own table, so that no flood of visitors evicts them.
@@ -117,7 +122,9 @@ impl Core {
         Self {
             map,
             flow_addresses: None,
+            instance: 0,
             sites,
+            mtus: Mtus::default(),
             visits: Flows::default(),
             own_flows: Flows::default(),
             low_rate: SourceLimiter::new(LOW_RATE, LOW_RATE_OF_ALL),
@@ -137,6 +144,7 @@ impl Core {
 
     pub fn set_map(&mut self, map: Map) {
         self.sites.set_map(&map);
+        self.mtus.set_map(&map);
         self.drops.retain(|cause| cause.machine.is_none_or(|machine| map.peers.contains_key(&machine)));
         self.map = map;
     }
@@ -146,10 +154,7 @@ impl Core {
         if let Hop::Tunnel(machine) = from
             && packet.flow.protocol == PROBE_PROTOCOL
         {
-            return match self.sites.on_probe(now, machine, Probe::parse(packet.payload)?) {
-                Some(probe) => Ok(Verdict::Answer { machine, probe }),
-                None => Ok(Verdict::Consumed),
-            };
+            return Ok(self.on_probe(now, machine, Probe::parse(packet.payload)?));
         }
 
         let to = self.admit(now, from, packet)?;
@@ -157,9 +162,33 @@ impl Core {
         for hop in [from, to] {
             if let Hop::Tunnel(machine) = hop {
                 self.sites.on_traffic(machine);
+                self.mtus.on_traffic(now, machine, packet.payload.len());
             }
         }
         Ok(Verdict::Forward(to))
+    }
+
+    fn on_probe(&mut self, now: Duration, machine: Ipv4Addr, probe: Probe) -> Verdict {
+        if probe.is_answer && !self.sites.answers(now, machine) {
+            self.mtus.restart(now, machine);
+        }
+        self.mtus.on_probe(now, &self.map, machine, probe);
+
+        let answer = self.sites.on_probe(now, machine, probe).map(|answer| self.signed(machine, answer));
+        Verdict::Probe { machine, instance: probe.sender.map(|sender| sender.instance), answer }
+    }
+
+    /// Adds what each probe to a machine says about this agent.
+    fn signed(&self, to: Ipv4Addr, probe: Probe) -> Probe {
+        Probe { sender: Some(Sender { instance: self.instance, mtu: self.mtus.of(to) }), ..probe }
+    }
+
+    /// The MTU of a hop that is a tunnel, once it is known.
+    pub fn mtu(&self, hop: Hop) -> Option<u16> {
+        match hop {
+            Hop::Tunnel(machine) => self.mtus.of(machine),
+            Hop::Kernel | Hop::Switch | Hop::Public => None,
+        }
     }
 
     /// The next hop of a packet that may pass.
@@ -310,8 +339,17 @@ impl Core {
     }
 
     fn probe_sites(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        for site in self.mtus.settle(now) {
+            // The next probe reports the MTU to the site, so it should come soon.
+            self.sites.on_traffic(site);
+        }
+        for MtuProbe { site, length } in self.mtus.probes(now) {
+            let probe = Probe { echo_length: Some(length), ..self.sites.request(now) };
+            actions.push(Action::Probe { machine: site, probe: self.signed(site, probe) });
+        }
+
         for (machine, probe) in self.sites.requests(now, &self.map) {
-            actions.push(Action::Probe { machine, probe });
+            actions.push(Action::Probe { machine, probe: self.signed(machine, probe) });
             if let Some(outer) = self.map.site(machine).and_then(|site| site.outer)
                 && !self.sites.answers(now, machine)
             {
@@ -322,7 +360,7 @@ impl Core {
 
     /// When to call [`tick`](Self::tick) at the latest.
     pub fn deadline(&self) -> Duration {
-        let deadline = self.next_upkeep.min(self.sites.due().unwrap_or(Duration::MAX));
+        let deadline = self.sites.due().into_iter().chain(self.mtus.due()).fold(self.next_upkeep, Duration::min);
         if self.map.is_site(self.map.own) { deadline.min(self.next_arp) } else { deadline }
     }
 

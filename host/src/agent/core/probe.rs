@@ -2,12 +2,16 @@
 //!
 //! ```text
 //!   IPv4, protocol 253 │ flags (1) │ time of the request in µs (8) │ digest of the sender's sites (8)
+//!                      │ instance (8) │ MTU (2) │ padding
 //! ```
+//!
+//! An agent of 0.1.1 omits the second line, and ignores it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_wire::Ipv4;
+use dmux_wire::ipv4::IPV4_LEN;
 
 use crate::agent::drops::DropReason;
 
@@ -18,6 +22,7 @@ const ANSWER: u8 = 1;
 const FORWARDS: u8 = 2;
 const UNDRAINED: u8 = 4;
 const CONTROLLED: u8 = 8;
+const ECHO: u8 = 16;
 
 /// What a site can do at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -39,14 +44,34 @@ impl Health {
     }
 }
 
-/// A request or its answer.
+/// What a probe says about the agent that has sent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::agent) struct Sender {
+    /// A random number for each run of an agent.
+    pub instance: u64,
+    /// The tunnel's MTU, once the sender knows it.
+    pub mtu: Option<u16>,
+}
+
+impl Sender {
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let (instance, rest) = bytes.split_first_chunk()?;
+        let mtu = u16::from_be_bytes(*rest.first_chunk()?);
+        Some(Self { instance: u64::from_be_bytes(*instance), mtu: if mtu == 0 { None } else { Some(mtu) } })
+    }
+}
+
+/// A request or its answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::agent) struct Probe {
     pub(super) is_answer: bool,
     pub(super) health: Health,
     /// By the clock of the machine that has asked.
     pub(super) requested_at: Duration,
     pub(super) digest: u64,
+    pub sender: Option<Sender>,
+    /// For a probe of the MTU: the length of its packet, which its answer has, too.
+    pub echo_length: Option<u16>,
 }
 
 impl Probe {
@@ -54,7 +79,7 @@ impl Probe {
     pub(super) fn parse(payload: &[u8]) -> Result<Self, DropReason> {
         let (flags, rest) = payload.split_first().ok_or(DropReason::Malformed)?;
         let (requested_us, rest) = rest.split_first_chunk().ok_or(DropReason::Malformed)?;
-        let digest = rest.first_chunk().ok_or(DropReason::Malformed)?;
+        let (digest, rest) = rest.split_first_chunk().ok_or(DropReason::Malformed)?;
         Ok(Self {
             is_answer: flags & ANSWER != 0,
             health: Health {
@@ -64,6 +89,8 @@ impl Probe {
             },
             requested_at: Duration::from_micros(u64::from_be_bytes(*requested_us)),
             digest: u64::from_be_bytes(*digest),
+            sender: Sender::parse(rest),
+            echo_length: if flags & ECHO == 0 { None } else { u16::try_from(IPV4_LEN + payload.len()).ok() },
         })
     }
 
@@ -72,11 +99,19 @@ impl Probe {
         let flags = flag(ANSWER, self.is_answer)
             | flag(FORWARDS, self.health.forwards)
             | flag(UNDRAINED, self.health.is_undrained)
-            | flag(CONTROLLED, self.health.has_controller);
+            | flag(CONTROLLED, self.health.has_controller)
+            | flag(ECHO, self.echo_length.is_some());
 
         let mut payload = vec![flags];
         payload.extend((self.requested_at.as_micros() as u64).to_be_bytes());
         payload.extend(self.digest.to_be_bytes());
+        if let Some(sender) = self.sender {
+            payload.extend(sender.instance.to_be_bytes());
+            payload.extend(sender.mtu.unwrap_or(0).to_be_bytes());
+        }
+        if let Some(length) = self.echo_length {
+            payload.resize(payload.len().max(usize::from(length).saturating_sub(IPV4_LEN)), 0);
+        }
         Ok(Ipv4::new(from, to, PROBE_PROTOCOL).packet(&payload)?)
     }
 }

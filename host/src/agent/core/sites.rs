@@ -129,9 +129,13 @@ impl Sites {
         choose(present, fitting.filter_map(|(machine, site)| Some((*machine, site.probes.distance(now)?))))
     }
 
+    pub fn request(&self, now: Duration) -> Probe {
+        Probe { requested_at: now, digest: self.digest, ..Probe::default() }
+    }
+
     /// The probes that are due, each with its receiver.
     pub fn requests(&mut self, now: Duration, map: &Map) -> Vec<(Ipv4Addr, Probe)> {
-        let request = Probe { is_answer: false, health: Health::default(), requested_at: now, digest: self.digest };
+        let request = self.request(now);
         let mut due = Vec::new();
         for (machine, site) in &mut self.others {
             if site.probes.sends(now) {

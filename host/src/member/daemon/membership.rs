@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::health::HealthMonitor;
-use super::status::{Status, StatusLog};
+use super::status::{MembershipStatus, Status, StatusLog};
 use super::{Gateway, JoinError, Notice, RENEWALS, RETRY, Server, Share, Stop};
 use crate::member::health::Condition;
 use crate::member::monitor::HealthReport;
@@ -16,6 +16,7 @@ pub(super) struct Membership<G> {
     gateway: G,
     /// `None` while the server is not a member.
     lease_end: Option<Instant>,
+    status: watch::Sender<MembershipStatus>,
 }
 
 /// The result of one round of a membership.
@@ -28,7 +29,12 @@ struct Update {
 
 impl<G: Gateway> Membership<G> {
     pub(super) fn new(server: Arc<Server>, gateway: G) -> Self {
-        Self { server, gateway, lease_end: None }
+        let status = watch::Sender::new(MembershipStatus { registration: gateway.registration(), status: None });
+        Self { server, gateway, lease_end: None, status }
+    }
+
+    pub(super) fn status(&self) -> watch::Receiver<MembershipStatus> {
+        self.status.subscribe()
     }
 
     /// Keeps the server a member while it is healthy, until `stop` changes.
@@ -59,6 +65,8 @@ impl<G: Gateway> Membership<G> {
     }
 
     fn report(&self, log: &mut StatusLog, status: Status) {
+        self.status.send_modify(|own| own.status = Some(status.clone()));
+
         let is_member = status == Status::Member;
         let Some(line) = log.line(status) else { return };
         self.server.notify(if is_member { Notice::Joined(line) } else { Notice::Warning(line) });

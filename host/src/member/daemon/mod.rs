@@ -27,6 +27,7 @@ use self::health::HealthMonitor;
 use self::membership::Membership;
 pub use self::nearest::Nearest;
 use self::status::StatusLog;
+pub use self::status::{MembershipStatus, Status as MemberStatus, memberships};
 use super::MemberConfig;
 use super::health::HealthPolicy;
 use super::probe::Probe;
@@ -177,6 +178,7 @@ pub async fn serve(
 
     // A task for each, because a gateway that does not answer must not delay the renewals at the others.
     let mut memberships = JoinSet::new();
+    let mut statuses = Vec::new();
     for gateway in gateways {
         let group = match gateway.registration() {
             Some(registration) if has_several_gateways => format!("{} at {registration}", server.group_name),
@@ -184,6 +186,7 @@ pub async fn serve(
         };
         let log = StatusLog::new(server.config.member, group, closes_flows);
         let membership = Membership::new(server.clone(), gateway);
+        statuses.push(membership.status());
         memberships.spawn(membership.run(health.clone(), log, stopped.clone()));
     }
 
@@ -191,6 +194,7 @@ pub async fn serve(
     let mut result = Ok(());
     let how = tokio::select! {
         how = stop => how,
+        never = status::answer_requests(&server, statuses) => match never {},
         Some(ended) = memberships.join_next() => {
             result = outcome(ended);
             Stop::Leave

@@ -1,11 +1,21 @@
-//! The log of a server's membership: one line for each change of its state.
+//! The state of a server's memberships: a line in the log for each change, and a socket at which the agent asks for it.
 
+use std::io;
 use std::mem::discriminant;
 use std::net::SocketAddrV4;
 
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::Server;
+use crate::status::{Json, listen_as, query_as};
+
+/// The kind of daemon in the name of the socket.
+const KIND: &str = "member";
+
 /// State of a server's membership, with the reason.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Status {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
     Member,
     /// Its health checks fail, and connections may continue.
     Draining(String),
@@ -17,6 +27,37 @@ pub(super) enum Status {
     Refused(String),
     /// No gateway can make it a member now.
     Unreachable(String),
+}
+
+/// One of a server's memberships.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipStatus {
+    pub registration: Option<SocketAddrV4>,
+    /// `None` before the first health check or answer.
+    pub status: Option<Status>,
+}
+
+fn socket_name(group: &str, server: SocketAddrV4) -> String {
+    format!("{group}@{server}")
+}
+
+/// Answers the requests of [`memberships`] until it is dropped.
+pub(super) async fn answer_requests(
+    server: &Server,
+    all: Vec<watch::Receiver<MembershipStatus>>,
+) -> std::convert::Infallible {
+    let mut requests = listen_as(KIND, &socket_name(&server.group_name, server.config.member));
+    loop {
+        let reply = requests.next().await;
+        let statuses: Vec<_> = all.iter().map(|membership| membership.borrow().clone()).collect();
+        // The caller may have given up.
+        let _ = reply.send(Json(statuses));
+    }
+}
+
+/// The memberships of the daemon on this machine that keeps `server` in a group, given as `ADDRESS:PORT/PROTOCOL`.
+pub async fn memberships(group: &str, server: SocketAddrV4) -> io::Result<Vec<MembershipStatus>> {
+    query_as(KIND, &socket_name(group, server)).await
 }
 
 /// Selects and words the lines. Pure.

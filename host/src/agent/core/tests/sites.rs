@@ -7,6 +7,11 @@ const STEP: Duration = Duration::from_millis(50);
 
 /// Runs agents that reach each other, and whose switches forward. Returns their actions other than probes.
 fn run(agents: &mut [&mut Agent], time: Duration) -> Vec<Action> {
+    run_with_mtu(agents, time, usize::MAX)
+}
+
+/// The same in tunnels that lose longer packets.
+fn run_with_mtu(agents: &mut [&mut Agent], time: Duration, mtu: usize) -> Vec<Action> {
     let mut others = Vec::new();
     for _ in 0..time.as_millis() / STEP.as_millis() {
         let mut probes = VecDeque::new();
@@ -26,8 +31,11 @@ fn run(agents: &mut [&mut Agent], time: Duration) -> Vec<Action> {
         while let Some((from, to, probe)) = probes.pop_front() {
             let Some(Agent { core, now }) = agents.iter_mut().find(|agent| agent.core.map.own == to) else { continue };
             let packet = probe.packet(from, to).unwrap();
+            if packet.len() > mtu {
+                continue;
+            }
             let verdict = core.on_packet(*now, Hop::Tunnel(from), &Packet::parse(&packet).unwrap());
-            if let Ok(Verdict::Answer { machine, probe }) = verdict {
+            if let Ok(Verdict::Probe { machine, answer: Some(probe), .. }) = verdict {
                 probes.push_back((to, machine, probe));
             }
         }
@@ -45,7 +53,8 @@ fn without_paris(own: Ipv4Addr) -> Map {
 fn a_probe_has_the_format_of_earlier_releases() {
     let payload = [0b1011, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 7];
     let health = Health { forwards: true, is_undrained: false, has_controller: true };
-    let probe = Probe { is_answer: true, health, requested_at: Duration::from_micros(5), digest: 7 };
+    let probe =
+        Probe { is_answer: true, health, requested_at: Duration::from_micros(5), digest: 7, ..Probe::default() };
     assert_eq!(Probe::parse(&payload), Ok(probe));
     assert_eq!(Ipv4::parse(&probe.packet(BERLIN, LAPTOP).unwrap()).unwrap().payload, payload);
 }
@@ -93,4 +102,25 @@ fn a_revoked_site_cannot_talk_a_dispute_away() {
 fn a_machine_without_sites_changes_its_port_and_a_site_does_not() {
     assert!(run(&mut [&mut Agent::of(LAPTOP)], NEW_PORT_AFTER).contains(&Action::ChangePort));
     assert!(!run(&mut [&mut Agent::of(BERLIN)], NEW_PORT_AFTER).contains(&Action::ChangePort));
+}
+
+#[test]
+fn both_ends_learn_the_mtu_of_their_tunnel_and_follow_its_changes() {
+    let [mut berlin, mut member] = [BERLIN, MEMBER].map(Agent::of);
+    for (passes, expected) in [(1350, 1340), (1250, 1220), (1500, 1440)] {
+        run_with_mtu(&mut [&mut berlin, &mut member], Duration::from_secs(65), passes);
+        assert_eq!(member.core.mtu(Hop::Tunnel(BERLIN)), Some(expected));
+        assert_eq!(berlin.core.mtu(Hop::Tunnel(MEMBER)), Some(expected));
+    }
+}
+
+#[test]
+fn an_agent_of_an_earlier_release_has_no_mtu_so_it_gets_no_parts() {
+    let [mut berlin, mut member] = [BERLIN, MEMBER].map(Agent::of);
+    run(&mut [&mut berlin, &mut member], Duration::from_secs(1));
+    assert!(berlin.core.mtu(Hop::Tunnel(MEMBER)).is_some());
+
+    let earlier = Probe::default().packet(MEMBER, BERLIN).unwrap();
+    berlin.core.on_packet(berlin.now, Hop::Tunnel(MEMBER), &Packet::parse(&earlier).unwrap()).unwrap();
+    assert_eq!(berlin.core.mtu(Hop::Tunnel(MEMBER)), None);
 }

@@ -1,0 +1,77 @@
+//! Whether the kernel forwards the packets of the agent's device. Pure.
+//!
+//! A site sends TCP segments to visitors through that device if it can, because the kernel then takes up to 64 KB at
+//! once. A raw socket takes one segment at a time, but needs no forwarding, which a firewall or a container may forbid.
+//! So the relay regularly writes a test packet whose route leads back into the device.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use dmux_wire::Ipv4;
+
+use super::drops::DropReason;
+use super::packet::{Packet, SPARE_ADDRESS};
+
+/// An IP protocol for experiments (RFC 3692).
+const TEST_PROTOCOL: u8 = 253;
+/// Time for which a returned packet counts. One test may get lost in it.
+const VALID_FOR: Duration = Duration::from_millis(2500);
+/// Interval of tests while they fail, because a firewall may log each.
+const RETRY_EVERY: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct ForwardingTest {
+    passed_until: Duration,
+    next_retry: Duration,
+}
+
+impl ForwardingTest {
+    pub fn has_passed(&self, now: Duration) -> bool {
+        now < self.passed_until
+    }
+
+    /// To be called every second. Whether to write a test packet now.
+    pub fn is_due(&mut self, now: Duration) -> bool {
+        if self.has_passed(now) {
+            return true;
+        }
+        if now < self.next_retry {
+            return false;
+        }
+        // At first the firewall may only lack the agent's rules, which come within a second.
+        self.next_retry = now + RETRY_EVERY.min(now / 2);
+        true
+    }
+
+    /// A test packet, which has the same source as the segments to visitors.
+    pub fn packet(local: Ipv4Addr) -> Result<Vec<u8>, DropReason> {
+        Ok(Ipv4::new(local, SPARE_ADDRESS, TEST_PROTOCOL).packet(&[])?)
+    }
+
+    /// Handles a packet from the kernel. Returns whether it was a test packet.
+    pub fn takes(&mut self, now: Duration, packet: &Packet<'_>) -> bool {
+        let is_test = packet.flow.protocol == TEST_PROTOCOL && packet.flow.destination.ip() == SPARE_ADDRESS;
+        if is_test {
+            self.passed_until = now + VALID_FOR;
+        }
+        is_test
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forwarding_counts_only_while_test_packets_return() {
+        let start = Duration::from_secs(100);
+        let mut test = ForwardingTest::default();
+        assert!(test.is_due(start) && !test.has_passed(start));
+        assert!(!test.is_due(start + Duration::from_secs(1)), "a failed test is repeated seldom");
+
+        let returned = ForwardingTest::packet(Ipv4Addr::new(192, 0, 2, 1)).unwrap();
+        assert!(test.takes(start, &Packet::parse(&returned).unwrap()));
+        assert!(test.has_passed(start));
+        assert!(!test.has_passed(start + VALID_FOR));
+    }
+}
