@@ -13,7 +13,7 @@ use dmux_wire::units::parse_yes_or_no;
 /// The commands by their use.
 const SECTIONS: [(&str, &[&str]); 6] = [
     ("Try it", &["lab"]),
-    ("Set up", &["up", "invite", "join", "down", "site", "ca", "context", "completion", "manual"]),
+    ("Set up", &["up", "invite", "join", "down", "leave", "site", "ca", "context", "completion", "manual"]),
     ("Daemons", &["controller", "switch", "router", "member", "client", "endpoint", "agent"]),
     ("Protocols", &["frm", "i3"]),
     ("Look", &["status", "get", "explain", "watch", "ping", "dashboard", "export"]),

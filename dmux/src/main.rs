@@ -114,6 +114,8 @@ fn program() -> clap::Command {
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // Before the first allocations. Only the switch allows them again.
+    dmux_cli::memory::allow_huge_pages(false);
     dmux_metrics::build_info::set_commit(env!("DMUX_BUILT_COMMIT"));
     completion_cmd::answer_shell(program);
 

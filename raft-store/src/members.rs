@@ -328,7 +328,9 @@ impl Members {
         if answers_at_old {
             return Ok(());
         }
-        if !answers_at_new {
+        // A NAT may keep a node from calling itself, and the only member has nobody else who could try.
+        let is_alone = metrics.membership_config.nodes().count() == 1;
+        if !answers_at_new && !is_alone {
             return Err(ChangeError::Retry(format!("the leader cannot call node {id} at {addr}: is the port open?")));
         }
         tracing::info!(id, before = %recorded.addr, addr, "a member has changed its address");

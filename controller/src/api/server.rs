@@ -63,10 +63,11 @@ impl DmuxService {
         let service = Arc::new(self);
         background.spawn(table_sizes::follow(service.clone()));
         background.spawn(status::refresh(service.clone()));
-        if let Some((socket, issuer)) = issuer {
-            background.spawn(super::machines::listener::serve(service.clone(), changing.clone(), socket, issuer));
-        }
         let groups = Arc::new(groups);
+        if let Some((socket, issuer)) = issuer {
+            let audit = changing.clone();
+            background.spawn(super::machines::listener::serve(service.clone(), groups.clone(), audit, socket, issuer));
+        }
         let settings = SettingsServer::new(SettingsService::new(groups.clone())).max_decoding_message_size(MAX_FILES);
         // With Nagle's algorithm, concurrent calls of a connection would wait for delayed acknowledgements.
         let incoming = tonic::transport::server::TcpIncoming::from(listener).with_nodelay(Some(true));

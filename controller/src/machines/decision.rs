@@ -21,6 +21,8 @@ use crate::peering::Token;
 const MAX_CLOCK_ERROR_S: u64 = 60;
 /// More groups than an agent opens ports for, so that it reports the excess.
 const MAX_PUBLIC_GROUPS: usize = 1024;
+/// The start of the refusal of a removed machine, by which that machine knows it.
+pub(super) const REMOVED: &str = "this machine was removed from the network";
 
 /// The sender of a request. The TLS handshake has proved that it has this key, and nothing else.
 #[derive(Debug, Clone, Copy)]
@@ -34,11 +36,13 @@ pub struct Applicant {
 /// The reason why a machine is not served.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Denial {
-    #[error(
-        "this machine was removed from the network, and its key is revoked for good; to join again, delete its \
-         directory `machine`, and ask for a token"
-    )]
+    #[error("{REMOVED}, and its key is revoked for good; join again with a new token, or run `dmux leave`")]
     Removed,
+    #[error(
+        "the gateway {name} has the address {host}; if this machine replaces it, run `dmux machine remove {name}` on \
+         another gateway, and then ask for a new token"
+    )]
+    AddressInUse { name: String, host: String },
     #[error(transparent)]
     Refused(#[from] MachineRefusal),
     #[error("this machine's clock is {error_s} s off; set it (`timedatectl set-ntp true`), and repeat the command")]
@@ -54,7 +58,9 @@ impl From<Denial> for Refused {
     fn from(denial: Denial) -> Self {
         let text = denial.to_string();
         match denial {
-            Denial::Removed | Denial::Refused(_) | Denial::WrongClock { .. } => Self::Final(text),
+            Denial::Removed | Denial::AddressInUse { .. } | Denial::Refused(_) | Denial::WrongClock { .. } => {
+                Self::Final(text)
+            }
             // This replica may be behind, so the machine should ask the other gateways.
             Denial::Unknown | Denial::UntrustedResponder => Self::Unavailable(text),
         }
@@ -92,6 +98,21 @@ pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Durat
 
     let command = MachineChange::Join { id, key, public_key, name: join.name.clone() }.at(at);
     Ok(JoinStep::Propose { command: Box::new(command), machine })
+}
+
+/// Refuses a gateway at the address of another one, before its token is used up. Raft would never admit it there.
+pub fn check_new_gateway(model: &Model, applicant: &Applicant, request: &Request, new: &Machine) -> Result<(), Denial> {
+    let Some(gateway) = new.gateway() else { return Ok(()) };
+    // Several gateways may share a DNS name.
+    let host = request.host.clone().unwrap_or_else(|| applicant.source.to_string());
+    if host.parse::<IpAddr>().is_err() {
+        return Ok(());
+    }
+
+    match sites(model).into_iter().find(|site| site.host == host && site.machine.gateway() != Some(gateway)) {
+        Some(site) => Err(Denial::AddressInUse { name: site.machine.name, host }),
+        None => Ok(()),
+    }
 }
 
 /// The gateway that answers.

@@ -12,7 +12,9 @@ use super::*;
 use crate::certificates::Operator;
 use crate::internal::authorities_without;
 use crate::internal::machines::MachinesView;
+use crate::model::Fingerprint;
 use crate::model::{Command, Gateway, Level};
+use crate::registration::chain::certificate_fingerprint;
 use crate::registration::{Authorities, ChainError};
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);

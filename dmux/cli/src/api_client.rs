@@ -114,6 +114,11 @@ impl ApiArgs {
         self.context().ok().flatten().is_some()
     }
 
+    /// Whether no option, variable or context names a controller.
+    pub(crate) fn is_default(&self) -> bool {
+        self.api.is_none() && matches!(self.context_name(), Ok(None))
+    }
+
     /// The name of the context whose certificate is used.
     fn context_name(&self) -> anyhow::Result<Option<String>> {
         if self.context.is_some() {

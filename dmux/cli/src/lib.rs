@@ -12,6 +12,7 @@
 pub mod api_client;
 pub mod change;
 pub mod contexts;
+pub mod gateway_backup;
 pub mod input;
 pub mod kernel_conflicts;
 pub mod key_file;
@@ -19,6 +20,8 @@ pub mod listing;
 pub mod look;
 pub mod machine_folder;
 mod machine_names;
+pub mod machine_status;
+pub mod memory;
 pub mod metanet;
 pub mod names;
 pub mod output;

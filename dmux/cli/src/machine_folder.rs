@@ -140,6 +140,21 @@ impl MachineFolder {
         Err(refusal.context("the token has no address")?.into())
     }
 
+    /// Deletes the key and all that the network has given to it. The owner's options stay.
+    pub fn forget_identity(&self) -> anyhow::Result<()> {
+        let _lock = self.lock()?;
+        // The key is the last, so that the sites go on calling the machine removed if this is interrupted.
+        for name in [NETWORK].into_iter().chain(FROM_SITES).chain([KEY]) {
+            match fs::remove_file(self.0.join(name)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(error).with_context(|| format!("{}: cannot be deleted", self.0.join(name).display()));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// A request for certificates if those in the folder are due.
     pub fn request(&self) -> Request {
         let held = self.answer().ok().flatten().filter(|_| self.0.join(CERTIFICATE).exists());

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use dmux_host::status::{
     self, ClientStatus, Daemon, EncryptionStatus, InboundStatus, PathReport, RegistrationStatus, RouterStatus,
 };
+use dmux_wire::internal::INNER_PREFIX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -153,13 +154,22 @@ fn client_rows(Client { tunnel: status, multicast }: &Client) -> Rows {
         "gateway",
         format!("{gateway}; service address {}", status.ipv6_service.unwrap_or(status.service.into())),
     ));
-    rows.push(("encryption", status.encryption.as_ref().map_or_else(|| "no".into(), encryption)));
+    rows.push(("encryption", status.encryption.as_ref().map_or_else(|| without_own_encryption(status), encryption)));
     rows.extend(status.inbound.as_ref().map(|state| ("inbound", inbound(state))));
     rows.extend(quality(&status.path, "probes"));
     rows.extend(status.mtu.map(|mtu| ("MTU", format!("{mtu} bytes"))));
     rows.extend(multicast.iter().flat_map(multicast::rows));
     rows.extend(status.problem.clone().map(|problem| ("problem", problem)));
     rows
+}
+
+/// On a joined machine, the client's packets enter the agent's tunnel.
+fn without_own_encryption(status: &ClientStatus) -> String {
+    let source = dmux_host::kernel::source_to(*status.service.ip());
+    if source.is_some_and(|source| INNER_PREFIX.contains(source)) {
+        return "yes, by the agent's tunnel; gateways see the packets".into();
+    }
+    "no".into()
 }
 
 fn encryption(state: &EncryptionStatus) -> String {

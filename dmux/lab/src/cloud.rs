@@ -36,7 +36,8 @@ pub enum Place {
 pub struct Machine {
     pub namespace: NetNamespace,
     pub public: Ipv4Addr,
-    _nat: Option<NetNamespace>,
+    /// The home router, or the provider's NAT.
+    pub nat: Option<NetNamespace>,
 }
 
 pub struct Cloud {
@@ -102,8 +103,22 @@ impl Cloud {
         }
 
         std::fs::create_dir(self.dir.join(name))?;
-        self.machines.insert(name.to_owned(), Machine { namespace, public, _nat: router });
+        self.machines.insert(name.to_owned(), Machine { namespace, public, nat: router });
         Ok(public)
+    }
+
+    /// Gives a rented machine another public address. Needs `conntrack`.
+    pub fn readdress(&self, name: &str, new: Ipv4Addr) -> Result<()> {
+        let machine = &self.machines[name];
+        let Some(provider) = &machine.nat else { return Ok(()) };
+        provider.ip(&format!("address delete {}/24 dev eth0", machine.public))?;
+        provider.ip(&format!("address add {new}/24 dev eth0"))?;
+        provider.ip(&format!("route replace default via {INTERNET}"))?;
+
+        let rules = format!("flush chain ip cloud out; add rule ip cloud out oifname eth0 snat to {new}");
+        run(provider.command("nft").arg(rules))?;
+        // Its connections would keep the old address.
+        run(provider.command("conntrack").arg("--flush")).map(drop)
     }
 
     pub fn on(&self, name: &str) -> &NetNamespace {

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use dmux_cli::machine_status::State;
 use dmux_cli::output::print_line;
 use dmux_cli::signals;
 
@@ -21,7 +22,7 @@ pub struct AgentArgs {
 
 #[derive(Debug, Subcommand)]
 enum AgentCommand {
-    /// Show the gateway that this machine uses, and the packets that its agent has dropped. Requires root.
+    /// Show the gateway that this machine uses, the results of its checks, and the packets that its agent has dropped. Requires root.
     Status(Files),
 }
 
@@ -41,6 +42,10 @@ async fn print_status(files: &Files) -> anyhow::Result<()> {
     print_line(format_args!("site     {}", status.site.as_deref().unwrap_or("none answers")))?;
     for problem in status.problems {
         print_line(format_args!("problem  {problem}"))?;
+    }
+    for check in status.checks.iter().flatten() {
+        let label = if check.state == State::Works { "works" } else { "problem" };
+        print_line(format_args!("{label:<9}{}", check.sentence()))?;
     }
     for drops in status.drops {
         print_line(format_args!("dropped  {drops}"))?;

@@ -9,7 +9,7 @@ use dmux_controller::peering::Token;
 use dmux_wire::units::{counted, date};
 use dmux_wire::{GatewayId, MacAddr, ProtocolId, ProviderId};
 
-use dmux_cli::api_client::{ApiArgs, status_error};
+use dmux_cli::api_client::{ApiArgs, ChangeArgs, status_error};
 use dmux_cli::change::peer_cmd::millis;
 use dmux_cli::names::{self, GroupWithPorts};
 use dmux_cli::output::revealed;
@@ -33,7 +33,7 @@ pub struct InviteArgs {
     #[arg(long, global = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     uses: u32,
     #[command(flatten)]
-    api: ApiArgs,
+    api: ChangeArgs,
 }
 
 #[derive(Debug, Subcommand)]

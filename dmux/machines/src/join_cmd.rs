@@ -1,13 +1,16 @@
 //! `dmux join`: makes this machine what a token grants.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use dmux_controller::machines::{Grant, Grants};
+use dmux_controller::machines::internal::is_removal;
+use dmux_controller::machines::{Answer, Grant, Grants, Refused};
 use dmux_controller::peering::Token;
 use dmux_wire::{GatewayId, text};
 
+use crate::address::{self, Destination};
 use crate::invite_cmd::parse_token;
 use crate::options::Options;
 use crate::settings::Subject;
@@ -15,15 +18,15 @@ use crate::site::{self, NewSite};
 use crate::start::StartArgs;
 use dmux_cli::contexts::{self, Context, Contexts};
 use dmux_cli::machine_folder::{MachineFolder, authorities, hosts};
-use dmux_cli::output::print_line;
+use dmux_cli::output::{print_line, print_warning};
 
 /// Maximum size of a file with a token, in bytes.
 const MAX_INPUT: u64 = 64 << 10;
 
 /// Join a network with a token of `dmux invite`.
 ///
-/// This creates the machine's key, gets its certificates, and starts its daemons. A machine can join with several tokens
-/// of one network. After a failure, repeat the command with the same token.
+/// This creates the machine's key, gets its certificates, and starts its daemons. It succeeds only when the token's
+/// service works. A machine can join with several tokens of one network. After a failure, repeat the command with the same token.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
     /// The token, or - to read it from standard input.
@@ -56,7 +59,7 @@ impl JoinArgs {
     }
 
     /// Checks all that this machine can check by itself, so that a fault here does not use the token up.
-    fn check(&self, token: &Token, grants: &Grants) -> anyhow::Result<()> {
+    async fn check(&self, token: &Token, grants: &Grants) -> anyhow::Result<()> {
         let files = &self.start.files;
         self.start.check()?;
         files.settings()?;
@@ -67,8 +70,7 @@ impl JoinArgs {
         let known = files.machine().answer()?;
         ensure!(
             known.as_ref().is_none_or(|known| !authorities(known).is_disjoint(&token.authorities)),
-            "this machine has joined another network; to leave it, run `dmux down`, and move {} away",
-            files.dir.display()
+            "this machine has joined another network; to leave it, run `dmux leave`"
         );
         ensure!(
             known.is_some() || !files.configuration().exists(),
@@ -91,18 +93,7 @@ impl JoinArgs {
         );
 
         if is_site && !files.configuration().exists() {
-            let host = self.address.clone().unwrap_or("localhost".to_owned());
-            let prefix = dmux_controller::model::Config::default().dmux_prefix;
-            NewSite {
-                gateway: GatewayId(1),
-                name: self.start.name()?,
-                host,
-                prefix,
-                certificate_lifetime_s: 60,
-                others: Vec::new(),
-            }
-            .text(files)?;
-            site::check_ports()?;
+            self.check_new_site().await?;
         }
         let interfaces = dmux_host::kernel::ethernet_interfaces()?;
         for grant in grants {
@@ -111,6 +102,48 @@ impl JoinArgs {
             self.check_arguments(grant)?;
         }
         Ok(())
+    }
+
+    async fn check_new_site(&self) -> anyhow::Result<()> {
+        let files = &self.start.files;
+        let draft = NewSite {
+            gateway: GatewayId(1),
+            name: self.start.name()?,
+            host: self.address.clone().unwrap_or("localhost".to_owned()),
+            cluster_address: Ipv4Addr::LOCALHOST,
+            prefix: dmux_controller::model::Config::default().dmux_prefix,
+            certificate_lifetime_s: 60,
+            others: Vec::new(),
+        };
+        draft.text(files)?;
+        site::check_ports()?;
+        site::check_no_data(files)?;
+
+        let Some(host) = &self.address else { return Ok(()) };
+        let destination = Destination::of_stopped(address::for_cluster(host, None).await?).await;
+        ensure!(
+            destination != Some(Destination::Elsewhere),
+            "--address: {host} does not lead to this machine; correct it, or omit the option"
+        );
+        Ok(())
+    }
+
+    /// Presents the token. A machine that has been removed takes a new key first, because its old one is refused for good.
+    async fn join(&self, token: &Token, name: &str) -> anyhow::Result<Answer> {
+        let files = &self.start.files;
+        let folder = files.machine();
+        match folder.join(token, name, self.address.clone()).await {
+            Err(error) if error.downcast_ref::<Refused>().is_some_and(is_removal) => {
+                ensure!(
+                    !files.configuration().exists(),
+                    "this gateway was removed from the network; run `dmux leave`, which deletes its data, and repeat the command"
+                );
+                print_warning("this machine was removed from the network, so it joins with a new key");
+                folder.forget_identity()?;
+                folder.join(token, name, self.address.clone()).await
+            }
+            result => result,
+        }
     }
 
     /// A daemon reports wrong options before it reaches `--help`.
@@ -134,12 +167,12 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
     if grants.iter().all(|grant| matches!(grant, Grant::Operator { .. })) {
         return join_as_operator(&token, &name).await;
     }
-    args.check(&token, &grants)?;
+    args.check(&token, &grants).await?;
 
     let files = &args.start.files;
     let lock = files.begin()?;
     let held = files.machine().answer()?.map(|known| known.network.own.grants).unwrap_or_default();
-    let answer = files.machine().join(&token, &name, args.address.clone()).await?;
+    let answer = args.join(&token, &name).await?;
 
     let options = Options::from(args.arguments.clone());
     files.change_settings(|settings| {
@@ -149,15 +182,30 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
         }
     })?;
     if !files.configuration().exists()
-        && let Some(new) = NewSite::of(&answer.network, &answer.issue.host)
+        && let Some(new) = NewSite::of(&answer.network, &answer.issue.host).await?
     {
         new.write(files)?;
+        // The other gateways must reach this one before it can enter the cluster.
+        site::print_firewall_commands()?;
     }
 
     let own = &answer.network.own;
+    if own.name != name && held.is_empty() {
+        print_warning(format_args!(
+            "another machine has the name {name}. If this one replaces it, remove the old one with \
+             `dmux machine remove {name}` on a gateway"
+        ));
+    }
+
     let rest = async {
-        let site = args.start.until_connected().await?;
-        print_line(format_args!("{} has joined as {}, and uses the site {site}", own.name, Grant::list(&own.grants)))
+        let done = format!("{} has joined as {}", own.name, Grant::list(&own.grants));
+        let new_grants: Vec<_> = grants.iter().map(Grant::to_string).collect();
+        let outcome = args.start.verify(&done, Some(&new_grants)).await?;
+        if let Some(site) = outcome.site.as_ref().filter(|_| outcome.works()) {
+            print_line(format_args!("{done}, and uses the site {site}"))?;
+            outcome.print()?;
+        }
+        Ok(())
     };
     args.start.start(lock, rest).await
 }

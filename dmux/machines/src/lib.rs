@@ -1,20 +1,26 @@
-//! One command for each machine: `dmux up`, `invite`, `join` and `down`, and the agent that they start.
+//! One command for each machine: `dmux up`, `invite`, `join`, `down` and `leave`, and the agent that they start.
 //!
 //! This crate is a part of the `dmux` binary and not for direct use: any release may change it.
 
 // These macros panic on a closed pipe; the functions of `dmux_cli::output` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod address;
 mod agent;
 mod agent_cmd;
 mod files;
 mod invite_cmd;
 mod join_cmd;
+mod leave_cmd;
 mod options;
+mod restore;
 mod settings;
 mod site;
+mod site_addresses;
 mod start;
+mod units;
 mod up_cmd;
+mod verdict;
 
 use clap::Subcommand;
 use dmux_cli::Running;
@@ -29,6 +35,7 @@ pub enum Command {
     Join(join_cmd::JoinArgs),
     /// Stop what `dmux up` or `dmux join` has started on this machine. Keys and data stay.
     Down(Files),
+    Leave(leave_cmd::LeaveArgs),
     Agent(agent_cmd::AgentArgs),
 }
 
@@ -46,6 +53,7 @@ impl Command {
                 Self::Invite(args) => invite_cmd::run(args).await,
                 Self::Join(args) => join_cmd::run(args).await,
                 Self::Down(files) => start::down(&files).await,
+                Self::Leave(args) => leave_cmd::run(args).await,
                 Self::Agent(args) => agent_cmd::run(args).await,
             }
         })

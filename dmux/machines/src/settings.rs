@@ -15,6 +15,8 @@ use crate::options::Options;
 
 /// The device of an IPv6 router, unless its owner names another.
 const ROUTER_DEVICE: &str = "dmux-ipv6";
+/// The same for a client, which is the default of `dmux client`.
+const CLIENT_DEVICE: &str = "dmux0";
 
 /// What a list of options is for: a key of the table `[arguments]`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -121,6 +123,13 @@ pub(crate) struct RouterSettings {
     pub options: Options,
 }
 
+impl RouterSettings {
+    /// Whether its clients would reach nothing unless this machine has IPv6.
+    pub fn needs_ipv6_uplink(&self) -> bool {
+        matches!(self.delivery, Delivery::Kernel { .. }) && !self.options.has("--allow-prefix")
+    }
+}
+
 /// The settings of one group's member, besides its port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberSettings {
@@ -135,6 +144,13 @@ pub(crate) struct ClientSettings {
     /// It has a device for IPv6, as opposed to multicast or the socket of an application.
     pub carries_ipv6: bool,
     pub options: Options,
+}
+
+impl ClientSettings {
+    /// The name of its device for IPv6.
+    pub fn ipv6_device(&self) -> Option<&str> {
+        if self.carries_ipv6 { Some(self.options.value("--tun").unwrap_or(CLIENT_DEVICE)) } else { None }
+    }
 }
 
 /// The content of options.toml.
@@ -152,6 +168,11 @@ pub(crate) struct Settings {
 impl Settings {
     pub fn options(&self, subject: &Subject) -> Options {
         self.arguments.get(subject).cloned().unwrap_or_default()
+    }
+
+    /// Whether `dmux up` or `dmux join` has made this machine's gateway, as opposed to an operator by hand.
+    pub fn has_own_site(&self) -> bool {
+        self.arguments.contains_key(&Subject::Controller)
     }
 
     pub fn router(&self, protocol: ProtocolId) -> RouterSettings {

@@ -1,7 +1,7 @@
 //! The files of a site with an agent.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 
 use anyhow::Context;
 use dmux_controller::config::{ConfigBuilder, ConfigFile};
@@ -9,6 +9,8 @@ use dmux_controller::machines::{
     AGENT_HOP, Grant, JOIN_PORT, Machine, Network, SiteIssuer, inner_gateway_address, replace_file,
 };
 use dmux_host::agent::{AGENT_MAC, CABLE};
+use dmux_host::internal::firewall;
+use dmux_host::kernel::Ipv6Uplink;
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use dmux_wire::{DMUX_PORT, GatewayId, Ipv4Prefix, MacAddr};
 
@@ -17,6 +19,8 @@ use crate::options::Options;
 use crate::settings::Subject;
 use dmux_cli::input::{read_text, unix_now};
 use dmux_cli::machine_folder::KEY;
+use dmux_cli::machine_status::Check;
+use dmux_cli::output::print_line;
 use dmux_cli::set_up::ca_cmd::CONTROLLERS;
 use dmux_cli::set_up::site_cmd::{API_PORT, CLUSTER_PORT, P4RUNTIME_PORT, STATE, comments};
 
@@ -32,6 +36,8 @@ pub(crate) struct NewSite {
     pub gateway: GatewayId,
     pub name: String,
     pub host: String,
+    /// Where the other controllers reach its own.
+    pub cluster_address: Ipv4Addr,
     pub prefix: Ipv4Prefix,
     pub certificate_lifetime_s: u32,
     /// The hosts of the running sites.
@@ -50,6 +56,38 @@ pub(crate) fn switch_port() -> String {
 
 pub(crate) fn open_ports() -> String {
     format!("UDP {DMUX_PORT} and {AGENT_PORT}; TCP {REMOTE_API_PORT}, {JOIN_PORT} and {CLUSTER_PORT}")
+}
+
+/// Prints the commands that open those ports in this machine's own firewall, if it has one that denies by default.
+pub(crate) fn print_firewall_commands() -> anyhow::Result<()> {
+    let Some(guard) = firewall::guard() else { return Ok(()) };
+    print_line(format_args!(
+        "This machine has a firewall of its own. If it does not pass dmux's ports yet, run:\n  {}\n  {}",
+        guard.command_to_open("udp", &[DMUX_PORT, AGENT_PORT]),
+        guard.command_to_open("tcp", &[REMOTE_API_PORT, JOIN_PORT, CLUSTER_PORT])
+    ))
+}
+
+/// The failure of an IPv6 router on a machine that has no IPv6 itself.
+pub(crate) fn missing_ipv6() -> Option<Check> {
+    if Ipv6Uplink::find().is_some_and(|uplink| uplink.source.is_some()) {
+        return None;
+    }
+    Some(Check::failing(
+        "this machine has no IPv6 address with a default route, so the clients of its IPv6 router reach nothing",
+        "enable IPv6 for it at its provider",
+    ))
+}
+
+/// Fails if the data directory has another network's state, with which a new gateway could not start.
+pub(crate) fn check_no_data(files: &Files) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !files.has_data(),
+        "{} has the data of an earlier gateway; put that gateway's {} back, or delete the data",
+        files.data().display(),
+        files.dir.display()
+    );
+    Ok(())
 }
 
 /// Fails if another program has one of a site's ports.
@@ -85,15 +123,17 @@ fn with_remote_api(draft: ConfigBuilder) -> ConfigBuilder {
 
 impl NewSite {
     /// The site of a machine that has joined as one.
-    pub fn of(network: &Network, host: &str) -> Option<Self> {
-        Some(Self {
-            gateway: network.own.gateway()?,
+    pub async fn of(network: &Network, host: &str) -> anyhow::Result<Option<Self>> {
+        let Some(gateway) = network.own.gateway() else { return Ok(None) };
+        Ok(Some(Self {
+            gateway,
+            cluster_address: crate::address::for_cluster(host, None).await?,
             name: network.own.name.clone(),
             host: host.to_owned(),
             prefix: network.prefix,
             certificate_lifetime_s: network.certificate_lifetime_s,
             others: network.sites.iter().map(|site| site.host.clone()).collect(),
-        })
+        }))
     }
 
     /// The checked text of its configuration.
@@ -107,10 +147,10 @@ impl NewSite {
             .set("dmux.prefix", self.prefix.to_string())
             .set("dmux.services.1", in_prefix(1))
             .set("dmux.registration", in_prefix(2))
-            .set(&format!("cluster.members.{}", self.gateway), format!("{}:{CLUSTER_PORT}", self.host))
+            .set(&format!("cluster.members.{}", self.gateway), format!("{}:{CLUSTER_PORT}", self.cluster_address))
             .set("cluster.tls.name", CONTROLLERS);
         let mut draft = with_remote_api(with_tls(draft, "cluster.tls", "ca.crt"));
-        if dmux_host::kernel::Ipv6Uplink::find().is_some() {
+        if Ipv6Uplink::find().is_some() {
             draft = draft.ipv6_next_hop(SWITCH_PORT, AGENT_HOP, ("mac", AGENT_MAC.to_string()), MTU);
         }
         let routed = [INNER_PREFIX.to_string(), "0.0.0.0/0".to_owned()];
@@ -151,6 +191,48 @@ pub(crate) fn extended(files: &Files, site: &ConfigFile, host: &str, lifetime_s:
     Ok(text)
 }
 
+/// The address of a site's own controller in its configuration, unless that is a name.
+pub(crate) fn cluster_address(site: &ConfigFile) -> Option<Ipv4Addr> {
+    let own: SocketAddrV4 = site.cluster.members.get(&site.node.to_string())?.parse().ok()?;
+    Some(*own.ip())
+}
+
+/// The configuration of a site with another host. Comments and all other lines stay. `cluster_address` is `None` for a site
+/// that was made by hand, whose controller has an address of its own.
+pub(crate) fn moved(
+    files: &Files,
+    site: &ConfigFile,
+    host: &str,
+    cluster_address: Option<Ipv4Addr>,
+) -> anyhow::Result<String> {
+    let mut text = with_value(&read_text(&files.configuration())?, "issuer", "host", host);
+    if let Some(address) = cluster_address {
+        text = with_value(&text, "cluster.members", &site.node.to_string(), &format!("{address}:{CLUSTER_PORT}"));
+    }
+
+    let changed = ConfigFile::parse(&text, &files.configuration())?;
+    anyhow::ensure!(
+        changed.issuer.is_some_and(|issuer| issuer.host == host),
+        "{} has been rearranged, so set its issuer.host by hand, and repeat the command",
+        files.configuration().display()
+    );
+    Ok(text)
+}
+
+/// Replaces the line of a key in one table of a TOML file.
+fn with_value(text: &str, table: &str, key: &str, value: &str) -> String {
+    let mut is_in_table = false;
+    let mut result = String::new();
+    for line in text.lines() {
+        if let Some(header) = line.trim().strip_prefix('[') {
+            is_in_table = header.split(']').next() == Some(table);
+        }
+        let has_key = line.split_once('=').is_some_and(|(name, _)| name.trim().trim_matches('"') == key);
+        result += &if is_in_table && has_key { format!("{key} = {value:?}\n") } else { format!("{line}\n") };
+    }
+    result
+}
+
 /// Writes the authorities, the first certificates, and last the configuration, which thus shows that all is there.
 pub(crate) fn install(files: &Files, text: &str) -> anyhow::Result<()> {
     let site = ConfigFile::parse(text, &files.configuration())?;
@@ -181,4 +263,15 @@ pub(crate) fn install(files: &Files, text: &str) -> anyhow::Result<()> {
         folder.store_files(&first)?;
     }
     Ok(replace_file(&files.configuration(), text, 0o644)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_key_of_one_table_is_replaced() {
+        let before = "[a]\nhost = 'x'\n# host = 'y'\n[issuer] # mine\n\"host\" = 'x'\nghost = 'x'\n[b]\nhost = 'x'\n";
+        assert_eq!(with_value(before, "issuer", "host", "z"), before.replace("\"host\" = 'x'", "host = \"z\""));
+    }
 }

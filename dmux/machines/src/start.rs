@@ -2,48 +2,26 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
-use dmux_controller::config::ConfigFile;
-use dmux_controller::machines::{check_machine_name, replace_file};
-use dmux_host::internal::forwarding;
-use dmux_kernel::process::run;
+use dmux_cli::machine_status::{Check, State};
+use dmux_cli::output::{print_line, print_warning};
+use dmux_controller::machines::check_machine_name;
+use dmux_host::internal::{firewall, forwarding};
 use rustix::process::{Signal, kill_process};
 use rustix::thread::{CapabilitySet, capabilities};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::control::{Request, RunningAgent};
+use crate::agent::connection::PATIENCE;
+use crate::agent::control::{AgentStatus, Request, RunningAgent};
 use crate::files::Files;
-use crate::settings::Subject;
-use crate::{agent, site};
-use dmux_cli::output::print_line;
-use dmux_cli::set_up::site_cmd::package;
+use crate::verdict::{Step, Verdict};
+use crate::{agent, site, units};
 
-/// Time in which the daemons start or stop, also on a small and busy machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const NOT_CONNECTED: &str = "this machine is set up, but not connected yet; `dmux up` looks again";
-const SYSTEMD: &str = "/run/systemd/system";
-const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/dmux-agent.service";
-
-macro_rules! deployed {
-    ($from:literal, $to:literal, $name:literal) => {
-        (concat!($to, $name), include_str!(concat!("../../../deploy/", $from, $name)))
-    };
-}
-
-/// The package's files, for a machine without it.
-const UNPACKAGED: [(&str, &str); 6] = [
-    deployed!("systemd/", "/etc/systemd/system/", "dmux-agent.service"),
-    deployed!("systemd/", "/etc/systemd/system/", "dmux-controller.service"),
-    deployed!("systemd/", "/etc/systemd/system/", "dmux-shutdown.service"),
-    deployed!("systemd/", "/etc/systemd/system/", "dmux-switch.service"),
-    deployed!("packaging/", "/etc/default/", "dmux-controller"),
-    deployed!("packaging/", "/etc/default/", "dmux-switch"),
-];
 
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
@@ -56,6 +34,9 @@ pub(crate) struct StartArgs {
     /// Let this machine's routers also serve clients that have not joined.
     #[arg(long)]
     pub serve_anybody: bool,
+    /// Succeed once this machine is connected, although its services may not work yet, as before a server is installed.
+    #[arg(long)]
+    no_check: bool,
     #[command(flatten)]
     pub files: Files,
 }
@@ -65,22 +46,49 @@ pub(crate) async fn patiently<T>(mut attempt: impl AsyncFnMut() -> anyhow::Resul
     let end = Instant::now() + PATIENCE;
     loop {
         match attempt().await {
-            Err(_) if Instant::now() < end => sleep(Duration::from_millis(100)).await,
+            Err(_) if Instant::now() < end => sleep(POLL_INTERVAL).await,
             outcome => return outcome,
         }
     }
 }
 
-fn units(files: &Files) -> anyhow::Result<Vec<String>> {
-    let settings = files.settings()?;
-    let mut units = Vec::new();
-    for daemon in [Subject::Controller, Subject::Switch] {
-        if settings.arguments.contains_key(&daemon) {
-            units.push(format!("dmux-{daemon}"));
-        }
+/// Fails unless this process may change the machine's network.
+pub(crate) fn require_root() -> anyhow::Result<()> {
+    let needed = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW;
+    ensure!(capabilities(None)?.effective.contains(needed), "this needs root; put sudo before the command");
+    Ok(())
+}
+
+/// What a command has seen of this machine's services.
+pub(crate) struct Outcome {
+    /// The name of the site in use.
+    pub site: Option<String>,
+    checks: Vec<Check>,
+}
+
+impl Outcome {
+    pub fn works(&self) -> bool {
+        self.checks.iter().all(|check| check.state != State::Failing)
     }
-    units.push("dmux-agent".to_owned());
-    Ok(units)
+
+    /// Prints what works, and the warnings.
+    pub fn print(&self) -> anyhow::Result<()> {
+        for check in &self.checks {
+            match check.state {
+                State::Works => print_line(&check.text)?,
+                State::Note => print_warning(format_args!("note: {}", check.sentence())),
+                State::Warning => print_warning(format_args!("warning: {}", check.sentence())),
+                State::Failing => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The causes and remedies of all that fails, a line for each.
+    fn failures(&self) -> String {
+        let failing = self.checks.iter().filter(|check| check.state == State::Failing);
+        failing.map(|check| format!("\n  {}", check.sentence())).collect()
+    }
 }
 
 impl StartArgs {
@@ -93,15 +101,14 @@ impl StartArgs {
 
     /// Checks that the daemons can start, before anything is changed.
     pub fn check(&self) -> anyhow::Result<()> {
-        let needed = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW;
-        ensure!(capabilities(None)?.effective.contains(needed), "this needs root; put sudo before the command");
+        require_root()?;
         File::open("/dev/net/tun")
             .context("/dev/net/tun cannot be opened; run `modprobe tun`, or pass the device into the container")?;
         if self.foreground || RunningAgent::find(&self.files).is_some() {
             return Ok(());
         }
 
-        ensure!(Path::new(SYSTEMD).exists(), "this machine has no systemd; add --foreground");
+        ensure!(Path::new(units::SYSTEMD).exists(), "this machine has no systemd; add --foreground");
         ensure!(self.files.is_default(), "--dir: the units use /etc/dmux; omit it, or add --foreground");
         let is_installed = ["/usr/bin/dmux", "/usr/local/bin/dmux"].iter().any(|file| Path::new(file).exists());
         ensure!(
@@ -121,43 +128,6 @@ impl StartArgs {
         Ok(())
     }
 
-    /// Gives the keys to the user of the package's units.
-    pub fn share_keys(&self) -> anyhow::Result<()> {
-        if self.files.is_default() && package::is_installed() {
-            let folders = ["machine", "issuer", "authority"].map(|folder| self.files.dir.join(folder));
-            run(Command::new("chown")
-                .args(["-hR", "dmux:"])
-                .args(folders[..2].iter().filter(|folder| folder.exists())))?;
-            // A strict umask has closed new folders.
-            run(Command::new("chmod")
-                .arg("a+x")
-                .arg(&self.files.dir)
-                .args(folders.iter().filter(|folder| folder.exists())))?;
-        }
-        Ok(())
-    }
-
-    fn start_units(&self) -> anyhow::Result<()> {
-        if !Path::new(PACKAGED_UNIT).exists() {
-            for (file, text) in UNPACKAGED.iter().filter(|(file, _)| !Path::new(file).exists()) {
-                replace_file(Path::new(file), text, 0o644)?;
-            }
-            run(Command::new("sh").args([
-                "-c",
-                include_str!("../../../deploy/packaging/deb/postinst"),
-                "sh",
-                "configure",
-                "again",
-            ]))?;
-        }
-        if let Some(start) = self.files.settings()?.arguments.get(&Subject::Controller) {
-            package::replace_defaults(&format!("--port {}", site::switch_port()), &start.words().join(" "))?;
-        }
-        self.share_keys()?;
-        run(Command::new("systemctl").args(["enable", "--now"]).args(units(&self.files)?))?;
-        Ok(())
-    }
-
     /// Starts the daemons that do not run, and meanwhile does the `rest`. `lock` is that of [`Files::begin`].
     pub(crate) async fn start(&self, lock: File, rest: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
         let rest = async move {
@@ -172,14 +142,10 @@ impl StartArgs {
         if !is_running && self.foreground {
             return self.run_in_foreground(rest).await;
         }
-        if !is_running || self.is_agent_a_unit() {
-            self.start_units()?;
+        if !is_running || units::is_active(&self.files, "dmux-agent") {
+            units::start(&self.files)?;
         }
         rest.await
-    }
-
-    fn is_agent_a_unit(&self) -> bool {
-        self.files.is_default() && run(Command::new("systemctl").args(["is-active", "dmux-agent"])).is_ok()
     }
 
     /// Runs the agent until a signal comes or the `rest` fails.
@@ -206,40 +172,104 @@ impl StartArgs {
         Ok(())
     }
 
-    /// Waits until the machine has a tunnel, and a site is one of its cluster. Returns the name of the site in use.
-    pub(crate) async fn until_connected(&self) -> anyhow::Result<String> {
-        patiently(async || self.site_in_use().await).await.context(NOT_CONNECTED)
-    }
+    /// Waits for the agent's checks. If `grants` are given, the failure of another grant is only a warning.
+    ///
+    /// `done` says what has been done in any case, such as "laptop has joined". The result is an error if a service fails,
+    /// except in a process that runs the daemons itself: that one must go on, so that they work once the cause is mended.
+    pub(crate) async fn verify(&self, done: &str, grants: Option<&[String]>) -> anyhow::Result<Outcome> {
+        let began = Instant::now();
+        let mut verdict = Verdict::default();
+        let outcome = loop {
+            let status = patiently(async || self.agent()?.call(Request::Status).await).await.context(NOT_CONNECTED)?;
+            let outcome = Outcome { site: status.site.clone(), checks: self.relevant_checks(status, grants) };
+            match verdict.step(began.elapsed(), &outcome.checks) {
+                Step::Wait(news) => news.into_iter().for_each(print_warning),
+                Step::Succeed | Step::Fail => break outcome,
+            }
+            sleep(POLL_INTERVAL).await;
+        };
 
-    async fn site_in_use(&self) -> anyhow::Result<String> {
-        let network = self.files.machine().answer()?.context("it has not joined")?.network;
-        let in_use = self.agent()?.call(Request::Status).await?.site;
-        let remedy = format!("let firewalls pass {} to all sites", site::open_ports());
-
-        if network.own.gateway().is_some() {
-            // The stored answer and the tunnels outlast a controller.
-            let api = ConfigFile::read(&self.files.configuration())?.api.listen;
-            TcpStream::connect(api).await.context("its controller does not run; see its log")?;
-
-            // A site uses itself once its switch forwards, unless it is drained.
-            let own = network.sites.iter().find(|site| site.machine == network.own);
-            let is_ready = own.is_some_and(|own| own.is_drained || in_use.as_ref() == Some(&own.machine.name));
-            ensure!(is_ready, "its controller is not in the cluster; {remedy}");
+        legacy_firewall_warning().into_iter().for_each(print_warning);
+        if outcome.works() {
+            return Ok(outcome);
         }
-        in_use.with_context(|| format!("no site answers in its tunnel; {remedy}"))
+
+        let text = format!("{done}, but it does not work yet:{}", outcome.failures());
+        let is_own_process = self.agent()?.pid() == Some(rustix::process::getpid());
+        if !is_own_process || outcome.site.is_none() {
+            outcome.print()?;
+            bail!("{text}\n`dmux status` shows when this is mended");
+        }
+        print_warning(text);
+        outcome.print()?;
+        Ok(outcome)
     }
+
+    fn relevant_checks(&self, status: AgentStatus, grants: Option<&[String]>) -> Vec<Check> {
+        if !status.runs_checks {
+            return vec![check_of_earlier_agent(&status)];
+        }
+        let Some(mut checks) = status.checks else {
+            let check = Check::failing("the agent's checks do not end", "see `journalctl -u dmux-agent`");
+            return vec![check.waiting_for("the agent's checks", PATIENCE)];
+        };
+
+        checks.retain(|check| check.grant.is_none() || !self.no_check);
+        for check in &mut checks {
+            if let (Some(own), Some(grants)) = (&check.grant, grants)
+                && !grants.contains(own)
+            {
+                check.state = check.state.min(State::Warning);
+                check.wait = None;
+            }
+        }
+        checks
+    }
+}
+
+/// An agent goes on running after an upgrade, and one of an earlier release knows only its tunnel.
+fn check_of_earlier_agent(status: &AgentStatus) -> Check {
+    if status.site.is_some() {
+        let cause = "the agent still runs an earlier release, which does not test the services";
+        return Check::new(State::Warning, cause, "run `dmux down` and `dmux up`");
+    }
+    let remedy = format!("let firewalls pass {} to all gateways", site::open_ports());
+    Check::failing("no gateway answers in its tunnel", remedy).waiting_for("a tunnel to a gateway", PATIENCE)
+}
+
+/// The agent can neither read nor change the tables of the legacy iptables.
+fn legacy_firewall_warning() -> Option<&'static str> {
+    let has_filter = |file| fs::read_to_string(file).is_ok_and(|tables| tables.lines().any(|table| table == "filter"));
+    if !has_filter("/proc/net/ip_tables_names") && !has_filter("/proc/net/ip6_tables_names") {
+        return None;
+    }
+    Some(
+        "warning: this machine uses iptables-legacy, to which dmux adds no rules. If its policy is to drop, run these \
+         commands with iptables and with ip6tables:
+  iptables -A INPUT -i dmux-agent -j ACCEPT; iptables -A INPUT -i dmux-g+ -j ACCEPT
+  iptables -A FORWARD -i dmux-+ -j ACCEPT; iptables -A FORWARD -o dmux-ipv6 -j ACCEPT",
+    )
 }
 
 /// Runs `dmux down`.
 pub(crate) async fn down(files: &Files) -> anyhow::Result<()> {
+    require_machine(files)?;
+    stop(files).await?;
+    print_line("dmux is stopped on this machine. Its keys and data stay, and `dmux up` starts it again")
+}
+
+pub(crate) fn require_machine(files: &Files) -> anyhow::Result<()> {
     ensure!(
         files.machine().0.exists(),
         "{} has no machine: neither `dmux up` nor `dmux join` has run here",
         files.dir.display()
     );
-    if files.is_default() && Path::new(SYSTEMD).exists() && package::is_installed() {
-        run(Command::new("systemctl").args(["disable", "--now"]).args(units(files)?))?;
-    }
+    Ok(())
+}
+
+/// Stops the daemons, and undoes their changes of the kernel.
+pub(crate) async fn stop(files: &Files) -> anyhow::Result<()> {
+    units::stop(files)?;
     if let Some(pid) = RunningAgent::find(files).and_then(|agent| agent.pid()) {
         kill_process(pid, Signal::TERM).context("the agent cannot be stopped; put sudo before the command")?;
     }
@@ -251,5 +281,5 @@ pub(crate) async fn down(files: &Files) -> anyhow::Result<()> {
 
     // An agent that has crashed has left them.
     forwarding::restore(&files.forwarding_record()).context("the kernel's IPv6 settings cannot be restored")?;
-    print_line("dmux is stopped on this machine. Its keys and data stay, and `dmux up` starts it again")
+    firewall::remove_rules().context("dmux's rules cannot be removed from the firewall")
 }

@@ -1,38 +1,46 @@
 //! `dmux up`: a gateway on a machine with one address.
 
-use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use dmux_api::v1::InviteMachineRequest;
+use dmux_cli::api_client::{ApiArgs, status_error};
+use dmux_cli::output::print_line;
 use dmux_controller::config::ConfigFile;
-use dmux_controller::machines::{Grant, Grants};
+use dmux_controller::machines::internal::identify;
+use dmux_controller::machines::{Answer, Grant, Grants, Refused, Site, replace_file};
 use dmux_host::router::ipv6::RouterPrefix;
 use dmux_host::tunnel::IPV6;
 use dmux_wire::internal::Ipv6Prefix;
 use dmux_wire::units::parse_seconds;
 use dmux_wire::{GatewayId, Ipv4Prefix};
 
+use crate::address::{self, Destination};
+use crate::files::Files;
 use crate::invite_cmd::{PROVIDER, parse_token};
 use crate::options::Options;
 use crate::settings::Subject;
 use crate::site::{self, NewSite};
+use crate::site_addresses::SiteAddresses;
 use crate::start::{StartArgs, patiently};
-use dmux_cli::api_client::{ApiArgs, status_error};
-use dmux_cli::output::print_line;
+use crate::{restore, units};
 
-/// The addresses of carriers' NATs (RFC 6598).
-const SHARED: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(100, 64, 0, 0), 10);
+/// Time for the answer at the address of `--gateway`.
+const GATEWAY_WITHIN: Duration = Duration::from_secs(5);
 /// The validity of the token with which this machine joins its own site.
 const OWN_TOKEN_MS: u32 = 60_000;
 
 /// Make this machine the first gateway of a new network. One IPv4 address is enough.
 ///
-/// A second run changes nothing, and starts what `dmux down` has stopped. A gateway of `dmux site new` gets an agent, so
+/// A second run changes nothing, and starts what `dmux down` has stopped, also on machines that have joined. The command
+/// succeeds only when the machine's services work. A gateway of `dmux site new` gets an agent, so
 /// that machines can join it.
 #[derive(Debug, Args)]
 pub struct UpArgs {
-    /// Public IPv4 address or DNS name of this machine [default: its own address, unless that is private].
+    /// Public IPv4 address or DNS name of this machine [default: its own address, unless that is private]. On a
+    /// gateway that exists, it changes the address.
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
     /// Also be an IPv6 router. Clients get a /64 of this routed prefix, or else share the machine's own address.
@@ -48,6 +56,12 @@ pub struct UpArgs {
     /// Lifetime of a new gateway's certificates, at least a minute. They renew themselves after two thirds.
     #[arg(long, value_name = "TIME", default_value = "720h", value_parser = parse_seconds)]
     certificate_lifetime: u32,
+    /// Become the gateway in this file of `dmux backup --with-keys`, after all gateways of its network are lost.
+    #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
+    restore: Option<PathBuf>,
+    /// On a machine that has joined: the new address of a gateway, if no other gateway can tell it.
+    #[arg(long, value_name = "HOST", conflicts_with_all = ["dry_run", "restore"])]
+    gateway: Option<String>,
     /// Print the plan, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -59,6 +73,8 @@ enum Plan {
     New(NewSite),
     /// The new text of a site's configuration.
     Extend(String),
+    /// The same with another address.
+    Move(String),
     Start,
 }
 
@@ -69,7 +85,7 @@ impl UpArgs {
         }
         let own = site::own_address().context("this machine has no default route; give its address with --address")?;
         ensure!(
-            !own.is_private() && !SHARED.contains(own),
+            !address::is_private(own),
             "this machine's address {own} is private; give its public one with --address, or this one for a private network"
         );
         Ok(own.to_string())
@@ -87,48 +103,124 @@ impl UpArgs {
         options
     }
 
-    fn plan(&self) -> anyhow::Result<Plan> {
+    async fn plan(&self) -> anyhow::Result<Plan> {
         let files = &self.start.files;
+        let known = files.machine().answer()?;
+        if let Some(known) = &known {
+            self.check_data(known)?;
+        }
         if files.configuration().exists() {
-            let site = ConfigFile::read(&files.configuration())?;
-            let Some(issuer) = &site.issuer else {
-                return site::extended(files, &site, &self.host()?, self.certificate_lifetime).map(Plan::Extend);
-            };
-            let is_same = self.address.as_ref().is_none_or(|host| *host == issuer.host);
+            return self.plan_for(&ConfigFile::read(&files.configuration())?, known.as_ref()).await;
+        }
+
+        let new = match known {
+            Some(known) => NewSite::of(&known.network, &known.issue.host).await?,
+            None => Some(self.first_site().await?),
+        };
+        let Some(new) = new else {
+            ensure!(self.ipv6.is_none(), "--ipv6: this machine is no site; join with a token of `dmux invite router`");
             ensure!(
-                is_same,
-                "--address: this site has {}; replace that in {}, and restart it",
-                issuer.host,
-                files.configuration().display()
+                self.address.is_none(),
+                "--address: this machine is no gateway; for a gateway's new address, use --gateway"
             );
+            return Ok(Plan::Start);
+        };
+        new.text(files)?;
+        site::check_ports().map(|()| Plan::New(new))
+    }
+
+    async fn first_site(&self) -> anyhow::Result<NewSite> {
+        site::check_no_data(&self.start.files)?;
+        let host = self.host()?;
+        let cluster_address = address::for_cluster(&host, None).await?;
+        require_here(&host, Destination::of_stopped(cluster_address).await)?;
+        Ok(NewSite {
+            gateway: GatewayId(1),
+            name: self.start.name()?,
+            host,
+            cluster_address,
+            prefix: self.prefix,
+            certificate_lifetime_s: self.certificate_lifetime,
+            others: Vec::new(),
+        })
+    }
+
+    /// The plan for a site that has a configuration.
+    async fn plan_for(&self, site: &ConfigFile, known: Option<&Answer>) -> anyhow::Result<Plan> {
+        let files = &self.start.files;
+        let Some(issuer) = &site.issuer else {
+            return site::extended(files, site, &self.host()?, self.certificate_lifetime).map(Plan::Extend);
+        };
+        let Some(host) = &self.address else { return Ok(Plan::Start) };
+
+        let present = site::cluster_address(site);
+        let address = address::for_cluster(host, present).await?;
+        let cluster_address = if files.settings()?.has_own_site() { Some(address) } else { None };
+        if *host == issuer.host && cluster_address.is_none_or(|address| Some(address) == present) {
             return Ok(Plan::Start);
         }
 
-        let new = match files.machine().answer()? {
-            Some(known) => NewSite::of(&known.network, &known.issue.host),
-            None => Some(NewSite {
-                gateway: GatewayId(1),
-                name: self.start.name()?,
-                host: self.host()?,
-                prefix: self.prefix,
-                certificate_lifetime_s: self.certificate_lifetime,
-                others: Vec::new(),
-            }),
-        };
-        ensure!(
-            new.is_some() || self.ipv6.is_none(),
-            "--ipv6: this machine is no site; join with a token of `dmux invite router`"
-        );
-        let Some(new) = new else { return Ok(Plan::Start) };
-        new.text(files)?;
-        site::check_ports().map(|()| Plan::New(new))
+        // A wrong address would be handed to all machines, so it is tested first.
+        let mut destination = Destination::of_stopped(address).await;
+        if destination.is_none()
+            && let Some(own) = known.and_then(own_site)
+        {
+            destination = Some(Destination::of_running(host, &files.machine().caller()?, own.issuer).await);
+        }
+        require_here(host, destination)?;
+        site::moved(files, site, host, cluster_address).map(Plan::Move)
+    }
+
+    /// Fails if a gateway has lost its data. Its controller would found an empty network, or be refused by the others.
+    fn check_data(&self, known: &Answer) -> anyhow::Result<()> {
+        let files = &self.start.files;
+        let has_run = own_site(known).is_some() && files.settings()?.has_own_site();
+        // A dry run needs no root, and then cannot read the directory.
+        if has_run && !self.dry_run && !files.has_data() {
+            let remedy = if known.network.sites.len() > 1 {
+                "run `dmux leave`, and join with a new token"
+            } else {
+                "restore a backup (docs/guide/outages.md), or start over with `dmux leave --force`"
+            };
+            bail!("{} is empty, so this gateway has lost its data; {remedy}", files.data().display());
+        }
+        Ok(())
+    }
+
+    fn check_ipv6(&self) -> anyhow::Result<()> {
+        let mut router = self.start.files.settings()?.router(IPV6);
+        router.options.override_with(&self.router_options());
+        if self.ipv6.is_some()
+            && router.needs_ipv6_uplink()
+            && let Some(missing) = site::missing_ipv6()
+        {
+            bail!("--ipv6: {}, or omit the option", missing.sentence());
+        }
+        Ok(())
+    }
+
+    /// Notes where the agent finds a site that has moved. The site's key shows which one it is.
+    async fn find_gateway(&self, host: &str) -> anyhow::Result<()> {
+        let files = &self.start.files;
+        let known = files.machine().answer()?.context("--gateway: this machine has not joined a network")?;
+        let caller = files.machine().caller()?;
+
+        for address in address::resolve(host).await {
+            let key = identify(&caller, address, GATEWAY_WITHIN).await;
+            if let Some(site) = known.network.sites.iter().find(|site| Some(site.issuer) == key) {
+                let mut addresses = SiteAddresses::read(files);
+                addresses.set(site, address);
+                return Ok(addresses.write(files)?);
+            }
+        }
+        bail!("--gateway: no gateway of this machine's network answers at {host}; check the address, and its firewall")
     }
 
     fn print_plan(&self, plan: &Plan) -> anyhow::Result<()> {
         let files = &self.start.files;
         let text = match plan {
             Plan::New(new) => Some(new.text(files)?),
-            Plan::Extend(text) => Some(text.clone()),
+            Plan::Extend(text) | Plan::Move(text) => Some(text.clone()),
             Plan::Start => None,
         };
         if let Some(text) = text {
@@ -150,7 +242,9 @@ impl UpArgs {
         let folder = self.start.files.machine();
         let router = self.ipv6.map(|_| Grant::Router { protocol: IPV6, provider: PROVIDER });
         let wanted: Grants = router.into_iter().chain([Grant::Site { gateway: site.gateway_id() }]).collect();
-        if folder.answer()?.is_some_and(|known| known.network.own.grants.is_superset(&wanted)) {
+        if let Some(known) = folder.answer()?
+            && self.has_grants(&known, &wanted).await?
+        {
             return Ok(());
         }
 
@@ -171,41 +265,101 @@ impl UpArgs {
         self.start.reload_agent().await
     }
 
+    /// Whether this machine has these grants. Its controller decides that, because a restored one may lack some.
+    async fn has_grants(&self, known: &Answer, wanted: &Grants) -> anyhow::Result<bool> {
+        if !known.network.own.grants.is_superset(wanted) {
+            return Ok(false);
+        }
+        if self.ipv6.is_none() {
+            return Ok(true);
+        }
+
+        let folder = self.start.files.machine();
+        let authorities = dmux_cli::machine_folder::authorities(known);
+        let caller = folder.caller()?;
+        let ask = async || match caller.ask("127.0.0.1", &authorities, &folder.request()).await {
+            Err(starting @ Refused::Unreachable(_)) => Err(starting.into()),
+            answered => Ok(answered),
+        };
+        // The agent's checks name the cause of any refusal.
+        Ok(match patiently(ask).await {
+            Ok(Ok(answer)) => answer.network.own.grants.is_superset(wanted),
+            Ok(Err(_)) | Err(_) => true,
+        })
+    }
+
     async fn finish(&self) -> anyhow::Result<()> {
         let file = self.start.files.configuration();
         if !file.exists() {
-            return print_line(format_args!(
-                "this machine is up, and uses the site {}",
-                self.start.until_connected().await?
-            ));
+            let outcome = self.start.verify("this machine is up", None).await?;
+            if let Some(site) = outcome.site.as_ref().filter(|_| outcome.works()) {
+                print_line(format_args!("this machine is up, and uses the site {site}"))?;
+                outcome.print()?;
+            }
+            return Ok(());
         }
 
         let site = ConfigFile::read(&file)?;
         self.join(&site).await?;
-        self.start.until_connected().await?;
-        print_line(format_args!(
-            "{} is up. Let firewalls pass {}. Next:
+        let done = format!("{} is up", site.gateway.name);
+        let outcome = self.start.verify(&done, None).await?;
+        if !outcome.works() {
+            return Ok(());
+        }
+
+        print_line(format_args!("{done}. Let firewalls pass {}.", site::open_ports()))?;
+        site::print_firewall_commands()?;
+        outcome.print()?;
+        print_line(
+            "Next:
   dmux invite client                   a token for a laptop
   dmux invite member --group 80/tcp    for a web server, also behind a NAT
   dmux invite site                     for another gateway
   dmux status",
-            site.gateway.name,
-            site::open_ports()
-        ))
+        )
     }
+}
+
+/// This machine's entry among the sites, which it has once its controller has run.
+fn own_site(known: &Answer) -> Option<&Site> {
+    known.network.sites.iter().find(|site| site.machine.number == known.network.own.number)
+}
+
+fn require_here(host: &str, destination: Option<Destination>) -> anyhow::Result<()> {
+    if destination == Some(Destination::Elsewhere) {
+        let (cause, remedy) = address::wrong_address(host);
+        bail!("--address: {cause}, so nothing is changed; {remedy}");
+    }
+    Ok(())
+}
+
+/// Whether the cluster has another address for this gateway than its configuration, as after an interrupted change.
+fn has_unpublished_address(files: &Files) -> anyhow::Result<bool> {
+    let (Some(known), Ok(site)) = (files.machine().answer()?, ConfigFile::read(&files.configuration())) else {
+        return Ok(false);
+    };
+    Ok(own_site(&known).zip(site.issuer).is_some_and(|(own, configured)| own.host != configured.host))
 }
 
 /// Runs `dmux up`.
 pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
     let files = &args.start.files;
     if args.dry_run {
-        return args.print_plan(&args.plan()?);
+        args.check_ipv6()?;
+        return args.print_plan(&args.plan().await?);
     }
     args.start.check()?;
-    if !args.allow_prefix.is_empty() {
+    if !args.allow_prefix.is_empty() || args.gateway.is_some() {
         args.start.check_agent_is_current()?;
     }
-    let plan = args.plan()?;
+    args.check_ipv6()?;
+    if let Some(file) = &args.restore {
+        restore::restore(files, file).await?;
+    }
+    if let Some(host) = &args.gateway {
+        args.find_gateway(host).await?;
+    }
+    let plan = args.plan().await?;
 
     let lock = files.begin()?;
     let router = args.router_options();
@@ -219,7 +373,7 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
         Plan::New(new) => new.write(files)?,
         Plan::Extend(text) => {
             site::install(files, &text)?;
-            args.start.share_keys()?;
+            units::share_keys(files)?;
             // A restart of the switch ends connections, so its time is the operator's choice.
             return print_line(format_args!(
                 "{} has the sections for an agent now. Add --port '{}' to the switch's options, restart it and the controller, and repeat this command",
@@ -227,6 +381,11 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
                 site::switch_port()
             ));
         }
+        Plan::Move(text) => {
+            replace_file(&files.configuration(), &text, 0o644)?;
+            units::restart_controller(files)?;
+        }
+        Plan::Start if has_unpublished_address(files)? => units::restart_controller(files)?,
         Plan::Start => {}
     }
     args.start.start(lock, args.finish()).await

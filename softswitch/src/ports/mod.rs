@@ -315,7 +315,9 @@ pub(crate) fn open_interface(
     let link = link.inspect_err(|error| tracing::warn!(%error, "interface {name}: its kind is unknown")).ok();
 
     let path = if link.as_ref().is_some_and(Link::loses_udp_gso) { ReceivePath::Queue } else { path };
-    let Receivers { halves: receive, sockets } = Receivers::open(name, index, receive, path)?;
+    let is_tap = link.as_ref().is_some_and(|link| link.kind.as_deref() == Some("tun"));
+    let ring_slots = if is_tap { ring::TAP_SLOTS } else { ring::SLOTS };
+    let Receivers { halves: receive, sockets } = Receivers::open(name, index, receive, path, ring_slots)?;
     let transmit = (0..transmit).map(|_| PacketTransmit::open(name, index, &outlet)).collect::<Result<_, _>>()?;
     carrier.exclude_local_packets(sockets).map_err(|e| {
         PortError::io(format!("interface {name}: the filter for packets to its own addresses cannot be set"), e)

@@ -65,6 +65,7 @@ impl Receivers {
         index: libc::c_int,
         count: usize,
         path: ReceivePath,
+        ring_slots: usize,
     ) -> Result<Self, PortError> {
         let mut all = Self::default();
         for _ in 0..count {
@@ -72,7 +73,7 @@ impl Receivers {
             let duplicate = socket.socket.try_clone();
             all.sockets.push(duplicate.map_err(|e| PortError::io(format!("interface {interface}: no descriptor"), e))?);
             all.halves.push(match path {
-                ReceivePath::Ring => Box::new(RingReceive::open(interface, socket)?),
+                ReceivePath::Ring => Box::new(RingReceive::open(interface, socket, ring_slots)?),
                 ReceivePath::Queue => Box::new(SocketQueue::new(socket.bind()?)),
             });
         }
@@ -121,12 +122,12 @@ struct RingReceive {
 }
 
 impl RingReceive {
-    fn open(interface: &str, socket: Unbound) -> Result<Self, PortError> {
+    fn open(interface: &str, socket: Unbound, slots: usize) -> Result<Self, PortError> {
         let version = libc::tpacket_versions::TPACKET_V2 as libc::c_int;
         socket.set(libc::SOL_PACKET, libc::PACKET_VERSION, &version, "PACKET_VERSION")?;
         socket.set(libc::SOL_PACKET, libc::PACKET_COPY_THRESH, &ON, "PACKET_COPY_THRESH")?;
-        socket.set(libc::SOL_PACKET, libc::PACKET_RX_RING, &ring::REQUEST, "PACKET_RX_RING")?;
-        let ring = Ring::map(&socket.socket)
+        socket.set(libc::SOL_PACKET, libc::PACKET_RX_RING, &ring::request(slots), "PACKET_RX_RING")?;
+        let ring = Ring::map(&socket.socket, slots)
             .map_err(|e| PortError::io(format!("interface {interface}: the receive ring cannot be mapped"), e))?;
         let queue = SocketQueue::new(socket.bind()?);
         Ok(Self { queue, ring, next: 0, backlog: Backlog::new(), is_congested: false })
@@ -135,8 +136,8 @@ impl RingReceive {
     /// Delivers the packets that may overtake others. Returns their number of frames.
     fn receive_sparse(&mut self, budget: usize, deliver: &mut dyn Deliver) -> usize {
         let mut count = 0;
-        while count < budget && self.backlog.examined() < SLOTS {
-            let Some(slot) = self.ring.filled_slot((self.next + self.backlog.examined()) % SLOTS) else { break };
+        while count < budget && self.backlog.examined() < self.ring.slots() {
+            let Some(slot) = self.ring.filled_slot(self.ring.after(self.next, self.backlog.examined())) else { break };
             if self.backlog.overtakes(slot.frame(), slot.location != FrameLocation::Slot) {
                 deliver.arrived();
                 count += deliver_wire_frames(slot.bytes, slot.tag, deliver, &mut self.queue.losses);
@@ -155,8 +156,8 @@ impl RingReceive {
         let mut stamped = 0;
         while spent < budget {
             while shown < (PREFETCH_DISTANCE + 1).min(budget - spent) {
-                let slot = (self.next + shown) % SLOTS;
-                self.ring.prefetch((slot + PREFETCH_DISTANCE) % SLOTS);
+                let slot = self.ring.after(self.next, shown);
+                self.ring.prefetch(self.ring.after(slot, PREFETCH_DISTANCE));
                 let Some(slot) = self.ring.filled_slot(slot) else { break };
                 if !self.backlog.has_overtaken(shown) {
                     deliver.prefetch(slot.frame());
@@ -192,7 +193,7 @@ impl RingReceive {
             }
             self.ring.release(self.next);
             self.backlog.advance();
-            self.next = (self.next + 1) % SLOTS;
+            self.next = self.ring.after(self.next, 1);
             shown -= 1;
             stamped -= 1;
         }
@@ -315,8 +316,10 @@ mod tests {
     fn a_burst_of_large_packets_waits_for_the_worker_and_the_excess_is_counted() {
         inside_as_root(|| {
             ip("link set lo up");
-            let mut port =
-                Receivers::open("lo", interface_index("lo").unwrap(), 1, ReceivePath::Ring).unwrap().halves.remove(0);
+            let mut port = Receivers::open("lo", interface_index("lo").unwrap(), 1, ReceivePath::Ring, SLOTS)
+                .unwrap()
+                .halves
+                .remove(0);
             let host = UdpSocket::bind("127.0.0.1:0").unwrap();
             let mut burst = |packets| {
                 for _ in 0..packets {

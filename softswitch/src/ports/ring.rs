@@ -16,23 +16,28 @@ use super::offload::{Tag, removed_tag};
 const SLOT_BYTES: usize = 2048;
 /// Number of slots. 16 MiB bridge a scheduling delay of 16 ms at half a million frames per second.
 pub(super) const SLOTS: usize = 8192;
+/// The same on a TAP interface, whose frames come from one process at the pace of its system calls.
+pub(super) const TAP_SLOTS: usize = 1024;
 /// The ring is allocated in blocks of this size.
 const BLOCK_BYTES: usize = 1 << 16;
 /// Cache lines at the start of a slot, with the kernel's header and the headers of the frame.
 const SLOT_LINES: usize = 3;
-const RING_BYTES: usize = SLOT_BYTES * SLOTS;
 
 /// The argument of PACKET_RX_RING.
-pub(super) const REQUEST: libc::tpacket_req = libc::tpacket_req {
-    tp_block_size: BLOCK_BYTES as libc::c_uint,
-    tp_block_nr: (RING_BYTES / BLOCK_BYTES) as libc::c_uint,
-    tp_frame_size: SLOT_BYTES as libc::c_uint,
-    tp_frame_nr: SLOTS as libc::c_uint,
-};
+pub(super) fn request(slots: usize) -> libc::tpacket_req {
+    libc::tpacket_req {
+        tp_block_size: BLOCK_BYTES as libc::c_uint,
+        tp_block_nr: (slots * SLOT_BYTES / BLOCK_BYTES) as libc::c_uint,
+        tp_frame_size: SLOT_BYTES as libc::c_uint,
+        tp_frame_nr: slots as libc::c_uint,
+    }
+}
 
 /// The mapped ring. The status of a slot shows whether it belongs to the kernel or to the worker.
 pub(super) struct Ring {
     base: *mut u8,
+    /// A power of two.
+    slots: usize,
 }
 
 // SAFETY: the ring owns the mapping, which is not tied to the thread that made it.
@@ -64,12 +69,13 @@ impl Slot<'_> {
 }
 
 impl Ring {
-    pub(super) fn map(socket: &OwnedFd) -> io::Result<Self> {
+    pub(super) fn map(socket: &OwnedFd, slots: usize) -> io::Result<Self> {
+        debug_assert!(slots.is_power_of_two());
         // SAFETY: creates a shared mapping of the ring that was just set up on this socket.
         let base = unsafe {
             libc::mmap(
                 std::ptr::null_mut(),
-                RING_BYTES,
+                slots * SLOT_BYTES,
                 libc::PROT_READ | libc::PROT_WRITE,
                 libc::MAP_SHARED,
                 socket.as_raw_fd(),
@@ -79,12 +85,21 @@ impl Ring {
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        Ok(Self { base: base.cast() })
+        Ok(Self { base: base.cast(), slots })
+    }
+
+    pub(super) fn slots(&self) -> usize {
+        self.slots
+    }
+
+    /// The index of the slot that comes `distance` slots after this one.
+    pub(super) fn after(&self, index: usize, distance: usize) -> usize {
+        (index + distance) & (self.slots - 1)
     }
 
     fn header(&self, index: usize) -> *mut libc::tpacket2_hdr {
-        assert!(index < SLOTS);
-        // SAFETY: within the mapping, because index < SLOTS. Slots have a larger alignment than the header.
+        assert!(index < self.slots);
+        // SAFETY: within the mapping, because the index is that of a slot. Slots have a larger alignment than the header.
         unsafe { self.base.add(index * SLOT_BYTES).cast() }
     }
 
@@ -138,6 +153,6 @@ impl Ring {
 impl Drop for Ring {
     fn drop(&mut self) {
         // SAFETY: unmaps exactly what `map` mapped. No slot is borrowed any more.
-        unsafe { libc::munmap(self.base.cast(), RING_BYTES) };
+        unsafe { libc::munmap(self.base.cast(), self.slots * SLOT_BYTES) };
     }
 }

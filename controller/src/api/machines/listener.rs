@@ -16,17 +16,20 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
+use super::removal;
 use crate::api::audit::{AuditLayer, LogEntry};
 use crate::api::backend;
 use crate::api::names::invitation_name;
 use crate::api::proposal::propose;
-use crate::api::services::DmuxService;
+use crate::api::services::{DmuxService, GroupsService};
 use crate::internal::is_of_site;
 use crate::internal::machines::{MachinesView, Standing};
-use crate::machines::internal::{Applicant, Certificates, Decision, Denial, JoinStep, Responder, decide_join};
+use crate::machines::internal::{
+    Additions, Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_new_gateway, decide_join,
+};
 use crate::machines::{
-    AGENT_HOP, Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, Refused, Request, SiteIssuer,
-    pem_blocks, site_authorities,
+    AGENT_HOP, Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, MachineRefusal, Refused,
+    Request, SiteIssuer, pem_blocks, site_authorities,
 };
 use crate::model::peering::PeeringRefusal;
 use crate::model::{Level, Model};
@@ -57,6 +60,7 @@ enum ExchangeError {
 
 struct Listener {
     service: Arc<DmuxService>,
+    cluster: Arc<GroupsService>,
     audit: AuditLayer,
     issuer: SiteIssuer,
     /// When this process first saw its issuer in the replicated state.
@@ -64,8 +68,14 @@ struct Listener {
 }
 
 /// Runs until it is dropped.
-pub(crate) async fn serve(service: Arc<DmuxService>, audit: AuditLayer, socket: TcpListener, issuer: SiteIssuer) {
-    let listener = Arc::new(Listener { service, audit, issuer, published: OnceLock::new() });
+pub(crate) async fn serve(
+    service: Arc<DmuxService>,
+    cluster: Arc<GroupsService>,
+    audit: AuditLayer,
+    socket: TcpListener,
+    issuer: SiteIssuer,
+) {
+    let listener = Arc::new(Listener { service, cluster, audit, issuer, published: OnceLock::new() });
     let (accepted, connections) = mpsc::channel(1);
     let handshakes = listener.issuer.tls.clone().listen(socket, accepted);
     tokio::join!(handshakes, listener.keep_published(), listener.answer_all(connections));
@@ -135,13 +145,16 @@ impl Listener {
         let Ok(received) = timeout(REQUEST_WITHIN, connection.receive_bytes(max_length)).await else {
             return Err(ExchangeError::Timeout);
         };
-        let mut request: Request = serde_json::from_slice(&received?)?;
+        let received = received?;
+        let mut request: Request = serde_json::from_slice(&received)?;
+        let Additions { leaves, findings } = serde_json::from_slice(&received)?;
 
         if is_own_agent && let Some(report) = request.report.take() {
             *self.service.status.agent.lock() = Some((Instant::now(), report));
+            *self.service.status.agent_findings.lock() = findings;
         }
 
-        let answer = self.answer(&applicant, &request).await;
+        let answer = if leaves { Err(self.remove(&applicant).await) } else { self.answer(&applicant, &request).await };
         connection.send_bytes(&serde_json::to_vec(&answer)?).await?;
         Ok(())
     }
@@ -154,7 +167,7 @@ impl Listener {
     async fn answer(&self, applicant: &Applicant, request: &Request) -> Result<Answer, Refused> {
         let DmuxService { store, wall, .. } = &*self.service;
         if let Some(join) = &request.join {
-            self.join(applicant, join).await?;
+            self.join(applicant, request, join).await?;
         }
 
         let responder = Responder {
@@ -183,7 +196,7 @@ impl Listener {
     }
 
     /// Returns when this replica has the machine with the token's grants.
-    async fn join(&self, applicant: &Applicant, join: &Join) -> Result<(), Refused> {
+    async fn join(&self, applicant: &Applicant, request: &Request, join: &Join) -> Result<(), Refused> {
         let DmuxService { store, wall, .. } = &*self.service;
 
         // A repeated join needs no quorum, because the gateway that repeats it may be the voter that the quorum lacks.
@@ -194,6 +207,7 @@ impl Listener {
         // The token is checked before a proposal, so that strangers write neither the log nor the audit log.
         backend::up_to_date(store, self.within()).await.map_err(refused)?;
         let JoinStep::Propose { command, machine } = self.join_step(applicant, join)? else { return Ok(()) };
+        store.read(|r| check_new_gateway(r, applicant, request, &machine))?;
 
         let outcome = propose(store, *command, self.within()).await;
         let invitation = invitation_name(&Token::invitation_of(&join.secret));
@@ -208,6 +222,34 @@ impl Listener {
         outcome.map_err(refused)?;
 
         backend::up_to_date(store, self.within()).await.map_err(refused)
+    }
+
+    /// Removes a machine at its own request. Afterwards it is refused like any removed machine.
+    async fn remove(&self, applicant: &Applicant) -> Refused {
+        let DmuxService { store, wall, .. } = &*self.service;
+        let name = store.read(|r| match MachinesView(r).standing(&applicant.key) {
+            Standing::Trusted(machine) => Ok(machine.name.clone()),
+            Standing::Revoked => Err(Denial::from(MachineRefusal::Revoked)),
+            Standing::Removed => Err(Denial::Removed),
+            Standing::Unknown => Err(Denial::Unknown),
+        });
+        let name = match name {
+            Ok(name) => name,
+            Err(denial) => return denial.into(),
+        };
+
+        let outcome = removal::remove(&self.cluster, applicant.key).await;
+        self.audit.record(&LogEntry {
+            at_ms: wall.unix_ms(),
+            by: applicant.source.to_string(),
+            call: "RemoveMachine".to_owned(),
+            what: format!("machine {name}: leaves"),
+            refused: outcome.as_ref().err().map_or("", Status::message).to_owned(),
+        });
+        match outcome {
+            Ok(_) => Denial::Removed.into(),
+            Err(status) => Refused::Unavailable(status.message().to_owned()),
+        }
     }
 
     fn join_step(&self, applicant: &Applicant, join: &Join) -> Result<JoinStep, Denial> {

@@ -10,6 +10,7 @@ use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_wire::{DMUX_PORT, ProviderId};
 
 use super::findings::Findings;
+use super::has_gateways_of_up;
 use crate::actor::client_view::{ClientView, GroupFault};
 use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
@@ -102,6 +103,12 @@ impl Clients<'_> {
         });
         match refused {
             Some(cause) => Problem::new(cause, AFTER_REFUSAL.to_owned()),
+            None if has_gateways_of_up(self.model) => Problem::new(
+                cause,
+                format!(
+                    "let a machine join by `dmux invite router --protocol {protocol}`, or for IPv6 run `dmux up --ipv6` on a gateway; if a router has joined, see `dmux status` there"
+                ),
+            ),
             None => Problem::new(
                 cause,
                 format!(
@@ -144,6 +151,10 @@ impl Clients<'_> {
             _ => None,
         });
         let (cause, remedy) = match (fault, refused) {
+            (None, None) if has_gateways_of_up(self.model) => (
+                format!("group {name} ({address}) has no members"),
+                format!("let a server join by `dmux invite member --group {address}`; if one has joined, see `dmux status` there"),
+            ),
             (None, None) => (format!("group {name} ({address}) has no members"), format!("`dmux member --group {address} --server ADDRESS:PORT …` on a server")),
             (None, Some((member, why))) => (format!("group {name} ({address}) has no members: {own} refuses {member}: {why}"), AFTER_REFUSAL.to_owned()),
             (Some(GroupFault::LastResort | GroupFault::Failing), _) => (format!("all members of group {name} ({address}) are drained or fail"), list),

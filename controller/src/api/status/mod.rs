@@ -247,12 +247,27 @@ impl DmuxService {
             Err(status) => {
                 report.answering += u32::from(status.code() == Code::Unimplemented);
                 report.announcing += u32::from(gateway.is_some() && !is_unreachable);
+                let machine = self.store.read(|r| machine_of_up(r, *gateway));
                 let (severity, kind, cause, remedy) = match status.code() {
                     Code::Unimplemented => (
                         Severity::Unknown,
                         Kind::Unchecked,
                         "its controller runs an earlier release, which reports no status".to_owned(),
                         "upgrade it; until then `dmux get switches` and the other lists show its state".to_owned(),
+                    ),
+                    Code::NotFound if let Some(machine) = &machine => (
+                        Severity::Warning,
+                        Kind::ControllerSilent,
+                        format!("its node {node} has left the cluster"),
+                        format!("`dmux machine remove {machine}`; a new gateway can then join with a token"),
+                    ),
+                    _ if let Some(machine) = &machine => (
+                        Severity::Warning,
+                        Kind::ControllerSilent,
+                        "its controller does not answer".to_owned(),
+                        format!(
+                            "run `dmux up` there, and open its cluster port; if it is lost for good, `dmux machine remove {machine}`"
+                        ),
                     ),
                     Code::NotFound => (
                         Severity::Warning,
@@ -298,6 +313,18 @@ pub(crate) fn failing_clients(
     recent.update(model, &view.unrouted, now_ms);
     Clients { model, view, names: &GatewayNames::of(model), outage: Severity::Critical }.check(&mut findings, recent);
     findings.into_list().into_iter().filter(|finding| finding.severity() == Severity::Critical).collect()
+}
+
+/// Whether `dmux up` or `dmux join` has made a gateway, so that remedies should name tokens and not hand-made files.
+fn has_gateways_of_up(model: &Model) -> bool {
+    model.issuers().any(|(_, issuer)| issuer.has_one_address)
+}
+
+/// The name of the machine of such a gateway.
+fn machine_of_up(model: &Model, gateway: Option<GatewayId>) -> Option<String> {
+    let (gateway, _) = model.issuers().find(|(id, issuer)| Some(*id) == gateway && issuer.has_one_address)?;
+    let machine = model.machines().values().find(|machine| machine.gateway() == Some(gateway))?;
+    Some(machine.name.clone())
 }
 
 /// Another controller.

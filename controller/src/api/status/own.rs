@@ -8,10 +8,12 @@ use dmux_api::states::{AnnouncementState, BfdState, BgpState, FindingKind as Kin
 use dmux_api::v1;
 use dmux_p4rt::port_faults::PortFaults;
 use dmux_tables::{GroupScopeTable, GroupTable, Table};
+use dmux_wire::internal::INNER_PREFIX;
 use dmux_wire::units::counted;
 
 use super::clients::AFTER_REFUSAL;
 use super::findings::Findings;
+use super::has_gateways_of_up;
 use crate::actor::inbox::Snapshot;
 use crate::announce::health::Fault;
 use crate::api::services::DmuxService;
@@ -37,6 +39,7 @@ const PORT_FAULT_MS: u64 = 600_000;
 const BFD_WITHIN_MS: u64 = 5000;
 /// Time without a report after which the agent counts as stopped.
 const AGENT_SILENCE: Duration = Duration::from_secs(10);
+const ASK_THE_SERVER: &str = "check that the server's machine runs; `dmux status` there has the reason";
 const WAIT_FOR_SWITCH: &str = "wait; if it lasts, read the controller's log";
 const RESTART_SWITCH: &str = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
 
@@ -93,7 +96,11 @@ impl OwnChecks<'_> {
     /// Both sides of a cluster that `force-new-cluster` has replaced.
     pub fn replacement(&mut self, outage: Severity) {
         let store = &self.service.store;
+        let is_of_up = self.service.store.read(|r| has_gateways_of_up(r));
         let remedy = |node| {
+            if is_of_up {
+                return "run `dmux leave --force` on that machine, and let it join with a new token".to_owned();
+            }
             format!(
                 "stop its switch and controller, and let it join with an empty directory, a new node id and `--replaces {node}`"
             )
@@ -284,7 +291,10 @@ impl OwnChecks<'_> {
         for ListedMember { group, member, status, .. } in members {
             let refusal =
                 diagnosis.refused.get(&Server::Member(*group, *member)).map(|why| format!("is refused: {why}"));
+            let has_joined = INNER_PREFIX.contains(*member.ip());
             let (fault, remedy) = match status.state {
+                MemberState::Failing if has_joined => ("fails its health checks", ASK_THE_SERVER),
+                MemberState::Silent if has_joined && refusal.is_none() => ("has stopped its renewals", ASK_THE_SERVER),
                 MemberState::Failing => ("fails its health checks", "the log of its `dmux member` has the reason"),
                 MemberState::Unreachable => ("fails the gateway's checks", "check its firewall, and its route back"),
                 MemberState::Silent if let Some(refusal) = &refusal => (refusal.as_str(), AFTER_REFUSAL),
@@ -345,6 +355,12 @@ impl OwnChecks<'_> {
                     } else {
                         self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`");
                     }
+                }
+
+                let findings = self.service.status.agent_findings.lock().clone();
+                for finding in findings {
+                    let severity = if finding.is_outage { outage } else { Severity::Warning };
+                    self.add(severity, Kind::Agent, &finding.cause, &finding.remedy);
                 }
             }
             _ => self.add(

@@ -10,6 +10,8 @@ use dmux_controller::config::ConfigFile;
 use dmux_controller::runtime;
 
 use crate::api_client::{ApiArgs, status_error};
+use crate::gateway_backup::GatewayBackup;
+use crate::machine_status::ETC;
 use crate::output::{print_line, print_warning};
 
 /// Maximum size of a backup, in bytes: several times that of the largest state.
@@ -30,6 +32,13 @@ pub struct BackupArgs {
     /// Read the data directory of a stopped controller, in place of asking a running one.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// On a gateway of `dmux up` or `dmux join`: also save its keys and its configuration, for `dmux up --restore`.
+    /// Whoever has such a file controls the network.
+    #[arg(long)]
+    with_keys: bool,
+    /// Directory of those keys.
+    #[arg(long, env = "DMUX_DIR", value_name = "DIR", default_value = ETC)]
+    dir: PathBuf,
     #[command(flatten)]
     api: ApiArgs,
 }
@@ -50,7 +59,11 @@ pub struct RestoreArgs {
 
 /// Runs `dmux backup`.
 pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
-    let backup = match &args.data {
+    anyhow::ensure!(
+        !args.with_keys || !args.api.is_remote(),
+        "--with-keys: the keys are those of this machine, so the state must be, too; run this on the gateway, without a context"
+    );
+    let mut backup = match &args.data {
         Some(dir) => {
             let backup = runtime::backup_of_directory(dir)?;
             print_warning(format_args!("this is the copy in {}, which may lack the latest changes", dir.display()));
@@ -58,6 +71,10 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
         }
         None => download(&args.api).await?,
     };
+    if args.with_keys {
+        backup = serde_json::to_vec(&GatewayBackup::of(&args.dir, &backup)?)?;
+    }
+
     let name = args.file.display();
     let folder = args.file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let write = || -> std::io::Result<()> {

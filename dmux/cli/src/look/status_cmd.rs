@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use crate::api_client::{ApiArgs, Format, status_error, to_json};
 use crate::input::unix_now;
 use crate::listing::{Listing, Resource};
+use crate::machine_status::MachineStatus;
 use crate::output::{ExitStatus, error_text, print_line, print_warning};
 use crate::set_up::ca_cmd::write_new;
 
@@ -28,6 +29,9 @@ const BUNDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_BUNDLED_PAIRS: usize = 10_000;
 
 /// Show whether all is well, or else each problem with its cause and remedy.
+///
+/// On a joined machine that is no gateway, it shows the state of that machine. Anywhere else it asks a controller about the
+/// whole network.
 ///
 /// Exit status: 0 all is well, 1 warnings, 2 clients are affected, 3 unknown.
 #[derive(Debug, Args)]
@@ -49,13 +53,14 @@ pub struct StatusArgs {
 /// Runs `dmux status`.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut report = read(&args.api).await;
-    while !report.findings.is_empty() && args.wait.is_some_and(|limit| began.elapsed() < limit) {
+    let mut outcome = Outcome::read(&args.api).await;
+    while !outcome.report.findings.is_empty() && args.wait.is_some_and(|limit| began.elapsed() < limit) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        report = read(&args.api).await;
+        outcome = Outcome::read(&args.api).await;
     }
+    let Outcome { report, summary } = outcome;
     // The exit status counts even if nothing reads the output.
-    let _ = print_line(if args.output == Format::Json { to_json(&report)? } else { text(&report) });
+    let _ = print_line(if args.output == Format::Json { to_json(&report)? } else { text(&report, summary) });
     if let Some(file) = &args.bundle {
         write_bundle(&args.api, &report, file).await?;
     }
@@ -64,6 +69,24 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
         Some(Severity::Warning) => Err(ExitStatus(1).into()),
         Some(Severity::Critical) => Err(ExitStatus(2).into()),
         Some(_) => Err(ExitStatus(3).into()),
+    }
+}
+
+/// The problems, and the lines that follow them.
+struct Outcome {
+    report: StatusReport,
+    summary: Vec<String>,
+}
+
+impl Outcome {
+    async fn read(api: &ApiArgs) -> Self {
+        if api.is_default()
+            && let Some(machine) = MachineStatus::of_this_machine().await
+        {
+            return Self { report: machine.report(), summary: machine.summary() };
+        }
+        let report = read(api).await;
+        Self { summary: summary(&report), report }
     }
 }
 
@@ -85,9 +108,21 @@ pub(crate) async fn read(api: &ApiArgs) -> StatusReport {
     StatusReport { findings: vec![finding], ..StatusReport::default() }
 }
 
-fn text(report: &StatusReport) -> String {
-    let StatusReport { findings, reported_by, leader, nodes, answering, gateways, announcing, routers, groups } =
-        report;
+fn summary(report: &StatusReport) -> Vec<String> {
+    let StatusReport { reported_by, leader, nodes, answering, gateways, announcing, routers, groups, .. } = report;
+    if *nodes == 0 {
+        return Vec::new();
+    }
+    let leader = if leader.is_empty() { "no quorum".to_owned() } else { format!("leader: {leader}") };
+    vec![
+        format!("controllers  {answering} of {nodes} answer; {leader}; asked: {reported_by}"),
+        format!("gateways     {announcing} of {gateways} take clients"),
+        format!("services     {}, {}", counted(routers, "router"), counted(groups, "group")),
+    ]
+}
+
+fn text(report: &StatusReport, summary: Vec<String>) -> String {
+    let findings = &report.findings;
     let problems = counted(findings.iter().map(|finding| finding.more.saturating_add(1)).sum::<u64>(), "problem");
     let mut lines = vec![match findings.first().map(Finding::severity) {
         None => "all is well".to_owned(),
@@ -99,13 +134,10 @@ fn text(report: &StatusReport) -> String {
         lines.extend([String::new(), format!("{severity} [{kind}] {cause}"), format!("  to do: {remedy}")]);
         lines.extend((*more > 0).then(|| format!("  and {more} more of this kind")));
     }
-    if *nodes > 0 {
-        let leader = if leader.is_empty() { "no quorum".to_owned() } else { format!("leader: {leader}") };
-        lines.extend((!findings.is_empty()).then(String::new));
-        lines.push(format!("controllers  {answering} of {nodes} answer; {leader}; asked: {reported_by}"));
-        lines.push(format!("gateways     {announcing} of {gateways} take clients"));
-        lines.push(format!("services     {}, {}", counted(routers, "router"), counted(groups, "group")));
+    if !findings.is_empty() && !summary.is_empty() {
+        lines.push(String::new());
     }
+    lines.extend(summary);
     lines.iter().map(|line| escaped(line, &[])).collect::<Vec<_>>().join("\n")
 }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dmux_host::agent::CABLE;
 use dmux_softswitch::pipeline::{DEFAULT_DROP_PORT, FlowCaching, MAX_PRIORITIES};
 use dmux_softswitch::ports::{Device, Observe, PortSpec};
 use dmux_softswitch::switch::Switch;
@@ -179,6 +180,9 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         builder = builder.kernel_path();
     }
     let ports = args.ports.len();
+    // Huge pages speed up lookups in large tables. A switch that has only its agent's cable never has that load.
+    let is_cable = |port: &PortSpec| matches!(&port.device, Device::Interface(name) if name.ends_with(CABLE));
+    dmux_cli::memory::allow_huge_pages(!args.ports.iter().all(is_cable));
     for port in args.ports {
         builder = builder.port(if args.use_files.is_some() { port_of_files(port)? } else { port });
     }

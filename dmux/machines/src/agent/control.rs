@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use dmux_cli::machine_status::Check;
 use rustix::process::Pid;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,10 @@ pub(crate) struct AgentStatus {
     pub problems: Vec<String>,
     /// A sentence for each cause of dropped packets.
     pub drops: Vec<String>,
+    /// False for an agent of an earlier release.
+    pub runs_checks: bool,
+    /// `None` while the checks after a reload are under way.
+    pub checks: Option<Vec<Check>>,
 }
 
 /// A request that waits for its response.
@@ -183,7 +188,7 @@ impl RunningAgent {
             return Ok(AgentStatus {
                 site: self.lock_text.split_whitespace().nth(1).map(str::to_owned),
                 problems: vec!["the agent still runs 0.1.1; restart it".to_owned()],
-                drops: Vec::new(),
+                ..AgentStatus::default()
             });
         }
 

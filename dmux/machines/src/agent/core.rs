@@ -3,12 +3,15 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_controller::machines::internal::PERSISTENT_DROPS;
-use dmux_controller::machines::{Answer, Machine, Network, Refused, Report, Site, TunnelReport};
+use dmux_cli::machine_status::{Check, MachineStatus, State};
+use dmux_controller::machines::internal::{AgentFinding, PERSISTENT_DROPS};
+use dmux_controller::machines::{Answer, Grant, Machine, Network, Refused, Report, Site, TunnelReport};
 use dmux_host::internal::agent::{DropCount, DropLog, RelayStatus};
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::units::counted;
 
+use super::checks::{Plan, Round};
+use super::connection::Connection;
 use super::control::AgentStatus;
 use super::daemons::{self, Daemon};
 use crate::settings::Settings;
@@ -29,8 +32,8 @@ pub(super) struct Stored {
     pub settings: Settings,
     /// The last answer of a site. `None` before the machine has joined.
     pub answer: Option<Answer>,
-    /// controller.toml exists, which `up` and `join` write last.
-    pub has_configuration: bool,
+    /// The gateway's host in controller.toml, which `up` and `join` write last.
+    pub configured_host: Option<String>,
 }
 
 /// A request to the sites for changes and for certificates.
@@ -46,7 +49,10 @@ pub(super) struct Question {
 #[derive(Debug, Clone)]
 pub(super) enum Whom {
     /// A site asks its own controller, and reports to it.
-    OwnController(Report),
+    OwnController {
+        report: Report,
+        findings: Vec<AgentFinding>,
+    },
     Nearest(Site),
     /// No site is in use, or the sites disagree.
     All,
@@ -67,6 +73,7 @@ pub(super) struct Outcome {
 pub(super) struct View {
     pub network: Network,
     pub has_controller: bool,
+    pub has_tunnel: bool,
 }
 
 #[derive(Debug)]
@@ -75,6 +82,7 @@ pub(super) enum Event {
     Loaded(Stored),
     Relay(RelayStatus),
     Answered(Outcome),
+    Checked(Round),
     Deadline,
 }
 
@@ -124,6 +132,13 @@ pub(super) struct Core {
     warn_at: Option<Duration>,
     router_drops: DropLog<String>,
     had_persistent_drops: bool,
+    /// This machine is a site whose controller has answered the last question.
+    has_controller: bool,
+    /// How often the files have been read, and that count when the last answer came.
+    reloads: u64,
+    answered_after: u64,
+    /// The last results of the checks.
+    round: Option<Round>,
 }
 
 impl Core {
@@ -138,6 +153,7 @@ impl Core {
             Event::Loaded(stored) => self.on_loaded(now, stored, &mut actions),
             Event::Relay(status) => self.on_relay(now, status, &mut actions),
             Event::Answered(outcome) => self.on_answered(now, outcome, &mut actions),
+            Event::Checked(round) => self.round = Some(round),
             Event::Deadline => {}
         }
 
@@ -177,7 +193,8 @@ impl Core {
 
     fn on_loaded(&mut self, now: Duration, stored: Stored, actions: &mut Vec<Action>) {
         self.stored.settings = stored.settings;
-        self.stored.has_configuration = stored.has_configuration;
+        self.stored.configured_host = stored.configured_host;
+        self.reloads += 1;
         // A question that is under way may be older than a join.
         self.asking = Asking::AtOnce;
 
@@ -188,7 +205,11 @@ impl Core {
             Some(_) => {}
             None => self.warn_at = Some(now + WITHOUT_SITE),
         }
-        actions.push(Action::SetView(View { network: answer.network.clone(), has_controller: false }));
+        actions.push(Action::SetView(View {
+            network: answer.network.clone(),
+            has_controller: false,
+            has_tunnel: false,
+        }));
         self.stored.answer = Some(answer);
     }
 
@@ -216,6 +237,8 @@ impl Core {
 
     fn on_answered(&mut self, now: Duration, outcome: Outcome, actions: &mut Vec<Action>) {
         self.asking = Asking::AnsweredAt(now);
+        self.has_controller = outcome.has_controller;
+        self.answered_after = self.reloads;
         for (reason, packets) in outcome.router_drops {
             self.router_drops.set_total(now, reason, packets);
         }
@@ -237,13 +260,20 @@ impl Core {
 
         // Also after a refusal, because the map has addresses of this machine and from the DNS, which may have changed.
         if let Some(network) = self.network() {
-            actions.push(Action::SetView(View { network: network.clone(), has_controller: outcome.has_controller }));
+            let has_tunnel = self.site_in_use().is_some();
+            actions.push(Action::SetView(View {
+                network: network.clone(),
+                has_controller: self.has_controller,
+                has_tunnel,
+            }));
         }
     }
 
     fn reconcile_daemons(&mut self, actions: &mut Vec<Action>) {
-        if self.runs_site && self.stored.has_configuration {
-            let wanted = daemons::of_site(&self.stored.settings);
+        if self.runs_site
+            && let Some(host) = &self.stored.configured_host
+        {
+            let wanted = daemons::of_site(&self.stored.settings, host);
             if wanted != self.site_daemons {
                 self.site_daemons = wanted.clone();
                 actions.push(Action::RunSite(wanted));
@@ -253,7 +283,7 @@ impl Core {
         if self.has_had_tunnel
             && let Some(network) = self.network()
         {
-            let wanted = daemons::of_grants(network, &self.stored.settings);
+            let wanted = daemons::of_grants(network, &self.stored.settings, &self.host_daemons);
             if wanted != self.host_daemons {
                 self.host_daemons = wanted.clone();
                 actions.push(Action::RunHosts(wanted));
@@ -291,7 +321,7 @@ impl Core {
         }
 
         let whom = if known.network.own.gateway().is_some() {
-            Whom::OwnController(self.report(now))
+            Whom::OwnController { report: self.report(now), findings: self.findings() }
         } else if self.relay.is_map_disputed {
             // The site in use may be the one that the others have revoked.
             Whom::All
@@ -318,6 +348,112 @@ impl Core {
         report
     }
 
+    /// What the checks should try now. `None` before the machine has joined.
+    pub fn plan(&self) -> Option<Plan> {
+        let network = self.network()?;
+        let mut current_sites = Vec::new();
+        for site in &network.sites {
+            if self.relay.tunnels.iter().any(|tunnel| tunnel.machine == site.machine.address() && tunnel.mtu.is_some())
+            {
+                current_sites.push(site.machine.name.clone());
+            }
+        }
+
+        let network = Network {
+            own: network.own.clone(),
+            sites: network.sites.clone(),
+            last_ports: Vec::new(),
+            public_groups: Vec::new(),
+            machines: Vec::new(),
+            ..*network
+        };
+        let is_reached = self.relay.tunnels.iter().any(|tunnel| tunnel.outer.is_some());
+        Some(Plan { reloads: self.reloads, network, daemons: self.host_daemons.clone(), is_reached, current_sites })
+    }
+
+    fn connection_problem(&self) -> Option<Check> {
+        let connection = Connection {
+            network: self.network()?,
+            site_in_use: self.site_in_use(),
+            refusal: self.refusal.as_ref(),
+            has_controller: self.has_controller,
+            configured_host: self.stored.configured_host.as_deref(),
+        };
+        connection.problem()
+    }
+
+    /// The results for a command. `None` until all of them are newer than the last change of the files.
+    fn current_checks(&self) -> Option<Vec<Check>> {
+        let own = &self.network()?.own;
+        let checks = self.last_checks();
+        if self.connection_problem().is_some_and(|problem| problem.state == State::Failing) {
+            return Some(checks);
+        }
+
+        // A gateway's tunnels outlast its controller, so only a new answer shows that the controller runs.
+        let is_answered = own.gateway().is_none() || self.answered_after == self.reloads;
+        let round = &self.round.as_ref()?.plan;
+        let is_checked = round.reloads == self.reloads && round.daemons == self.host_daemons;
+        if is_answered && is_checked { Some(checks) } else { None }
+    }
+
+    fn last_checks(&self) -> Vec<Check> {
+        let mut checks: Vec<_> = self.connection_problem().into_iter().collect();
+        // Without a connection, the failures of the services would only hide their cause.
+        if checks.iter().all(|check| check.state != State::Failing) {
+            checks.extend(self.round.iter().flat_map(|round| round.checks.clone()));
+        }
+        checks
+    }
+
+    /// What a site's controller cannot find by itself.
+    fn findings(&self) -> Vec<AgentFinding> {
+        let mut findings = Vec::new();
+        for check in self.round.iter().flat_map(|round| &round.checks) {
+            // The controller sees the routers and members that are missing.
+            if check.state >= State::Warning && check.wait.is_none() {
+                let is_outage = check.state == State::Failing;
+                findings.push(AgentFinding { is_outage, cause: check.text.clone(), remedy: check.remedy.clone() });
+            }
+        }
+
+        for tunnel in &self.relay.tunnels {
+            let (Some(holder), Some(rival)) = (tunnel.outer, tunnel.rival) else { continue };
+            findings.push(AgentFinding {
+                is_outage: false,
+                cause: format!(
+                    "two machines have the key of {}, as after cloning a disk: the one at {holder} is served, and the one at \
+                     {rival} is kept out",
+                    self.name_of(tunnel.machine)
+                ),
+                remedy: "on the copy, run `dmux leave --only-here`, and join with a new token".to_owned(),
+            });
+        }
+        findings
+    }
+
+    /// What `dmux status` shows on this machine.
+    pub fn machine_status(&self) -> MachineStatus {
+        let Some(network) = self.network() else {
+            let check = Check::failing("this machine has not joined", "repeat `dmux up` or `dmux join`");
+            return MachineStatus {
+                is_gateway: self.stored.configured_host.is_some(),
+                checks: vec![check],
+                ..MachineStatus::default()
+            };
+        };
+        let tunnel = self.relay.tunnels.iter().find(|tunnel| Some(tunnel.machine) == self.relay.nearest);
+        MachineStatus {
+            name: network.own.name.clone(),
+            grants: Grant::list(&network.own.grants),
+            is_gateway: network.own.gateway().is_some(),
+            gateway: self.site_in_use().map(|site| site.machine.name.clone()),
+            mtu: tunnel.and_then(|tunnel| tunnel.mtu),
+            checks: self.last_checks(),
+            is_checking: false,
+        }
+    }
+
     /// The response to a command.
     pub fn status(&self, now: Duration) -> AgentStatus {
         let mut problems = self.relay.problems.clone();
@@ -325,6 +461,8 @@ impl Core {
         AgentStatus {
             site: self.site_in_use().map(|site| site.machine.name.clone()),
             problems,
+            runs_checks: true,
+            checks: self.current_checks(),
             drops: self.drops(now).into_iter().map(|drops| drops.sentence).collect(),
         }
     }

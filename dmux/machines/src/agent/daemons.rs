@@ -1,11 +1,14 @@
 //! The daemons that a machine's grants and settings call for. They become command lines only when they start. Pure.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_cli::names::GroupPorts;
 use dmux_cli::set_up::site_cmd::P4RUNTIME_PORT;
 use dmux_controller::machines::{Grant, Network};
 use dmux_controller::model::GroupAddress;
+use dmux_host::internal::firewall::GROUP_DEVICES;
+use dmux_wire::checksum::crc32c;
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
 use thiserror::Error;
 
@@ -26,37 +29,40 @@ const APPLICATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6000);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Daemon {
     Switch(Options),
-    Controller(Options),
+    /// A controller reads its address only at its start, so the host is here to restart it.
+    Controller {
+        options: Options,
+        host: String,
+    },
     Router(Router),
     Member(Member),
-    Client { service: Ipv4Addr, settings: ClientSettings },
-    Endpoint { mac: MacAddr, options: Options },
+    Client {
+        service: Ipv4Addr,
+        settings: ClientSettings,
+    },
+    Endpoint {
+        mac: MacAddr,
+        options: Options,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Router {
-    protocol: ProtocolId,
-    provider: ProviderId,
-    address: SocketAddrV4,
+    pub protocol: ProtocolId,
+    pub provider: ProviderId,
+    pub address: SocketAddrV4,
     registration: Ipv4Addr,
-    settings: RouterSettings,
+    pub settings: RouterSettings,
 }
 
-/// The groups with equal settings share a daemon.
+/// Each group has its own daemon, so that no change of one group disturbs another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
-    servers: Vec<Server>,
-    gateways: Vec<Ipv4Addr>,
-    /// The name of its devices, if another daemon has the usual one.
-    device: Option<String>,
-    settings: MemberSettings,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Server {
-    group: GroupAddress,
+    pub group: GroupAddress,
     last_port: u16,
-    address: SocketAddrV4,
+    pub server: SocketAddrV4,
+    gateways: Vec<Ipv4Addr>,
+    pub settings: MemberSettings,
 }
 
 #[derive(Debug, Error)]
@@ -64,31 +70,22 @@ struct Server {
 pub(super) struct MissingInterface(MacAddr);
 
 /// The switch and the controller, unless an operator has made the site by hand.
-pub(super) fn of_site(settings: &Settings) -> Vec<Daemon> {
+pub(super) fn of_site(settings: &Settings, host: &str) -> Vec<Daemon> {
     let switch = settings.arguments.get(&Subject::Switch).cloned().map(Daemon::Switch);
-    let controller = settings.arguments.get(&Subject::Controller).cloned().map(Daemon::Controller);
+    let controller = settings.arguments.get(&Subject::Controller).cloned();
+    let controller = controller.map(|options| Daemon::Controller { options, host: host.to_owned() });
     switch.into_iter().chain(controller).collect()
 }
 
-/// The routers, members, client and endpoints.
-pub(super) fn of_grants(network: &Network, settings: &Settings) -> Vec<Daemon> {
+/// The routers, members, client and endpoints. The `running` routers keep their ports.
+pub(super) fn of_grants(network: &Network, settings: &Settings, running: &[Daemon]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
-    let mut routers: Vec<Router> = Vec::new();
-    let mut members = Vec::new();
+    // Two routers of one protocol would need the same device or ports, so the last provider counts.
+    let mut providers = BTreeMap::new();
     for grant in &network.own.grants {
         match *grant {
-            Grant::Router { protocol, provider } => {
-                // Two routers of one protocol would need the same device or ports, so the last provider counts.
-                routers.retain(|router| router.protocol != protocol);
-                routers.push(Router {
-                    protocol,
-                    provider,
-                    address: SocketAddrV4::new(network.own.address(), FIRST_ROUTER_PORT + routers.len() as u16),
-                    registration: network.registration,
-                    settings: settings.router(protocol),
-                });
-            }
-            Grant::Member { group } => add_server(&mut members, group, network, settings),
+            Grant::Router { protocol, provider } => drop(providers.insert(protocol, provider)),
+            Grant::Member { group } => daemons.push(Daemon::Member(member(group, network, settings))),
             Grant::Client => daemons.push(Daemon::Client { service: network.service, settings: settings.client() }),
             Grant::Endpoint { mac } => {
                 daemons.push(Daemon::Endpoint { mac, options: settings.options(&Subject::Endpoint) });
@@ -97,30 +94,44 @@ pub(super) fn of_grants(network: &Network, settings: &Settings) -> Vec<Daemon> {
         }
     }
 
-    daemons.extend(routers.into_iter().map(Daemon::Router));
-    daemons.extend(members.into_iter().map(Daemon::Member));
+    let mut ports = BTreeMap::new();
+    for daemon in running {
+        if let Daemon::Router(router) = daemon {
+            ports.insert(router.protocol, router.address.port());
+        }
+    }
+    for (protocol, provider) in providers {
+        let mut free = FIRST_ROUTER_PORT;
+        while ports.values().any(|taken| *taken == free) {
+            free += 1;
+        }
+        let address = SocketAddrV4::new(network.own.address(), *ports.entry(protocol).or_insert(free));
+        let settings = settings.router(protocol);
+        daemons.push(Daemon::Router(Router {
+            protocol,
+            provider,
+            address,
+            registration: network.registration,
+            settings,
+        }));
+    }
     daemons
 }
 
-fn add_server(members: &mut Vec<Member>, group: GroupAddress, network: &Network, all: &Settings) {
-    let address = SocketAddrV4::new(network.own.address(), all.server_port(group));
-    let server = Server { group, last_port: network.last_port(group), address };
-    let settings = all.member(group);
-    if let Some(alike) = members.iter_mut().find(|member| member.settings == settings) {
-        alike.servers.push(server);
-        return;
-    }
-
+fn member(group: GroupAddress, network: &Network, settings: &Settings) -> Member {
     // A site with one address needs members of its own, because no other site can answer from that address.
     let gateways = if network.sites.iter().any(|site| site.has_one_address) {
         network.sites.iter().map(|site| site.gateway).collect()
     } else {
         vec![network.registration]
     };
-
-    let with_devices = members.iter().filter(|member| member.settings.is_direct).count();
-    let device = if settings.is_direct && with_devices > 0 { Some(format!("dmux{with_devices}-mem")) } else { None };
-    members.push(Member { servers: vec![server], gateways, device, settings });
+    Member {
+        group,
+        last_port: network.last_port(group),
+        server: SocketAddrV4::new(network.own.address(), settings.server_port(group)),
+        gateways,
+        settings: settings.member(group),
+    }
 }
 
 impl Daemon {
@@ -128,12 +139,9 @@ impl Daemon {
     pub fn subject(&self) -> Subject {
         match self {
             Self::Switch(_) => Subject::Switch,
-            Self::Controller(_) => Subject::Controller,
+            Self::Controller { .. } => Subject::Controller,
             Self::Router(router) => Subject::Router(router.protocol),
-            Self::Member(member) => match member.servers.as_slice() {
-                [only] => Subject::Member(only.group),
-                _ => Subject::OtherMembers,
-            },
+            Self::Member(member) => Subject::Member(member.group),
             Self::Client { .. } => Subject::Client,
             Self::Endpoint { .. } => Subject::Endpoint,
         }
@@ -155,7 +163,7 @@ impl Daemon {
         let mut line = Options::default();
         match self {
             Self::Switch(_) => line.add("--p4runtime", SocketAddrV4::new(Ipv4Addr::LOCALHOST, P4RUNTIME_PORT)),
-            Self::Controller(_) => line.add("--config", files.configuration().display()),
+            Self::Controller { .. } => line.add("--config", files.configuration().display()),
             Self::Router(router) => router.add_options(&mut line),
             Self::Member(member) => member.add_options(&mut line),
             Self::Client { service, settings } => {
@@ -181,7 +189,7 @@ impl Daemon {
 
     fn options_of_owner(&self) -> &Options {
         match self {
-            Self::Switch(options) | Self::Controller(options) | Self::Endpoint { options, .. } => options,
+            Self::Switch(options) | Self::Controller { options, .. } | Self::Endpoint { options, .. } => options,
             Self::Router(router) => &router.settings.options,
             Self::Member(member) => &member.settings.options,
             Self::Client { settings, .. } => &settings.options,
@@ -225,18 +233,16 @@ impl Router {
 
 impl Member {
     fn add_options(&self, line: &mut Options) {
-        for server in &self.servers {
-            line.add("--group", GroupPorts { group: server.group, last: server.last_port });
-            line.add("--server", server.address);
-        }
+        line.add("--group", GroupPorts { group: self.group, last: self.last_port });
+        line.add("--server", self.server);
         let gateways: Vec<_> = self.gateways.iter().map(Ipv4Addr::to_string).collect();
         line.add("--registration", gateways.join(","));
 
         if self.settings.is_direct {
             line.add_flag("--direct");
-        }
-        if let Some(device) = &self.device {
-            line.add("--tun", device);
+            // The name depends on this group alone, and leaves room for the suffix of the device for IPv6.
+            let hash = crc32c(self.group.to_string().as_bytes()) & 0x0fff_ffff;
+            line.add("--tun", format!("{GROUP_DEVICES}{hash:07x}"));
         }
     }
 }

@@ -4,13 +4,17 @@
 //!   `control`: commands ───────┐             ┌─▶ `supervisor`: the processes of `daemons`
 //!   `edits`: options.toml ─────┤             ├─▶ `relay`: the map for the packets
 //!   `relay`: its status ───────┼─▶ `core` ───┼─▶ `questions`: to the sites
-//!   `questions`: the answers ──┘             └─▶ the machine's directory: certificates, the last answer
+//!   `questions`: the answers ──┤             ├─▶ `checks`: what to try, and the firewall's rules
+//!   `checks`: their results ───┘             └─▶ the machine's directory: certificates, the last answer
 //! ```
 
+mod checks;
+pub(crate) mod connection;
 pub(crate) mod control;
 mod core;
 mod daemons;
 mod edits;
+mod locator;
 mod questions;
 mod relay;
 mod supervisor;
@@ -19,21 +23,29 @@ mod tests;
 
 use std::path::Path;
 use std::pin::{Pin, pin};
+use std::time::Duration;
 
 use anyhow::bail;
 use dmux_cli::machine_folder::Renewal;
+use dmux_cli::machine_status::MachineStatus;
+use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Answer, Caller, Machine};
 use dmux_host::internal::agent::RelayStatus;
-use tokio::sync::watch;
+use dmux_host::status::StatusRequests;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use self::checks::{Plan, Round};
 use self::control::{AgentStatus, Call, Control, Request};
 use self::core::{Action, Core, Event, Outcome, Question, Stored, View};
 use self::daemons::Daemon;
 use self::edits::Edits;
 use self::supervisor::supervise;
 use crate::files::Files;
+
+/// Age up to which `dmux status` gets the last results of the checks, and not new ones.
+const FRESH_FOR: Duration = Duration::from_secs(2);
 
 /// Why the agent has stopped its daemons and its relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +58,12 @@ enum End {
 pub(crate) async fn run(files: &Files, runs_site: bool, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     // Read at the start, because an upgrade replaces the file.
     let program = std::env::current_exe()?;
-    let mut inputs =
-        Inputs { control: Control::open(files)?, edits: Edits::watch(&files.machine().0), stop: pin!(stop) };
+    let mut inputs = Inputs {
+        control: Control::open(files)?,
+        edits: Edits::watch(&files.machine().0),
+        status: MachineStatus::listen(),
+        stop: pin!(stop),
+    };
     dmux_cli::systemd::notify_ready();
 
     while run_with_one_key(&program, files, runs_site, &mut inputs).await? == End::StartOver {
@@ -60,6 +76,7 @@ pub(crate) async fn run(files: &Files, runs_site: bool, stop: impl Future<Output
 struct Inputs<'a> {
     control: Control,
     edits: Edits,
+    status: StatusRequests<MachineStatus>,
     stop: Pin<&'a mut dyn Future<Output = ()>>,
 }
 
@@ -73,6 +90,9 @@ async fn run_with_one_key(
     let (hosts, wanted_hosts) = watch::channel(Vec::new());
     let (view, views) = watch::channel(None);
     let (report, relay_status) = watch::channel(RelayStatus::default());
+    let (plan, plans) = watch::channel(None);
+    let (round, rounds) = watch::channel(None);
+    let hurry = Notify::new();
     let agent = Agent {
         files,
         core: Core::new(runs_site),
@@ -81,24 +101,30 @@ async fn run_with_one_key(
         hosts,
         view: view.clone(),
         relay_status,
+        plan: plan.clone(),
+        rounds,
+        hurry: &hurry,
+        checked_at: Instant::now(),
         caller: None,
         question: JoinSet::new(),
         cannot_store: false,
     };
 
     // Each part runs while a sender of its channel exists. So the hosts' daemons stop first, when the agent returns.
-    // They need the tunnels and the site to take their leave.
+    // They need the tunnels, the firewall's rules and the site to take their leave.
     let run_hosts = async move {
         let result = supervise(program, files, wanted_hosts).await;
         drop(view);
+        drop(plan);
         drop(site);
         result
     };
-    let (end, hosts, relayed, site) = tokio::join!(
+    let (end, hosts, relayed, site, ()) = tokio::join!(
         agent.run(inputs),
         run_hosts,
         relay::relay(files, views, report),
-        supervise(program, files, wanted_site)
+        supervise(program, files, wanted_site),
+        checks::run(files, plans, &hurry, round),
     );
     relayed?;
     hosts?;
@@ -107,11 +133,13 @@ async fn run_with_one_key(
 }
 
 fn load(files: &Files) -> anyhow::Result<Stored> {
-    Ok(Stored {
-        has_configuration: files.configuration().exists(),
-        settings: files.settings()?,
-        answer: files.machine().answer()?,
-    })
+    let mut configured_host = None;
+    if files.configuration().exists() {
+        // A controller reports an invalid file itself, when it starts.
+        let issuer = ConfigFile::read(&files.configuration()).ok().and_then(|site| site.issuer);
+        configured_host = Some(issuer.map(|issuer| issuer.host).unwrap_or_default());
+    }
+    Ok(Stored { configured_host, settings: files.settings()?, answer: files.machine().answer()? })
 }
 
 /// The core with its outputs.
@@ -123,6 +151,10 @@ struct Agent<'a> {
     hosts: watch::Sender<Vec<Daemon>>,
     view: watch::Sender<Option<View>>,
     relay_status: watch::Receiver<RelayStatus>,
+    plan: watch::Sender<Option<Plan>>,
+    rounds: watch::Receiver<Option<Round>>,
+    hurry: &'a Notify,
+    checked_at: Instant,
     /// Has the machine's key, from the first question on.
     caller: Option<Caller>,
     /// At most one.
@@ -157,12 +189,33 @@ impl Agent<'_> {
                     // The relay has failed, and returns the cause.
                     Err(_) => Some(End::Stopped),
                 },
+                Ok(()) = self.rounds.changed() => self.on_round()?,
+                reply = inputs.status.next() => {
+                    // The command may have been interrupted.
+                    let _ = reply.send(self.machine_status());
+                    None
+                }
                 Some(outcome) = self.question.join_next() => self.handle(Event::Answered(outcome?))?,
                 () = sleep_until(self.started + deadline.unwrap_or_default()), if deadline.is_some() => {
                     self.handle(Event::Deadline)?
                 }
             };
         }
+    }
+
+    fn on_round(&mut self) -> anyhow::Result<Option<End>> {
+        self.checked_at = Instant::now();
+        let Some(round) = self.rounds.borrow_and_update().clone() else { return Ok(None) };
+        self.handle(Event::Checked(round))
+    }
+
+    /// With old results it also starts the checks, and the socket's task asks again until they are done.
+    fn machine_status(&self) -> MachineStatus {
+        let is_checking = self.checked_at.elapsed() > FRESH_FOR;
+        if is_checking {
+            self.hurry.notify_waiters();
+        }
+        MachineStatus { is_checking, ..self.core.machine_status() }
     }
 
     fn on_call(&mut self, call: Call) -> anyhow::Result<Option<End>> {
@@ -205,19 +258,23 @@ impl Agent<'_> {
             }
         }
 
+        let plan = self.core.plan();
+        if plan != *self.plan.borrow() {
+            self.plan.send_replace(plan);
+        }
+
         // A join may be interrupted before it has told the agent.
         if is_overtaken { self.reload() } else { Ok(None) }
     }
 
     fn ask(&mut self, question: Question) -> anyhow::Result<()> {
-        let folder = self.files.machine();
         let caller = match &self.caller {
             Some(caller) => caller,
-            None => self.caller.insert(folder.caller()?),
+            None => self.caller.insert(self.files.machine().caller()?),
         };
         // Dropping the former set aborts its question.
         self.question = JoinSet::new();
-        self.question.spawn(questions::ask(caller.clone(), folder, question));
+        self.question.spawn(questions::ask(caller.clone(), self.files.clone(), question));
         Ok(())
     }
 

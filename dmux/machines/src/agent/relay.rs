@@ -1,9 +1,5 @@
 //! Runs the relay of `dmux_host::agent` in a thread that no file and no request delays, and makes its maps.
 
-use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
-
 use anyhow::Context;
 use dmux_cli::machine_folder::KEY;
 use dmux_controller::config::ConfigFile;
@@ -14,16 +10,11 @@ use dmux_host::internal::agent::{RelayStatus, run_relay};
 use dmux_host::kernel;
 use dmux_wire::MacAddr;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
 
 use super::core::View;
+use super::locator::Locator;
 use crate::files::Files;
 use crate::site;
-
-const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
-/// Intervals at which a site's name is looked up: once it has an address, and before that.
-const RESOLVE_EVERY: Duration = Duration::from_mins(1);
-const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// Passes packets from the first view on. When the sender of the views is dropped, it removes its devices and returns.
 pub(super) async fn relay(
@@ -31,7 +22,7 @@ pub(super) async fn relay(
     mut views: watch::Receiver<Option<View>>,
     status: watch::Sender<RelayStatus>,
 ) -> anyhow::Result<()> {
-    let mut mapper = Mapper { files, names: BTreeMap::new(), configuration: None };
+    let mut mapper = Mapper { files, locator: Locator::new(files), configuration: None };
     let Some(first) = mapper.next_map(&mut views).await else { return Ok(()) };
     let (maps, map) = watch::channel(first);
 
@@ -49,16 +40,10 @@ pub(super) async fn relay(
     result.context("the agent's device or ports cannot be used")
 }
 
-struct Resolved {
-    /// The last address that the name has had.
-    address: Option<Ipv4Addr>,
-    next_lookup: Instant,
-}
-
 /// Adds this machine's own facts to a view of the network.
 struct Mapper<'a> {
     files: &'a Files,
-    names: BTreeMap<String, Resolved>,
+    locator: Locator<'a>,
     /// At a site: the last valid controller.toml.
     configuration: Option<ConfigFile>,
 }
@@ -78,21 +63,11 @@ impl Mapper<'_> {
         let view = views.borrow_and_update().clone()?;
 
         let mut map = map_of(&view);
-        for (site, known) in map.sites.iter_mut().zip(&view.network.sites) {
-            site.outer = self.resolve(&known.host).await;
+        for (site, outer) in map.sites.iter_mut().zip(self.locator.locate(&view.network, view.has_tunnel).await) {
+            site.outer = outer;
         }
         self.add_own_site(&mut map, &view.network);
         Some(map)
-    }
-
-    async fn resolve(&mut self, host: &str) -> Option<Ipv4Addr> {
-        let name = self.names.entry(host.to_owned()).or_insert(Resolved { address: None, next_lookup: Instant::now() });
-        if Instant::now() >= name.next_lookup {
-            name.address = look_up(host).await.or(name.address);
-            let interval = if name.address.is_some() { RESOLVE_EVERY } else { RETRY_EVERY };
-            name.next_lookup = Instant::now() + interval;
-        }
-        name.address
     }
 
     fn add_own_site(&mut self, map: &mut Map, network: &Network) {
@@ -118,18 +93,8 @@ impl Mapper<'_> {
     }
 }
 
-async fn look_up(host: &str) -> Option<Ipv4Addr> {
-    let Ok(Ok(addresses)) = timeout(RESOLVE_WITHIN, tokio::net::lookup_host((host, 0))).await else { return None };
-    for address in addresses {
-        if let SocketAddr::V4(address) = address {
-            return Some(*address.ip());
-        }
-    }
-    None
-}
-
 /// The part of a map that the cluster knows.
-fn map_of(View { network, has_controller }: &View) -> Map {
+fn map_of(View { network, has_controller, .. }: &View) -> Map {
     let sites = network.sites.iter().map(|site| Site {
         machine: site.machine.address(),
         outer: None,

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::{Grant, Issue, Machine, Network, Refused, Site};
 use dmux_controller::model::Fingerprint;
 use dmux_host::internal::agent::{DropCause, DropCount, DropReason};
@@ -58,7 +59,7 @@ fn answer(own: Machine) -> Answer {
 
 fn loaded(own: Machine, settings: &str) -> Event {
     let settings = toml::from_str(settings).unwrap();
-    Event::Loaded(Stored { settings, answer: Some(answer(own)), has_configuration: false })
+    Event::Loaded(Stored { settings, answer: Some(answer(own)), configured_host: None })
 }
 
 fn answered(answer: Result<Answer, Refused>) -> Event {
@@ -80,7 +81,7 @@ fn connected(own: Machine) -> Core {
 
 fn command_lines(grants: &[&str], settings: &Settings) -> Vec<String> {
     let files = Files { dir: "/etc/dmux".into() };
-    let daemons = daemons::of_grants(&answer(machine("server", 3, grants)).network, settings);
+    let daemons = daemons::of_grants(&answer(machine("server", 3, grants)).network, settings, &[]);
     daemons.iter().map(|daemon| daemon.command_line(&files, &[]).unwrap().join(" ")).collect()
 }
 
@@ -177,7 +178,7 @@ fn a_site_reports_only_violations_that_keep_happening() {
     let mut core = connected(berlin());
     let actions = core.on_event(MIN_INTERVAL, Event::Relay(RelayStatus { drops, ..at_berlin() }));
 
-    let Some(Action::Ask(Question { whom: Whom::OwnController(report), .. })) = actions.last() else { panic!() };
+    let Some(Action::Ask(Question { whom: Whom::OwnController { report, .. }, .. })) = actions.last() else { panic!() };
     assert_eq!(report.problems, ["packets keep being dropped: 7 packets from laptop, because they answer no visitor"]);
     assert_eq!(core.status(MIN_INTERVAL).drops.len(), 3);
 }
@@ -191,7 +192,45 @@ fn each_group_keeps_its_own_options() {
     let [mail, web] = &command_lines(&[WEB, MAIL], &settings)[..] else { panic!() };
     assert!(web.contains(":80/tcp") && web.ends_with("--check http:/"), "{web}");
     assert!(mail.contains(":25/tcp") && !mail.contains("--check"), "{mail}");
-    assert_ne!(web.contains("--tun"), mail.contains("--tun"), "two daemons need two devices");
+    let device = |line: &str| line.split(' ').skip_while(|word| *word != "--tun").nth(1).unwrap().to_owned();
+    assert_ne!(device(web), device(mail), "two daemons need two devices");
+}
+
+#[test]
+fn a_further_grant_changes_no_running_daemon() {
+    let daemons = |grants: &[&str], running: &[Daemon]| {
+        daemons::of_grants(&answer(machine("server", 3, grants)).network, &Settings::default(), running)
+    };
+    let before = daemons(&[WEB, "router 257:2"], &[]);
+    let after = daemons(&[MAIL, WEB, "router 41:2", "router 257:2"], &before);
+
+    assert_eq!(after.len(), 4);
+    assert!(before.iter().all(|daemon| after.contains(daemon)), "{after:?}");
+}
+
+#[test]
+fn a_command_gets_no_results_from_before_its_reload() {
+    let mut core = connected(laptop());
+    let checked =
+        |core: &Core| Event::Checked(Round { plan: core.plan().unwrap(), checks: vec![Check::works("IPv6")] });
+    core.on_event(START, checked(&core));
+    assert_eq!(core.status(START).checks, Some(vec![Check::works("IPv6")]));
+
+    let late = checked(&core);
+    core.on_event(START, loaded(laptop(), ""));
+    core.on_event(START, late);
+    assert_eq!(core.status(START).checks, None);
+}
+
+#[test]
+fn a_lost_tunnel_hides_the_earlier_successes() {
+    let mut core = connected(laptop());
+    core.on_event(START, Event::Checked(Round { plan: core.plan().unwrap(), checks: vec![Check::works("IPv6")] }));
+    core.on_event(START, Event::Relay(RelayStatus::default()));
+
+    let [check] = &core.machine_status().checks[..] else { panic!() };
+    assert_eq!(check.state, State::Failing);
+    assert!(check.remedy.contains("UDP 51705"), "{check:?}");
 }
 
 #[test]

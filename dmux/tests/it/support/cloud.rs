@@ -1,6 +1,7 @@
 //! Machines that run `dmux up` and `dmux join`.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -113,6 +114,35 @@ impl Network {
         echo(wait("the address exists", || self.cloud.on(name).run(move || UdpSocket::bind(address)).unwrap().ok()));
     }
 
+    /// Starts a server of [`serve_tcp`].
+    pub fn serve_tcp(&self, name: &str, address: &'static str) {
+        serve_tcp(self.cloud.on(name), address);
+    }
+
+    /// Waits for a connection to such a server that carries a large request and its echo. Returns the address that the
+    /// server has seen.
+    #[track_caller]
+    pub fn visits(&self, name: &str, to: &str) -> String {
+        let mut visit = wait(&format!("{name} visits {to}"), || Visit::begin(self.cloud.on(name), to));
+        visit.exchange();
+        visit.seen_as
+    }
+
+    /// Gives a machine behind a NAT another public address.
+    pub fn readdress(&self, name: &str, public: &str) {
+        self.cloud.readdress(name, public.parse().unwrap()).unwrap();
+    }
+
+    /// Kills a machine's daemons, and deletes its files.
+    pub fn wipe(&mut self, name: &str) {
+        self.process(name).kill();
+        // The agent's children end a moment after the agent.
+        wait("the machine is empty", || {
+            self.sh(name, "cat /proc/net/udp /proc/net/unix").lines().count().eq(&2).then_some(())
+        });
+        self.sh(name, "rm -r dmux");
+    }
+
     /// Waits for the answer of a server of [`Self::serve`].
     #[track_caller]
     pub fn reaches(&self, name: &str, to: &str) -> String {
@@ -131,8 +161,59 @@ impl Network {
     }
 }
 
+/// Bytes of a request that needs many segments.
+const LARGE: usize = 200_000;
+
+/// Greets each connection with a line that has the client's address, and then echoes it.
+pub fn serve_tcp(machine: &NetNamespace, address: &'static str) {
+    serve_tcp_at(machine.run(move || TcpListener::bind(address)).unwrap().unwrap());
+}
+
+pub fn serve_tcp_at(listener: TcpListener) {
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            std::thread::spawn(move || {
+                writeln!(stream, "{}", stream.peer_addr()?.ip().to_canonical())?;
+                std::io::copy(&mut &stream, &mut &stream)
+            });
+        }
+    });
+}
+
+/// A connection to a server of [`serve_tcp`].
+pub struct Visit {
+    stream: TcpStream,
+    pub seen_as: String,
+}
+
+impl Visit {
+    /// `None` if the server does not greet within a second.
+    pub fn begin(machine: &NetNamespace, to: &str) -> Option<Self> {
+        let to: SocketAddr = to.parse().unwrap();
+        let stream = machine.run(move || TcpStream::connect_timeout(&to, Duration::from_secs(1))).unwrap().ok()?;
+        stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        let mut greeting = String::new();
+        BufReader::new(&stream).read_line(&mut greeting).ok()?;
+
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Some(Self { stream, seen_as: greeting.strip_suffix('\n')?.to_owned() })
+    }
+
+    /// Sends a large request, whose echo must arrive unchanged.
+    #[track_caller]
+    pub fn exchange(&mut self) {
+        let request: Vec<_> = (0..LARGE).map(|n| (n % 251) as u8).collect();
+        let mut echo = vec![0; LARGE];
+        std::thread::scope(|scope| {
+            scope.spawn(|| (&self.stream).write_all(&request));
+            (&self.stream).read_exact(&mut echo).unwrap();
+        });
+        assert!(echo == request, "the echo differs");
+    }
+}
+
 /// Answers each datagram with the address that it came from.
-fn echo(socket: UdpSocket) {
+pub fn echo(socket: UdpSocket) {
     std::thread::spawn(move || {
         while let Ok((_, from)) = socket.recv_from(&mut [0]) {
             let _ = socket.send_to(from.ip().to_string().as_bytes(), from);

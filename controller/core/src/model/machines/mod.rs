@@ -105,7 +105,9 @@ pub enum MachineRefusal {
     ExpiredToken,
     #[error("the token has been used; ask for a new one from `dmux invite`")]
     UsedToken,
-    #[error("this machine's key is revoked; to join again, delete its folder `machine`, and ask for a token")]
+    #[error(
+        "this machine's key is revoked; an operator can undo that, or else run `dmux leave`, and join with a new token"
+    )]
     Revoked,
     #[error("a machine's name has 1 to {MAX_NAME} letters, digits, `-`, `_` or `.`; give one with --name")]
     BadName,

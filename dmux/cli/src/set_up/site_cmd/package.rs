@@ -47,13 +47,36 @@ pub(super) fn configure(ports: &str, join: Option<&str>, shares_mac: bool) -> an
 /// Replaces the options that are still the package's defaults.
 pub fn replace_defaults(port: &str, start: &str) -> anyhow::Result<()> {
     for (file, default, option) in [(SWITCH_OPTIONS, DEFAULT_PORT, port), (CONTROLLER_OPTIONS, DEFAULT_START, start)] {
-        if fs::read_to_string(file).is_ok_and(|text| text.ends_with(default)) {
+        // A line that has the option already ends like the default only by its owner's choice.
+        if fs::read_to_string(file).is_ok_and(|text| text.ends_with(default) && !options_of(&text).contains(option)) {
             set_option(file, default, option);
         }
     }
     let has_port = fs::read_to_string(SWITCH_OPTIONS).is_ok_and(|text| text.contains(port));
     anyhow::ensure!(has_port, "{SWITCH_OPTIONS} has been edited: add `{port}` to its OPTIONS, and run `dmux up` again");
     Ok(())
+}
+
+/// Undoes [`replace_defaults`], unless the owner has edited the options since.
+pub fn restore_defaults(port: &str, start: &str) -> anyhow::Result<()> {
+    for (file, default, option) in [(SWITCH_OPTIONS, DEFAULT_PORT, port), (CONTROLLER_OPTIONS, DEFAULT_START, start)] {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        match text.strip_suffix(&format!("{option}\"\n")) {
+            Some(rest) => {
+                fs::write(file, format!("{rest}{default}")).with_context(|| format!("{file}: cannot be written"))?
+            }
+            None if options_of(&text).contains(option) => {
+                print_warning(format_args!("{file} has been edited, and is left as it is: remove {option} from it"));
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// The line with the options, without the comments.
+fn options_of(text: &str) -> &str {
+    text.lines().rfind(|line| line.starts_with("OPTIONS=")).unwrap_or_default()
 }
 
 fn set_option(file: &str, default: &str, option: &str) {

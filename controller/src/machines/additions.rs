@@ -1,0 +1,31 @@
+//! What requests have gained since 0.1.1. [`Request`] is released, so it cannot gain fields. The additions share its JSON
+//! object, and a controller of that release ignores them.
+
+use serde::{Deserialize, Serialize};
+
+use super::Request;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Additions {
+    /// The machine asks for its own removal. A success is answered like any request of a removed machine.
+    pub leaves: bool,
+    /// From an agent to the controller of its site: the results of its checks that an operator should see.
+    pub findings: Vec<AgentFinding>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentFinding {
+    /// Otherwise it is a warning.
+    pub is_outage: bool,
+    pub cause: String,
+    pub remedy: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct FullRequest<'a> {
+    #[serde(flatten)]
+    pub request: &'a Request,
+    #[serde(flatten)]
+    pub additions: &'a Additions,
+}

@@ -1,0 +1,111 @@
+//! A machine's side of the exchange with a site.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::additions::{Additions, FullRequest};
+use super::decision::REMOVED;
+use super::{Answer, JOIN_PORT, MAX_MESSAGE, Refused, Request, issuer};
+use crate::model::Fingerprint;
+use crate::peering::tls::Tls;
+use crate::peering::{Connection, Dial};
+use crate::registration::chain::certificate_fingerprint;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// Longer than the deadline of a proposal.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// Maximum addresses of one name that are tried: both families of the most sites that a network can have.
+const MAX_ADDRESSES: usize = 24;
+
+/// A machine's side of the exchange.
+#[derive(Clone)]
+pub struct Caller(Tls);
+
+impl Caller {
+    pub fn new(key_pem: &str) -> io::Result<Self> {
+        let key = issuer::parse_key(key_pem)?;
+        let certificate = rcgen::CertificateParams::default().self_signed(&key).map_err(io::Error::other)?;
+        super::tls(certificate.into(), &key).map(Self)
+    }
+
+    /// Asks the site at an address or name, if it has one of these authorities. A name may list other hosts, too.
+    pub async fn ask(
+        &self,
+        host: &str,
+        authorities: &BTreeSet<Fingerprint>,
+        request: &Request,
+    ) -> Result<Answer, Refused> {
+        ask_with(self, host, authorities, request, &Additions::default()).await
+    }
+
+    /// A connection to the first address of a host that proves one of these authorities.
+    async fn connect(&self, host: &str, authorities: &BTreeSet<Fingerprint>) -> Result<Connection, Refused> {
+        let addresses = lookup_host((host, JOIN_PORT)).await.map_err(|error| unreachable(host, &error.to_string()))?;
+        let mut attempts: FuturesUnordered<_> =
+            addresses.take(MAX_ADDRESSES).map(|address| self.dial(address)).collect();
+
+        let mut refusal = None;
+        while let Some(attempt) = attempts.next().await {
+            let why = match attempt {
+                Ok((connection, key)) if authorities.contains(&key) => return Ok(connection),
+                Ok(_) => Refused::Unavailable(format!(
+                    "{host}:{JOIN_PORT} is a site of another network; ask its operator for a token"
+                )),
+                Err(why) => unreachable(host, &why),
+            };
+            refusal = refusal.max(Some(why));
+        }
+        Err(refusal.unwrap_or_else(|| unreachable(host, "the name has no address")))
+    }
+
+    /// A connection, and the authority that the other side has proved.
+    async fn dial(&self, address: SocketAddr) -> Result<(Connection, Fingerprint), String> {
+        let connection = self.0.dial(&address.to_string()).await?;
+        let certificate = connection.chain.first().ok_or("it shows no certificate")?;
+        let (key, _) = certificate_fingerprint(certificate).map_err(|why| why.to_string())?;
+        Ok((connection, key))
+    }
+}
+
+fn unreachable(host: &str, why: &str) -> Refused {
+    Refused::Unreachable(format!("{host}:{JOIN_PORT}: {why}"))
+}
+
+/// As [`Caller::ask`], with the later parts of a request.
+pub async fn ask_with(
+    caller: &Caller,
+    host: &str,
+    authorities: &BTreeSet<Fingerprint>,
+    request: &Request,
+    additions: &Additions,
+) -> Result<Answer, Refused> {
+    let connected = timeout(CONNECT_WITHIN, caller.connect(host, authorities)).await;
+    let mut connection = connected.map_err(|_| unreachable(host, "no answer"))??;
+
+    let exchange = async {
+        connection.send_bytes(&serde_json::to_vec(&FullRequest { request, additions }).unwrap_or_default()).await?;
+        connection.receive_bytes(MAX_MESSAGE).await
+    };
+    let answer = timeout(ANSWER_WITHIN, exchange).await.map_err(|_| unreachable(host, "no answer"))?;
+    let answer = answer.map_err(|why| unreachable(host, &why.text))?;
+    serde_json::from_slice(&answer)
+        .map_err(|_| Refused::Unavailable(format!("{host}:{JOIN_PORT} runs a later release; upgrade dmux here")))?
+}
+
+/// The authority of the site at an address. `None` if no site answers there in time.
+pub async fn identify(caller: &Caller, address: std::net::Ipv4Addr, within: Duration) -> Option<Fingerprint> {
+    let (_, key) = timeout(within, caller.dial((address, JOIN_PORT).into())).await.ok()?.ok()?;
+    Some(key)
+}
+
+/// Whether a site says that the asking machine has been removed. A released refusal has only its text to tell that.
+pub fn is_removal(refusal: &Refused) -> bool {
+    matches!(refusal, Refused::Final(text) if text.starts_with(REMOVED))
+}

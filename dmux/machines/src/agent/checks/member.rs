@@ -1,0 +1,250 @@
+//! Whether visitors reach a group that this machine serves.
+//!
+//! ```text
+//!   is the server a member at a gateway? ──▶ has that gateway the group's port? ──▶ does a visit get an answer?
+//! ```
+//!
+//! The visit comes last, because a gateway serves a new member by translation for a moment, which takes another way than
+//! its later visitors. It leaves by this machine's uplink, so it passes the same firewalls as any visitor.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use dmux_cli::machine_status::{Check, State};
+use dmux_controller::machines::Network;
+use dmux_controller::machines::internal::public_group_address;
+use dmux_controller::model::{GroupAddress, Transport};
+use dmux_host::internal::agent::PortState;
+use dmux_host::internal::member::{MemberStatus, MembershipStatus, memberships};
+use dmux_host::member::check::{Check as HealthCheck, Exchange};
+use dmux_host::member::health::FailureKind;
+use dmux_host::member::probe::Probe;
+use dmux_wire::DMUX_PORT;
+use dmux_wire::internal::twin;
+use futures_util::future::join_all;
+use tokio::net::{TcpSocket, UdpSocket};
+use tokio::time::timeout;
+
+use super::{PATIENCE, Plan, not_running};
+use crate::agent::daemons::Member;
+use crate::site::own_address;
+use crate::site_addresses::SiteAddresses;
+
+/// Time for a visit. TCP repeats its first segment once in it.
+const VISIT_WITHIN: Duration = Duration::from_millis(1400);
+/// Time in which this machine's own kernel refuses a connection.
+const REFUSAL_WITHIN: Duration = Duration::from_millis(200);
+/// Time for each of the two attempts of a question to a gateway's port.
+const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+/// Time for the failure of a visit to pass, and for further gateways to serve once the first one does.
+const SETTLES_WITHIN: Duration = Duration::from_secs(6);
+
+/// A gateway with one address, as a visitor finds it.
+pub(super) struct Entrance {
+    name: String,
+    /// Its address or name, for people.
+    host: String,
+    /// Where this machine reaches it.
+    address: Ipv4Addr,
+    /// The address of its switch, at which servers join.
+    gateway: Ipv4Addr,
+    answers_questions: bool,
+}
+
+impl Entrance {
+    pub fn all(plan: &Plan, addresses: &SiteAddresses) -> Vec<Self> {
+        let mut all = Vec::new();
+        for site in plan.network.sites.iter().filter(|site| site.has_one_address) {
+            let is_own = site.machine == plan.network.own;
+            let mut address = addresses.of(site).or(site.host.parse().ok());
+            if is_own && !address.is_some_and(dmux_host::kernel::has) {
+                address = own_address();
+            }
+
+            let Some(address) = address else { continue };
+            let name = site.machine.name.clone();
+            let answers_questions = is_own || plan.current_sites.contains(&name);
+            all.push(Self { name, host: site.host.clone(), address, gateway: site.gateway, answers_questions });
+        }
+        all
+    }
+}
+
+/// The group's port as people write it, such as `80/tcp`.
+fn port_of(group: GroupAddress) -> String {
+    format!("{}/{}", group.address.port(), if group.transport == Transport::Tcp { "tcp" } else { "udp" })
+}
+
+pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entrance]) -> Vec<Check> {
+    let group = member.group;
+    let Ok(statuses) = memberships(&group.to_string(), member.server).await else {
+        return vec![not_running(&format!("the member of {}", port_of(group)))];
+    };
+    if !statuses.iter().any(is_member) {
+        return vec![no_membership(member, statuses.first().and_then(|first| first.status.clone())).await];
+    }
+
+    // This machine cannot visit any other address of a group, because it may have that address itself.
+    let is_public = *group.address.ip() == public_group_address(network.prefix);
+    if !is_public || entrances.is_empty() {
+        return vec![Check::works(format!("the server is a member of {group}"))];
+    }
+
+    let visits = join_all(entrances.iter().map(|entrance| visit(member, entrance, &statuses))).await;
+    let mut reached = Vec::new();
+    let mut checks = Vec::new();
+    for (entrance, visit) in entrances.iter().zip(visits) {
+        match visit {
+            Ok(()) => reached.push(format!("{}:{}", entrance.host, port_of(group))),
+            Err(check) => checks.push(check),
+        }
+    }
+    if reached.is_empty() {
+        return checks;
+    }
+
+    // The group is served, so the other gateways are no reason to fail.
+    for check in &mut checks {
+        check.state = State::Warning;
+        if let Some(wait) = &mut check.wait {
+            wait.at_most = SETTLES_WITHIN;
+        }
+    }
+    checks.insert(0, Check::works(format!("visitors reach the server at {}", reached.join(", "))));
+    checks.extend(lacks_ipv6(member, network).await);
+    checks
+}
+
+fn is_member(membership: &MembershipStatus) -> bool {
+    membership.status == Some(MemberStatus::Member)
+}
+
+/// Why no gateway sends visitors to the server.
+async fn no_membership(member: &Member, status: Option<MemberStatus>) -> Check {
+    let port = port_of(member.group);
+    let failing = |why: &str, remedy: &str| Check::failing(format!("{port} is not served: {why}"), remedy);
+    let joining = format!("a gateway to accept the server of {port}");
+    match status {
+        Some(MemberStatus::Waiting(why) | MemberStatus::Gone(why) | MemberStatus::Draining(why)) => {
+            let listens =
+                async |address| listens(SocketAddrV4::new(address, member.server.port()), member.group.transport).await;
+            if listens(*member.server.ip()).await {
+                // The gateway's checks may have begun before the firewall had dmux's rules.
+                failing(&why, "mend the server or its --check, and let its firewall pass the port")
+                    .waiting_for(format!("the server of {port} to pass its checks"), SETTLES_WITHIN)
+            } else if listens(Ipv4Addr::LOCALHOST).await {
+                failing("the server listens only on 127.0.0.1", "let it listen on all addresses (0.0.0.0)")
+            } else {
+                let why = format!("nothing listens on port {} of all addresses", member.server.port());
+                failing(&why, "start the server, and let it listen on 0.0.0.0")
+            }
+        }
+        Some(MemberStatus::Refused(why) | MemberStatus::Unreachable(why)) => {
+            failing(&why, "see `dmux status` on a gateway").waiting_for(joining, PATIENCE)
+        }
+        Some(MemberStatus::Member) | None => {
+            failing("no gateway has answered yet", "see `dmux status` on a gateway").waiting_for(joining, PATIENCE)
+        }
+    }
+}
+
+/// The default health check, which leaves no trace in a server's log.
+async fn probe(to: SocketAddrV4, transport: Transport) -> Result<(), FailureKind> {
+    let exchange = Exchange::default();
+    let check = match transport {
+        Transport::Tcp => HealthCheck::Tcp { port: None, exchange },
+        Transport::Udp => HealthCheck::Udp { port: None, exchange },
+    };
+    let probe = Probe::new(check, to, VISIT_WITHIN).map_err(|_| FailureKind::Unhealthy)?;
+    probe.run().await.map_err(|failure| failure.kind)
+}
+
+async fn listens(address: SocketAddrV4, transport: Transport) -> bool {
+    probe(address, transport).await != Err(FailureKind::Refused)
+}
+
+async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatus]) -> Result<(), Check> {
+    let Entrance { name, host, address, gateway, .. } = entrance;
+    let group = member.group;
+    let port = port_of(group);
+    let failing =
+        |why: String, remedy: String| Check::failing(format!("visitors get no answer at {host}:{port}: {why}"), remedy);
+    let waiting = format!("an answer at {host}:{port}");
+
+    let registration = Some(SocketAddrV4::new(*gateway, DMUX_PORT));
+    if !statuses.iter().any(|membership| membership.registration == registration && is_member(membership)) {
+        let check = failing(format!("the server is no member at {name}"), "see `dmux status` on a gateway".to_owned());
+        return Err(check.waiting_for(waiting, PATIENCE));
+    }
+
+    // The gateway's own port answers also if a firewall blocks the group's, unless it blocks both.
+    match ask(entrance, DMUX_PORT, group).await {
+        Some(PortState::Taken) => {
+            return Err(failing(
+                format!("another program of {name} has that port, or dmux keeps it for ssh or for itself"),
+                format!("choose another port, or stop that program and restart dmux-agent on {name}"),
+            ));
+        }
+        Some(PortState::Unknown) => {
+            let check = failing(format!("{name} has not opened the port"), "see `dmux status` on a gateway".to_owned());
+            return Err(check.waiting_for(waiting, PATIENCE));
+        }
+        Some(PortState::Open) | None => {}
+    }
+
+    let is_answered = match group.transport {
+        Transport::Tcp => probe(SocketAddrV4::new(*address, group.address.port()), Transport::Tcp).await.is_ok(),
+        // No request gets an answer from every UDP server, so the gateway answers in its place.
+        Transport::Udp => !entrance.answers_questions || ask(entrance, group.address.port(), group).await.is_some(),
+    };
+    if is_answered {
+        return Ok(());
+    }
+    let check = failing(
+        "the port is closed on the way".to_owned(),
+        format!(
+            "open it in the provider's firewall and on {name} (with ufw: `ufw allow {port}`), and see `dmux get filters`"
+        ),
+    );
+    Err(check.waiting_for(waiting, SETTLES_WITHIN))
+}
+
+/// Asks a gateway at one of its UDP ports whether it has a group's port.
+async fn ask(entrance: &Entrance, at: u16, group: GroupAddress) -> Option<PortState> {
+    if !entrance.answers_questions {
+        return None;
+    }
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?;
+    socket.connect((entrance.address, at)).await.ok()?;
+
+    let mut answer = [0; 32];
+    for _ in 0..2 {
+        socket.send(&PortState::question(group.transport.number(), group.address.port())).await.ok()?;
+        if let Ok(received) = timeout(ANSWER_WITHIN, socket.recv(&mut answer)).await {
+            return PortState::parse_answer(&answer[..received.ok()?]);
+        }
+    }
+    None
+}
+
+/// A direct member gets the packets of IPv6 visitors unchanged, so its server must listen on IPv6, too.
+async fn lacks_ipv6(member: &Member, network: &Network) -> Option<Check> {
+    if !member.settings.is_direct || member.group.transport != Transport::Tcp {
+        return None;
+    }
+    let address = network.ipv6_prefix?.nth(twin::PUBLIC_GROUPS);
+    let socket = TcpSocket::new_v6().ok()?;
+    // This fails until the daemon has given the address to this machine.
+    socket.bind((address, 0).into()).ok()?;
+
+    let connected = timeout(REFUSAL_WITHIN, socket.connect((address, member.server.port()).into())).await.ok()?;
+    if connected.err()?.kind() != ErrorKind::ConnectionRefused {
+        return None;
+    }
+    Some(Check::new(
+        State::Note,
+        format!("the server of {} listens only on IPv4, so visitors over IPv6 are refused", port_of(member.group)),
+        "let it listen on [::] as well, or give its DNS name no AAAA record",
+    ))
+}

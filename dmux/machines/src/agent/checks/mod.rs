@@ -1,0 +1,149 @@
+//! Tries each service of this machine from end to end: for `dmux up` and `dmux join`, and afterwards for `dmux status`.
+//!
+//! ```text
+//!   core ── Plan ──▶ `firewall`: keeps dmux's rules, every second
+//!                └─▶ a round: `gateway`, `client`, `router` and `member`, all at once ── Round ──▶ core
+//! ```
+//!
+//! The core judges the tunnels itself (`connection`), because it has their state.
+
+mod client;
+mod firewall;
+mod gateway;
+mod member;
+mod router;
+
+use std::time::Duration;
+
+use dmux_cli::machine_status::{Check, State};
+use dmux_controller::machines::{Grant, Network};
+use dmux_host::internal::firewall::{FirewallFault, Needs};
+use futures_util::future::join_all;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+
+use self::member::Entrance;
+use super::daemons::Daemon;
+use crate::files::Files;
+use crate::site_addresses::SiteAddresses;
+
+/// Intervals of rounds: while all works; just after a change, for which a command may be waiting; and after a failure.
+const ROUTINE: Duration = Duration::from_secs(30);
+const EAGER: Duration = Duration::from_millis(200);
+const AFTER_FAILURE: Duration = Duration::from_secs(5);
+/// Time after a change in which rounds are eager.
+const EAGER_FOR: Duration = Duration::from_secs(20);
+/// Time in which a daemon starts and reaches its gateway, also on a small and busy machine.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// What there is to check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// Counts the commands and edits. Each needs results that are newer than itself.
+    pub reloads: u64,
+    /// Without the list of all machines, whose changes would start needless rounds.
+    pub network: Network,
+    pub daemons: Vec<Daemon>,
+    /// Another machine has a tunnel to this one.
+    pub is_reached: bool,
+    /// The names of the sites that answer a question about their ports, which those of 0.1.1 do not.
+    pub current_sites: Vec<String>,
+}
+
+impl Plan {
+    fn needs(&self) -> Needs {
+        let own = self.network.sites.iter().find(|site| site.machine == self.network.own);
+        let mut needs = Needs { has_public_ports: own.is_some_and(|own| own.has_one_address), ..Needs::default() };
+        for daemon in &self.daemons {
+            match daemon {
+                Daemon::Member(_) => needs.is_member = true,
+                Daemon::Client { settings, .. } => needs.client_device = settings.ipv6_device().map(str::to_owned),
+                _ => needs.router_device = daemon.forwarded_device().map(str::to_owned).or(needs.router_device),
+            }
+        }
+        needs
+    }
+}
+
+/// The results of one round.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Round {
+    pub plan: Plan,
+    pub checks: Vec<Check>,
+}
+
+/// Runs until the sender of the plans is dropped. `hurry` starts a round before its time.
+pub(super) async fn run(
+    files: &Files,
+    plans: watch::Receiver<Option<Plan>>,
+    hurry: &Notify,
+    rounds: watch::Sender<Option<Round>>,
+) {
+    let (found, faults) = watch::channel(Vec::new());
+    tokio::select! {
+        () = firewall::keep(plans.clone(), found) => {}
+        () = repeat(files, plans, faults, hurry, rounds) => {}
+    }
+}
+
+async fn repeat(
+    files: &Files,
+    mut plans: watch::Receiver<Option<Plan>>,
+    mut faults: watch::Receiver<Vec<FirewallFault>>,
+    hurry: &Notify,
+    rounds: watch::Sender<Option<Round>>,
+) {
+    let mut changed_at = Instant::now();
+    loop {
+        let plan = plans.borrow_and_update().clone();
+        let mut interval = ROUTINE;
+        if let Some(plan) = plan {
+            let mut checks = round(files, &plan).await;
+            checks.extend(firewall::check(&faults.borrow_and_update()));
+            if checks.iter().any(|check| check.state >= State::Warning) {
+                interval = if changed_at.elapsed() < EAGER_FOR { EAGER } else { AFTER_FAILURE };
+            }
+            rounds.send_replace(Some(Round { plan, checks }));
+        }
+
+        tokio::select! {
+            () = sleep(interval) => {}
+            () = hurry.notified() => {}
+            _ = faults.changed() => {}
+            changed = plans.changed() => match changed {
+                Ok(()) => changed_at = Instant::now(),
+                Err(_) => return,
+            },
+        }
+    }
+}
+
+async fn round(files: &Files, plan: &Plan) -> Vec<Check> {
+    let entrances = Entrance::all(plan, &SiteAddresses::read(files));
+    let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, &plan.network, &entrances)));
+    let (of_gateway, of_daemons) = tokio::join!(gateway::check(files, plan), of_daemons);
+    of_gateway.into_iter().chain(of_daemons.into_iter().flatten()).collect()
+}
+
+async fn check_daemon(daemon: &Daemon, network: &Network, entrances: &[Entrance]) -> Vec<Check> {
+    let (grant, mut checks) = match daemon {
+        Daemon::Client { settings, .. } => {
+            (Grant::Client, client::check(settings, network).await.into_iter().collect())
+        }
+        Daemon::Router(own) => {
+            (Grant::Router { protocol: own.protocol, provider: own.provider }, router::check(own).await)
+        }
+        Daemon::Member(own) => (Grant::Member { group: own.group }, member::check(own, network, entrances).await),
+        Daemon::Switch(_) | Daemon::Controller { .. } | Daemon::Endpoint { .. } => return Vec::new(),
+    };
+    for check in &mut checks {
+        check.grant = Some(grant.to_string());
+    }
+    checks
+}
+
+/// The result for a daemon that does not answer at its socket.
+fn not_running(daemon: &str) -> Check {
+    Check::failing(format!("{daemon} does not run"), "the agent's log has the reason (`journalctl -u dmux-agent`)")
+        .waiting_for(format!("{daemon} to start"), PATIENCE)
+}

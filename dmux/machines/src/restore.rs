@@ -1,0 +1,78 @@
+//! `dmux up --restore`: makes an empty machine the gateway in a file of `dmux backup --with-keys`.
+//!
+//! It writes the keys, then the data, and last the configuration, which thus shows that all is there.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use dmux_cli::gateway_backup::{CONFIGURATION, GatewayBackup, MACHINE_KEY, NETWORK};
+use dmux_cli::output::print_line;
+use dmux_controller::config::ConfigFile;
+use dmux_controller::machines::internal::identify;
+use dmux_controller::machines::{Answer, Caller, replace_file};
+use dmux_controller::runtime;
+use futures_util::future::join_all;
+
+use crate::address::resolve;
+use crate::files::Files;
+use crate::site;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Does nothing if this machine is that gateway already, so that the command can be repeated.
+pub(crate) async fn restore(files: &Files, file: &Path) -> anyhow::Result<()> {
+    let backup = GatewayBackup::read(file)?;
+    let site = ConfigFile::parse(backup.file(CONFIGURATION), &files.configuration())?;
+    ensure!(
+        site.data == files.data(),
+        "the backup's gateway kept its data in {}; give the same --dir",
+        site.data.display()
+    );
+    let state = backup.state()?;
+
+    let own_key = fs::read_to_string(files.dir.join(MACHINE_KEY)).ok();
+    let has_begun = own_key.as_deref() == Some(backup.file(MACHINE_KEY));
+    ensure!(own_key.is_none() || has_begun, "this machine has keys of its own; run `dmux leave` first");
+    if has_begun && files.configuration().exists() && files.has_data() {
+        return print_line(
+            "this machine is that gateway already, so nothing is restored; to go back to the backup, run `dmux leave --only-here` first",
+        );
+    }
+    if !has_begun {
+        site::check_no_data(files)?;
+    }
+    site::check_ports()?;
+    check_network_is_down(&backup).await?;
+
+    let _lock = files.begin()?;
+    backup.write_keys(&files.dir)?;
+    files.delete_data()?;
+    runtime::restore(&site, &state).with_context(|| file.display().to_string())?;
+    replace_file(&files.configuration(), backup.file(CONFIGURATION), 0o644)?;
+    print_line(format_args!("{} is restored, as the only node of its cluster", site.gateway.name))
+}
+
+/// A restored cluster beside a running one would split the network in two.
+async fn check_network_is_down(backup: &GatewayBackup) -> anyhow::Result<()> {
+    let known: Answer =
+        serde_json::from_str(backup.file(NETWORK)).context("the backup's list of gateways is damaged")?;
+    let caller = Caller::new(backup.file(MACHINE_KEY))?;
+
+    let runs = async |site: &dmux_controller::machines::Site| {
+        let found = resolve(&site.host).await.into_iter().map(|address| identify(&caller, address, ANSWER_WITHIN));
+        join_all(found).await.contains(&Some(site.issuer))
+    };
+    let sites = &known.network.sites;
+    for (site, is_running) in sites.iter().zip(join_all(sites.iter().map(runs)).await) {
+        if is_running {
+            bail!(
+                "the gateway {} of this backup still runs at {}, so nothing is restored; stop it, or join its network with a token",
+                site.machine.name,
+                site.host
+            );
+        }
+    }
+    Ok(())
+}
