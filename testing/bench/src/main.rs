@@ -40,6 +40,7 @@ mod groups;
 mod health;
 mod hosts;
 mod ipv6;
+mod joined;
 mod joining;
 mod keepalives;
 mod learners;
@@ -231,6 +232,13 @@ enum Internal {
         #[arg(long)]
         quick: bool,
     },
+    /// The section joined, inside a network namespace.
+    Joined {
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
     /// A part of the section routing, inside a network namespace.
     Routing {
         #[arg(value_enum)]
@@ -325,6 +333,8 @@ enum Name {
     Sockets,
     /// Programs of two hosts over dmux, and over wireguard-go
     Hosts,
+    /// A server and a client behind a gateway of `dmux up`, beside wireguard-go with nftables
+    Joined,
     /// Client connectivity after the failure of a site, a gateway or a router
     Failover,
     /// Clients leave a dead router or member, beside HAProxy
@@ -359,6 +369,7 @@ fn main() -> Result<()> {
         Some(Command::Internal(Internal::Nat { pipeline, quick })) => nat::run(&pipeline, quick),
         Some(Command::Internal(Internal::Memory)) => groups::measure_memory(),
         Some(Command::Internal(Internal::Hosts { pipeline, dir, quick })) => hosts::run(&pipeline, &dir, quick),
+        Some(Command::Internal(Internal::Joined { dir, quick })) => joined::run(&dir, quick),
         Some(Command::Internal(Internal::Routing { part, pipeline, busy_minutes, quick })) => {
             routing::run(part, &pipeline, quick, busy_minutes)
         }
@@ -457,6 +468,7 @@ fn bench(options: &Options) -> Result<()> {
                 (sockets::TITLE, sockets::measure(options, svg.as_deref()))
             }
             Name::Hosts => ("two hosts over dmux", hosts::measure(options, dir.path())),
+            Name::Joined => (joined::TITLE, joined::measure(options, dir.path())),
             Name::Failover => ("failover, three sites", failover::measure(options, dir.path())),
             Name::Health => (health::TITLE, health::measure(options, dir.path())),
             Name::Routing => (routing::TITLE, routing::measure(options)),

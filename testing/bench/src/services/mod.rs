@@ -11,7 +11,7 @@ mod dns;
 mod forwarder;
 mod network;
 mod questions;
-mod web;
+pub(crate) mod web;
 
 use std::path::Path;
 use std::process::Stdio;
@@ -174,7 +174,7 @@ fn summarise<const N: usize>(name: &str, quantities: [Quantity; N], results: &[(
 }
 
 /// Fails if a program is missing.
-fn ensure_installed(programs: &[&str]) -> Result<()> {
+pub(crate) fn ensure_installed(programs: &[&str]) -> Result<()> {
     match programs.iter().find(|program| on_path(program).is_none()) {
         Some(missing) => bail!("no `{missing}` on PATH"),
         None => Ok(()),

@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -16,20 +17,20 @@ use crate::table::Better;
 const PROGRAMS: [&str; 2] = ["nginx", "ab"];
 const PORT: u16 = 80;
 const GROUP_PORT: &str = "80/tcp";
-const DOWNLOAD: &str = "/1MB";
+pub(crate) const DOWNLOAD: &str = "/1MB";
 const DOWNLOAD_BYTES: usize = 1_000_000;
 const PARALLEL_DOWNLOADS: &str = "100";
 const CONNECTIONS: &str = "50";
 /// `ab` reserves memory for this number of requests, which no run reaches.
 const MAX_REQUESTS: &str = "10000000";
-const STREAM_PORT: u16 = 5201;
+pub(crate) const STREAM_PORT: u16 = 5201;
 const STREAM_TIME: Duration = Duration::from_secs(1);
 /// Bytes of each read and write, as in iperf3.
 const STREAM_BLOCK: usize = 128 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Short connections to a server at the client's gateway.
-pub fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
+pub(super) fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
     network.proxy(PORT)?;
     start(network, Server::Near)?;
     let quantities: [Quantity; 4] = [
@@ -45,7 +46,7 @@ pub fn connections(network: &mut Network, plan: Plan) -> Result<Measured> {
 }
 
 /// Short connections to a server at another gateway.
-pub fn remote_connections(network: &mut Network, plan: Plan) -> Result<Measured> {
+pub(super) fn remote_connections(network: &mut Network, plan: Plan) -> Result<Measured> {
     start(network, Server::Far)?;
     let quantities: [Quantity; 4] = [
         ("requests", "1/s", Better::Higher),
@@ -65,7 +66,7 @@ pub fn remote_connections(network: &mut Network, plan: Plan) -> Result<Measured>
 }
 
 /// Parallel downloads from the server of [`connections`].
-pub fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
+pub(super) fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
     ensure_installed(&PROGRAMS)?;
     let quantities: [Quantity; 3] =
         [("time", "ms", Better::Lower), ("failed", "", Better::Lower), ("CPU time of the switch", "ms", Better::Lower)];
@@ -81,7 +82,7 @@ pub fn downloads(network: &mut Network, plan: Plan) -> Result<Measured> {
 }
 
 /// Requests in turn on one connection to the server of [`connections`].
-pub fn round_trips(network: &mut Network, plan: Plan) -> Result<Measured> {
+pub(super) fn round_trips(network: &mut Network, plan: Plan) -> Result<Measured> {
     ensure_installed(&PROGRAMS)?;
     let paths = [Via::Group, Via::Kernel, Via::Haproxy];
     Ok(compare(
@@ -98,21 +99,10 @@ pub fn round_trips(network: &mut Network, plan: Plan) -> Result<Measured> {
 }
 
 /// One connection, on which the server sends from memory.
-pub fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
+pub(super) fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
     network.proxy(STREAM_PORT)?;
     let listener = network.machine(Server::Near).run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)))??;
-    std::thread::spawn(move || {
-        for mut connection in listener.incoming().flatten() {
-            // Health checks send nothing, and get nothing.
-            std::thread::spawn(move || -> std::io::Result<()> {
-                connection.read_exact(&mut [0])?;
-                let block = vec![1; STREAM_BLOCK];
-                loop {
-                    connection.write_all(&block)?;
-                }
-            });
-        }
-    });
+    send_streams(listener);
     let connect = |network: &Network, via| -> Result<TcpStream> {
         let address = SocketAddr::from((Server::Near.address(via), STREAM_PORT));
         Ok(network.client.run(move || TcpStream::connect_timeout(&address, CONNECT_TIMEOUT))??)
@@ -125,19 +115,37 @@ pub fn stream(network: &mut Network, plan: Plan) -> Result<Measured> {
         &[Via::Group, Via::Kernel, Via::Haproxy, Via::Forwarders],
         plan.repetitions(TURNS),
         quantities,
-        |network, via| {
-            let mut connection = connect(network, via)?;
-            connection.set_read_timeout(Some(STREAM_TIME))?;
-            connection.write_all(&[0])?;
-            let mut block = vec![0; STREAM_BLOCK];
-            let mut bytes = 0;
-            let began = Instant::now();
-            while began.elapsed() < STREAM_TIME {
-                bytes += connection.read(&mut block)?;
-            }
-            Ok([bytes as f64 * 8e-6 / began.elapsed().as_secs_f64()])
-        },
+        |network, via| Ok([receive_stream(connect(network, via)?)?]),
     ))
+}
+
+/// Sends from memory to each connection that has sent a byte. Health checks send none.
+pub(crate) fn send_streams(listener: TcpListener) {
+    std::thread::spawn(move || {
+        for mut connection in listener.incoming().flatten() {
+            std::thread::spawn(move || -> std::io::Result<()> {
+                connection.read_exact(&mut [0])?;
+                let block = vec![1; STREAM_BLOCK];
+                loop {
+                    connection.write_all(&block)?;
+                }
+            });
+        }
+    });
+}
+
+/// The rate at which a server of [`send_streams`] sends, in Mbit/s.
+pub(crate) fn receive_stream(mut connection: TcpStream) -> Result<f64> {
+    connection.set_read_timeout(Some(STREAM_TIME))?;
+    connection.write_all(&[0])?;
+
+    let mut block = vec![0; STREAM_BLOCK];
+    let mut bytes = 0;
+    let began = Instant::now();
+    while began.elapsed() < STREAM_TIME {
+        bytes += connection.read(&mut block)?;
+    }
+    Ok(bytes as f64 * 8e-6 / began.elapsed().as_secs_f64())
 }
 
 fn request_repeatedly(network: &Network, server: Server, via: Via, seconds: u64) -> Result<[f64; 4]> {
@@ -160,12 +168,12 @@ fn benchmark(network: &Network, options: &[&str], server: Server, via: Via, path
 }
 
 /// The first number after a label.
-fn figure(report: &str, label: &str) -> Result<f64> {
+pub(crate) fn figure(report: &str, label: &str) -> Result<f64> {
     let value = report.lines().find_map(|line| line.trim_start().strip_prefix(label)?.split_whitespace().next());
     value.and_then(|value| value.parse().ok()).with_context(|| format!("ab reports no \"{label}\""))
 }
 
-fn failures(report: &str) -> Result<f64> {
+pub(crate) fn failures(report: &str) -> Result<f64> {
     // Only present if there are any.
     Ok(figure(report, "Failed requests:")? + figure(report, "Non-2xx responses:").unwrap_or_default())
 }
@@ -173,19 +181,25 @@ fn failures(report: &str) -> Result<f64> {
 /// Starts nginx on a server, and makes it the member of a group.
 fn start(network: &mut Network, server: Server) -> Result<()> {
     ensure_installed(&PROGRAMS)?;
-    let dir = network.testbed.dir.join(format!("nginx-{server:?}"));
-    fs::create_dir_all(dir.join("html"))?;
-    fs::write(dir.join("html/index.html"), "hello\n")?;
-    fs::write(dir.join("html").join(DOWNLOAD.trim_start_matches('/')), vec![b'x'; DOWNLOAD_BYTES])?;
-    let dir = dir.to_str().context("the directory's path is not UTF-8")?;
-    let file = format!("{dir}/nginx.conf");
-    fs::write(&file, configuration(dir))?;
-    network.serve(server, "nginx", &["-c", &file, "-e", &format!("{dir}/error.log")])?;
+    let arguments = write_site(&network.testbed.dir.join(format!("nginx-{server:?}")))?;
+    network.serve(server, "nginx", &arguments.each_ref().map(String::as_str))?;
     network.join(server, GROUP_PORT, |network| accepts(network, server, Via::Group))?;
     // The kernel resolves the addresses of both neighbours with the first connection.
     let is_settled = || (network.check(Via::Kernel).is_err() || accepts(network, server, Via::Kernel)).then_some(());
     until(Duration::from_secs(10), "nginx is reached through nftables", is_settled)?;
     Ok(())
+}
+
+/// Writes the pages and the configuration of nginx. Returns its arguments.
+pub(crate) fn write_site(dir: &Path) -> Result<[String; 4]> {
+    fs::create_dir_all(dir.join("html"))?;
+    fs::write(dir.join("html/index.html"), "hello\n")?;
+    fs::write(dir.join("html").join(DOWNLOAD.trim_start_matches('/')), vec![b'x'; DOWNLOAD_BYTES])?;
+
+    let dir = dir.to_str().context("the directory's path is not UTF-8")?;
+    let file = format!("{dir}/nginx.conf");
+    fs::write(&file, configuration(dir))?;
+    Ok(["-c".to_owned(), file, "-e".to_owned(), format!("{dir}/error.log")])
 }
 
 fn accepts(network: &Network, server: Server, via: Via) -> bool {
