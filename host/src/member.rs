@@ -22,6 +22,7 @@ pub mod monitor;
 pub mod mss_clamp;
 pub mod probe;
 mod script;
+mod udp_listeners;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::time::Duration;

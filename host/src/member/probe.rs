@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::check::{Check, CheckError, Exchange, unescape};
 use super::health::FailureKind;
-use super::{dns, http, script};
+use super::{dns, http, script, udp_listeners};
 use crate::agent::device::DEVICE as AGENT_DEVICE;
 use crate::firewall::may_have_containers;
 use crate::kernel;
@@ -126,6 +126,10 @@ impl Probe {
 
     async fn udp(&self, to: SocketAddrV4, exchange: &Exchange) -> Result<(), Failure> {
         if exchange.send.is_empty() {
+            // Even an empty datagram upsets some servers, such as socat. A server on this host needs none.
+            if udp_listeners::has(to) {
+                return Ok(());
+            }
             // An empty datagram, which no protocol takes for a request.
             let answer = ask(to, &[], UDP_REFUSAL_TIMEOUT.min(self.timeout), |_| true).await;
             // This host may have no route to the server, and the gateway one.
