@@ -13,6 +13,7 @@ KERNELS = {"stable": SUITE, "backports": f"{SUITE}-backports"}
 PACKAGES = [
     *("systemd-sysv", "udev", "dbus", "kmod", "procps", "e2fsprogs", "openssh-server"),
     *("iproute2", "ethtool", "iputils-ping", "curl", "iperf3", "socat", "strace"),
+    *("ufw", "podman", "crun", "netavark", "busybox-static"),
 ]
 # The cards by their names in the guest and of their TAP devices, as devices of QEMU.
 CARDS = {

@@ -324,43 +324,95 @@ def without_the_site(guest):
         yield
 
 
-def test_one_command_for_each_machine_across_a_reboot(guest):
+@contextmanager
+def as_a_new_machine_with_ufw(guest):
+    """The guest has only the package, and a firewall that passes ssh."""
+    kept = "/etc/dmux /var/lib/dmux /etc/default/dmux-*"
+    guest.sh(f"systemctl disable --now {UNITS}; tar cf site.tar {kept}; rm -rf /etc/dmux/* /var/lib/dmux/*")
+    guest.write("/etc/default/dmux-switch", Path("../package/etc/default/dmux-switch").read_text())
+    guest.sh("ufw allow 22/tcp; ufw --force enable")
+    undo = f"dmux down || true; ufw --force reset; rm -r {kept}; tar xf site.tar -C /; systemctl enable --now {UNITS}"
+    with undone_by(guest, undo):
+        yield
+
+
+def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
     def command(start):
         return line("guide/start.md", start).replace("203.0.113.1", "10.0.1.10")
 
-    def check():
+    def check(address="10.0.1.10"):
         until("the client has IPv6", lambda: EDGE.sh("ping -c 1 -W 3 2001:db8:9::2"))
         until(
             "the server answers",
-            lambda: LAPTOP.sh("curl -sS -m 30 --noproxy '*' 10.0.1.10:8080/file | cmp - www/file") == "",
+            lambda: LAPTOP.sh(f"curl -sS -m 30 --noproxy '*' {address}:8080/file | cmp - www/file") == "",
         )
         until("all is well", lambda: "all is well" in guest.sh("dmux status"))
         expect("dmux", guest.sh("tc filter show dev dmux-cable ingress"))
 
-    kept = "/etc/dmux /var/lib/dmux /etc/default/dmux-*"
-    guest.sh(f"systemctl disable --now {UNITS}; tar cf site.tar {kept}; rm -r /etc/dmux/* /var/lib/dmux/*")
-    guest.write("/etc/default/dmux-switch", Path("../package/etc/default/dmux-switch").read_text())
     guest.write("/etc/systemd/network/20-uplink.network.d/6.conf", "[Network]\nAddress=2001:db8:9::1/64\n")
     guest.sh("networkctl reload")
     sh("ip address add 2001:db8:9::2/64 dev site")
-    undo = f"dmux down; rm -r {kept}; tar xf site.tar -C /; systemctl enable --now {UNITS}"
-    with undone_by(guest, undo):
+    with as_a_new_machine_with_ufw(guest):
+        expect("has no IPv6 address with a default route", guest.sh(f"! {command('dmux up')}"))
         # The IPv6 server is in the gateway's own network.
-        expect("is up", guest.sh(command("dmux up") + " --allow-prefix 2001:db8:9::2/128"))
+        up = command("dmux up") + " --allow-prefix 2001:db8:9::2/128"
+        said = guest.sh(up)
+        expect("is up", said)
+        guest.sh("; ".join([*re.findall(r"ufw allow .*", said), "ufw allow 8080/tcp"]))
+
         joined = []
         for host, kind in ((EDGE, "client"), (SERVER, "member")):
             token = guest.sh(command(f"berlin$ dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
             joined.append(host.start("join", f"dmux join --foreground --dir joined-{kind} {token}"))
         check()
         before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
-        guest.sh(command("dmux up"))
+        guest.sh(up)
         assert guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}") == before
 
         guest.stop("reboot")
         guest.boot()
         check()
+
+        guest.sh("dmux backup --with-keys berlin.backup")
+        expect("would end for 2 other machines", guest.sh("! dmux leave"))
+        assert guest.sh("dmux leave --force >/dev/null; find /etc/dmux /var/lib/dmux -mindepth 1") == ""
+        assert "dmux" not in guest.sh("iptables -S; ip6tables -S")
+        guest.set_clock()
+        expect("is up", guest.sh("dmux up --restore berlin.backup"))
+        check()
+
+        with undone_by(guest, "ip address delete 10.0.1.11/24 dev virtio"):
+            guest.sh("ip address add 10.0.1.11/24 dev virtio")
+            expect("10.0.1.11", guest.sh("dmux up --address 10.0.1.11"))
+            check("10.0.1.11")
         for process in joined:
             process.terminate()
+
+
+def test_a_container_behind_ufw_joins_and_leaves(guest):
+    def on_gateway(words):
+        return SERVER.sh(f"DMUX_DIR=joined-gateway dmux {words}")
+
+    def join():
+        token = on_gateway("invite member --group 80/tcp 2>/dev/null").strip()
+        guest.set_clock()
+        return f"dmux join {token}"
+
+    gateway = SERVER.start("up", "dmux up --foreground --dir joined-gateway --name paris")
+    until("the gateway is up", lambda: on_gateway("status"))
+    with as_a_new_machine_with_ufw(guest), undone_by(guest, "podman rm --force --time 0 web"):
+        expect("nothing listens on port 80", guest.sh(f"! {join()}"))
+
+        guest.sh("install -D /bin/busybox box/busybox; echo hello >box/index.html")
+        guest.sh("podman run --detach --name web --publish 80:8080 --rootfs /root/box /busybox httpd -f -p 8080")
+        until("the container is served", lambda: "visitors reach the server at 203.0.113.7:80/tcp" in guest.sh("dmux status"))
+        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 203.0.113.7") == "hello\n"
+
+        on_gateway("machine remove berlin")
+        expect("visitors reach the server", guest.sh(join()))
+        guest.sh("dmux leave")
+        assert "berlin" not in on_gateway("get machines")
+    gateway.terminate()
 
 
 def test_the_tests_of_ports(guest):
