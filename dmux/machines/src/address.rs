@@ -37,6 +37,8 @@ pub(crate) async fn resolve(host: &str) -> Vec<Ipv4Addr> {
             addresses.push(*address.ip());
         }
     }
+    // /etc/hosts often gives the machine's own name such an address, at which no other machine could reach it.
+    addresses.retain(|address| !address.is_loopback() && !address.is_unspecified());
     addresses.truncate(MAX_ADDRESSES);
     addresses
 }
@@ -45,7 +47,10 @@ pub(crate) async fn resolve(host: &str) -> Vec<Ipv4Addr> {
 /// other gateways. `present` is the address in use, if there is one.
 pub(crate) async fn for_cluster(host: &str, present: Option<Ipv4Addr>) -> anyhow::Result<Ipv4Addr> {
     let addresses = resolve(host).await;
-    ensure!(!addresses.is_empty(), "--address: {host} is no IPv4 address, and the DNS has none for it");
+    ensure!(
+        !addresses.is_empty(),
+        "--address: {host} has no IPv4 address that other machines could use; check the DNS, and /etc/hosts"
+    );
 
     if let Some(own) = addresses.iter().find(|address| kernel::has(**address) || Some(**address) == present) {
         return Ok(*own);

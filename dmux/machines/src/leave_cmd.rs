@@ -4,7 +4,7 @@
 //!   a gateway removes the machine ──▶ stop the daemons ──▶ delete units, data and configuration ──▶ delete the key
 //! ```
 //!
-//! The key goes last, so that the same command completes an interrupted one.
+//! The directory with the key goes last, so that the same command completes an interrupted one.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ const SAY_AFTER: Duration = Duration::from_secs(2);
 
 /// Take this machine out of its network: have it removed there, stop its daemons, and delete its keys and data.
 ///
-/// Afterwards the machine can join again with a new token, or start a new network. To stop dmux for a while, use
+/// As with `dmux machine remove`, the tokens that this machine may know end, too. Afterwards the machine can
+/// join again with a new token, or start a new network. To stop dmux for a while, use
 /// `dmux down`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
@@ -52,6 +53,11 @@ pub(crate) async fn run(args: LeaveArgs) -> anyhow::Result<()> {
          `dmux down` here"
     );
 
+    ensure!(
+        !args.only_here || !has_own_site || args.force,
+        "this machine is a gateway, and its keys and data would be deleted; if it is the copy, add --force"
+    );
+
     let known = match files.machine().answer() {
         Err(_) if args.force || args.only_here => None,
         known => known?,
@@ -71,6 +77,11 @@ pub(crate) async fn run(args: LeaveArgs) -> anyhow::Result<()> {
         }
     }
     delete(&files.machine().0)?;
+    if args.only_here {
+        return print_line(
+            "dmux is stopped on this machine, and its keys and data are deleted. No gateway has been told",
+        );
+    }
     print_line("this machine has left its network. dmux is stopped, and its keys and data are deleted")
 }
 
@@ -103,7 +114,9 @@ async fn take_leave(files: &Files, known: &Answer, force: bool) -> anyhow::Resul
         Some(Refused::Final(_)) => {
             print_warning(format_args!("this machine is revoked, so it stays listed until you {remedy}"))
         }
-        Some(why) if force => print_warning(format_args!("no gateway has removed this machine ({why}), so {remedy}")),
+        Some(why) if force => print_warning(format_args!(
+            "no gateway has removed this machine ({why}); if the network still exists, {remedy}"
+        )),
         Some(why) => bail!(
             "nothing is deleted, because no gateway has removed this machine: {why}. To leave anyway, add --force"
         ),

@@ -20,7 +20,7 @@ mod site_addresses;
 mod start;
 mod units;
 mod up_cmd;
-mod verdict;
+mod waiting;
 
 use clap::Subcommand;
 use dmux_cli::Running;

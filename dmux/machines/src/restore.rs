@@ -16,10 +16,12 @@ use dmux_controller::runtime;
 use futures_util::future::join_all;
 
 use crate::address::resolve;
-use crate::files::Files;
+use crate::files::{Files, delete};
 use crate::site;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// A file in the machine's directory that exists while a restore is under way.
+const UNFINISHED: &str = "restoring";
 
 /// Does nothing if this machine is that gateway already, so that the command can be repeated.
 pub(crate) async fn restore(files: &Files, file: &Path) -> anyhow::Result<()> {
@@ -36,21 +38,27 @@ pub(crate) async fn restore(files: &Files, file: &Path) -> anyhow::Result<()> {
     let has_begun = own_key.as_deref() == Some(backup.file(MACHINE_KEY));
     ensure!(own_key.is_none() || has_begun, "this machine has keys of its own; run `dmux leave` first");
     if has_begun && files.configuration().exists() && files.has_data() {
+        delete(&files.machine().0.join(UNFINISHED))?;
         return print_line(
-            "this machine is that gateway already, so nothing is restored; to go back to the backup, run `dmux leave --only-here` first",
+            "this machine is that gateway already, so nothing is restored; to go back to the backup, run `dmux leave --only-here --force` first",
         );
     }
-    if !has_begun {
+
+    // Only the data of an interrupted restore may be replaced.
+    let unfinished = files.machine().0.join(UNFINISHED);
+    if !unfinished.exists() {
         site::check_no_data(files)?;
     }
-    site::check_ports()?;
+    site::check_ports().context("if dmux still runs here, stop it with `dmux down`")?;
     check_network_is_down(&backup).await?;
 
     let _lock = files.begin()?;
+    replace_file(&unfinished, "", 0o644)?;
     backup.write_keys(&files.dir)?;
     files.delete_data()?;
     runtime::restore(&site, &state).with_context(|| file.display().to_string())?;
     replace_file(&files.configuration(), backup.file(CONFIGURATION), 0o644)?;
+    delete(&unfinished)?;
     print_line(format_args!("{} is restored, as the only node of its cluster", site.gateway.name))
 }
 

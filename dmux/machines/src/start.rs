@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::agent::connection::PATIENCE;
 use crate::agent::control::{AgentStatus, Request, RunningAgent};
 use crate::files::Files;
-use crate::verdict::{Step, Verdict};
+use crate::waiting::{Step, Waiting};
 use crate::{agent, site, units};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -178,11 +178,11 @@ impl StartArgs {
     /// except in a process that runs the daemons itself: that one must go on, so that they work once the cause is mended.
     pub(crate) async fn verify(&self, done: &str, grants: Option<&[String]>) -> anyhow::Result<Outcome> {
         let began = Instant::now();
-        let mut verdict = Verdict::default();
+        let mut waiting = Waiting::default();
         let outcome = loop {
             let status = patiently(async || self.agent()?.call(Request::Status).await).await.context(NOT_CONNECTED)?;
             let outcome = Outcome { site: status.site.clone(), checks: self.relevant_checks(status, grants) };
-            match verdict.step(began.elapsed(), &outcome.checks) {
+            match waiting.step(began.elapsed(), &outcome.checks) {
                 Step::Wait(news) => news.into_iter().for_each(print_warning),
                 Step::Succeed | Step::Fail => break outcome,
             }
@@ -214,14 +214,20 @@ impl StartArgs {
             return vec![check.waiting_for("the agent's checks", PATIENCE)];
         };
 
-        checks.retain(|check| check.grant.is_none() || !self.no_check);
-        for check in &mut checks {
-            if let (Some(own), Some(grants)) = (&check.grant, grants)
-                && !grants.contains(own)
-            {
+        if self.no_check && status.site.is_some() {
+            checks.retain(|check| check.grant.is_none());
+            // A gateway's own start is still waited for.
+            for check in checks.iter_mut().filter(|check| check.wait.is_none()) {
                 check.state = check.state.min(State::Warning);
-                check.wait = None;
             }
+        }
+        let Some(grants) = grants else { return checks };
+
+        let is_of_other_grant = |check: &Check| check.grant.as_ref().is_some_and(|own| !grants.contains(own));
+        checks.retain(|check| !is_of_other_grant(check) || check.state >= State::Warning);
+        for check in checks.iter_mut().filter(|check| is_of_other_grant(check)) {
+            check.state = State::Warning;
+            check.wait = None;
         }
         checks
     }
@@ -246,8 +252,11 @@ fn legacy_firewall_warning() -> Option<&'static str> {
     Some(
         "warning: this machine uses iptables-legacy, to which dmux adds no rules. If its policy is to drop, run these \
          commands with iptables and with ip6tables:
-  iptables -A INPUT -i dmux-agent -j ACCEPT; iptables -A INPUT -i dmux-g+ -j ACCEPT
-  iptables -A FORWARD -i dmux-+ -j ACCEPT; iptables -A FORWARD -o dmux-ipv6 -j ACCEPT",
+  iptables -I INPUT -i dmux-agent -j ACCEPT; iptables -I INPUT -i dmux-g+ -j ACCEPT
+  iptables -I FORWARD -i dmux-agent -j ACCEPT; iptables -I FORWARD -i dmux-g+ -j ACCEPT
+and for an IPv6 client or router:
+  ip6tables -I INPUT -i dmux0 -p ipv6-icmp -j ACCEPT
+  ip6tables -I FORWARD -i dmux-ipv6 -j ACCEPT; ip6tables -I FORWARD -o dmux-ipv6 -j ACCEPT",
     )
 }
 

@@ -44,16 +44,19 @@ fn is_written_by_dmux(text: &str) -> bool {
     text.starts_with(MARK) || UNMARKED.contains(&crc32c(text.as_bytes()))
 }
 
-fn names(files: &Files) -> anyhow::Result<Vec<String>> {
-    let settings = files.settings()?;
+fn names(files: &Files) -> Vec<String> {
     let mut units = Vec::new();
     for daemon in [Subject::Controller, Subject::Switch] {
-        if settings.arguments.contains_key(&daemon) {
+        // A damaged options.toml must not keep `dmux down` from working.
+        let is_own = files
+            .settings()
+            .map_or(files.configuration().exists(), |settings| settings.arguments.contains_key(&daemon));
+        if is_own {
             units.push(format!("dmux-{daemon}"));
         }
     }
     units.push("dmux-agent".to_owned());
-    Ok(units)
+    units
 }
 
 fn systemctl<S: AsRef<std::ffi::OsStr>>(arguments: impl IntoIterator<Item = S>) -> anyhow::Result<()> {
@@ -109,12 +112,19 @@ pub(crate) fn start(files: &Files) -> anyhow::Result<()> {
         package::replace_defaults(&port, &start)?;
     }
     share_keys(files)?;
-    systemctl(["enable".to_owned(), "--now".to_owned()].into_iter().chain(names(files)?))
+    systemctl(["enable".to_owned(), "--now".to_owned()].into_iter().chain(names(files)))
 }
 
-/// Has a running controller take the address in its configuration.
-pub(crate) fn restart_controller(files: &Files) -> anyhow::Result<()> {
-    if is_active(files, "dmux-controller") { systemctl(["restart", "dmux-controller"]) } else { Ok(()) }
+/// Stops a running controller for a change, and starts it again. So it never runs on with an outdated address, even if the
+/// command is interrupted.
+pub(crate) fn without_controller(files: &Files, change: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    if !is_active(files, "dmux-controller") {
+        return change();
+    }
+    systemctl(["stop", "dmux-controller"])?;
+    let result = change();
+    systemctl(["start", "dmux-controller"])?;
+    result
 }
 
 fn exist(files: &Files) -> bool {
@@ -126,7 +136,7 @@ pub(crate) fn stop(files: &Files) -> anyhow::Result<()> {
     if !exist(files) {
         return Ok(());
     }
-    systemctl(["disable".to_owned(), "--now".to_owned()].into_iter().chain(names(files)?))
+    systemctl(["disable".to_owned(), "--now".to_owned()].into_iter().chain(names(files)))
 }
 
 /// Undoes all that [`start`] has written. The units must be stopped.

@@ -180,7 +180,7 @@ impl UpArgs {
             let remedy = if known.network.sites.len() > 1 {
                 "run `dmux leave`, and join with a new token"
             } else {
-                "restore a backup (docs/guide/outages.md), or start over with `dmux leave --force`"
+                "restore a backup with `dmux up --restore`, or start over with `dmux leave --force`"
             };
             bail!("{} is empty, so this gateway has lost its data; {remedy}", files.data().display());
         }
@@ -333,7 +333,7 @@ fn require_here(host: &str, destination: Option<Destination>) -> anyhow::Result<
     Ok(())
 }
 
-/// Whether the cluster has another address for this gateway than its configuration, as after an interrupted change.
+/// Whether the cluster has another address for this gateway than its configuration, as after an edit by hand.
 fn has_unpublished_address(files: &Files) -> anyhow::Result<bool> {
     let (Some(known), Ok(site)) = (files.machine().answer()?, ConfigFile::read(&files.configuration())) else {
         return Ok(false);
@@ -382,10 +382,9 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
             ));
         }
         Plan::Move(text) => {
-            replace_file(&files.configuration(), &text, 0o644)?;
-            units::restart_controller(files)?;
+            units::without_controller(files, || Ok(replace_file(&files.configuration(), &text, 0o644)?))?
         }
-        Plan::Start if has_unpublished_address(files)? => units::restart_controller(files)?,
+        Plan::Start if has_unpublished_address(files)? => units::without_controller(files, || Ok(()))?,
         Plan::Start => {}
     }
     args.start.start(lock, args.finish()).await

@@ -34,6 +34,7 @@ fn serve_behind(net: &mut Network, as_owner: &dyn Fn(&Network, &str, &str)) {
     net.join("server", "member --group 80/tcp");
     net.join("laptop", "client");
     check_services(net);
+    net.visits("other", "203.0.113.1:80");
 }
 
 fn check_services(net: &Network) {
@@ -86,7 +87,7 @@ fn ufw_passes_dmux_and_keeps_the_owners_bans() {
 
 #[test]
 #[ignore = "needs nft and firewalld and dbus-daemon and root"]
-fn firewalld_passes_dmux_also_after_a_reload() {
+fn firewalld_passes_dmux_and_keeps_the_owners_bans() {
     const BUS: &str = r#"<busconfig><listen>unix:path=bus</listen><policy context="default"><allow user="*"/><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy></busconfig>"#;
     const ENVIRONMENT: &str = "export DBUS_SYSTEM_BUS_ADDRESS=unix:path=$PWD/bus";
 
@@ -116,6 +117,11 @@ fn firewalld_passes_dmux_also_after_a_reload() {
         firewall_cmd(&net, "server", "firewall-cmd --permanent --remove-service=ssh && firewall-cmd --reload");
 
         serve_behind(&mut net, &firewall_cmd);
+
+        let ban = "--add-rich-rule='rule family=ipv4 source address=203.0.113.5 drop'";
+        firewall_cmd(&net, "server", &format!("firewall-cmd --permanent {ban} && firewall-cmd --reload"));
+        check_services(&net);
+        assert!(Visit::begin(net.cloud.on("other"), "203.0.113.1:80").is_none());
         check_down_leaves_no_rule(&mut net);
     });
 }

@@ -91,7 +91,9 @@ fn network() -> Network {
 
     net.join_with("target", "router --protocol 253", "--echo");
     net.join_with("target", "client", "--inbound yes");
-    net.join("target", &format!("member --group {TARGET_GROUP}:{PORT}/udp --group {TARGET_GROUP}:{PORT}/tcp"));
+    let groups = format!("--group {TARGET_GROUP}:{PORT}/udp --group {TARGET_GROUP}:{PORT}/tcp");
+    // Its server starts later.
+    net.start("target", &format!("join --no-check {}", net.run("berlin", &format!("invite member {groups}"))));
     net
 }
 

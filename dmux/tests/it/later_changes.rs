@@ -1,4 +1,4 @@
-//! The section "Later changes" of docs/guide/start.md: machines leave, return, move and are restored.
+//! The section "Later changes" of docs/guide/machines.md: machines leave, return, move and are restored.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -43,6 +43,7 @@ fn machines_leave_and_start_over() {
         leave(&mut net, "berlin", "");
         net.shows("paris", "status", "1 of 1 answer");
         net.forgets("paris", "berlin");
+        net.refuses("paris", "leave --only-here", "is a gateway");
         net.refuses("paris", "leave", "would end for 1 other machine");
         net.forgets("server", "berlin");
         leave(&mut net, "server", "");
@@ -105,7 +106,8 @@ fn the_only_gateway_and_then_one_of_three_get_new_addresses() {
         net.join("server", "member --group 80/tcp");
 
         net.readdress("berlin", "203.0.113.21");
-        net.run("berlin", "up --address 203.0.113.21");
+        let said = net.output("berlin", "up --address 203.0.113.21");
+        assert!(said.contains("berlin is up") && said.contains(" 203.0.113.21"), "{said}");
         net.refuses("server", "up --gateway 203.0.113.254", "no gateway of this machine's network");
         net.run("server", "up --gateway 203.0.113.21");
         net.shows("server", "status", "visitors reach the server at 203.0.113.21:80/tcp");

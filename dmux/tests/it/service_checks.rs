@@ -17,6 +17,7 @@ fn up_refuses_a_wrong_address_and_ipv6_without_an_uplink() {
         let mut net = Network::new("", "");
         net.cloud.add("berlin", Place::Open).unwrap();
         net.refuses("berlin", "up --foreground --address 203.0.113.9", "run `dmux up --address 203.0.113.1`");
+        net.refuses("berlin", "up --foreground --address localhost", "/etc/hosts");
         net.refuses("berlin", "up --foreground --ipv6", "has no IPv6 address");
         assert_eq!(net.sh("berlin", "ls"), "");
 

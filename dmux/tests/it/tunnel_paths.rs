@@ -76,7 +76,6 @@ fn the_copy_of_a_machine_is_reported_and_kept_out() {
         net.start("berlin", "up --address 203.0.113.1");
         net.join("server", "member --group 80/tcp");
 
-        // Nothing listens on the copy, so each visit that it got would be refused.
         net.sh("copy", "mkdir dmux; tar -C ../server/dmux --exclude 'agent.*' -c . | tar -C dmux -x");
         net.cloud.start("copy", "up").unwrap();
         net.shows("berlin", "status", "two machines have the key of server");
@@ -84,10 +83,12 @@ fn the_copy_of_a_machine_is_reported_and_kept_out() {
         net.visits("visitor", "203.0.113.1:80");
         net.shows("copy", "status", "a copy of this machine");
         for _ in 0..10 {
-            let mut visit = Visit::begin(net.cloud.on("visitor"), "203.0.113.1:80").unwrap();
-            visit.exchange();
+            net.visits("visitor", "203.0.113.1:80");
+            assert!(net.run("copy", "agent status").contains("none answers"));
         }
 
+        // Its `dmux up` may still be waiting for the tunnel.
+        net.process("copy").kill();
         net.run("copy", "leave --only-here");
         net.visits("visitor", "203.0.113.1:80");
     });

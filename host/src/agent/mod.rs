@@ -17,9 +17,9 @@
 //! | `drops` | the reasons for which packets are dropped, and their counts (pure) |
 //! | `tunnels`, `outbox` | the WireGuard sessions with other agents; their datagrams, which leave in batches |
 //! | `parts`, `holder` | packets that exceed a tunnel's MTU; two machines with one key (pure) |
-//! | `forwarding_test` | whether the kernel forwards a site's segments to visitors (pure) |
+//! | `kernel_forwarding` | whether the kernel forwards a site's segments to visitors (pure) |
 //! | `device`, `cable`, `public_ports` | this machine's kernel; its switch; the ports at its address |
-//! | `port_test` | the question by which a member tests those ports (pure) |
+//! | `port_question` | the question by which a member tests those ports (pure) |
 //! | `sockets` | what the sockets of tunnels and public ports share |
 //! | `relay` | the loop that connects these |
 //! | `status` | what the loop reports |
@@ -30,13 +30,13 @@ mod compat;
 mod core;
 pub(crate) mod device;
 pub(crate) mod drops;
-mod forwarding_test;
 mod holder;
+mod kernel_forwarding;
 mod map;
 mod outbox;
 mod packet;
 mod parts;
-pub(crate) mod port_test;
+pub(crate) mod port_question;
 mod public_ports;
 pub(crate) mod relay;
 mod sockets;

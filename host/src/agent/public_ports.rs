@@ -24,7 +24,7 @@ use super::batch::{Batch, IpHeader};
 use super::drops::DropReason;
 use super::map::Map;
 use super::packet::Packet;
-use super::port_test::PortState;
+use super::port_question::PortState;
 use super::sockets::{bind, send, tune};
 use crate::nearest::PROBE;
 

@@ -20,7 +20,7 @@ use super::cable::{AGENT_MAC, CABLE, Cable};
 use super::core::{Action, Core, Hop, Probe, Verdict};
 use super::device::InnerDevice;
 use super::drops::DropReason;
-use super::forwarding_test::ForwardingTest;
+use super::kernel_forwarding::KernelForwarding;
 use super::map::Map;
 use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
 use super::public_ports::PublicPorts;
@@ -53,7 +53,7 @@ pub struct Relay {
     cable: Option<Cable>,
     /// Only at a site with one address: the ports of each address family.
     public: Vec<PublicPorts>,
-    forwarding: ForwardingTest,
+    forwarding: KernelForwarding,
     scratch: Vec<u8>,
     started: Instant,
 }
@@ -67,7 +67,7 @@ impl Relay {
             core: Core::new(map),
             cable: None,
             public: Vec::new(),
-            forwarding: ForwardingTest::default(),
+            forwarding: KernelForwarding::default(),
             scratch: Vec::new(),
             started: Instant::now(),
         };
@@ -341,7 +341,7 @@ impl Relay {
         if map.has_one_address()
             && let Some(local) = map.local
             && self.forwarding.is_due(now)
-            && let Ok(packet) = ForwardingTest::packet(local)
+            && let Ok(packet) = KernelForwarding::packet(local)
         {
             self.kernel.device.send(&packet);
         }

@@ -1,82 +1,94 @@
-//! Finds the place where a firewall's chain stops asking who sends to whom, and denies all that is left. Pure.
+//! Finds the place where a firewall stops asking who sends to whom, and denies all that is left. Pure.
 
-use std::io;
+use std::collections::BTreeMap;
 
 use crate::nftables::foreign::{Effect, ForeignRule};
 
 /// Maximum depth of jumps, as in the kernel (`NFT_JUMP_STACK_SIZE`).
 const MAX_DEPTH: usize = 16;
 
-/// Reads the rules of another chain in the same table.
-type ReadChain<'a> = &'a mut dyn FnMut(&str) -> io::Result<Vec<ForeignRule>>;
+/// The chains of one table that every packet passes, by their names. dmux's own rules are left out.
+pub(super) type Chains = BTreeMap<String, Vec<ForeignRule>>;
 
-/// Where a base chain denies by default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DefaultDeny {
-    /// From the rule at this position on. That rule may only log what the next ones deny.
-    AtRule(usize),
-    ByPolicy,
+/// A place in a chain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Place {
+    pub chain: String,
+    /// The handle of the rule that follows. `None`: the chain's end.
+    pub before: Option<u64>,
 }
 
 /// What a rule does with a packet for which the owner has made no rule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Treatment {
-    None,
-    Logs,
+    Nothing,
+    /// It decides about certain packets, so it must come before dmux's rules.
+    Selects,
+    /// It logs, or denies some. Directly before the default, it is a part of that.
+    Prepares,
     Denies,
+    /// It enters a chain that first selects, and then denies.
+    DeniesAt(Place),
 }
 
-/// `None` for a chain that accepts by default.
-pub(super) fn default_deny(
-    rules: &[ForeignRule],
-    drops_by_policy: bool,
-    read: ReadChain<'_>,
-) -> io::Result<Option<DefaultDeny>> {
-    let mut last_log = None;
-    for (position, rule) in rules.iter().enumerate() {
-        match treatment(rule, 0, read)? {
-            Treatment::Denies => return Ok(Some(DefaultDeny::AtRule(last_log.unwrap_or(position)))),
-            Treatment::Logs => last_log = Some(position),
-            // A log that the owner's own rules follow is no part of the default.
-            Treatment::None if decides_for_some(rule, read)? => last_log = None,
-            Treatment::None => {}
+/// Where a base chain begins to deny by default. `None` if it accepts by default.
+pub(super) fn default_deny(chains: &Chains, base: &str, drops_by_policy: bool) -> Option<Place> {
+    let walk = walk(chains, base, 0);
+    if walk.denies_at.is_some() || !drops_by_policy {
+        return walk.denies_at;
+    }
+    Some(Place { chain: base.to_owned(), before: walk.prepares_from })
+}
+
+/// The findings about one chain.
+#[derive(Debug, Default)]
+struct Walk {
+    selects: bool,
+    /// The handle of the first rule that prepares, among those after the last one that selects.
+    prepares_from: Option<u64>,
+    denies_at: Option<Place>,
+}
+
+fn walk(chains: &Chains, name: &str, depth: usize) -> Walk {
+    let mut walk = Walk::default();
+    for rule in chains.get(name).into_iter().flatten() {
+        // The rest of such a chain is for the packets that fail a test, as in ufw's `ufw-not-local`.
+        if rule.effect == Effect::Return && depth > 0 {
+            return Walk { selects: true, ..Walk::default() };
+        }
+
+        match treatment(chains, rule, depth) {
+            Treatment::Nothing => {}
+            Treatment::Selects => walk = Walk { selects: true, ..Walk::default() },
+            Treatment::Prepares => _ = walk.prepares_from.get_or_insert(rule.handle),
+            Treatment::Denies => {
+                let before = Some(walk.prepares_from.unwrap_or(rule.handle));
+                return Walk { denies_at: Some(Place { chain: name.to_owned(), before }), ..walk };
+            }
+            Treatment::DeniesAt(place) => return Walk { selects: true, prepares_from: None, denies_at: Some(place) },
         }
     }
-
-    if !drops_by_policy {
-        return Ok(None);
-    }
-    Ok(Some(last_log.map_or(DefaultDeny::ByPolicy, DefaultDeny::AtRule)))
+    walk
 }
 
-fn decides_for_some(rule: &ForeignRule, read: ReadChain<'_>) -> io::Result<bool> {
-    match &rule.effect {
-        // ufw ends with jumps to chains that are empty by default.
-        Effect::Enter(chain) if !rule.is_specific => Ok(!read(chain)?.is_empty()),
-        _ => Ok(rule.is_specific),
-    }
-}
-
-fn treatment(rule: &ForeignRule, depth: usize, read: ReadChain<'_>) -> io::Result<Treatment> {
+fn treatment(chains: &Chains, rule: &ForeignRule, depth: usize) -> Treatment {
     if rule.is_specific || depth > MAX_DEPTH {
-        return Ok(Treatment::None);
+        return Treatment::Selects;
     }
-    let chain = match &rule.effect {
-        Effect::Deny => return Ok(Treatment::Denies),
-        Effect::Log => return Ok(Treatment::Logs),
-        Effect::Return | Effect::Other => return Ok(Treatment::None),
-        Effect::Enter(chain) => chain,
+    let inner = match &rule.effect {
+        Effect::Deny => return Treatment::Denies,
+        Effect::Log | Effect::DenySome => return Treatment::Prepares,
+        Effect::Return | Effect::Other => return Treatment::Nothing,
+        Effect::Enter(chain) => walk(chains, chain, depth + 1),
     };
 
-    let mut strictest = Treatment::None;
-    for inner in read(chain)? {
-        // The rest of such a chain is for the packets that fail a test, as in ufw's `ufw-not-local`.
-        if inner.effect == Effect::Return {
-            break;
-        }
-        strictest = strictest.max(treatment(&inner, depth + 1, read)?);
+    match inner.denies_at {
+        Some(place) if inner.selects => Treatment::DeniesAt(place),
+        Some(_) => Treatment::Denies,
+        None if inner.selects => Treatment::Selects,
+        None if inner.prepares_from.is_some() => Treatment::Prepares,
+        None => Treatment::Nothing,
     }
-    Ok(strictest)
 }
 
 #[cfg(test)]
@@ -95,38 +107,51 @@ mod tests {
         general(Effect::Enter(chain.to_owned()))
     }
 
-    fn found(rules: &[ForeignRule], drops_by_policy: bool) -> Option<DefaultDeny> {
-        let mut read = |chain: &str| {
-            Ok(match chain {
-                "bans" => vec![specific(Effect::Deny)],
-                "not-local" => vec![specific(Effect::Return), general(Effect::Deny)],
-                "logging" => vec![general(Effect::Log)],
-                "zones" => vec![specific(Effect::Other), jump("public")],
-                "public" => vec![specific(Effect::Other), general(Effect::Deny)],
-                _ => Vec::new(),
-            })
-        };
-        default_deny(rules, drops_by_policy, &mut read).unwrap()
+    /// The place for a base chain with these rules. Each rule has its position as its handle.
+    fn found(base: Vec<ForeignRule>, drops_by_policy: bool) -> Option<Place> {
+        let mut chains = Chains::new();
+        for (name, mut rules) in [
+            ("base", base),
+            ("bans", vec![specific(Effect::Deny)]),
+            ("not-local", vec![specific(Effect::Return), general(Effect::Deny)]),
+            ("logging", vec![general(Effect::Log)]),
+            ("reject", vec![general(Effect::Deny)]),
+            ("zones", vec![specific(Effect::Other), jump("public")]),
+            ("public", vec![jump("bans"), general(Effect::Deny)]),
+        ] {
+            for (position, rule) in rules.iter_mut().enumerate() {
+                rule.handle = position as u64;
+            }
+            chains.insert(name.to_owned(), rules);
+        }
+        default_deny(&chains, "base", drops_by_policy)
+    }
+
+    fn at(chain: &str, before: Option<u64>) -> Option<Place> {
+        Some(Place { chain: chain.to_owned(), before })
     }
 
     #[test]
     fn a_chain_of_bans_denies_nothing_by_default() {
-        assert_eq!(found(&[jump("bans"), specific(Effect::Deny), jump("logging")], false), None);
+        assert_eq!(found(vec![jump("bans"), general(Effect::DenySome), jump("logging")], false), None);
     }
 
     #[test]
-    fn bans_come_before_the_policy() {
-        assert_eq!(found(&[jump("logging"), jump("not-local"), jump("bans")], true), Some(DefaultDeny::ByPolicy));
+    fn all_bans_come_before_the_policy() {
+        let rules = vec![jump("logging"), general(Effect::DenySome), jump("not-local"), jump("bans")];
+        assert_eq!(found(rules, true), at("base", None));
     }
 
     #[test]
-    fn the_log_of_blocked_packets_belongs_to_the_default() {
-        assert_eq!(found(&[jump("bans"), jump("logging"), jump("empty")], true), Some(DefaultDeny::AtRule(1)));
+    fn the_last_logs_and_partial_rejections_belong_to_the_default() {
+        assert_eq!(found(vec![jump("bans"), jump("logging"), jump("empty")], true), at("base", Some(1)));
+        assert_eq!(found(vec![jump("bans"), general(Effect::DenySome)], true), at("base", Some(1)));
+        assert_eq!(found(vec![jump("bans"), jump("logging"), jump("reject")], false), at("base", Some(1)));
     }
 
     #[test]
-    fn a_rejection_is_found_behind_jumps() {
-        let rules = [specific(Effect::Deny), jump("zones"), general(Effect::Deny)];
-        assert_eq!(found(&rules, false), Some(DefaultDeny::AtRule(1)));
+    fn the_bans_inside_a_zone_come_first_too() {
+        let rules = vec![specific(Effect::Deny), jump("zones"), general(Effect::Deny)];
+        assert_eq!(found(rules, false), at("public", Some(1)));
     }
 }

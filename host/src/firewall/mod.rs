@@ -14,13 +14,13 @@ mod containers;
 mod default_deny;
 mod openings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_int;
 use std::io;
 
 use self::containers::ContainerAnswers;
 pub(crate) use self::containers::may_have_containers;
-use self::default_deny::{DefaultDeny, default_deny};
+use self::default_deny::{Chains, Place, default_deny};
 pub use self::openings::{GROUP_DEVICES, Needs};
 use self::openings::{Opening, is_comment_of_dmux};
 use crate::nftables::foreign::{self, Chain, Effect, ForeignRule};
@@ -72,9 +72,10 @@ pub fn guard() -> Option<Guard> {
         if chain.hook != libc::NF_INET_LOCAL_IN || chain.family == libc::NFPROTO_IPV6 {
             continue;
         }
-        let rules = chain.rules_of(&chain.name).ok()?;
-        if find_default_deny(&chain, &rules).ok()?.is_some() {
-            return Some(Guard::of(&chain, &rules));
+        let mut chains = Chains::new();
+        read_chains(&chain, &mut chains).ok()?;
+        if find_default_deny(&chain, &chains).is_some() {
+            return Some(Guard::of(&chain, chains.get(&chain.name)?));
         }
     }
     None
@@ -143,23 +144,78 @@ pub fn remove_rules() -> io::Result<()> {
 
 fn foreign_chains() -> io::Result<Vec<Chain>> {
     let mut chains = foreign::chains()?;
-    chains.retain(|chain| !chain.table.starts_with("dmux"));
+    let hooks = [libc::NF_INET_LOCAL_IN, libc::NF_INET_FORWARD, libc::NF_INET_LOCAL_OUT];
+    chains.retain(|chain| hooks.contains(&chain.hook) && !chain.table.starts_with("dmux"));
     Ok(chains)
 }
 
-fn find_default_deny(chain: &Chain, rules: &[ForeignRule]) -> io::Result<Option<DefaultDeny>> {
-    default_deny(rules, chain.drops_by_policy, &mut |name| chain.rules_of(name))
+/// Adds the chains that every packet of a base chain passes, and that are not read yet.
+fn read_chains(base: &Chain, chains: &mut Chains) -> io::Result<()> {
+    let mut unread = vec![base.name.clone()];
+    while let Some(name) = unread.pop() {
+        if chains.contains_key(&name) {
+            continue;
+        }
+        let rules = base.rules_of(&name)?;
+        for rule in rules.iter().filter(|rule| !rule.is_specific) {
+            if let Effect::Enter(next) = &rule.effect {
+                unread.push(next.clone());
+            }
+        }
+        chains.insert(name, rules);
+    }
+    Ok(())
+}
+
+fn is_own(rule: &ForeignRule) -> bool {
+    rule.comment.as_deref().is_some_and(is_comment_of_dmux)
+}
+
+fn find_default_deny(base: &Chain, chains: &Chains) -> Option<Place> {
+    let mut of_owner = chains.clone();
+    for rules in of_owner.values_mut() {
+        rules.retain(|rule| !is_own(rule));
+    }
+    default_deny(&of_owner, &base.name, base.drops_by_policy)
 }
 
 fn reconcile(openings: &[Opening], faults: &mut BTreeSet<FirewallFault>) -> io::Result<()> {
-    for chain in foreign_chains()? {
-        let wanted: Vec<_> = openings.iter().filter(|opening| opening.applies_to(&chain)).collect();
-        match reconcile_chain(&chain, &wanted) {
+    let mut all = foreign_chains()?;
+    all.sort_by(|a, b| (a.family, &a.table).cmp(&(b.family, &b.table)));
+    for bases in all.chunk_by(|a, b| a.family == b.family && a.table == b.table) {
+        reconcile_table(bases, openings, faults)?;
+    }
+    Ok(())
+}
+
+/// The rules that one chain should have.
+#[derive(Default)]
+struct Wanted<'a> {
+    before: Option<u64>,
+    openings: Vec<&'a Opening>,
+}
+
+/// `bases` are all base chains of a table, because they may share the chain that denies.
+fn reconcile_table(bases: &[Chain], openings: &[Opening], faults: &mut BTreeSet<FirewallFault>) -> io::Result<()> {
+    let mut chains = Chains::new();
+    let mut wanted: BTreeMap<String, Wanted<'_>> = BTreeMap::new();
+    for base in bases {
+        read_chains(base, &mut chains)?;
+        let Some(place) = find_default_deny(base, &chains) else { continue };
+        let in_chain = wanted.entry(place.chain).or_default();
+        in_chain.before = place.before;
+        in_chain.openings.extend(openings.iter().filter(|opening| opening.applies_to(base)));
+    }
+
+    let table = &bases[0];
+    for (name, rules) in &chains {
+        let wanted = wanted.remove(name).unwrap_or_default();
+        match reconcile_chain(table, name, rules, &wanted) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                for opening in wanted {
-                    if !chain.table_mentions(opening.device_prefix())? {
+                for opening in wanted.openings.iter().filter(|opening| !opening.is_usually_open()) {
+                    if !table.table_mentions(opening.device_prefix())? {
                         faults.insert(FirewallFault::Locked {
-                            table: chain.table.clone(),
+                            table: table.table.clone(),
                             device: opening.device.clone(),
                         });
                     }
@@ -171,34 +227,18 @@ fn reconcile(openings: &[Opening], faults: &mut BTreeSet<FirewallFault>) -> io::
     Ok(())
 }
 
-fn reconcile_chain(chain: &Chain, openings: &[&Opening]) -> io::Result<()> {
-    let rules = chain.rules_of(&chain.name)?;
-    let deny = if openings.is_empty() { None } else { find_default_deny(chain, &rules)? };
+fn reconcile_chain(table: &Chain, name: &str, rules: &[ForeignRule], wanted: &Wanted<'_>) -> io::Result<()> {
+    let new: Vec<_> = wanted.openings.iter().map(|opening| (opening.rule(), opening.comment())).collect();
+    let old: Vec<_> = rules.iter().filter(|rule| is_own(rule)).map(|rule| rule.handle).collect();
 
-    // A chain that denies nothing by default needs no rules.
-    let mut wanted = Vec::new();
-    if deny.is_some() {
-        wanted.extend(openings.iter().map(|opening| (opening.rule(), opening.comment())));
-    }
-    let position = match deny {
-        Some(DefaultDeny::AtRule(position)) => position,
-        Some(DefaultDeny::ByPolicy) | None => rules.len(),
-    };
-
-    // The rules are right if they stand directly before that place, because the owner may have added a ban since.
-    let is_own = |rule: &&ForeignRule| rule.comment.as_deref().is_some_and(is_comment_of_dmux);
-    let own: Vec<_> = rules.iter().filter(is_own).map(|rule| rule.handle).collect();
-    let in_place = rules[position.saturating_sub(wanted.len())..position].iter().map(|rule| rule.comment.as_ref());
-    if own.len() == wanted.len() && in_place.eq(wanted.iter().map(|(_, comment)| Some(comment))) {
+    // The rules are right only directly before their place, because the owner may have added a ban since.
+    let end = rules.iter().position(|rule| Some(rule.handle) == wanted.before).unwrap_or(rules.len());
+    let in_place = rules[end.saturating_sub(new.len())..end].iter().map(|rule| rule.comment.as_ref());
+    if old.len() == new.len() && in_place.eq(new.iter().map(|(_, comment)| Some(comment))) {
         return Ok(());
     }
 
-    chain.replace(&own, &wanted, rules.get(position).map(|rule| rule.handle))?;
-    tracing::info!(
-        table = chain.table,
-        chain = chain.name,
-        rules = wanted.len(),
-        "dmux's rules in the firewall are updated"
-    );
+    table.replace(name, &old, &new, wanted.before)?;
+    tracing::info!(table = table.table, chain = name, rules = new.len(), "dmux's rules in the firewall are updated");
     Ok(())
 }

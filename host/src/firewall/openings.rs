@@ -88,6 +88,11 @@ impl Opening {
         chain.hook == self.hook && (self.packets == Packets::All || chain.family != libc::NFPROTO_IPV4)
     }
 
+    /// Whether a firewall that dmux cannot change most likely passes these packets anyway, as firewalld does.
+    pub fn is_usually_open(&self) -> bool {
+        self.packets == Packets::Icmpv6
+    }
+
     /// The device's name without a wildcard.
     pub fn device_prefix(&self) -> &str {
         self.device.trim_end_matches(WILDCARD)

@@ -48,6 +48,8 @@ pub(crate) struct Chain {
 pub(crate) enum Effect {
     /// Drops or rejects.
     Deny,
+    /// The same, but only for one protocol or kind of packets, or up to a rate.
+    DenySome,
     Log,
     Return,
     /// By `jump` or `goto`.
@@ -173,11 +175,18 @@ impl Chain {
         Ok(is_found)
     }
 
-    /// In one transaction, deletes the rules with the `old` handles, and adds the `new` rules with their comments: in front
+    /// In one transaction, changes the chain `name` in this chain's table. It deletes the rules with the `old` handles,
+    /// and adds the `new` rules with their comments: in front
     /// of the rule with the handle `before`, or else at the end.
-    pub(crate) fn replace(&self, old: &[u64], new: &[(Rule, String)], before: Option<u64>) -> io::Result<()> {
+    pub(crate) fn replace(
+        &self,
+        name: &str,
+        old: &[u64],
+        new: &[(Rule, String)],
+        before: Option<u64>,
+    ) -> io::Result<()> {
         let handle = |kind, handle: u64| DefaultNla::new(kind, handle.to_be_bytes().into());
-        let chain = vec![text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, &self.name)];
+        let chain = vec![text(NFTA_RULE_TABLE, &self.table), text(NFTA_RULE_CHAIN, name)];
 
         let mut changes = Vec::new();
         for &rule in old {
@@ -214,18 +223,20 @@ fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
         rule.comment = Some(until_terminator(comment));
     }
 
+    let mut has_condition = false;
     for (_, expression) in attributes.nested(NFTA_RULE_EXPRESSIONS).all() {
         let expression = Attributes(expression);
         let data = expression.nested(NFTA_EXPR_DATA);
         match expression.text(NFTA_EXPR_NAME).as_str() {
-            "counter" | "limit" | "cmp" => {}
+            "counter" => {}
+            "limit" | "cmp" => has_condition = true,
             "meta" => rule.is_specific |= data.number(NFTA_META_KEY).is_none_or(|key| !GENERAL_METADATA.contains(&key)),
             "log" => rule.effect = Effect::Log,
             "reject" => rule.effect = Effect::Deny,
             "immediate" => rule.effect = effect_of(data.nested(NFTA_IMMEDIATE_DATA).nested(NFTA_DATA_VERDICT)),
             // The extensions of iptables. Matches and targets have their names in attributes of the same number.
             "match" | "target" => match data.text(NFTA_MATCH_NAME).as_str() {
-                "limit" => {}
+                "limit" => has_condition = true,
                 "comment" => rule.comment = Some(data.text(NFTA_MATCH_INFO)),
                 "LOG" | "NFLOG" => rule.effect = Effect::Log,
                 "REJECT" => rule.effect = Effect::Deny,
@@ -233,6 +244,10 @@ fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
             },
             _ => rule.is_specific = true,
         }
+    }
+
+    if has_condition && rule.effect == Effect::Deny {
+        rule.effect = Effect::DenySome;
     }
     rule
 }

@@ -224,7 +224,7 @@ impl Listener {
         backend::up_to_date(store, self.within()).await.map_err(refused)
     }
 
-    /// Removes a machine at its own request. Afterwards it is refused like any removed machine.
+    /// Removes a machine at its own request. Even a success is a refusal: that of any removed machine.
     async fn remove(&self, applicant: &Applicant) -> Refused {
         let DmuxService { store, wall, .. } = &*self.service;
         let name = store.read(|r| match MachinesView(r).standing(&applicant.key) {
@@ -243,7 +243,12 @@ impl Listener {
             at_ms: wall.unix_ms(),
             by: applicant.source.to_string(),
             call: "RemoveMachine".to_owned(),
-            what: format!("machine {name}: leaves"),
+            what: match &outcome {
+                Ok(reply) if !reply.invitations.is_empty() => {
+                    format!("machine {name}: leaves, which withdraws the invitations {}", reply.invitations.join(", "))
+                }
+                _ => format!("machine {name}: leaves"),
+            },
             refused: outcome.as_ref().err().map_or("", Status::message).to_owned(),
         });
         match outcome {

@@ -43,7 +43,7 @@ pub(crate) async fn all(cloud: &mut Cloud, report: &mut Report) -> anyhow::Resul
     let berlin = cloud.machines["berlin"].public;
     let up = format!("up --address {berlin} --ipv6 --certificate-lifetime {}s", LIFETIME.as_secs());
     let success = start(cloud, "berlin", &up).await?;
-    report.step("up", true, vec![format!("berlin$ dmux {up}"), success.replace(" Next:", "")], json!({}));
+    report.step("up", true, vec![format!("berlin$ dmux {up}"), success], json!({}));
 
     // A laptop that misses berlin at first takes another gateway, which can die without the router.
     cloud.on("laptop").ip(&format!("route add unreachable {berlin}"))?;

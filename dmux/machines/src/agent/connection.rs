@@ -45,7 +45,7 @@ impl Connection<'_> {
         if self.is_unknown() {
             let check = Check::failing(
                 "the controller does not know this machine, so its data directory is lost, or is of another network",
-                "restore a backup (docs/guide/outages.md), or start over with `dmux leave --force`",
+                "run `dmux leave --force`, and then restore a backup with `dmux up --restore`, or start over",
             );
             return Some(check.waiting_for("the controller to load its data", LOADS_WITHIN));
         }

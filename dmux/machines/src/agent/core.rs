@@ -34,6 +34,8 @@ pub(super) struct Stored {
     pub answer: Option<Answer>,
     /// The gateway's host in controller.toml, which `up` and `join` write last.
     pub configured_host: Option<String>,
+    /// The address of its controller there.
+    pub cluster_address: Option<Ipv4Addr>,
 }
 
 /// A request to the sites for changes and for certificates.
@@ -83,6 +85,8 @@ pub(super) enum Event {
     Relay(RelayStatus),
     Answered(Outcome),
     Checked(Round),
+    /// A user wants the machine's status, and the last results are old.
+    StatusWanted,
     Deadline,
 }
 
@@ -154,7 +158,8 @@ impl Core {
             Event::Relay(status) => self.on_relay(now, status, &mut actions),
             Event::Answered(outcome) => self.on_answered(now, outcome, &mut actions),
             Event::Checked(round) => self.round = Some(round),
-            Event::Deadline => {}
+            Event::StatusWanted if self.asking != Asking::UnderWay => self.asking = Asking::AtOnce,
+            Event::StatusWanted | Event::Deadline => {}
         }
 
         self.reconcile_daemons(&mut actions);
@@ -194,6 +199,7 @@ impl Core {
     fn on_loaded(&mut self, now: Duration, stored: Stored, actions: &mut Vec<Action>) {
         self.stored.settings = stored.settings;
         self.stored.configured_host = stored.configured_host;
+        self.stored.cluster_address = stored.cluster_address;
         self.reloads += 1;
         // A question that is under way may be older than a join.
         self.asking = Asking::AtOnce;
@@ -273,7 +279,7 @@ impl Core {
         if self.runs_site
             && let Some(host) = &self.stored.configured_host
         {
-            let wanted = daemons::of_site(&self.stored.settings, host);
+            let wanted = daemons::of_site(&self.stored.settings, host, self.stored.cluster_address);
             if wanted != self.site_daemons {
                 self.site_daemons = wanted.clone();
                 actions.push(Action::RunSite(wanted));
@@ -351,11 +357,11 @@ impl Core {
     /// What the checks should try now. `None` before the machine has joined.
     pub fn plan(&self) -> Option<Plan> {
         let network = self.network()?;
-        let mut current_sites = Vec::new();
+        let mut answering_sites = Vec::new();
         for site in &network.sites {
             if self.relay.tunnels.iter().any(|tunnel| tunnel.machine == site.machine.address() && tunnel.mtu.is_some())
             {
-                current_sites.push(site.machine.name.clone());
+                answering_sites.push(site.machine.name.clone());
             }
         }
 
@@ -367,8 +373,8 @@ impl Core {
             machines: Vec::new(),
             ..*network
         };
-        let is_reached = self.relay.tunnels.iter().any(|tunnel| tunnel.outer.is_some());
-        Some(Plan { reloads: self.reloads, network, daemons: self.host_daemons.clone(), is_reached, current_sites })
+        let has_tunnels = self.relay.tunnels.iter().any(|tunnel| tunnel.outer.is_some());
+        Some(Plan { reloads: self.reloads, network, daemons: self.host_daemons.clone(), has_tunnels, answering_sites })
     }
 
     fn connection_problem(&self) -> Option<Check> {
@@ -393,7 +399,7 @@ impl Core {
         // A gateway's tunnels outlast its controller, so only a new answer shows that the controller runs.
         let is_answered = own.gateway().is_none() || self.answered_after == self.reloads;
         let round = &self.round.as_ref()?.plan;
-        let is_checked = round.reloads == self.reloads && round.daemons == self.host_daemons;
+        let is_checked = Some(round) == self.plan().as_ref();
         if is_answered && is_checked { Some(checks) } else { None }
     }
 
@@ -426,7 +432,7 @@ impl Core {
                      {rival} is kept out",
                     self.name_of(tunnel.machine)
                 ),
-                remedy: "on the copy, run `dmux leave --only-here`, and join with a new token".to_owned(),
+                remedy: "on the copy, and only there, run `dmux leave --only-here`, and join with a new token".to_owned(),
             });
         }
         findings

@@ -29,10 +29,11 @@ const APPLICATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6000);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Daemon {
     Switch(Options),
-    /// A controller reads its address only at its start, so the host is here to restart it.
+    /// A controller reads its addresses only at its start, so they are here to restart it.
     Controller {
         options: Options,
         host: String,
+        cluster_address: Option<Ipv4Addr>,
     },
     Router(Router),
     Member(Member),
@@ -70,10 +71,10 @@ pub(super) struct Member {
 pub(super) struct MissingInterface(MacAddr);
 
 /// The switch and the controller, unless an operator has made the site by hand.
-pub(super) fn of_site(settings: &Settings, host: &str) -> Vec<Daemon> {
+pub(super) fn of_site(settings: &Settings, host: &str, cluster_address: Option<Ipv4Addr>) -> Vec<Daemon> {
     let switch = settings.arguments.get(&Subject::Switch).cloned().map(Daemon::Switch);
     let controller = settings.arguments.get(&Subject::Controller).cloned();
-    let controller = controller.map(|options| Daemon::Controller { options, host: host.to_owned() });
+    let controller = controller.map(|options| Daemon::Controller { options, host: host.to_owned(), cluster_address });
     switch.into_iter().chain(controller).collect()
 }
 

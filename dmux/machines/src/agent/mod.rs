@@ -32,7 +32,7 @@ use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Answer, Caller, Machine};
 use dmux_host::internal::agent::RelayStatus;
 use dmux_host::status::StatusRequests;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -105,6 +105,7 @@ async fn run_with_one_key(
         rounds,
         hurry: &hurry,
         checked_at: Instant::now(),
+        is_hurried: false,
         caller: None,
         question: JoinSet::new(),
         cannot_store: false,
@@ -133,13 +134,14 @@ async fn run_with_one_key(
 }
 
 fn load(files: &Files) -> anyhow::Result<Stored> {
-    let mut configured_host = None;
+    let mut stored = Stored { settings: files.settings()?, answer: files.machine().answer()?, ..Stored::default() };
     if files.configuration().exists() {
         // A controller reports an invalid file itself, when it starts.
-        let issuer = ConfigFile::read(&files.configuration()).ok().and_then(|site| site.issuer);
-        configured_host = Some(issuer.map(|issuer| issuer.host).unwrap_or_default());
+        let site = ConfigFile::read(&files.configuration()).ok();
+        stored.cluster_address = site.as_ref().and_then(crate::site::cluster_address);
+        stored.configured_host = Some(site.and_then(|site| site.issuer).map(|issuer| issuer.host).unwrap_or_default());
     }
-    Ok(Stored { configured_host, settings: files.settings()?, answer: files.machine().answer()? })
+    Ok(stored)
 }
 
 /// The core with its outputs.
@@ -155,6 +157,8 @@ struct Agent<'a> {
     rounds: watch::Receiver<Option<Round>>,
     hurry: &'a Notify,
     checked_at: Instant,
+    /// `dmux status` has asked for a round since then.
+    is_hurried: bool,
     /// Has the machine's key, from the first question on.
     caller: Option<Caller>,
     /// At most one.
@@ -190,11 +194,7 @@ impl Agent<'_> {
                     Err(_) => Some(End::Stopped),
                 },
                 Ok(()) = self.rounds.changed() => self.on_round()?,
-                reply = inputs.status.next() => {
-                    // The command may have been interrupted.
-                    let _ = reply.send(self.machine_status());
-                    None
-                }
+                reply = inputs.status.next() => self.on_status_request(reply)?,
                 Some(outcome) = self.question.join_next() => self.handle(Event::Answered(outcome?))?,
                 () = sleep_until(self.started + deadline.unwrap_or_default()), if deadline.is_some() => {
                     self.handle(Event::Deadline)?
@@ -205,17 +205,26 @@ impl Agent<'_> {
 
     fn on_round(&mut self) -> anyhow::Result<Option<End>> {
         self.checked_at = Instant::now();
+        self.is_hurried = false;
         let Some(round) = self.rounds.borrow_and_update().clone() else { return Ok(None) };
         self.handle(Event::Checked(round))
     }
 
     /// With old results it also starts the checks, and the socket's task asks again until they are done.
-    fn machine_status(&self) -> MachineStatus {
-        let is_checking = self.checked_at.elapsed() > FRESH_FOR;
-        if is_checking {
-            self.hurry.notify_waiters();
+    fn on_status_request(&mut self, reply: oneshot::Sender<MachineStatus>) -> anyhow::Result<Option<End>> {
+        let is_old = self.checked_at.elapsed() > FRESH_FOR;
+        let status = self.core.machine_status();
+        // A gateway shows its controller's status instead.
+        let is_checking = !status.is_gateway && (is_old || !self.question.is_empty());
+        // The command may have been interrupted.
+        let _ = reply.send(MachineStatus { is_checking, ..status });
+
+        if !is_old || self.is_hurried {
+            return Ok(None);
         }
-        MachineStatus { is_checking, ..self.core.machine_status() }
+        self.is_hurried = true;
+        self.hurry.notify_waiters();
+        self.handle(Event::StatusWanted)
     }
 
     fn on_call(&mut self, call: Call) -> anyhow::Result<Option<End>> {

@@ -59,7 +59,7 @@ fn answer(own: Machine) -> Answer {
 
 fn loaded(own: Machine, settings: &str) -> Event {
     let settings = toml::from_str(settings).unwrap();
-    Event::Loaded(Stored { settings, answer: Some(answer(own)), configured_host: None })
+    Event::Loaded(Stored { settings, answer: Some(answer(own)), ..Stored::default() })
 }
 
 fn answered(answer: Result<Answer, Refused>) -> Event {

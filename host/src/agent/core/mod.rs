@@ -174,12 +174,12 @@ impl Core {
         }
         self.mtus.on_probe(now, &self.map, machine, probe);
 
-        let answer = self.sites.on_probe(now, machine, probe).map(|answer| self.signed(machine, answer));
+        let answer = self.sites.on_probe(now, machine, probe).map(|answer| self.with_sender(machine, answer));
         Verdict::Probe { machine, instance: probe.sender.map(|sender| sender.instance), answer }
     }
 
     /// Adds what each probe to a machine says about this agent.
-    fn signed(&self, to: Ipv4Addr, probe: Probe) -> Probe {
+    fn with_sender(&self, to: Ipv4Addr, probe: Probe) -> Probe {
         Probe { sender: Some(Sender { instance: self.instance, mtu: self.mtus.of(to) }), ..probe }
     }
 
@@ -300,6 +300,7 @@ impl Core {
         if has_moved {
             self.send_keepalives(&mut actions);
         }
+        let has_new_mtu = self.settle_mtus(now);
         self.probe_sites(now, &mut actions);
 
         let own_site = self.map.site(self.map.own);
@@ -319,7 +320,7 @@ impl Core {
         }
 
         let is_disputed = self.sites.is_map_disputed(now);
-        let has_news = has_moved || is_disputed != self.was_map_disputed;
+        let has_news = has_moved || has_new_mtu || is_disputed != self.was_map_disputed;
         self.was_map_disputed = is_disputed;
         if has_news || now >= self.next_upkeep {
             self.next_upkeep = now + UPKEEP_EVERY;
@@ -338,18 +339,24 @@ impl Core {
         }
     }
 
-    fn probe_sites(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        for site in self.mtus.settle(now) {
+    /// Returns whether a tunnel's MTU has changed.
+    fn settle_mtus(&mut self, now: Duration) -> bool {
+        let changed = self.mtus.settle(now);
+        for site in &changed {
             // The next probe reports the MTU to the site, so it should come soon.
-            self.sites.on_traffic(site);
+            self.sites.on_traffic(*site);
         }
+        !changed.is_empty()
+    }
+
+    fn probe_sites(&mut self, now: Duration, actions: &mut Vec<Action>) {
         for MtuProbe { site, length } in self.mtus.probes(now) {
             let probe = Probe { echo_length: Some(length), ..self.sites.request(now) };
-            actions.push(Action::Probe { machine: site, probe: self.signed(site, probe) });
+            actions.push(Action::Probe { machine: site, probe: self.with_sender(site, probe) });
         }
 
         for (machine, probe) in self.sites.requests(now, &self.map) {
-            actions.push(Action::Probe { machine, probe: self.signed(machine, probe) });
+            actions.push(Action::Probe { machine, probe: self.with_sender(machine, probe) });
             if let Some(outer) = self.map.site(machine).and_then(|site| site.outer)
                 && !self.sites.answers(now, machine)
             {

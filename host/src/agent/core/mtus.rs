@@ -67,7 +67,8 @@ impl Mtus {
             let discovery =
                 self.discoveries.entry(from).or_insert_with(|| PathMtuDiscovery::with_steps(MAX_MTU, &STEPS));
             discovery.set_round_trip(now.saturating_sub(probe.requested_at));
-            if let Some(length) = probe.echo_length {
+            // No probe is shorter, whatever a site claims.
+            if let Some(length @ MIN_MTU..) = probe.echo_length {
                 discovery.returned(length.into());
             }
         }

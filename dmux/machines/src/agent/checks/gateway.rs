@@ -9,34 +9,44 @@ use super::Plan;
 use crate::address::{Destination, wrong_address};
 use crate::files::Files;
 
-/// The file with the last host at which another machine has reached this one, in the machine's directory.
+/// The file with the host that a gateway had when its first machine joined, in the machine's directory.
 const CONFIRMED: &str = "confirmed-address";
 
 pub(super) async fn check(files: &Files, plan: &Plan) -> Option<Check> {
     let own = plan.network.sites.iter().find(|site| site.machine == plan.network.own)?;
     let host = &own.host;
-    let confirmed = files.machine().0.join(CONFIRMED);
 
-    let destination = match files.machine().caller() {
-        Ok(caller) if !plan.is_reached => Destination::of_running(host, &caller, own.issuer).await,
-        _ => Destination::Unknown,
-    };
-    if plan.is_reached {
+    // Tunnels prove only the first address, because they outlast a change to a wrong one.
+    let file = files.machine().0.join(CONFIRMED);
+    let mut confirmed = fs::read_to_string(&file).ok();
+    if confirmed.is_none() && plan.has_tunnels {
         // Without the file, the warning below only returns while no machine is connected.
-        let _ = replace_file(&confirmed, host, 0o644);
+        let _ = replace_file(&file, host, 0o644);
+        confirmed = Some(host.clone());
     }
-    let is_confirmed = plan.is_reached || fs::read_to_string(&confirmed).is_ok_and(|text| text == *host);
+    let is_confirmed = confirmed.as_ref() == Some(host);
 
+    let destination = if is_confirmed && plan.has_tunnels {
+        Destination::Here
+    } else {
+        Destination::of_running(host, &files.machine().caller().ok()?, own.issuer).await
+    };
     Some(match destination {
         Destination::Elsewhere => {
             let (cause, remedy) = wrong_address(host);
             Check::failing(cause, remedy)
         }
-        Destination::Unknown if !is_confirmed => Check::new(
+        Destination::Unknown if confirmed.is_none() => Check::new(
             State::Warning,
             format!("no machine has reached this gateway at {host} yet, and its NAT does not let it try that itself"),
             "the first `dmux join` tests the address; `dmux up --address` corrects it",
         ),
-        Destination::Here | Destination::Unknown => Check::works(format!("machines reach this gateway at {host}")),
+        Destination::Unknown if !is_confirmed => Check::new(
+            State::Note,
+            format!("this gateway's NAT does not let it test its new address {host}"),
+            format!("`dmux up --gateway {host}` on another machine tests it"),
+        ),
+        // That says nothing about the firewalls in between.
+        Destination::Here | Destination::Unknown => Check::works(format!("{host} is an address of this machine")),
     })
 }

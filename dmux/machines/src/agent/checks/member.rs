@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The visit comes last, because a gateway serves a new member by translation for a moment, which takes another way than
-//! its later visitors. It leaves by this machine's uplink, so it passes the same firewalls as any visitor.
+//! its later visitors. It leaves by this machine's uplink, so it passes the same firewalls as any visitor, unless this
+//! machine is the gateway.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -50,6 +51,8 @@ pub(super) struct Entrance {
     /// The address of its switch, at which servers join.
     gateway: Ipv4Addr,
     answers_questions: bool,
+    /// It is this machine.
+    is_own: bool,
 }
 
 impl Entrance {
@@ -64,8 +67,8 @@ impl Entrance {
 
             let Some(address) = address else { continue };
             let name = site.machine.name.clone();
-            let answers_questions = is_own || plan.current_sites.contains(&name);
-            all.push(Self { name, host: site.host.clone(), address, gateway: site.gateway, answers_questions });
+            let answers_questions = is_own || plan.answering_sites.contains(&name);
+            all.push(Self { name, host: site.host.clone(), address, gateway: site.gateway, answers_questions, is_own });
         }
         all
     }
@@ -93,10 +96,14 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
 
     let visits = join_all(entrances.iter().map(|entrance| visit(member, entrance, &statuses))).await;
     let mut reached = Vec::new();
+    let mut notes = Vec::new();
     let mut checks = Vec::new();
     for (entrance, visit) in entrances.iter().zip(visits) {
         match visit {
-            Ok(()) => reached.push(format!("{}:{}", entrance.host, port_of(group))),
+            Ok(()) => {
+                reached.push(format!("{}:{}", entrance.host, port_of(group)));
+                notes.extend(untested_part(entrance, group));
+            }
             Err(check) => checks.push(check),
         }
     }
@@ -112,8 +119,28 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
         }
     }
     checks.insert(0, Check::works(format!("visitors reach the server at {}", reached.join(", "))));
+    checks.extend(notes);
     checks.extend(lacks_ipv6(member, network).await);
     checks
+}
+
+/// What a successful visit has not shown.
+fn untested_part(entrance: &Entrance, group: GroupAddress) -> Option<Check> {
+    let port = port_of(group);
+    let name = &entrance.name;
+    if entrance.is_own {
+        let text = format!("the test of {port} at {name} has not left this machine, so it has passed no firewall");
+        return Some(Check::new(
+            State::Note,
+            text,
+            format!("open the port (with ufw: `ufw allow {port}`), and try it from another host"),
+        ));
+    }
+    if !entrance.answers_questions {
+        let text = format!("{name} runs an earlier release, which cannot confirm that it has opened {port}");
+        return Some(Check::new(State::Note, text, "try the port from another host"));
+    }
+    None
 }
 
 fn is_member(membership: &MembershipStatus) -> bool {

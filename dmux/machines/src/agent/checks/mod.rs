@@ -44,10 +44,10 @@ pub(super) struct Plan {
     /// Without the list of all machines, whose changes would start needless rounds.
     pub network: Network,
     pub daemons: Vec<Daemon>,
-    /// Another machine has a tunnel to this one.
-    pub is_reached: bool,
+    /// This machine has a tunnel to another one.
+    pub has_tunnels: bool,
     /// The names of the sites that answer a question about their ports, which those of 0.1.1 do not.
-    pub current_sites: Vec<String>,
+    pub answering_sites: Vec<String>,
 }
 
 impl Plan {

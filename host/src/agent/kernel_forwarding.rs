@@ -20,12 +20,12 @@ const VALID_FOR: Duration = Duration::from_millis(2500);
 const RETRY_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub(super) struct ForwardingTest {
+pub(super) struct KernelForwarding {
     passed_until: Duration,
     next_retry: Duration,
 }
 
-impl ForwardingTest {
+impl KernelForwarding {
     pub fn has_passed(&self, now: Duration) -> bool {
         now < self.passed_until
     }
@@ -65,11 +65,11 @@ mod tests {
     #[test]
     fn forwarding_counts_only_while_test_packets_return() {
         let start = Duration::from_secs(100);
-        let mut test = ForwardingTest::default();
+        let mut test = KernelForwarding::default();
         assert!(test.is_due(start) && !test.has_passed(start));
         assert!(!test.is_due(start + Duration::from_secs(1)), "a failed test is repeated seldom");
 
-        let returned = ForwardingTest::packet(Ipv4Addr::new(192, 0, 2, 1)).unwrap();
+        let returned = KernelForwarding::packet(Ipv4Addr::new(192, 0, 2, 1)).unwrap();
         assert!(test.takes(start, &Packet::parse(&returned).unwrap()));
         assert!(test.has_passed(start));
         assert!(!test.has_passed(start + VALID_FOR));

@@ -38,14 +38,14 @@ struct Pending {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Verdict {
+pub(crate) struct Waiting {
     /// All that have ever been pending, so that checks which take turns cannot prolong the wait.
     pending: Vec<Pending>,
 }
 
-impl Verdict {
+impl Waiting {
     pub fn step(&mut self, now: Duration, checks: &[Check]) -> Step {
-        let mut waiting = None;
+        let mut first = None;
         for check in checks.iter().filter(|check| check.state >= State::Warning) {
             let (subject, patience) = match &check.wait {
                 Some(wait) => (&wait.what, wait.at_most),
@@ -54,13 +54,13 @@ impl Verdict {
             };
             let position = self.position(now, subject);
             if now < self.pending[position].since + patience {
-                waiting.get_or_insert((position, check));
+                first.get_or_insert((position, check));
             } else if check.state == State::Failing {
                 return Step::Fail;
             }
         }
 
-        match waiting {
+        match first {
             Some((position, check)) => Step::Wait(self.pending[position].news(now, check)),
             None => Step::Succeed,
         }
@@ -99,34 +99,34 @@ mod tests {
     #[test]
     fn a_wait_is_explained_twice_and_then_fails() {
         let blocked = [Check::failing("no answer", "open the port").waiting_for("a tunnel", MINUTE)];
-        let mut verdict = Verdict::default();
+        let mut waiting = Waiting::default();
 
-        assert_eq!(verdict.step(START, &blocked), Step::Wait(None));
-        assert_eq!(verdict.step(SAY_WHAT_AFTER, &blocked), Step::Wait(Some("waiting for a tunnel".into())));
-        assert_eq!(verdict.step(SAY_WHAT_AFTER, &blocked), Step::Wait(None));
+        assert_eq!(waiting.step(START, &blocked), Step::Wait(None));
+        assert_eq!(waiting.step(SAY_WHAT_AFTER, &blocked), Step::Wait(Some("waiting for a tunnel".into())));
+        assert_eq!(waiting.step(SAY_WHAT_AFTER, &blocked), Step::Wait(None));
         assert_eq!(
-            verdict.step(SAY_WHY_AFTER, &blocked),
+            waiting.step(SAY_WHY_AFTER, &blocked),
             Step::Wait(Some("still waiting: no answer; open the port".into()))
         );
-        assert_eq!(verdict.step(MINUTE, &blocked), Step::Fail);
+        assert_eq!(waiting.step(MINUTE, &blocked), Step::Fail);
     }
 
     #[test]
     fn a_plain_failure_ends_the_wait_for_other_checks() {
         let checks = [Check::failing("no answer", "").waiting_for("a visit", MINUTE), Check::failing("no IPv6", "")];
-        let mut verdict = Verdict::default();
-        assert_eq!(verdict.step(START, &checks), Step::Wait(None));
-        assert_eq!(verdict.step(FAILURE_COUNTS_AFTER, &checks), Step::Fail);
+        let mut waiting = Waiting::default();
+        assert_eq!(waiting.step(START, &checks), Step::Wait(None));
+        assert_eq!(waiting.step(FAILURE_COUNTS_AFTER, &checks), Step::Fail);
     }
 
     #[test]
     fn a_warning_can_delay_the_success_but_not_prevent_it() {
         let warning = Check::new(State::Warning, "paris does not serve", "");
-        assert_eq!(Verdict::default().step(START, std::slice::from_ref(&warning)), Step::Succeed);
+        assert_eq!(Waiting::default().step(START, std::slice::from_ref(&warning)), Step::Succeed);
 
         let checks = [Check::works("berlin serves"), warning.waiting_for("paris", MINUTE)];
-        let mut verdict = Verdict::default();
-        assert_eq!(verdict.step(START, &checks), Step::Wait(None));
-        assert_eq!(verdict.step(MINUTE, &checks), Step::Succeed);
+        let mut waiting = Waiting::default();
+        assert_eq!(waiting.step(START, &checks), Step::Wait(None));
+        assert_eq!(waiting.step(MINUTE, &checks), Step::Succeed);
     }
 }
