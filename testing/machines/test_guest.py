@@ -405,7 +405,10 @@ def test_a_container_behind_ufw_joins_and_leaves(guest):
 
         guest.sh("install -D /bin/busybox box/busybox; echo hello >box/index.html")
         guest.sh("podman run --detach --name web --publish 80:8080 --rootfs /root/box /busybox httpd -f -p 8080")
-        until("the container is served", lambda: "visitors reach the server at 203.0.113.7:80/tcp" in guest.sh("dmux status"))
+        until(
+            "the container is served",
+            lambda: "visitors reach the server at 203.0.113.7:80/tcp" in guest.sh("dmux status"),
+        )
         assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 203.0.113.7") == "hello\n"
 
         on_gateway("machine remove berlin")
