@@ -67,7 +67,7 @@ def run_case(guest: Guest, case: Callable[[Guest], None]) -> bool:
     except (Failure, AssertionError):
         print(f"FAILED  {guest.kernel}: {name}\n{traceback.format_exc()}", flush=True)
         with suppress(Failure):
-            Path(f"{name}.log").write_text(guest.sh("journalctl --lines 400") + berlin.status(guest))
+            Path(f"{name}.log").write_text(guest.sh("journalctl --lines 400; ss -tuanp") + berlin.status(guest))
         return False
     print(f"ok      {guest.kernel}: {name} ({time.monotonic() - began:.0f} s)", flush=True)
     return True

@@ -362,7 +362,7 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
 
         joined = []
         for host, kind in ((EDGE, "client"), (SERVER, "member")):
-            token = guest.sh(command(f"berlin$ dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
+            token = guest.sh(command(f"dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
             joined.append(host.start("join", f"dmux join --foreground --dir joined-{kind} {token}"))
         check()
         before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
@@ -391,14 +391,14 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
 
 def test_a_container_behind_ufw_joins_and_leaves(guest):
     def on_gateway(words):
-        return SERVER.sh(f"DMUX_DIR=joined-gateway dmux {words}")
+        return EDGE.sh(f"DMUX_DIR=joined-gateway dmux {words}")
 
     def join():
         token = on_gateway("invite member --group 80/tcp 2>/dev/null").strip()
         guest.set_clock()
         return f"dmux join {token}"
 
-    gateway = SERVER.start("up", "dmux up --foreground --dir joined-gateway --name paris")
+    gateway = EDGE.start("up", "dmux up --foreground --dir joined-gateway --name paris --address 10.1.0.254")
     until("the gateway is up", lambda: on_gateway("status"))
     with as_a_new_machine_with_ufw(guest), undone_by(guest, "podman rm --force --time 0 web"):
         expect("nothing listens on port 80", guest.sh(f"! {join()}"))
@@ -407,9 +407,9 @@ def test_a_container_behind_ufw_joins_and_leaves(guest):
         guest.sh("podman run --detach --name web --publish 80:8080 --rootfs /root/box /busybox httpd -f -p 8080")
         until(
             "the container is served",
-            lambda: "visitors reach the server at 203.0.113.7:80/tcp" in guest.sh("dmux status"),
+            lambda: "visitors reach the server at 10.1.0.254:80/tcp" in guest.sh("dmux status"),
         )
-        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 203.0.113.7") == "hello\n"
+        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 10.1.0.254") == "hello\n"
 
         on_gateway("machine remove berlin")
         expect("visitors reach the server", guest.sh(join()))

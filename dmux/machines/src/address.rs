@@ -13,8 +13,6 @@ use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::site::own_address;
-
 const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 /// Time for a connection to the machine's own public address, which goes no further than its provider's NAT.
 const HAIRPIN_WITHIN: Duration = Duration::from_secs(1);
@@ -22,6 +20,11 @@ const HAIRPIN_WITHIN: Duration = Duration::from_secs(1);
 const MAX_ADDRESSES: usize = 16;
 /// The addresses of carriers' NATs (RFC 6598).
 const SHARED: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(100, 64, 0, 0), 10);
+
+/// The source address of this machine's default route. No packet is sent.
+pub(crate) fn own_address() -> Option<Ipv4Addr> {
+    kernel::source_to(Ipv4Addr::new(192, 0, 2, 255))
+}
 
 /// Whether a NAT must stand between this address and the internet.
 pub(crate) fn is_private(address: Ipv4Addr) -> bool {

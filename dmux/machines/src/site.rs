@@ -44,11 +44,6 @@ pub(crate) struct NewSite {
     pub others: Vec<String>,
 }
 
-/// The source address of this machine's default route. No packet is sent.
-pub(crate) fn own_address() -> Option<Ipv4Addr> {
-    dmux_host::kernel::source_to(Ipv4Addr::new(192, 0, 2, 255))
-}
-
 /// The value of `dmux switch --port` for the agent.
 pub(crate) fn switch_port() -> String {
     format!("{SWITCH_PORT}@await:{CABLE}")
@@ -92,8 +87,13 @@ pub(crate) fn check_no_data(files: &Files) -> anyhow::Result<()> {
 
 /// Fails if another program has one of a site's ports.
 pub(crate) fn check_ports() -> anyhow::Result<()> {
-    let taken =
-        |protocol, port| format!("{protocol} port {port} is not free; `ss -lnp sport {port}` shows its program");
+    // Linux also gives these ports to outgoing connections, and keeps them for a minute after their end.
+    let taken = |protocol, port| {
+        format!(
+            "{protocol} port {port} is not free; `ss -tuanp sport {port}` shows its program. If that is only a closed \
+             connection, repeat the command in a minute"
+        )
+    };
     for port in [P4RUNTIME_PORT, API_PORT, REMOTE_API_PORT, JOIN_PORT, CLUSTER_PORT] {
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("TCP", port))?;
     }

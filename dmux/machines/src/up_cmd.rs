@@ -83,7 +83,8 @@ impl UpArgs {
         if let Some(host) = &self.address {
             return Ok(host.clone());
         }
-        let own = site::own_address().context("this machine has no default route; give its address with --address")?;
+        let own =
+            address::own_address().context("this machine has no default route; give its address with --address")?;
         ensure!(
             !address::is_private(own),
             "this machine's address {own} is private; give its public one with --address, or this one for a private network"

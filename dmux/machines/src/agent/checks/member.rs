@@ -28,8 +28,8 @@ use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
 use super::{PATIENCE, Plan, not_running};
+use crate::address::own_address;
 use crate::agent::daemons::Member;
-use crate::site::own_address;
 use crate::site_addresses::SiteAddresses;
 
 /// Time for a visit. TCP repeats its first segment once in it.
