@@ -1,7 +1,7 @@
 """The cases of `make test-machines`, in order. Each finds the site of the guides running, and leaves it so."""
 
 import re
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import berlin
@@ -341,6 +341,7 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
         return line("guide/start.md", start).replace("203.0.113.1", "10.0.1.10")
 
     def check(address="10.0.1.10"):
+        guest.set_clock()
         until("the client has IPv6", lambda: EDGE.sh("ping -c 1 -W 3 2001:db8:9::2"))
         until(
             "the server answers",
@@ -352,7 +353,7 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
     guest.write("/etc/systemd/network/20-uplink.network.d/6.conf", "[Network]\nAddress=2001:db8:9::1/64\n")
     guest.sh("networkctl reload")
     sh("ip address add 2001:db8:9::2/64 dev site")
-    with as_a_new_machine_with_ufw(guest):
+    with as_a_new_machine_with_ufw(guest), ExitStack() as daemons:
         expect("has no IPv6 address with a default route", guest.sh(f"! {command('dmux up')}"))
         # The IPv6 server is in the gateway's own network.
         up = command("dmux up") + " --allow-prefix 2001:db8:9::2/128"
@@ -360,10 +361,13 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
         expect("is up", said)
         guest.sh("; ".join([*re.findall(r"ufw allow .*", said), "ufw allow 8080/tcp"]))
 
-        joined = []
         for host, kind in ((EDGE, "client"), (SERVER, "member")):
+            # A machine refuses to join a gateway whose clock is far from its own.
+            guest.set_clock()
             token = guest.sh(command(f"dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
-            joined.append(host.start("join", f"dmux join --foreground --dir joined-{kind} {token}"))
+            daemon = host.start("join", f"dmux join --foreground --dir joined-{kind} {token}")
+            daemons.callback(daemon.wait)
+            daemons.callback(daemon.terminate)
         check()
         before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
         guest.sh(up)
@@ -385,8 +389,6 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
             guest.sh("ip address add 10.0.1.11/24 dev virtio")
             expect("10.0.1.11", guest.sh("dmux up --address 10.0.1.11"))
             check("10.0.1.11")
-        for process in joined:
-            process.terminate()
 
 
 def test_a_container_behind_ufw_joins_and_leaves(guest):
