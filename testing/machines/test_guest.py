@@ -401,7 +401,7 @@ def test_a_container_behind_ufw_joins_and_leaves(guest):
         guest.set_clock()
         return f"dmux join {token}"
 
-    gateway = EDGE.start("up", "dmux up --foreground --dir joined-gateway --name paris --address 10.1.0.254")
+    gateway = EDGE.start("up", "dmux up --foreground --dir joined-gateway --name paris --address 10.0.1.254")
     until("the gateway is up", lambda: on_gateway("status"))
     with as_a_new_machine_with_ufw(guest), undone_by(guest, "podman rm --force --time 0 web"):
         expect("nothing listens on port 80", guest.sh(f"! {join()}"))
@@ -410,9 +410,9 @@ def test_a_container_behind_ufw_joins_and_leaves(guest):
         guest.sh("podman run --detach --name web --publish 80:8080 --rootfs /root/box /busybox httpd -f -p 8080")
         until(
             "the container is served",
-            lambda: "visitors reach the server at 10.1.0.254:80/tcp" in guest.sh("dmux status"),
+            lambda: "visitors reach the server at 10.0.1.254:80/tcp" in guest.sh("dmux status"),
         )
-        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 10.1.0.254") == "hello\n"
+        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 10.0.1.254") == "hello\n"
 
         on_gateway("machine remove berlin")
         expect("visitors reach the server", guest.sh(join()))

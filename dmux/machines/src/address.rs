@@ -1,6 +1,6 @@
 //! A gateway's public address: what a name stands for, and whether an address leads to this machine.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -24,6 +24,15 @@ const SHARED: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(100, 64, 0, 0), 
 /// The source address of this machine's default route. No packet is sent.
 pub(crate) fn own_address() -> Option<Ipv4Addr> {
     kernel::source_to(Ipv4Addr::new(192, 0, 2, 255))
+}
+
+/// Whether this machine has an address, also as a further one in a subnet, which the kernel never chooses as a source.
+pub(crate) fn is_own(address: Ipv4Addr) -> bool {
+    if address.is_loopback() || address.is_multicast() || address.is_unspecified() {
+        return kernel::has(address);
+    }
+    // `bind` alone accepts any address under `ip_nonlocal_bind`. No packet is sent.
+    UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, JOIN_PORT))).is_ok()
 }
 
 /// Whether a NAT must stand between this address and the internet.
@@ -55,7 +64,7 @@ pub(crate) async fn for_cluster(host: &str, present: Option<Ipv4Addr>) -> anyhow
         "--address: {host} has no IPv4 address that other machines could use; check the DNS, and /etc/hosts"
     );
 
-    if let Some(own) = addresses.iter().find(|address| kernel::has(**address) || Some(**address) == present) {
+    if let Some(own) = addresses.iter().find(|address| is_own(**address) || Some(**address) == present) {
         return Ok(*own);
     }
     match addresses[..] {
@@ -84,7 +93,7 @@ impl Destination {
     /// Tests the address of a gateway whose controller runs, and has this authority.
     pub async fn of_running(host: &str, caller: &Caller, own: Fingerprint) -> Self {
         let addresses = resolve(host).await;
-        if addresses.iter().any(|address| kernel::has(*address)) {
+        if addresses.iter().any(|address| is_own(*address)) {
             return Self::Here;
         }
 
@@ -97,7 +106,7 @@ impl Destination {
 
     /// Tests an address with a listener of its own. `None` if a controller has the port.
     pub async fn of_stopped(address: Ipv4Addr) -> Option<Self> {
-        if kernel::has(address) {
+        if is_own(address) {
             return Some(Self::Here);
         }
 

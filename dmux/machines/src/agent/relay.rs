@@ -73,7 +73,7 @@ impl Mapper<'_> {
     fn add_own_site(&mut self, map: &mut Map, network: &Network) {
         let Some(own) = map.sites.iter().find(|site| site.machine == map.own) else { return };
         // Behind a 1:1 NAT, the kernel does not have the public address.
-        map.local = own.outer.filter(|outer| kernel::has(*outer)).or_else(address::own_address);
+        map.local = own.outer.filter(|outer| address::is_own(*outer)).or_else(address::own_address);
 
         if let Ok(file) = ConfigFile::read(&self.files.configuration()) {
             self.configuration = Some(file);

@@ -61,7 +61,7 @@ impl Entrance {
         for site in plan.network.sites.iter().filter(|site| site.has_one_address) {
             let is_own = site.machine == plan.network.own;
             let mut address = addresses.of(site).or(site.host.parse().ok());
-            if is_own && !address.is_some_and(dmux_host::kernel::has) {
+            if is_own && !address.is_some_and(crate::address::is_own) {
                 address = own_address();
             }
 
