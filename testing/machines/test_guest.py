@@ -347,8 +347,7 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
             "the server answers",
             lambda: LAPTOP.sh(f"curl -sS -m 30 --noproxy '*' {address}:8080/file | cmp - www/file") == "",
         )
-        # The edge also routes the packets of the guide's daemons into its tunnel, and the gateway warns of them.
-        until("clients are served", lambda: re.search("all is well|clients are served", berlin.status(guest)))
+        until("all is well", lambda: "all is well" in guest.sh("dmux status"))
         expect("dmux", guest.sh("tc filter show dev dmux-cable ingress"))
 
     guest.write("/etc/systemd/network/20-uplink.network.d/6.conf", "[Network]\nAddress=2001:db8:9::1/64\n")
