@@ -227,11 +227,17 @@ impl Members {
 
     /// This node's metrics if it is the leader, else the leader's address.
     fn as_leader(&self) -> Result<Metrics, ChangeError> {
+        let metrics = self.as_leader_of_any_number()?;
+        if self.peers.contacts().lacks_majority() {
+            return Err(ChangeError::Retry("no majority answers the leader".to_owned()));
+        }
+        Ok(metrics)
+    }
+
+    /// The same, also if no majority answers this leader.
+    fn as_leader_of_any_number(&self) -> Result<Metrics, ChangeError> {
         let metrics = self.metrics();
         match metrics.current_leader {
-            Some(id) if id == metrics.id && self.peers.contacts().lacks_majority() => {
-                Err(ChangeError::Retry("no majority answers the leader".to_owned()))
-            }
             Some(id) if id == metrics.id => Ok(metrics),
             Some(id) => {
                 let addr = metrics.membership_config.membership().get_node(&id).map(|m| m.addr.clone());
@@ -315,7 +321,9 @@ impl Members {
     }
 
     async fn do_set_address(&self, id: u64, addr: &str, deadline: Instant) -> Result<(), ChangeError> {
-        let metrics = self.as_leader()?;
+        // The majority may lack just this member. A membership counts once it is in the leader's log, so the leader then calls
+        // the new address, and the member helps to commit its own change. The voters stay the same.
+        let metrics = self.as_leader_of_any_number()?;
         check_addr(addr, self.peers.has_tls()).map_err(|e| ChangeError::Refused(e.to_string()))?;
         let Some(recorded) = metrics.membership_config.membership().get_node(&id) else {
             return Err(ChangeError::Refused(format!("node {id} is not a member of the cluster")));

@@ -104,3 +104,23 @@ async fn a_member_that_restarts_at_another_address_is_called_there() {
     let recorded = cluster.nodes[&1].wait_for(SOON, |status| status.voters[&3].addr == address).await;
     assert!(recorded.is_some(), "{:?}", cluster.statuses());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moved_member_restores_the_majority_that_lacks_it() {
+    let mut cluster = Cluster::start(rarely()).await;
+    let leader = cluster.leader().await;
+    let followers: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
+    for &id in &followers {
+        cluster.stop(id).await;
+    }
+    // The leader's log becomes the longer one, so that the moved member cannot take over.
+    let _unconfirmed = cluster.nodes[&leader].propose(put("unconfirmed", ""), Duration::from_millis(100)).await;
+    assert!(cluster.nodes[&leader].wait_for(SOON, |status| status.leader.is_none()).await.is_some());
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = cluster.config(followers[0], Listen::Bound(listener), Start::Existing);
+    cluster.nodes.insert(followers[0], Store::open(config, Kv::default()).await.unwrap());
+    assert!(cluster.nodes[&leader].wait_for(SOON, |status| status.leader.is_some()).await.is_some());
+    let (index, _) = cluster.nodes[&leader].propose(put("confirmed", ""), SOON).await.unwrap();
+    cluster.applied(followers[0], index).await;
+}
