@@ -5,7 +5,7 @@ mod gso_routes;
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket as StdSocket};
 use std::ops::{Range, RangeInclusive};
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,26 @@ const BATCH_PAUSE: Duration = Duration::from_secs(60);
 /// Lengths of datagrams that may be fragmented after [`UdpTransport::with_fragments`]: those of IPv6 packets up to the
 /// minimum MTU of 1280 bytes, with shim and origin header, also if encrypted. Shorter ones fit all paths.
 const FRAGMENTABLE: RangeInclusive<usize> = 1200..=1280 + 8 + 8 + OVERHEAD;
+
+/// The two ends of a datagram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Path {
+    pub remote: SocketAddr,
+    /// This machine's address. With `None`, the kernel chooses the source by its routes.
+    pub local: Option<IpAddr>,
+}
+
+impl From<SocketAddr> for Path {
+    fn from(remote: SocketAddr) -> Self {
+        Self { remote, local: None }
+    }
+}
+
+impl Path {
+    fn transmit(self, contents: &[u8], length: usize) -> Transmit<'_> {
+        Transmit { destination: self.remote, ecn: None, contents, segment_size: Some(length), src_ip: self.local }
+    }
+}
 
 /// A UDP socket with batched IO.
 pub struct UdpTransport {
@@ -110,16 +130,16 @@ impl UdpTransport {
     }
 
     /// Sends a probe of the path MTU: nothing may fragment it, and the kernel's own estimate does not limit it.
-    pub(crate) fn send_probe(&self, to: SocketAddr, payload: &[u8]) -> io::Result<()> {
+    pub(crate) fn send_probe(&self, path: Path, payload: &[u8]) -> io::Result<()> {
         let mut are_fragments_allowed = self.fragments.as_ref().map(Mutex::lock);
         set_option(&self.socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_PROBE)?;
-        let sent = socket2::SockRef::from(&self.socket).send_to(payload, &to.into());
+        let sent = self.state.try_send((&self.socket).into(), &path.transmit(payload, payload.len()));
 
         set_option(&self.socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, &libc::IP_PMTUDISC_DO)?;
         if let Some(are_allowed) = &mut are_fragments_allowed {
             **are_allowed = false;
         }
-        sent.map(drop)
+        sent
     }
 
     /// Replaces the socket by one with another port, in the family of `to`, and returns its address. Queued datagrams are lost.
@@ -174,13 +194,13 @@ impl UdpTransport {
         self.arrived.lock()
     }
 
-    async fn transmit(&self, to: SocketAddr, contents: &[u8], length: usize) -> io::Result<()> {
-        let transmit = Transmit { destination: to, ecn: None, contents, segment_size: Some(length), src_ip: None };
+    async fn transmit(&self, path: Path, contents: &[u8], length: usize) -> io::Result<()> {
+        let transmit = path.transmit(contents, length);
         let send = || {
             let _unchanged = self.set_fragments(length);
             // The library replaces the socket's DSCP by 0.
             if self.is_marked(contents, length) {
-                return socket2::SockRef::from(&self.socket).send_to(contents, &to.into()).map(drop);
+                return socket2::SockRef::from(&self.socket).send_to(contents, &path.remote.into()).map(drop);
             }
             self.state.try_send((&self.socket).into(), &transmit)
         };
@@ -219,14 +239,15 @@ impl UdpTransport {
     }
 
     /// As [`Transport::send_many`], for both families.
-    pub(crate) async fn send_to(&self, to: SocketAddr, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
+    pub(crate) async fn send_to(&self, path: Path, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
+        let to = path.remote;
         let (mut rest, mut longest) = (payloads, None);
         let mut is_batch =
             payloads.len() > length && !self.is_marked(payloads, length) && self.routes.lock().takes_batches(to.ip());
         loop {
             let most = if is_batch { self.max_batch(length) } else { 1 };
             let (now, later) = rest.split_at(rest.len().min(most * length));
-            if let Err(error) = self.transmit(to, now, length).await {
+            if let Err(error) = self.transmit(path, now, length).await {
                 match Refusal::of(&error, now.len(), length, || path_mtu(to)) {
                     // The kernel fragments only single datagrams.
                     Refusal::TooLong(_)
@@ -254,7 +275,7 @@ impl UdpTransport {
         }
     }
 
-    pub(crate) async fn receive_from(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, Range<usize>)> {
+    pub(crate) async fn receive_from(&self, buffer: &mut [u8]) -> io::Result<(Path, Range<usize>)> {
         loop {
             if let Some(datagram) = self.next_from(buffer) {
                 return Ok(datagram);
@@ -267,14 +288,14 @@ impl UdpTransport {
         }
     }
 
-    pub(crate) fn next_from(&self, buffer: &mut [u8]) -> Option<(SocketAddr, Range<usize>)> {
+    pub(crate) fn next_from(&self, buffer: &mut [u8]) -> Option<(Path, Range<usize>)> {
         self.arrived().next(buffer)
     }
 }
 
 /// Only a client's socket has IPv6.
-fn of_ipv4((from, at): (SocketAddr, Range<usize>)) -> Option<(SocketAddrV4, Range<usize>)> {
-    if let SocketAddr::V4(from) = from { Some((from, at)) } else { None }
+fn of_ipv4((path, at): (Path, Range<usize>)) -> Option<(SocketAddrV4, Range<usize>)> {
+    if let SocketAddr::V4(from) = path.remote { Some((from, at)) } else { None }
 }
 
 impl Transport for UdpTransport {
@@ -283,7 +304,7 @@ impl Transport for UdpTransport {
     }
 
     async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
-        self.send_to(to.into(), payloads, length).await
+        self.send_to(SocketAddr::V4(to).into(), payloads, length).await
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {
@@ -312,7 +333,7 @@ impl ReceivedBatch {
     }
 
     /// Copies the next datagram, truncated to the buffer.
-    fn next(&mut self, buffer: &mut [u8]) -> Option<(SocketAddr, Range<usize>)> {
+    fn next(&mut self, buffer: &mut [u8]) -> Option<(Path, Range<usize>)> {
         let n = self.filled.clone().next()?;
         let meta = self.meta[n];
         let held = &self.buffers[n * MAX_PAYLOAD..][..meta.len];
@@ -324,7 +345,7 @@ impl ReceivedBatch {
 
         let length = datagram.len().min(buffer.len());
         buffer[..length].copy_from_slice(&datagram[..length]);
-        Some((meta.addr, 0..length))
+        Some((Path { remote: meta.addr, local: meta.dst_ip }, 0..length))
     }
 }
 

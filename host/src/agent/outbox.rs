@@ -1,20 +1,19 @@
 //! The datagrams that wait for the tunnels' socket. Those of one length to one address leave by one system call.
 
-use std::net::SocketAddr;
 use std::ops::Range;
 
-use crate::udp::UdpTransport;
+use crate::udp::{Path, UdpTransport};
 
 /// Consecutive datagrams to one address. All but the last have the same length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Run {
-    to: SocketAddr,
+    to: Path,
     bytes: Range<usize>,
     length: usize,
 }
 
 impl Run {
-    fn takes(&self, to: SocketAddr, length: usize) -> bool {
+    fn takes(&self, to: Path, length: usize) -> bool {
         let has_short_end = !self.bytes.len().is_multiple_of(self.length);
         self.to == to && length <= self.length && !has_short_end
     }
@@ -41,7 +40,7 @@ impl Outbox {
         &mut self.buffer[start..start + length]
     }
 
-    pub fn commit(&mut self, to: SocketAddr, length: usize) {
+    pub fn commit(&mut self, to: Path, length: usize) {
         debug_assert!(length > 0, "WireGuard has no empty messages");
         let start = self.used();
         match self.runs.last_mut() {
@@ -50,7 +49,7 @@ impl Outbox {
         }
     }
 
-    pub fn push(&mut self, to: SocketAddr, datagram: &[u8]) {
+    pub fn push(&mut self, to: Path, datagram: &[u8]) {
         self.room(datagram.len()).copy_from_slice(datagram);
         self.commit(to, datagram.len());
     }
@@ -59,7 +58,7 @@ impl Outbox {
     pub async fn flush(&mut self, socket: &UdpTransport) {
         for Run { to, bytes, length } in self.runs.drain(..) {
             if let Err(error) = socket.send_to(to, &self.buffer[bytes], length).await {
-                tracing::debug!(%error, %to, "packets could not be sent");
+                tracing::debug!(%error, to = %to.remote, "packets could not be sent");
             }
         }
     }
@@ -67,12 +66,14 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use super::*;
 
     #[test]
     fn a_run_ends_with_a_shorter_datagram_and_before_a_longer_one_or_another_address() {
-        let here = SocketAddr::from(([192, 0, 2, 1], 1));
-        let there = SocketAddr::from(([192, 0, 2, 2], 1));
+        let here = Path::from(SocketAddr::from(([192, 0, 2, 1], 1)));
+        let there = Path::from(SocketAddr::from(([192, 0, 2, 2], 1)));
         let mut outbox = Outbox::default();
         for (to, length) in [(here, 100), (here, 100), (here, 40), (here, 40), (here, 50), (there, 50)] {
             outbox.push(to, &vec![0; length]);

@@ -3,7 +3,7 @@
 
 use std::future::{pending, poll_fn};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -27,6 +27,7 @@ use super::public_ports::PublicPorts;
 use super::sockets::BUFFER;
 use super::status::RelayStatus;
 use super::tunnels::{Received, Tunnels};
+use crate::udp::Path;
 
 /// Datagrams that are read from the tunnels before the other sources get their turn: a few full batches of one stream.
 const MAX_DATAGRAMS: usize = 4 * BATCH;
@@ -165,7 +166,7 @@ impl Relay {
     }
 
     /// Passes on the datagram of this length in the buffer, and those that the socket has received with it.
-    fn read_tunnels(&mut self, mut from: SocketAddr, mut length: usize, buffer: &mut [u8], decrypted: &mut [u8]) {
+    fn read_tunnels(&mut self, mut from: Path, mut length: usize, buffer: &mut [u8], decrypted: &mut [u8]) {
         let now = self.started.elapsed();
         for count in 1.. {
             match self.tunnels.receive(now, from, &buffer[..length], decrypted) {

@@ -21,7 +21,7 @@ use super::packet::is_ipv6;
 use super::parts::{self, Arrival, Reassembly};
 use super::sockets::{BUFFER, bind, enlarge_buffers};
 use super::status::TunnelStatus;
-use crate::udp::UdpTransport;
+use crate::udp::{Path, UdpTransport};
 
 /// Handshake messages in a second beyond which sources need cookies.
 const HANDSHAKES_WITHOUT_COOKIE: u64 = 400;
@@ -34,8 +34,8 @@ const DATA_OVERHEAD: usize = 32;
 
 struct Session {
     noise: Box<Tunn>,
-    /// The other side's outer address, once it has proved it.
-    outer: Option<SocketAddr>,
+    /// The outer addresses, once the other side has proved its own.
+    outer: Option<Path>,
     heard: Duration,
     next_handshake: Duration,
     reassembly: Reassembly,
@@ -62,6 +62,8 @@ pub(super) enum Received<'a> {
 /// The tunnels to the machines of the map, which share one socket.
 pub(super) struct Tunnels {
     pub socket: UdpTransport,
+    /// Whether machines dial this socket, as they do at a site.
+    is_dialled: bool,
     outbox: Outbox,
     secret: StaticSecret,
     public: PublicKey,
@@ -74,7 +76,7 @@ pub(super) struct Tunnels {
     last_split: u16,
 }
 
-fn send_result(outbox: &mut Outbox, to: Option<SocketAddr>, result: &TunnResult<'_>) {
+fn send_result(outbox: &mut Outbox, to: Option<Path>, result: &TunnResult<'_>) {
     if let (Some(to), TunnResult::WriteToNetwork(bytes)) = (to, result) {
         outbox.push(to, bytes);
     }
@@ -88,7 +90,7 @@ fn open_socket(port: u16) -> io::Result<UdpTransport> {
 
 impl Tunnel {
     /// The keys and the address of a session that can carry a packet of this length, which is counted.
-    fn carry(&mut self, length: usize) -> Result<(&mut Tunn, SocketAddr), DropReason> {
+    fn carry(&mut self, length: usize) -> Result<(&mut Tunn, Path), DropReason> {
         let Some(Session { noise, outer: Some(outer), .. }) = &mut self.session else {
             return Err(DropReason::NoSession);
         };
@@ -100,7 +102,7 @@ impl Tunnel {
     }
 }
 
-fn encrypt(noise: &mut Tunn, packet: &[u8], to: SocketAddr, outbox: &mut Outbox) {
+fn encrypt(noise: &mut Tunn, packet: &[u8], to: Path, outbox: &mut Outbox) {
     if let TunnResult::WriteToNetwork(datagram) = noise.encapsulate(packet, outbox.room(packet.len() + DATA_OVERHEAD)) {
         let length = datagram.len();
         outbox.commit(to, length);
@@ -114,6 +116,7 @@ impl Tunnels {
         let limiter = Arc::new(RateLimiter::new(&public, HANDSHAKES_WITHOUT_COOKIE));
         Ok(Self {
             socket: open_socket(0)?,
+            is_dialled: false,
             outbox: Outbox::default(),
             secret,
             public,
@@ -128,6 +131,7 @@ impl Tunnels {
     /// Moves to another UDP port; 0 is any.
     pub fn bind(&mut self, port: u16) -> io::Result<()> {
         self.socket = open_socket(port)?;
+        self.is_dialled = port == AGENT_PORT;
         Ok(())
     }
 
@@ -178,7 +182,7 @@ impl Tunnels {
         }
 
         session.next_handshake = now + HANDSHAKE_EVERY;
-        session.outer = Some((outer, AGENT_PORT).into());
+        session.outer = Some(SocketAddr::from((outer, AGENT_PORT)).into());
         send_result(&mut self.outbox, session.outer, &session.noise.format_handshake_initiation(&mut self.out, true));
     }
 
@@ -215,11 +219,16 @@ impl Tunnels {
     pub fn receive<'a>(
         &mut self,
         now: Duration,
-        from: SocketAddr,
+        arrival: Path,
         datagram: &[u8],
         room: &'a mut [u8],
     ) -> Result<Received<'a>, DropReason> {
-        let machine = self.claimed_sender(now, from, datagram)?;
+        let from = arrival.remote;
+        // A site with several addresses must answer from the one that was dialled, because NATs and firewalls drop all else.
+        // Other machines leave their source to the kernel, so that it follows a change of network.
+        let back = if self.is_dialled { arrival } else { from.into() };
+
+        let machine = self.claimed_sender(now, back, datagram)?;
         let Some(Tunnel { session: Some(session), holder, bytes_from, .. }) = self.all.get_mut(&machine) else {
             return Err(DropReason::Unauthenticated);
         };
@@ -231,7 +240,7 @@ impl Tunnels {
         }
 
         let result = session.noise.decapsulate(Some(from.ip()), datagram, room);
-        send_result(&mut self.outbox, Some(from), &result);
+        send_result(&mut self.outbox, Some(back), &result);
         let mut length = match result {
             TunnResult::WriteToTunnelV4(packet, _) => packet.len(),
             TunnResult::WriteToTunnelV6(..) => return Err(DropReason::NoRoute),
@@ -240,7 +249,7 @@ impl Tunnels {
         };
 
         // Only data moves a session, because a handshake can be replayed.
-        session.outer = Some(from);
+        session.outer = Some(back);
         session.heard = now;
         *bytes_from += length as u64;
 
@@ -262,13 +271,13 @@ impl Tunnels {
         if let Some(Tunnel { session: Some(Session { outer: Some(outer), .. }), holder, .. }) =
             self.all.get_mut(&machine)
         {
-            holder.on_probe(now, instance, *outer);
+            holder.on_probe(now, instance, outer.remote);
         }
     }
 
     /// The machine that a datagram names. That machine's session then verifies the datagram.
-    fn claimed_sender(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) -> Result<Ipv4Addr, DropReason> {
-        let message = match self.limiter.verify_packet(Some(from.ip()), datagram, &mut self.out) {
+    fn claimed_sender(&mut self, now: Duration, from: Path, datagram: &[u8]) -> Result<Ipv4Addr, DropReason> {
+        let message = match self.limiter.verify_packet(Some(from.remote.ip()), datagram, &mut self.out) {
             Ok(message) => message,
             Err(cookie) => {
                 send_result(&mut self.outbox, Some(from), &cookie);
@@ -307,7 +316,7 @@ impl Tunnels {
     pub fn status(&self, now: Duration, mtu: impl Fn(Ipv4Addr) -> Option<u16>) -> Vec<TunnelStatus> {
         let mut used = Vec::new();
         for (&machine, tunnel) in self.all.iter().filter(|(_, tunnel)| tunnel.bytes_from > 0) {
-            let outer = tunnel.session.as_ref().and_then(|session| session.outer);
+            let outer = tunnel.session.as_ref().and_then(|session| session.outer).map(|path| path.remote);
             used.push(TunnelStatus {
                 machine,
                 outer,

@@ -301,8 +301,8 @@ impl Tunnel {
                     received = self.transport.receive_from(&mut back) => {
                         let mut received = Some(received?);
                         let now = self.started.elapsed();
-                        while let Some((from, at)) = received {
-                            self.deliver(now, from, &back[at]);
+                        while let Some((path, at)) = received {
+                            self.deliver(now, path.remote, &back[at]);
                             received = self.transport.next_from(&mut back);
                         }
                         patience = KEEPALIVE_INTERVAL;

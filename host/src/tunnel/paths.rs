@@ -140,7 +140,7 @@ async fn send_by_tunnel(
     packets: &[u8],
     length: usize,
 ) -> io::Result<Option<usize>> {
-    match transport.send_to(service, packets, length).await {
+    match transport.send_to(service.into(), packets, length).await {
         Ok(longest) => Ok(longest.map(|longest| longest.saturating_sub(SHIM_LEN))),
         Err(error) if is_broken(&error) => Err(error),
         Err(error) => {
