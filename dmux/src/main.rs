@@ -4,6 +4,7 @@
 // These macros panic on a closed pipe; the functions of `dmux_cli::output` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod allocator;
 mod command_line;
 mod examples;
 mod logging;
@@ -109,10 +110,6 @@ fn program() -> clap::Command {
     examples::add_to_help(command_line::with_protocol_names(Cli::command()))
 }
 
-/// Allocator for P4Runtime messages, which consist of thousands of small allocations.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     // Before the first allocations. Only the switch allows them again.
     dmux_cli::memory::allow_huge_pages(false);
@@ -122,6 +119,10 @@ fn main() -> ExitCode {
     let arguments = dmux_daemons::spaced_pcap(dmux_daemons::from_bmv2(std::env::args_os().collect()));
     let matches = command_line::parse(program(), arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+
+    if !matches!(&cli.command, Command::Daemon(daemon) if daemon.prefers_speed_to_memory()) {
+        allocator::return_freed_pages_at_once();
+    }
 
     let runtime = match prepare(&cli.command) {
         Ok(runtime) => runtime,

@@ -59,6 +59,11 @@ impl Command {
         }
     }
 
+    /// Whether the command may keep memory that it does not use, to be faster.
+    pub fn prefers_speed_to_memory(&self) -> bool {
+        matches!(self, Self::Switch(args) if !args.serves_only_its_agent())
+    }
+
     /// Whether the command is faster without tokio's worker threads.
     pub fn needs_one_thread(&self) -> bool {
         match self {

@@ -143,6 +143,13 @@ pub struct SwitchArgs {
     bmv2: Bmv2Args,
 }
 
+impl SwitchArgs {
+    /// Whether this is the switch of `dmux up`, which has small tables and often a small machine.
+    pub(crate) fn serves_only_its_agent(&self) -> bool {
+        matches!(&self.ports[..], [PortSpec { device: Device::Interface(name), .. }] if name.ends_with(CABLE))
+    }
+}
+
 /// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     if let Some(command) = args.audit {
@@ -165,6 +172,9 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
             args.p4runtime
         )
     })?;
+    // Huge pages speed up lookups in large tables.
+    dmux_cli::memory::allow_huge_pages(!args.serves_only_its_agent());
+
     let mut builder = Switch::builder(args.device_id, args.cpu_port)
         .drop_port(args.drop_port)
         .priority_queues(args.priority_queues)
@@ -180,9 +190,6 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         builder = builder.kernel_path();
     }
     let ports = args.ports.len();
-    // Huge pages speed up lookups in large tables. A switch that has only its agent's cable never has that load.
-    let is_cable = |port: &PortSpec| matches!(&port.device, Device::Interface(name) if name.ends_with(CABLE));
-    dmux_cli::memory::allow_huge_pages(!args.ports.iter().all(is_cable));
     for port in args.ports {
         builder = builder.port(if args.use_files.is_some() { port_of_files(port)? } else { port });
     }
