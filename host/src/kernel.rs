@@ -16,6 +16,8 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 /// An arbitrary port, because nothing is sent.
 const DISCARD: u16 = 9;
+/// An address that only a default route covers. Labs use the documentation ranges, and nothing uses this one (RFC 7526).
+const NOWHERE: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 77);
 
 /// The Ethernet interfaces with their addresses.
 pub fn ethernet_interfaces() -> io::Result<Vec<(String, MacAddr)>> {
@@ -55,6 +57,12 @@ pub fn source_to(address: Ipv4Addr) -> Option<Ipv4Addr> {
     }
 }
 
+/// The source address of this machine's default route.
+#[doc(hidden)]
+pub fn default_source() -> Option<Ipv4Addr> {
+    source_to(NOWHERE)
+}
+
 /// The way of this machine's IPv6 packets to the Internet.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -84,9 +92,14 @@ pub(crate) fn any_for(to: SocketAddr) -> SocketAddr {
     if to.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() }
 }
 
-/// Whether an address is assigned to this machine.
+/// Whether an address is assigned to this machine, also as a further one in a subnet.
 pub fn has(address: Ipv4Addr) -> bool {
-    source_to(address) == Some(address)
+    // A socket can be bound to these without the machine having them.
+    if address.is_loopback() || address.is_multicast() || address.is_unspecified() {
+        return source_to(address) == Some(address);
+    }
+    // `bind` alone accepts any address under `ip_nonlocal_bind`. No packet is sent.
+    UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, DISCARD))).is_ok()
 }
 
 /// Whether the kernel forwards packets that arrive by an interface, from one address to another. `false` if the kernel

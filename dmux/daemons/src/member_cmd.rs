@@ -5,6 +5,7 @@
 mod api_gateway;
 mod drain;
 mod health_args;
+mod joined;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
@@ -16,6 +17,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use dmux_cli::api_client::ApiArgs;
 use dmux_cli::input::Gateways;
+use dmux_cli::machine_folder::MachineFolder;
 use dmux_cli::names::GroupPorts;
 use dmux_cli::output::{print_line, print_warning};
 use dmux_cli::signals::{self, Termination};
@@ -23,7 +25,7 @@ use dmux_cli::systemd::notify_ready;
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::GroupAddress;
 use dmux_host::credentials::{MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
-use dmux_host::internal::member::{self as daemon, Nearest, Notice, Server, Stop};
+use dmux_host::internal::member::{self as daemon, NearestGateways, Notice, Server, Stop};
 use dmux_host::member::MemberConfig;
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
@@ -97,6 +99,9 @@ struct JoinArgs {
     /// continue when one of them fails.
     #[arg(long, default_value = "198.51.100.2:51700", value_name = "ADDRESS[:PORT]", requires = "credentials")]
     registration: Vec<Gateways>,
+    /// For the agent: join at the gateways of the joined machine whose directory --credentials names.
+    #[arg(long, hide = true, requires = "credentials", conflicts_with = "registration")]
+    at_own_gateways: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -213,30 +218,36 @@ async fn serve(
     let server = Arc::new(args.server(health, notify.clone()));
     let probe = health.probe(args.group(), args.local(), args.direct)?;
 
-    if let Some(dir) = &args.credentials {
-        let gateways = nearest_gateways(&server, &args, dir).await?;
-        notify_ready();
-        daemon::serve(server, gateways, probe, stop).await?;
-    } else {
+    let Some(dir) = &args.credentials else {
         let gateway = ApiGateway::new(api.groups().await?, server.clone());
         notify_ready();
-        daemon::serve(server, vec![gateway], probe, stop).await?;
+        return Ok(daemon::serve(server, vec![gateway], probe, stop).await?);
+    };
+
+    let mut gateways = nearest_gateways(&server, &args, dir)?;
+    if args.at_own_gateways {
+        let registrations = joined::registrations(MachineFolder(dir.clone()))?;
+        return Ok(daemon::serve_at_changing_gateways(gateways, registrations, probe, stop).await?);
     }
-    Ok(())
+
+    let registrations: BTreeSet<_> = args.registration.iter().flat_map(|named| named.0.clone()).collect();
+    let mut opened = Vec::new();
+    for &registration in &registrations {
+        opened.push(gateways.open(registration, &registrations).await?);
+    }
+    notify_ready();
+    Ok(daemon::serve(server, opened, probe, stop).await?)
 }
 
-/// The gateways behind the registration addresses, with the certificate in `dir`.
-async fn nearest_gateways(server: &Arc<Server>, args: &JoinArgs, dir: &Path) -> anyhow::Result<Vec<Nearest>> {
+/// The way to gateways with the certificate in `dir`.
+fn nearest_gateways(server: &Arc<Server>, args: &JoinArgs, dir: &Path) -> anyhow::Result<NearestGateways> {
     let files = Files {
         certificate: dir.join(MEMBER_CERTIFICATE_FILE),
         key: dir.join(MEMBER_KEY_FILE),
         holder: Holder::Member(*args.serve().ip(), args.group()),
     };
     let first = files.load()?;
-    let credentials = files.follow(first);
-
-    let registrations: BTreeSet<_> = args.registration.iter().flat_map(|named| named.0.clone()).collect();
-    Ok(Nearest::at_each(server, &registrations, &credentials).await?)
+    Ok(NearestGateways::new(server.clone(), files.follow(first)))
 }
 
 fn print(notice: Notice) -> anyhow::Result<()> {

@@ -1,6 +1,6 @@
 //! A gateway's public address: what a name stands for, and whether an address leads to this machine.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -20,20 +20,6 @@ const HAIRPIN_WITHIN: Duration = Duration::from_secs(1);
 const MAX_ADDRESSES: usize = 16;
 /// The addresses of carriers' NATs (RFC 6598).
 const SHARED: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(100, 64, 0, 0), 10);
-
-/// The source address of this machine's default route. No packet is sent.
-pub(crate) fn own_address() -> Option<Ipv4Addr> {
-    kernel::source_to(Ipv4Addr::new(192, 0, 2, 255))
-}
-
-/// Whether this machine has an address, also as a further one in a subnet, which the kernel never chooses as a source.
-pub(crate) fn is_own(address: Ipv4Addr) -> bool {
-    if address.is_loopback() || address.is_multicast() || address.is_unspecified() {
-        return kernel::has(address);
-    }
-    // `bind` alone accepts any address under `ip_nonlocal_bind`. No packet is sent.
-    UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, JOIN_PORT))).is_ok()
-}
 
 /// Whether a NAT must stand between this address and the internet.
 pub(crate) fn is_private(address: Ipv4Addr) -> bool {
@@ -64,7 +50,7 @@ pub(crate) async fn for_cluster(host: &str, present: Option<Ipv4Addr>) -> anyhow
         "--address: {host} has no IPv4 address that other machines could use; check the DNS, and /etc/hosts"
     );
 
-    if let Some(own) = addresses.iter().find(|address| is_own(**address) || Some(**address) == present) {
+    if let Some(own) = addresses.iter().find(|address| kernel::has(**address) || Some(**address) == present) {
         return Ok(*own);
     }
     match addresses[..] {
@@ -87,13 +73,13 @@ pub(crate) enum Destination {
 impl Destination {
     /// The result for an address at which this machine has not answered.
     fn of_silence() -> Self {
-        if own_address().is_some_and(|own| !is_private(own)) { Self::Elsewhere } else { Self::Unknown }
+        if kernel::default_source().is_some_and(|own| !is_private(own)) { Self::Elsewhere } else { Self::Unknown }
     }
 
     /// Tests the address of a gateway whose controller runs, and has this authority.
     pub async fn of_running(host: &str, caller: &Caller, own: Fingerprint) -> Self {
         let addresses = resolve(host).await;
-        if addresses.iter().any(|address| is_own(*address)) {
+        if addresses.iter().any(|address| kernel::has(*address)) {
             return Self::Here;
         }
 
@@ -106,7 +92,7 @@ impl Destination {
 
     /// Tests an address with a listener of its own. `None` if a controller has the port.
     pub async fn of_stopped(address: Ipv4Addr) -> Option<Self> {
-        if is_own(address) {
+        if kernel::has(address) {
             return Some(Self::Here);
         }
 
@@ -121,7 +107,7 @@ impl Destination {
 
 /// The cause and the remedy for [`Destination::Elsewhere`].
 pub(crate) fn wrong_address(host: &str) -> (String, String) {
-    let own = match own_address() {
+    let own = match kernel::default_source() {
         Some(own) if !is_private(own) => own.to_string(),
         _ => "ADDRESS".to_owned(),
     };

@@ -12,7 +12,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use dmux_cli::output::{print_line, print_warning};
 use dmux_controller::machines::internal::{Additions, Denial, ask_with, is_removal};
-use dmux_controller::machines::{Answer, Refused, Request};
+use dmux_controller::machines::{Answer, Caller, Refused, Request};
 use dmux_wire::units::counted;
 
 use crate::files::{Files, delete};
@@ -98,7 +98,8 @@ async fn take_leave(files: &Files, known: &Answer, force: bool) -> anyhow::Resul
         return Ok(());
     }
 
-    let mut removal = std::pin::pin!(request_removal(files, known));
+    let caller = files.machine().caller()?;
+    let mut removal = std::pin::pin!(request_removal(&caller, files, known));
     let result = match tokio::time::timeout(SAY_AFTER, &mut removal).await {
         Ok(result) => result,
         Err(_) => {
@@ -108,33 +109,33 @@ async fn take_leave(files: &Files, known: &Answer, force: bool) -> anyhow::Resul
     };
 
     let remedy = format!("run `dmux machine remove {}` on a gateway", own.name);
-    match result? {
-        None => {}
+    match result {
+        Ok(()) => {}
         // Such a key opens nothing any more.
-        Some(Refused::Final(_)) => {
+        Err(Refused::Final(_)) => {
             print_warning(format_args!("this machine is revoked, so it stays listed until you {remedy}"))
         }
-        Some(why) if force => print_warning(format_args!(
+        Err(why) if force => print_warning(format_args!(
             "no gateway has removed this machine ({why}); if the network still exists, {remedy}"
         )),
-        Some(why) => bail!(
+        Err(why) => bail!(
             "nothing is deleted, because no gateway has removed this machine: {why}. To leave anyway, add --force"
         ),
     }
     Ok(())
 }
 
-/// Asks the other sites in turn. Returns the best reason why the machine may still be listed.
-async fn request_removal(files: &Files, known: &Answer) -> anyhow::Result<Option<Refused>> {
-    let caller = files.machine().caller()?;
+/// Asks the other sites in turn. The error is the most informative reason why the machine may still be listed.
+async fn request_removal(caller: &Caller, files: &Files, known: &Answer) -> Result<(), Refused> {
     let additions = Additions { leaves: true, ..Additions::default() };
     let network = SiteAddresses::read(files).applied_to(known).network;
 
     let mut refusals = Vec::new();
     for site in network.sites.iter().filter(|site| site.machine.number != network.own.number) {
+        // A site confirms the removal by refusing the machine. An earlier release ignores the request, and answers as usual.
         refusals.push(
-            match ask_with(&caller, &site.host, &[site.issuer].into(), &Request::default(), &additions).await {
-                Err(refusal) if is_removal(&refusal) => return Ok(None),
+            match ask_with(caller, &site.host, &[site.issuer].into(), &Request::default(), &additions).await {
+                Err(refusal) if is_removal(&refusal) => return Ok(()),
                 Err(refusal) => refusal,
                 Ok(_) => Refused::Unavailable(format!("{} runs a release without `dmux leave`", site.machine.name)),
             },
@@ -143,7 +144,7 @@ async fn request_removal(files: &Files, known: &Answer) -> anyhow::Result<Option
 
     // A network that was restored from an older backup may never have heard of this machine.
     if refusals.iter().all(|refusal| *refusal == Denial::Unknown.into()) {
-        return Ok(None);
+        return Ok(());
     }
-    Ok(refusals.into_iter().max())
+    refusals.into_iter().max().map_or(Ok(()), Err)
 }

@@ -11,7 +11,7 @@ use dmux_cli::gateway_backup::{CONFIGURATION, GatewayBackup, MACHINE_KEY, NETWOR
 use dmux_cli::output::print_line;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::internal::identify;
-use dmux_controller::machines::{Answer, Caller, replace_file};
+use dmux_controller::machines::{Answer, Caller, Site, replace_file};
 use dmux_controller::runtime;
 use futures_util::future::join_all;
 
@@ -68,12 +68,9 @@ async fn check_network_is_down(backup: &GatewayBackup) -> anyhow::Result<()> {
         serde_json::from_str(backup.file(NETWORK)).context("the backup's list of gateways is damaged")?;
     let caller = Caller::new(backup.file(MACHINE_KEY))?;
 
-    let runs = async |site: &dmux_controller::machines::Site| {
-        let found = resolve(&site.host).await.into_iter().map(|address| identify(&caller, address, ANSWER_WITHIN));
-        join_all(found).await.contains(&Some(site.issuer))
-    };
     let sites = &known.network.sites;
-    for (site, is_running) in sites.iter().zip(join_all(sites.iter().map(runs)).await) {
+    let answers = join_all(sites.iter().map(|site| is_running(site, &caller))).await;
+    for (site, is_running) in sites.iter().zip(answers) {
         if is_running {
             bail!(
                 "the gateway {} of this backup still runs at {}, so nothing is restored; stop it, or join its network with a token",
@@ -83,4 +80,11 @@ async fn check_network_is_down(backup: &GatewayBackup) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether a controller with the site's key answers at any of its addresses.
+async fn is_running(site: &Site, caller: &Caller) -> bool {
+    let addresses = resolve(&site.host).await;
+    let keys = join_all(addresses.into_iter().map(|address| identify(caller, address, ANSWER_WITHIN))).await;
+    keys.contains(&Some(site.issuer))
 }

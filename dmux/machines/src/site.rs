@@ -87,20 +87,21 @@ pub(crate) fn check_no_data(files: &Files) -> anyhow::Result<()> {
 
 /// Fails if another program has one of a site's ports.
 pub(crate) fn check_ports() -> anyhow::Result<()> {
-    // Linux also gives these ports to outgoing connections, and keeps them for a minute after their end.
-    let taken = |protocol, port| {
-        format!(
-            "{protocol} port {port} is not free; `ss -tuanp sport {port}` shows its program. If that is only a closed \
-             connection, repeat the command in a minute"
-        )
-    };
     for port in [P4RUNTIME_PORT, API_PORT, REMOTE_API_PORT, JOIN_PORT, CLUSTER_PORT] {
-        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("TCP", port))?;
+        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken_port("TCP", port))?;
     }
     for port in [DMUX_PORT, AGENT_PORT] {
-        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken("UDP", port))?;
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).with_context(|| taken_port("UDP", port))?;
     }
     Ok(())
+}
+
+/// Linux also gives dmux's ports to outgoing connections, and keeps them for a minute after their end.
+fn taken_port(protocol: &str, port: u16) -> String {
+    format!(
+        "{protocol} port {port} is not free; `ss -tuanp sport {port}` shows its program. If that is only a closed \
+         connection, repeat the command in a minute"
+    )
 }
 
 fn with_agent(draft: ConfigBuilder, host: &str, lifetime_s: u32, routed: &[String]) -> ConfigBuilder {

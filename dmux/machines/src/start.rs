@@ -27,7 +27,7 @@ const NOT_CONNECTED: &str = "this machine is set up, but not connected yet; `dmu
 pub(crate) struct StartArgs {
     /// Name of this machine [default: its host name].
     #[arg(long)]
-    name: Option<String>,
+    pub name: Option<String>,
     /// Run the daemons in this process until Ctrl-C, in place of systemd units.
     #[arg(long)]
     pub foreground: bool,
@@ -142,6 +142,7 @@ impl StartArgs {
         if !is_running && self.foreground {
             return self.run_in_foreground(rest).await;
         }
+        // An agent in another process's foreground runs the daemons itself.
         if !is_running || units::is_active(&self.files, "dmux-agent") {
             units::start(&self.files)?;
         }
@@ -175,7 +176,8 @@ impl StartArgs {
     /// Waits for the agent's checks. If `grants` are given, the failure of another grant is only a warning.
     ///
     /// `done` says what has been done in any case, such as "laptop has joined". The result is an error if a service fails,
-    /// except in a process that runs the daemons itself: that one must go on, so that they work once the cause is mended.
+    /// except in a process that runs the daemons itself and has reached a gateway: that one must go on, so that they work
+    /// once the cause is mended.
     pub(crate) async fn verify(&self, done: &str, grants: Option<&[String]>) -> anyhow::Result<Outcome> {
         let began = Instant::now();
         let mut waiting = Waiting::default();
@@ -223,6 +225,7 @@ impl StartArgs {
         }
         let Some(grants) = grants else { return checks };
 
+        // Of the grants that earlier commands have added, only the problems are shown, and none of them fails this command.
         let is_of_other_grant = |check: &Check| check.grant.as_ref().is_some_and(|own| !grants.contains(own));
         checks.retain(|check| !is_of_other_grant(check) || check.state >= State::Warning);
         for check in checks.iter_mut().filter(|check| is_of_other_grant(check)) {

@@ -127,6 +127,14 @@ pub(crate) fn without_controller(files: &Files, change: impl FnOnce() -> anyhow:
     result
 }
 
+/// Has a running controller read its configuration anew.
+pub(crate) fn restart_controller(files: &Files) -> anyhow::Result<()> {
+    if is_active(files, "dmux-controller") {
+        systemctl(["restart", "dmux-controller"])?;
+    }
+    Ok(())
+}
+
 fn exist(files: &Files) -> bool {
     let has_agent = Path::new(PACKAGED_UNIT).exists() || Path::new(UNITS[0].0).exists();
     files.is_default() && Path::new(SYSTEMD).exists() && has_agent

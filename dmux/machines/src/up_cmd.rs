@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use dmux_api::v1::InviteMachineRequest;
 use dmux_cli::api_client::{ApiArgs, status_error};
-use dmux_cli::output::print_line;
+use dmux_cli::output::{print_line, print_warning};
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::internal::identify;
 use dmux_controller::machines::{Answer, Grant, Grants, Refused, Site, replace_file};
@@ -27,6 +27,7 @@ use crate::site_addresses::SiteAddresses;
 use crate::start::{StartArgs, patiently};
 use crate::{restore, units};
 
+const DEFAULT_PREFIX: &str = "198.51.100.0/24";
 /// Time for the answer at the address of `--gateway`.
 const GATEWAY_WITHIN: Duration = Duration::from_secs(5);
 /// The validity of the token with which this machine joins its own site.
@@ -51,7 +52,7 @@ pub struct UpArgs {
     #[arg(long, value_name = "PREFIX", requires = "ipv6")]
     allow_prefix: Vec<Ipv6Prefix>,
     /// The anycast prefix of a new network. It stays inside until a gateway announces it.
-    #[arg(long, default_value = "198.51.100.0/24")]
+    #[arg(long, default_value = DEFAULT_PREFIX)]
     prefix: Ipv4Prefix,
     /// Lifetime of a new gateway's certificates, at least a minute. They renew themselves after two thirds.
     #[arg(long, value_name = "TIME", default_value = "720h", value_parser = parse_seconds)]
@@ -83,8 +84,8 @@ impl UpArgs {
         if let Some(host) = &self.address {
             return Ok(host.clone());
         }
-        let own =
-            address::own_address().context("this machine has no default route; give its address with --address")?;
+        let own = dmux_host::kernel::default_source()
+            .context("this machine has no default route; give its address with --address")?;
         ensure!(
             !address::is_private(own),
             "this machine's address {own} is private; give its public one with --address, or this one for a private network"
@@ -149,6 +150,9 @@ impl UpArgs {
     /// The plan for a site that has a configuration.
     async fn plan_for(&self, site: &ConfigFile, known: Option<&Answer>) -> anyhow::Result<Plan> {
         let files = &self.start.files;
+        if let Some(known) = known {
+            self.warn_of_unused_options(site, known);
+        }
         let Some(issuer) = &site.issuer else {
             return site::extended(files, site, &self.host()?, self.certificate_lifetime).map(Plan::Extend);
         };
@@ -156,6 +160,7 @@ impl UpArgs {
 
         let present = site::cluster_address(site);
         let address = address::for_cluster(host, present).await?;
+        // A gateway that was configured by hand keeps the address that its operator gave to the controller.
         let cluster_address = if files.settings()?.has_own_site() { Some(address) } else { None };
         if *host == issuer.host && cluster_address.is_none_or(|address| Some(address) == present) {
             return Ok(Plan::Start);
@@ -170,6 +175,18 @@ impl UpArgs {
         }
         require_here(host, destination)?;
         site::moved(files, site, host, cluster_address).map(Plan::Move)
+    }
+
+    /// Says which options have no effect, because they are for a new gateway.
+    fn warn_of_unused_options(&self, site: &ConfigFile, known: &Answer) {
+        let prefix = known.network.prefix;
+        if self.prefix != prefix && self.prefix.to_string() != DEFAULT_PREFIX {
+            print_warning(format_args!("warning: --prefix is only for a new network, so this one keeps {prefix}"));
+        }
+        let name = &site.gateway.name;
+        if self.start.name.as_ref().is_some_and(|given| given != name) {
+            print_warning(format_args!("warning: --name is only for a new machine, so this one stays {name}"));
+        }
     }
 
     /// Fails if a gateway has lost its data. Its controller would found an empty network, or be refused by the others.
@@ -271,6 +288,7 @@ impl UpArgs {
         if !known.network.own.grants.is_superset(wanted) {
             return Ok(false);
         }
+        // A backup always has the grant of its own gateway, so only that of the router may be missing.
         if self.ipv6.is_none() {
             return Ok(true);
         }
@@ -282,7 +300,7 @@ impl UpArgs {
             Err(starting @ Refused::Unreachable(_)) => Err(starting.into()),
             answered => Ok(answered),
         };
-        // The agent's checks name the cause of any refusal.
+        // A new join would not mend a refusal, so that counts as yes. The agent's checks then name its cause.
         Ok(match patiently(ask).await {
             Ok(Ok(answer)) => answer.network.own.grants.is_superset(wanted),
             Ok(Err(_)) | Err(_) => true,
@@ -385,7 +403,7 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
         Plan::Move(text) => {
             units::without_controller(files, || Ok(replace_file(&files.configuration(), &text, 0o644)?))?
         }
-        Plan::Start if has_unpublished_address(files)? => units::without_controller(files, || Ok(()))?,
+        Plan::Start if has_unpublished_address(files)? => units::restart_controller(files)?,
         Plan::Start => {}
     }
     args.start.start(lock, args.finish()).await

@@ -60,6 +60,27 @@ fn machines_leave_and_start_over() {
 }
 
 #[test]
+fn a_server_follows_gateways_that_come_and_go_without_a_restart() {
+    inside(|| {
+        let mut net = open_network(&["berlin", "paris", "oslo", "server"]);
+        net.serve_tcp("server", "0.0.0.0:80");
+        net.start("berlin", "up");
+        net.join("server", "member --group 80/tcp");
+
+        net.join("paris", "site");
+        net.join("oslo", "site");
+        net.shows("server", "status", "203.0.113.2:80/tcp, 203.0.113.3:80/tcp");
+        net.visits("berlin", "203.0.113.3:80");
+
+        net.run("berlin", "machine remove oslo");
+        net.shows("oslo", "status", "was removed");
+        net.forgets("server", "oslo");
+        net.shows("server", "status", "all is well");
+        assert_eq!(net.process("server").log().matches("starting dmux member").count(), 1);
+    });
+}
+
+#[test]
 fn a_removed_machine_joins_again_with_one_command() {
     inside(|| {
         let mut net = open_network(&["berlin", "server"]);
@@ -98,7 +119,7 @@ fn a_reinstalled_gateway_is_told_to_remove_its_former_self() {
 
 #[test]
 #[ignore = "needs nft and conntrack"]
-fn the_only_gateway_and_then_one_of_three_get_new_addresses() {
+fn one_gateway_of_one_then_of_two_then_of_three_gets_a_new_address() {
     inside(|| {
         let mut net = Network::new("berlin paris oslo", "server");
         net.serve_tcp("server", "0.0.0.0:80");
@@ -114,6 +135,10 @@ fn the_only_gateway_and_then_one_of_three_get_new_addresses() {
 
         net.shows("berlin", "get nodes -o wide", "203.0.113.21:51720");
         net.join("paris", "site");
+
+        // Either of two gateways needs the other one for a majority.
+        net.readdress("paris", "203.0.113.22");
+        net.run("paris", "up --address 203.0.113.22");
         net.join("oslo", "site");
         net.shows("server", "status", "203.0.113.3:80/tcp");
 
@@ -121,6 +146,28 @@ fn the_only_gateway_and_then_one_of_three_get_new_addresses() {
         net.readdress("oslo", "203.0.113.23");
         net.run("oslo", "up --address 203.0.113.23");
         net.visits("paris", "203.0.113.23:80");
+        net.shows("berlin", "status", "all is well");
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn a_gateway_answers_from_the_address_that_machines_know() {
+    inside(|| {
+        // The server's NAT drops answers from any other address.
+        let mut net = Network::new("", "server");
+        net.cloud.add("berlin", Place::Open).unwrap();
+        net.serve_tcp("server", "0.0.0.0:80");
+
+        // The kernel chooses neither of these as a source.
+        net.sh("berlin", "ip address add 203.0.113.21/24 dev eth0; ip address add 203.0.113.22/32 dev lo");
+        net.start("berlin", "up --address 203.0.113.21");
+        net.join("server", "member --group 80/tcp");
+        net.visits("server", "203.0.113.21:80");
+
+        net.run("berlin", "up --address 203.0.113.22");
+        net.run("server", "up --gateway 203.0.113.22");
+        net.visits("server", "203.0.113.22:80");
         net.shows("berlin", "status", "all is well");
     });
 }

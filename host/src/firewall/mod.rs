@@ -203,10 +203,12 @@ fn reconcile_table(bases: &[Chain], openings: &[Opening], faults: &mut BTreeSet<
         read_chains(base, &mut chains)?;
         let Some(place) = find_default_deny(base, &chains) else { continue };
         let in_chain = wanted.entry(place.chain).or_default();
+        // Base chains that share the denying chain find the same place in it.
         in_chain.before = place.before;
         in_chain.openings.extend(openings.iter().filter(|opening| opening.applies_to(base)));
     }
 
+    // Any chain gives access to its table.
     let table = &bases[0];
     for (name, rules) in &chains {
         let wanted = wanted.remove(name).unwrap_or_default();

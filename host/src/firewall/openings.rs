@@ -67,6 +67,7 @@ impl Needs {
             let groups = format!("{GROUP_DEVICES}{WILDCARD}");
             open(NF_INET_LOCAL_IN, Side::From, &groups, Packets::All);
             open(NF_INET_FORWARD, Side::From, &groups, Packets::All);
+            // Answers over IPv4 leave by the agent's device.
             open(NF_INET_LOCAL_OUT, Side::To, &groups, Packets::Ipv6);
         }
 

@@ -20,8 +20,6 @@ use crate::kernel;
 const UDP_REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum bytes of an answer in which the expected part is searched.
 const MAX_ANSWER: usize = 16 * 1024;
-/// An address for documentation, which has the default route. Nothing is sent to it.
-const ANY_REMOTE_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 255);
 
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,7 +196,7 @@ fn source_for_containers(to: SocketAddrV4) -> Option<Ipv4Addr> {
     if to.ip().is_loopback() || !has_joined() || !may_have_containers() || !kernel::has(*to.ip()) {
         return None;
     }
-    kernel::source_to(ANY_REMOTE_HOST)
+    kernel::default_source()
 }
 
 /// Sends a datagram and waits for the answer.

@@ -75,7 +75,8 @@ struct Attributes<'a>(&'a [u8]);
 impl<'a> Attributes<'a> {
     fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
         NlasIterator::new(self.0).map_while(Result::ok).map(|attribute| {
-            let (kind, length) = (attribute.kind(), usize::from(attribute.length()));
+            let kind = attribute.kind();
+            let length = usize::from(attribute.length());
             (kind, &attribute.into_inner()[netlink_packet_core::NLA_HEADER_SIZE..length])
         })
     }
@@ -113,11 +114,12 @@ fn query(request: &[u8], mut each: impl FnMut(c_int, Attributes<'_>)) -> io::Res
         for message in netlink::messages(&datagram[..length]) {
             let (header, attributes) =
                 message.payload().split_first_chunk::<HEADER_LEN>().ok_or(io::ErrorKind::InvalidData)?;
+            let [family, ..] = *header;
             match message.message_type() {
                 NLMSG_DONE => return Ok(()),
                 // Its payload starts with the negated error number.
                 NLMSG_ERROR => return Err(io::Error::from_raw_os_error(-c_int::from_ne_bytes(*header))),
-                _ => each(header[0].into(), Attributes(attributes)),
+                _ => each(family.into(), Attributes(attributes)),
             }
             if message.flags() & NLM_F_MULTIPART == 0 {
                 return Ok(());

@@ -146,8 +146,8 @@ fn connection_error(address: &str, has_tls: bool, error: &tonic::transport::Erro
     let cause = root_cause(error);
     if !has_tls {
         return anyhow!(
-            "no controller answers at {address}: start one (`dmux controller --config …`, or `dmux lab --hold`) or give \
-             another address with --api: {cause}"
+            "no controller answers at {address}: start one (`dmux up`, `dmux controller --config …`, or `dmux lab --hold`), \
+             join a network (`dmux join`), or give another address with --api: {cause}"
         );
     }
     match cause.contains("corrupt message") {

@@ -20,8 +20,9 @@ pub(super) struct Connection<'a> {
     pub site_in_use: Option<&'a Site>,
     /// Why the last question to the sites has failed.
     pub refusal: Option<&'a Refused>,
-    /// For a gateway: its own controller has answered the last question, and the host in its configuration.
+    /// For a gateway: its own controller has answered the last question.
     pub has_controller: bool,
+    /// For a gateway: its public address or name in controller.toml.
     pub configured_host: Option<&'a str>,
 }
 
@@ -29,6 +30,7 @@ impl Connection<'_> {
     /// `None` if all is well.
     pub fn problem(&self) -> Option<Check> {
         if let Some(Refused::Final(why)) = self.refusal {
+            // A site sends a refusal as one text: "CAUSE; REMEDY".
             return Some(match why.split_once("; ") {
                 Some((cause, remedy)) => Check::failing(cause, remedy),
                 None => Check::failing(why, "see `dmux status` on a gateway"),
@@ -50,12 +52,11 @@ impl Connection<'_> {
             return Some(check.waiting_for("the controller to load its data", LOADS_WITHIN));
         }
 
-        let own = self.network.sites.iter().find(|site| site.machine == self.network.own);
-        let Some(own) = own.filter(|_| self.has_controller) else {
-            let remedy =
-                format!("see `journalctl -u dmux-controller`, and let firewalls pass {} to all gateways", open_ports());
-            let check = Check::failing("this machine's controller does not run, or is not in the cluster", remedy);
-            return Some(check.waiting_for("the controller to start and to enter the cluster", PATIENCE));
+        if !self.has_controller {
+            return Some(missing_controller());
+        }
+        let Some(own) = self.network.sites.iter().find(|site| site.machine == self.network.own) else {
+            return Some(missing_controller());
         };
 
         if let Some(host) = self.configured_host
@@ -112,4 +113,11 @@ impl Connection<'_> {
         };
         Some(check.waiting_for(format!("a tunnel to a gateway (UDP port {AGENT_PORT})"), PATIENCE))
     }
+}
+
+fn missing_controller() -> Check {
+    let remedy =
+        format!("see `journalctl -u dmux-controller`, and let firewalls pass {} to all gateways", open_ports());
+    let check = Check::failing("this machine's controller does not run, or is not in the cluster", remedy);
+    check.waiting_for("the controller to start and to enter the cluster", PATIENCE)
 }

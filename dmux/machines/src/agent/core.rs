@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, MachineStatus, State};
-use dmux_controller::machines::internal::{AgentFinding, PERSISTENT_DROPS};
+use dmux_controller::machines::internal::{AgentFinding, PERSISTENT_DROPS, is_removal};
 use dmux_controller::machines::{Answer, Grant, Machine, Network, Refused, Report, Site, TunnelReport};
 use dmux_host::internal::agent::{DropCount, DropLog, RelayStatus};
 use dmux_wire::internal::AGENT_PORT;
@@ -449,10 +449,12 @@ impl Core {
             };
         };
         let tunnel = self.relay.tunnels.iter().find(|tunnel| Some(tunnel.machine) == self.relay.nearest);
+        // The controller of a removed gateway knows nothing of that, and would blame the other gateways.
+        let is_removed = self.refusal.as_ref().is_some_and(is_removal);
         MachineStatus {
             name: network.own.name.clone(),
             grants: Grant::list(&network.own.grants),
-            is_gateway: network.own.gateway().is_some(),
+            is_gateway: network.own.gateway().is_some() && !is_removed,
             gateway: self.site_in_use().map(|site| site.machine.name.clone()),
             mtu: tunnel.and_then(|tunnel| tunnel.mtu),
             checks: self.last_checks(),

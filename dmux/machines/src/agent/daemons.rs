@@ -62,7 +62,6 @@ pub(super) struct Member {
     pub group: GroupAddress,
     last_port: u16,
     pub server: SocketAddrV4,
-    gateways: Vec<Ipv4Addr>,
     pub settings: MemberSettings,
 }
 
@@ -120,17 +119,10 @@ pub(super) fn of_grants(network: &Network, settings: &Settings, running: &[Daemo
 }
 
 fn member(group: GroupAddress, network: &Network, settings: &Settings) -> Member {
-    // A site with one address needs members of its own, because no other site can answer from that address.
-    let gateways = if network.sites.iter().any(|site| site.has_one_address) {
-        network.sites.iter().map(|site| site.gateway).collect()
-    } else {
-        vec![network.registration]
-    };
     Member {
         group,
         last_port: network.last_port(group),
         server: SocketAddrV4::new(network.own.address(), settings.server_port(group)),
-        gateways,
         settings: settings.member(group),
     }
 }
@@ -236,8 +228,9 @@ impl Member {
     fn add_options(&self, line: &mut Options) {
         line.add("--group", GroupPorts { group: self.group, last: self.last_port });
         line.add("--server", self.server);
-        let gateways: Vec<_> = self.gateways.iter().map(Ipv4Addr::to_string).collect();
-        line.add("--registration", gateways.join(","));
+        if !self.settings.options.has("--registration") {
+            line.add_flag("--at-own-gateways");
+        }
 
         if self.settings.is_direct {
             line.add_flag("--direct");

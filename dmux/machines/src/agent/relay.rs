@@ -13,7 +13,6 @@ use tokio::sync::watch;
 
 use super::core::View;
 use super::locator::Locator;
-use crate::address;
 use crate::files::Files;
 
 /// Passes packets from the first view on. When the sender of the views is dropped, it removes its devices and returns.
@@ -73,7 +72,7 @@ impl Mapper<'_> {
     fn add_own_site(&mut self, map: &mut Map, network: &Network) {
         let Some(own) = map.sites.iter().find(|site| site.machine == map.own) else { return };
         // Behind a 1:1 NAT, the kernel does not have the public address.
-        map.local = own.outer.filter(|outer| address::is_own(*outer)).or_else(address::own_address);
+        map.local = own.outer.filter(|outer| kernel::has(*outer)).or_else(kernel::default_source);
 
         if let Ok(file) = ConfigFile::read(&self.files.configuration()) {
             self.configuration = Some(file);

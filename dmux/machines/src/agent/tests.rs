@@ -192,8 +192,12 @@ fn each_group_keeps_its_own_options() {
     let [mail, web] = &command_lines(&[WEB, MAIL], &settings)[..] else { panic!() };
     assert!(web.contains(":80/tcp") && web.ends_with("--check http:/"), "{web}");
     assert!(mail.contains(":25/tcp") && !mail.contains("--check"), "{mail}");
-    let device = |line: &str| line.split(' ').skip_while(|word| *word != "--tun").nth(1).unwrap().to_owned();
-    assert_ne!(device(web), device(mail), "two daemons need two devices");
+    assert_ne!(device_in(web), device_in(mail), "two daemons need two devices");
+}
+
+fn device_in(command_line: &str) -> &str {
+    let (_, rest) = command_line.split_once("--tun ").unwrap();
+    rest.split(' ').next().unwrap()
 }
 
 #[test]
@@ -240,7 +244,7 @@ fn options_of_an_earlier_release_stay_with_the_groups_of_that_time() {
     let mut settings = toml::from_str(file).unwrap();
     join(&mut settings, VPN, "");
 
-    let common = "--registration 198.19.128.1 --credentials /etc/dmux/machine";
+    let common = "--at-own-gateways --credentials /etc/dmux/machine";
     assert_eq!(
         command_lines(&[WEB, VPN], &settings),
         [

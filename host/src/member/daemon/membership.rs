@@ -11,9 +11,18 @@ use super::{Gateway, JoinError, Notice, RENEWALS, RETRY, Server, Share, Stop};
 use crate::member::health::Condition;
 use crate::member::monitor::HealthReport;
 
+/// What happens if a gateway refuses the first attempt to join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FirstRefusal {
+    /// The operator who has just started the command has to mend something.
+    Fails,
+    IsRepeated,
+}
+
 pub(super) struct Membership<G> {
     server: Arc<Server>,
     gateway: G,
+    first_refusal: FirstRefusal,
     /// `None` while the server is not a member.
     lease_end: Option<Instant>,
     status: watch::Sender<MembershipStatus>,
@@ -28,9 +37,9 @@ struct Update {
 }
 
 impl<G: Gateway> Membership<G> {
-    pub(super) fn new(server: Arc<Server>, gateway: G) -> Self {
+    pub(super) fn new(server: Arc<Server>, gateway: G, first_refusal: FirstRefusal) -> Self {
         let status = watch::Sender::new(MembershipStatus { registration: gateway.registration(), status: None });
-        Self { server, gateway, lease_end: None, status }
+        Self { server, gateway, first_refusal, lease_end: None, status }
     }
 
     pub(super) fn status(&self) -> watch::Receiver<MembershipStatus> {
@@ -46,9 +55,9 @@ impl<G: Gateway> Membership<G> {
     ) -> Result<(), JoinError> {
         loop {
             let update = self.update(health.report()).await;
+            let is_refusal_fatal = log.is_empty() && self.first_refusal == FirstRefusal::Fails;
             match update.status {
-                // A refusal of the first attempt is fatal, because the operator has to fix it.
-                Some(Status::Refused(why)) if log.is_empty() => return Err(JoinError::Refused(why)),
+                Some(Status::Refused(why)) if is_refusal_fatal => return Err(JoinError::Refused(why)),
                 Some(status) => self.report(&mut log, status),
                 None => {}
             }

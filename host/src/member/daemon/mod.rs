@@ -6,31 +6,35 @@
 //!                       └──▶ Notice: the lines that the command prints
 //! ```
 //!
-//! `dmux-daemons` reads the options, implements [`Gateway`] for the API, and calls [`serve`].
+//! `dmux-daemons` reads the options, implements [`Gateway`] for the API, and calls [`serve`], or
+//! [`serve_at_changing_gateways`] on a joined machine.
 
 mod health;
 mod membership;
+mod memberships;
 mod nearest;
 mod status;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_wire::failed_checks::FailedChecks;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 
 use self::health::HealthMonitor;
-use self::membership::Membership;
-pub use self::nearest::Nearest;
-use self::status::StatusLog;
+use self::membership::FirstRefusal;
+use self::memberships::Memberships;
+pub use self::nearest::{Nearest, NearestGateways};
 pub use self::status::{MembershipStatus, Status as MemberStatus, memberships};
 use super::MemberConfig;
 use super::health::HealthPolicy;
 use super::probe::Probe;
+use crate::status::Json;
 
 /// Lease renewals per lease duration.
 const RENEWALS: u32 = 4;
@@ -171,43 +175,56 @@ pub async fn serve(
     probe: Option<(Probe, HealthPolicy)>,
     stop: impl Future<Output = Stop>,
 ) -> Result<(), MemberError> {
-    let health = HealthMonitor::start(probe);
-    let (stop_all, stopped) = watch::channel(Stop::Leave);
-    let has_several_gateways = gateways.len() > 1;
-    let closes_flows = server.close_on_failure.unwrap_or(!server.is_tcp());
-
-    // A task for each, because a gateway that does not answer must not delay the renewals at the others.
-    let mut memberships = JoinSet::new();
-    let mut statuses = Vec::new();
+    let mut requests = status::listen(&server);
+    let mut memberships = Memberships::new(server, HealthMonitor::start(probe));
+    let are_several = gateways.len() > 1;
     for gateway in gateways {
-        let group = match gateway.registration() {
-            Some(registration) if has_several_gateways => format!("{} at {registration}", server.group_name),
-            _ => server.group_name.clone(),
-        };
-        let log = StatusLog::new(server.config.member, group, closes_flows);
-        let membership = Membership::new(server.clone(), gateway);
-        statuses.push(membership.status());
-        memberships.spawn(membership.run(health.clone(), log, stopped.clone()));
+        memberships.add(gateway, are_several, FirstRefusal::Fails);
     }
 
-    // A membership ends by itself only with an error. The server then leaves the other gateways, too.
-    let mut result = Ok(());
-    let how = tokio::select! {
-        how = stop => how,
-        never = status::answer_requests(&server, statuses) => match never {},
-        Some(ended) = memberships.join_next() => {
-            result = outcome(ended);
-            Stop::Leave
+    let mut stop = pin!(stop);
+    loop {
+        tokio::select! {
+            how = &mut stop => return memberships.end(how).await,
+            // The caller may have given up.
+            reply = requests.next() => drop(reply.send(Json(memberships.statuses()))),
+            Some(failure) = memberships.next_failure() => {
+                // The first failure is the one to report.
+                let _ = memberships.end(Stop::Leave).await;
+                return Err(failure);
+            }
         }
-    };
-    stop_all.send_replace(how);
-
-    while let Some(ended) = memberships.join_next().await {
-        result = result.and(outcome(ended));
     }
-    result
 }
 
-fn outcome(task: Result<Result<(), JoinError>, tokio::task::JoinError>) -> Result<(), MemberError> {
-    Ok(task??)
+/// As [`serve`], at gateways that come and go. No refusal ends it, because a new gateway refuses members until it has the
+/// network's CAs.
+pub async fn serve_at_changing_gateways(
+    mut gateways: NearestGateways,
+    mut registrations: watch::Receiver<BTreeSet<SocketAddrV4>>,
+    probe: Option<(Probe, HealthPolicy)>,
+    stop: impl Future<Output = Stop>,
+) -> Result<(), MemberError> {
+    let mut requests = status::listen(&gateways.server);
+    let mut memberships = Memberships::new(gateways.server.clone(), HealthMonitor::start(probe));
+    registrations.mark_changed();
+
+    let mut stop = pin!(stop);
+    loop {
+        tokio::select! {
+            how = &mut stop => return memberships.end(how).await,
+            reply = requests.next() => drop(reply.send(Json(memberships.statuses()))),
+            Some(failure) = memberships.next_failure() => return Err(failure),
+            Ok(()) = registrations.changed() => {
+                let wanted = registrations.borrow_and_update().clone();
+                memberships.keep_only(&wanted);
+                for &registration in &wanted {
+                    if !memberships.has(registration) {
+                        let gateway = gateways.open(registration, &wanted).await?;
+                        memberships.add(gateway, wanted.len() > 1, FirstRefusal::IsRepeated);
+                    }
+                }
+            }
+        }
+    }
 }

@@ -187,45 +187,53 @@ impl Gateway for Nearest {
     }
 }
 
-impl Nearest {
-    /// A membership for each registration address. They are a set, because two memberships at one gateway would replace
-    /// each other.
-    pub async fn at_each(
-        server: &Arc<Server>,
+/// What a server's memberships at all gateways share.
+pub struct NearestGateways {
+    pub(super) server: Arc<Server>,
+    credentials: watch::Receiver<Credentials>,
+    /// With `--direct`, from the first membership on.
+    host: Option<Arc<GroupHost>>,
+}
+
+impl NearestGateways {
+    pub fn new(server: Arc<Server>, credentials: watch::Receiver<Credentials>) -> Self {
+        Self { server, credentials, host: None }
+    }
+
+    /// The gateway at one of the server's `registrations`. They are a set, because two memberships at one gateway would
+    /// replace each other.
+    pub async fn open(
+        &mut self,
+        registration: SocketAddrV4,
         registrations: &BTreeSet<SocketAddrV4>,
-        credentials: &watch::Receiver<Credentials>,
-    ) -> Result<Vec<Self>, MemberError> {
-        let mut sockets = Vec::with_capacity(registrations.len());
-        for &registration in registrations {
-            sockets.push((registration, connect(server, registration).await?));
+    ) -> Result<Nearest, MemberError> {
+        let server = &self.server;
+        // Before the device, so that a wrong --server is reported first.
+        let socket = connect(server, registration).await?;
+        if let (Some(device), None) = (&server.direct_device, &self.host) {
+            self.host = Some(GroupHost::open(server, device)?);
         }
-        let host = match &server.direct_device {
-            Some(device) => Some(GroupHost::open(server, device)?),
+        let direct = match &self.host {
+            Some(host) => Some(GroupSocket::new(*server.config.group.ip(), &socket, host.clone()).await?),
             None => None,
         };
 
-        let mut all = Vec::with_capacity(sockets.len());
-        for (registration, socket) in sockets {
-            let direct = match &host {
-                Some(host) => Some(GroupSocket::new(*server.config.group.ip(), &socket, host.clone()).await?),
-                None => None,
-            };
-            let mut core = MemberCore::new(server.config, credentials.borrow().clone());
-            core.set_close_on_failure(server.close_on_failure);
-            all.push(Self {
-                server: server.clone(),
-                registrations: registrations.clone(),
-                core,
-                renewed: credentials.clone(),
-                socket,
-                registration,
-                direct,
-                former: VecDeque::new(),
-            });
-        }
-        Ok(all)
+        let mut core = MemberCore::new(server.config, self.credentials.borrow().clone());
+        core.set_close_on_failure(server.close_on_failure);
+        Ok(Nearest {
+            server: server.clone(),
+            registrations: registrations.clone(),
+            core,
+            renewed: self.credentials.clone(),
+            socket,
+            registration,
+            direct,
+            former: VecDeque::new(),
+        })
     }
+}
 
+impl Nearest {
     /// Whether the gateway translates addresses although the server has asked for direct return.
     fn is_translated(&self) -> bool {
         self.direct.as_ref().is_some_and(|direct| direct.path.is_dropped())

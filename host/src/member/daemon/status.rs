@@ -5,10 +5,9 @@ use std::mem::discriminant;
 use std::net::SocketAddrV4;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use super::Server;
-use crate::status::{Json, listen_as, query_as};
+use crate::status::{Json, StatusRequests, listen_as, query_as};
 
 /// The kind of daemon in the name of the socket.
 const KIND: &str = "member";
@@ -41,18 +40,9 @@ fn socket_name(group: &str, server: SocketAddrV4) -> String {
     format!("{group}@{server}")
 }
 
-/// Answers the requests of [`memberships`] until it is dropped.
-pub(super) async fn answer_requests(
-    server: &Server,
-    all: Vec<watch::Receiver<MembershipStatus>>,
-) -> std::convert::Infallible {
-    let mut requests = listen_as(KIND, &socket_name(&server.group_name, server.config.member));
-    loop {
-        let reply = requests.next().await;
-        let statuses: Vec<_> = all.iter().map(|membership| membership.borrow().clone()).collect();
-        // The caller may have given up.
-        let _ = reply.send(Json(statuses));
-    }
+/// The daemon's end of [`memberships`].
+pub(super) fn listen(server: &Server) -> StatusRequests<Json<Vec<MembershipStatus>>> {
+    listen_as(KIND, &socket_name(&server.group_name, server.config.member))
 }
 
 /// The memberships of the daemon on this machine that keeps `server` in a group, given as `ADDRESS:PORT/PROTOCOL`.

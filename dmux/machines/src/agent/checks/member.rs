@@ -4,8 +4,8 @@
 //!   is the server a member at a gateway? ──▶ has that gateway the group's port? ──▶ does a visit get an answer?
 //! ```
 //!
-//! The visit comes last, because a gateway serves a new member by translation for a moment, which takes another way than
-//! its later visitors. It leaves by this machine's uplink, so it passes the same firewalls as any visitor, unless this
+//! The visit comes last, because a gateway serves a new member by SNAT for a moment, which takes another way than
+//! the direct return of its later visitors. The visit leaves by this machine's uplink, so it passes the same firewalls as any visitor, unless this
 //! machine is the gateway.
 
 use std::io::ErrorKind;
@@ -18,6 +18,7 @@ use dmux_controller::machines::internal::public_group_address;
 use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::internal::agent::PortState;
 use dmux_host::internal::member::{MemberStatus, MembershipStatus, memberships};
+use dmux_host::kernel;
 use dmux_host::member::check::{Check as HealthCheck, Exchange};
 use dmux_host::member::health::FailureKind;
 use dmux_host::member::probe::Probe;
@@ -28,7 +29,6 @@ use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
 use super::{PATIENCE, Plan, not_running};
-use crate::address::own_address;
 use crate::agent::daemons::Member;
 use crate::site_addresses::SiteAddresses;
 
@@ -61,8 +61,9 @@ impl Entrance {
         for site in plan.network.sites.iter().filter(|site| site.has_one_address) {
             let is_own = site.machine == plan.network.own;
             let mut address = addresses.of(site).or(site.host.parse().ok());
-            if is_own && !address.is_some_and(crate::address::is_own) {
-                address = own_address();
+            // Behind a 1:1 NAT, a gateway's ports are at its private address.
+            if is_own && !address.is_some_and(kernel::has) {
+                address = kernel::default_source();
             }
 
             let Some(address) = address else { continue };
@@ -88,7 +89,8 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
         return vec![no_membership(member, statuses.first().and_then(|first| first.status.clone())).await];
     }
 
-    // This machine cannot visit any other address of a group, because it may have that address itself.
+    // Only the groups at the gateways' public addresses are visited. A visit to a group's anycast address would prove
+    // nothing, because a direct member has that address itself.
     let is_public = *group.address.ip() == public_group_address(network.prefix);
     if !is_public || entrances.is_empty() {
         return vec![Check::works(format!("the server is a member of {group}"))];
