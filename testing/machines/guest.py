@@ -31,9 +31,9 @@ class Guest:
             sh(f"ip tuntap add {card} mode tap vnet_hdr; ip link set {card} up")
         sh(f"ip address add {HOST_ADDRESS}/30 dev control")
 
-    def boot(self) -> None:
+    def boot(self, memory: str = "3G") -> None:
         command = ["qemu-system-x86_64", "-nodefaults", "-no-reboot", "-display", "none", "-serial", "file:console.log"]
-        command += ["-accel", "tcg", "-machine", "q35", "-cpu", "Westmere", "-m", "3G", "-device", "virtio-rng-pci"]
+        command += ["-accel", "tcg", "-machine", "q35", "-cpu", "Westmere", "-m", memory, "-device", "virtio-rng-pci"]
         # The guest's clock counts instructions, so that slow emulation causes no timeouts in it.
         command += ["-icount", "shift=0"]
         files = self.image / self.kernel

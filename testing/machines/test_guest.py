@@ -420,6 +420,43 @@ def test_a_container_behind_ufw_joins_and_leaves(guest):
     gateway.terminate()
 
 
+@contextmanager
+def with_memory(guest, size):
+    guest.stop("reboot")
+    guest.boot(size)
+    try:
+        yield
+    finally:
+        guest.stop("reboot")
+        guest.boot()
+
+
+def test_a_gateway_with_one_core_and_512_mb_serves_heavy_traffic(guest):
+    def is_served():
+        return LAPTOP.sh("curl -sS -m 60 --noproxy '*' 10.0.1.10:8080/file | cmp - www/file") == ""
+
+    def connect_until_compiled():
+        # New connections pass the switch's workers, which compile the program after some thousand packets.
+        LAPTOP.sh("curl -fsS -m 60 --noproxy '*' -H 'Connection: close' '10.0.1.10:8080/?[1-200]' >/dev/null")
+        return "now runs as machine code" in berlin.journal(guest, "dmux-switch")
+
+    with as_a_new_machine_with_ufw(guest), with_memory(guest, "512M"), ExitStack() as daemons:
+        assert guest.sh("nproc; swapon --show") == "1\n"
+        said = guest.sh("dmux up --address 10.0.1.10")
+        guest.sh("; ".join([*re.findall(r"ufw allow .*", said), "ufw allow 8080/tcp"]))
+        guest.set_clock()
+        token = guest.sh("dmux invite member --group 8080/tcp 2>/dev/null").strip()
+        daemon = SERVER.start("join", f"dmux join --foreground --dir joined-small {token}")
+        daemons.callback(daemon.wait)
+        daemons.callback(daemon.terminate)
+
+        until("the server answers", is_served)
+        until("the switch has compiled its program", connect_until_compiled, 900)
+        assert is_served()
+        assert guest.sh("grep oom_kill /proc/vmstat") == "oom_kill 0\n"
+        assert guest.sh(f"systemctl show -P NRestarts dmux-agent {UNITS}").split() == ["0", "0", "0"]
+
+
 def test_the_tests_of_ports(guest):
     guest.copy("port-tests")
     with without_the_site(guest):

@@ -32,6 +32,7 @@ mod host_firewalls;
 mod host_status;
 mod hosts;
 mod i3;
+mod interruptions;
 mod ipv6;
 mod isolation;
 mod joined_machines;
