@@ -13,7 +13,7 @@ use dmux_tls::internal::{PendingConnections, Place, Trust, Verifier, handshakes}
 use rustls::crypto::ring;
 use rustls::{ClientConfig, CommonState, Error, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_stream::StreamExt;
@@ -75,6 +75,26 @@ impl Identity {
 #[derive(Clone)]
 pub(crate) struct Tls(pub watch::Receiver<Option<Identity>>);
 
+/// Connects to the first address of a host that answers.
+///
+/// Linux may give the socket one of dmux's own ports, and keeps that port for a minute after the connection. A gateway's agent
+/// connects every second, so without SO_REUSEADDR it would now and then keep its controller from restarting.
+async fn connect(host: &str) -> std::io::Result<TcpStream> {
+    let mut last_error = std::io::Error::other("the name has no address");
+    for address in tokio::net::lookup_host(host).await? {
+        let attempt = async {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            socket.set_reuseaddr(true)?;
+            socket.connect(address).await
+        };
+        match attempt.await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
 impl Dial for Tls {
     fn dial(&self, address: &str) -> Dialled {
         let mut current = self.0.clone();
@@ -83,7 +103,7 @@ impl Dial for Tls {
         Box::pin(async move {
             let identity = identity.ok_or("the connecting controller has no certificate; give its file [peering]")?;
             let connected = async {
-                let tcp = TcpStream::connect(address).await?;
+                let tcp = connect(&address).await?;
                 tcp.set_nodelay(true)?;
                 TlsConnector::from(identity.client).connect(ServerName::from(tcp.peer_addr()?.ip()), tcp).await
             };
@@ -227,5 +247,16 @@ mod tests {
         assert!(is_served(&mut client.dial(&address).await.unwrap()).await);
         assert!(is_served(&mut peer).await);
         assert!(!is_served(&mut idle[0]).await);
+    }
+
+    #[tokio::test]
+    async fn the_port_of_a_closed_connection_is_free_for_a_listener() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = connect(&server.local_addr().unwrap().to_string()).await.unwrap();
+        let port = client.local_addr().unwrap();
+        let _accepted = server.accept().await.unwrap();
+
+        drop(client);
+        TcpListener::bind(port).await.unwrap();
     }
 }
