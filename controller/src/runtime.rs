@@ -173,9 +173,9 @@ impl Controller {
         let ConfigFile { controller: config, routing, .. } = file.clone();
         let config = Arc::new(config);
         let wall = WallClock::system();
-        let certificates = renewal::watch(&config);
+        let certificates = renewal::watch(&file);
         let Loaded { pipeline, authorities, warnings, own, endings } =
-            Loaded::of(&config, routing.ipv6.is_some(), &wall)?;
+            Loaded::of(&config, credentials::peering_tls(&file), routing.ipv6.is_some(), &wall)?;
         let endings: Endings = Arc::new(RwLock::new(endings));
         if let Some(missing) = pipeline.missing_features() {
             tracing::info!("{missing}");

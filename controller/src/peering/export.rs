@@ -59,7 +59,8 @@ impl Peering {
         // A replica that lags would look like a restored one.
         let no_quorum = || unavailable("this controller has no quorum");
         self.store.linearizable(CLUSTER_WITHIN).await.map_err(|_| no_quorum())?;
-        self.follow_addresses(description).await?;
+        let known_at_start = self.known_description(peer);
+        self.follow_addresses(&description).await?;
         connection.send(&self.store.read(|r| peering::welcome(r, peer))?).await?;
 
         let mut exporter = Exporter::new(peer, subscription);
@@ -78,6 +79,10 @@ impl Peering {
                 self.authenticate(connection, peer, Side::Client)?;
                 authenticated = now.mono;
             }
+            // The import may fail only now. What it has learnt since this connection began is newer, though.
+            if self.known_description(peer) == known_at_start {
+                self.follow_addresses(&description).await?;
+            }
             for update in self.store.read(|r| exporter.poll(now, r))? {
                 connection.send(&update).await?;
             }
@@ -95,14 +100,21 @@ impl Peering {
         self.exports.lock().entry(peer).or_default().next_begin = self.clock.mono() + BEGIN_EVERY;
     }
 
+    fn known_description(&self, peer: ClusterId) -> Option<Description> {
+        self.store.read(|r| r.peer(peer).map(|peer| peer.description.clone()))
+    }
+
     /// Takes the addresses and authorities of a peer that this cluster cannot reach, because they may be the cause.
-    async fn follow_addresses(&self, new: Description) -> Result<(), PeeringRefusal> {
-        let Description { cluster, addresses, controller_authorities, .. } = new;
+    async fn follow_addresses(&self, new: &Description) -> Result<(), PeeringRefusal> {
         let lost = self
             .store
-            .read(|r| r.peer(cluster).filter(|peer| peer.lost.is_some()).map(|peer| peer.description.clone()));
+            .read(|r| r.peer(new.cluster).filter(|peer| peer.lost.is_some()).map(|peer| peer.description.clone()));
         let Some(known) = lost else { return Ok(()) };
-        let description = Description { addresses, controller_authorities, ..known.clone() };
+        let description = Description {
+            addresses: new.addresses.clone(),
+            controller_authorities: new.controller_authorities.clone(),
+            ..known.clone()
+        };
         if description == known { Ok(()) } else { self.propose(PeeringChange::Describe { description }).await }
     }
 }

@@ -42,6 +42,10 @@ impl Import {
         self.peering.store.read(|r| r.peer(self.peer).map(read))
     }
 
+    fn own_addresses(&self) -> Vec<String> {
+        self.peering.store.read(|r| r.listeners().values().map(|listener| listener.address.clone()).collect())
+    }
+
     /// Runs until it is dropped.
     pub async fn run(mut self) {
         loop {
@@ -63,10 +67,11 @@ impl Import {
             let turn = self.failures % description.addresses.len();
             let address = &description.addresses[turn];
             let began = self.peering.clock.mono();
+            let greeted_with = self.own_addresses();
             let welcomed = self.peering.greet(address, self.peer, &description.controller_authorities, None).await;
             let was_open = welcomed.is_ok();
             let outcome = match welcomed {
-                Ok(welcomed) => self.import(welcomed).await,
+                Ok(welcomed) => self.import(welcomed, &greeted_with).await,
                 Err(refusal) => Err(refusal),
             };
             let Err(refusal) = outcome else {
@@ -93,7 +98,10 @@ impl Import {
     }
 
     /// Follows the peer's updates. `Ok`: the connection no longer matches the settings, or is too old.
-    async fn import(&mut self, welcomed: Welcomed) -> Result<(), PeeringRefusal> {
+    ///
+    /// The peer learns this cluster's addresses from the greeting, and could not ask for new ones at the old ones. So a change of
+    /// the addresses ends the connection, too.
+    async fn import(&mut self, welcomed: Welcomed, greeted_with: &[String]) -> Result<(), PeeringRefusal> {
         let Welcomed { mut connection, description, applied, subscription, .. } = welcomed;
         let Peering { store, clock, .. } = self.peering.clone();
         let importer = self.read(|peer| Importer::new(clock.now(), peer, subscription, description, applied));
@@ -102,7 +110,7 @@ impl Import {
         let opened = clock.mono();
         let mut heard = clock.mono();
         let mut authenticated = clock.mono();
-        while self.read(|peer| importer.is_current(peer)) == Some(true) {
+        while self.read(|peer| importer.is_current(peer)) == Some(true) && self.own_addresses() == greeted_with {
             changed.mark_unchanged();
             if clock.mono() > authenticated + AUTHENTICATE_EVERY {
                 let max_age = self.peering.authenticate(&connection, self.peer, Side::Server)?;

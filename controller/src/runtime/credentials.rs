@@ -12,7 +12,7 @@ use super::own_certificates::OwnCertificates;
 use super::trust::FILES;
 use crate::actor::clock::WallClock;
 use crate::certificates::{self, CertificateError, Expiry, Pem};
-use crate::config::{ControllerConfig, RemoteApiConfig};
+use crate::config::{ConfigFile, ControllerConfig, PeeringTls, RemoteApiConfig};
 use crate::registration::Authorities;
 use crate::switch::Pipeline;
 
@@ -29,7 +29,12 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    pub(super) fn of(config: &ControllerConfig, has_ipv6: bool, wall: &WallClock) -> Result<Self, ControllerError> {
+    pub(super) fn of(
+        config: &ControllerConfig,
+        peering: Option<&PeeringTls>,
+        has_ipv6: bool,
+        wall: &WallClock,
+    ) -> Result<Self, ControllerError> {
         let prefix = &config.switch.pipeline;
         let wanted = config.gateway.flow_addresses.map_or(0, |flows| 1 << (32 - flows.length()));
         let pipeline = if prefix.as_os_str().is_empty() {
@@ -44,20 +49,43 @@ impl Loaded {
         let (own, of_own) = OwnCertificates::of(config, wall)?;
         warnings.extend(of_own);
         warnings.extend(pipeline.unusable_ports(&config.site));
-        Ok(Self { pipeline, authorities, warnings, own, endings: Self::expiries(config)? })
+        Ok(Self { pipeline, authorities, warnings, own, endings: Self::expiries(config, peering)? })
     }
 
-    /// The expiry of all configured certificates.
-    pub(super) fn expiries(config: &ControllerConfig) -> Result<Vec<Expiry>, ControllerError> {
-        let shown =
-            config.cluster.tls.iter().flat_map(|tls| [("cluster.tls.cert", &tls.cert), ("cluster.tls.ca", &tls.ca)]);
-        let switch =
-            config.switch.tls.iter().flat_map(|tls| [("switch.tls.cert", &tls.cert), ("switch.tls.ca", &tls.ca)]);
-        let remote = config.api.remote.iter();
-        let remote = remote.flat_map(|remote| [("api.remote.cert", &remote.cert), ("api.remote.ca", &remote.ca)]);
-        let named = shown.chain(remote).chain(switch).chain([("authority", &config.authority)]);
-        named.map(|(key, path)| Ok(Expiry::of(&read_pem(key, path)?)?)).collect()
+    /// The expiry of all certificates that the file names.
+    pub(super) fn expiries(
+        config: &ControllerConfig,
+        peering: Option<&PeeringTls>,
+    ) -> Result<Vec<Expiry>, ControllerError> {
+        let mut expiries = Vec::new();
+        for (key, path_in) in CERTIFICATE_SETTINGS {
+            if let Some(path) = path_in(config, peering) {
+                expiries.push(Expiry::of(&read_pem(key, path)?)?);
+            }
+        }
+        Ok(expiries)
     }
+}
+
+/// The file that a setting names, if it is set.
+type PathOfSetting = for<'a> fn(&'a ControllerConfig, Option<&'a PeeringTls>) -> Option<&'a Path>;
+
+/// All settings that name a file with certificates. [`read_pem`] reads no other certificate, so each one's expiry is watched.
+const CERTIFICATE_SETTINGS: [(&str, PathOfSetting); 9] = [
+    ("cluster.tls.cert", |config, _| Some(&config.cluster.tls.as_ref()?.cert)),
+    ("cluster.tls.ca", |config, _| Some(&config.cluster.tls.as_ref()?.ca)),
+    ("api.remote.cert", |config, _| Some(&config.api.remote.as_ref()?.cert)),
+    ("api.remote.ca", |config, _| Some(&config.api.remote.as_ref()?.ca)),
+    ("switch.tls.cert", |config, _| Some(&config.switch.tls.as_ref()?.cert)),
+    ("switch.tls.ca", |config, _| Some(&config.switch.tls.as_ref()?.ca)),
+    ("peering.tls.cert", |_, peering| Some(&peering?.cert)),
+    ("peering.tls.ca", |_, peering| Some(&peering?.ca)),
+    ("authority", |config, _| Some(&config.authority)),
+];
+
+/// The table `[peering.tls]`. Without it, peering uses the certificates of the cluster.
+pub(super) fn peering_tls(file: &ConfigFile) -> Option<&PeeringTls> {
+    file.peering.as_ref()?.tls.as_ref()
 }
 
 /// The authorities of routers and endpoints, and a warning for each one outside its validity period.
@@ -120,6 +148,9 @@ pub(super) fn operator_api_identity(
 const MAX_PEM_FILE: u64 = 16 << 20;
 
 pub(super) fn read_pem(key: &'static str, path: &Path) -> Result<Pem, ControllerError> {
+    let is_watched = CERTIFICATE_SETTINGS.iter().any(|(setting, _)| *setting == key);
+    debug_assert!(is_watched || key.rsplit('.').next() == Some("key"), "{key} is missing in CERTIFICATE_SETTINGS");
+
     let text = std::fs::File::open(path).and_then(|file| text::read(file, MAX_PEM_FILE));
     let text = text.map_err(|source| ControllerError::File { key, path: path.to_owned(), source })?;
     Ok(Pem { name: format!("{key}: {}", path.display()), text })

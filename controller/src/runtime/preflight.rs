@@ -21,7 +21,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// prevent a start.
 pub fn check(config: &ControllerConfig) -> Result<Vec<String>, ControllerError> {
     let wall = WallClock::system();
-    let Loaded { mut warnings, endings, pipeline, .. } = Loaded::of(config, true, &wall)?;
+    let Loaded { mut warnings, endings, pipeline, .. } = Loaded::of(config, None, true, &wall)?;
     if warnings.is_empty() {
         warnings.extend(endings.iter().filter_map(|ending| ending.warning(wall.now())));
     }

@@ -77,5 +77,5 @@ fn check_certificates(file: &ConfigFile) -> Result<(), ControllerError> {
     credentials::authorities(file, &wall)?;
     OwnCertificates::of(file, &wall)?;
     super::peering::check(file)?;
-    Loaded::expiries(file).map(drop)
+    Loaded::expiries(file, credentials::peering_tls(file)).map(drop)
 }

@@ -8,14 +8,14 @@ use dmux_tls::{FileWatch, TlsIdentity};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
-use super::credentials::{Loaded, authorities, operator_api_identity, switch_target};
+use super::credentials::{Loaded, authorities, operator_api_identity, peering_tls, switch_target};
 use super::own_certificates::OwnCertificates;
 use super::{ControllerError, store_config};
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::Input;
 use crate::api::status_memory::StatusMemory;
 use crate::certificates::Endings;
-use crate::config::{ConfigFile, ControllerConfig};
+use crate::config::ConfigFile;
 use crate::replicated::Replicated;
 
 /// The users of the configured certificates.
@@ -53,7 +53,8 @@ impl Renewal {
     /// Each part is independent: a bad certificate for the switch does not prevent the renewal of the cluster's.
     async fn renew(&self) -> Result<(), ControllerError> {
         let parts = [self.renew_cluster(), self.renew_remote(), self.renew_switch(), self.renew_authority().await];
-        let endings = Loaded::expiries(&self.config).map(|endings| *self.endings.write() = endings);
+        let endings =
+            Loaded::expiries(&self.config, peering_tls(&self.config)).map(|endings| *self.endings.write() = endings);
         let outcome = endings.and(parts.into_iter().collect::<Result<(), _>>());
         *self.status.failed_renewal.lock() = outcome.as_ref().err().map(ToString::to_string);
         outcome
@@ -99,10 +100,21 @@ fn warn(warnings: impl IntoIterator<Item = String>) {
 }
 
 /// The state of all configured certificates and keys before they are loaded.
-pub(super) fn watch(config: &ControllerConfig) -> FileWatch {
+pub(super) fn watch(config: &ConfigFile) -> FileWatch {
     let cluster = config.cluster.tls.iter().flat_map(|tls| [&tls.cert, &tls.key, &tls.ca]);
     let switch = config.switch.tls.iter().flat_map(|tls| [&tls.cert, &tls.key, &tls.ca]);
     let remote = config.api.remote.iter().flat_map(|remote| [&remote.cert, &remote.key, &remote.ca]);
+    // `peering` loads these itself. They are here for their expiry.
+    let peering = peering_tls(config).into_iter().flat_map(|tls| [&tls.cert, &tls.ca]);
     let of_sites = super::trust::FILES.map(|file| config.data.join(file));
-    FileWatch::new(cluster.chain(switch).chain(remote).chain([&config.authority]).cloned().chain(of_sites).collect())
+    FileWatch::new(
+        cluster
+            .chain(switch)
+            .chain(remote)
+            .chain(peering)
+            .chain([&config.authority])
+            .cloned()
+            .chain(of_sites)
+            .collect(),
+    )
 }

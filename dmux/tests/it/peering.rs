@@ -216,6 +216,30 @@ fn a_token_outlasts_an_inviter_that_is_down() {
 }
 
 #[test]
+fn a_peers_new_port_is_followed() {
+    let [north, mut south] = peers();
+    let _router = south.start_router(7);
+    north.until_peer("connected", 1);
+
+    let file = south.testbed.path(&format!("controller{}.toml", south.gateway.id));
+    let new = free_addresses(1)[0].to_string();
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&south.listener.to_string(), &new)).unwrap();
+    south.controller.restart().unwrap();
+    wait("north has the new port", || get(&north.api, "peers").to_string().contains(&new).then_some(()));
+    north.until_peer("connected", 1);
+}
+
+#[test]
+fn the_own_certificate_for_peers_is_a_finding_before_it_expires() {
+    let mut north = Operator::start("north", 1);
+    let lasting = shorten_certificate(&mut north, SystemTime::now() + Duration::from_secs(100));
+    north.finds("certificate", "peering.tls.cert");
+
+    fs::write(north.testbed.path("peering/controller.crt"), lasting).unwrap();
+    Api::new(north.gateway.api).finds_no("certificate", "peering.tls.cert");
+}
+
+#[test]
 fn strangers_at_the_listener_get_nothing() {
     let [north, south] = peers();
     let _router = north.start_router(7);
