@@ -56,6 +56,7 @@
 //! | [`ports`] | ports: AF_PACKET, AF_XDP, TAP, UDP, memory, files; emulated links; captures |
 //! | [`trace`] | selection and output of packet traces |
 //! | `entities` | P4Runtime entities: a program with its P4Info, reads and writes |
+//! | `saved_registers` | a copy of the registers that outlasts the process |
 //! | `shared` | state shared by threads: the running program, port states, the primaries' streams |
 //! | `worker`, `workers` | the packet threads |
 //! | [`server`] | the P4Runtime server |
@@ -70,6 +71,7 @@ mod kernel_path;
 pub mod metrics;
 pub mod pipeline;
 pub mod ports;
+mod saved_registers;
 pub mod server;
 mod shared;
 pub mod switch;

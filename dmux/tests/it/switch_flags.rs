@@ -3,6 +3,7 @@
 use std::net::UdpSocket;
 use std::process::Command;
 
+use crate::support::namespace::{inside_as_root, ip};
 use crate::support::prometheus::{has, scrape};
 use crate::support::{DMUX, PATIENCE, Process, free_addresses, wait};
 
@@ -83,4 +84,35 @@ fn under_the_name_of_bmv2_it_takes_that_command_line() {
     let mut received = [0; 100];
     host.recv(&mut received).unwrap();
     assert_eq!(received[3], 7);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_stopped_switch_removes_its_qdisc_unless_that_has_other_filters() {
+    inside_as_root(|| {
+        let tc = |line: &str| dmux_lab::run(Command::new("tc").args(line.split(' '))).unwrap();
+        ip("link add port1 up type veth peer name port2");
+        ip("link set port2 up");
+        let logs = tempfile::tempdir().unwrap();
+        let mut command = Command::new(DMUX);
+        command.args(["switch", "--port", "1@port1", "--port", "2@port2"]);
+
+        // The qdiscs of a killed switch are still dmux's.
+        let mut switch = Process::spawn(logs.path(), "switch", &command).unwrap();
+        let has_classifier = |port| tc(&format!("filter show dev {port} ingress")).contains("dmux");
+        wait("the classifiers", || (has_classifier("port1") && has_classifier("port2")).then_some(()));
+        let first = tc("filter show dev port1 ingress") + &tc("filter show dev port2 ingress");
+        switch.restart().unwrap();
+        for port in ["port1", "port2"] {
+            wait("a new classifier", || {
+                (!first.contains(&tc(&format!("filter show dev {port} ingress")))).then_some(())
+            });
+        }
+
+        tc("filter add dev port2 egress protocol ip prio 50 u32 match ip protocol 1 0xff flowid 1:1");
+        switch.terminate().unwrap();
+        assert!(switch.succeeds().unwrap());
+        tc("qdisc add dev port1 handle ffff: ingress");
+        assert!(tc("filter show dev port2 egress").contains("u32"));
+    });
 }

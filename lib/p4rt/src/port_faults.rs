@@ -25,6 +25,9 @@ pub struct PortFaults {
     /// Time since the last unusable packet.
     #[prost(uint64, optional, tag = "4")]
     pub last_unusable_ms: Option<u64>,
+    /// The switch has turned its kernel path off, for all ports, because packets no longer reach its tc filter.
+    #[prost(bool, tag = "5")]
+    pub has_lost_kernel_path: bool,
 }
 
 /// Encodes the faults of a port.

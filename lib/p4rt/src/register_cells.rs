@@ -7,6 +7,9 @@ use prost::Message;
 
 use crate::p4::v1::ExternEntry;
 
+/// Metadata of a VERIFY_AND_COMMIT that stands for a reconciliation with a switch that has no program. The embedded switch
+/// then restores the registers that its last process has saved, and other switches ignore it.
+pub const KEEP_REGISTERS: &str = "dmux-keep-registers";
 /// `extern_type_id` of the entries.
 pub const REGISTER_CELLS: u32 = 0x83;
 /// Maximum cells of one entry. An answer has at least one entry.

@@ -10,6 +10,7 @@ pub use crate::exec::kernel;
 pub use crate::exec::train::process_train;
 pub use crate::numbers::cut_number;
 pub use crate::prefetch::{CACHE_LINE, prefetch, prefetch_address};
+pub use crate::tables::saved_page::SavedPage;
 
 /// Widths in bits of the standard metadata that replication writes; 0 for a field that the program does not have.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +39,11 @@ pub fn port_states(dataplane: &Dataplane) -> BTreeMap<u16, bool> {
 /// A register's cells. `None` if it does not exist, or is wider than 64 bits.
 pub fn narrow_cells(dataplane: &Dataplane, register: usize) -> Option<&[AtomicU64]> {
     dataplane.registers.get(register)?.narrow_cells()
+}
+
+/// The words of a register of any width. Empty if it does not exist.
+pub fn register_words(dataplane: &Dataplane, register: usize) -> &[AtomicU64] {
+    dataplane.registers.get(register).map_or(&[], |register| register.all_words())
 }
 
 /// The default action that the program gives a table.

@@ -103,13 +103,15 @@ impl AllPortCounters {
 
     /// The faults of each port.
     pub(crate) fn faults(&self) -> BTreeMap<PortId, PortFaults> {
-        self.ports().iter().map(|(number, workers)| (*number, faults(workers))).collect()
+        let has_lost_kernel_path = self.kernel.upgrade().is_some_and(|path| path.maps.is_bypassed());
+        self.ports().iter().map(|(number, workers)| (*number, faults(workers, has_lost_kernel_path))).collect()
     }
 }
 
-fn faults(workers: &[Arc<PortCounters>]) -> PortFaults {
+fn faults(workers: &[Arc<PortCounters>], has_lost_kernel_path: bool) -> PortFaults {
     let ms_ago = |at: Instant| at.elapsed().as_millis() as u64;
     let mut faults = PortFaults::default();
+    faults.has_lost_kernel_path = has_lost_kernel_path;
     faults.stalls = workers.iter().map(|worker| worker.stalls.load(Ordering::Relaxed)).sum();
     faults.last_stall_ms = workers.iter().filter_map(|worker| *worker.last_stall.lock()).max().map(ms_ago);
     faults.unusable = workers.iter().map(|worker| worker.receive_errors.load(Ordering::Relaxed)).sum();

@@ -144,6 +144,7 @@ impl P4Runtime for Service {
         &self,
         request: Request<v1::SetForwardingPipelineConfigRequest>,
     ) -> Result<Response<v1::SetForwardingPipelineConfigResponse>, Status> {
+        let keeps_registers = request.metadata().contains_key(dmux_p4rt::register_cells::KEEP_REGISTERS);
         let request = request.into_inner();
         let gate = Arc::clone(&self.0.gate).write_owned().await;
         #[expect(deprecated, reason = "a client of P4Runtime 1.0 names its role by number")]
@@ -158,7 +159,7 @@ impl P4Runtime for Service {
         // because a controller whose timeout is shorter than the load would otherwise never get its program.
         tokio::task::spawn_blocking(move || {
             let action = request.action();
-            let result = set_pipeline(&control, action, request.config);
+            let result = set_pipeline(&control, action, request.config, keeps_registers);
             drop(gate);
             if let Err(result) = reply.send(result) {
                 let action = action.as_str_name();
@@ -255,6 +256,7 @@ fn set_pipeline(
     control: &Control,
     action: Action,
     mut config: Option<v1::ForwardingPipelineConfig>,
+    keeps_registers: bool,
 ) -> Result<(), Status> {
     if let (Some(config), Some(live)) = (&mut config, control.shared.live.load_full()) {
         live.add_missing_program(config);
@@ -274,6 +276,10 @@ fn set_pipeline(
         Action::VerifyAndSave => *saved() = Some(Arc::new(verified()?)),
         Action::VerifyAndCommit => {
             let pipeline = Arc::new(verified()?);
+            // Otherwise this action clears the forwarding state (§14).
+            if keeps_registers {
+                control.shared.restore_registers(&pipeline);
+            }
             *saved() = None;
             control.shared.commit(pipeline);
         }
@@ -296,6 +302,7 @@ fn set_pipeline(
                     let kept = pipeline.take_over(&live)?;
                     tracing::info!(entries = kept.entries, others = kept.others, "state carried over");
                 }
+                control.shared.restore_registers(&pipeline);
                 control.shared.commit(Arc::new(pipeline));
             }
             *saved() = None;

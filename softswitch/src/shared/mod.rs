@@ -26,6 +26,7 @@ use crate::pipeline::{EgressQueues, Target, WorkerStats};
 use crate::ports::tx::AllPortCounters;
 use crate::ports::wake::Waker;
 use crate::ports::{MAX_FRAME, PortId, PortStates};
+use crate::saved_registers::StateDirectory;
 use crate::trace::{TraceConfig, Tracer};
 use stream::StreamSender;
 
@@ -84,6 +85,7 @@ impl SwitchCounters {
 /// State with the lifetime of the switch that several threads use.
 pub(crate) struct Shared {
     started: Instant,
+    state_directory: Option<Arc<StateDirectory>>,
     pub(crate) cpu_port: PortId,
     /// The live pipeline.
     pub(crate) live: ArcSwapOption<ForwardingPipeline>,
@@ -130,10 +132,11 @@ impl Shared {
         trace: Option<TraceConfig>,
         workers: usize,
         kernel_path: bool,
+        state_directory: Option<Arc<StateDirectory>>,
     ) -> io::Result<(Arc<Self>, Receiver<Vec<u8>>)> {
         let (injected, injected_out) = mpsc::sync_channel(INJECT_QUEUE);
         let wakers = (0..workers).map(|_| Waker::new().map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
-        let started = Instant::now();
+        let started = state_directory.as_ref().map_or_else(Instant::now, |directory| directory.clock_start());
         let why = "it needs CAP_BPF and CAP_NET_ADMIN outside of a user namespace";
         let kernel = kernel_path.then(|| KernelPath::new(|| started.elapsed().as_nanos() as u64));
         let kernel = kernel
@@ -142,6 +145,7 @@ impl Shared {
 
         let shared = Arc::new(Self {
             started,
+            state_directory,
             cpu_port,
             live: ArcSwapOption::empty(),
             entries_changed: Notify::new(),
@@ -186,6 +190,15 @@ impl Shared {
     pub(crate) fn load(&self, config: v1::ForwardingPipelineConfig) -> Result<ForwardingPipeline, Refused> {
         // The clock is not `self`, because the pipeline would keep it alive.
         ForwardingPipeline::compiled_by(self.compile, config, Arc::new(self.started), self.target)
+    }
+
+    /// Gives a pipeline the registers that the switch's last process has saved, if it is to become the first live one.
+    pub(crate) fn restore_registers(&self, pipeline: &ForwardingPipeline) {
+        if let Some(directory) = &self.state_directory
+            && self.live.load().is_none()
+        {
+            directory.restore(pipeline);
+        }
     }
 
     /// Makes a pipeline the live one.

@@ -1,5 +1,6 @@
 //! Configuration and start of a switch.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::links::LinkPollers;
@@ -8,6 +9,7 @@ use crate::entities::config::Compile;
 use crate::pipeline::{FlowCaching, MAX_PRIORITIES, Marking, Program, Target};
 use crate::ports::files::Replay;
 use crate::ports::{Observe, PortId, PortSpec};
+use crate::saved_registers::{Saver, StateDirectory};
 use crate::server::control::Control;
 use crate::shared::Shared;
 use crate::trace::TraceConfig;
@@ -27,6 +29,7 @@ pub struct SwitchBuilder {
     kernel_path: bool,
     caching: FlowCaching,
     trace: Option<TraceConfig>,
+    state_directory: Option<PathBuf>,
 }
 
 impl SwitchBuilder {
@@ -43,6 +46,7 @@ impl SwitchBuilder {
             kernel_path: false,
             caching: FlowCaching::On,
             trace: None,
+            state_directory: None,
         }
     }
 
@@ -121,6 +125,15 @@ impl SwitchBuilder {
         self
     }
 
+    /// Keeps a copy of the registers in this directory, which should be in memory. The next switch with this directory and
+    /// device id continues with them and with the clock, if its first program is loaded by [`Switch::load_pipeline`] or by
+    /// RECONCILE_AND_COMMIT, or by dmux's controller.
+    #[must_use]
+    pub fn state_directory(mut self, directory: PathBuf) -> Self {
+        self.state_directory = Some(directory);
+        self
+    }
+
     /// Opens the ports and starts the workers. Frames are dropped (and counted) until a pipeline is loaded.
     ///
     /// # Errors
@@ -141,7 +154,15 @@ impl SwitchBuilder {
         self.observe.check()?;
         let workers = self.workers.clamp(1, MAX_WORKERS);
         let kernel_path = self.kernel_path && self.trace.is_none() && self.caching == FlowCaching::On;
-        let (shared, packet_outs) = Shared::new(self.cpu_port, target, self.compile, self.trace, workers, kernel_path)?;
+        let directory = match &self.state_directory {
+            Some(directory) => Some(Arc::new(StateDirectory::open(directory, self.device_id)?)),
+            None => None,
+        };
+        let (shared, packet_outs) =
+            Shared::new(self.cpu_port, target, self.compile, self.trace, workers, kernel_path, directory.clone())?;
+        let of_saver = Arc::clone(&shared);
+        let saver =
+            directory.map(|directory| Saver::start(directory, move || of_saver.live.load_full())).transpose()?;
         let switch = Switch {
             control: Arc::new(Control::new(self.device_id, Arc::clone(&shared))),
             workers: Workers::start(&shared, packet_outs, self.caching)?,
@@ -149,6 +170,7 @@ impl SwitchBuilder {
             links: LinkPollers::default(),
             observe: self.observe,
             replay: Replay::default(),
+            saver,
         };
         for port in self.ports {
             switch.add_port(&port)?;

@@ -28,6 +28,7 @@ use crate::ports::tx::PortCounters;
 use crate::ports::{
     self, LinkConfig, MemoryPort, Observe, PortError, PortId, PortSpec, PortStates, PortStatistics, Receive, Transmit,
 };
+use crate::saved_registers::Saver;
 use crate::server::control::Control;
 use crate::server::listener::Tls;
 use crate::server::{self, ServeError};
@@ -78,6 +79,7 @@ pub struct Switch {
     links: LinkPollers,
     observe: Observe,
     replay: Replay,
+    saver: Option<Saver>,
 }
 
 impl Switch {
@@ -264,6 +266,7 @@ impl Switch {
     pub fn load_pipeline(&self, p4info: P4Info, json: Vec<u8>) -> Result<(), SwitchError> {
         let config = v1::ForwardingPipelineConfig { p4info: Some(p4info), p4_device_config: json, cookie: None };
         let pipeline = self.shared.load(config)?;
+        self.shared.restore_registers(&pipeline);
         self.shared.commit(Arc::new(pipeline));
         Ok(())
     }
@@ -315,6 +318,8 @@ impl Drop for Switch {
         self.shared.stopping.store(true, Ordering::Release);
         self.shared.wake_all();
         self.workers.join();
+        // After the workers, so that the last pass has all their writes.
+        drop(self.saver.take());
     }
 }
 

@@ -46,4 +46,5 @@ mod ports_stalls;
 mod ports_udp;
 mod ports_workers;
 mod ports_xdp;
+mod saved_registers;
 mod veth;

@@ -222,5 +222,6 @@ fn the_workers_take_over_when_the_classifier_is_removed() {
         (1..=WINDOW).for_each(|number| line.send(number));
         while line.receive() < WINDOW {}
         assert_eq!(line.burst(), 0);
+        assert!(line.rig.switch.port_faults().values().all(|faults| faults.has_lost_kernel_path));
     });
 }

@@ -98,6 +98,9 @@ pub struct SwitchArgs {
     /// Keep all packets with the workers. By default eBPF forwards busy flows, if the switch has CAP_BPF.
     #[arg(long)]
     no_kernel_path: bool,
+    /// Keep a copy of the registers in this directory, best under /run, so that flows survive a restart of the switch.
+    #[arg(long, env = "DMUX_SWITCH_STATE_DIR", value_name = "DIR")]
+    state_dir: Option<PathBuf>,
     /// For tests: have eBPF run each packet that it can, by a system call.
     #[arg(long, hide = true, conflicts_with_all = ["no_kernel_path", "no_flow_cache"])]
     force_kernel_path: bool,
@@ -188,6 +191,9 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         builder = builder.flow_cache(FlowCaching::Kernel);
     } else if !args.no_kernel_path {
         builder = builder.kernel_path();
+    }
+    if let Some(directory) = args.state_dir {
+        builder = builder.state_directory(directory);
     }
     let ports = args.ports.len();
     for port in args.ports {

@@ -4,7 +4,9 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
-use netlink_packet_route::RouteNetlinkMessage::{DelTrafficFilter, NewQueueDiscipline, NewTrafficFilter};
+use netlink_packet_route::RouteNetlinkMessage::{
+    self, DelQueueDiscipline, DelTrafficFilter, GetTrafficFilter, NewQueueDiscipline, NewTrafficFilter,
+};
 use netlink_packet_route::tc::{TcAttribute, TcMessage, TcOption};
 
 use super::assembler::Instruction;
@@ -17,6 +19,7 @@ use crate::socket::set_option;
 const CLSACT_HANDLE: u32 = 0xffff_0000;
 const TC_H_CLSACT: u32 = 0xffff_fff1;
 const CLSACT_INGRESS: u32 = 0xffff_fff2;
+const CLSACT_EGRESS: u32 = 0xffff_fff3;
 const TCA_BPF_FD: u16 = 6;
 const TCA_BPF_NAME: u16 = 7;
 const TCA_BPF_FLAGS: u16 = 8;
@@ -90,43 +93,80 @@ impl Program {
 /// The first classifier of an interface's received frames. Dropping it removes it, but the death of the process does not.
 pub struct IngressClassifier {
     netlink: Netlink,
-    place: TcMessage,
+    interface: i32,
+    /// This process, or a killed one before it, has added the clsact qdisc.
+    owns_qdisc: bool,
+}
+
+fn tc_message(interface: i32, kind: &str, parent: u32, handle: u32) -> TcMessage {
+    let mut message = TcMessage::with_index(interface);
+    message.header.parent = parent.into();
+    message.header.handle = handle.into();
+    message.attributes.push(TcAttribute::Kind(kind.to_owned()));
+    message
+}
+
+fn qdisc(interface: i32) -> TcMessage {
+    tc_message(interface, "clsact", TC_H_CLSACT, CLSACT_HANDLE)
+}
+
+fn classifier_place(interface: i32) -> TcMessage {
+    let mut place = tc_message(interface, "bpf", CLSACT_INGRESS, HANDLE);
+    place.header.info = PREFERENCE << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
+    place
+}
+
+/// Adds an object. Returns false if it exists.
+fn create(netlink: &Netlink, message: &RouteNetlinkMessage) -> io::Result<bool> {
+    match netlink.request(&encode(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 impl IngressClassifier {
     /// Attaches a program to an interface of this thread's network namespace.
     pub fn attach(program: &Program, interface: i32) -> io::Result<Self> {
-        let message = |kind: &str, parent: u32, handle: u32| {
-            let mut message = TcMessage::with_index(interface);
-            message.header.parent = parent.into();
-            message.header.handle = handle.into();
-            message.attributes.push(TcAttribute::Kind(kind.to_owned()));
-            message
-        };
         let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
-        let qdisc = NewQueueDiscipline(message("clsact", TC_H_CLSACT, CLSACT_HANDLE));
-        match netlink.request(&encode(&qdisc, NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
+        let is_new_qdisc = create(&netlink, &NewQueueDiscipline(qdisc(interface)))?;
+        // From here on, a failure removes the qdisc again.
+        let mut classifier = Self { netlink, interface, owns_qdisc: is_new_qdisc };
 
-        let mut place = message("bpf", CLSACT_INGRESS, HANDLE);
-        place.header.info = PREFERENCE << 16 | u32::from((libc::ETH_P_ALL as u16).to_be());
         let option = |kind, value: &[u8]| TcOption::Other(DefaultNla::new(kind, value.to_vec()));
-        let mut filter = place.clone();
+        let mut filter = classifier_place(interface);
         filter.attributes.push(TcAttribute::Options(vec![
             option(TCA_BPF_FD, &program.descriptor().to_ne_bytes()),
             option(TCA_BPF_NAME, b"dmux\0"),
             option(TCA_BPF_FLAGS, &TCA_BPF_FLAG_ACT_DIRECT.to_ne_bytes()),
         ]));
-        netlink.request(&encode(&NewTrafficFilter(filter), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE))?;
-        Ok(Self { netlink, place })
+        let filter = NewTrafficFilter(filter);
+        if !create(&classifier.netlink, &filter)? {
+            classifier.owns_qdisc = true;
+            classifier.netlink.request(&encode(&filter, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE))?;
+        }
+        Ok(classifier)
+    }
+
+    fn has_other_filters(&self) -> io::Result<bool> {
+        let mut is_found = false;
+        for parent in [CLSACT_INGRESS, CLSACT_EGRESS] {
+            let mut query = TcMessage::with_index(self.interface);
+            query.header.parent = parent.into();
+            self.netlink.dump(&GetTrafficFilter(query), |_| is_found = true)?;
+        }
+        Ok(is_found)
     }
 }
 
 impl Drop for IngressClassifier {
     fn drop(&mut self) {
         // The interface may be gone.
-        let _ = self.netlink.request(&encode(&DelTrafficFilter(self.place.clone()), NLM_F_ACK));
+        let _ = self.netlink.request(&encode(&DelTrafficFilter(classifier_place(self.interface)), NLM_F_ACK));
+
+        // While the qdisc exists, `tc qdisc add … ingress` fails.
+        if self.owns_qdisc && matches!(self.has_other_filters(), Ok(false)) {
+            let _ = self.netlink.request(&encode(&DelQueueDiscipline(qdisc(self.interface)), NLM_F_ACK));
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! The forwarding pipeline configuration: the P4 program of a switch.
 
-use tonic::Code;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request};
 
 use super::{Session, SessionError};
 use crate::p4::v1::get_forwarding_pipeline_config_request::ResponseType;
 use crate::p4::v1::set_forwarding_pipeline_config_request::Action;
 use crate::p4::v1::{ForwardingPipelineConfig, GetForwardingPipelineConfigRequest, SetForwardingPipelineConfigRequest};
+use crate::register_cells::KEEP_REGISTERS;
 
 /// The treatment of the switch's entries when its program is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +63,7 @@ impl Session {
     ) -> Result<Committed, SessionError> {
         // Without a running program there is nothing to keep, and BMv2 may crash on the request.
         if commit == Commit::Reconcile && self.get_pipeline(ResponseType::CookieOnly).await?.is_some() {
-            match self.commit(Some(config.clone()), Action::ReconcileAndCommit).await {
+            match self.commit(Some(config.clone()), Action::ReconcileAndCommit, commit).await {
                 Ok(()) => return Ok(Committed::Reconciled),
                 // The errors of §14 for a switch that cannot reconcile, or not with this program. An invalid program is
                 // refused below, too.
@@ -69,27 +71,35 @@ impl Session {
                 // BMv2 fails for programs with indirect meters or counters and remains in an intermediate state: it
                 // refuses every program until the pending one is committed. A switch without a pending program refuses
                 // the commit, which is harmless.
-                Err(e) if e.code() == Some(Code::Unknown) => match self.commit(None, Action::Commit).await {
+                Err(e) if e.code() == Some(Code::Unknown) => match self.commit(None, Action::Commit, commit).await {
                     Ok(()) | Err(SessionError::Refused { .. }) => {}
                     Err(e) => return Err(e),
                 },
                 Err(e) => return Err(e),
             }
         }
-        self.commit(Some(config), Action::VerifyAndCommit).await?;
+        self.commit(Some(config), Action::VerifyAndCommit, commit).await?;
         Ok(Committed::Replaced)
     }
 
-    async fn commit(&self, config: Option<ForwardingPipelineConfig>, action: Action) -> Result<(), SessionError> {
+    async fn commit(
+        &self,
+        config: Option<ForwardingPipelineConfig>,
+        action: Action,
+        wanted: Commit,
+    ) -> Result<(), SessionError> {
         let election_id = self.election_id().ok_or(SessionError::Standby("load a program"))?;
-        let request = SetForwardingPipelineConfigRequest {
+        let mut request = Request::new(SetForwardingPipelineConfigRequest {
             device_id: self.device_id(),
             role: self.role().to_owned(),
             election_id: Some(election_id.into()),
             action: action as i32,
             config,
             ..Default::default()
-        };
+        });
+        if wanted == Commit::Reconcile {
+            request.metadata_mut().insert(KEEP_REGISTERS, MetadataValue::from_static("yes"));
+        }
         let mut client = self.shared.client.clone();
         let limit = self.shared.target.pipeline_timeout;
         let call = client.set_forwarding_pipeline_config(request);

@@ -30,6 +30,7 @@ mod profile_allocator;
 mod profiles;
 mod read;
 mod record;
+pub(crate) mod saved_page;
 mod slab;
 mod state;
 mod tallies;

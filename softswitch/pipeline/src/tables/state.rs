@@ -262,6 +262,11 @@ impl Register {
         Some(BigUint::from_bytes_le(&bytes))
     }
 
+    /// The words of all cells.
+    pub(crate) fn all_words(&self) -> &[AtomicU64] {
+        &self.cells
+    }
+
     /// The cells, unless they have more than 64 bits.
     pub(crate) fn narrow_cells(&self) -> Option<&[AtomicU64]> {
         (self.width <= 64).then_some(&self.cells)

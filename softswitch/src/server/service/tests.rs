@@ -17,7 +17,8 @@ const PRIMARY: Option<v1::Uint128> = Some(v1::Uint128 { high: 0, low: 1 });
 
 /// Runs a test on a service with a loaded program, in a runtime with a single blocking thread.
 fn with_service(test: impl AsyncFnOnce(Service)) {
-    let (shared, _packet_outs) = Shared::new(510, Target::default(), Program::compile_for, None, 1, false).unwrap();
+    let (shared, _packet_outs) =
+        Shared::new(510, Target::default(), Program::compile_for, None, 1, false, None).unwrap();
     let service = Service(Arc::new(Control::new(DEVICE, shared)));
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
