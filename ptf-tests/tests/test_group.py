@@ -368,7 +368,9 @@ class LateAnswersReachNoOtherClient(FlowTableTest):
 
 
 class LifetimesOfFlows(FlowTableTest):
-    """RFC 4787 and RFC 5382: 2 minutes after an answer, 4 minutes after the first FIN or a reset, else 2 hours and 4 minutes."""
+    """RFC 4787 and RFC 5382: 2 minutes after an answer, 4 minutes after the first FIN or a reset, else 2 hours and 4 minutes.
+
+    The last has a margin of 15 s, because a stream does not renew its lifetime with every packet."""
 
     FIN, SYN, RST, ACK = 1, 2, 4, 16
     OWN = ((CLIENT, port) for port in range(5060, 5100))
@@ -396,11 +398,11 @@ class LifetimesOfFlows(FlowTableTest):
         self.assert_lifetime(31, udp, question)
         self.assert_lifetime(120, udp, question_and_answer)
         cases = {
-            "established": (7440, [(SYN, SYN | ACK), (ACK, ACK)]),
+            "established": (7455, [(SYN, SYN | ACK), (ACK, ACK)]),
             "half-closed by the client": (240, [(SYN, SYN | ACK), (ACK, None), (FIN | ACK, ACK)]),
             "half-closed by the member": (240, [(SYN, SYN | ACK), (ACK, FIN | ACK)]),
             "a reset": (240, [(SYN, SYN | ACK), (ACK, None), (RST, None)]),
-            "a late reset, and more data": (7440, [(SYN, SYN | ACK), (ACK, RST), (ACK, ACK)]),
+            "a late reset, and more data": (7455, [(SYN, SYN | ACK), (ACK, RST), (ACK, ACK)]),
         }
         for what, (seconds, segments) in cases.items():
             with self.subTest(what):
@@ -410,6 +412,30 @@ class LifetimesOfFlows(FlowTableTest):
                         self.exchange_flags(client, flow_port, flags, answer)
 
                 self.assert_lifetime(seconds, tcp, exchange)
+
+
+class AStreamRenewsItsLifetimeInSteps(FlowTableTest):
+    """Most of its packets write no register, yet none leaves it with less than the lifetime of RFC 5382."""
+
+    WHOLE, MINIMUM = 7110, 7096
+
+    def runTest(self):
+        self.require_registers()
+        FIN, SYN, ACK = 1, 2, 16
+        client, port = self.unused(((CLIENT, port) for port in range(5100, 5120)), tcp)
+        cell = self.cell(port, tcp)
+        self.exchange_flags(client, port, SYN, SYN | ACK)
+        self.exchange_flags(client, port, ACK)
+
+        def gain(left, flags):
+            self.set_left(left, port, tcp)
+            before = self.register("flow_until", cell) & self.TIME
+            self.exchange_flags(client, port, flags)
+            return (self.register("flow_until", cell) & self.TIME) - before
+
+        self.assertEqual(gain(self.WHOLE - 3, ACK), 0)
+        self.assertGreaterEqual(gain(self.MINIMUM, ACK), self.WHOLE - self.MINIMUM)
+        self.assertLess(gain(self.WHOLE - 3, FIN | ACK), 0)
 
 
 class AClientUsesItsPortAgain(FlowTableTest):

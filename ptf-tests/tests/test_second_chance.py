@@ -124,7 +124,7 @@ class ASweepClearsOnlyOldFlows(g.FlowTableTest):
         self.assert_reaches(g.udp, client, g.MEMBER, port)
 
         # 190 days, one day and five minutes after the expiry, and before it.
-        cases = ((-15_600_000, False), (-83_000, False), (-300, True), (7096, True))
+        cases = ((-15_600_000, False), (-83_000, False), (-300, True), (7110, True))
         for left, stays in cases:
             self.set_left(left, port)
             self.exchange_packet_out(sweep_of(port), submit=AS_RECEIVED)

@@ -43,14 +43,18 @@ const bit<8> NO_SLOT = SLOTS;
 /* Lower ports are for services, and some networks drop all other packets with such a source port. */
 const bit<16> FIRST_FLOW_PORT = 1024;
 
+/* A stream renews its lifetime only when that gains this many ticks. All its other packets leave the cell unchanged, so the
+ * embedded switch can forward them in the kernel. FLOW_UDP and FLOW_TCP include the margin. */
+const bit<24> RENEWAL_STEP = 14;
+
 /* Lifetime of a flow without packets, in ticks of 2^20 µs. It is short after a single packet without an answer, whose
  * source may be forged. */
 const bit<24> FLOW_NEW = 30;
 /* UDP: the minimum of RFC 4787 (REQ-5), 2 minutes, after a few packets, and its recommendation after more. */
 const bit<24> FLOW_ASKED = 115;
-const bit<24> FLOW_UDP = 300;
+const bit<24> FLOW_UDP = 286 + RENEWAL_STEP;
 /* RFC 5382, REQ-5: 2 hours and 4 minutes, or 4 minutes for a connection that is closing. */
-const bit<24> FLOW_TCP = 7096;
+const bit<24> FLOW_TCP = 7096 + RENEWAL_STEP;
 const bit<24> FLOW_CLOSING = 229;
 /* Minimum age of a flow that is replaced: an ended one, for duplicates of its last packets, and a half-open one. */
 const bit<24> UDP_ENDED_AGE = 1;
@@ -146,6 +150,8 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     /* Number of the copy if packets are copied to several members, from 0. */
     bit<2> copy;
     bit<40> until;
+    /* The value of `until` before this packet. */
+    bit<40> former;
     /* Remaining lifetime; more than FLOW_TCP if the flow has expired. */
     bit<24> left;
     /* Ended flows with a shorter remaining lifetime may be replaced. */
@@ -501,6 +507,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
         }
 
         if (keep) {
+            former = until;
             closing = 0;
             ended = 0;
             half_open = 0;
@@ -561,9 +568,12 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 half_open = 1;
                 left = FLOW_NEW;
             }
-            left = now + left;
-            until = until | (8w0 ++ closing ++ half_open ++ copy ++ ended ++ 3w0 ++ left);
-            flow_until.write(cell, until);
+            until = until | (8w0 ++ closing ++ half_open ++ copy ++ ended ++ 27w0);
+            if (left >= FLOW_UDP && until[39:24] == former[39:24] && now + left - former[23:0] < RENEWAL_STEP) {
+                /* The stream's state is the same, and its lifetime nearly whole. */
+            } else {
+                flow_until.write(cell, until | (16w0 ++ (now + left)));
+            }
         }
     }
 }

@@ -36,7 +36,7 @@ const MEMBER_BITS: u32 = 48;
 const TIME_BITS: u32 = 24;
 const TICK_BITS: u32 = 20;
 /// The longest lifetime of a flow without packets, in ticks.
-const MAX_LIFETIME: u32 = 7096;
+const MAX_LIFETIME: u32 = 7110;
 
 /// A flow, from its client's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
