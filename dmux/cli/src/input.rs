@@ -23,6 +23,12 @@ pub fn network_address(text: &str) -> Result<SocketAddrV4, String> {
     resolve(text).map(|all| all[0])
 }
 
+/// The same in both families. Of a name with addresses of both, an IPv4 address is taken, as clients try first.
+pub(crate) fn service_address(text: &str) -> Result<SocketAddr, String> {
+    let preferred = resolve_both(text)?.into_iter().min_by_key(SocketAddr::is_ipv6);
+    preferred.ok_or_else(|| "the name has no address".into())
+}
+
 /// The addresses of one or more gateways: names or addresses, separated by commas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gateways(pub Vec<SocketAddrV4>);

@@ -1,7 +1,7 @@
 //! `dmux ping --from-gateway`: a gateway's controller sends the requests through its switch, with the gateway as the
 //! client.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -16,10 +16,10 @@ use crate::output::print_line;
 pub(super) async fn run(args: &PingArgs, api: &ApiArgs) -> anyhow::Result<()> {
     let mut controller = api.connect().await?;
     let path = explain(args, api, None).await?;
-    let address =
+    let address: Ipv4Addr =
         path.client.parse().with_context(|| format!("the controller names {:?} as its gateway", path.client))?;
     // The controller chooses a port for each request.
-    let client = SocketAddrV4::new(address, 0);
+    let client = SocketAddr::from((address, 0));
     begin(args, client)?;
     let mut pings = Pings::new(ipv6_of(address), rand::random());
     let (mut replies, mut undelivered) = (Vec::new(), Vec::new());

@@ -4,22 +4,23 @@
 mod from_gateway;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use dmux_api::v1::{ExplainRequest, Explanation};
 use dmux_host::client::{ClientConfig, ClientEvent, ClientLink};
 use dmux_host::link::{LinkSpec, MAX_FRAME};
 use dmux_host::ping::{Pings, Reply, Summary, ipv6_of};
 use dmux_wire::frame::Datagram;
+use dmux_wire::internal::twin;
 use dmux_wire::{MacAddr, ProtocolId, ProviderId, Shim, ShimKind};
 use serde_json::json;
 use tokio::net::UdpSocket;
 
 use crate::api_client::{ApiArgs, Format, status_error};
-use crate::input::{millis_up_to, network_address};
+use crate::input::{millis_up_to, service_address};
 use crate::look::explain_cmd;
 use crate::names;
 use crate::output::print_line;
@@ -36,9 +37,9 @@ pub struct PingArgs {
     /// Number of the provider whose routers should answer; 1 means any.
     #[arg(long, value_name = "ID", default_value_t = ProviderId::ANY)]
     provider: ProviderId,
-    /// Service address of the dmux network, or its name. The port is 51700 unless given.
-    #[arg(long, value_name = "ADDRESS[:PORT]", default_value = "198.51.100.1", value_parser = network_address)]
-    service: SocketAddrV4,
+    /// Service address of the dmux network (IPv4 or IPv6), or its name. The port is 51700 unless given.
+    #[arg(long, value_name = "ADDRESS[:PORT]", default_value = "198.51.100.1", value_parser = service_address)]
+    service: SocketAddr,
     /// Also show the path at the gateway that this host's packets reach, as `dmux explain` does: API address of that
     /// gateway's controller [default: that of the context, or of this machine].
     #[arg(long, alias = "via", value_name = "HOST[:PORT]")]
@@ -60,8 +61,8 @@ pub struct PingArgs {
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = millis_up_to(60_000))]
     timeout_ms: u32,
     /// Source address of the requests [default: chosen by the kernel].
-    #[arg(long, value_name = "A.B.C.D")]
-    client: Option<Ipv4Addr>,
+    #[arg(long, value_name = "ADDRESS")]
+    client: Option<IpAddr>,
     /// Connect to a port of a `dmux switch` by frames in UDP datagrams, instead of using the kernel's network:
     /// udp:LOCAL>REMOTE.
     #[arg(long, value_name = "LINK", requires_all = ["mac", "gateway_mac", "client"])]
@@ -123,6 +124,9 @@ impl Transport {
         if let (Some(link), Some(mac), Some(gateway_mac), Some(address)) =
             (args.link, args.mac, args.gateway_mac, args.client)
         {
+            let (IpAddr::V4(address), SocketAddr::V4(service)) = (address, service) else {
+                bail!("--link carries only IPv4: give IPv4 addresses for --client and --service");
+            };
             let config = ClientConfig { link, mac, gateway_mac, address, addresses: 1, service };
             let opened = ClientLink::open(&config)
                 .with_context(|| format!("--link {link}: is the local address this machine's, and its port free?"))?;
@@ -130,7 +134,10 @@ impl Transport {
             let port = 0xc000 | (rand::random::<u16>() & 0x3fff);
             return Ok(Self::Frames(Box::new(opened), SocketAddrV4::new(address, port)));
         }
-        let from = args.client.unwrap_or(Ipv4Addr::UNSPECIFIED);
+
+        let any = if service.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let from = args.client.unwrap_or(any);
+        ensure!(from.is_ipv4() == service.is_ipv4(), "--client {from} and --service {service} differ in their family");
         let socket = UdpSocket::bind((from, 0)).await.with_context(|| {
             format!("--client {from}: must be an address of this machine (or attach to a switch with --link)")
         })?;
@@ -138,13 +145,10 @@ impl Transport {
         Ok(Self::Kernel(socket))
     }
 
-    fn client(&self) -> anyhow::Result<SocketAddrV4> {
+    fn client(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Frames(_, client) => Ok(*client),
-            Self::Kernel(socket) => match socket.local_addr()? {
-                SocketAddr::V4(client) => Ok(client),
-                SocketAddr::V6(other) => anyhow::bail!("the kernel sends from {other}, which is not an IPv4 address"),
-            },
+            Self::Frames(_, client) => Ok((*client).into()),
+            Self::Kernel(socket) => socket.local_addr(),
         }
     }
 
@@ -201,6 +205,7 @@ pub(crate) async fn run(args: PingArgs) -> anyhow::Result<()> {
     let has_controller = args.from_gateway.is_some() || args.explain.is_some();
     ensure!(has_controller || args.context.is_none(), "--context: give --from-gateway or --explain as well");
     if let Some(api) = &args.from_gateway {
+        ensure!(args.service.is_ipv4(), "--from-gateway: a controller sends only IPv4; give the IPv4 service address");
         return from_gateway::run(&args, &args.controller(api.as_ref())).await;
     }
     let transport = Transport::open(&args).await?;
@@ -210,12 +215,12 @@ pub(crate) async fn run(args: PingArgs) -> anyhow::Result<()> {
         None => None,
     };
     begin(&args, client)?;
-    let (replies, summary, undelivered) = ping(&args, &transport, *client.ip()).await?;
+    let (replies, summary, undelivered) = ping(&args, &transport, twin::tunnel_client(client.ip())).await?;
     end(&args, client, &replies, &summary, &undelivered, path)
 }
 
 /// Prints a heading before the first request.
-fn begin(args: &PingArgs, client: SocketAddrV4) -> anyhow::Result<()> {
+fn begin(args: &PingArgs, client: SocketAddr) -> anyhow::Result<()> {
     if args.output == Format::Table {
         print_line(format_args!(
             "{} requests from {client} to {}, protocol {}",
@@ -230,7 +235,7 @@ fn begin(args: &PingArgs, client: SocketAddrV4) -> anyhow::Result<()> {
 /// Prints the summary. Fails if no request was answered.
 fn end(
     args: &PingArgs,
-    client: SocketAddrV4,
+    client: SocketAddr,
     replies: &[PingReply],
     summary: &Summary,
     undelivered: &[String],
@@ -247,13 +252,14 @@ fn end(
 }
 
 /// Queries and prints the path of a client's packets, or of the gateway's own without a client.
-async fn explain(args: &PingArgs, api: &ApiArgs, client: Option<SocketAddrV4>) -> anyhow::Result<Explanation> {
+async fn explain(args: &PingArgs, api: &ApiArgs, client: Option<SocketAddr>) -> anyhow::Result<Explanation> {
     let request = ExplainRequest {
         client: client.map_or_else(String::new, |client| client.ip().to_string()),
         client_port: client.map_or(0, |client| client.port()).into(),
         protocol: args.protocol.0.into(),
         provider: args.provider.0,
-        service: args.service.ip().to_string(),
+        // The IPv6 service address stands for the cluster's first one, which is the default.
+        service: if args.service.is_ipv4() { args.service.ip().to_string() } else { String::new() },
         ..ExplainRequest::default()
     };
     let path = api.connect().await?.explain(request).await.map_err(status_error)?.into_inner();
@@ -263,7 +269,8 @@ async fn explain(args: &PingArgs, api: &ApiArgs, client: Option<SocketAddrV4>) -
     Ok(path)
 }
 
-/// Sends the requests. Returns the answers, their summary, and the errors of undelivered requests.
+/// Sends the requests. Returns the answers, their summary, and the errors of undelivered requests. `client` is the
+/// address that routers see.
 async fn ping(
     args: &PingArgs,
     transport: &Transport,
@@ -337,7 +344,7 @@ fn totals(summary: &Summary) -> String {
 
 fn document(
     args: &PingArgs,
-    client: SocketAddrV4,
+    client: SocketAddr,
     replies: &[PingReply],
     summary: &Summary,
     undelivered: &[String],
@@ -386,6 +393,7 @@ mod tests {
         let service = |line| parse(line).unwrap().args.service.to_string();
         assert_eq!(service("--protocol 41"), "198.51.100.1:51700");
         assert_eq!(service("--protocol 41 --service 192.0.2.1:4000"), "192.0.2.1:4000");
+        assert_eq!(service("--protocol 41 --service 2001:db8::1"), "[2001:db8::1]:51700");
         let link =
             "--protocol 41 --link udp:127.0.0.1:1>127.0.0.1:2 --mac 02:00:00:00:00:01 --gateway-mac 02:00:00:00:00:02";
         assert!(parse(link).is_err(), "frames need an address to come from");
