@@ -90,8 +90,8 @@ pub mod internal {
     /// The daemon of `dmux member`.
     pub mod member {
         pub use crate::member::daemon::{
-            Gateway, JoinError, Lease, MemberError, MemberStatus, MembershipStatus, Nearest, NearestGateways, Notice,
-            Server, Share, Stop, memberships, serve, serve_at_changing_gateways,
+            Addressing, Gateway, JoinError, Lease, MemberError, MemberStatus, MembershipStatus, Nearest,
+            NearestGateways, Notice, Server, Share, Stop, memberships, serve, serve_at_changing_gateways,
         };
     }
 

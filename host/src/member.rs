@@ -88,6 +88,7 @@ pub struct MemberCore {
     draining: bool,
     stopping: bool,
     has_moved: bool,
+    is_at_several_gateways: bool,
     /// Unicast address of the gateway that has answered last, if it names one.
     gateway: Option<Ipv4Addr>,
     ipv6: Option<Ipv6Addr>,
@@ -108,6 +109,7 @@ impl MemberCore {
             draining: false,
             stopping: false,
             has_moved: false,
+            is_at_several_gateways: false,
             gateway: None,
             ipv6: None,
             close_on_failure: None,
@@ -141,6 +143,11 @@ impl MemberCore {
     /// Sets whether the server's flows move to other members while its checks fail. `None`: those of UDP do.
     pub fn set_close_on_failure(&mut self, close: Option<bool>) {
         self.close_on_failure = close;
+    }
+
+    /// Says that the server is a member at other gateways with the same addresses, too.
+    fn set_at_several_gateways(&mut self, is_so: bool) {
+        self.is_at_several_gateways = is_so;
     }
 
     /// Uses renewed credentials from the next request on.
@@ -200,6 +207,7 @@ impl MemberCore {
         body.stopping = self.stopping;
         body.standby = standby;
         body.moved = self.has_moved;
+        body.at_several_gateways = self.is_at_several_gateways;
         body.close_on_failure = self.close_on_failure;
         body.check.clone_from(&self.check);
         let body = body.encode();

@@ -49,7 +49,6 @@ pub mod path_checks {
 
 pub mod members {
     pub use crate::groups::member_state::ServerReport;
-    pub use crate::groups::records::reported_count;
     pub use crate::groups::remote::{Contact, RemoteMembers};
 }
 

@@ -1,5 +1,6 @@
 //! Passes the switch's events and punted frames to their subsystems.
 
+use dmux_tables::internal::AnyEntry;
 use dmux_tables::{LanSourceDigest, SuspicionDigest, ViolationDigest};
 use dmux_wire::{DMUX_PORT, WireError};
 use tokio::time::Instant;
@@ -31,7 +32,12 @@ impl Actor {
                     if let Some(ipv6) = &mut self.next_hops.ipv6 {
                         ipv6.adopt(cx, now.mono, entries.clone());
                     }
-                    self.peers.adopt(cx, entries);
+                    let has_groups = entries.clone().any(|entry| matches!(entry, AnyEntry::Group(..)));
+                    self.groups.kept_flows.on_entries(cx, now.mono, has_groups);
+                    // Until the members are back, other gateways must not hear that there are none.
+                    if self.groups.kept_flows.deadline().is_none() {
+                        self.peers.adopt(cx, entries);
+                    }
                     self.mac_learning.tick(cx);
                 }
                 cx.reconciler.handle(now.mono, cx.planner.plan(), event);
@@ -97,6 +103,7 @@ impl Actor {
                     self.punts.on_arp(cx, ingress_port, frame);
                 }
             }
+            Packet::Unreachable { .. } if !self.groups.kept_flows.may_refuse_packets(cx, now.mono) => {}
             Packet::Unreachable { frame } => self.punts.on_unreachable(cx, ingress_port, frame),
             Packet::Icmp { frame, error } => {
                 if !self.observations.path_mtus.record(now.mono, frame, cx.config.gateway.address) {

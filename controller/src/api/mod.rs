@@ -8,6 +8,7 @@ mod audit;
 mod backend;
 pub(crate) mod cluster;
 pub(crate) mod groups;
+mod ipv6_entries;
 mod machines;
 pub(crate) mod metrics;
 mod names;

@@ -80,7 +80,16 @@ fn flow_fields() -> [Field; 3] {
 /// The cells with a flow at the switch's time. They are read one register after the other, so a cell that changes
 /// meanwhile may mix two flows.
 pub(crate) async fn read(session: &Session, clock_us: impl Fn() -> u64) -> Result<UsedCells, ReadError> {
-    let window = Cell::unexpired(clock_us());
+    read_within(session, Cell::unexpired(clock_us())).await
+}
+
+/// The same for a switch whose time is unknown, so expired flows are among them.
+pub(crate) async fn read_all(session: &Session) -> Result<UsedCells, ReadError> {
+    let any_time = Cell::unexpired(0);
+    read_within(session, Window { length: any_time.mask + 1, ..any_time }).await
+}
+
+async fn read_within(session: &Session, window: Window) -> Result<UsedCells, ReadError> {
     let packed = Reading::Unexpired(window);
     let (reading, mut used) = match read_expiries(session, packed, window).await {
         Ok(used) if used.size > 0 => (packed, used),

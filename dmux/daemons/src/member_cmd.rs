@@ -25,7 +25,7 @@ use dmux_cli::systemd::notify_ready;
 use dmux_controller::certificates::Holder;
 use dmux_controller::model::GroupAddress;
 use dmux_host::credentials::{MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
-use dmux_host::internal::member::{self as daemon, NearestGateways, Notice, Server, Stop};
+use dmux_host::internal::member::{self as daemon, Addressing, NearestGateways, Notice, Server, Stop};
 use dmux_host::member::MemberConfig;
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
@@ -247,7 +247,8 @@ fn nearest_gateways(server: &Arc<Server>, args: &JoinArgs, dir: &Path) -> anyhow
         holder: Holder::Member(*args.serve().ip(), args.group()),
     };
     let first = files.load()?;
-    Ok(NearestGateways::new(server.clone(), files.follow(first)))
+    let addressing = if args.at_own_gateways { Addressing::Separate } else { Addressing::Anycast };
+    Ok(NearestGateways::new(server.clone(), files.follow(first), addressing))
 }
 
 fn print(notice: Notice) -> anyhow::Result<()> {

@@ -393,7 +393,7 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
         Plan::Extend(text) => {
             site::install(files, &text)?;
             units::share_keys(files)?;
-            // A restart of the switch ends connections, so its time is the operator's choice.
+            // A restart of the switch interrupts the service, so its time is the operator's choice.
             return print_line(format_args!(
                 "{} has the sections for an agent now. Add --port '{}' to the switch's options, restart it and the controller, and repeat this command",
                 files.configuration().display(),

@@ -54,6 +54,19 @@ fn assert_echoes(mut stream: &TcpStream) {
     assert!(sent == received);
 }
 
+/// `dmux explain` reads each table that only IPv6 passes, and finds what the plan has.
+#[track_caller]
+fn assert_explains(sites: &Sites, service: &str, filter: &str) {
+    let text = sites.run(1, &format!("explain {service} --client {CLIENT} --output json"));
+    let answer: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let entry = |table| answer["proof"].as_array().unwrap().iter().find(|entry| entry["table"] == table);
+
+    assert!(entry(filter).is_some() && answer["differs"] == false, "{text}");
+    for table in ["ipv6_guard", "ipv6_address", "ipv6_source", "ipv6_route"] {
+        assert!(entry(table).is_some_and(|entry| entry["in_switch"] != ""), "{table}: {text}");
+    }
+}
+
 fn follow_guide(sites: &Sites) {
     manual(GUIDE)
         .lines()
@@ -126,6 +139,110 @@ fn groups_serve_ipv6_clients_through_changes_of_routes_and_restarts() {
         sites.run(1, &format!("filter deny {CLIENT} --group modern"));
         wait("the filter", || sites.client.run(|| connect("2001:db8::21")).unwrap().err());
         assert!(sites.run(1, &format!("explain --group modern --client {CLIENT}")).contains("::2/128 denies"));
+        assert_explains(&sites, "--group modern", "ipv6_group_filter");
+    });
+}
+
+#[test]
+fn reserved_ipv4_prefixes_do_not_match_ipv6_clients() {
+    inside(|| {
+        let sites = Sites::with(true);
+        let _gateways = sites.start();
+        follow_guide(&sites);
+        sites.servers.iter().for_each(serve);
+        let _members = [join(&sites, 2, "198.51.100.20:80/tcp", ""), join(&sites, 3, "[2001:db8::21]:80/tcp", "")];
+        seen_as(&sites, "2001:db8::21", "10.0.3.1");
+
+        // The switch represents IPv6 clients by addresses in 240.0.0.0/5.
+        for prefix in ["128.0.0.0/1", "240.0.0.0/4", "240.0.0.0/6", "244.0.0.0/6"] {
+            sites.run(1, &format!("filter deny {prefix} --group web"));
+            sites.run(1, &format!("group scope web --clients {prefix} --to modern"));
+        }
+        sites.run(1, "switch sync");
+        seen_as(&sites, "2001:db8::20", "10.0.2.1");
+        assert!(sites.run(1, &format!("explain --group web --client {CLIENT}")).contains("gateway g2"));
+
+        sites.run(1, "group scope web --clients 0.0.0.0/0 --to modern");
+        seen_as(&sites, "2001:db8::20", "10.0.3.1");
+        sites.run(1, "filter deny 0.0.0.0/0 --group web");
+        wait("the filter", || sites.client.run(|| connect("2001:db8::20")).unwrap().err());
+    });
+}
+
+#[test]
+fn a_direct_member_fails_its_check_until_it_listens_on_ipv6() {
+    inside(|| {
+        let sites = Sites::with(true);
+        let _gateways = sites.start();
+        follow_guide(&sites);
+        let only_ipv4 = sites.servers[0].run(|| TcpListener::bind("0.0.0.0:80")).unwrap().unwrap();
+        serve(&sites.servers[1]);
+        let members = [1, 2].map(|n| join(&sites, n, "198.51.100.20:80/tcp", " --direct"));
+
+        wait("the cause", || members[0].log().contains("nothing listens on [2001:db8::20]:80").then_some(()));
+        wait("the state", || sites.run(1, "get members").contains("failing").then_some(()));
+        seen_as(&sites, "2001:db8::20", CLIENT);
+
+        drop(only_ipv4);
+        serve(&sites.servers[0]);
+        wait("both serve", || (sites.run(1, "get members").matches("serving").count() == 2).then_some(()));
+    });
+}
+
+#[test]
+fn a_download_from_a_direct_member_goes_on_through_its_other_gateway() {
+    inside(|| {
+        let sites = Sites::with(true);
+        let mut gateways = sites.start();
+        follow_guide(&sites);
+        let listener = sites.servers[0].run(|| TcpListener::bind("[::]:80")).unwrap().unwrap();
+        let _member = join(&sites, 1, "198.51.100.20:80/tcp", " --direct --unchecked --registration 10.0.1.1,10.0.2.1");
+        wait("both memberships", || (sites.run(1, "get members").matches("serving").count() == 2).then_some(()));
+
+        let (client, mut server) = wait("a connection with direct return", || {
+            let connect = || TcpStream::connect_timeout(&"[2001:db8::20]:80".parse().unwrap(), Duration::from_secs(1));
+            let client = sites.client.run(connect).unwrap().ok()?;
+            let (server, from) = listener.accept().unwrap();
+            (from == client.local_addr().unwrap()).then_some((client, server))
+        });
+
+        gateways[0].switch.kill();
+        gateways[0].controller.kill();
+        ip("route replace 2001:db8::/48 via 2001:db8:2::1");
+        // The client sends nothing that would show its new gateway.
+        server.write_all(b"x").unwrap();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        (&client).read_exact(&mut [0]).unwrap();
+    });
+}
+
+#[test]
+fn errors_about_a_further_port_reach_the_gateway_of_the_flow() {
+    inside(|| {
+        let sites = Sites::with(true);
+        let _gateways = sites.start();
+        sites.run(1, "prefix create 2001:db8::/48");
+        sites.run(1, "group create 198.51.100.20:79-80/tcp --name range --ipv6 2001:db8::20");
+        sites.run(
+            2,
+            "ca member --ca ../authority --group 198.51.100.20:79/tcp --address 10.1.2.2 --name s2 --out range",
+        );
+        serve(&sites.servers[1]);
+        let _member = sites.on_server(
+            2,
+            "member --group 198.51.100.20:79-80/tcp --server 10.1.2.2:79 --credentials range --unchecked",
+        );
+
+        // The client's packets enter at g2, and the router's errors at g1.
+        ip("rule add iif client priority 100 table 2");
+        ip("rule add iif lo to 198.51.100.20 priority 100 table 1");
+        ip("-6 route add 2001:db8::/48 via 2001:db8:2::1 table 2");
+        ip("-6 rule add iif client priority 100 table 2");
+        for (client, group) in [(CLIENT, "2001:db8::20"), ("10.2.0.2", "::ffff:198.51.100.20")] {
+            sites.servers[1].ip("route flush cache").unwrap();
+            ip(&format!("route add {client} dev client mtu lock 1300"));
+            assert_echoes(&seen_as(&sites, group, "10.0.2.1"));
+        }
     });
 }
 
@@ -224,6 +341,10 @@ fn a_client_takes_the_family_that_works() {
 
         sites.client.ip("-4 address flush dev eth0").unwrap();
         sites.client.ip("route add default via fe80::1 dev eth0").unwrap();
+        let ping = ["ping", "--protocol", "41", "--service", "2001:db8::1"];
+        let pinged = run(sites.client.command(DMUX).args(ping)).unwrap();
+        assert!(pinged.contains(&format!("from [{CLIENT}]:")) && pinged.contains("4 sent, 4 answered"), "{pinged}");
+        assert_explains(&sites, "--protocol 41", "ipv6_protocol_filter");
         let _client = start("2001:db8::1");
         until_echoed(&sites.client);
         let explained = sites.run(1, &format!("explain --protocol 41 --client {CLIENT}"));

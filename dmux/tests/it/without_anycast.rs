@@ -1,6 +1,6 @@
 //! Daemons and sites that an operator has set up by hand, without BGP and behind NATs.
 
-use dmux_lab::cloud::Place;
+use dmux_lab::cloud::{INTERNET_V6, Place};
 
 use crate::support::cloud::{Network, UP, timed};
 use crate::support::namespace::{inside, ip};
@@ -31,7 +31,11 @@ fn sites<const N: usize>(net: &mut Network, names: [&str; N]) -> [[Process; 2]; 
         let (id, name) = (n + 1, names[n]);
         net.sh(name, "mkdir -p dmux/authority; cp ../authority/ca.crt dmux/authority");
         net.run(name, &format!("ca controller --ca ../controllers --name {name} --host {} --out own", hosts[n]));
-        net.run(name, &format!("site new --id {id} --name {name} --address 203.0.113.10{id} --interface eth0 --credentials own --controller {all} --out dmux"));
+        net.sh(
+            name,
+            &format!("ip address add 2001:db8:ffff::1{id}/64 dev eth0 nodad; ip route add default via {INTERNET_V6}"),
+        );
+        net.run(name, &format!("site new --id {id} --name {name} --address 203.0.113.10{id} --ipv6-address 2001:db8:ffff::10{id} --interface eth0 --credentials own --controller {all} --out dmux"));
         net.sh(name, "printf '[site]\\narp_gateways = [1, 2, 3]\\n' >>dmux/controller.toml");
         [SWITCH, CONTROLLER].map(|line| net.spawn(name, line))
     });
@@ -39,15 +43,27 @@ fn sites<const N: usize>(net: &mut Network, names: [&str; N]) -> [[Process; 2]; 
     running
 }
 
+/// The gateway that the server sees, for a request of the router itself.
+fn ask_over_ipv6() -> Option<String> {
+    let socket = std::net::UdpSocket::bind("[::]:0").unwrap();
+    socket.set_read_timeout(Some(std::time::Duration::from_millis(100))).unwrap();
+    socket.send_to(b"?", "[2001:db8:a::20]:7").ok()?;
+    let mut answer = [0; 64];
+    let length = socket.recv(&mut answer).ok()?;
+    String::from_utf8(answer[..length].to_vec()).ok()
+}
+
 #[test]
 #[ignore = "needs nft"]
-fn another_gateway_of_a_lan_takes_over_arp() {
+fn another_gateway_of_a_lan_takes_over_in_both_families() {
     inside(|| {
         let mut net = Network::new("", "laptop");
         let _sites = sites(&mut net, ["berlin", "paris", "oslo"]);
         let server = net.cloud.add("server", Place::Open).unwrap();
         net.serve("server", "0.0.0.0:7");
-        net.run("oslo", &format!("group create {GROUP}/udp --name echo"));
+        net.run("oslo", "prefix create 2001:db8:a::/48");
+        net.run("oslo", &format!("group create {GROUP}/udp --name echo --ipv6 2001:db8:a::20"));
+        ip("route add 2001:db8:a::/48 dev internet");
         net.run(
             "server",
             &format!("ca member --ca ../authority --group {GROUP}/udp --address {server} --name s --out s"),
@@ -56,7 +72,10 @@ fn another_gateway_of_a_lan_takes_over_arp() {
         let served_by = |id| {
             // The router never asks again, so only an announcement changes its entry.
             ip("ntable change name arp_cache dev internet base_reachable 900000 delay_probe 900000");
-            wait("the gateway serves", || (net.reaches("laptop", GROUP) == format!("203.0.113.10{id}")).then_some(()));
+            ip("ntable change name ndisc_cache dev internet base_reachable 900000 delay_probe 900000");
+            let gateway = format!("203.0.113.10{id}");
+            wait("the gateway serves", || (net.reaches("laptop", GROUP) == gateway).then_some(()));
+            wait("the gateway serves over IPv6", || (ask_over_ipv6()? == gateway).then_some(()));
         };
         served_by(1);
 

@@ -1,7 +1,7 @@
 //! The IPv6 clients of a direct member. Their packets arrive in IPv4, and answers take the same way back, so the server's
 //! network needs no IPv6.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -37,6 +37,8 @@ pub struct Joins {
     /// The group's IPv6 address.
     pub address: Option<Ipv6Addr>,
     pub gateways: BTreeSet<Ipv4Addr>,
+    /// Those of the gateways that answer no joins, if the others can send from the group's address in their place.
+    pub unresponsive: BTreeSet<Ipv4Addr>,
 }
 
 #[derive(Debug)]
@@ -111,11 +113,14 @@ impl Ipv6Interface {
         source_rule::add_missing(&rules.netlink, routing.clone())?;
 
         let mut return_paths = ReturnPaths::default();
+        let mut substitutes = BTreeMap::new();
         let mut buffer = vec![0; MAX_PACKET];
         let mut restore = tokio::time::interval(RESTORE_EVERY);
         loop {
             let answer = |packet: &[u8]| {
-                if let Some(gateway) = return_paths.of_answer(packet) {
+                let Some(own) = return_paths.of_answer(packet) else { return };
+                // The gateway's controller may only be restarting, so its switch gets the answer in any case.
+                for gateway in [own].into_iter().chain(substitutes.get(&own).copied()) {
                     // A full buffer loses the packet, as a network would.
                     let _ = tunnels.get_ref().send_to(packet, &SocketAddr::from((gateway, 0)).into());
                 }
@@ -125,8 +130,11 @@ impl Ipv6Interface {
                 length = tunnels.async_io(Interest::READABLE, |mut socket| socket.read(&mut buffer)) => {
                     self.accept(&mut buffer[..length?], address, &mut return_paths).into_iter().for_each(|packet| device.send(packet));
                 }
-                // Fails while an administrator keeps the device down, which is logged already.
-                _ = restore.tick() => drop(source_rule::add_missing(&rules.netlink, routing.clone())),
+                _ = restore.tick() => {
+                    substitutes = return_paths.substitutes(&self.joins.borrow());
+                    // Fails while an administrator keeps the device down, which is logged already.
+                    let _ = source_rule::add_missing(&rules.netlink, routing.clone());
+                }
             }
         }
     }
@@ -152,21 +160,33 @@ impl Ipv6Interface {
 
 /// The gateway through which each client has come, in two generations. Only that one may have the address that it has used.
 #[derive(Default)]
-struct ReturnPaths([HashMap<(Ipv6Addr, Option<u16>), Ipv4Addr>; 2]);
+struct ReturnPaths {
+    generations: [HashMap<(Ipv6Addr, Option<u16>), Ipv4Addr>; 2],
+    /// The gateways that have sent packets since the last call of [`Self::substitutes`].
+    heard: BTreeSet<Ipv4Addr>,
+}
 
 impl ReturnPaths {
     fn learn(&mut self, client: Ipv6Addr, port: Option<u16>, gateway: Ipv4Addr) {
-        let [new, old] = &mut self.0;
+        self.heard.insert(gateway);
+        let [new, old] = &mut self.generations;
         if new.len() >= GENERATION {
             *old = std::mem::take(new);
         }
         new.extend([(client, port), (client, None), (Ipv6Addr::UNSPECIFIED, None)].map(|key| (key, gateway)));
     }
 
+    /// Another gateway for each one that seems dead. A client that only receives sends no packet that would show its new one.
+    fn substitutes(&mut self, joins: &Joins) -> BTreeMap<Ipv4Addr, Ipv4Addr> {
+        let heard = std::mem::take(&mut self.heard);
+        let Some(&substitute) = joins.gateways.difference(&joins.unresponsive).next() else { return BTreeMap::new() };
+        joins.unresponsive.difference(&heard).map(|dead| (*dead, substitute)).collect()
+    }
+
     /// For a forgotten client, the gateway of the last packet.
     fn of_answer(&self, packet: &[u8]) -> Option<Ipv4Addr> {
         let (header, payload) = Ipv6::parse(packet).ok().filter(|(header, _)| !header.dst.is_multicast())?;
         let keys = [(header.dst, transport(&header, payload).1.map(|[_, port]| port)), (Ipv6Addr::UNSPECIFIED, None)];
-        keys.iter().find_map(|key| self.0.iter().find_map(|paths| paths.get(key)).copied())
+        keys.iter().find_map(|key| self.generations.iter().find_map(|paths| paths.get(key)).copied())
     }
 }

@@ -23,6 +23,10 @@ const FIRST_INFORMATIONAL: u8 = 128;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
 const SOLICITED: u8 = 0x40;
+const OVERRIDE: u8 = 0x20;
+/// The multicast group of all nodes on a link, and its MAC address.
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const ALL_NODES_MAC: MacAddr = MacAddr([0x33, 0x33, 0, 0, 0, 1]);
 /// Types of options.
 const SOURCE_MAC: u8 = 1;
 const TARGET_MAC: u8 = 2;
@@ -63,6 +67,13 @@ pub(crate) fn solicitation(
     }
     let message = [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets(), &[SOURCE_MAC, 1], &own_mac.0].concat();
     frame([own_mac, to], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(own, dst, ICMPV6) }, message)
+}
+
+/// An unsolicited advertisement (RFC 4861, 7.2.6), which moves an address to this MAC address in the neighbours' caches.
+pub fn announcement(own_mac: MacAddr, target: Ipv6Addr) -> Option<Vec<u8>> {
+    let head = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
+    let message = [&head[..], &target.octets(), &[TARGET_MAC, 1], &own_mac.0].concat();
+    frame([own_mac, ALL_NODES_MAC], Ipv6 { hop_limit: u8::MAX, ..Ipv6::new(target, ALL_NODES, ICMPV6) }, message)
 }
 
 /// Destination, target and MAC address of a solicited advertisement. The switch has checked hop limit and checksum.

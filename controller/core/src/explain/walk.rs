@@ -17,7 +17,7 @@
 //! and MTU.
 
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
 use dmux_tables::internal::{
     AccessLinkIndex, AccessPortAction, AccessPortKey, AccessVlanAction, AccessVlanKey, BucketAction, BucketKey,
@@ -26,7 +26,7 @@ use dmux_tables::internal::{
     NexthopAction, NexthopIndex, NexthopKey, PortRole, PortRoleAction, PortRoleKey, Prefix, Priority8,
     ReturnSourceAction, ReturnSourceKey, RouterAction, RouterKey, SourceGuardAction, SourceGuardKey, VlanId,
 };
-use dmux_wire::internal::DropReason;
+use dmux_wire::internal::{DropReason, Ipv6Prefix};
 use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, PuntReason};
 
 use super::presence::{Leaving, Presence};
@@ -114,6 +114,12 @@ impl Lookup {
             Prefix::new(masked, length)
         };
         Self { keys: (0..=32).rev().filter_map(prefix).map(key).collect() }
+    }
+
+    #[doc(hidden)]
+    pub fn longest_ipv6(address: Ipv6Addr, key: impl Fn(Prefix<Ipv6Addr>) -> Key) -> Self {
+        let prefix = |length| Prefix::new(Ipv6Prefix::containing(address, length).address(), length);
+        Self { keys: (0..=128).rev().filter_map(prefix).map(key).collect() }
     }
 
     /// The keys, by descending precedence.

@@ -4,12 +4,13 @@
 //! new one. Flows that begin and are replaced between two readings are missed: with [`INTERVAL`], that needs more than
 //! 6,000 new flows a second.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use super::flow::{Cell, FLOWS, FLOWS_PER_ADDRESS};
 use crate::model::{GroupAddress, Transport};
+use dmux_tables::internal::MemberKey;
 use dmux_wire::splitmix::mix;
 
 /// Time between two readings.
@@ -70,6 +71,22 @@ pub struct UsedCells {
     pub size: usize,
     /// Each with its index, ascending.
     pub cells: Vec<(usize, Cell)>,
+}
+
+impl UsedCells {
+    /// The entries of the table `member` that the open flows need.
+    pub fn members(&self) -> BTreeSet<MemberKey> {
+        let mut members = BTreeSet::new();
+        for (_, cell) in self.cells.iter().filter(|(_, cell)| !cell.has_ended() && !cell.is_closing()) {
+            let member = cell.member();
+            members.insert(MemberKey {
+                dst: *member.ip(),
+                dst_port: member.port(),
+                group: cell.serving_group().unwrap_or(0),
+            });
+        }
+        members
+    }
 }
 
 /// State between two readings.

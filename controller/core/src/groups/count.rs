@@ -22,8 +22,9 @@ const WEIGHT_SHIFT: u32 = 17;
 const MANTISSA_BITS: u32 = 9;
 /// Bits of an `f32` that the mean weight lacks.
 const DROPPED_BITS: u32 = f32::MANTISSA_DIGITS - 1 - MANTISSA_BITS;
-/// In `backups`: the flows of all silent members are to move to other members.
-const SHEDDING: u32 = 1 << 30;
+/// In `backups`: flows do not wait for this gateway. Those of silent members move to other members at once (shedding), and
+/// all others when the gateway stops answering.
+const MOVABLE: u32 = 1 << 30;
 /// In `backups`: all members there are silent.
 const SILENT: u32 = 1 << 31;
 
@@ -91,12 +92,21 @@ impl Count {
 
     /// Sets whether other gateways move their flows to other members, if there are any. Only for silent members.
     pub(crate) fn with_shedding(self, is_shedding: bool) -> Self {
-        let flag = if is_shedding && self.silent() > 0 { SHEDDING } else { 0 };
-        Self { backups: self.backups & !SHEDDING | flag, ..self }
+        self.with_movable_flows(is_shedding && self.silent() > 0)
+    }
+
+    /// Sets [`MOVABLE`], for members of any state.
+    pub(crate) fn with_movable_flows(self, are_movable: bool) -> Self {
+        let flag = if are_movable && self.total() > 0 { MOVABLE } else { 0 };
+        Self { backups: self.backups & !MOVABLE | flag, ..self }
+    }
+
+    pub(crate) fn has_movable_flows(self) -> bool {
+        self.backups & MOVABLE != 0
     }
 
     pub(crate) fn is_shedding(self) -> bool {
-        self.backups & SHEDDING != 0
+        self.has_movable_flows() && self.silent() > 0
     }
 
     /// Number of silent members, if there are no others. They get new flows only while the group has no other members
@@ -122,7 +132,8 @@ impl Count {
         let (better, worse) = if rank(self) >= rank(other) { (self, other) } else { (other, self) };
         let merged = better.with_mean_weight(better.mean_weight().or(worse.mean_weight()).unwrap_or_default());
         // Rendezvous proxies of earlier releases drop the flag.
-        merged.with_shedding(self.is_shedding() || other.is_shedding())
+        let is_of_same_state = (worse.silent() > 0) == (better.silent() > 0);
+        merged.with_movable_flows(better.has_movable_flows() || is_of_same_state && worse.has_movable_flows())
     }
 
     /// Whether the reported count `told` is still a valid approximation: off by at most `inaccuracy` percent, and zero
@@ -135,7 +146,7 @@ impl Count {
         let close = |(now, told): (f64, f64)| {
             (now == 0.0) == (told == 0.0) && (now - told).abs() * 100.0 <= told * f64::from(inaccuracy)
         };
-        self.is_shedding() == told.is_shedding() && figures(self).into_iter().zip(figures(told)).all(close)
+        self.has_movable_flows() == told.has_movable_flows() && figures(self).into_iter().zip(figures(told)).all(close)
     }
 }
 

@@ -80,6 +80,8 @@ pub struct ServerReport {
     pub is_standby: bool,
     /// The server has joined at another gateway.
     pub has_moved: bool,
+    /// The server is a member at several gateways that announce the same addresses.
+    pub is_at_several_gateways: bool,
 }
 
 impl ServerReport {
@@ -91,6 +93,7 @@ impl ServerReport {
             is_stopping: false,
             is_standby: false,
             has_moved: false,
+            is_at_several_gateways: false,
         }
     }
 }

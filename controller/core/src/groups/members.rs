@@ -14,8 +14,8 @@ use thiserror::Error;
 use super::member_state::ServerReport;
 use super::records::{self, FlagsByMember, MemberFlags};
 use super::{
-    GRACE, LEASE, MAX_MEMBERS, MAX_SAMPLED_MEMBERS, MemberChange, MemberState, MemberStatus, SHORTEST_LEASE, Share,
-    Shares,
+    Count, GRACE, LEASE, MAX_MEMBERS, MAX_SAMPLED_MEMBERS, MemberChange, MemberState, MemberStatus, SHORTEST_LEASE,
+    Share, Shares, TCP_PATIENCE,
 };
 use crate::model::{GroupAddress, MemberSettings, Transport};
 
@@ -47,6 +47,8 @@ struct Renewal {
     closes_on_failure: bool,
     /// It has joined only to try DSR.
     is_standby: bool,
+    /// It has DSR, and is a member at other gateways of the site as well.
+    is_shared: bool,
     /// The member's state after the last change. `None` until it has joined.
     state: Option<MemberState>,
     /// The flags for the plan after the last change.
@@ -62,6 +64,7 @@ impl Renewal {
             flags,
             closes_on_failure: flags.is_shedding,
             is_standby: false,
+            is_shared: false,
             state: None,
             planned_flags: flags,
             lease_end: Duration::MAX,
@@ -106,6 +109,13 @@ impl Renewal {
         self.share = Share { weight: report.share.weight.max(1), silent: false, ..report.share };
         self.closes_on_failure = report.close_on_failure.unwrap_or(transport == Transport::Udp);
         self.is_standby = report.is_standby;
+        self.is_shared = report.is_at_several_gateways && report.share.direct;
+    }
+
+    /// The time between the end of its lease and its removal.
+    fn grace(&self, transport: Transport) -> Duration {
+        let is_patient = transport == Transport::Tcp && !self.flags.is_stopping && !self.closes_on_failure;
+        if is_patient { TCP_PATIENCE - SHORTEST_LEASE } else { GRACE }
     }
 
     /// The share for the plan.
@@ -182,7 +192,11 @@ impl Members {
 
         let is_drained = self.settings_of(group, member).draining;
         let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
+        let was_shared = renewal.is_shared;
         renewal.update(report, group.transport);
+        if renewal.is_shared != was_shared {
+            self.changed.insert(group);
+        }
         renewal.lease_end = now + lease;
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
@@ -222,6 +236,14 @@ impl Members {
         let renewals = self.renewals.range((group, least)..).take_while(|((of, _), _)| *of == group);
         let flags = renewals.map(|((_, member), renewal)| (*member, renewal.planned_flags));
         flags.filter(|(_, flags)| *flags != MemberFlags::default()).collect()
+    }
+
+    /// The count of a group's members that other gateways receive.
+    #[doc(hidden)]
+    pub fn reported_count(&self, group: GroupAddress, shares: &Shares, flags: &FlagsByMember) -> Count {
+        let count = records::reported_count(shares, flags);
+        let is_shared = |member: &SocketAddrV4| self.renewals.get(&(group, *member)).is_some_and(|of| of.is_shared);
+        if count.silent() == 0 && shares.keys().all(is_shared) { count.with_movable_flows(true) } else { count }
     }
 
     /// The lease of a new or renewed member. With four renewals in a lease, a single lost datagram removes no member.
@@ -303,7 +325,8 @@ impl Members {
             match self.renewals.get_mut(&(group, member)) {
                 Some(renewal) if !renewal.flags.is_silent => {
                     renewal.flags.is_silent = true;
-                    self.keep(group, member, end + GRACE);
+                    let grace = renewal.grace(group.transport);
+                    self.keep(group, member, end + grace);
                     self.update_share(group, member);
                 }
                 _ => drop(self.leave(group, member)),
@@ -333,9 +356,10 @@ impl Members {
                     }
                     None if self.until.len() >= MAX_MEMBERS => continue,
                     None => {
-                        self.renewals.insert((group, member), Renewal::new(share, flags));
+                        let renewal = Renewal::new(share, flags);
+                        self.renewals.insert((group, member), renewal);
                         let lease = match flags {
-                            MemberFlags { is_silent: true, .. } => GRACE,
+                            MemberFlags { is_silent: true, .. } => renewal.grace(group.transport),
                             MemberFlags { is_stopping: true, .. } => SHORTEST_LEASE,
                             _ => longest,
                         };

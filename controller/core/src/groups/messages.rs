@@ -49,7 +49,7 @@ impl PeerRequest {
                     backups: count.live_backups() + count.silent(),
                     are_silent: count.silent() > 0,
                     mean_weight: count.mean_weight().unwrap_or_default(),
-                    is_shedding: count.is_shedding(),
+                    is_shedding: count.has_movable_flows(),
                 };
                 What::Joined(peers::Joined { all: *all, counts: counts.iter().map(count).collect() })
             }
@@ -70,7 +70,7 @@ impl PeerRequest {
             What::Joined(peers::Joined { all, counts }) => {
                 let count = |peers::Count { group: name, members, backups, are_silent, mean_weight, is_shedding }| {
                     let count = received_count(members, backups, are_silent);
-                    Some((group(name?)?, count.with_mean_weight(mean_weight).with_shedding(is_shedding)))
+                    Some((group(name?)?, count.with_mean_weight(mean_weight).with_movable_flows(is_shedding)))
                 };
                 let counts = counts.into_iter().map(count).collect::<Option<_>>().ok_or("a group has no address")?;
                 Ok(Self::Joined(MemberReport { all, counts }))
@@ -157,7 +157,7 @@ pub fn encode_news(news: Option<MembershipDelta>) -> Bytes {
         backups: count.live_backups() + count.silent(),
         are_silent: count.silent() > 0,
         mean_weight: count.mean_weight().unwrap_or_default(),
-        is_shedding: count.is_shedding(),
+        is_shedding: count.has_movable_flows(),
     };
     let members = |(group, elsewhere): (GroupAddress, MembersByGateway)| peers::Members {
         group: Some(group_message(group)),
@@ -173,7 +173,10 @@ pub fn decode_news(bytes: Bytes) -> Result<Option<MembershipDelta>, String> {
     let peers::News { era, seen, all, groups } = peers::News::decode(bytes).map_err(|e| e.to_string())?;
     let at = |peers::At { gateway, members, backups, are_silent, mean_weight, is_shedding }| {
         let count = received_count(members, backups, are_silent);
-        Some((GatewayId(u16::try_from(gateway).ok()?), count.with_mean_weight(mean_weight).with_shedding(is_shedding)))
+        Some((
+            GatewayId(u16::try_from(gateway).ok()?),
+            count.with_mean_weight(mean_weight).with_movable_flows(is_shedding),
+        ))
     };
     let members = |peers::Members { group: name, at: all }| {
         Some((group(name?)?, all.into_iter().map(at).collect::<Option<MembersByGateway>>()?))

@@ -65,7 +65,10 @@ pub use crate::compat::groups::*;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// Minimum lease, for few members.
 pub const SHORTEST_LEASE: Duration = Duration::from_secs(3);
-/// Time for which the flows of a silent member continue after its lease.
+/// Time for which TCP connections wait for a member or a gateway that has stopped answering. A direct connection would survive
+/// such a break, too.
+pub(crate) const TCP_PATIENCE: Duration = Duration::from_secs(60);
+/// Time for which other flows of a silent member continue after its lease.
 pub const GRACE: Duration = Duration::from_secs(7);
 /// Maximum members in one reply to a request for some.
 pub const MAX_SAMPLED_MEMBERS: usize = 64;
@@ -110,6 +113,12 @@ pub fn tunnel_number(group: GroupAddress) -> u16 {
     let [a, b, c, d] = address.ip().octets();
     let [high, low] = address.port().to_be_bytes();
     (crc32fast::hash(&[a, b, c, d, high, low, transport.number()]) & 0xffff) as u16
+}
+
+/// Replaces the [`tunnel_number`] in the flows that a switch only tries at another gateway, because a change of routes has
+/// brought it their packets. Such a flow may be elsewhere, so it must not wait for a gateway that has stopped answering.
+pub(crate) fn search_number(group: GroupAddress) -> u16 {
+    !tunnel_number(group)
 }
 
 /// The members of a group, with their shares.

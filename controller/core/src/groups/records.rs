@@ -62,8 +62,8 @@ pub struct MemberFlags {
 /// The flags of those members of a group that have any.
 pub type FlagsByMember = BTreeMap<SocketAddrV4, MemberFlags>;
 
-/// The count of a group's members that other gateways receive.
-pub fn reported_count(shares: &Shares, flags: &FlagsByMember) -> Count {
+/// The count of a group's members, without those whose flows are closed.
+pub(crate) fn reported_count(shares: &Shares, flags: &FlagsByMember) -> Count {
     if flags.is_empty() {
         return Count::weighted(shares);
     }

@@ -9,7 +9,8 @@
 //! | it does not, so its members are *unchecked* | the last counts, as backups |
 //! | its switch answers a query about a group without live members | one backup |
 //!
-//! In all cases, members count as silent while checks through their gateway fail.
+//! In all cases, members count as silent while checks through their gateway fail. A gateway whose switch stops answering
+//! keeps its TCP connections for [`TCP_PATIENCE`], whatever the rendezvous proxies say meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,8 +19,8 @@ use std::time::Duration;
 use dmux_tables::internal::AnyEntry;
 use dmux_wire::GatewayId;
 
-use super::{Count, FORGET_AFTER, MembersByGateway, MembershipDelta, Proxies, RendezvousProxy, records};
-use crate::model::GroupAddress;
+use super::{Count, FORGET_AFTER, MembersByGateway, MembershipDelta, Proxies, RendezvousProxy, TCP_PATIENCE, records};
+use crate::model::{GroupAddress, Transport};
 
 /// Interval between polls of a gateway, and the minimum for each polled one: 100 polls a second at most.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,6 +58,16 @@ struct KeptCounts {
     is_unchecked: bool,
 }
 
+/// A gateway whose switch answers no probes.
+#[derive(Debug)]
+struct Outage {
+    since: Duration,
+    /// It has lasted for [`TCP_PATIENCE`].
+    is_long: bool,
+    /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
+    last_counts: BTreeMap<GroupAddress, Count>,
+}
+
 /// The counts that the plan uses.
 #[derive(Debug)]
 pub struct RemoteMembers {
@@ -67,6 +78,7 @@ pub struct RemoteMembers {
     /// Disagreements of rendezvous proxies, each with its start.
     disputes: BTreeMap<GroupAddress, (Duration, BTreeSet<GatewayId>)>,
     kept: BTreeMap<GatewayId, KeptCounts>,
+    outages: BTreeMap<GatewayId, Outage>,
     failed: BTreeSet<(GroupAddress, GatewayId)>,
     changed: BTreeSet<GroupAddress>,
 }
@@ -80,6 +92,7 @@ impl RemoteMembers {
             reported: BTreeMap::new(),
             disputes: BTreeMap::new(),
             kept: BTreeMap::new(),
+            outages: BTreeMap::new(),
             failed: BTreeSet::new(),
             changed: BTreeSet::new(),
         }
@@ -119,6 +132,8 @@ impl RemoteMembers {
         contacts: &BTreeMap<GatewayId, Contact>,
         unreachable: &BTreeSet<GatewayId>,
     ) {
+        self.follow_outages(now, contacts, unreachable);
+
         let lasting = self.disputes.values().filter(|(since, _)| now >= *since + REPORT_TIME);
         let disputed: BTreeSet<_> = lasting.flat_map(|(_, gateways)| gateways).copied().collect();
         let max_silence = UNCHECKED_AFTER.max(3 * self.poll_interval());
@@ -164,6 +179,47 @@ impl RemoteMembers {
         for (gateway, kept) in self.kept.extract_if(.., is_over) {
             self.changed.extend(kept.counts.into_iter().chain(reported_at(gateway)).map(|(group, _)| group));
         }
+    }
+
+    fn follow_outages(
+        &mut self,
+        now: Duration,
+        contacts: &BTreeMap<GatewayId, Contact>,
+        unreachable: &BTreeSet<GatewayId>,
+    ) {
+        let is_over =
+            |gateway: &GatewayId, _: &mut Outage| !unreachable.contains(gateway) || !contacts.contains_key(gateway);
+        let ended: Vec<_> = self.outages.extract_if(.., is_over).collect();
+        for (gateway, outage) in ended {
+            self.changed.extend(outage.last_counts.into_keys());
+            if outage.is_long {
+                self.changed.extend(self.tcp_counts_at(gateway).into_keys());
+            }
+        }
+
+        for &gateway in unreachable.iter().filter(|gateway| contacts.contains_key(gateway)) {
+            match self.outages.get_mut(&gateway) {
+                None => {
+                    let outage = Outage { since: now, is_long: false, last_counts: self.tcp_counts_at(gateway) };
+                    self.outages.insert(gateway, outage);
+                }
+                Some(outage) if !outage.is_long && now >= outage.since + TCP_PATIENCE => {
+                    outage.is_long = true;
+                    self.changed.extend(std::mem::take(&mut outage.last_counts).into_keys());
+                    self.changed.extend(self.tcp_counts_at(gateway).into_keys());
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    fn tcp_counts_at(&self, gateway: GatewayId) -> BTreeMap<GroupAddress, Count> {
+        let mut counts = match self.kept.get(&gateway) {
+            Some(kept) => kept.counts.clone(),
+            None => self.reported.iter().filter_map(|(group, at)| Some((*group, *at.get(&gateway)?))).collect(),
+        };
+        counts.retain(|group, _| group.transport == Transport::Tcp);
+        counts
     }
 
     fn poll_interval(&self) -> Duration {
@@ -280,7 +336,8 @@ impl RemoteMembers {
         for (&gateway, kept) in &self.kept {
             match kept.counts.get(&group) {
                 Some(count) if kept.is_unchecked && count.members > 0 => {
-                    all.insert(gateway, Count::live(0, count.total()).with_weight_code(count.weight_code()))
+                    let backups = Count::live(0, count.total()).with_weight_code(count.weight_code());
+                    all.insert(gateway, backups.with_movable_flows(count.has_movable_flows()))
                 }
                 Some(count) => all.insert(gateway, *count),
                 None => all.remove(&gateway),
@@ -290,10 +347,27 @@ impl RemoteMembers {
         for (_, count) in
             all.iter_mut().filter(|(at, count)| count.silent() == 0 && self.failed.contains(&(group, **at)))
         {
-            *count = Count::only_silent(count.total());
+            *count = silenced(*count);
+        }
+
+        for (&gateway, outage) in &self.outages {
+            if let Some(&last) = outage.last_counts.get(&group) {
+                all.entry(gateway).or_insert(silenced(last));
+            }
+            if let Some(count) = all.get_mut(&gateway)
+                && outage.is_long
+                && group.transport == Transport::Tcp
+            {
+                *count = count.with_movable_flows(true);
+            }
         }
         all
     }
+}
+
+/// The same members, as a last resort.
+fn silenced(count: Count) -> Count {
+    Count::only_silent(count.total()).with_movable_flows(count.has_movable_flows())
 }
 
 #[cfg(test)]
@@ -315,6 +389,35 @@ mod tests {
             assert!(answer.len() <= question.len() && question.len() <= 1200);
             own.on_answer(now, OTHER, seen, Poll::decode(&answer).unwrap().news.unwrap());
         }
+    }
+
+    #[test]
+    fn tcp_connections_wait_a_minute_for_a_gateway_also_without_reports() {
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let working = [(OTHER, Contact::Working)].into();
+        let reported = MembersByGateway::from([(OTHER, Count::live(2, 0))]);
+        let mut own = RemoteMembers::new(GatewayId(1), 1);
+        for group in [web, group(0)] {
+            own.on_report(Duration::ZERO, group, reported.clone());
+        }
+
+        own.set_contacts(Duration::ZERO, &working, &[OTHER].into());
+        for group in [web, group(0)] {
+            own.on_report(Duration::ZERO, group, MembersByGateway::new());
+        }
+        own.set_contacts(TCP_PATIENCE - POLL_INTERVAL, &working, &[OTHER].into());
+        assert_eq!(own.at(web)[&OTHER], Count::only_silent(2));
+        assert!(own.at(group(0)).is_empty(), "UDP does not wait");
+
+        own.on_report(Duration::ZERO, web, reported.clone());
+        own.changed.clear();
+        own.set_contacts(TCP_PATIENCE, &working, &[OTHER].into());
+        assert!(own.changed.contains(&web) && own.at(web)[&OTHER].has_movable_flows());
+
+        own.changed.clear();
+        own.set_contacts(2 * TCP_PATIENCE, &working, &BTreeSet::new());
+        assert!(own.changed.contains(&web));
+        assert_eq!(own.at(web), reported, "its next outage gets the whole time again");
     }
 
     #[test]

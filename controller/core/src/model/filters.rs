@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use dmux_wire::internal::{AnyPrefix, twin};
+use dmux_wire::internal::AnyPrefix;
 use dmux_wire::{DMUX_PORT, ProtocolId};
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +54,8 @@ impl Model {
     /// The prefix by which a service denies a client.
     pub fn denied_by(&self, service: Service, client: IpAddr) -> Option<AnyPrefix> {
         let around = |address| (0..=128).rev().map(move |length| AnyPrefix::containing(address, length));
-        let mut prefixes = around(client).chain(around(twin::group_client(client).into()));
+        // 0.0.0.0/0 also applies to the IPv6 clients that no prefix of their own family matches.
+        let mut prefixes = around(client).chain([AnyPrefix::containing(IpAddr::from([0; 4]), 0)]);
         let (prefix, is_allowed) =
             prefixes.find_map(|prefix| Some((prefix, *self.filters().get(&(service, prefix))?)))?;
         (!is_allowed).then_some(prefix)
@@ -63,6 +64,11 @@ impl Model {
     /// The last ports of the groups that have a range.
     pub fn last_ports(&self) -> &BTreeMap<GroupAddress, u16> {
         &self.state.last_ports
+    }
+
+    /// The group that has a port: as its first one, or in its range.
+    pub fn group_with_port(&self, port: GroupAddress) -> GroupAddress {
+        self.group_around(port).unwrap_or(port)
     }
 
     /// The other group in whose range this address lies.
@@ -97,7 +103,10 @@ impl Model {
         let why = match later.find(|other| *other != group && other.transport == group.transport) {
             _ if last < first => format!("its last port {last} is below its first"),
             _ if group.transport == Transport::Udp && (first..=last).contains(&DMUX_PORT) => {
-                format!("port {DMUX_PORT} cannot be used for groups")
+                format!(
+                    "UDP port {DMUX_PORT} cannot be used for groups, because gateways take it for dmux's own packets at all \
+                     their addresses; make one group below that port and one above it"
+                )
             }
             Some(other) if is_further_port(group, last, other) => format!("its ports include that of {other}"),
             _ if last > first && self.last_ports().len() >= MAX_RANGES && !self.last_ports().contains_key(&group) => {

@@ -274,6 +274,8 @@ impl SwitchContents {
                     Key::Bucket(key) if plan.backups.contains(&key.set) => BACKUP,
                     // A port refers to the VLANs, MLIs and addresses of its link, which the P4Info cannot express.
                     Key::AccessPort(_) if self.entries.contains_key(key) => FIRST_INSERT + order + 1,
+                    // A switch may have kept flows through its restart, and would end those whose members have no entry yet.
+                    Key::Group(_) if !self.entries.contains_key(key) => FIRST_INSERT + order + 1,
                     _ => FIRST_INSERT + order,
                 };
                 let meter = plan.meters.get(key).copied();

@@ -1,14 +1,17 @@
 //! The entries for filters of clients, and for ranges of ports.
 
+use std::net::Ipv4Addr;
+
 use dmux_tables::internal::{
     GroupFilterAction, GroupFilterKey, GroupPortsAction, GroupPortsKey, Ipv6GroupFilterAction, Ipv6GroupFilterKey,
     Ipv6ProtocolFilterAction, Ipv6ProtocolFilterKey, Prefix, ProtocolFilterAction, ProtocolFilterKey,
 };
-use dmux_wire::internal::AnyPrefix;
+use dmux_wire::Ipv4Prefix;
+use dmux_wire::internal::{AnyPrefix, twin};
 
 use super::Entry;
 use super::entries::lpm;
-use super::ipv6;
+use super::ipv6::{self, StandInOverlap};
 use crate::model::filters::Service;
 use crate::model::{GroupAddress, Model};
 
@@ -46,7 +49,7 @@ pub(super) fn entries(model: &Model, has_ipv6: bool) -> impl Iterator<Item = Ent
         .filters()
         .iter()
         .filter(move |((_, clients), _)| has_ipv6 || clients.address().is_ipv4())
-        .map(|(&(service, clients), &is_allowed)| filter_entry(service, clients, is_allowed));
+        .flat_map(|(&(service, clients), &is_allowed)| entries_of_filter(model, service, clients, is_allowed));
     let ranges = model.last_ports().iter().flat_map(|(&GroupAddress { address, transport }, &last)| {
         port_prefixes(address.port(), last).filter_map(move |(port, length)| {
             let key = GroupPortsKey {
@@ -58,6 +61,22 @@ pub(super) fn entries(model: &Model, has_ipv6: bool) -> impl Iterator<Item = Ent
         })
     });
     filters.chain(ranges)
+}
+
+/// The switch looks IPv6 clients up by their stand-ins, too. Of all IPv4 prefixes, only 0.0.0.0/0 may match those.
+fn entries_of_filter(model: &Model, service: Service, clients: AnyPrefix, is_allowed: bool) -> Vec<Entry> {
+    let own = filter_entry(service, clients, is_allowed);
+    let AnyPrefix::V4(prefix) = clients else { return vec![own] };
+    match StandInOverlap::of(prefix) {
+        StandInOverlap::None => vec![own],
+        // No IPv4 client has such an address.
+        StandInOverlap::Inside => Vec::new(),
+        StandInOverlap::Around => {
+            let everybody = AnyPrefix::V4(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0));
+            let are_allowed = model.filters().get(&(service, everybody)).copied().unwrap_or(true);
+            vec![own, filter_entry(service, AnyPrefix::V4(twin::STAND_INS), are_allowed)]
+        }
+    }
 }
 
 /// The fewest prefixes that cover a range, with their lengths.

@@ -6,8 +6,8 @@ use dmux_tables::internal::{
     Ipv6AddressAction, Ipv6AddressKey, Ipv6GuardAction, Ipv6GuardKey, Ipv6PeerAction, Ipv6PeerKey, Ipv6RouteAction,
     Ipv6RouteKey, Ipv6SourceAction, Ipv6SourceKey, PortId, Prefix,
 };
-use dmux_wire::GatewayId;
-use dmux_wire::internal::Ipv6Prefix;
+use dmux_wire::internal::{Ipv6Prefix, twin};
+use dmux_wire::{GatewayId, Ipv4Prefix};
 
 use super::site_change::PlannedSite;
 use super::{Delta, Entry, Planner, static_entities};
@@ -23,6 +23,27 @@ const MARTIANS: [Ipv6Prefix; 2] =
 pub(super) struct PlannedIpv6 {
     addresses: Vec<Ipv6Addr>,
     routes: Vec<Ipv6Route>,
+}
+
+/// Whether an operator's IPv4 prefix would also match the IPv4 addresses that stand in for IPv6 clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StandInOverlap {
+    /// Also for 0.0.0.0/0, which is meant for all clients.
+    None,
+    Inside,
+    Around,
+}
+
+impl StandInOverlap {
+    pub fn of(prefix: Ipv4Prefix) -> Self {
+        if prefix.length() >= twin::STAND_INS.length() && twin::STAND_INS.contains(prefix.address()) {
+            Self::Inside
+        } else if prefix.length() > 0 && prefix.contains(twin::STAND_INS.address()) {
+            Self::Around
+        } else {
+            Self::None
+        }
+    }
 }
 
 pub(super) fn lpm(prefix: Ipv6Prefix) -> Prefix<Ipv6Addr> {

@@ -43,6 +43,7 @@ pub struct MemberRequest {
     is_stopping: bool,
     is_standby: bool,
     has_moved: bool,
+    is_at_several_gateways: bool,
     pub(super) asker: Requester,
 }
 
@@ -50,7 +51,8 @@ impl MemberRequest {
     #[doc(hidden)]
     pub fn report(&self) -> ServerReport {
         let &Self { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved, .. } = self;
-        ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved }
+        let is_at_several_gateways = self.is_at_several_gateways;
+        ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved, is_at_several_gateways }
     }
 }
 
@@ -143,7 +145,17 @@ impl Registrar {
         view: &dyn RegistrationView,
         asker: Requester,
         request: &Join,
-        MemberBody { join: body, draining: is_failing, check, close_on_failure, stopping, standby, moved, .. }: &MemberBody,
+        MemberBody {
+            join: body,
+            draining: is_failing,
+            check,
+            close_on_failure,
+            stopping,
+            standby,
+            moved,
+            at_several_gateways,
+            ..
+        }: &MemberBody,
     ) -> Result<Vec<Effect>, Refused> {
         let group = group_of(body);
         let key = (group, body.member);
@@ -209,6 +221,7 @@ impl Registrar {
             is_stopping: *stopping,
             is_standby: *standby,
             has_moved: *moved,
+            is_at_several_gateways: *at_several_gateways,
             ipv6: None,
             asker,
         })])

@@ -11,6 +11,7 @@ use dmux_wire::control::RefusalCode;
 use dmux_wire::failed_checks::FailedChecks;
 
 use super::flow_sweep::FlowSweep;
+use super::kept_flows::{KeptFlows, KeptWay};
 use super::member_checks::MemberChecking;
 use super::membership::MemberNames;
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
@@ -23,7 +24,7 @@ use crate::internal::Refused;
 use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
 use crate::internal::machines::MemberGrants;
-use crate::internal::members::{ServerReport, reported_count};
+use crate::internal::members::ServerReport;
 use crate::internal::messages::MemberQuery;
 use crate::internal::model::{Change, GroupAddress, Model, Refusal};
 use crate::internal::plan::Entry;
@@ -45,6 +46,7 @@ const PLAN_BURST: Duration = Duration::from_secs(2);
 pub(crate) struct AnycastGroups {
     members: Members,
     pub checks: MemberChecking,
+    pub kept_flows: KeptFlows,
     /// The subjects of the members' certificates.
     names: Arc<MemberNames>,
     /// The log index up to which `members` has the operators' settings.
@@ -105,6 +107,8 @@ impl AnycastGroups {
                 self.statistics.mark_counted();
                 cx.state.read(|r| self.remove_moved(r));
             }
+            Membership::CanReadFlows(is_needed) => self.kept_flows.on_reader(is_needed),
+            Membership::FlowsKept(members) => self.kept_flows.on_flows(members),
             Membership::Planned(keys, reply) => {
                 let entries = cx.planner.plan().table_entries();
                 let planned = keys.iter().map(|key| entries.get(key).copied()).collect();
@@ -133,16 +137,24 @@ impl AnycastGroups {
         request: &MemberRequest,
     ) -> Result<(Duration, Option<FailedChecks>), Refused> {
         let &MemberRequest { group, member, leaves, .. } = request;
-        let has_moved = request.report().has_moved;
-        if has_moved && self.restored_until.is_zero() {
-            return Err(Refused::busy());
+        let mut report = request.report();
+        let mut has_no_flows_here = false;
+        if report.has_moved {
+            // Such a server only stays for its flows, so this controller has to know those first.
+            let kept = self.kept_flows.way_to(group, member);
+            if self.restored_until.is_zero() || kept == KeptWay::NotReadYet {
+                return Err(Refused::busy());
+            }
+            // Its requests never come from the group's address.
+            report.share.direct |= kept == KeptWay::Direct;
+            has_no_flows_here = kept == KeptWay::None && !(cx.has_flows && self.is_member(group, member));
         }
-        if leaves || has_moved && !(cx.has_flows && self.is_member(group, member)) {
+        if leaves || has_no_flows_here {
             self.members.leave(group, member);
             return Ok((Duration::ZERO, None));
         }
         let check = request.check.as_deref();
-        let joined = self.join(cx, listening, (group, member), request.report(), check);
+        let joined = self.join(cx, listening, (group, member), report, check);
         if joined.is_ok() && self.is_member(group, member) && self.names.get(&(group, member)) != Some(&request.name) {
             Arc::make_mut(&mut self.names).insert((group, member), request.name.clone());
         }
@@ -259,8 +271,11 @@ impl AnycastGroups {
             self.statistics.update(now, &members, self.flows.as_deref());
         }
         let plan_due = self.plan_changes(cx, peers, now);
+        if self.kept_flows.tick(cx, now) {
+            peers.adopt(cx, std::iter::empty());
+        }
         let reports = self.log.due().into_iter().chain(self.statistics.due());
-        due.into_iter().chain(plan_due).chain(reports).chain(checks_due).min()
+        due.into_iter().chain(plan_due).chain(reports).chain(checks_due).chain(self.kept_flows.deadline()).min()
     }
 
     /// Plans the changes that are due. Returns the time of the next call.
@@ -275,7 +290,7 @@ impl AnycastGroups {
             self.plans.spend(now, PLAN_SPACING);
             for (group, shares) in &changes {
                 let flags = self.members.flags(*group);
-                peers.report_member_count(now, *group, reported_count(shares, &flags));
+                peers.report_member_count(now, *group, self.members.reported_count(*group, shares, &flags));
                 cx.planner.set_member_flags(*group, flags);
             }
             cx.replan(|planner, model| planner.update_members(model, changes));

@@ -42,6 +42,10 @@ pub(crate) enum Membership {
     FlowClock(oneshot::Sender<Option<SwitchClock>>),
     /// The number of flows of each member, or `None` if the switch does not show them.
     FlowsCounted(Option<Arc<FlowCounts>>),
+    /// A task can read the switch's flows. The answer, once the switch's entries are known, is whether it has to.
+    CanReadFlows(oneshot::Sender<bool>),
+    /// The members that the flows of a restarted switch lead to.
+    FlowsKept(BTreeSet<dmux_tables::internal::MemberKey>),
     /// Returns the planned entries of these keys, and the switch's clock, to the operator API.
     Planned(Vec<Key>, oneshot::Sender<(Vec<Option<Entry>>, Option<SwitchClock>)>),
     /// Returns a random sample of the members here, and the controllers of gateways with further members, the closest

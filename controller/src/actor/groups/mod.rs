@@ -2,6 +2,7 @@
 
 mod flow_sweep;
 mod gateway_checks;
+mod kept_flows;
 pub(crate) mod member_checks;
 pub(crate) mod members;
 pub(crate) mod membership;

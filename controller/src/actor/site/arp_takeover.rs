@@ -1,4 +1,5 @@
-//! Several gateways on a LAN without BGP: the first that works answers ARP for the dmux-prefix, and announces that.
+//! Several gateways on a LAN without BGP: the first that works answers ARP and neighbour solicitations for the anycast prefixes,
+//! and announces that.
 //!
 //! The probes between the switches decide, so neither a quorum nor the first one's controller is needed.
 
@@ -12,6 +13,7 @@ use dmux_wire::{Arp, GatewayId};
 
 use crate::actor::context::Context;
 use crate::arp_icmp::{Egress, Outgoing};
+use crate::internal::{Ipv6View, icmpv6};
 use crate::site::PortRole;
 
 /// Pauses between announcements, from each change on. The last ones mend the caches after a partition.
@@ -64,17 +66,26 @@ impl ArpTakeover {
     }
 }
 
-/// Sends an ARP announcement (RFC 5227 §2.3) for each address in use.
+/// Sends an ARP announcement (RFC 5227 §2.3), or a neighbour advertisement, for each address in use.
 fn announce(cx: &mut Context) {
     let addresses: Vec<_> = cx.store.read(|r| {
         let groups: BTreeSet<_> = r.groups_from(Bound::Unbounded).map(|group| *group.address.address.ip()).collect();
         let all = r.config().services.values().copied().chain([r.config().registration]).chain(groups);
         all.filter(|address| r.anycast_prefix(*address).is_none()).take(MAX_ANNOUNCED).collect()
     });
+    let mut ipv6_addresses = Vec::new();
+    if cx.planner.ipv6().is_some() {
+        cx.store
+            .read(|r| ipv6_addresses.extend(Ipv6View(r).addresses().map(|(_, address)| address).take(MAX_ANNOUNCED)));
+    }
+
     for port in cx.config.clone().site.ports.iter().filter(|port| port.role == PortRole::Wan) {
         let Some(egress) = PortId::new(port.number).map(Egress::Port) else { continue };
         for &address in &addresses {
             cx.send(&Outgoing { egress, frame: Arp::request(port.mac, address, address).frame() });
+        }
+        for frame in ipv6_addresses.iter().filter_map(|address| icmpv6::announcement(port.mac, *address)) {
+            cx.send(&Outgoing { egress, frame });
         }
     }
 }

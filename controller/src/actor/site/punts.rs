@@ -160,6 +160,7 @@ fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unans
 /// Forwards an ICMP error about a packet from a group's member. The flow is unknown here, so all gateways with members
 /// get the error.
 fn forward_icmp_error(cx: &mut Context, frame: &[u8], group: GroupAddress) {
+    let group = cx.state.read(|model| model.group_with_port(group));
     let elsewhere = cx.planner.local().elsewhere.get(&group).into_iter().flat_map(BTreeMap::keys);
     let gateways = elsewhere.take(MAX_ICMP_TARGETS);
     let addresses: Vec<_> = cx.store.read(|r| gateways.filter_map(|&id| Some(r.gateway(id)?.unicast)).collect());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_p4rt::client::Session;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::actor::groups::membership::Membership;
@@ -43,6 +43,8 @@ impl FlowCensusTask {
 
     /// Runs until the controller stops. Without members at this gateway, the switch is not read.
     pub(crate) async fn run(self) {
+        self.report_kept_flows().await;
+
         let (mut census, began) = (FlowCensus::default(), Instant::now());
         let (mut pause, mut is_known) = (INTERVAL, false);
         loop {
@@ -73,6 +75,29 @@ impl FlowCensusTask {
             }
             is_known = counts.is_some();
         }
+    }
+
+    /// Tells the actor which members the flows of a restarted switch have, if it asks for that.
+    async fn report_kept_flows(&self) {
+        let (reply, is_needed) = oneshot::channel();
+        if self.inputs.send(Input::Membership(Membership::CanReadFlows(reply))).await.is_err() {
+            return;
+        }
+        if is_needed.await != Ok(true) {
+            return;
+        }
+
+        let session = self.session.borrow().clone();
+        // Without a result, the actor waits for as long as any member may take.
+        let Some(session) = session else { return };
+        let kept = match flow_cells::read_all(&session).await {
+            Ok(kept) => kept,
+            // A switch that cannot show its flows, such as BMv2, keeps none either.
+            Err(why) if why.is_lasting() => UsedCells::default(),
+            Err(why) => return tracing::warn!(%why, "the flows that the switch has kept cannot be read"),
+        };
+        // Fails only when the controller stops.
+        let _ = self.inputs.send(Input::Membership(Membership::FlowsKept(kept.members()))).await;
     }
 
     /// Passes the counts on. Returns whether the controller still runs.

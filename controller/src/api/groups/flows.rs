@@ -7,15 +7,16 @@ use dmux_controller_core::model::filters::Service;
 use dmux_p4rt::client::Session;
 use dmux_tables::internal::{
     AnycastAddressKey, GroupAction, GroupBucketAction, GroupBucketKey, GroupKey, GroupScopeAction, GroupScopeKey,
-    Ipv6AddressKey, Ipv6ScopeAction, Ipv6ScopeKey, MemberKey, Prefix,
+    Ipv6ScopeAction, Ipv6ScopeKey, MemberKey, Prefix,
 };
 use dmux_wire::internal::twin;
 use tonic::Status;
 
 use super::messages::group;
 use crate::actor::groups::membership::Membership;
+use crate::api::ipv6_entries::Ipv6Visit;
 use crate::api::refusals::status_of;
-use crate::api::routers::explain::action;
+use crate::api::routers::explain::proof_of;
 use crate::api::services::GroupsService;
 use crate::groups::{Cell, Flow, tunnel_number};
 use crate::internal::Ipv6View;
@@ -91,7 +92,16 @@ impl GroupsService {
             return Ok(answer);
         };
         let flow = Flow { client: SocketAddrV4::new(twin::group_client(client), port), group };
-        let walked = match walk(&session, flow, scopes, ipv6).await {
+        let mut ipv6_entries = None;
+        if let Some(keys) = ipv6 {
+            match keys.visit.read(&session, &self.inputs).await {
+                Ok(entries) => ipv6_entries = Some(entries),
+                Err(why) => return Ok(v1::ExplainedFlow { no_proof: why, ..answer }),
+            }
+        }
+        let is_served = ipv6_entries.as_ref().is_none_or(|entries| entries.has_address);
+        let walked = if is_served { walk(&session, flow, scopes, ipv6).await } else { Ok(FlowTrace::default()) };
+        let walked = match walked {
             Ok(walked) => walked,
             Err(why) => {
                 answer.no_proof = format!("the switch cannot be read: {why}");
@@ -108,14 +118,11 @@ impl GroupsService {
             .hops
             .iter()
             .zip(&planned)
-            .map(|((key, hit), planned)| v1::Proof {
-                table: key.table_name().into(),
-                key: key.to_string(),
-                in_switch: action(hit.as_ref()),
-                in_plan: action(planned.as_ref()),
-                differs: hit != planned,
-            })
+            .map(|((key, hit), planned)| proof_of(&Lookup::one(*key), *hit, *planned))
             .collect();
+        if let Some(entries) = ipv6_entries {
+            answer.proof = entries.around(answer.proof);
+        }
         answer.differs = answer.proof.iter().any(|entry| entry.differs);
         answer.next = walked.next.map(|member| self.end(group, member));
         answer.flow = remembered.and_then(|(cell, remembered)| {
@@ -149,7 +156,7 @@ impl GroupsService {
 /// The further entries for an IPv6 client.
 #[derive(Clone, Copy)]
 struct Ipv6Keys {
-    address: Ipv6AddressKey,
+    visit: Ipv6Visit,
     scope: Option<Ipv6ScopeKey>,
 }
 
@@ -160,7 +167,8 @@ impl Ipv6Keys {
         let scope = clients.and_then(|clients| {
             Some(Ipv6ScopeKey { dst, protocol, dst_port, client: Prefix::new(client, clients.length())? })
         });
-        Some(Self { address: Ipv6AddressKey { dst: Prefix::host(view.address_of(dst)?) }, scope })
+        let visit = Ipv6Visit { client, service: Service::Group(group), address: view.address_of(dst)?, twin: dst };
+        Some(Self { visit, scope })
     }
 }
 
@@ -172,11 +180,6 @@ async fn walk(
 ) -> Result<FlowTrace, String> {
     let (dst, dst_port, protocol) = (*group.address.ip(), group.address.port(), group.transport.number());
     let mut walked = FlowTrace::default();
-    if let Some(keys) = ipv6
-        && walked.look(session, keys.address).await?.is_none()
-    {
-        return Ok(walked);
-    }
     walked.look(session, AnycastAddressKey { dst }).await?;
     let found = walked.look(session, GroupKey { dst, protocol, dst_port }).await?;
     if let Some(Entry::Group(_, action)) = found {

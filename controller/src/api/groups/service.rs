@@ -224,8 +224,7 @@ impl Groups for GroupsService {
             return Err(Status::invalid_argument(format!("a question has at most {} bytes", MemberBody::MAX_QUESTION)));
         }
         let share = Share { weight, backup, direct, silent: false };
-        let report =
-            ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby: false, has_moved: false };
+        let report = ServerReport { share, is_failing, close_on_failure, is_stopping, ..ServerReport::healthy(share) };
         match self.request_members(|reply| Membership::Join { group, member, report, check, reply }).await? {
             Ok((lease, failed)) => {
                 let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);

@@ -19,11 +19,12 @@ use tonic::{Code, Status};
 use crate::actor::clock::WallClock;
 use crate::actor::inbox::{Input, Snapshot};
 use crate::actor::routers::explain::{PacketPath, PathQuestion, PlannedPath};
+use crate::api::ipv6_entries::Ipv6Visit;
 use crate::api::site::switches;
 use crate::calls::PeerChannel;
 use crate::config::ConfigFile;
 use crate::internal::Ipv6View;
-use crate::internal::explain::{self, ClientSeen, Hop, Ingress, Outcome, Presence, Question, Walk};
+use crate::internal::explain::{self, ClientSeen, Hop, Ingress, Lookup, Outcome, Presence, Question, Walk};
 use crate::internal::plan::Entry;
 use crate::messages::to_considered;
 use crate::model::{Destination, MetalinkId, Mli, Model};
@@ -102,12 +103,28 @@ impl Explainer<'_> {
                 }
                 Err(why) => answer.no_proof.clone_from(why),
             }
+            if let Ok(client) = request.client.parse() {
+                self.add_ipv6_entries(client, question, &mut answer).await;
+            }
             if let Some(id) = metalink {
                 let told = self.metalink(id, walked.as_ref().ok(), &decision, &answer.proof, back).await?;
                 answer.metalink = Some(told);
             }
             return Ok(answer);
         }
+    }
+
+    async fn add_ipv6_entries(&self, client: Ipv6Addr, question: Question, answer: &mut v1::Explanation) {
+        let address = self.state.read(|r| Ipv6View(r).address_of(question.service));
+        let Some((session, address)) = self.session.as_ref().zip(address) else { return };
+
+        let service = Service::Protocol(question.destination.protocol);
+        let visit = Ipv6Visit { client, service, address, twin: question.service };
+        match visit.read(session, self.inputs).await {
+            Ok(entries) => answer.proof = entries.around(std::mem::take(&mut answer.proof)),
+            Err(why) => answer.no_proof = why,
+        }
+        answer.differs |= answer.proof.iter().any(|entry| entry.differs);
     }
 
     async fn walk_switch(&self, question: Question) -> Result<PacketPath, String> {
@@ -334,25 +351,24 @@ fn outcome(walk: &Walk, local: &LocalState) -> String {
 
 /// The stages of the switch's walks, each with its planned entry.
 fn proof(walked: &PacketPath, beside: &[Option<Entry>]) -> Vec<v1::Proof> {
-    walked
-        .hops()
-        .zip(beside)
-        .map(|(Hop { lookup, hit }, planned)| {
-            let key = hit.as_ref().or(planned.as_ref()).map(Entry::key);
-            // With no entry on either side, show the key itself, or that no prefix matches.
-            let key = key.or(match lookup.keys() {
-                [key] => Some(*key),
-                _ => None,
-            });
-            v1::Proof {
-                table: lookup.table().into(),
-                key: key.map_or_else(|| format!("{}[no prefix matches]", lookup.table()), |key| key.to_string()),
-                in_switch: action(hit.as_ref()),
-                in_plan: action(planned.as_ref()),
-                differs: hit != planned,
-            }
-        })
-        .collect()
+    walked.hops().zip(beside).map(|(Hop { lookup, hit }, planned)| proof_of(lookup, *hit, *planned)).collect()
+}
+
+/// The result of a lookup in the switch, beside that in the plan.
+pub(crate) fn proof_of(lookup: &Lookup, in_switch: Option<Entry>, in_plan: Option<Entry>) -> v1::Proof {
+    let key = in_switch.or(in_plan).as_ref().map(Entry::key);
+    // With no entry on either side, show the key itself, or that no prefix matches.
+    let key = key.or(match lookup.keys() {
+        [key] => Some(*key),
+        _ => None,
+    });
+    v1::Proof {
+        table: lookup.table().into(),
+        key: key.map_or_else(|| format!("{}[no prefix matches]", lookup.table()), |key| key.to_string()),
+        in_switch: action(in_switch.as_ref()),
+        in_plan: action(in_plan.as_ref()),
+        differs: in_switch != in_plan,
+    }
 }
 
 /// The part of an entry's text after its key.

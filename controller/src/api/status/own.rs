@@ -241,6 +241,14 @@ impl OwnChecks<'_> {
     }
 
     pub fn ports(&mut self, ports: &BTreeMap<u32, PortFaults>) {
+        if ports.values().any(|faults| faults.has_lost_kernel_path) {
+            self.warn(
+                Kind::Port,
+                "its switch forwards more slowly, because the tc filter of its kernel path was removed or gets no packets",
+                "check `tc filter show dev INTERFACE ingress`, and restart the switch",
+            );
+        }
+
         let is_recent = |age_ms: Option<u64>| age_ms.is_some_and(|ms| ms < PORT_FAULT_MS);
         for (port, faults) in ports {
             if is_recent(faults.last_stall_ms) {

@@ -49,6 +49,7 @@ impl Gateway for ApiGateway {
 
         let joined = self.client.join(request).await.map_err(join_error)?.into_inner();
         Ok(Lease {
+            ipv6_failure: None,
             duration: Duration::from_millis(joined.lease_ms.into()),
             failed_checks: FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused),
         })

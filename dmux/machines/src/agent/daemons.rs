@@ -155,7 +155,11 @@ impl Daemon {
     ) -> Result<Vec<String>, MissingInterface> {
         let mut line = Options::default();
         match self {
-            Self::Switch(_) => line.add("--p4runtime", SocketAddrV4::new(Ipv4Addr::LOCALHOST, P4RUNTIME_PORT)),
+            Self::Switch(_) => {
+                line.add("--p4runtime", SocketAddrV4::new(Ipv4Addr::LOCALHOST, P4RUNTIME_PORT));
+                // Without systemd, a machine has no directory of its own under /run.
+                line.add("--state-dir", files.machine().0.join("switch-state").display());
+            }
             Self::Controller { .. } => line.add("--config", files.configuration().display()),
             Self::Router(router) => router.add_options(&mut line),
             Self::Member(member) => member.add_options(&mut line),

@@ -31,7 +31,7 @@ class Server(asyncio.Protocol):
     def data_received(self, data): self.transport.write(sys.argv[1].encode() * len(data))
     def datagram_received(self, data, source): self.transport.sendto(sys.argv[1].encode(), source)
 loop = asyncio.new_event_loop()
-loop.run_until_complete(loop.create_server(Server, '0.0.0.0', 7, backlog=1000))
+loop.run_until_complete(loop.create_server(Server, None, 7, backlog=1000))
 loop.run_until_complete(loop.create_datagram_endpoint(Server, ('0.0.0.0', 7)))
 loop.run_forever()";
 
@@ -193,16 +193,21 @@ impl Sites {
     /// Starts the gateways with these programs, and waits until all announce.
     pub fn start_with(&self, switch: &str, controller: &str) -> [Site; 3] {
         let kind = if self.switch == SwitchKind::Embedded { self.switch } else { SwitchKind::Bmv2 };
+        let is_this_release = kind == SwitchKind::Embedded && switch == DMUX;
         let on_eth0 = Switch {
             kind,
             p4runtime: ([127, 0, 0, 1], 9559).into(),
             ports: vec!["1@eth0".into()],
-            options: Vec::new(),
+            options: if is_this_release { vec!["--state-dir=switch-state".into()] } else { Vec::new() },
         };
         let switch = on_eth0.command(Command::new(switch), false).unwrap();
         let sites = ALL.map(|n| Site {
-            switch: self
-                .spawn(self.gateways[n - 1].command(switch.get_program().to_str().unwrap()).args(switch.get_args())),
+            switch: self.spawn(
+                self.gateways[n - 1]
+                    .command(switch.get_program().to_str().unwrap())
+                    .args(switch.get_args())
+                    .current_dir(self.path(n, "")),
+            ),
             controller: self.daemon(n, controller, CONTROLLER),
         });
         self.until_routes(&ALL);

@@ -123,7 +123,7 @@ impl<G: Gateway> Membership<G> {
         };
         self.lease_end = Some(Instant::now() + lease.duration);
 
-        let failure = failure.or(lease.failed_checks.map(|failed| failed.to_string()));
+        let failure = failure.or(lease.ipv6_failure).or(lease.failed_checks.map(|failed| failed.to_string()));
         let status = failure.map_or(Status::Member, Status::Draining);
         Update { status: Some(status), next_in: Some(lease.duration / RENEWALS) }
     }

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 use self::health::HealthMonitor;
 use self::membership::FirstRefusal;
 use self::memberships::Memberships;
-pub use self::nearest::{Nearest, NearestGateways};
+pub use self::nearest::{Addressing, Nearest, NearestGateways};
 pub use self::status::{MembershipStatus, Status as MemberStatus, memberships};
 use super::MemberConfig;
 use super::health::HealthPolicy;
@@ -111,6 +111,8 @@ pub struct Lease {
     pub duration: Duration,
     /// Why the gateway's own checks of the server fail, if they do.
     pub failed_checks: Option<FailedChecks>,
+    /// Why the server has reported itself as failing, although its checks over IPv4 succeed.
+    pub ipv6_failure: Option<String>,
 }
 
 /// Reason why a server is not a member, as a clause for the operator.

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dmux_wire::DMUX_PORT;
 use dmux_wire::internal::twin;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -25,6 +26,8 @@ use crate::silence_reports::find_cause;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Consecutive unanswered requests after which the gateway counts as unreachable.
 const ATTEMPTS: u32 = 4;
+/// Time in which this machine's own kernel refuses a connection.
+const REFUSAL_WITHIN: Duration = Duration::from_millis(100);
 /// Maximum former gateways at which the server keeps flows.
 const MAX_FORMER: usize = 8;
 /// Time for which a former gateway may be silent. Its switch keeps the flows while its controller is down.
@@ -41,6 +44,8 @@ pub struct Nearest {
     socket: UdpSocket,
     registration: SocketAddrV4,
     direct: Option<GroupSocket>,
+    /// With `--direct` at gateways that share their addresses: what the carrier of IPv6 packets is told.
+    joins: Option<watch::Sender<Joins>>,
     /// Gateways that the registration address has led to before, each with the task that renews the lease there.
     former: VecDeque<(Ipv4Addr, JoinSet<()>)>,
 }
@@ -140,8 +145,9 @@ impl Gateway for Nearest {
     }
 
     async fn join(&mut self, Share { backup, draining, stopping }: Share) -> Result<Lease, JoinError> {
+        let ipv6_failure = self.ipv6_failure().await;
         self.core.set_backup(backup);
-        self.core.set_draining(draining);
+        self.core.set_draining(draining || ipv6_failure.is_some());
         self.core.set_check(self.server.gateway_check.clone());
         if stopping {
             self.core.set_stopping();
@@ -170,6 +176,8 @@ impl Gateway for Nearest {
             });
         }
 
+        self.note_responsiveness(self.core.gateway(), &joined);
+
         // Anycast may have led this request to another gateway than the last one.
         self.former.retain(|(former, _)| Some(*former) != self.core.gateway());
         if let Some(former) = earlier_gateway
@@ -178,7 +186,7 @@ impl Gateway for Nearest {
             self.keep_flows_at(former).await;
         }
 
-        Ok(Lease { duration: joined?, failed_checks: self.core.failed_checks() })
+        Ok(Lease { duration: joined?, failed_checks: self.core.failed_checks(), ipv6_failure })
     }
 
     async fn leave(&mut self) -> Result<(), JoinError> {
@@ -187,17 +195,27 @@ impl Gateway for Nearest {
     }
 }
 
+/// The addresses at which clients reach a server's gateways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Addressing {
+    /// All announce the group's addresses, so each can carry any connection of a direct member.
+    Anycast,
+    /// Each may have public addresses of its own, as on joined machines.
+    Separate,
+}
+
 /// What a server's memberships at all gateways share.
 pub struct NearestGateways {
     pub(super) server: Arc<Server>,
     credentials: watch::Receiver<Credentials>,
+    addressing: Addressing,
     /// With `--direct`, from the first membership on.
     host: Option<Arc<GroupHost>>,
 }
 
 impl NearestGateways {
-    pub fn new(server: Arc<Server>, credentials: watch::Receiver<Credentials>) -> Self {
-        Self { server, credentials, host: None }
+    pub fn new(server: Arc<Server>, credentials: watch::Receiver<Credentials>, addressing: Addressing) -> Self {
+        Self { server, credentials, addressing, host: None }
     }
 
     /// The gateway at one of the server's `registrations`. They are a set, because two memberships at one gateway would
@@ -220,7 +238,11 @@ impl NearestGateways {
 
         let mut core = MemberCore::new(server.config, self.credentials.borrow().clone());
         core.set_close_on_failure(server.close_on_failure);
+        let is_anycast = self.addressing == Addressing::Anycast;
+        core.set_at_several_gateways(is_anycast && registrations.len() > 1);
+        let joins = if is_anycast { self.host.as_ref().map(|host| host.joins.clone()) } else { None };
         Ok(Nearest {
+            joins,
             server: server.clone(),
             registrations: registrations.clone(),
             core,
@@ -234,6 +256,35 @@ impl NearestGateways {
 }
 
 impl Nearest {
+    fn note_responsiveness(&self, gateway: Option<Ipv4Addr>, outcome: &Result<Duration, JoinError>) {
+        let (Some(joins), Some(gateway)) = (&self.joins, gateway) else { return };
+        joins.send_if_modified(|joins| match outcome {
+            Err(JoinError::Transient(_)) => joins.unresponsive.insert(gateway),
+            Ok(_) | Err(JoinError::Refused(_)) => joins.unresponsive.remove(&gateway),
+        });
+    }
+
+    /// Why a checked TCP server cannot serve the group's IPv6 clients, whose packets it gets unchanged with `--direct`.
+    ///
+    /// A joined machine only notes that in its status, because its operator has not asked for IPv6.
+    async fn ipv6_failure(&self) -> Option<String> {
+        let address = self.joins.as_ref()?.borrow().address?;
+        if !self.server.is_tcp() || self.server.gateway_check.is_none() || self.is_translated() {
+            return None;
+        }
+
+        // This fails until the device has the address. So the connection never leaves this machine.
+        let socket = TcpSocket::new_v6().ok()?;
+        socket.bind((address, 0).into()).ok()?;
+        let server = SocketAddr::from((address, self.server.config.group.port()));
+        match tokio::time::timeout(REFUSAL_WITHIN, socket.connect(server)).await {
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Some(format!(
+                "nothing listens on {server}, where IPv6 clients arrive; let the server listen on [::] as well"
+            )),
+            _ => None,
+        }
+    }
+
     /// Whether the gateway translates addresses although the server has asked for direct return.
     fn is_translated(&self) -> bool {
         self.direct.as_ref().is_some_and(|direct| direct.path.is_dropped())
@@ -260,6 +311,7 @@ impl Nearest {
             socket,
             registration,
             direct: None,
+            joins: self.joins.clone(),
             former: VecDeque::new(),
         };
         let mut renewing = JoinSet::new();
@@ -271,7 +323,9 @@ impl Nearest {
     async fn renew_while_needed(mut self) {
         let mut answered = Instant::now();
         while answered.elapsed() < MAX_FORMER_SILENCE {
-            match self.request(MemberRequest::Joins).await {
+            let joined = self.request(MemberRequest::Joins).await;
+            self.note_responsiveness(Some(*self.registration.ip()), &joined);
+            match joined {
                 Ok(Duration::ZERO) | Err(JoinError::Refused(_)) => return,
                 Ok(lease) => {
                     answered = Instant::now();

@@ -273,6 +273,8 @@ pub struct MemberBody {
     pub standby: bool,
     /// The server has joined at another gateway, and stays at this one for its flows.
     pub moved: bool,
+    /// The server is a member at several gateways that announce the same addresses.
+    pub at_several_gateways: bool,
 }
 
 impl MemberBody {
@@ -289,6 +291,7 @@ impl MemberBody {
             stopping: false,
             standby: false,
             moved: false,
+            at_several_gateways: false,
         }
     }
 
@@ -296,7 +299,7 @@ impl MemberBody {
     /// is a backup, too. They ignore `stopping`, so a stopping server is draining.
     pub fn encode(&self) -> Vec<u8> {
         let join = self.join.to_message();
-        let Self { close_on_failure, stopping, standby, moved, .. } = *self;
+        let Self { close_on_failure, stopping, standby, moved, at_several_gateways, .. } = *self;
         let draining = self.draining || stopping;
         let backup = join.backup || draining;
         generated::JoinBody {
@@ -306,6 +309,7 @@ impl MemberBody {
             stopping,
             standby,
             moved,
+            at_several_gateways,
             check: self.check.clone(),
             ..join
         }
@@ -315,12 +319,21 @@ impl MemberBody {
     /// Decodes and validates a body.
     pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
         let mut raw = generated::JoinBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
-        let generated::JoinBody { draining, close_on_failure, stopping, standby, moved, .. } = raw;
+        let generated::JoinBody { draining, close_on_failure, stopping, standby, moved, at_several_gateways, .. } = raw;
         let check = raw.check.take();
         if check.as_ref().is_some_and(|question| question.len() > Self::MAX_QUESTION) {
             return Err(BodyError::Malformed(format!("a question has at most {} bytes", Self::MAX_QUESTION)));
         }
-        Ok(Self { join: JoinBody::from_message(raw)?, draining, check, close_on_failure, stopping, standby, moved })
+        Ok(Self {
+            join: JoinBody::from_message(raw)?,
+            draining,
+            check,
+            close_on_failure,
+            stopping,
+            standby,
+            moved,
+            at_several_gateways,
+        })
     }
 }
 

@@ -14,7 +14,7 @@ fn seconds(n: u64) -> Duration {
 
 #[test]
 fn a_member_stays_until_its_lease_ends_or_it_leaves() {
-    let group = WEB.parse().unwrap();
+    let group = "198.51.100.20:53/udp".parse().unwrap();
     let heavy = Share { weight: 3, ..Share::EQUAL };
     let mut members = Members::default();
     assert_eq!(members.tick(seconds(0)), None);
@@ -143,7 +143,9 @@ fn a_member_whose_checks_fail_keeps_its_flows_and_gets_new_ones_only_without_oth
     assert_eq!((members.take_changes().len(), events(&mut members)), (0, vec![]), "nothing has changed");
     assert_eq!(members.statuses().map(|(.., status)| status.state).collect::<Vec<_>>(), [MemberState::Failing]);
     members.tick(seconds(59) + SHORTEST_LEASE);
-    members.tick(seconds(59) + SHORTEST_LEASE + GRACE);
+    members.tick(seconds(58) + TCP_PATIENCE);
+    assert_eq!(members.groups().len(), 1, "its connections wait for it");
+    members.tick(seconds(59) + TCP_PATIENCE);
     let ends = ["silent (before: failing)", "removed, because it was silent"].map(|text| (1, text.to_owned()));
     assert_eq!((members.groups().len(), events(&mut members)), (0, ends.to_vec()), "its host is gone");
 }
@@ -172,9 +174,9 @@ fn an_operators_settings_apply_to_present_and_future_members() {
 
     // A drained server that stops renews no lease; it is drained when it returns.
     members.tick(seconds(4));
-    members.tick(seconds(4) + GRACE);
+    members.tick(seconds(4) + TCP_PATIENCE);
     assert_eq!(members.groups().len(), 0);
-    members.join(seconds(20), group, member(1), Share::EQUAL).unwrap();
+    members.join(seconds(70), group, member(1), Share::EQUAL).unwrap();
     members.take_events();
     members.set_settings(group, [].into());
     assert_eq!(members.take_changes(), [(group, [(member(1), Share::EQUAL)].into())].into());

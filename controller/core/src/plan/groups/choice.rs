@@ -7,7 +7,7 @@ use dmux_tables::ForwardingMethod;
 use dmux_wire::GatewayId;
 
 use crate::groups::{Count, Share, Shares, tunnel_number};
-use crate::model::{GroupAddress, GroupPolicy, Policy};
+use crate::model::{GroupAddress, GroupPolicy, Policy, Transport};
 use crate::selection::Distance;
 
 /// Maximum other gateways that keep existing flows of a group after a closer one was found: the closest ones.
@@ -21,6 +21,13 @@ pub(super) struct OtherGateway {
     /// The gateway's unicast address.
     pub address: Ipv4Addr,
     pub count: Count,
+}
+
+impl OtherGateway {
+    /// Whether its switch answers no probes.
+    pub fn is_suspect(&self) -> bool {
+        matches!(self.distance, Distance::Suspect(_))
+    }
 }
 
 /// The targets of new flows: members, or gateways that choose one of their members. Each has an address and a port; for
@@ -63,9 +70,7 @@ fn is_near(distance: Distance, within_ms: Option<u32>) -> bool {
 
 /// Whether new flows go to a serving member or a backup, here or at another gateway.
 pub(super) fn has_live_members(policy: &GroupPolicy, shares: &Shares, others: &[OtherGateway]) -> bool {
-    let is_usable = |other: &&OtherGateway| {
-        !matches!(other.distance, Distance::Suspect(_)) && is_near(other.distance, policy.within_ms)
-    };
+    let is_usable = |other: &&OtherGateway| !other.is_suspect() && is_near(other.distance, policy.within_ms);
     shares.values().any(|share| !share.silent) || others.iter().filter(is_usable).any(|other| other.count.silent() == 0)
 }
 
@@ -78,15 +83,18 @@ impl GroupTargets {
         mut others: Vec<OtherGateway>,
     ) -> Self {
         others.sort_unstable_by_key(|other| (other.count.members == 0, other.distance, other.address));
-        let is_suspect = |other: &OtherGateway| matches!(other.distance, Distance::Suspect(_));
-        // Flows to a gateway that does not answer would hang, so they get other members as soon as there are any.
-        if !others.iter().all(is_suspect) || shares.values().any(|share| !share.silent) {
-            others.retain(|other| !is_suspect(other));
+        // A gateway that does not answer gets no new flows as soon as there are other members. Its TCP connections wait for
+        // it, because another member would reset them.
+        let mut awaited = Vec::new();
+        if !others.iter().all(OtherGateway::is_suspect) || shares.values().any(|share| !share.silent) {
+            awaited.extend(others.extract_if(.., |other| other.is_suspect()));
+            awaited.retain(|other| group.transport == Transport::Tcp && !other.count.has_movable_flows());
         }
         if has_live_members(policy, shares, &others) {
             others.retain(|other| !other.count.is_shedding());
         }
-        let proxies = others.iter().take(MAX_PROXIES).map(|other| other.address).collect();
+        let with_flows = others.iter().take(MAX_PROXIES).chain(awaited.iter().take(MAX_PROXIES));
+        let proxies = with_flows.map(|other| other.address).collect();
         let has_others = !others.is_empty();
         others.retain(|other| is_near(other.distance, policy.within_ms));
 
@@ -214,17 +222,24 @@ mod tests {
     }
 
     #[test]
-    fn flows_leave_a_gateway_that_does_not_answer_once_there_are_other_members() {
+    fn a_gateway_that_does_not_answer_keeps_only_tcp_connections_that_cannot_move() {
         let silent = Share { silent: true, ..Share::EQUAL };
         let backup = Share { backup: true, ..Share::EQUAL };
+        let dns = "198.51.100.20:53/udp".parse().unwrap();
         let gone = proxy(NEAR, Distance::Suspect(1), 5, 0);
-        let targets = |here: &[_]| GroupTargets::new(web(), &GroupPolicy::default(), &shares(here), vec![gone]);
+        let movable = OtherGateway { count: gone.count.with_movable_flows(true), ..gone };
+        let targets =
+            |group, here: &[_], other| GroupTargets::new(group, &GroupPolicy::default(), &shares(here), vec![other]);
+
         for member in [Share::EQUAL, backup] {
-            let GroupTargets { proxies, clients, .. } = targets(&[(7, member)]);
-            assert_eq!((proxies, weights(&clients)), (vec![], vec![(7, 1)]));
+            for (group, other, keeps_flows) in [(web(), gone, true), (web(), movable, false), (dns, gone, false)] {
+                let GroupTargets { proxies, clients, .. } = targets(group, &[(7, member)], other);
+                assert_eq!(weights(&clients), [(7, 1)], "new flows move at once");
+                assert_eq!(proxies == [NEAR], keeps_flows, "{group} {other:?}");
+            }
         }
-        assert_eq!(targets(&[]).proxies, [NEAR]);
-        assert_eq!(targets(&[(7, silent)]).proxies, [NEAR]);
+        assert_eq!(targets(dns, &[], gone).proxies, [NEAR], "there is no other member");
+        assert_eq!(targets(dns, &[(7, silent)], gone).proxies, [NEAR]);
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub(super) struct Groups {
     flow_addresses: Option<(Ipv4Addr, u8)>,
     /// A server has one entry for all groups that it serves ([`Planner::share_member_entries`]).
     has_shared_members: bool,
+    /// The table `group` stays empty ([`Planner::withhold_groups`]).
+    are_withheld: bool,
 }
 
 impl Groups {
@@ -57,6 +59,7 @@ impl Groups {
             previous_owners: dealt,
             flags: self.flags.clone(),
             has_shared_members: self.has_shared_members,
+            are_withheld: self.are_withheld,
             ..Self::default()
         }
     }
@@ -109,6 +112,8 @@ struct FlowDistribution {
     /// The first bucket for flows that other gateways send.
     first_proxied: u16,
     proxied_mask: u16,
+    /// The buckets suffice for this many copies of a packet.
+    copies: u8,
 }
 
 impl Planner {
@@ -116,6 +121,15 @@ impl Planner {
     /// serves. To be called before there are members.
     pub fn share_member_entries(&mut self) {
         self.groups.has_shared_members = true;
+    }
+
+    /// While groups are withheld, their members have entries and can join, but no packet of a client reaches the flows.
+    /// Returns the changed keys.
+    #[doc(hidden)]
+    pub fn withhold_groups(&mut self, model: &Model, are_withheld: bool) -> Delta {
+        self.groups.are_withheld = are_withheld;
+        self.plan_groups(model);
+        std::mem::take(&mut self.delta)
     }
 
     /// Sets the flags of a group's members, which the next [`update_members`](Self::update_members) of the group plans.
@@ -295,7 +309,8 @@ impl Planner {
         // Only gateways with an entry keep flows.
         let with_entry: Vec<_> =
             others.iter().filter(|other| choice.proxies.contains(&other.address)).copied().collect();
-        let second_chances = second_chance::entries(address, with_entry.clone(), !shares.is_empty());
+        let second_chances =
+            second_chance::entries(address, self.groups.number_of(address), with_entry.clone(), !shares.is_empty());
         let spare = choice::spare_target(address, &policy, &shares, with_entry, &choice.clients);
         let proxied_spare =
             choice.proxied.as_ref().and_then(|to| choice::spare_target(address, &policy, &shares, Vec::new(), to));
@@ -358,9 +373,10 @@ impl Planner {
             affinity,
             first_proxied: at(if is_split { for_clients } else { 0 }),
             proxied_mask: at(for_proxied.saturating_sub(1)),
+            copies,
         };
         planned.flow_distribution = (!buckets.is_empty()).then_some(spread);
-        let scopes = if group.is_some() { self.scopes(model, address) } else { Vec::new() };
+        let scopes = if group.is_some() { self.scopes(model, address, spread) } else { Vec::new() };
         if !buckets.is_empty() || !scopes.is_empty() {
             others.push((AnycastAddressKey { dst }, AnycastAddressAction::GroupAddress).into());
             let (flow_addr, last_flow_addr) = self.flow_addresses(gateway);
@@ -381,7 +397,9 @@ impl Planner {
             } else {
                 GroupAction::ToMembers { mask, gateway_addr: gateway }
             };
-            others.push((GroupKey { dst, protocol, dst_port }, to_members).into());
+            if !self.groups.are_withheld {
+                others.push((GroupKey { dst, protocol, dst_port }, to_members).into());
+            }
             if !planned.members.is_empty() && !self.local.choices {
                 others.extend(flow_entries((flow_addr, last_flow_addr)));
             }

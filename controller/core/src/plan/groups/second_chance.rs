@@ -1,11 +1,12 @@
 //! The gateways that get the segments of unknown TCP connections (p4src/arch/v1model/second_chance.p4).
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
-use dmux_tables::internal::{SecondChanceAction, SecondChanceKey};
+use dmux_tables::internal::{ForwardingMethod, SecondChanceAction, SecondChanceKey};
 
-use super::choice::OtherGateway;
-use crate::groups::tunnel_number;
+use super::choice::{FlowTarget, OtherGateway};
+use super::shared_entries::member_entry;
+use crate::groups::{search_number, tunnel_number};
 use crate::model::{GroupAddress, Transport};
 use crate::plan::Entry;
 
@@ -13,7 +14,12 @@ use crate::plan::Entry;
 const MAX_TRIES: usize = 8;
 
 /// The entries of a group whose flows may be at `others`.
-pub(super) fn entries(group: GroupAddress, mut others: Vec<OtherGateway>, has_members_here: bool) -> Vec<Entry> {
+pub(super) fn entries(
+    group: GroupAddress,
+    group_number: u16,
+    mut others: Vec<OtherGateway>,
+    has_members_here: bool,
+) -> Vec<Entry> {
     let has_one_place = others.len() + usize::from(has_members_here) < 2;
     if group.transport != Transport::Tcp || has_one_place {
         return Vec::new();
@@ -22,12 +28,23 @@ pub(super) fn entries(group: GroupAddress, mut others: Vec<OtherGateway>, has_me
     others.sort_unstable_by_key(|other| (other.distance, other.address));
     others.truncate(MAX_TRIES);
     // An order by distance or state would change during a drain, and a segment on its way would skip a gateway.
-    others.sort_unstable_by_key(|other| other.address);
+    // Those that do not answer come last, because they return no segment.
+    others.sort_unstable_by_key(|other| (other.is_suspect(), other.address));
 
-    let tries = others.iter().map(|other| other.address);
-    let entry = |(after, next)| {
+    let mut entries = Vec::new();
+    let mut after = Ipv4Addr::UNSPECIFIED;
+    for other in others {
+        // When a gateway stops answering, the entry of its search number goes. The flows that were trying it then search again,
+        // and wait for it only after all other gateways have returned their segment.
+        let number = if other.is_suspect() { tunnel_number(group) } else { search_number(group) };
+        if !other.is_suspect() {
+            let way = FlowTarget { way: ForwardingMethod::Proxy, weight: 1 };
+            entries.push(member_entry(group_number, SocketAddrV4::new(other.address, number), way));
+        }
+
         let key = SecondChanceKey { dst: *group.address.ip(), dst_port: group.address.port(), after };
-        (key, SecondChanceAction::TryGateway { dst: next, number: tunnel_number(group) }).into()
-    };
-    [Ipv4Addr::UNSPECIFIED].into_iter().chain(tries.clone()).zip(tries).map(entry).collect()
+        entries.push((key, SecondChanceAction::TryGateway { dst: other.address, number }).into());
+        after = other.address;
+    }
+    entries
 }

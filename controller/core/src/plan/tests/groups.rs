@@ -144,9 +144,9 @@ fn clients_go_to_the_closest_gateway_with_members_when_there_are_none_here() {
     assert_eq!((leads(&planner), planner.proxy(&log.model, web)), (Some((address(third), true)), Some(third)));
     assert_eq!(planner.plan(), planner.from_scratch(&log.model).plan());
 
-    // The third gateway does not answer, so its flows may move to the second.
+    // The third gateway does not answer, so new flows go to the second. Its connections wait for it.
     planner.observe(&log.model, LocalState { unreachable: [third].into(), ..planner.local().clone() });
-    assert_eq!((leads(&planner), known(&planner)), (Some((address(second), true)), 1));
+    assert_eq!((leads(&planner), known(&planner)), (Some((address(second), true)), 2));
     planner.observe(&log.model, LocalState { unreachable: [].into(), ..planner.local().clone() });
     assert_eq!((leads(&planner), known(&planner)), (Some((address(third), true)), 2));
 
@@ -296,6 +296,28 @@ fn a_scope_counts_while_its_group_has_members() {
     assert_eq!((scopes(&planner).len(), sizes(&planner, &log)[1]), (1, 2));
     planner.update_members(&log.model, [(berlin, Shares::new())].into());
     assert_eq!((scopes(&planner).len(), sizes(&planner, &log)), (0, [1, 0, 0, 0]));
+}
+
+#[test]
+fn a_scope_counts_while_its_group_has_a_member_for_each_copy() {
+    let mut log = Log::new([1]);
+    log.must(Command::RaiseLevel { level: Level::NEWEST });
+    let [names, inner]: [GroupAddress; 2] =
+        ["198.51.100.20:53/udp", "198.51.100.21:53/udp"].map(|a| a.parse().unwrap());
+    for group in [names, inner] {
+        log.must(group_of(group, GroupPolicy { copies: 2, ..GroupPolicy::default() }));
+    }
+    log.must(Command::PutScope { at: 0, group: names, clients: "10.1.0.0/16".parse().unwrap(), to: inner });
+    let local = LocalState { choices: true, scopes: true, ..LocalState::new(OWN) };
+    let mut planner = Planner::new(site(), &log.model, local, &Selection::default());
+
+    planner.update_members(&log.model, [(inner, members(&["10.0.1.1:53"]))].into());
+    assert_eq!(scopes(&planner), [(16, inner.address)]);
+    planner.update_members(&log.model, [(names, members(&["10.0.0.1:53", "10.0.0.2:53"]))].into());
+    assert_eq!(scopes(&planner), []);
+    planner.update_members(&log.model, [(inner, members(&["10.0.1.1:53", "10.0.1.2:53"]))].into());
+    assert_eq!(scopes(&planner), [(16, inner.address)]);
+    assert_eq!(planner.plan(), planner.from_scratch(&log.model).plan());
 }
 
 #[test]
