@@ -226,6 +226,7 @@ def test_an_upgrade_and_a_restart_of_the_controller_keep_the_route(guest):
     until("the prefix is withdrawn", lambda: not berlin.is_announced())
     guest.sh(line("guide/upgrades.md", "systemctl restart dmux-switch"))
     guest.sh(line("guide/upgrades.md", "dmux gateway undrain"))
+    until("the switch has its flows", lambda: "saved registers are restored" in berlin.journal(guest, "dmux-switch"))
     berlin.check_services()
     until("all is well", lambda: "all is well" in guest.sh(line("guide/upgrades.md", "dmux status")))
 
@@ -336,6 +337,17 @@ def as_a_new_machine_with_ufw(guest):
         yield
 
 
+def join_the_guest(guest, daemons, host, invitation, directory):
+    """Runs `dmux join` on a host until `daemons` is closed."""
+    token = guest.sh(f"{invitation} 2>/dev/null").strip()
+    # A machine refuses to join a gateway whose clock is far from its own, and the guest's falls behind while it computes.
+    guest.set_clock()
+    daemon = host.start(directory, f"dmux join --foreground --dir {directory} {token}")
+    daemons.callback(daemon.wait)
+    daemons.callback(daemon.terminate)
+    until(f"{host.name} has joined", lambda: "has joined" in Path(f"{host.name}-{directory}.log").read_text())
+
+
 def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
     def command(start):
         return line("guide/start.md", start).replace("203.0.113.1", "10.0.1.10")
@@ -362,12 +374,7 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
         guest.sh("; ".join([*re.findall(r"ufw allow .*", said), "ufw allow 8080/tcp"]))
 
         for host, kind in ((EDGE, "client"), (SERVER, "member")):
-            # A machine refuses to join a gateway whose clock is far from its own.
-            guest.set_clock()
-            token = guest.sh(command(f"dmux invite {kind}").replace("80", "8080") + " 2>/dev/null").strip()
-            daemon = host.start("join", f"dmux join --foreground --dir joined-{kind} {token}")
-            daemons.callback(daemon.wait)
-            daemons.callback(daemon.terminate)
+            join_the_guest(guest, daemons, host, command(f"dmux invite {kind}").replace("80", "8080"), f"joined-{kind}")
         check()
         before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
         guest.sh(up)
@@ -400,24 +407,28 @@ def test_a_container_behind_ufw_joins_and_leaves(guest):
         guest.set_clock()
         return f"dmux join {token}"
 
-    gateway = EDGE.start("up", "dmux up --foreground --dir joined-gateway --name paris --address 10.0.1.254")
-    until("the gateway is up", lambda: on_gateway("status"))
-    with as_a_new_machine_with_ufw(guest), undone_by(guest, "podman rm --force --time 0 web"):
+    # The edge has several addresses, and this one does not face the guest.
+    gateway = EDGE.start("up", "dmux up --foreground --dir joined-gateway --name paris --address 10.1.0.254")
+    with ExitStack() as cleanup:
+        cleanup.callback(gateway.wait)
+        cleanup.callback(gateway.terminate)
+        until("the gateway is up", lambda: on_gateway("status"))
+        cleanup.enter_context(as_a_new_machine_with_ufw(guest))
+        cleanup.enter_context(undone_by(guest, "podman rm --force --time 0 web"))
         expect("nothing listens on port 80", guest.sh(f"! {join()}"))
 
         guest.sh("install -D /bin/busybox box/busybox; echo hello >box/index.html")
         guest.sh("podman run --detach --name web --publish 80:8080 --rootfs /root/box /busybox httpd -f -p 8080")
         until(
             "the container is served",
-            lambda: "visitors reach the server at 10.0.1.254:80/tcp" in guest.sh("dmux status"),
+            lambda: "visitors reach the server at 10.1.0.254:80/tcp" in guest.sh("dmux status"),
         )
-        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 10.0.1.254") == "hello\n"
+        assert LAPTOP.sh("curl -fsS -m 60 --noproxy '*' 10.1.0.254") == "hello\n"
 
         on_gateway("machine remove berlin")
         expect("visitors reach the server", guest.sh(join()))
         guest.sh("dmux leave")
         assert "berlin" not in on_gateway("get machines")
-    gateway.terminate()
 
 
 @contextmanager
@@ -444,11 +455,7 @@ def test_a_gateway_with_one_core_and_512_mb_serves_heavy_traffic(guest):
         assert guest.sh("nproc; swapon --show") == "1\n"
         said = guest.sh("dmux up --address 10.0.1.10")
         guest.sh("; ".join([*re.findall(r"ufw allow .*", said), "ufw allow 8080/tcp"]))
-        guest.set_clock()
-        token = guest.sh("dmux invite member --group 8080/tcp 2>/dev/null").strip()
-        daemon = SERVER.start("join", f"dmux join --foreground --dir joined-small {token}")
-        daemons.callback(daemon.wait)
-        daemons.callback(daemon.terminate)
+        join_the_guest(guest, daemons, SERVER, "dmux invite member --group 8080/tcp", "joined-small")
 
         until("the server answers", is_served)
         until("the switch has compiled its program", connect_until_compiled, 900)
