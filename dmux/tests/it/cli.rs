@@ -249,3 +249,15 @@ fn the_help_warns_that_an_access_links_capacity_limits_all_traffic() {
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(help.contains("just below the LAN's real speed") && help.contains("limits all traffic"), "{help}");
 }
+
+#[test]
+fn a_command_that_connects_to_itself_leaves_the_port_free_for_the_controller() {
+    crate::support::namespace::inside(|| {
+        // The only source port that the command can get is the API's.
+        std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "51710 51710").unwrap();
+        let status = std::process::Command::new(crate::support::DMUX).args(["get", "nodes"]).output().unwrap().status;
+
+        assert!(!status.success());
+        std::net::TcpListener::bind("127.0.0.1:51710").unwrap();
+    });
+}

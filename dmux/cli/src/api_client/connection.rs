@@ -12,6 +12,7 @@ use dmux_api::v1::GetRequest;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::{DRY_RUN_PACKAGE, PACKAGE};
 use dmux_controller::api::{NO_QUORUM_KEY, OUTCOME_UNKNOWN, is_change};
+use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -95,7 +96,8 @@ impl Connection {
             endpoint = endpoint.tls_config(tls)?;
         }
         let connected = async {
-            let channel = endpoint.connect().await.map_err(|error| connection_error(&address, has_tls, &error))?;
+            let channel = endpoint.connect_with_connector(tcp()).await;
+            let channel = channel.map_err(|error| connection_error(&address, has_tls, &error))?;
             let connection = Self { channel, address: address.as_str().into(), has_tls, is_dry_run: false };
             // The kernel accepts connections for a controller that hangs.
             if (has_others || deadline > DEADLINE) && !connection.is_controller().await {
@@ -140,6 +142,16 @@ impl Connection {
         };
         Some(Status::failed_precondition(text))
     }
+}
+
+/// The API's port is among those that Linux gives to clients. So a command that waits for a controller now and then connects
+/// to itself, and without SO_REUSEADDR the remains of that connection would keep the controller from starting for a minute.
+fn tcp() -> HttpConnector {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_reuse_address(true);
+    tcp
 }
 
 fn connection_error(address: &str, has_tls: bool, error: &tonic::transport::Error) -> anyhow::Error {
