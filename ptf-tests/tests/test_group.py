@@ -414,6 +414,22 @@ class LifetimesOfFlows(FlowTableTest):
                 self.assert_lifetime(seconds, tcp, exchange)
 
 
+class AnExpiredFlowPassesOnlyLateAnswers(FlowTableTest):
+    """After a crash of the switch, a restored cell may name an earlier client than the one whom the member answers."""
+
+    def runTest(self):
+        self.require_registers()
+        clients = ((CLIENT, port) for port in range(5120, 5160))
+        for packet, left, passes in ((udp, -10, True), (udp, -300, False), (tcp, -10, False)):
+            client, port = self.unused(clients, packet)
+            self.assert_reaches(packet, client, MEMBER, port)
+            self.set_left(left, port, packet)
+            if passes:
+                self.assert_answers(packet, MEMBER, client, port)
+            else:
+                self.assert_drops(ROUTER_SIDE, into(ROUTER_SIDE, packet(MEMBER, (GATEWAY, port))), "unknown_flow")
+
+
 class AStreamRenewsItsLifetimeInSteps(FlowTableTest):
     """Most of its packets write no register, yet none leaves it with less than the lifetime of RFC 5382."""
 

@@ -473,6 +473,12 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
             flow_until.read(until, cell);
             flow_member.read(to, cell);
             flow_client.read(client, cell);
+            /* An expired cell may have had another client since: a switch that has crashed restores an earlier state. So only
+             * the late answers that rank_slot protects pass, and a stream that the member sends by UDP. */
+            left = until[23:0] - now;
+            if (left > FLOW_TCP && (is_tcp == 1 || until & ENDED != 0 || (until & TALKS == 0 && left < LATE_ANSWERS))) {
+                until = 0;
+            }
             /* In a range of ports, the member answers from the one that the client has used. */
             if (until == 0 || to[63:32] != address || (meta.src_port != to[31:16] && meta.src_port != client[15:0])) {
                 meta.drop_reason = DropReason.UNKNOWN_FLOW;
@@ -569,9 +575,8 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                 left = FLOW_NEW;
             }
             until = until | (8w0 ++ closing ++ half_open ++ copy ++ ended ++ 27w0);
-            if (left >= FLOW_UDP && until[39:24] == former[39:24] && now + left - former[23:0] < RENEWAL_STEP) {
-                /* The stream's state is the same, and its lifetime nearly whole. */
-            } else {
+            /* Only a stream whose state is the same, and whose lifetime is nearly whole, leaves the cell as it is. */
+            if (left < FLOW_UDP || until[39:24] != former[39:24] || now + left - former[23:0] >= RENEWAL_STEP) {
                 flow_until.write(cell, until | (16w0 ++ (now + left)));
             }
         }
