@@ -340,7 +340,7 @@ def as_a_new_machine_with_ufw(guest):
 def join_the_guest(guest, daemons, host, invitation, directory):
     """Runs `dmux join` on a host until `daemons` is closed."""
     token = guest.sh(f"{invitation} 2>/dev/null").strip()
-    # A machine refuses to join a gateway whose clock is far from its own, and the guest's falls behind while it computes.
+    # A machine refuses a gateway whose clock is far from its own, and the guest's falls behind while it computes.
     guest.set_clock()
     daemon = host.start(directory, f"dmux join --foreground --dir {directory} {token}")
     daemons.callback(daemon.wait)

@@ -28,6 +28,7 @@ impl Actor {
                     cx.replan(|planner, model| planner.adopt_entries(model, entries.clone()));
                     self.mac_learning.restore(now.mono, entries.clone());
                     self.groups.adopt(self.registration.registrar.listening_clock(now.mono), entries.clone());
+                    self.probing.adopt(cx, entries.clone());
                     self.next_hops.adopt(&cx.config.site, now.mono, entries.clone());
                     if let Some(ipv6) = &mut self.next_hops.ipv6 {
                         ipv6.adopt(cx, now.mono, entries.clone());

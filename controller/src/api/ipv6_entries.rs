@@ -13,7 +13,7 @@ use dmux_wire::internal::twin;
 use tokio::sync::mpsc;
 
 use super::backend;
-use super::routers::explain::proof_of;
+use super::proofs::proof_of;
 use crate::actor::groups::membership::Membership;
 use crate::actor::inbox::Input;
 use crate::internal::explain::Lookup;

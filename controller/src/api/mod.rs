@@ -15,6 +15,7 @@ mod names;
 mod operator;
 mod parts;
 mod peering;
+mod proofs;
 mod proposal;
 mod public_addresses;
 mod refusals;

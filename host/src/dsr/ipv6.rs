@@ -37,7 +37,7 @@ pub struct Joins {
     /// The group's IPv6 address.
     pub address: Option<Ipv6Addr>,
     pub gateways: BTreeSet<Ipv4Addr>,
-    /// Those of the gateways that answer no joins, if the others can send from the group's address in their place.
+    /// Those of the gateways that grant no lease now, if the others can send from the group's address in their place.
     pub unresponsive: BTreeSet<Ipv4Addr>,
 }
 

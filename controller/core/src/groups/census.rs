@@ -74,10 +74,13 @@ pub struct UsedCells {
 }
 
 impl UsedCells {
-    /// The entries of the table `member` that the open flows need.
-    pub fn members(&self) -> BTreeSet<MemberKey> {
+    /// The entries of the table `member` that the open flows need. Without the switch's time, expired flows count too.
+    pub fn members(&self, clock_us: Option<u64>) -> BTreeSet<MemberKey> {
+        let has_expired = |cell: &Cell| clock_us.is_some_and(|now| cell.left(now).is_none());
+        let is_open = |cell: &Cell| !cell.has_ended() && !cell.is_closing() && !has_expired(cell);
+
         let mut members = BTreeSet::new();
-        for (_, cell) in self.cells.iter().filter(|(_, cell)| !cell.has_ended() && !cell.is_closing()) {
+        for (_, cell) in self.cells.iter().filter(|(_, cell)| is_open(cell)) {
             let member = cell.member();
             members.insert(MemberKey {
                 dst: *member.ip(),
@@ -132,6 +135,17 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+
+    #[test]
+    fn an_expired_flow_needs_no_member() {
+        let member = |port: u64| (0x0a00_0001 << 32) | (port << 16) | 1;
+        let cell = |port, until| (0, Cell { member: member(port), until, ..Cell::default() });
+        let used = UsedCells { cells: vec![cell(80, 900), cell(81, 1100)], ..UsedCells::default() };
+        let ports = |clock| Vec::from_iter(used.members(clock).iter().map(|member| member.dst_port));
+
+        assert_eq!(ports(None), [80, 81]);
+        assert_eq!(ports(Some(1000 << 20)), [81]);
+    }
 
     const WEB: &str = "198.51.100.20:80/tcp";
     const SECOND: u64 = 1_000_000;

@@ -68,7 +68,7 @@ pub const SHORTEST_LEASE: Duration = Duration::from_secs(3);
 /// Time for which TCP connections wait for a member or a gateway that has stopped answering. A direct connection would survive
 /// such a break, too.
 pub(crate) const TCP_PATIENCE: Duration = Duration::from_secs(60);
-/// Time for which other flows of a silent member continue after its lease.
+/// Time after its lease for which a silent member keeps its flows, if they are UDP, or it has stopped or closes on failure.
 pub const GRACE: Duration = Duration::from_secs(7);
 /// Maximum members in one reply to a request for some.
 pub const MAX_SAMPLED_MEMBERS: usize = 64;

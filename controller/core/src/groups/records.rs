@@ -28,6 +28,8 @@ const MARK: u32 = 1 << 23;
 const BACKUP: u32 = 1 << 22;
 const SILENT: u32 = 1 << 21;
 const SHEDDING: u32 = 1 << 20;
+/// A gateway that does not answer, and only keeps its connections. Earlier releases read this as [`SILENT`].
+const AWAITED: u32 = BACKUP | SILENT;
 /// The number of a gateway's members.
 const NUMBER: u32 = (1 << 20) - 1;
 /// Further flags of a member.
@@ -132,6 +134,17 @@ pub(crate) fn of_gateway(
     let (number, weight) = if is_weighted { (number.min(NUMBER), count.weight_code()) } else { (1, 0) };
     let end = SocketAddrV4::new(gateway, tunnel_number(group));
     (is_weighted || class != 0 || !has_bucket).then(|| record(end, ForwardingMethod::Proxy, class | number, weight))
+}
+
+/// The record of a gateway that gets no new flows, because it does not answer.
+pub(crate) fn of_awaited_gateway(group: GroupAddress, gateway: Ipv4Addr) -> GroupBucketAction {
+    record(SocketAddrV4::new(gateway, tunnel_number(group)), ForwardingMethod::Proxy, AWAITED | 1, 0)
+}
+
+/// The address of the gateway, if the entry is such a record.
+pub(super) fn awaited_gateway(entry: &AnyEntry) -> Option<Ipv4Addr> {
+    let AnyEntry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, way, other, .. }) = *entry else { return None };
+    (way == ForwardingMethod::Proxy && other.to_bits() & !NUMBER == MARK | AWAITED).then_some(dst)
 }
 
 /// A group as a switch has it.

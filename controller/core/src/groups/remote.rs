@@ -62,6 +62,8 @@ struct KeptCounts {
 #[derive(Debug)]
 struct Outage {
     since: Duration,
+    /// The switch answers again since then. Its reports may take [`REPORT_TIME`] longer.
+    ended: Option<Duration>,
     /// It has lasted for [`TCP_PATIENCE`].
     is_long: bool,
     /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
@@ -123,6 +125,12 @@ impl RemoteMembers {
                 }
             }
         }
+    }
+
+    /// The addresses of the gateways that did not answer when a switch got these entries.
+    #[doc(hidden)]
+    pub fn unreachable_in<'a>(held: impl Iterator<Item = &'a AnyEntry>) -> BTreeSet<Ipv4Addr> {
+        held.filter_map(records::awaited_gateway).collect()
     }
 
     /// Follows the state of all other gateways. `unreachable` are those whose switches answer no probes.
@@ -187,8 +195,13 @@ impl RemoteMembers {
         contacts: &BTreeMap<GatewayId, Contact>,
         unreachable: &BTreeSet<GatewayId>,
     ) {
-        let is_over =
-            |gateway: &GatewayId, _: &mut Outage| !unreachable.contains(gateway) || !contacts.contains_key(gateway);
+        for (_, outage) in self.outages.iter_mut().filter(|(gateway, _)| !unreachable.contains(gateway)) {
+            outage.ended.get_or_insert(now);
+        }
+        let is_over = |gateway: &GatewayId, outage: &mut Outage| {
+            let are_reports_due = |ended| outage.is_long || now >= ended + REPORT_TIME;
+            outage.ended.is_some_and(are_reports_due) || !contacts.contains_key(gateway)
+        };
         let ended: Vec<_> = self.outages.extract_if(.., is_over).collect();
         for (gateway, outage) in ended {
             self.changed.extend(outage.last_counts.into_keys());
@@ -200,8 +213,12 @@ impl RemoteMembers {
         for &gateway in unreachable.iter().filter(|gateway| contacts.contains_key(gateway)) {
             match self.outages.get_mut(&gateway) {
                 None => {
-                    let outage = Outage { since: now, is_long: false, last_counts: self.tcp_counts_at(gateway) };
-                    self.outages.insert(gateway, outage);
+                    let last_counts = self.tcp_counts_at(gateway);
+                    self.outages.insert(gateway, Outage { since: now, ended: None, is_long: false, last_counts });
+                }
+                Some(outage) if outage.ended.is_some() => {
+                    outage.since = now;
+                    outage.ended = None;
                 }
                 Some(outage) if !outage.is_long && now >= outage.since + TCP_PATIENCE => {
                     outage.is_long = true;
@@ -418,6 +435,22 @@ mod tests {
         own.set_contacts(2 * TCP_PATIENCE, &working, &BTreeSet::new());
         assert!(own.changed.contains(&web));
         assert_eq!(own.at(web), reported, "its next outage gets the whole time again");
+    }
+
+    #[test]
+    fn connections_wait_for_the_first_report_of_a_gateway_that_is_back() {
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let working = [(OTHER, Contact::Working)].into();
+        let mut own = RemoteMembers::new(GatewayId(1), 1);
+        own.on_report(Duration::ZERO, web, [(OTHER, Count::live(2, 0))].into());
+        own.set_contacts(Duration::ZERO, &working, &[OTHER].into());
+        own.on_report(Duration::ZERO, web, MembersByGateway::new());
+
+        let back = TCP_PATIENCE / 2;
+        own.set_contacts(back, &working, &BTreeSet::new());
+        assert_eq!(own.at(web)[&OTHER], Count::only_silent(2));
+        own.set_contacts(back + REPORT_TIME, &working, &BTreeSet::new());
+        assert!(own.at(web).is_empty(), "its members have left meanwhile");
     }
 
     #[test]

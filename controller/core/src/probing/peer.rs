@@ -122,6 +122,10 @@ impl Peer {
         }
     }
 
+    pub fn assume_unreachable(&mut self) {
+        self.reachable = false;
+    }
+
     pub fn is_reachable(&self) -> bool {
         self.reachable
     }

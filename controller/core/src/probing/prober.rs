@@ -69,6 +69,15 @@ impl Prober {
         }
     }
 
+    /// Lets a peer count as unreachable until it answers, because it was so before this controller's restart.
+    #[doc(hidden)]
+    pub fn assume_unreachable(&mut self, id: GatewayId) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.assume_unreachable();
+            self.version += 1;
+        }
+    }
+
     /// Replaces the set of watched peers.
     pub fn watch(&mut self, now: Duration, watched: &BTreeSet<GatewayId>) {
         let newly: Vec<_> =

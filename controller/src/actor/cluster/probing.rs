@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use dmux_controller_core::internal::members::RemoteMembers;
+use dmux_tables::internal::AnyEntry;
 use dmux_wire::{GatewayId, Probe};
 
 use crate::actor::context::Context;
@@ -48,6 +50,16 @@ impl GatewayProbing {
             next_watch: Duration::ZERO,
             of_lan,
         }
+    }
+
+    /// Keeps avoiding the gateways that the switch avoids. Otherwise they would get new flows until probes have failed again.
+    pub fn adopt<'a>(&mut self, cx: &Context, entries: impl Iterator<Item = &'a AnyEntry>) {
+        let unreachable = RemoteMembers::unreachable_in(entries);
+        cx.store.read(|model| {
+            for gateway in model.gateways().filter(|gateway| unreachable.contains(&gateway.unicast)) {
+                self.prober.assume_unreachable(gateway.id);
+            }
+        });
     }
 
     /// Handles the reply to a probe.

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::actor::context::Context;
 use crate::groups::{Cell, tunnel_number};
+use crate::internal::census::UsedCells;
 use crate::model::GroupAddress;
 
 /// Maximum wait. A member with direct return needs several requests to join a gateway that does not know it.
@@ -25,15 +26,18 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 enum State {
-    /// The switch's entries have not been read. The sender tells the task that can read flows whether it has to.
+    /// The switch's entries have not been read.
     #[default]
     Starting,
+    /// The same, and the task that can read flows waits to hear whether it has to.
     StartingWithReader(oneshot::Sender<bool>),
     Reading {
         until: Duration,
     },
     Awaiting {
         members: BTreeSet<MemberKey>,
+        /// The flows, until the switch's clock is known and shows which of them have expired.
+        undated: Option<UsedCells>,
         until: Duration,
     },
     Over,
@@ -75,13 +79,14 @@ impl KeptFlows {
         }
     }
 
-    /// Handles the members, and the other gateways, that the switch's flows lead to.
-    pub fn on_flows(&mut self, members: BTreeSet<MemberKey>) {
+    /// Handles the switch's flows, which lead to members and to other gateways.
+    pub fn on_flows(&mut self, flows: UsedCells) {
         if let State::Reading { until } = self.state {
+            let members = flows.members(None);
             if !members.is_empty() {
                 tracing::info!(members = members.len(), "the switch has kept flows, so groups wait for their members");
             }
-            self.state = State::Awaiting { members, until };
+            self.state = State::Awaiting { members, undated: Some(flows), until };
         }
     }
 
@@ -130,7 +135,13 @@ impl KeptFlows {
     fn end_wait_if_due(&mut self, cx: &mut Context, now: Duration) -> bool {
         let Some(until) = self.deadline() else { return false };
         let mut are_all_back = false;
-        if let State::Awaiting { members, .. } = &mut self.state {
+        if let State::Awaiting { members, undated, .. } = &mut self.state {
+            if let Some(clock) = cx.switch_clock
+                && let Some(flows) = undated.take()
+            {
+                *members = flows.members(Some(clock.now_us()));
+            }
+
             let planned = cx.planner.plan().table_entries();
             members.retain(|member| !planned.contains_key(&(*member).into()));
             are_all_back = members.is_empty();

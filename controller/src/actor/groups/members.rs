@@ -108,7 +108,7 @@ impl AnycastGroups {
                 cx.state.read(|r| self.remove_moved(r));
             }
             Membership::CanReadFlows(is_needed) => self.kept_flows.on_reader(is_needed),
-            Membership::FlowsKept(members) => self.kept_flows.on_flows(members),
+            Membership::FlowsKept(flows) => self.kept_flows.on_flows(flows),
             Membership::Planned(keys, reply) => {
                 let entries = cx.planner.plan().table_entries();
                 let planned = keys.iter().map(|key| entries.get(key).copied()).collect();

@@ -44,8 +44,8 @@ pub(crate) enum Membership {
     FlowsCounted(Option<Arc<FlowCounts>>),
     /// A task can read the switch's flows. The answer, once the switch's entries are known, is whether it has to.
     CanReadFlows(oneshot::Sender<bool>),
-    /// The members that the flows of a restarted switch lead to.
-    FlowsKept(BTreeSet<dmux_tables::internal::MemberKey>),
+    /// The flows of a restarted switch.
+    FlowsKept(crate::internal::census::UsedCells),
     /// Returns the planned entries of these keys, and the switch's clock, to the operator API.
     Planned(Vec<Key>, oneshot::Sender<(Vec<Option<Entry>>, Option<SwitchClock>)>),
     /// Returns a random sample of the members here, and the controllers of gateways with further members, the closest

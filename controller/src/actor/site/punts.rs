@@ -158,11 +158,16 @@ fn send_answer(cx: &mut Context, ingress: PortId, answer: Result<Outgoing, Unans
 }
 
 /// Forwards an ICMP error about a packet from a group's member. The flow is unknown here, so all gateways with members
-/// get the error.
+/// of the group or of its scopes get the error.
 fn forward_icmp_error(cx: &mut Context, frame: &[u8], group: GroupAddress) {
-    let group = cx.state.read(|model| model.group_with_port(group));
-    let elsewhere = cx.planner.local().elsewhere.get(&group).into_iter().flat_map(BTreeMap::keys);
-    let gateways = elsewhere.take(MAX_ICMP_TARGETS);
+    let serving = cx.state.read(|model| {
+        let group = model.group_with_port(group);
+        let ipv6_scopes = Ipv6View(model).scopes(group).map(|(_, to)| to);
+        model.scopes(group).values().copied().chain(ipv6_scopes).chain([group]).collect::<BTreeSet<_>>()
+    });
+    let elsewhere = serving.iter().filter_map(|group| cx.planner.local().elsewhere.get(group));
+    let gateways: BTreeSet<_> = elsewhere.flat_map(BTreeMap::keys).collect();
+    let gateways = gateways.into_iter().take(MAX_ICMP_TARGETS);
     let addresses: Vec<_> = cx.store.read(|r| gateways.filter_map(|&id| Some(r.gateway(id)?.unicast)).collect());
     for to in addresses {
         // The frame was parsed before, so encapsulation succeeds.

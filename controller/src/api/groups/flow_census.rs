@@ -77,7 +77,7 @@ impl FlowCensusTask {
         }
     }
 
-    /// Tells the actor which members the flows of a restarted switch have, if it asks for that.
+    /// Tells the actor which flows a restarted switch has, if it asks for that.
     async fn report_kept_flows(&self) {
         let (reply, is_needed) = oneshot::channel();
         if self.inputs.send(Input::Membership(Membership::CanReadFlows(reply))).await.is_err() {
@@ -97,7 +97,7 @@ impl FlowCensusTask {
             Err(why) => return tracing::warn!(%why, "the flows that the switch has kept cannot be read"),
         };
         // Fails only when the controller stops.
-        let _ = self.inputs.send(Input::Membership(Membership::FlowsKept(kept.members()))).await;
+        let _ = self.inputs.send(Input::Membership(Membership::FlowsKept(kept))).await;
     }
 
     /// Passes the counts on. Returns whether the controller still runs.

@@ -20,11 +20,12 @@ use crate::actor::clock::WallClock;
 use crate::actor::inbox::{Input, Snapshot};
 use crate::actor::routers::explain::{PacketPath, PathQuestion, PlannedPath};
 use crate::api::ipv6_entries::Ipv6Visit;
+use crate::api::proofs::proof_of;
 use crate::api::site::switches;
 use crate::calls::PeerChannel;
 use crate::config::ConfigFile;
 use crate::internal::Ipv6View;
-use crate::internal::explain::{self, ClientSeen, Hop, Ingress, Lookup, Outcome, Presence, Question, Walk};
+use crate::internal::explain::{self, ClientSeen, Hop, Ingress, Outcome, Presence, Question, Walk};
 use crate::internal::plan::Entry;
 use crate::messages::to_considered;
 use crate::model::{Destination, MetalinkId, Mli, Model};
@@ -352,27 +353,4 @@ fn outcome(walk: &Walk, local: &LocalState) -> String {
 /// The stages of the switch's walks, each with its planned entry.
 fn proof(walked: &PacketPath, beside: &[Option<Entry>]) -> Vec<v1::Proof> {
     walked.hops().zip(beside).map(|(Hop { lookup, hit }, planned)| proof_of(lookup, *hit, *planned)).collect()
-}
-
-/// The result of a lookup in the switch, beside that in the plan.
-pub(crate) fn proof_of(lookup: &Lookup, in_switch: Option<Entry>, in_plan: Option<Entry>) -> v1::Proof {
-    let key = in_switch.or(in_plan).as_ref().map(Entry::key);
-    // With no entry on either side, show the key itself, or that no prefix matches.
-    let key = key.or(match lookup.keys() {
-        [key] => Some(*key),
-        _ => None,
-    });
-    v1::Proof {
-        table: lookup.table().into(),
-        key: key.map_or_else(|| format!("{}[no prefix matches]", lookup.table()), |key| key.to_string()),
-        in_switch: action(in_switch.as_ref()),
-        in_plan: action(in_plan.as_ref()),
-        differs: in_switch != in_plan,
-    }
-}
-
-/// The part of an entry's text after its key.
-pub(crate) fn action(entry: Option<&Entry>) -> String {
-    let text = entry.map(Entry::to_string).unwrap_or_default();
-    text.split_once(" -> ").map(|(_, action)| action.to_owned()).unwrap_or(text)
 }

@@ -259,8 +259,9 @@ impl Nearest {
     fn note_responsiveness(&self, gateway: Option<Ipv4Addr>, outcome: &Result<Duration, JoinError>) {
         let (Some(joins), Some(gateway)) = (&self.joins, gateway) else { return };
         joins.send_if_modified(|joins| match outcome {
-            Err(JoinError::Transient(_)) => joins.unresponsive.insert(gateway),
-            Ok(_) | Err(JoinError::Refused(_)) => joins.unresponsive.remove(&gateway),
+            // A former gateway ends the membership with a lease of zero, and then drops the server's packets.
+            Ok(Duration::ZERO) | Err(_) => joins.unresponsive.insert(gateway),
+            Ok(_) => joins.unresponsive.remove(&gateway),
         });
     }
 

@@ -443,8 +443,13 @@ impl Planner {
     ) -> Vec<(SocketAddrV4, GroupBucketAction)> {
         let with_bucket: HashSet<_> = for_clients.iter().map(|target| target.to.0).collect();
         let has_bucket = |end: SocketAddrV4| with_bucket.contains(&end);
+        let end_of = |other: &OtherGateway| SocketAddrV4::new(other.address, tunnel_number(group));
+        let are_suspects_avoided = !others.iter().any(|other| other.is_suspect() && has_bucket(end_of(other)));
         let gateways = others.iter().filter(|other| proxies.contains(&other.address)).filter_map(|other| {
-            let end = SocketAddrV4::new(other.address, tunnel_number(group));
+            let end = end_of(other);
+            if other.is_suspect() && are_suspects_avoided {
+                return Some((end, records::of_awaited_gateway(group, other.address)));
+            }
             let is_weighted = policy.by == Policy::Weighted;
             Some((end, records::of_gateway(group, other.address, other.count, is_weighted, has_bucket(end))?))
         });
