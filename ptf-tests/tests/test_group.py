@@ -426,8 +426,10 @@ class AnExpiredFlowPassesOnlyLateAnswers(FlowTableTest):
             self.set_left(left, port, packet)
             if passes:
                 self.assert_answers(packet, MEMBER, client, port)
+            elif packet is udp:
+                self.assert_drops(ROUTER_SIDE, into(ROUTER_SIDE, udp(MEMBER, (GATEWAY, port))), "unknown_flow")
             else:
-                self.assert_drops(ROUTER_SIDE, into(ROUTER_SIDE, packet(MEMBER, (GATEWAY, port))), "unknown_flow")
+                self.assert_refused(ROUTER_SIDE, tcp(MEMBER, (GATEWAY, port)), "unknown_flow")
 
 
 class AStreamRenewsItsLifetimeInSteps(FlowTableTest):
