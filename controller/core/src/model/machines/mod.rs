@@ -106,7 +106,8 @@ pub enum MachineRefusal {
     #[error("the token has been used; ask for a new one from `dmux invite`")]
     UsedToken,
     #[error(
-        "this machine's key is revoked; an operator can undo that, or else remove the machine, which can then join with a new token"
+        "this machine's key is revoked; an operator can undo that. Otherwise run `dmux machine remove NAME` on a gateway, \
+         or `dmux leave` here, and join with a new token"
     )]
     Revoked,
     #[error("a machine's name has 1 to {MAX_NAME} letters, digits, `-`, `_` or `.`; give one with --name")]
