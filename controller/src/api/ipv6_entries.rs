@@ -68,7 +68,8 @@ impl Ipv6Visit {
         Lookup::longest_ipv6(self.client, |client| match self.service {
             Service::Protocol(protocol) => Ipv6ProtocolFilterKey { protocol, client }.into(),
             Service::Group(group) => {
-                let (protocol, dst_port) = (group.transport.number(), group.address.port());
+                let protocol = group.transport.number();
+                let dst_port = group.address.port();
                 Ipv6GroupFilterKey { dst: self.twin, protocol, dst_port, client }.into()
             }
         })

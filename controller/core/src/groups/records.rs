@@ -144,7 +144,11 @@ pub(crate) fn of_awaited_gateway(group: GroupAddress, gateway: Ipv4Addr) -> Grou
 /// The address of the gateway, if the entry is such a record.
 pub(super) fn awaited_gateway(entry: &AnyEntry) -> Option<Ipv4Addr> {
     let AnyEntry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, way, other, .. }) = *entry else { return None };
-    (way == ForwardingMethod::Proxy && other.to_bits() & !NUMBER == MARK | AWAITED).then_some(dst)
+    let flags = other.to_bits() & !NUMBER;
+    if way != ForwardingMethod::Proxy || flags != MARK | AWAITED {
+        return None;
+    }
+    Some(dst)
 }
 
 /// A group as a switch has it.

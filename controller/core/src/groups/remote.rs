@@ -70,6 +70,14 @@ struct Outage {
     last_counts: BTreeMap<GroupAddress, Count>,
 }
 
+impl Outage {
+    /// Whether the gateway answers again, and no connection has to wait for its reports any longer.
+    fn is_over(&self, now: Duration) -> bool {
+        let Some(ended) = self.ended else { return false };
+        self.is_long || now >= ended + REPORT_TIME
+    }
+}
+
 /// The counts that the plan uses.
 #[derive(Debug)]
 pub struct RemoteMembers {
@@ -198,11 +206,10 @@ impl RemoteMembers {
         for (_, outage) in self.outages.iter_mut().filter(|(gateway, _)| !unreachable.contains(gateway)) {
             outage.ended.get_or_insert(now);
         }
-        let is_over = |gateway: &GatewayId, outage: &mut Outage| {
-            let are_reports_due = |ended| outage.is_long || now >= ended + REPORT_TIME;
-            outage.ended.is_some_and(are_reports_due) || !contacts.contains_key(gateway)
-        };
-        let ended: Vec<_> = self.outages.extract_if(.., is_over).collect();
+        let ended: Vec<_> = self
+            .outages
+            .extract_if(.., |gateway, outage| outage.is_over(now) || !contacts.contains_key(gateway))
+            .collect();
         for (gateway, outage) in ended {
             self.changed.extend(outage.last_counts.into_keys());
             if outage.is_long {

@@ -61,7 +61,10 @@ impl Planner {
     /// visited group's copies.
     fn able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<Serving> {
         let buckets = self.groups.planned.get(&group)?.flow_distribution?;
-        (buckets.copies >= visited.copies).then_some(Serving { group, buckets })
+        if buckets.copies < visited.copies {
+            return None;
+        }
+        Some(Serving { group, buckets })
     }
 }
 
