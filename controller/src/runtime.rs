@@ -186,7 +186,7 @@ impl Controller {
         let (listener, api) = listen("api.listen", config.api.listen).await?;
         let memory = Arc::new(StatusMemory::open(&config.data, wall.unix_ms()));
         let recheck = Recheck::default();
-        let issuer = listeners::issuer(&file).await?;
+        let issuer = listeners::issuer(&file)?;
         let (remote, renewed) = match &config.api.remote {
             Some(remote) => Some(remote_api(remote, config.gateway_id(), &wall, &recheck, &memory).await?).unzip(),
             None => (None, None),
@@ -231,6 +231,7 @@ impl Controller {
         let (clock_unit, choices) = (pipeline.clock_unit(), pipeline.supports_group_policies());
         let group_numbers = pipeline.has_group_numbers();
         let has_flows = pipeline.flow_addresses() > 0;
+        let checks_over_ipv6 = pipeline.punts_ipv6_check_answers();
         let suspicions = pipeline.has_suspicions();
         let switch = SwitchTask {
             target,
@@ -277,6 +278,7 @@ impl Controller {
             choices,
             group_numbers,
             has_flows,
+            checks_over_ipv6,
             suspicions,
             clock_unit,
             offered: offered.clone(),

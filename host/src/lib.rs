@@ -77,6 +77,8 @@ pub mod internal {
     pub mod agent {
         pub use crate::agent::device::DEVICE;
         pub use crate::agent::drops::{DropCause, DropCount, DropLog, DropReason};
+        pub use crate::agent::kept_listeners::KeptListeners;
+        pub use crate::agent::map::Directions;
         pub use crate::agent::port_question::PortState;
         pub use crate::agent::relay::run_relay;
         pub use crate::agent::status::{RelayStatus, TunnelStatus};

@@ -48,6 +48,13 @@ impl From<SocketAddr> for Path {
 }
 
 impl Path {
+    /// The same with IPv4 addresses in place of those that a socket of both families has mapped.
+    pub(crate) fn to_canonical(self) -> Self {
+        let mut remote = self.remote;
+        remote.set_ip(remote.ip().to_canonical());
+        Self { remote, local: self.local.map(|local| local.to_canonical()) }
+    }
+
     fn transmit(self, contents: &[u8], length: usize) -> Transmit<'_> {
         Transmit { destination: self.remote, ecn: None, contents, segment_size: Some(length), src_ip: self.local }
     }
@@ -120,7 +127,7 @@ impl UdpTransport {
         })
     }
 
-    /// For a socket that many peers share, so that none may delay the others. Hops may fragment its datagrams.
+    /// For a socket that many peers share, so that none may delay the others. Hops may fragment its IPv4 datagrams.
     pub(crate) fn shared(socket: UdpSocket) -> io::Result<Self> {
         Ok(Self { never_waits: true, ..Self::of(socket)?.with_all_fragments() })
     }

@@ -118,10 +118,11 @@
 #define HEADER_PACKET_IN        0x04000001
 #define HEADER_PACKET_OUT       0x04000002
 
-/* Counters (0x12). Next free: 0x12000004 */
+/* Counters (0x12). Next free: 0x12000005 */
 #define COUNTER_DROPS           0x12000001
 #define COUNTER_METALINK_RX_RED 0x12000002
 #define COUNTER_METALINK_TX_RED 0x12000003
+#define COUNTER_IPV6_CHECK_ANSWERS 0x12000004
 
 /* Direct counters (0x13). Next free: 0x1300000A */
 #define COUNTER_ROUTER          0x13000001

@@ -398,3 +398,12 @@ class BadPacketsAreCountedAndHarmNoFlow(Ipv6Test):
         double = str(ip_address((high + 1) << 64 | (high * FIRST_FACTOR ^ low ^ (high + 1) * FIRST_FACTOR) % 2**64))
         self.drops(flow.question(src=double), "flows_full")
         self.outward(flow.answer(), flow.at_client())
+
+
+class OnlyDirectMembersAnswerChecks(Ipv6Test):
+    def runTest(self):
+        member = g.OTHER[0]
+        answer = tunnel(member, GATEWAY, IPv6(src=GROUP, dst="100::1") / TCP(sport=g.PORT, dport=51701, flags="SA"))
+        self.drops(answer, "no_service", port=ROUTER_SIDE)
+        self.insert("ipv6_peer", {"src": member, "dst": GATEWAY}, "from_direct_member")
+        self.assert_punts(ROUTER_SIDE, into(ROUTER_SIDE, answer), "control")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import berlin
 from network import DESKTOP, EDGE, LAPTOP, SERVER, blocks, line
-from shell import sh, until
+from shell import PATIENCE, sh, until
 
 UNITS = "dmux-switch dmux-controller"
 
@@ -348,6 +348,30 @@ def join_the_guest(guest, daemons, host, invitation, directory):
     until(f"{host.name} has joined", lambda: "has joined" in Path(f"{host.name}-{directory}.log").read_text())
 
 
+def check_visit_outlasts(guest, command):
+    """A visitor of the gateway's port 8080 sends a long header, byte by byte, while the gateway runs a command."""
+    sh("rm -f has-begun may-end")
+    Path("slow-visit.sh").write_text(
+        r"""exec 3<>/dev/tcp/10.0.1.10/8080
+printf 'HEAD /file HTTP/1.0\r\nSlow: ' >&3
+for _ in $(seq 30); do printf x >&3; sleep 0.1; done
+touch has-begun
+while [ ! -e may-end ]; do printf x >&3; sleep 0.1; done
+printf '\r\n\r\n' >&3
+head -1 <&3 | grep 200
+"""
+    )
+    visit = LAPTOP.start("slow-visit", "bash -e slow-visit.sh")
+    try:
+        until("the visit has begun", Path("has-begun").exists)
+        guest.sh(command)
+        until("all is well", lambda: "all is well" in guest.sh("dmux status"))
+        sh("touch may-end")
+        assert visit.wait(PATIENCE) == 0, f"{command} ends the visit"
+    finally:
+        visit.kill()
+
+
 def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
     def command(start):
         return line("guide/start.md", start).replace("203.0.113.1", "10.0.1.10")
@@ -379,6 +403,10 @@ def test_one_command_for_each_machine_across_a_reboot_and_later_changes(guest):
         before = guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}")
         guest.sh(up)
         assert guest.sh(f"systemctl show -P MainPID dmux-agent {UNITS}") == before
+
+        check_visit_outlasts(guest, "systemctl restart dmux-switch dmux-controller dmux-agent")
+        check_visit_outlasts(guest, "systemctl kill --signal KILL dmux-agent")
+        check()
 
         guest.stop("reboot")
         guest.boot()

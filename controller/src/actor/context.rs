@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub sizes: io::Sizes,
     /// The program keeps flows of anycast groups.
     pub has_flows: bool,
+    /// Whether the program punts the answers to checks over IPv6.
+    pub checks_over_ipv6: bool,
     /// The switch's clock, as read from the last packet-in of this session.
     pub switch_clock: Option<SwitchClock>,
     /// Sink of packet-outs.

@@ -106,6 +106,8 @@ pub(crate) struct ActorChannels {
     pub group_numbers: bool,
     /// Whether the program keeps flows, as it must to translate addresses.
     pub has_flows: bool,
+    /// Whether the program punts the answers to checks over IPv6.
+    pub checks_over_ipv6: bool,
     /// Whether the program reports signs that routers and members have failed.
     pub suspicions: bool,
     pub clock_unit: ClockUnit,
@@ -222,6 +224,7 @@ impl Actor {
                 checked_routers_dirty: true,
                 sizes,
                 has_flows: channels.has_flows,
+                checks_over_ipv6: channels.checks_over_ipv6,
                 switch_clock: None,
                 frames,
                 packet_outs: 0,

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::additions::{Additions, FullRequest};
 use super::decision::REMOVED;
@@ -19,6 +19,8 @@ use crate::peering::{Connection, Dial};
 use crate::registration::chain::certificate_fingerprint;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// The lead of a name's IPv4 addresses, by which a new gateway shows the address that it is to have.
+const IPV4_FIRST_BY: Duration = Duration::from_millis(300);
 /// Longer than the deadline of a proposal.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// Maximum addresses of one name that are tried: both families of the most sites that a network can have.
@@ -48,8 +50,17 @@ impl Caller {
     /// A connection to the first address of a host that proves one of these authorities.
     async fn connect(&self, host: &str, authorities: &BTreeSet<Fingerprint>) -> Result<Connection, Refused> {
         let addresses = lookup_host((host, JOIN_PORT)).await.map_err(|error| unreachable(host, &error.to_string()))?;
-        let mut attempts: FuturesUnordered<_> =
-            addresses.take(MAX_ADDRESSES).map(|address| self.dial(address)).collect();
+        let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
+        let has_ipv4 = addresses.iter().any(SocketAddr::is_ipv4);
+        let mut attempts = FuturesUnordered::new();
+        for address in addresses {
+            attempts.push(async move {
+                if has_ipv4 && address.is_ipv6() {
+                    sleep(IPV4_FIRST_BY).await;
+                }
+                self.dial(address).await
+            });
+        }
 
         let mut refusal = None;
         while let Some(attempt) = attempts.next().await {
@@ -75,7 +86,8 @@ impl Caller {
 }
 
 fn unreachable(host: &str, why: &str) -> Refused {
-    Refused::Unreachable(format!("{host}:{JOIN_PORT}: {why}"))
+    let place = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    Refused::Unreachable(format!("{place}:{JOIN_PORT}: {why}"))
 }
 
 /// As [`Caller::ask`], with the later parts of a request.
@@ -100,7 +112,7 @@ pub async fn ask_with(
 }
 
 /// The authority of the site at an address. `None` if no site answers there in time.
-pub async fn identify(caller: &Caller, address: std::net::Ipv4Addr, within: Duration) -> Option<Fingerprint> {
+pub async fn identify(caller: &Caller, address: IpAddr, within: Duration) -> Option<Fingerprint> {
     let (_, key) = timeout(within, caller.dial((address, JOIN_PORT).into())).await.ok()?.ok()?;
     Some(key)
 }

@@ -43,6 +43,11 @@ pub enum Denial {
          another gateway, and then ask for a new token"
     )]
     AddressInUse { name: String, host: String },
+    #[error(
+        "gateways and operators need IPv4, and this machine has come over IPv6; give it IPv4, and repeat the command, \
+         for a gateway with --address"
+    )]
+    NeedsIpv4,
     #[error(transparent)]
     Refused(#[from] MachineRefusal),
     #[error("this machine's clock is {error_s} s off; set it (`timedatectl set-ntp true`), and repeat the command")]
@@ -58,9 +63,11 @@ impl From<Denial> for Refused {
     fn from(denial: Denial) -> Self {
         let text = denial.to_string();
         match denial {
-            Denial::Removed | Denial::AddressInUse { .. } | Denial::Refused(_) | Denial::WrongClock { .. } => {
-                Self::Final(text)
-            }
+            Denial::Removed
+            | Denial::AddressInUse { .. }
+            | Denial::NeedsIpv4
+            | Denial::Refused(_)
+            | Denial::WrongClock { .. } => Self::Final(text),
             // This replica may be behind, so the machine should ask the other gateways.
             Denial::Unknown | Denial::UntrustedResponder => Self::Unavailable(text),
         }
@@ -98,6 +105,20 @@ pub fn decide_join(model: &Model, applicant: &Applicant, join: &Join, now: Durat
 
     let command = MachineChange::Join { id, key, public_key, name: join.name.clone() }.at(at);
     Ok(JoinStep::Propose { command: Box::new(command), machine })
+}
+
+/// Refuses a machine that could not work without IPv4, before its token is used up.
+pub fn check_family(applicant: &Applicant, request: &Request, new: &Machine) -> Result<(), Denial> {
+    let has_shown_ipv4 = applicant.source.is_ipv4() || request.host.is_some();
+    if !has_shown_ipv4 && new.grants.iter().any(needs_ipv4) {
+        return Err(Denial::NeedsIpv4);
+    }
+    Ok(())
+}
+
+/// Raft and the remote API listen on IPv4. All other machines need only their tunnels.
+fn needs_ipv4(grant: &Grant) -> bool {
+    matches!(grant, Grant::Site { .. } | Grant::Operator { .. })
 }
 
 /// Refuses a gateway at the address of another one, before its token is used up. Raft would never admit it there.

@@ -38,7 +38,7 @@ pub mod internal {
     pub use super::authority_files::merge_authorities;
     pub use super::caller::{ask_with, identify, is_removal};
     pub use super::decision::{
-        Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_new_gateway, decide_join,
+        Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_family, check_new_gateway, decide_join,
     };
 
     /// As `Model::public_group_address`, for a machine, which has only the network's prefix.

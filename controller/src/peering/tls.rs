@@ -126,7 +126,7 @@ impl Tls {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut connections = pin!(handshakes(TcpListenerStream::new(listener), |tcp| {
             let identity = self.0.borrow().clone()?;
-            let source = tcp.peer_addr().ok()?.ip();
+            let source = tcp.peer_addr().ok()?.ip().to_canonical();
             let permit = permits.clone().try_acquire_owned().ok()?;
             Some(accept(identity, tcp, pending.admit(Some(source)), permit))
         }));

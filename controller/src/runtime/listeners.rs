@@ -1,8 +1,10 @@
 //! The listeners of the API. They are opened before the store, so that a port in use ends the start at once.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use dmux_kernel::socket::bind_both_families;
 use dmux_tls::TlsIdentity;
 use dmux_tls::internal::Recheck;
 use dmux_wire::GatewayId;
@@ -16,12 +18,25 @@ use crate::api::status_memory::StatusMemory;
 use crate::config::{ConfigFile, RemoteApiConfig};
 use crate::machines::{JOIN_PORT, SiteIssuer};
 
-pub(super) async fn issuer(file: &ConfigFile) -> Result<Option<(TcpListener, SiteIssuer)>, ControllerError> {
+/// Connections that wait to be accepted, as for the other listeners.
+const BACKLOG: i32 = 1024;
+
+pub(super) fn issuer(file: &ConfigFile) -> Result<Option<(TcpListener, SiteIssuer)>, ControllerError> {
     let Some(config) = &file.issuer else { return Ok(None) };
     let unusable =
         |source| ControllerError::File { key: "issuer.authorities", path: config.authorities.clone(), source };
     let issuer = SiteIssuer::load(config).map_err(unusable)?;
-    Ok(Some((listen("issuer", (Ipv4Addr::UNSPECIFIED, JOIN_PORT).into()).await?.0, issuer)))
+
+    let address = (Ipv4Addr::UNSPECIFIED, JOIN_PORT).into();
+    let listener =
+        listen_for_machines().map_err(|source| ControllerError::Listen { key: "issuer", address, source })?;
+    Ok(Some((listener, issuer)))
+}
+
+fn listen_for_machines() -> io::Result<TcpListener> {
+    let socket = bind_both_families(socket2::Type::STREAM, JOIN_PORT)?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
 }
 
 pub(super) async fn remote_api(

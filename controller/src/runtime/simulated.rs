@@ -91,6 +91,7 @@ impl SimulatedController {
             choices: true,
             group_numbers: true,
             has_flows: true,
+            checks_over_ipv6: false,
             suspicions: false,
             clock_unit: ClockUnit::Micros,
             offered: PeerServices::default(),

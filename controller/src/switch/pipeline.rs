@@ -250,6 +250,11 @@ impl Pipeline {
         has_suspicions(&self.p4info)
     }
 
+    /// Whether the answers of direct members to checks over IPv6 reach the controller.
+    pub(crate) fn punts_ipv6_check_answers(&self) -> bool {
+        self.p4info.counter_named("ipv6_check_answers").is_some()
+    }
+
     /// The ids of the program's tables and digests.
     pub(crate) fn readable_ids(&self) -> BTreeSet<u32> {
         let digests = self.p4info.raw().digests.iter().filter_map(|digest| Some(digest.preamble.as_ref()?.id));

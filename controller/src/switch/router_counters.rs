@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dmux_p4rt::client::{Session, SessionError};
 use dmux_p4rt::p4::v1::TableEntry;
 use dmux_tables::internal::codec::KeyReader;
-use dmux_tables::internal::{GroupFilterTable, ProtocolFilterTable};
+use dmux_tables::internal::{GroupFilterTable, Ipv6GroupFilterTable, Ipv6ProtocolFilterTable, ProtocolFilterTable};
 use dmux_tables::internal::{ReturnSourceKey, ReturnSourceTable, RouterKey, RouterTable, Table};
 
 use super::counters::of_entries;
@@ -57,6 +57,8 @@ fn key_of(entry: &TableEntry) -> Option<Key> {
         RouterTable::TABLE_ID => decode::<RouterTable>(entry),
         GroupFilterTable::TABLE_ID => decode::<GroupFilterTable>(entry),
         ProtocolFilterTable::TABLE_ID => decode::<ProtocolFilterTable>(entry),
+        Ipv6GroupFilterTable::TABLE_ID => decode::<Ipv6GroupFilterTable>(entry),
+        Ipv6ProtocolFilterTable::TABLE_ID => decode::<Ipv6ProtocolFilterTable>(entry),
         _ => decode::<ReturnSourceTable>(entry),
     }
 }

@@ -1,13 +1,13 @@
 //! A gateway's public address: what a name stands for, and whether an address leads to this machine.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use dmux_controller::machines::internal::identify;
 use dmux_controller::machines::{Caller, JOIN_PORT};
 use dmux_controller::model::Fingerprint;
-use dmux_host::kernel;
+use dmux_host::kernel::{self, Ipv6Uplink};
 use dmux_wire::Ipv4Prefix;
 use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
@@ -26,19 +26,49 @@ pub(crate) fn is_private(address: Ipv4Addr) -> bool {
     address.is_private() || address.is_link_local() || SHARED.contains(address)
 }
 
-/// The IPv4 addresses of a name, or the address itself. Empty if the DNS does not answer.
-pub(crate) async fn resolve(host: &str) -> Vec<Ipv4Addr> {
+/// An IPv6 address without the brackets in which people often write it. Any other host stays as it is.
+pub(crate) fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
+}
+
+/// The addresses of a name, or the address itself. Empty if the DNS does not answer.
+async fn look_up(host: &str) -> Vec<IpAddr> {
     let Ok(Ok(found)) = timeout(RESOLVE_WITHIN, lookup_host((host, 0))).await else { return Vec::new() };
-    let mut addresses = Vec::new();
-    for address in found {
-        if let SocketAddr::V4(address) = address {
-            addresses.push(*address.ip());
-        }
-    }
+    let mut addresses: Vec<_> = found.map(|address| address.ip()).collect();
     // /etc/hosts often gives the machine's own name such an address, at which no other machine could reach it.
     addresses.retain(|address| !address.is_loopback() && !address.is_unspecified());
+    addresses
+}
+
+/// The IPv4 addresses of a name, or the address itself.
+pub(crate) async fn resolve(host: &str) -> Vec<Ipv4Addr> {
+    let mut addresses = Vec::new();
+    for address in look_up(host).await {
+        if let IpAddr::V4(address) = address {
+            addresses.push(address);
+        }
+    }
     addresses.truncate(MAX_ADDRESSES);
     addresses
+}
+
+/// The addresses of a gateway in the family that this machine uses for it: IPv6 only if IPv4 has no route there.
+pub(crate) async fn resolve_for_tunnel(host: &str) -> Vec<IpAddr> {
+    let mut addresses = look_up(host).await;
+    let has_ipv4_route = addresses.iter().any(|address| address.is_ipv4() && has_route(*address));
+    let uses_ipv6 = !has_ipv4_route && addresses.iter().any(|address| address.is_ipv6() && has_route(*address));
+
+    addresses.retain(|address| address.is_ipv6() == uses_ipv6);
+    addresses.truncate(MAX_ADDRESSES);
+    addresses
+}
+
+/// Whether a tunnel could lead to an address. The IPv6 that dmux itself provides does not count, because it needs the tunnel.
+pub(crate) fn has_route(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => kernel::source_to(address).is_some(),
+        IpAddr::V6(_) => Ipv6Uplink::find().is_some_and(|uplink| !uplink.interface.starts_with("dmux")),
+    }
 }
 
 /// The address under which the cluster knows this gateway's controller. It is never a name, because a name may come to list
@@ -83,7 +113,7 @@ impl Destination {
             return Self::Here;
         }
 
-        let found = join_all(addresses.iter().map(|address| identify(caller, *address, HAIRPIN_WITHIN))).await;
+        let found = join_all(addresses.iter().map(|address| identify(caller, (*address).into(), HAIRPIN_WITHIN))).await;
         if found.contains(&Some(own)) {
             return Self::Here;
         }

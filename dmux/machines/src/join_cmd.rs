@@ -1,6 +1,6 @@
 //! `dmux join`: makes this machine what a token grants.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
@@ -15,6 +15,7 @@ use crate::invite_cmd::parse_token;
 use crate::options::Options;
 use crate::settings::Subject;
 use crate::site::{self, NewSite};
+use crate::site_addresses::note_site_at;
 use crate::start::StartArgs;
 use dmux_cli::contexts::{self, Context, Contexts};
 use dmux_cli::machine_folder::{MachineFolder, authorities, hosts};
@@ -38,6 +39,10 @@ pub struct JoinArgs {
     /// For a gateway: its public IPv4 address or DNS name [default: the address that the other gateway sees].
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
+    /// Reach a gateway at this address of either family, or at this name, and not at its address in the token. Repeat
+    /// for more.
+    #[arg(long = "gateway", value_name = "HOST")]
+    gateways: Vec<String>,
     /// For a member: the server's port, if it is not the group's. The server then sees gateways as its clients.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
@@ -55,7 +60,30 @@ impl JoinArgs {
             (None, Some("-") | None) => text::read(std::io::stdin(), MAX_INPUT),
             (None, Some(token)) => Ok(token.to_owned()),
         };
-        parse_token(&text.context("the token cannot be read")?)
+        let mut token = parse_token(&text.context("the token cannot be read")?)?;
+        token.addresses.splice(0..0, self.gateways().map(str::to_owned));
+        Ok(token)
+    }
+
+    fn gateways(&self) -> impl Iterator<Item = &str> {
+        self.gateways.iter().map(|host| address::without_brackets(host))
+    }
+
+    /// Notes for the agent where it reaches the gateways, if that is not at the addresses that the network lists.
+    async fn note_gateways(&self, token: &Token, answer: &Answer) -> anyhow::Result<()> {
+        let mut addresses = Vec::new();
+        if dmux_host::kernel::default_source().is_none() {
+            addresses.extend(token.addresses.iter().filter_map(|host| host.parse().ok()).filter(IpAddr::is_ipv6));
+        }
+        for host in self.gateways() {
+            addresses.extend(address::resolve_for_tunnel(host).await);
+        }
+
+        // A gateway that is down does not fail the join. The checks report what is missing.
+        for address in addresses {
+            note_site_at(&self.start.files, answer, address).await?;
+        }
+        Ok(())
     }
 
     /// Checks all that this machine can check by itself, so that a fault here does not use the token up.
@@ -173,6 +201,7 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
     let lock = files.begin()?;
     let held = files.machine().answer()?.map(|known| known.network.own.grants).unwrap_or_default();
     let answer = args.join(&token, &name).await?;
+    args.note_gateways(&token, &answer).await?;
 
     let options = Options::from(args.arguments.clone());
     files.change_settings(|settings| {

@@ -85,6 +85,6 @@ async fn check_network_is_down(backup: &GatewayBackup) -> anyhow::Result<()> {
 /// Whether a controller with the site's key answers at any of its addresses.
 async fn is_running(site: &Site, caller: &Caller) -> bool {
     let addresses = resolve(&site.host).await;
-    let keys = join_all(addresses.into_iter().map(|address| identify(caller, address, ANSWER_WITHIN))).await;
+    let keys = join_all(addresses.into_iter().map(|address| identify(caller, address.into(), ANSWER_WITHIN))).await;
     keys.contains(&Some(site.issuer))
 }

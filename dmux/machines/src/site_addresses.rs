@@ -6,20 +6,36 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use dmux_controller::machines::internal::identify;
 use dmux_controller::machines::{Answer, Site, replace_file};
 use serde::{Deserialize, Serialize};
 
 use crate::files::Files;
 
+/// Time for the proof of a site at an address that a command has got.
+const PROOF_WITHIN: Duration = Duration::from_secs(5);
+
 /// By the fingerprints of the sites' authorities.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SiteAddresses(BTreeMap<String, Ipv4Addr>);
+pub(crate) struct SiteAddresses(BTreeMap<String, IpAddr>);
 
 fn file(files: &Files) -> PathBuf {
     files.machine().0.join("addresses.json")
+}
+
+/// Notes the address for the site that proves its key there. Returns whether one of the network's sites has.
+pub(crate) async fn note_site_at(files: &Files, known: &Answer, address: IpAddr) -> anyhow::Result<bool> {
+    let key = identify(&files.machine().caller()?, address, PROOF_WITHIN).await;
+    let Some(site) = known.network.sites.iter().find(|site| Some(site.issuer) == key) else { return Ok(false) };
+
+    let mut addresses = SiteAddresses::read(files);
+    addresses.set(site, address);
+    addresses.write(files)?;
+    Ok(true)
 }
 
 impl SiteAddresses {
@@ -33,11 +49,11 @@ impl SiteAddresses {
         replace_file(&file(files), &serde_json::to_string(self)?, 0o644)
     }
 
-    pub fn of(&self, site: &Site) -> Option<Ipv4Addr> {
+    pub fn of(&self, site: &Site) -> Option<IpAddr> {
         self.0.get(&site.issuer.to_string()).copied()
     }
 
-    pub fn set(&mut self, site: &Site, address: Ipv4Addr) {
+    pub fn set(&mut self, site: &Site, address: IpAddr) {
         self.0.insert(site.issuer.to_string(), address);
     }
 

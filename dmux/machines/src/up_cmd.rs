@@ -1,7 +1,6 @@
 //! `dmux up`: a gateway on a machine with one address.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
@@ -9,7 +8,6 @@ use dmux_api::v1::InviteMachineRequest;
 use dmux_cli::api_client::{ApiArgs, status_error};
 use dmux_cli::output::{print_line, print_warning};
 use dmux_controller::config::ConfigFile;
-use dmux_controller::machines::internal::identify;
 use dmux_controller::machines::{Answer, Grant, Grants, Refused, Site, replace_file};
 use dmux_host::router::ipv6::RouterPrefix;
 use dmux_host::tunnel::IPV6;
@@ -23,13 +21,11 @@ use crate::invite_cmd::{PROVIDER, parse_token};
 use crate::options::Options;
 use crate::settings::Subject;
 use crate::site::{self, NewSite};
-use crate::site_addresses::SiteAddresses;
+use crate::site_addresses::note_site_at;
 use crate::start::{StartArgs, patiently};
 use crate::{restore, units};
 
 const DEFAULT_PREFIX: &str = "198.51.100.0/24";
-/// Time for the answer at the address of `--gateway`.
-const GATEWAY_WITHIN: Duration = Duration::from_secs(5);
 /// The validity of the token with which this machine joins its own site.
 const OWN_TOKEN_MS: u32 = 60_000;
 
@@ -60,7 +56,7 @@ pub struct UpArgs {
     /// Become the gateway in this file of `dmux backup --with-keys`, after all gateways of its network are lost.
     #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
     restore: Option<PathBuf>,
-    /// On a machine that has joined: the new address of a gateway, if no other gateway can tell it.
+    /// On a machine that has joined: the new address of a gateway, if no other gateway can tell it, or its IPv6 address.
     #[arg(long, value_name = "HOST", conflicts_with_all = ["dry_run", "restore"])]
     gateway: Option<String>,
     /// Print the plan, and change nothing.
@@ -221,14 +217,10 @@ impl UpArgs {
     async fn find_gateway(&self, host: &str) -> anyhow::Result<()> {
         let files = &self.start.files;
         let known = files.machine().answer()?.context("--gateway: this machine has not joined a network")?;
-        let caller = files.machine().caller()?;
 
-        for address in address::resolve(host).await {
-            let key = identify(&caller, address, GATEWAY_WITHIN).await;
-            if let Some(site) = known.network.sites.iter().find(|site| Some(site.issuer) == key) {
-                let mut addresses = SiteAddresses::read(files);
-                addresses.set(site, address);
-                return Ok(addresses.write(files)?);
+        for address in address::resolve_for_tunnel(address::without_brackets(host)).await {
+            if note_site_at(files, &known, address).await? {
+                return Ok(());
             }
         }
         bail!("--gateway: no gateway of this machine's network answers at {host}; check the address, and its firewall")

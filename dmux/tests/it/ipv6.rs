@@ -162,6 +162,18 @@ fn reserved_ipv4_prefixes_do_not_match_ipv6_clients() {
         seen_as(&sites, "2001:db8::20", "10.0.2.1");
         assert!(sites.run(1, &format!("explain --group web --client {CLIENT}")).contains("gateway g2"));
 
+        let _router = sites.on_server(2, ROUTER);
+        sites.run(1, "filter deny 240.0.0.0/4 --protocol 41");
+        sites.run(1, "switch sync");
+        let ping = ["ping", "--protocol", "41", "--count", "1", "--service", "2001:db8::1"];
+        let is_answered = || run(sites.client.command(DMUX).args(ping)).is_ok();
+        wait("the router answers", || is_answered().then_some(()));
+        sites.run(1, &format!("filter deny {CLIENT} --protocol 41"));
+        wait("the filter of the protocol", || (!is_answered()).then_some(()));
+        let filters: Vec<serde_json::Value> = serde_json::from_str(&sites.run(1, "get filters --output json")).unwrap();
+        let own = filters.iter().find(|filter| filter["clients"] == format!("{CLIENT}/128")).unwrap();
+        assert!(own["packets"].as_u64() > Some(0), "{own}");
+
         sites.run(1, "group scope web --clients 0.0.0.0/0 --to modern");
         seen_as(&sites, "2001:db8::20", "10.0.3.1");
         sites.run(1, "filter deny 0.0.0.0/0 --group web");
@@ -441,7 +453,7 @@ fn i3_and_multicast_pass_between_an_ipv6_service_and_a_nat64() {
 fn a_rented_machine_serves_at_its_ipv6_address() {
     inside(|| {
         let mut net = Network::new("berlin paris", "server");
-        net.start("berlin", UP);
+        net.start("berlin", &format!("{UP} --serve-anybody"));
         net.join("paris", "site");
         serve(net.cloud.on("server"));
         net.serve("server", "0.0.0.0:53");
@@ -453,6 +465,9 @@ fn a_rented_machine_serves_at_its_ipv6_address() {
         let socket = UdpSocket::bind("[::]:0").unwrap();
         socket.connect("[2001:db8:2::2]:53").and(socket.set_read_timeout(Some(Duration::from_millis(200)))).unwrap();
         wait("an answer by UDP", || socket.send(b"?").and(socket.recv(&mut [0; 64])).ok());
+        // The agents refuse reserved IPv4 addresses, which must not concern this client's stand-in.
+        let ping = ["ping", "--protocol", "41", "--count", "1", "--service", "2001:db8:1::2"];
+        wait("the router answers", || run(std::process::Command::new(DMUX).args(ping)).ok());
         net.shows("paris", "status", "all is well");
     });
 }

@@ -1,7 +1,7 @@
 //! The network, as an agent knows it.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
@@ -80,7 +80,21 @@ pub struct Map {
     /// At a site: its controller answers.
     pub has_controller: bool,
     /// At a site with IPv6: the machine's address, and the gateways' prefix.
-    pub ipv6: Option<(std::net::Ipv6Addr, dmux_wire::internal::Ipv6Prefix)>,
+    pub ipv6: Option<(Ipv6Addr, dmux_wire::internal::Ipv6Prefix)>,
+}
+
+/// A map with the facts for which that released type has no field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Directions {
+    pub map: Map,
+    /// The sites that this machine reaches over IPv6: their public addresses, by their inner ones.
+    pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
+}
+
+impl From<Map> for Directions {
+    fn from(map: Map) -> Self {
+        Self { map, over_ipv6: BTreeMap::new() }
+    }
 }
 
 impl Map {

@@ -19,6 +19,7 @@
 //! | `parts`, `holder` | packets that exceed a tunnel's MTU; two machines with one key (pure) |
 //! | `kernel_forwarding` | whether the kernel forwards a site's segments to visitors (pure) |
 //! | `device`, `cable`, `public_ports` | this machine's kernel; its switch; the ports at its address |
+//! | `kept_listeners` | lets the listeners of those ports outlast the agent |
 //! | `port_question` | the question by which a member tests those ports (pure) |
 //! | `sockets` | what the sockets of tunnels and public ports share |
 //! | `relay` | the loop that connects these |
@@ -31,8 +32,9 @@ mod core;
 pub(crate) mod device;
 pub(crate) mod drops;
 mod holder;
+pub(crate) mod kept_listeners;
 mod kernel_forwarding;
-mod map;
+pub(crate) mod map;
 mod outbox;
 mod packet;
 mod parts;

@@ -22,6 +22,7 @@ use tokio::net::UdpSocket;
 
 use super::batch::{Batch, IpHeader};
 use super::drops::DropReason;
+use super::kept_listeners::KeptListeners;
 use super::map::Map;
 use super::packet::Packet;
 use super::port_question::PortState;
@@ -126,7 +127,7 @@ fn filter(local: IpAddr, ports: &[u16]) -> Vec<SockFilter> {
     program
 }
 
-fn open_port(local: IpAddr, id: PortId) -> io::Result<Port> {
+fn open_port(local: IpAddr, id: PortId, kept: &mut KeptListeners) -> io::Result<Port> {
     if RESERVED.iter().any(|ports| ports.contains(&id.number)) {
         return Err(io::Error::other("it is kept for ssh or dmux itself"));
     }
@@ -134,13 +135,17 @@ fn open_port(local: IpAddr, id: PortId) -> io::Result<Port> {
     if id.protocol == UDP {
         return bind(address).map(Port::Udp);
     }
+    Ok(Port::Tcp { _listener: kept.take_or_open(address, open_listener)? })
+}
 
+/// A listener that takes no segment, and only keeps the kernel from answering with resets.
+fn open_listener(address: SocketAddr) -> io::Result<Socket> {
     let listener = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    listener.attach_filter(&filter(local, &[]))?;
+    listener.attach_filter(&filter(address.ip(), &[]))?;
     listener.set_reuse_address(true)?;
     listener.bind(&address.into())?;
     listener.listen(0)?;
-    Ok(Port::Tcp { _listener: listener })
+    Ok(listener)
 }
 
 /// The segment in a packet of the raw socket, which the kernel has not verified.
@@ -178,7 +183,7 @@ impl PublicPorts {
     }
 
     /// Opens the ports of new groups, and closes those of removed groups.
-    pub fn set_map(&mut self, map: &Map) -> io::Result<()> {
+    pub fn set_map(&mut self, map: &Map, kept: &mut KeptListeners) -> io::Result<()> {
         self.inner = InnerAddresses::of(map, self.local);
 
         let mut wanted = vec![SERVICE_PORT];
@@ -196,13 +201,20 @@ impl PublicPorts {
             if self.ports.contains_key(&id) {
                 continue;
             }
-            let port = former.remove(&id).unwrap_or_else(|| open_port(self.local, id).unwrap_or_else(Port::Failed));
+            let port =
+                former.remove(&id).unwrap_or_else(|| open_port(self.local, id, kept).unwrap_or_else(Port::Failed));
             if matches!(port, Port::Tcp { .. }) {
                 listening.push(id.number);
             }
             self.ports.insert(id, port);
         }
         self.raw.get_ref().attach_filter(&filter(self.local, &listening))
+    }
+
+    /// The addresses of the open TCP ports.
+    pub fn listeners(&self) -> impl Iterator<Item = SocketAddr> {
+        let open = self.ports.iter().filter(|(_, port)| matches!(port, Port::Tcp { .. }));
+        open.map(|(id, _)| SocketAddr::new(self.local, id.number))
     }
 
     /// Sentences for `dmux status`.

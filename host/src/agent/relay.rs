@@ -20,8 +20,9 @@ use super::cable::{AGENT_MAC, CABLE, Cable};
 use super::core::{Action, Core, Hop, Probe, Verdict};
 use super::device::InnerDevice;
 use super::drops::DropReason;
+use super::kept_listeners::KeptListeners;
 use super::kernel_forwarding::KernelForwarding;
-use super::map::Map;
+use super::map::{Directions, Map};
 use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
 use super::public_ports::PublicPorts;
 use super::sockets::BUFFER;
@@ -36,11 +37,13 @@ const MAX_DATAGRAMS: usize = 4 * BATCH;
 pub async fn run_relay(
     key: &SigningKey,
     flow_addresses: Option<Ipv4Prefix>,
-    maps: watch::Receiver<Map>,
+    kept: KeptListeners,
+    maps: watch::Receiver<Directions>,
     report: impl FnMut(RelayStatus),
 ) -> io::Result<()> {
-    let map = maps.borrow().clone();
-    let mut relay = Relay::open(key, map)?;
+    let Directions { map, over_ipv6 } = maps.borrow().clone();
+    let mut relay = Relay::open_with(key, map, kept)?;
+    relay.core.over_ipv6 = over_ipv6;
     relay.core.flow_addresses = flow_addresses;
     relay.serve(maps, report).await
 }
@@ -54,6 +57,7 @@ pub struct Relay {
     cable: Option<Cable>,
     /// Only at a site with one address: the ports of each address family.
     public: Vec<PublicPorts>,
+    kept: KeptListeners,
     forwarding: KernelForwarding,
     scratch: Vec<u8>,
     started: Instant,
@@ -62,12 +66,17 @@ pub struct Relay {
 impl Relay {
     /// Creates the devices. Requires CAP_NET_ADMIN and CAP_NET_RAW, and a tokio runtime.
     pub fn open(key: &SigningKey, map: Map) -> io::Result<Self> {
+        Self::open_with(key, map, KeptListeners::default())
+    }
+
+    fn open_with(key: &SigningKey, map: Map, kept: KeptListeners) -> io::Result<Self> {
         let mut relay = Self {
             kernel: InnerDevice::create(map.own)?,
             tunnels: Tunnels::open(key)?,
             core: Core::new(map),
             cable: None,
             public: Vec::new(),
+            kept,
             forwarding: KernelForwarding::default(),
             scratch: Vec::new(),
             started: Instant::now(),
@@ -93,15 +102,16 @@ impl Relay {
             }
         }
         for ports in &mut self.public {
-            ports.set_map(map)?;
+            ports.set_map(map, &mut self.kept)?;
         }
+        self.kept.keep_only(&self.public.iter().flat_map(PublicPorts::listeners).collect());
 
         self.kernel.restore(map)
     }
 
     pub(super) async fn serve(
         mut self,
-        mut maps: watch::Receiver<Map>,
+        mut maps: watch::Receiver<impl Clone + Into<Directions>>,
         mut report: impl FnMut(RelayStatus),
     ) -> io::Result<()> {
         let mut received = vec![0; BUFFER];
@@ -146,7 +156,9 @@ impl Relay {
                 () = &mut timer => {}
                 changed = maps.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
-                    self.core.set_map(maps.borrow().clone());
+                    let Directions { map, over_ipv6 } = maps.borrow().clone().into();
+                    self.core.set_map(map);
+                    self.core.over_ipv6 = over_ipv6;
                     self.follow_map()?;
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +10,10 @@ use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
+use dmux_kernel::socket::bind_both_families;
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use ed25519_dalek::{SigningKey, VerifyingKey};
+use tokio::net::UdpSocket;
 
 use super::drops::DropReason;
 use super::holder::Holder;
@@ -19,7 +21,7 @@ use super::map::Map;
 use super::outbox::Outbox;
 use super::packet::is_ipv6;
 use super::parts::{self, Arrival, Reassembly};
-use super::sockets::{BUFFER, bind, enlarge_buffers};
+use super::sockets::{BUFFER, enlarge_buffers};
 use super::status::TunnelStatus;
 use crate::udp::{Path, UdpTransport};
 
@@ -83,7 +85,9 @@ fn send_result(outbox: &mut Outbox, to: Option<Path>, result: &TunnResult<'_>) {
 }
 
 fn open_socket(port: u16) -> io::Result<UdpTransport> {
-    let transport = UdpTransport::shared(bind((Ipv4Addr::UNSPECIFIED, port).into())?)?;
+    let socket = bind_both_families(socket2::Type::DGRAM, port)
+        .map_err(|error| io::Error::new(error.kind(), format!("UDP port {port}: {error}")))?;
+    let transport = UdpTransport::shared(UdpSocket::from_std(socket.into())?)?;
     enlarge_buffers(transport.socket());
     Ok(transport)
 }
@@ -174,7 +178,7 @@ impl Tunnels {
     }
 
     /// Starts a handshake with a site that does not answer, if one is due.
-    pub fn dial(&mut self, now: Duration, machine: Ipv4Addr, outer: Ipv4Addr) {
+    pub fn dial(&mut self, now: Duration, machine: Ipv4Addr, outer: IpAddr) {
         self.prepare_session(now, machine);
         let Some(Tunnel { session: Some(session), .. }) = self.all.get_mut(&machine) else { return };
         if now < session.next_handshake {
@@ -223,6 +227,7 @@ impl Tunnels {
         datagram: &[u8],
         room: &'a mut [u8],
     ) -> Result<Received<'a>, DropReason> {
+        let arrival = arrival.to_canonical();
         let from = arrival.remote;
         // A site with several addresses must answer from the one that was dialled, because NATs and firewalls drop all else.
         // Other machines leave their source to the kernel, so that it follows a change of network.

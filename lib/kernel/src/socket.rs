@@ -2,9 +2,10 @@
 
 use std::ffi::c_int;
 use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 
-use socket2::{SockAddr, SockAddrStorage, SockRef};
+use socket2::{Domain, SockAddr, SockAddrStorage, SockRef, Socket, Type};
 
 /// The value of a socket option.
 ///
@@ -20,6 +21,25 @@ unsafe impl PlainOption for libc::packet_mreq {}
 unsafe impl PlainOption for libc::tpacket_req {}
 unsafe impl PlainOption for libc::tpacket_stats {}
 unsafe impl PlainOption for libc::ucred {}
+
+/// A non-blocking socket at a port of all addresses of both families, or of IPv4 if the kernel has no IPv6.
+///
+/// It reports IPv4 peers by mapped addresses, which `to_canonical` turns back.
+pub fn bind_both_families(kind: Type, port: u16) -> io::Result<Socket> {
+    let (socket, address) = match Socket::new(Domain::IPV6, kind, None) {
+        Ok(socket) => {
+            socket.set_only_v6(false)?;
+            (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
+        }
+        Err(_) => (Socket::new(Domain::IPV4, kind, None)?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
+    };
+
+    // A listener must not wait for the connections of its predecessor. UDP would share its port by this option.
+    socket.set_reuse_address(kind == Type::STREAM)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
 
 pub fn set_option(socket: impl AsFd, level: c_int, option: c_int, value: &impl PlainOption) -> io::Result<()> {
     // SAFETY: the value has no pointer.

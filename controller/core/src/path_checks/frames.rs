@@ -1,26 +1,28 @@
 //! Checks of members and ICMP errors, as bytes. A check by TCP is a SYN, which the server's program does not see.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4, SocketAddrV6};
 
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::checksum::Sum;
 use dmux_wire::frame::udp_frame;
+use dmux_wire::internal::{Tcp, TcpSegment, twin};
 pub(crate) use dmux_wire::ipv4::TCP;
 use dmux_wire::ipv4::{self, Ipv4};
-use dmux_wire::{DMUX_PORT, Ethernet, MacAddr, WireError};
+use dmux_wire::{DMUX_PORT, Ethernet, Ipv6, MacAddr, WireError};
 
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::model::{GroupAddress, Transport};
 
 /// Source port of the checks of members. No flow has it (`FlowSet` of p4src/arch/v1model/flows.p4).
 pub const CHECK_PORT: u16 = DMUX_PORT + 1;
+/// Source of the checks over IPv6 (`CHECK_NETWORK` of p4src/arch/v1model/ipv6/types.p4).
+const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
 /// IP protocol number of IP in IP.
 const TUNNEL: u8 = 4;
 const TCP_LEN: usize = 20;
 /// Flags of TCP.
 const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
 const WINDOW: u16 = 64_240;
 /// Length of a UDP header, and of an ICMP header.
 const SHORT_HEADER: usize = 8;
@@ -52,6 +54,56 @@ pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4A
         packet = Ipv4::new(from, member, TUNNEL).packet(&packet)?;
     }
     Ok(Outgoing::routed(&packet))
+}
+
+/// The ends of a tunnel that carries IPv6 to a direct member.
+#[derive(Debug, Clone, Copy)]
+pub struct Ipv6Tunnel {
+    pub gateway: Ipv4Addr,
+    pub member: Ipv4Addr,
+}
+
+impl Ipv6Tunnel {
+    /// A SYN to a group's IPv6 address, with the nonce as its sequence number.
+    pub fn syn(self, group: SocketAddrV6, nonce: u32) -> Result<Outgoing, WireError> {
+        self.segment(group, nonce, Tcp::SYN)
+    }
+
+    /// The reset for a punted frame, if that is a member's segment in such a tunnel, and no reset itself.
+    pub fn reset_for(frame: &[u8]) -> Option<Outgoing> {
+        let (_, packet) = Ethernet::parse(frame).ok()?;
+        let outer = Ipv4::parse(packet).ok()?;
+        let (group, answer) = tunnelled_answer(outer.header.protocol, outer.payload)?;
+        if answer.has(Tcp::RST) {
+            return None;
+        }
+
+        let tunnel = Self { gateway: outer.header.dst, member: outer.header.src };
+        tunnel.segment(SocketAddrV6::new(group, answer.src_port, 0, 0), answer.acknowledgement, Tcp::RST).ok()
+    }
+
+    fn segment(self, to: SocketAddrV6, sequence: u32, flags: u16) -> Result<Outgoing, WireError> {
+        let header =
+            Tcp { src_port: CHECK_PORT, dst_port: to.port(), sequence, flags, window: WINDOW, ..Tcp::default() };
+        let segment = TcpSegment { header, options: &[], payload: &[] };
+
+        let mut packet = Vec::new();
+        Ipv6::new(IPV6_CHECK_SOURCE, *to.ip(), TCP).emit(segment.wire_len(), &mut packet)?;
+        segment.emit(IPV6_CHECK_SOURCE.into(), (*to.ip()).into(), &mut packet)?;
+        Ok(Outgoing::routed(&Ipv4::new(self.gateway, self.member, twin::TUNNEL).packet(&packet)?))
+    }
+}
+
+/// The source and the TCP header of an IPv4 packet's payload, if that answers a check over IPv6.
+fn tunnelled_answer(protocol: u8, payload: &[u8]) -> Option<(Ipv6Addr, Tcp)> {
+    if protocol != twin::TUNNEL {
+        return None;
+    }
+    let (header, segment) = Ipv6::parse(payload).ok()?;
+    if header.dst != IPV6_CHECK_SOURCE || header.next_header != TCP {
+        return None;
+    }
+    Some((header.src, Tcp::parse(segment).ok()?.header))
 }
 
 /// A client's SYN to a group, in the tunnel between two gateways, and its reset. The reset ends the flow even if no answer
@@ -119,6 +171,15 @@ impl<'a> CheckReply<'a> {
         Some(Self::HasMember { gateway, group: GroupAddress { address, transport }, nonce: u32::from_be_bytes(*nonce) })
     }
 
+    fn of_segment(header: Tcp) -> Self {
+        let nonce = header.acknowledgement.wrapping_sub(1);
+        match header.flags & (Tcp::SYN | Tcp::RST | Tcp::ACK) {
+            flags if flags == Tcp::SYN | Tcp::ACK => Self::Accepted(nonce),
+            flags if flags == Tcp::RST | Tcp::ACK => Self::Reset(nonce),
+            _ => Self::Segment,
+        }
+    }
+
     pub fn parse(frame: &'a [u8]) -> Option<Self> {
         let (_, packet) = Ethernet::parse(frame).ok()?;
         let packet = Ipv4::parse(packet).ok()?;
@@ -132,6 +193,9 @@ impl<'a> CheckReply<'a> {
         if packet.header.protocol == TUNNEL {
             return Self::has_member(packet.header.src, packet.payload);
         }
+        if let Some((_, answer)) = tunnelled_answer(packet.header.protocol, packet.payload) {
+            return Some(Self::of_segment(answer));
+        }
         if packet.header.src == packet.header.dst && ports(packet.payload)?.0 == CHECK_PORT {
             return Some(Self::Swept);
         }
@@ -139,15 +203,7 @@ impl<'a> CheckReply<'a> {
         let (from_port, _) = ports(packet.payload).filter(|(_, to_port)| *to_port == CHECK_PORT)?;
         match packet.header.protocol {
             ipv4::UDP => Some(Self::Datagram(SocketAddrV4::new(packet.header.src, from_port))),
-            TCP => {
-                let [_, _, _, _, _, _, _, _, a0, a1, a2, a3, _, flags, ..] = *packet.payload else { return None };
-                let nonce = u32::from_be_bytes([a0, a1, a2, a3]).wrapping_sub(1);
-                Some(match flags & (SYN | RST | ACK) {
-                    flags if flags == SYN | ACK => Self::Accepted(nonce),
-                    flags if flags == RST | ACK => Self::Reset(nonce),
-                    _ => Self::Segment,
-                })
-            }
+            TCP => Some(Self::of_segment(Tcp::parse(packet.payload).ok()?.header)),
             _ => None,
         }
     }

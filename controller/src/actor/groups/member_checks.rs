@@ -1,18 +1,19 @@
 //! Checks of the members here, from the address at which they see their clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::time::Duration;
 
 use dmux_p4rt::p4::v1::DigestList;
 use dmux_tables::SuspicionDigest;
 use dmux_wire::failed_checks::FailedChecks;
-use dmux_wire::internal::twin;
+use dmux_wire::internal::{INNER_PREFIX, twin};
 
 use crate::actor::context::Context;
 use crate::arp_icmp;
 use crate::groups::Members;
-use crate::internal::path_checks::frames::{self, CheckReply};
+use crate::internal::Ipv6View;
+use crate::internal::path_checks::frames::{self, CheckReply, Ipv6Tunnel};
 use crate::internal::path_checks::{CheckPolicy, Failure, Outbound, PathChecks, Suspicion};
 use crate::model::{GroupAddress, Transport};
 use crate::random::random_u64;
@@ -31,7 +32,7 @@ struct ServerPath {
     server: SocketAddrV4,
     transport: Transport,
     /// With direct server return, the group's address inside the tunnel.
-    direct: Option<SocketAddrV4>,
+    direct: Option<SocketAddr>,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +46,8 @@ struct Checked {
 pub(crate) struct MemberChecking {
     checks: PathChecks<ServerPath>,
     servers: BTreeMap<ServerPath, Checked>,
-    paths: BTreeMap<(GroupAddress, SocketAddrV4), ServerPath>,
+    /// A direct member has one for each address family of its group.
+    paths: BTreeMap<(GroupAddress, SocketAddrV4), Vec<ServerPath>>,
 }
 
 impl Default for MemberChecking {
@@ -59,31 +61,41 @@ impl MemberChecking {
     /// member is unreachable.
     pub fn on_renewal(
         &mut self,
-        now: Duration,
+        cx: &Context,
         (group, server): (GroupAddress, SocketAddrV4),
         is_direct: bool,
         check: Option<&[u8]>,
     ) -> bool {
-        // An answer by UDP has no nonce, so only its source identifies the server.
-        let is_possible = |question: &&[u8]| group.transport == Transport::Tcp || !(question.is_empty() || is_direct);
-        // No network passes answers from a hidden twin.
-        let check = check.filter(is_possible).filter(|_| !(is_direct && twin::HIDDEN.contains(*group.address.ip())));
-        let path = ServerPath { server, transport: group.transport, direct: is_direct.then_some(group.address) };
-        if self.paths.get(&(group, server)) != check.map(|_| &path) {
-            self.remove(group, server);
+        let paths = match check {
+            Some(question) => paths_to(cx, group, server, is_direct, question),
+            None => Vec::new(),
+        };
+        let former = self.paths.remove(&(group, server)).unwrap_or_default();
+        for path in former.into_iter().filter(|path| !paths.contains(path)) {
+            self.release(group, path);
         }
-        let Some(question) = check else { return false };
-        self.paths.insert((group, server), path);
-        let checked = self.servers.entry(path).or_default();
-        checked.groups.insert(group);
-        question.clone_into(&mut checked.question);
-        self.checks.add(now, path);
-        self.checks.failed().contains(&path)
+
+        for path in &paths {
+            let checked = self.servers.entry(*path).or_default();
+            checked.groups.insert(group);
+            check.unwrap_or_default().clone_into(&mut checked.question);
+            self.checks.add(cx.clock.mono(), *path);
+        }
+        if !paths.is_empty() {
+            self.paths.insert((group, server), paths);
+        }
+        self.first_failure(group, server).is_some()
     }
 
     /// Ends the checks of a member.
     pub fn remove(&mut self, group: GroupAddress, server: SocketAddrV4) {
-        let Some(path) = self.paths.remove(&(group, server)) else { return };
+        for path in self.paths.remove(&(group, server)).unwrap_or_default() {
+            self.release(group, path);
+        }
+    }
+
+    /// Ends the checks of a path, unless another group shares them.
+    fn release(&mut self, group: GroupAddress, path: ServerPath) {
         let Some(checked) = self.servers.get_mut(&path) else { return };
         checked.groups.remove(&group);
         if checked.groups.is_empty() {
@@ -92,10 +104,17 @@ impl MemberChecking {
         }
     }
 
+    /// How and when the first of a member's paths has failed.
+    fn first_failure(&self, group: GroupAddress, server: SocketAddrV4) -> Option<(Failure, Duration)> {
+        self.paths.get(&(group, server))?.iter().find_map(|path| self.checks.failure(path))
+    }
+
     /// The lasting failure of a member's checks.
     pub fn failure(&self, cx: &Context, group: GroupAddress, server: SocketAddrV4) -> Option<FailedChecks> {
-        let failure = self.paths.get(&(group, server)).and_then(|path| self.checks.failure(path));
-        let (failure, _) = failure.filter(|(_, since)| cx.clock.mono() >= *since + REPORT_AFTER)?;
+        let (failure, since) = self.first_failure(group, server)?;
+        if cx.clock.mono() < since + REPORT_AFTER {
+            return None;
+        }
         Some(FailedChecks { from: source(cx), is_refused: failure == Failure::Refused })
     }
 
@@ -140,13 +159,16 @@ impl MemberChecking {
 
     /// Ends the half-open connection of a check, which would keep the server from answering one with another nonce.
     fn reset(&self, cx: &mut Context, frame: &[u8], path: Option<ServerPath>) {
+        if let Some(reset) = Ipv6Tunnel::reset_for(frame) {
+            return cx.send(&reset);
+        }
         let Ok(reset) = arp_icmp::refuse(frame) else { return };
         if path.is_none_or(|path| path.direct.is_none()) {
             cx.send(&reset);
         }
         // A segment from the group's address does not name its server. One that blocks its checks makes that fail.
         let failed = self.checks.failed().iter().take(MAX_BLIND_RESETS).filter(|_| path.is_none());
-        for path in path.iter().chain(failed).filter(|path| path.direct.is_some()) {
+        for path in path.iter().chain(failed).filter(|path| matches!(path.direct, Some(SocketAddr::V4(_)))) {
             if let Ok(tunnelled) = arp_icmp::encapsulate(&reset.frame, source(cx), *path.server.ip()) {
                 cx.send(&tunnelled);
             }
@@ -161,7 +183,7 @@ impl MemberChecking {
     pub fn tick(&mut self, cx: &mut Context, members: &mut Members, now: Duration) -> Option<Duration> {
         for path in self.checks.take_changes() {
             for group in self.servers.get(&path).into_iter().flat_map(|checked| &checked.groups) {
-                members.set_unreachable(*group, path.server, self.checks.failed().contains(&path));
+                members.set_unreachable(*group, path.server, self.first_failure(*group, path.server).is_some());
             }
         }
         // Answers need the plan's punt entries.
@@ -184,13 +206,49 @@ impl MemberChecking {
         let frame = match (path.transport, path.direct) {
             (Transport::Udp, _) => frames::question(from, path.server, &checked.question),
             (Transport::Tcp, None) => frames::syn(from, path.server, nonce, None),
-            (Transport::Tcp, Some(group)) => frames::syn(from, group, nonce, Some(*path.server.ip())),
+            (Transport::Tcp, Some(SocketAddr::V4(group))) => frames::syn(from, group, nonce, Some(*path.server.ip())),
+            (Transport::Tcp, Some(SocketAddr::V6(group))) => {
+                Ipv6Tunnel { gateway: cx.config.gateway.address, member: *path.server.ip() }.syn(group, nonce)
+            }
         };
         match frame {
             Ok(frame) => cx.send(&frame),
             Err(error) => tracing::error!(%error, "a check cannot be built"),
         }
     }
+}
+
+/// The paths on which a member can be checked.
+fn paths_to(
+    cx: &Context,
+    group: GroupAddress,
+    server: SocketAddrV4,
+    is_direct: bool,
+    question: &[u8],
+) -> Vec<ServerPath> {
+    // An answer by UDP has no nonce, so only its source identifies the server.
+    if group.transport == Transport::Udp && (question.is_empty() || is_direct) {
+        return Vec::new();
+    }
+    let translated = ServerPath { server, transport: group.transport, direct: None };
+    if !is_direct {
+        return vec![translated];
+    }
+
+    let mut paths = Vec::new();
+    // No network passes answers from a hidden twin.
+    if !twin::HIDDEN.contains(*group.address.ip()) {
+        paths.push(ServerPath { direct: Some(group.address.into()), ..translated });
+    }
+    // A joined machine's tunnel carries both families, and its server need not listen on IPv6.
+    if cx.checks_over_ipv6
+        && !INNER_PREFIX.contains(*server.ip())
+        && let Some(address) = cx.state.read(|model| Ipv6View(model).address_of(*group.address.ip()))
+    {
+        let address = SocketAddrV6::new(address, group.address.port(), 0, 0);
+        paths.push(ServerPath { direct: Some(address.into()), ..translated });
+    }
+    paths
 }
 
 fn source(cx: &Context) -> Ipv4Addr {

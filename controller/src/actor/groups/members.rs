@@ -243,7 +243,7 @@ impl AnycastGroups {
         let (share, flags) = self.members.get(group, member).unwrap_or((share, Default::default()));
         // Programs of the first releases do not get the punt entry for the answers.
         let check = check.filter(|_| cx.planner.local().proxies || cx.planner.local().choices);
-        let is_unreachable = self.checks.on_renewal(cx.clock.mono(), (group, member), share.direct, check);
+        let is_unreachable = self.checks.on_renewal(cx, (group, member), share.direct, check);
         let was_unreachable = flags.is_unreachable && check.is_some() && listening < self.restored_until;
         self.members.set_unreachable(group, member, is_unreachable || was_unreachable);
         Ok((self.members.lease(), self.checks.failure(cx, group, member)))

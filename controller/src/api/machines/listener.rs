@@ -25,7 +25,8 @@ use crate::api::services::{DmuxService, GroupsService};
 use crate::internal::is_of_site;
 use crate::internal::machines::{MachinesView, Standing};
 use crate::machines::internal::{
-    Additions, Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_new_gateway, decide_join,
+    Additions, Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_family, check_new_gateway,
+    decide_join,
 };
 use crate::machines::{
     AGENT_HOP, Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, MachineRefusal, Refused,
@@ -207,6 +208,7 @@ impl Listener {
         // The token is checked before a proposal, so that strangers write neither the log nor the audit log.
         backend::up_to_date(store, self.within()).await.map_err(refused)?;
         let JoinStep::Propose { command, machine } = self.join_step(applicant, join)? else { return Ok(()) };
+        check_family(applicant, request, &machine)?;
         store.read(|r| check_new_gateway(r, applicant, request, &machine))?;
 
         let outcome = propose(store, *command, self.within()).await;
@@ -285,7 +287,7 @@ fn applicant(connection: &Connection) -> Option<Applicant> {
     let der = connection.chain.first()?;
     let (key, _) = certificate_fingerprint(der).ok()?;
     let public_key = Certificate::read(der, 1).ok()?.public_key?;
-    Some(Applicant { key, public_key, source: connection.source?.ip() })
+    Some(Applicant { key, public_key, source: connection.source?.ip().to_canonical() })
 }
 
 /// Whether a CA's certificate in PEM is of no present or former gateway.

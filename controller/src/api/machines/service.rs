@@ -1,6 +1,7 @@
 //! The `Machines` service (proto/dmux/api/v1/machines.proto): operators make and withdraw tokens, list and remove
 //! machines, and withdraw groups from them.
 
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
 use dmux_api::v1::machines_server::Machines;
@@ -18,7 +19,7 @@ use crate::api::status_memory::StatusMemory;
 use crate::certificates::Operator;
 use crate::internal::machines::TokenMaker;
 use crate::machines::{Grant, Grants, MachineChange, MachineInvitation, TOKEN_PREFIX};
-use crate::model::peering::ClusterId;
+use crate::model::peering::{ClusterId, MAX_LISTENERS};
 use crate::model::{Command, Level, Model};
 use crate::peering::Token;
 use crate::random::random_bytes;
@@ -75,6 +76,19 @@ fn new_token(model: &Model, invitation: &MachineInvitation) -> Result<Token, Sta
     })
 }
 
+/// The address from which this machine reaches the IPv6 internet.
+fn own_ipv6_address() -> Option<IpAddr> {
+    // Only a default route covers this address, and nothing is sent to it.
+    const ANYWHERE: (Ipv6Addr, u16) = (Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 1), 9);
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect(ANYWHERE).ok()?;
+
+    match socket.local_addr().ok()?.ip() {
+        IpAddr::V6(own) if !own.is_unicast_link_local() && !own.is_loopback() => Some(own.into()),
+        _ => None,
+    }
+}
+
 #[tonic::async_trait]
 impl Machines for MachinesService {
     async fn invite_machine(
@@ -86,7 +100,15 @@ impl Machines for MachinesService {
 
         backend::up_to_date(store, *within).await?;
         backend::require_format(store, Level::V23).await?;
-        let token = store.read(|r| new_token(r, &invitation))?;
+        let mut token = store.read(|r| new_token(r, &invitation))?;
+        // For machines without IPv4. It is the last address, so that no other machine uses it.
+        let is_issuer = store.read(|r| r.issuers().any(|(gateway, _)| gateway == self.cluster.gateway));
+        if is_issuer
+            && token.addresses.len() < MAX_LISTENERS
+            && let Some(own) = own_ipv6_address()
+        {
+            token.addresses.push(own.to_string());
+        }
         let id = token.invitation();
 
         let records_makers = store.read(|r| r.level()) >= Level::V25;

@@ -1,7 +1,7 @@
 //! Finds the address of each site, for the tunnels and the questions. `site_addresses` has the reason.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dmux_controller::machines::internal::identify;
@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::address::resolve;
+use crate::address::{has_route, resolve, resolve_for_tunnel};
 use crate::files::Files;
 use crate::site_addresses::SiteAddresses;
 
@@ -26,8 +26,8 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 struct Search {
     host: String,
     /// The address in the file afterwards. `dmux up --gateway` changes that, which calls for another search.
-    stored: Option<Ipv4Addr>,
-    found: Option<Ipv4Addr>,
+    stored: Option<IpAddr>,
+    found: Option<IpAddr>,
     at: Instant,
 }
 
@@ -42,7 +42,7 @@ impl<'a> Locator<'a> {
     }
 
     /// The addresses of a network's sites, in their order.
-    pub async fn locate(&mut self, network: &Network, has_tunnel: bool) -> Vec<Option<Ipv4Addr>> {
+    pub async fn locate(&mut self, network: &Network, has_tunnel: bool) -> Vec<Option<IpAddr>> {
         let stored = SiteAddresses::read(self.files);
         let due: Vec<_> = network.sites.iter().filter(|site| self.is_due(site, stored.of(site), has_tunnel)).collect();
         if !due.is_empty()
@@ -59,7 +59,7 @@ impl<'a> Locator<'a> {
         network.sites.iter().map(|site| self.searches.get(&site.issuer)?.found).collect()
     }
 
-    fn is_due(&self, site: &Site, stored: Option<Ipv4Addr>, has_tunnel: bool) -> bool {
+    fn is_due(&self, site: &Site, stored: Option<IpAddr>, has_tunnel: bool) -> bool {
         let Some(last) = self.searches.get(&site.issuer) else { return true };
         let interval = if has_tunnel && last.found.is_some() { SEARCH_EVERY } else { RETRY_EVERY };
         last.host != site.host || last.stored != stored || last.at.elapsed() >= interval
@@ -86,13 +86,23 @@ impl<'a> Locator<'a> {
 }
 
 /// The best guess. A choice among several addresses needs the proof of the site's key.
-async fn search(caller: &Caller, site: &Site, is_own: bool, stored: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let listed = resolve(&site.host).await;
+async fn search(caller: &Caller, site: &Site, is_own: bool, stored: Option<IpAddr>) -> Option<IpAddr> {
     // A site may be unable to reach its own public address.
     if is_own {
-        return listed.iter().find(|address| kernel::has(**address)).or(listed.first()).copied().or(stored);
+        let listed = resolve(&site.host).await;
+        let own = listed.iter().find(|address| kernel::has(**address)).or(listed.first());
+        return own.copied().map(IpAddr::V4).or(stored);
     }
 
+    // The network's list may lack an IPv6 address, so a machine that gave it up could not find it again.
+    if let Some(address @ IpAddr::V6(_)) = stored
+        && has_route(address)
+        && identify(caller, address, IDENTIFY_WITHIN).await == Some(site.issuer)
+    {
+        return Some(address);
+    }
+
+    let listed = resolve_for_tunnel(&site.host).await;
     let former = stored.filter(|address| !listed.contains(address));
     if listed.len() + usize::from(former.is_some()) <= 1 {
         return listed.first().copied().or(former);

@@ -30,7 +30,7 @@ use dmux_cli::machine_folder::Renewal;
 use dmux_cli::machine_status::MachineStatus;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Answer, Caller, Machine};
-use dmux_host::internal::agent::RelayStatus;
+use dmux_host::internal::agent::{KeptListeners, RelayStatus};
 use dmux_host::status::StatusRequests;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
@@ -123,7 +123,7 @@ async fn run_with_one_key(
     let (end, hosts, relayed, site, ()) = tokio::join!(
         agent.run(inputs),
         run_hosts,
-        relay::relay(files, views, report),
+        relay::relay(files, KeptListeners::inherit(), views, report),
         supervise(program, files, wanted_site),
         checks::run(files, plans, &hurry, round),
     );

@@ -1,12 +1,14 @@
 //! Runs the relay of `dmux_host::agent` in a thread that no file and no request delays, and makes its maps.
 
+use std::net::IpAddr;
+
 use anyhow::Context;
 use dmux_cli::machine_folder::KEY;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{AGENT_HOP, Grant, Machine, Network};
 use dmux_controller::model::GroupAddress;
 use dmux_host::agent::{Map, Peer, Ports, Site};
-use dmux_host::internal::agent::{RelayStatus, run_relay};
+use dmux_host::internal::agent::{Directions, KeptListeners, RelayStatus, run_relay};
 use dmux_host::kernel;
 use dmux_wire::MacAddr;
 use tokio::sync::watch;
@@ -18,6 +20,7 @@ use crate::files::Files;
 /// Passes packets from the first view on. When the sender of the views is dropped, it removes its devices and returns.
 pub(super) async fn relay(
     files: &Files,
+    kept: KeptListeners,
     mut views: watch::Receiver<Option<View>>,
     status: watch::Sender<RelayStatus>,
 ) -> anyhow::Result<()> {
@@ -29,7 +32,7 @@ pub(super) async fn relay(
     let flow_addresses = mapper.configuration.as_ref().and_then(|file| file.gateway.flow_addresses);
     let mut thread = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(run_relay(&key, flow_addresses, map, |new| drop(status.send_replace(new))))
+        runtime.block_on(run_relay(&key, flow_addresses, kept, map, |new| drop(status.send_replace(new))))
     });
 
     let result = tokio::select! {
@@ -48,7 +51,7 @@ struct Mapper<'a> {
 }
 
 impl Mapper<'_> {
-    async fn follow(mut self, mut views: watch::Receiver<Option<View>>, maps: watch::Sender<Map>) {
+    async fn follow(mut self, mut views: watch::Receiver<Option<View>>, maps: watch::Sender<Directions>) {
         while let Some(map) = self.next_map(&mut views).await {
             if map != *maps.borrow() {
                 maps.send_replace(map);
@@ -57,16 +60,21 @@ impl Mapper<'_> {
     }
 
     /// `None` when no more views come.
-    async fn next_map(&mut self, views: &mut watch::Receiver<Option<View>>) -> Option<Map> {
+    async fn next_map(&mut self, views: &mut watch::Receiver<Option<View>>) -> Option<Directions> {
         views.changed().await.ok()?;
         let view = views.borrow_and_update().clone()?;
 
-        let mut map = map_of(&view);
-        for (site, outer) in map.sites.iter_mut().zip(self.locator.locate(&view.network, view.has_tunnel).await) {
-            site.outer = outer;
+        let mut directions = Directions::from(map_of(&view));
+        let addresses = self.locator.locate(&view.network, view.has_tunnel).await;
+        for (site, address) in directions.map.sites.iter_mut().zip(addresses) {
+            match address {
+                Some(IpAddr::V4(address)) => site.outer = Some(address),
+                Some(IpAddr::V6(address)) => _ = directions.over_ipv6.insert(site.machine, address),
+                None => {}
+            }
         }
-        self.add_own_site(&mut map, &view.network);
-        Some(map)
+        self.add_own_site(&mut directions.map, &view.network);
+        Some(directions)
     }
 
     fn add_own_site(&mut self, map: &mut Map, network: &Network) {

@@ -1,32 +1,40 @@
 //! The sites of the page behind a firewall that permits only the page's list, and with cards that coalesce (GRO).
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 
 use super::*;
 
 const SERVER: &str = "10.0.8.10";
+/// That server, and the one of the test with IPv6.
+const SERVERS: &str = "{ 10.0.8.10, 10.1.2.2 }";
+const IPV6_PREFIX: &str = "2001:db8::/48";
 const GATEWAYS: &str = "{ 10.0.1.1, 10.0.2.1, 10.0.3.1 }";
 const MACHINES: &str = "{ 10.0.1.10, 10.0.2.10, 10.0.3.10 }";
 const PREFIX: &str = "198.51.100.0/24";
 const UPLOAD_BYTES: usize = 2_000_000;
 
-fn addresses(name: &str) -> &str {
-    match name {
+/// The match of nftables for a name of the table, at the `saddr` or the `daddr` of a packet.
+fn selector(name: &str, field: &str) -> String {
+    let addresses = match name {
+        "any" => return String::new(),
+        "IPv6 prefix" => return format!("ip6 {field} {IPV6_PREFIX}"),
         "anycast prefix" => PREFIX,
         "gateways" => GATEWAYS,
         "controllers" => MACHINES,
         "site's router" => "{ 10.0.1.254, 10.0.2.254, 10.0.3.254 }",
-        "IPvN routers" | "members" => SERVER,
-        "any" => "0.0.0.0/0",
+        "IPvN routers" | "members" => SERVERS,
         _ => panic!("say here which addresses {name:?} has"),
-    }
+    };
+    format!("ip {field} {addresses}")
 }
 
 /// The page's table as rules of nftables.
 fn rules() -> String {
     // Answers pass only to hosts, because those to a switch may come by another way than their requests.
     let mut rules = format!("ip daddr != {GATEWAYS} ip daddr != {PREFIX} ct state established accept\n");
+    rules += &format!("ip6 daddr != {IPV6_PREFIX} ct state established accept\n");
+
     let table = manual(INSTALLATION).split_once("| to | from |").expect("a table").1;
     for row in table.lines().skip(2).take_while(|row| row.starts_with('|')) {
         let ["", to, from, protocols, ports, ..] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
@@ -38,12 +46,14 @@ fn rules() -> String {
             "the group's" | "the server's" => "th dport 80".to_owned(),
             numbers => format!("th dport {}", numbers.replace('–', "-")),
         };
-        for from in from.split(", ").map(addresses) {
-            rules +=
-                &format!("ip daddr {} ip saddr {from} meta l4proto {{ {protocols} }} {ports} accept\n", addresses(to));
+        let to = selector(to, "daddr");
+        for from in from.split(", ") {
+            rules += &format!("{to} {} meta l4proto {{ {protocols} }} {ports} accept\n", selector(from, "saddr"));
         }
     }
-    format!("table ip firewall {{ chain listed {{ type filter hook prerouting priority 0; policy drop\n{rules} }}\n}}")
+    format!(
+        "table inet firewall {{ chain listed {{ type filter hook prerouting priority 0; policy drop\n{rules} }}\n}}"
+    )
 }
 
 /// Makes a cable carry single frames with complete checksums, which the machine collects for a millisecond.
@@ -58,12 +68,12 @@ fn serve(listener: &TcpListener) {
     for mut stream in listener.incoming().flatten() {
         std::thread::spawn(move || {
             let bytes = std::io::copy(&mut stream, &mut std::io::sink())?;
-            write!(stream, "{} {bytes}", stream.peer_addr()?.ip())
+            write!(stream, "{} {bytes}", stream.peer_addr()?.ip().to_canonical())
         });
     }
 }
 
-fn upload(group: Ipv4Addr) -> std::io::Result<String> {
+fn upload(group: IpAddr) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&(group, 80).into(), Duration::from_secs(2))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -123,7 +133,12 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
 
             let expected = format!("{seen_as} {UPLOAD_BYTES}");
             wait(&expected, || {
-                sites.client.run(move || upload(group)).expect("entered").ok().filter(|answer| *answer == expected)
+                sites
+                    .client
+                    .run(move || upload(group.into()))
+                    .expect("entered")
+                    .ok()
+                    .filter(|answer| *answer == expected)
             });
         }
 
@@ -131,5 +146,43 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
         assert_eq!(errors.split_whitespace().nth(2), Some("0"), "{errors}");
         let status = sites.read(0, &["status"]);
         assert!(!status.contains("[port]") && !status.contains("[member-failing]"), "{status}");
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn ipv6_clients_are_served_with_the_listed_ports() {
+    inside(|| {
+        // The client's packets enter at g1, and router and members are at g2.
+        let sites = crate::support::sites::Sites::with(true);
+        run(Command::new("nft"), Path::new("/"), &[rules()]);
+        let _gateways = sites.start();
+        sites.run(1, &format!("prefix create {IPV6_PREFIX}"));
+
+        let _router =
+            sites.on_server(2, "router --protocol 41 --provider 7 --address 10.1.2.2 --credentials router --echo");
+        wait("the router answers", || {
+            let ping = words("ping --protocol 41 --count 1 --service 2001:db8::1");
+            sites.client.command(DMUX).args(ping).output().expect("dmux").status.success().then_some(())
+        });
+
+        let listener = sites.servers[1].run(|| TcpListener::bind("[::]:80")).expect("entered").expect("a port");
+        std::thread::spawn(move || serve(&listener));
+        for (last, option, seen_as) in [(20, "", "10.0.2.1"), (21, " --direct", "2001:db8:c::2")] {
+            let address: IpAddr = format!("2001:db8::{last}").parse().expect("an address");
+            let group = format!("[{address}]:80/tcp");
+            sites.run(1, &format!("group create {group} --name s{last}"));
+            sites.run(
+                2,
+                &format!("ca member --ca ../authority --group {group} --address 10.1.2.2 --name s --out s{last}"),
+            );
+            let _member = sites
+                .on_server(2, &format!("member --group {group} --server 10.1.2.2:80 --credentials s{last}{option}"));
+
+            let expected = format!("{seen_as} {UPLOAD_BYTES}");
+            wait(&expected, || {
+                sites.client.run(move || upload(address)).expect("entered").ok().filter(|answer| *answer == expected)
+            });
+        }
     });
 }

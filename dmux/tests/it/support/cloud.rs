@@ -189,14 +189,28 @@ pub struct Visit {
 impl Visit {
     /// `None` if the server does not greet within a second.
     pub fn begin(machine: &NetNamespace, to: &str) -> Option<Self> {
-        let to: SocketAddr = to.parse().unwrap();
-        let stream = machine.run(move || TcpStream::connect_timeout(&to, Duration::from_secs(1))).unwrap().ok()?;
+        let to = to.to_owned();
+        machine.run(move || Self::from_here(&to)).unwrap()
+    }
+
+    /// The same from the caller's namespace.
+    pub fn from_here(to: &str) -> Option<Self> {
+        let stream = TcpStream::connect_timeout(&to.parse().unwrap(), Duration::from_secs(1)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
         let mut greeting = String::new();
         BufReader::new(&stream).read_line(&mut greeting).ok()?;
 
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Some(Self { stream, seen_as: greeting.strip_suffix('\n')?.to_owned() })
+    }
+
+    /// A failure shows in [`Self::has_echo`].
+    pub fn send_byte(&self) {
+        let _ = (&self.stream).write_all(b"?");
+    }
+
+    pub fn has_echo(&self) -> bool {
+        (&self.stream).read_exact(&mut [0]).is_ok()
     }
 
     /// Sends a large request, whose echo must arrive unchanged.

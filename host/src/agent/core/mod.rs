@@ -15,8 +15,8 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use dmux_mechanisms::SourceLimiter;
@@ -72,7 +72,7 @@ pub(super) enum Action {
     /// Start a handshake with a site that does not answer.
     Dial {
         machine: Ipv4Addr,
-        outer: Ipv4Addr,
+        outer: IpAddr,
     },
     /// Pass this packet as if the kernel had sent it.
     Keepalive(Vec<u8>),
@@ -94,6 +94,8 @@ struct Client {
 /// The state of the relay.
 pub(super) struct Core {
     map: Map,
+    /// As in [`Directions`](super::map::Directions).
+    pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
     /// The further addresses from which this site's switch sends to members.
     pub flow_addresses: Option<Ipv4Prefix>,
     /// The number by which others tell this agent from one with the same key.
@@ -121,6 +123,7 @@ impl Core {
         sites.set_map(&map);
         Self {
             map,
+            over_ipv6: BTreeMap::new(),
             flow_addresses: None,
             instance: 0,
             sites,
@@ -357,11 +360,19 @@ impl Core {
 
         for (machine, probe) in self.sites.requests(now, &self.map) {
             actions.push(Action::Probe { machine, probe: self.with_sender(machine, probe) });
-            if let Some(outer) = self.map.site(machine).and_then(|site| site.outer)
+            if let Some(outer) = self.outer_address(machine)
                 && !self.sites.answers(now, machine)
             {
                 actions.push(Action::Dial { machine, outer });
             }
+        }
+    }
+
+    /// Where a site is dialled. `None` for other machines, and while the site's name is not resolved.
+    fn outer_address(&self, machine: Ipv4Addr) -> Option<IpAddr> {
+        match self.over_ipv6.get(&machine) {
+            Some(address) => Some(IpAddr::V6(*address)),
+            None => self.map.site(machine)?.outer.map(IpAddr::V4),
         }
     }
 

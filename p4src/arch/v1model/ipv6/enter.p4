@@ -86,6 +86,10 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
     NeighbourDiscovery() neighbour_discovery;
     FromClient() from_client;
 
+    /* The controller checks over IPv6 only if the program has this counter. */
+    @name(".ipv6_check_answers") @id(COUNTER_IPV6_CHECK_ANSWERS)
+    counter<bit<32>>(1, CounterType.packets_and_bytes) check_answers;
+
     bool from_member;
     bool has_ipv6;
     /* The source is the address of a service or group. */
@@ -203,7 +207,11 @@ control EnterIpv6(inout headers_t hdr, inout metadata_t meta) {
                 meta.arch.mark = hdr.ipv4.identification[15:8];
                 meta.arch.peer = hdr.ipv4.src;
             }
-            if (meta.arch.from_proxy || from_member) {
+            if (from_member && hdr.ipv6.dst_high == CHECK_NETWORK) {
+                /* The answer stays in its tunnel, and PuntStage takes it. */
+                meta.punt_rule = PuntReason.CONTROL;
+                check_answers.count(0);
+            } else if (meta.arch.from_proxy || from_member) {
                 tunnel = hdr.ipv4.src ++ hdr.ipv4.dst;
                 if (hdr.ipv4.dscp_ecn[1:0] == ECN_CE) {
                     hdr.ipv6.dscp_ecn = hdr.ipv6.dscp_ecn[7:2] ++ ECN_CE;

@@ -41,6 +41,9 @@ bit<32> stand_in(in bit<64> high, in bit<64> low) {
     return STAND_INS ++ (((high * 64w0x9E3779B97F4A7C15) ^ low) * 64w0xBF58476D1CE4E5B9)[63:37];
 }
 
+/* The controller checks direct members from 100::/64, which no client has (RFC 6666). */
+const bit<64> CHECK_NETWORK = 0x0100000000000000;
+
 /* The first bits of fe80::/10 and of ff00::/8. */
 const bit<10> LINK_LOCAL = 0x3FA;
 const bit<8> MULTICAST = 0xFF;

@@ -9,7 +9,7 @@
 //! machine is the gateway.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, State};
@@ -47,7 +47,7 @@ pub(super) struct Entrance {
     /// Its address or name, for people.
     host: String,
     /// Where this machine reaches it.
-    address: Ipv4Addr,
+    address: IpAddr,
     /// The address of its switch, at which servers join.
     gateway: Ipv4Addr,
     answers_questions: bool,
@@ -62,8 +62,8 @@ impl Entrance {
             let is_own = site.machine == plan.network.own;
             let mut address = addresses.of(site).or(site.host.parse().ok());
             // Behind a 1:1 NAT, a gateway's ports are at its private address.
-            if is_own && !address.is_some_and(kernel::has) {
-                address = kernel::default_source();
+            if is_own && !matches!(address, Some(IpAddr::V4(public)) if kernel::has(public)) {
+                address = kernel::default_source().map(IpAddr::V4);
             }
 
             let Some(address) = address else { continue };
@@ -98,18 +98,20 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
 
     let visits = join_all(entrances.iter().map(|entrance| visit(member, entrance, &statuses))).await;
     let mut reached = Vec::new();
+    let mut unvisited = Vec::new();
     let mut notes = Vec::new();
     let mut checks = Vec::new();
     for (entrance, visit) in entrances.iter().zip(visits) {
         match visit {
-            Ok(()) => {
+            Ok(Visit::Answered) => {
                 reached.push(format!("{}:{}", entrance.host, port_of(group)));
                 notes.extend(untested_part(entrance, group));
             }
+            Ok(Visit::Impossible) => unvisited.push(entrance.name.as_str()),
             Err(check) => checks.push(check),
         }
     }
-    if reached.is_empty() {
+    if reached.is_empty() && unvisited.is_empty() {
         return checks;
     }
 
@@ -120,7 +122,16 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
             wait.at_most = SETTLES_WITHIN;
         }
     }
-    checks.insert(0, Check::works(format!("visitors reach the server at {}", reached.join(", "))));
+    if !unvisited.is_empty() {
+        let port = port_of(group);
+        let names = unvisited.join(", ");
+        checks.insert(0, Check::works(format!("the server of {port} is a member at {names}")));
+        let text = format!("this machine has no IPv4 route to {names}, so it has not visited {port} there");
+        notes.push(Check::new(State::Note, text, "try the port from another host"));
+    }
+    if !reached.is_empty() {
+        checks.insert(0, Check::works(format!("visitors reach the server at {}", reached.join(", "))));
+    }
     checks.extend(notes);
     checks.extend(lacks_ipv6(member, network).await);
     checks
@@ -193,7 +204,14 @@ async fn listens(address: SocketAddrV4, transport: Transport) -> bool {
     probe(address, transport).await != Err(FailureKind::Refused)
 }
 
-async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatus]) -> Result<(), Check> {
+/// The result at a gateway at which nothing is known to be wrong.
+enum Visit {
+    Answered,
+    /// This machine has no IPv4 route there. Over IPv6, its server would answer its own address directly.
+    Impossible,
+}
+
+async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatus]) -> Result<Visit, Check> {
     let Entrance { name, host, address, gateway, .. } = entrance;
     let group = member.group;
     let port = port_of(group);
@@ -222,13 +240,17 @@ async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatu
         Some(PortState::Open) | None => {}
     }
 
+    let address = match *address {
+        IpAddr::V4(address) if kernel::source_to(address).is_some() => address,
+        _ => return Ok(Visit::Impossible),
+    };
     let is_answered = match group.transport {
-        Transport::Tcp => probe(SocketAddrV4::new(*address, group.address.port()), Transport::Tcp).await.is_ok(),
+        Transport::Tcp => probe(SocketAddrV4::new(address, group.address.port()), Transport::Tcp).await.is_ok(),
         // No request gets an answer from every UDP server, so the gateway answers in its place.
         Transport::Udp => !entrance.answers_questions || ask(entrance, group.address.port(), group).await.is_some(),
     };
     if is_answered {
-        return Ok(());
+        return Ok(Visit::Answered);
     }
     let check = failing(
         "the port is closed on the way".to_owned(),
@@ -244,7 +266,8 @@ async fn ask(entrance: &Entrance, at: u16, group: GroupAddress) -> Option<PortSt
     if !entrance.answers_questions {
         return None;
     }
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?;
+    let any = if entrance.address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect((entrance.address, at)).await.ok()?;
 
     let mut answer = [0; 32];

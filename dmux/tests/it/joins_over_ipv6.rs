@@ -1,0 +1,62 @@
+//! The section "Machines without IPv4" of docs/guide/machines.md.
+
+use dmux_lab::cloud::INTERNET_V6;
+
+use crate::support::cloud::{Network, UP};
+use crate::support::namespace::inside;
+
+/// Two gateways with both families, and a rented machine that has only IPv6.
+fn network(machine: &str) -> Network {
+    let mut net = Network::new(&format!("berlin paris {machine}"), "visitor");
+    net.sh(machine, "ip -4 address flush dev eth0");
+
+    std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1").unwrap();
+    for name in ["berlin", "paris", machine] {
+        let provider = net.cloud.machines[name].nat.as_ref().unwrap();
+        provider.ip(&format!("route add default via {INTERNET_V6}")).unwrap();
+    }
+
+    net.start("berlin", UP);
+    net.join("paris", "site");
+    net
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn a_server_without_ipv4_serves_visitors_of_both_families_at_each_gateway() {
+    inside(|| {
+        let mut net = network("server");
+        net.serve_tcp("server", "[::]:80");
+        net.join("server", "member --group 80/tcp");
+        net.shows("server", "status", "has not visited 80/tcp");
+        net.visits("visitor", "203.0.113.1:80");
+        net.visits("paris", "[2001:db8:1::2]:80");
+        net.shows("berlin", "get machines -o wide", "[2001:db8:3::2]");
+
+        // The token had only berlin's IPv6 address. The agent keeps both addresses across a restart.
+        net.run("server", "up --gateway [2001:db8:2::2]");
+        net.run("server", "down");
+        net.process("server").succeeds().unwrap();
+        net.start("server", "up");
+        net.process("berlin").kill();
+        net.visits("visitor", "203.0.113.2:80");
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn a_client_joins_at_a_given_address_but_gateways_and_operators_need_ipv4() {
+    inside(|| {
+        let mut net = network("laptop");
+        for kind in ["site", "operator"] {
+            let token = net.run("berlin", &format!("invite {kind}"));
+            net.refuses("laptop", &format!("join --foreground {token}"), "need IPv4");
+        }
+        assert!(!net.run("berlin", "get machines").contains("laptop"));
+
+        let token = net.run("berlin", "invite client");
+        net.start("laptop", &format!("join --gateway 2001:db8:2::2 {token}"));
+        net.run("laptop", "ping --protocol 41 --count 1");
+        net.shows("paris", "get machines -o wide", "[2001:db8:3::2]");
+    });
+}
