@@ -24,6 +24,7 @@ mod endpoint;
 pub mod entropy;
 mod faults;
 mod federation;
+mod group_connections;
 mod group_paths;
 mod group_restarts;
 mod groups;
@@ -58,6 +59,7 @@ pub use federation::{
     a_guest_is_revoked_by_its_operator, a_peering_breaks, a_site_of_a_peer_dies, imports_outlast_the_quorum,
     run_federation,
 };
+pub use group_connections::connections_survive_disturbances;
 pub use group_restarts::restarts_change_no_decision;
 pub use groups::{FailoverTimes, a_group_outlives_its_parts};
 pub use machine_removals::removed_machines_stay_out;

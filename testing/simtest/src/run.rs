@@ -355,7 +355,7 @@ impl Run {
     }
 
     /// Sends an operator's command to a random controller and ignores the result.
-    fn propose(&self, command: impl FnOnce(u64) -> Command) {
+    pub(crate) fn propose(&self, command: impl FnOnce(u64) -> Command) {
         self.propose_at(self.site(), command);
     }
 

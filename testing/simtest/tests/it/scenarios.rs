@@ -9,8 +9,9 @@ use dmux_simtest::{
     a_gateway_id_is_copied, a_gateway_is_taken_back, a_group_outlives_its_parts, a_guest_is_revoked_by_its_operator,
     a_leader_cannot_be_called, a_leader_hangs, a_leader_loses_its_majority, a_metalink_outlasts_the_quorum,
     a_peering_breaks, a_replaced_controller_returns, a_site_of_a_peer_dies, a_snapshot_is_interrupted,
-    claims_are_exact, continents_agree, imports_outlast_the_quorum, keys_are_revoked, leadership_is_handed_over,
-    outages_are_not_counted_as_flaps, removed_machines_stay_out, restarts_change_no_decision, the_quorum_is_lost,
+    claims_are_exact, connections_survive_disturbances, continents_agree, imports_outlast_the_quorum, keys_are_revoked,
+    leadership_is_handed_over, outages_are_not_counted_as_flaps, removed_machines_stay_out,
+    restarts_change_no_decision, the_quorum_is_lost,
 };
 
 const SEEDS: u64 = 10;
@@ -163,6 +164,11 @@ fn clients_of_a_group_recover_quickly_from_failures() {
 #[test]
 fn restarts_of_controllers_and_members_change_no_decision_about_flows() {
     each(restarts_change_no_decision);
+}
+
+#[test]
+fn connections_through_a_group_survive_what_direct_ones_survive() {
+    each_of(common::seeds(common::first(40)), connections_survive_disturbances);
 }
 
 #[test]

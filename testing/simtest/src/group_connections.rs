@@ -1,0 +1,254 @@
+//! A connection through a group survives what a direct one survives.
+//!
+//! No disturbance here ends a server or lasts a minute, so all direct connections would survive. A connection through the
+//! group names an entry of the table `member` at each switch on its way. A switch that has the group and lacks that entry
+//! would give the connection to another member, which resets it. A switch without the group only loses packets.
+//!
+//! Registers are not simulated, so a switch never restarts together with its controller. dmux/tests/it/disturbances.rs does that.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dmux_controller::model::{Command, Group, GroupAddress, GroupPolicy, NoGroupAddress, Policy};
+use dmux_tables::internal::{AnyEntry, GroupBucketAction, MemberKey};
+
+use crate::faults::Fault;
+use crate::net::DatagramFaults;
+use crate::run::{Failure, Run};
+use crate::scenarios::{SITES, command, settled_cluster, wait, with_log};
+use crate::server::{Server, ServerOptions};
+use crate::topology::{self, MAX_ROUTERS, Site, address};
+
+/// Time in which servers join, and distances are measured.
+const CONVERGENCE: Duration = Duration::from_secs(8);
+/// Interval at which the switches are inspected.
+const LOOK: Duration = Duration::from_millis(20);
+const DISTURBANCES_IN_A_RUN: usize = 5;
+/// Longest disturbance, and longest rest after one, in ms.
+const MAX_DISTURBANCE_MS: u64 = 30_000;
+const MAX_REST_MS: u64 = 8_000;
+/// A member that has got SIGTERM keeps its connections for 10 s.
+const MAX_RESTART: Duration = Duration::from_secs(6);
+/// Heavy loss makes checks fail at random, and the invariant about `dmux status` tolerates such churn for 25 s.
+const MAX_LOSS: Duration = Duration::from_secs(15);
+const FLAPS: u32 = 4;
+
+/// What happens to a site for a while.
+#[derive(Debug, Clone, Copy)]
+enum Disturbance {
+    /// A share of the datagrams of all sites.
+    Loss,
+    Cut,
+    Flaps,
+    PauseController,
+    RestartController,
+    RestartSwitch,
+    DrainGateway,
+    DrainMember,
+    KillMember,
+    StopMember,
+}
+
+const DISTURBANCES: [Disturbance; 10] = {
+    use Disturbance::*;
+    [
+        Loss,
+        Cut,
+        Flaps,
+        PauseController,
+        RestartController,
+        RestartSwitch,
+        DrainGateway,
+        DrainMember,
+        KillMember,
+        StopMember,
+    ]
+};
+
+/// A group with a member at each site, and connections from each site to each member.
+struct Connections<'a> {
+    run: &'a mut Run,
+    group: GroupAddress,
+    /// By site.
+    members: Vec<(Server, ServerOptions)>,
+    /// The entries that the connections name, with the site of their switch.
+    hops: BTreeSet<(Site, MemberKey)>,
+}
+
+/// Disturbs a group's connections in a seeded sequence.
+///
+/// # Errors
+/// The first connection that a switch would give to another member.
+pub async fn connections_survive_disturbances(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let outcome = disturb_all(&mut run).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn disturb_all(run: &mut Run) -> Result<(), String> {
+    let mut connections = Connections::open(run).await?;
+    for _ in 0..DISTURBANCES_IN_A_RUN {
+        let world = connections.run.world.clone();
+        let disturbance = DISTURBANCES[world.net.pick(0..DISTURBANCES.len() as u64) as usize];
+        let site = world.net.pick(0..SITES as u64) as Site;
+        let duration = Duration::from_millis(world.net.pick(0..MAX_DISTURBANCE_MS));
+        world.log(|| format!("{disturbance:?} at site {} for {duration:?}", site + 1));
+
+        connections.disturb(disturbance, site, duration).await?;
+        connections.watch(Duration::from_millis(world.net.pick(0..MAX_REST_MS))).await?;
+    }
+    connections.watch(CONVERGENCE).await
+}
+
+fn cut(site: Site, is_cut: bool) -> Fault {
+    let others = (0..SITES).filter(|other| *other != site);
+    Fault::Cut(others.flat_map(|other| [(site, other), (other, site)]).collect(), is_cut)
+}
+
+impl<'a> Connections<'a> {
+    async fn open(run: &'a mut Run) -> Result<Self, String> {
+        // A direct member serves the group's port.
+        let text = format!("198.51.100.20:{}/tcp", address(0).port());
+        let group: GroupAddress = text.parse().map_err(|error: NoGroupAddress| error.to_string())?;
+        let policy = GroupPolicy { by: Policy::Weighted, margin_ms: 1000, ..GroupPolicy::default() };
+        command(run, 0, |at| Command::PutGroup { at, group: Group { address: group, name: "g".into(), policy } })
+            .await?;
+
+        let mut members = Vec::new();
+        for site in 0..SITES {
+            let direct = run.world.net.pick(0..2) == 0;
+            let options = ServerOptions { direct, is_checked: true, ..ServerOptions::DEFAULT };
+            members.push((Server::start_with(&run.world, MAX_ROUTERS + site, site, group, options)?, options));
+        }
+        // A direct member is served by SNAT for a moment, and that entry goes when no flow has used it.
+        wait(run, 2 * CONVERGENCE).await?;
+
+        let mut hops = BTreeSet::new();
+        for site in 0..SITES {
+            hops.extend(hops_of_new_flows(run, site).into_iter().map(|key| (site, key)));
+        }
+        if hops.len() != SITES * SITES {
+            return Err(format!("not each site has a way to each member: {hops:?}"));
+        }
+        Ok(Self { run, group, members, hops })
+    }
+
+    async fn disturb(&mut self, disturbance: Disturbance, site: Site, duration: Duration) -> Result<(), String> {
+        let group = self.group;
+        match disturbance {
+            Disturbance::Loss => {
+                let lossy = DatagramFaults { loss: 0.4, ..DatagramFaults::FAIR };
+                self.between(Fault::Weather(lossy), duration.min(MAX_LOSS), Fault::Weather(DatagramFaults::FAIR)).await
+            }
+            Disturbance::Cut => self.between(cut(site, true), duration, cut(site, false)).await,
+            Disturbance::Flaps => {
+                for _ in 0..FLAPS {
+                    self.between(cut(site, true), duration / (2 * FLAPS), cut(site, false)).await?;
+                    self.watch(duration / (2 * FLAPS)).await?;
+                }
+                Ok(())
+            }
+            Disturbance::PauseController => {
+                self.between(Fault::Hang(site, true), duration, Fault::Hang(site, false)).await
+            }
+            Disturbance::RestartController => {
+                self.between(Fault::Crash(site), duration, Fault::Boot(site)).await?;
+                self.watch(CONVERGENCE).await
+            }
+            Disturbance::RestartSwitch => {
+                self.between(Fault::SwitchOff(site), duration, Fault::SwitchOn(site)).await?;
+                self.watch(CONVERGENCE).await
+            }
+            Disturbance::DrainGateway => {
+                let gateway = topology::gateway(site);
+                self.drained(duration, |at, draining| Command::DrainGateway { at, gateway, draining }).await
+            }
+            Disturbance::DrainMember => {
+                let member = address(MAX_ROUTERS + site);
+                self.drained(duration, |at, draining| Command::DrainMember { at, group, member, draining }).await
+            }
+            Disturbance::KillMember => {
+                self.members[site].0.pull();
+                self.restart_member(site, duration).await
+            }
+            Disturbance::StopMember => {
+                self.members[site].0.stop();
+                self.restart_member(site, duration.min(MAX_RESTART)).await
+            }
+        }
+    }
+
+    async fn between(&mut self, begin: Fault, duration: Duration, end: Fault) -> Result<(), String> {
+        self.run.perform(begin).await?;
+        self.watch(duration).await?;
+        self.run.perform(end).await
+    }
+
+    async fn drained(&mut self, duration: Duration, drain: impl Fn(u64, bool) -> Command) -> Result<(), String> {
+        self.run.propose(|at| drain(at, true));
+        self.watch(duration).await?;
+        self.run.propose(|at| drain(at, false));
+        Ok(())
+    }
+
+    async fn restart_member(&mut self, site: Site, after: Duration) -> Result<(), String> {
+        self.watch(after).await?;
+        let (server, options) = &mut self.members[site];
+        server.pull();
+        *server = Server::start_with(&self.run.world, MAX_ROUTERS + site, site, self.group, *options)?;
+        Ok(())
+    }
+
+    /// Lets time pass, in which each connection could send a segment at any moment.
+    async fn watch(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.run.world.now() + duration;
+        while self.run.world.now() < end {
+            wait(self.run, LOOK).await?;
+            for site in 0..SITES {
+                self.check(site)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&self, site: Site) -> Result<(), String> {
+        let switch = self.run.world.switch(site);
+        let mut has_group = false;
+        let mut known = BTreeSet::new();
+        for entry in switch.entries() {
+            match entry {
+                AnyEntry::Group(..) => has_group = true,
+                AnyEntry::Member(key, _) => _ = known.insert(*key),
+                _ => {}
+            }
+        }
+
+        if switch.boot() == 0 || !has_group {
+            return Ok(());
+        }
+        match self.hops.iter().find(|(at, key)| *at == site && !known.contains(key)) {
+            Some((_, key)) => {
+                Err(format!("switch {} would give the connections of {key:?} to another member", site + 1))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// The entries of the table `member` that the buckets of a switch lead to.
+fn hops_of_new_flows(run: &Run, site: Site) -> BTreeSet<MemberKey> {
+    let switch = run.world.switch(site);
+    let mut targets = BTreeSet::new();
+    let mut hops = BTreeSet::new();
+    for entry in switch.entries() {
+        match entry {
+            AnyEntry::GroupBucket(_, GroupBucketAction::ToMemberBy { dst, dst_port, .. }) => {
+                targets.insert((*dst, *dst_port));
+            }
+            AnyEntry::Member(key, _) => _ = hops.insert(*key),
+            _ => {}
+        }
+    }
+    hops.retain(|key| targets.contains(&(key.dst, key.dst_port)));
+    hops
+}
