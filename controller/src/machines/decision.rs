@@ -44,8 +44,8 @@ pub enum Denial {
     )]
     AddressInUse { name: String, host: String },
     #[error(
-        "gateways and operators need IPv4, and this machine has come over IPv6; give it IPv4, and repeat the command, \
-         for a gateway with --address"
+        "gateways and operators need IPv4, and this machine has reached the gateway only over IPv6; check its IPv4 \
+         route and the gateway's firewall, and repeat the command"
     )]
     NeedsIpv4,
     #[error(transparent)]
@@ -63,11 +63,11 @@ impl From<Denial> for Refused {
     fn from(denial: Denial) -> Self {
         let text = denial.to_string();
         match denial {
-            Denial::Removed
-            | Denial::AddressInUse { .. }
-            | Denial::NeedsIpv4
-            | Denial::Refused(_)
-            | Denial::WrongClock { .. } => Self::Final(text),
+            Denial::Removed | Denial::AddressInUse { .. } | Denial::Refused(_) | Denial::WrongClock { .. } => {
+                Self::Final(text)
+            }
+            // Another address of the token may be reached over IPv4.
+            Denial::NeedsIpv4 => Self::Unavailable(text),
             // This replica may be behind, so the machine should ask the other gateways.
             Denial::Unknown | Denial::UntrustedResponder => Self::Unavailable(text),
         }

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 /// Time for a connection to the machine's own public address, which goes no further than its provider's NAT.
 const HAIRPIN_WITHIN: Duration = Duration::from_secs(1);
-/// Maximum addresses of one name that count. A network has fewer gateways.
-const MAX_ADDRESSES: usize = 16;
+/// Maximum addresses of one name that count. A network has fewer gateways than half of them.
+const MAX_ADDRESSES: usize = 32;
 /// The addresses of carriers' NATs (RFC 6598).
 const SHARED: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(100, 64, 0, 0), 10);
 
@@ -32,11 +32,12 @@ pub(crate) fn without_brackets(host: &str) -> &str {
 }
 
 /// The addresses of a name, or the address itself. Empty if the DNS does not answer.
-async fn look_up(host: &str) -> Vec<IpAddr> {
+pub(crate) async fn look_up(host: &str) -> Vec<IpAddr> {
     let Ok(Ok(found)) = timeout(RESOLVE_WITHIN, lookup_host((host, 0))).await else { return Vec::new() };
     let mut addresses: Vec<_> = found.map(|address| address.ip()).collect();
     // /etc/hosts often gives the machine's own name such an address, at which no other machine could reach it.
     addresses.retain(|address| !address.is_loopback() && !address.is_unspecified());
+    addresses.truncate(MAX_ADDRESSES);
     addresses
 }
 
@@ -48,18 +49,6 @@ pub(crate) async fn resolve(host: &str) -> Vec<Ipv4Addr> {
             addresses.push(address);
         }
     }
-    addresses.truncate(MAX_ADDRESSES);
-    addresses
-}
-
-/// The addresses of a gateway in the family that this machine uses for it: IPv6 only if IPv4 has no route there.
-pub(crate) async fn resolve_for_tunnel(host: &str) -> Vec<IpAddr> {
-    let mut addresses = look_up(host).await;
-    let has_ipv4_route = addresses.iter().any(|address| address.is_ipv4() && has_route(*address));
-    let uses_ipv6 = !has_ipv4_route && addresses.iter().any(|address| address.is_ipv6() && has_route(*address));
-
-    addresses.retain(|address| address.is_ipv6() == uses_ipv6);
-    addresses.truncate(MAX_ADDRESSES);
     addresses
 }
 

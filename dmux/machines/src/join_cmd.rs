@@ -1,6 +1,6 @@
 //! `dmux join`: makes this machine what a token grants.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
@@ -39,8 +39,7 @@ pub struct JoinArgs {
     /// For a gateway: its public IPv4 address or DNS name [default: the address that the other gateway sees].
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
-    /// Reach a gateway at this address of either family, or at this name, and not at its address in the token. Repeat
-    /// for more.
+    /// A further IPv4 or IPv6 address or name of a gateway, which is tried before those in the token. Repeat for more.
     #[arg(long = "gateway", value_name = "HOST")]
     gateways: Vec<String>,
     /// For a member: the server's port, if it is not the group's. The server then sees gateways as its clients.
@@ -69,19 +68,23 @@ impl JoinArgs {
         self.gateways.iter().map(|host| address::without_brackets(host))
     }
 
-    /// Notes for the agent where it reaches the gateways, if that is not at the addresses that the network lists.
+    /// Notes for the agent the addresses of gateways that the network does not list.
     async fn note_gateways(&self, token: &Token, answer: &Answer) -> anyhow::Result<()> {
-        let mut addresses = Vec::new();
-        if dmux_host::kernel::default_source().is_none() {
-            addresses.extend(token.addresses.iter().filter_map(|host| host.parse().ok()).filter(IpAddr::is_ipv6));
-        }
-        for host in self.gateways() {
-            addresses.extend(address::resolve_for_tunnel(host).await);
+        let files = &self.start.files;
+        // Gateways use only IPv4 among themselves.
+        if answer.network.own.gateway().is_none() {
+            let of_token = &token.addresses[self.gateways.len()..];
+            for host in of_token.iter().filter(|host| host.parse::<Ipv6Addr>().is_ok()) {
+                note_site_at(files, answer, host).await?;
+            }
         }
 
-        // A gateway that is down does not fail the join. The checks report what is missing.
-        for address in addresses {
-            note_site_at(&self.start.files, answer, address).await?;
+        for host in self.gateways() {
+            if !note_site_at(files, answer, host).await? {
+                print_warning(format_args!(
+                    "warning: no gateway of this network answers at {host}; check it, and run `dmux up --gateway {host}`"
+                ));
+            }
         }
         Ok(())
     }

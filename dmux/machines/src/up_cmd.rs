@@ -217,13 +217,11 @@ impl UpArgs {
     async fn find_gateway(&self, host: &str) -> anyhow::Result<()> {
         let files = &self.start.files;
         let known = files.machine().answer()?.context("--gateway: this machine has not joined a network")?;
-
-        for address in address::resolve_for_tunnel(address::without_brackets(host)).await {
-            if note_site_at(files, &known, address).await? {
-                return Ok(());
-            }
-        }
-        bail!("--gateway: no gateway of this machine's network answers at {host}; check the address, and its firewall")
+        ensure!(
+            note_site_at(files, &known, host).await?,
+            "--gateway: no gateway of this machine's network answers at {host}; check the address, and its firewall"
+        );
+        Ok(())
     }
 
     fn print_plan(&self, plan: &Plan) -> anyhow::Result<()> {

@@ -29,6 +29,7 @@ fn a_server_without_ipv4_serves_visitors_of_both_families_at_each_gateway() {
         net.serve_tcp("server", "[::]:80");
         net.join("server", "member --group 80/tcp");
         net.shows("server", "status", "has not visited 80/tcp");
+        net.shows("server", "status", "knows no IPv6 address of paris");
         net.visits("visitor", "203.0.113.1:80");
         net.visits("paris", "[2001:db8:1::2]:80");
         net.shows("berlin", "get machines -o wide", "[2001:db8:3::2]");
@@ -58,5 +59,28 @@ fn a_client_joins_at_a_given_address_but_gateways_and_operators_need_ipv4() {
         net.start("laptop", &format!("join --gateway 2001:db8:2::2 {token}"));
         net.run("laptop", "ping --protocol 41 --count 1");
         net.shows("paris", "get machines -o wide", "[2001:db8:3::2]");
+    });
+}
+
+#[test]
+#[ignore = "needs nft"]
+fn a_server_uses_ipv6_only_while_its_ipv4_leads_nowhere() {
+    inside(|| {
+        let mut net = network("server");
+        // An address and a default route, whose packets the provider drops.
+        net.sh("server", "ip address add 10.0.0.2/24 dev eth0; ip route add default via 10.0.0.1");
+        let provider = |net: &Network, line| net.cloud.machines["server"].nat.as_ref().unwrap().ip(line).unwrap();
+        provider(&net, "rule add priority 1 iif lan blackhole");
+
+        net.serve_tcp("server", "[::]:80");
+        net.join("server", "member --group 80/tcp");
+        net.visits("visitor", "203.0.113.1:80");
+
+        // The restart only spares the wait for the next search.
+        provider(&net, "rule delete priority 1");
+        net.run("server", "down");
+        net.process("server").succeeds().unwrap();
+        net.start("server", "up");
+        net.shows("server", "status", "visitors reach the server at 203.0.113.1:80");
     });
 }

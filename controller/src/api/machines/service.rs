@@ -101,7 +101,7 @@ impl Machines for MachinesService {
         backend::up_to_date(store, *within).await?;
         backend::require_format(store, Level::V23).await?;
         let mut token = store.read(|r| new_token(r, &invitation))?;
-        // For machines without IPv4. It is the last address, so that no other machine uses it.
+        // For machines without IPv4. It is the last address, so that machines try IPv4 first.
         let is_issuer = store.read(|r| r.issuers().any(|(gateway, _)| gateway == self.cluster.gateway));
         if is_issuer
             && token.addresses.len() < MAX_LISTENERS

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::address::{has_route, resolve, resolve_for_tunnel};
+use crate::address::{has_route, look_up, resolve};
 use crate::files::Files;
 use crate::site_addresses::SiteAddresses;
 
@@ -48,8 +48,9 @@ impl<'a> Locator<'a> {
         if !due.is_empty()
             && let Ok(caller) = self.files.machine().caller()
         {
-            let searches = due.iter().map(|site| search(&caller, site, site.machine == network.own, stored.of(site)));
-            for (site, found) in due.iter().zip(join_all(searches).await) {
+            let searches = due.iter().map(|site| self.search(&caller, site, network, &stored, has_tunnel));
+            let results = join_all(searches).await;
+            for (site, found) in due.iter().zip(results) {
                 let search = Search { host: site.host.clone(), stored: None, found, at: Instant::now() };
                 self.searches.insert(site.issuer, search);
             }
@@ -57,6 +58,21 @@ impl<'a> Locator<'a> {
         }
 
         network.sites.iter().map(|site| self.searches.get(&site.issuer)?.found).collect()
+    }
+
+    async fn search(
+        &self,
+        caller: &Caller,
+        site: &Site,
+        network: &Network,
+        stored: &SiteAddresses,
+        has_tunnel: bool,
+    ) -> Option<IpAddr> {
+        let searcher = Searcher { caller, site, stored };
+        if site.machine == network.own {
+            return searcher.own_address().await;
+        }
+        searcher.address(!has_tunnel && self.searches.contains_key(&site.issuer)).await
     }
 
     fn is_due(&self, site: &Site, stored: Option<IpAddr>, has_tunnel: bool) -> bool {
@@ -67,7 +83,8 @@ impl<'a> Locator<'a> {
 
     /// Writes the results, unless a command has changed the file since it had the addresses `before`.
     fn store(&mut self, network: &Network, before: &SiteAddresses) {
-        let mut addresses = SiteAddresses::default();
+        let mut addresses = before.clone();
+        addresses.keep_only(&network.sites);
         for site in &network.sites {
             if let Some(found) = self.searches.get(&site.issuer).and_then(|search| search.found) {
                 addresses.set(site, found);
@@ -85,36 +102,63 @@ impl<'a> Locator<'a> {
     }
 }
 
-/// The best guess. A choice among several addresses needs the proof of the site's key.
-async fn search(caller: &Caller, site: &Site, is_own: bool, stored: Option<IpAddr>) -> Option<IpAddr> {
-    // A site may be unable to reach its own public address.
-    if is_own {
-        let listed = resolve(&site.host).await;
+/// A search for one site.
+struct Searcher<'a> {
+    caller: &'a Caller,
+    site: &'a Site,
+    stored: &'a SiteAddresses,
+}
+
+impl Searcher<'_> {
+    /// The address of this machine's own site, which may be unable to reach its public address.
+    async fn own_address(&self) -> Option<IpAddr> {
+        let listed = resolve(&self.site.host).await;
         let own = listed.iter().find(|address| kernel::has(**address)).or(listed.first());
-        return own.copied().map(IpAddr::V4).or(stored);
+        own.copied().or(self.stored.ipv4_of(self.site)).map(IpAddr::V4)
     }
 
-    // The network's list may lack an IPv6 address, so a machine that gave it up could not find it again.
-    if let Some(address @ IpAddr::V6(_)) = stored
-        && has_route(address)
-        && identify(caller, address, IDENTIFY_WITHIN).await == Some(site.issuer)
-    {
-        return Some(address);
-    }
+    /// The address of another site. It is of IPv6 only while IPv4 does not lead there. `is_cut_off`: the last result has
+    /// given this machine no tunnel.
+    async fn address(&self, is_cut_off: bool) -> Option<IpAddr> {
+        let mut listed = look_up(&self.site.host).await;
+        let mut ipv6: Vec<_> = listed.extract_if(.., |address| address.is_ipv6()).collect();
+        ipv6.extend(self.stored.ipv6_of(self.site).map(IpAddr::V6));
+        ipv6.retain(|address| has_route(*address));
 
-    let listed = resolve_for_tunnel(&site.host).await;
-    let former = stored.filter(|address| !listed.contains(address));
-    if listed.len() + usize::from(former.is_some()) <= 1 {
-        return listed.first().copied().or(former);
-    }
-
-    let proves_key = async |address| (identify(caller, address, IDENTIFY_WITHIN).await, address);
-    let mut attempts: FuturesUnordered<_> = listed.iter().copied().map(proves_key).collect();
-    while let Some((key, address)) = attempts.next().await {
-        if key == Some(site.issuer) {
-            return Some(address);
+        let ipv4 = self.best_ipv4(&listed).await;
+        let routed_ipv4 = ipv4.filter(|address| has_route(*address));
+        let present = self.stored.of(self.site);
+        let trusts_ipv4 = routed_ipv4.is_some() && !is_cut_off && present.is_none_or(|address| address.is_ipv4());
+        if trusts_ipv4 || ipv6.is_empty() {
+            return ipv4;
         }
+
+        let (by_ipv4, by_ipv6) = tokio::join!(self.first_with_key(routed_ipv4.as_slice()), self.first_with_key(&ipv6));
+        // If the site is down, nothing shows which family is the better one.
+        let unproved = present.filter(|address| has_route(*address)).or(routed_ipv4).or(ipv6.first().copied());
+        by_ipv4.or(by_ipv6).or(unproved)
     }
-    // No listed address has the site. If the site is only down, a later search finds it there.
-    stored.or(listed.first().copied())
+
+    /// The best guess. A choice among several addresses needs the proof of the site's key.
+    async fn best_ipv4(&self, listed: &[IpAddr]) -> Option<IpAddr> {
+        let stored = self.stored.ipv4_of(self.site).map(IpAddr::V4);
+        let former = stored.filter(|address| !listed.contains(address));
+        if listed.len() + usize::from(former.is_some()) <= 1 {
+            return listed.first().copied().or(former);
+        }
+        // If the site is only down, a later search finds it at a listed address.
+        self.first_with_key(listed).await.or(stored).or(listed.first().copied())
+    }
+
+    /// The first of these addresses at which the site proves its key.
+    async fn first_with_key(&self, addresses: &[IpAddr]) -> Option<IpAddr> {
+        let attempt = async |address| (identify(self.caller, address, IDENTIFY_WITHIN).await, address);
+        let mut attempts: FuturesUnordered<_> = addresses.iter().copied().map(attempt).collect();
+        while let Some((key, address)) = attempts.next().await {
+            if key == Some(self.site.issuer) {
+                return Some(address);
+            }
+        }
+        None
+    }
 }

@@ -126,7 +126,7 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
         let port = port_of(group);
         let names = unvisited.join(", ");
         checks.insert(0, Check::works(format!("the server of {port} is a member at {names}")));
-        let text = format!("this machine has no IPv4 route to {names}, so it has not visited {port} there");
+        let text = format!("this machine does not reach {names} over IPv4, so it has not visited {port} there");
         notes.push(Check::new(State::Note, text, "try the port from another host"));
     }
     if !reached.is_empty() {
@@ -207,7 +207,7 @@ async fn listens(address: SocketAddrV4, transport: Transport) -> bool {
 /// The result at a gateway at which nothing is known to be wrong.
 enum Visit {
     Answered,
-    /// This machine has no IPv4 route there. Over IPv6, its server would answer its own address directly.
+    /// This machine does not reach it over IPv4. Over IPv6, its server would answer its own address directly.
     Impossible,
 }
 

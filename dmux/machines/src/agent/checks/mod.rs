@@ -13,6 +13,7 @@ mod gateway;
 mod member;
 mod router;
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, State};
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use self::member::Entrance;
 use super::daemons::Daemon;
+use crate::address::has_route;
 use crate::files::Files;
 use crate::site_addresses::SiteAddresses;
 
@@ -119,10 +121,33 @@ async fn repeat(
 }
 
 async fn round(files: &Files, plan: &Plan) -> Vec<Check> {
-    let entrances = Entrance::all(plan, &SiteAddresses::read(files));
+    let addresses = SiteAddresses::read(files);
+    let entrances = Entrance::all(plan, &addresses);
     let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, &plan.network, &entrances)));
     let (of_gateway, of_daemons) = tokio::join!(gateway::check(files, plan), of_daemons);
-    of_gateway.into_iter().chain(of_daemons.into_iter().flatten()).collect()
+
+    let mut checks: Vec<_> = of_gateway.into_iter().chain(of_daemons.into_iter().flatten()).collect();
+    checks.extend(missing_ipv6_addresses(&plan.network, &addresses));
+    checks
+}
+
+/// The gateways that a machine without IPv4 reaches only through others.
+fn missing_ipv6_addresses(network: &Network, addresses: &SiteAddresses) -> Option<Check> {
+    let mut uses_ipv6 = false;
+    let mut names = Vec::new();
+    for site in &network.sites {
+        match addresses.of(site) {
+            Some(IpAddr::V6(_)) => uses_ipv6 = true,
+            Some(address) if has_route(address) => {}
+            _ => names.push(site.machine.name.as_str()),
+        }
+    }
+    if !uses_ipv6 || names.is_empty() {
+        return None;
+    }
+
+    let text = format!("this machine knows no IPv6 address of {}, and so depends on other gateways", names.join(", "));
+    Some(Check::new(State::Note, text, "give each address with `dmux up --gateway ADDRESS`"))
 }
 
 async fn check_daemon(daemon: &Daemon, network: &Network, entrances: &[Entrance]) -> Vec<Check> {
