@@ -19,10 +19,13 @@ use std::time::Duration;
 
 /// Maximum hot paths of a program. A further one replaces the oldest, which returns if it is still hot.
 const MAX_PATHS: usize = 32;
-/// Number of paths from which compilations are [`COMPILE_PAUSE`] apart. Each translates all paths again, which would
-/// take a processor from the packets for seconds while their paths are found one by one.
+/// Number of paths from which a pause follows each compilation. Each translates all paths again, which would take a
+/// processor from the packets for seconds while their paths are found one by one.
 const MANY_PATHS: usize = 8;
-const COMPILE_PAUSE: Duration = Duration::from_secs(2);
+/// The pause doubles from the first value to the second. Mixed traffic finds further paths for ever, and a compilation of
+/// the gateway's paths takes 0.4 s, so short pauses would cost a sixth of a processor for hardly any gain.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_mins(1);
 /// Maximum instructions of a path.
 pub(crate) const MAX_PATH_LENGTH: usize = 4096;
 /// Maximum paths that were seen once. All are forgotten then.
@@ -49,6 +52,7 @@ struct State {
     /// Whether the paths have changed since their compilation began.
     is_outdated: bool,
     is_compiling: bool,
+    last_pause: Duration,
 }
 
 impl HotPaths {
@@ -71,6 +75,14 @@ impl State {
         }
         self.paths.push_back(path.into());
         self.is_outdated = true;
+    }
+
+    /// The time that must pass after a compilation of this many paths.
+    fn next_pause(&mut self, paths: usize) -> Duration {
+        if paths >= MANY_PATHS {
+            self.last_pause = (2 * self.last_pause).clamp(FIRST_PAUSE, MAX_PAUSE);
+        }
+        self.last_pause
     }
 }
 
@@ -127,10 +139,23 @@ impl Program {
             let code = parking_lot::MutexGuard::unlocked(&mut state, || super::native::hot_code(self, &paths));
             state.code = code.map(Arc::new);
             self.hot_paths.version.fetch_add(1, Ordering::Release);
-            if paths.len() >= MANY_PATHS {
-                parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(COMPILE_PAUSE));
-            }
+
+            let pause = state.next_pause(paths.len());
+            parking_lot::MutexGuard::unlocked(&mut state, || std::thread::sleep(pause));
         }
         state.is_compiling = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compilations_of_many_paths_become_rare() {
+        let mut state = State::default();
+        assert_eq!(state.next_pause(MANY_PATHS - 1), Duration::ZERO);
+        let pauses = [MAX_PATHS; 7].map(|paths| state.next_pause(paths).as_secs());
+        assert_eq!(pauses, [2, 4, 8, 16, 32, 60, 60]);
     }
 }
