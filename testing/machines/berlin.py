@@ -40,7 +40,8 @@ def install(guest: Guest) -> None:
     Path("www/file").write_bytes(os.urandom(FILE_BYTES))
     SERVER.start("web", f"{sys.executable} -m http.server --directory www --bind :: 8080")
     SERVER.start("echo", f"{DATAGRAMS} serve 203.0.113.7 7000")
-    SERVER.start("router", line("guide/hosts.md", "dmux router --registration"))
+    # The web server is on the router's own machine, which the guide's command keeps from clients.
+    SERVER.start("router", line("guide/hosts.md", "dmux router --registration") + " --allow-prefix 2001:db8:7::1/128")
     LAPTOP.start("client", line("guide/hosts.md", "dmux client --service").removesuffix(" --inbound no"))
     # The desktop has no IPv4 address, so only a metalink can carry its packets.
     DESKTOP.start("client", line("guide/hosts.md", "dmux client --service 198.51.100.1 --interface"))

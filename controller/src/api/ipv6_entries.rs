@@ -10,6 +10,7 @@ use dmux_tables::internal::{
     Ipv6AddressKey, Ipv6GroupFilterKey, Ipv6GuardKey, Ipv6ProtocolFilterKey, Ipv6RouteKey, Ipv6SourceKey,
 };
 use dmux_wire::internal::twin;
+use thiserror::Error;
 use tokio::sync::mpsc;
 
 use super::backend;
@@ -18,6 +19,15 @@ use crate::actor::groups::membership::Membership;
 use crate::actor::inbox::Input;
 use crate::internal::explain::Lookup;
 use crate::switch::io;
+
+/// Why the entries cannot be compared.
+#[derive(Debug, Error)]
+pub(super) enum NoEntries {
+    #[error("the switch cannot be read: {0}")]
+    Switch(String),
+    #[error("{}", .0.message())]
+    Plan(#[from] tonic::Status),
+}
 
 /// An IPv6 client's packets to a service.
 #[derive(Clone, Copy)]
@@ -46,7 +56,7 @@ impl Ipv6Entries {
 }
 
 impl Ipv6Visit {
-    pub async fn read(self, session: &Session, inputs: &mpsc::Sender<Input>) -> Result<Ipv6Entries, String> {
+    pub async fn read(self, session: &Session, inputs: &mpsc::Sender<Input>) -> Result<Ipv6Entries, NoEntries> {
         let guard = Lookup::longest_ipv6(self.client, |src| Ipv6GuardKey { src }.into());
         let address = Lookup::longest_ipv6(self.address, |dst| Ipv6AddressKey { dst }.into());
         let source = Lookup::one(Ipv6SourceKey { twin: self.twin });
@@ -76,13 +86,11 @@ impl Ipv6Visit {
     }
 }
 
-async fn compare(session: &Session, inputs: &mpsc::Sender<Input>, lookup: Lookup) -> Result<v1::Proof, String> {
-    let in_switch = io::best_entry(session, &lookup).await;
-    let in_switch = in_switch.map_err(|why| format!("the switch cannot be read: {why}"))?;
+async fn compare(session: &Session, inputs: &mpsc::Sender<Input>, lookup: Lookup) -> Result<v1::Proof, NoEntries> {
+    let in_switch = io::best_entry(session, &lookup).await.map_err(NoEntries::Switch)?;
 
     let keys = lookup.keys().to_vec();
-    let asked = backend::actor(inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await;
-    let (planned, _clock) = asked.map_err(|status| status.message().to_owned())?;
+    let (planned, _clock) = backend::actor(inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await?;
     let planned: BTreeMap<_, _> = planned.into_iter().flatten().map(|entry| (entry.key(), entry)).collect();
 
     Ok(proof_of(&lookup, in_switch, lookup.best(|key| planned.get(key).copied())))

@@ -82,7 +82,10 @@ struct Lab {
 
 impl Lab {
     fn start(connections: usize) -> Self {
-        let sites = Sites::with(true).embedded();
+        Self::start_in(Sites::with(true).embedded(), connections)
+    }
+
+    fn start_in(sites: Sites, connections: usize) -> Self {
         let gateways = sites.start();
         ip("rule add iif client priority 100 table 3");
         ip("route replace 2001:db8::/48 via 2001:db8:3::1");
@@ -213,6 +216,18 @@ fn connections_survive_a_break_between_gateways_and_restarts_of_their_own_gatewa
         lab.disturb(Disturbance::CutSite, 1, SHORT);
         lab.disturb(Disturbance::KillSwitch, 3, Duration::ZERO);
         lab.disturb(Disturbance::StopGateway, 3, Duration::ZERO);
+    });
+}
+
+/// This needs no saved flows, so it also holds on BMv2.
+#[test]
+#[ignore = "long"]
+fn connections_survive_a_break_and_a_killed_controller_on_any_switch() {
+    let _processors = reserve_processors();
+    inside(|| {
+        let mut lab = Lab::start_in(Sites::with(true), 24);
+        lab.disturb(Disturbance::CutSite, 1, SHORT);
+        lab.disturb(Disturbance::KillController, 3, SHORT);
     });
 }
 

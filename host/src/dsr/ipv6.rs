@@ -190,3 +190,23 @@ impl ReturnPaths {
         keys.iter().find_map(|key| self.generations.iter().find_map(|paths| paths.get(key)).copied())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_gateway_that_is_unresponsive_and_sends_nothing_gets_a_substitute() {
+        let first = Ipv4Addr::new(10, 0, 1, 1);
+        let second = Ipv4Addr::new(10, 0, 2, 1);
+        let mut joins = Joins { gateways: [first, second].into(), unresponsive: [first].into(), ..Joins::default() };
+        let mut paths = ReturnPaths::default();
+
+        paths.learn(Ipv6Addr::LOCALHOST, Some(1), first);
+        assert_eq!(paths.substitutes(&joins), BTreeMap::new(), "its switch still forwards");
+        assert_eq!(paths.substitutes(&joins), [(first, second)].into());
+
+        joins.unresponsive.insert(second);
+        assert_eq!(paths.substitutes(&joins), BTreeMap::new(), "no gateway is left");
+    }
+}

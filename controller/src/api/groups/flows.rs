@@ -96,7 +96,7 @@ impl GroupsService {
         if let Some(keys) = ipv6 {
             match keys.visit.read(&session, &self.inputs).await {
                 Ok(entries) => ipv6_entries = Some(entries),
-                Err(why) => return Ok(v1::ExplainedFlow { no_proof: why, ..answer }),
+                Err(why) => return Ok(v1::ExplainedFlow { no_proof: why.to_string(), ..answer }),
             }
         }
         let is_served = ipv6_entries.as_ref().is_none_or(|entries| entries.has_address);

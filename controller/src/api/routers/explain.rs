@@ -123,7 +123,7 @@ impl Explainer<'_> {
         let visit = Ipv6Visit { client, service, address, twin: question.service };
         match visit.read(session, self.inputs).await {
             Ok(entries) => answer.proof = entries.around(std::mem::take(&mut answer.proof)),
-            Err(why) => answer.no_proof = why,
+            Err(why) => answer.no_proof = why.to_string(),
         }
         answer.differs |= answer.proof.iter().any(|entry| entry.differs);
     }
