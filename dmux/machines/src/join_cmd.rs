@@ -70,17 +70,17 @@ impl JoinArgs {
 
     /// Notes for the agent the addresses of gateways that the network does not list.
     async fn note_gateways(&self, token: &Token, answer: &Answer) -> anyhow::Result<()> {
-        let files = &self.start.files;
-        // Gateways use only IPv4 among themselves.
-        if answer.network.own.gateway().is_none() {
-            let of_token = &token.addresses[self.gateways.len()..];
-            for host in of_token.iter().filter(|host| host.parse::<Ipv6Addr>().is_ok()) {
-                note_site_at(files, answer, host).await?;
+        let has_ipv4 = dmux_host::kernel::default_source().is_some();
+        for (n, host) in token.addresses.iter().enumerate() {
+            let is_given = n < self.gateways.len();
+            let is_unlisted = host.parse::<Ipv6Addr>().is_ok() && answer.network.own.gateway().is_none();
+            if !is_given && !is_unlisted {
+                continue;
             }
-        }
 
-        for host in self.gateways() {
-            if !note_site_at(files, answer, host).await? {
+            // A machine with IPv4 has no need of the token's IPv6 address yet.
+            let is_found = note_site_at(&self.start.files, answer, host).await?;
+            if !is_found && (is_given || !has_ipv4) {
                 print_warning(format_args!(
                     "warning: no gateway of this network answers at {host}; check it, and run `dmux up --gateway {host}`"
                 ));

@@ -20,7 +20,7 @@ use crate::files::Files;
 const IPV4_FILE: &str = "addresses.json";
 const IPV6_FILE: &str = "ipv6-addresses.json";
 /// Time for the proof of a site at an address that a command has got.
-const PROOF_WITHIN: Duration = Duration::from_secs(3);
+const PROOF_WITHIN: Duration = Duration::from_secs(5);
 
 /// A machine keeps this while it uses IPv4, because the network's list may have no way to find it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -123,7 +123,7 @@ impl Program {
             state.candidates.clear();
         }
         if state.is_outdated && !state.is_compiling {
-            // A compilation takes milliseconds, for which packets must not wait. Without a thread they stay slower.
+            // Packets must not wait for a compilation. Without a thread they stay slower.
             let program = Arc::clone(self);
             let thread = std::thread::Builder::new().name("dmux-compiler".to_owned());
             state.is_compiling = thread.spawn(move || program.compile_hot_paths()).is_ok();

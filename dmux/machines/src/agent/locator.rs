@@ -72,7 +72,15 @@ impl<'a> Locator<'a> {
         if site.machine == network.own {
             return searcher.own_address().await;
         }
-        searcher.address(!has_tunnel && self.searches.contains_key(&site.issuer)).await
+        // Gateways use only IPv4 among themselves.
+        if network.own.gateway().is_some() {
+            let listed: Vec<_> = resolve(&site.host).await.into_iter().map(IpAddr::V4).collect();
+            return searcher.best_ipv4(&listed).await;
+        }
+
+        let is_cut_off = !has_tunnel && self.searches.contains_key(&site.issuer);
+        let uses_ipv6 = network.sites.iter().any(|any| matches!(stored.of(any), Some(IpAddr::V6(_))));
+        searcher.address(is_cut_off || uses_ipv6).await
     }
 
     fn is_due(&self, site: &Site, stored: Option<IpAddr>, has_tunnel: bool) -> bool {
@@ -117,9 +125,9 @@ impl Searcher<'_> {
         own.copied().or(self.stored.ipv4_of(self.site)).map(IpAddr::V4)
     }
 
-    /// The address of another site. It is of IPv6 only while IPv4 does not lead there. `is_cut_off`: the last result has
-    /// given this machine no tunnel.
-    async fn address(&self, is_cut_off: bool) -> Option<IpAddr> {
+    /// The address of another site. It is of IPv6 only while IPv4 does not lead there. Unless `doubts_ipv4`, an IPv4
+    /// route is taken for enough, which spares the wait for a site that is down.
+    async fn address(&self, doubts_ipv4: bool) -> Option<IpAddr> {
         let mut listed = look_up(&self.site.host).await;
         let mut ipv6: Vec<_> = listed.extract_if(.., |address| address.is_ipv6()).collect();
         ipv6.extend(self.stored.ipv6_of(self.site).map(IpAddr::V6));
@@ -127,13 +135,13 @@ impl Searcher<'_> {
 
         let ipv4 = self.best_ipv4(&listed).await;
         let routed_ipv4 = ipv4.filter(|address| has_route(*address));
-        let present = self.stored.of(self.site);
-        let trusts_ipv4 = routed_ipv4.is_some() && !is_cut_off && present.is_none_or(|address| address.is_ipv4());
+        let trusts_ipv4 = routed_ipv4.is_some() && !doubts_ipv4;
         if trusts_ipv4 || ipv6.is_empty() {
             return ipv4;
         }
 
         let (by_ipv4, by_ipv6) = tokio::join!(self.first_with_key(routed_ipv4.as_slice()), self.first_with_key(&ipv6));
+        let present = self.stored.of(self.site);
         // If the site is down, nothing shows which family is the better one.
         let unproved = present.filter(|address| has_route(*address)).or(routed_ipv4).or(ipv6.first().copied());
         by_ipv4.or(by_ipv6).or(unproved)
