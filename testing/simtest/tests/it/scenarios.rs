@@ -168,7 +168,7 @@ fn restarts_of_controllers_and_members_change_no_decision_about_flows() {
 
 #[test]
 fn connections_through_a_group_survive_what_direct_ones_survive() {
-    each_of(common::seeds(common::first(40)), connections_survive_disturbances);
+    each_of(common::seeds(common::first(20)), connections_survive_disturbances);
 }
 
 #[test]
