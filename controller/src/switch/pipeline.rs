@@ -252,7 +252,7 @@ impl Pipeline {
 
     /// Whether the answers of direct members to checks over IPv6 reach the controller.
     pub(crate) fn punts_ipv6_check_answers(&self) -> bool {
-        self.p4info.counter_named("ipv6_check_answers").is_some()
+        self.p4info.counter_named(compatibility::IPV6_CHECK_ANSWERS).is_some()
     }
 
     /// The ids of the program's tables and digests.

@@ -87,6 +87,9 @@ pub(super) const IPV6_OBJECTS: [&str; 25] = [
     "via_ipv6",
 ];
 
+/// The counter of a program that punts the answers to checks over IPv6. Without it, members are checked only over IPv4.
+pub(super) const IPV6_CHECK_ANSWERS: &str = "ipv6_check_answers";
+
 /// Objects that the controller does not use. Without `fragment_ports`, as in older releases, groups get no fragments.
 const UNUSED_OBJECTS: [&str; 1] = ["fragment_ports"];
 
@@ -124,6 +127,9 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
     }
     if p4info.table_named("ipv6_address").is_none() {
         without.extend(IPV6_OBJECTS);
+    }
+    if p4info.counter_named(IPV6_CHECK_ANSWERS).is_none() {
+        without.push(IPV6_CHECK_ANSWERS);
     }
     if !has_group_policies(p4info) {
         without.extend(POLICY_OBJECTS);
