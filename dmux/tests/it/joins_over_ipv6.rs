@@ -84,3 +84,25 @@ fn a_server_uses_ipv6_only_while_its_ipv4_leads_nowhere() {
         net.shows("server", "status", "visitors reach the server at 203.0.113.1:80");
     });
 }
+
+#[test]
+#[ignore = "needs nft"]
+fn a_withdrawn_token_and_a_removed_machine_are_kept_out_over_ipv6() {
+    inside(|| {
+        let mut net = network("server");
+        let token = net.run("berlin", "invite client");
+        let invitations: serde_json::Value =
+            serde_json::from_str(&net.run("berlin", "get invitations --output json")).unwrap();
+        for invitation in invitations.as_array().unwrap() {
+            net.run("berlin", &format!("invite withdraw {}", invitation["id"].as_str().unwrap()));
+        }
+        net.refuses("server", &format!("join --foreground {token}"), "withdrawn");
+
+        net.serve("server", "0.0.0.0:53");
+        net.join("server", "member --group 53/udp");
+        net.reaches("visitor", "203.0.113.1:53");
+        net.run("berlin", "machine remove server");
+        net.misses("visitor", "203.0.113.1:53");
+        net.shows("server", "status", "was removed from the network");
+    });
+}
