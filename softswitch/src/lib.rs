@@ -67,6 +67,8 @@
 
 mod compat;
 mod entities;
+#[doc(hidden)]
+pub mod internal;
 mod kernel_path;
 pub mod metrics;
 pub mod pipeline;

@@ -14,7 +14,8 @@ use crate::pipeline::{ActionCall, ColourCounts, CounterValue, MeterConfig, Outco
 
 impl TableBinding {
     /// Decodes the action, member, group or action set of an entry or of the default entry.
-    pub(crate) fn decode_outcome(&self, action: &v1::TableAction, default: bool) -> Result<Outcome, Refused> {
+    #[doc(hidden)]
+    pub fn decode_outcome(&self, action: &v1::TableAction, default: bool) -> Result<Outcome, Refused> {
         match (&action.r#type, self.profile) {
             (None, _) => Err(self.refuse("the action is empty")),
             (Some(v1::table_action::Type::Action(action)), None) => {
@@ -81,7 +82,8 @@ impl TableBinding {
     }
 
     /// Encodes the result of an entry; `None` for an action that the P4Info does not have in this table.
-    pub(crate) fn encode_outcome(&self, outcome: &Outcome) -> Option<v1::TableAction> {
+    #[doc(hidden)]
+    pub fn encode_outcome(&self, outcome: &Outcome) -> Option<v1::TableAction> {
         let named = match outcome {
             Outcome::Call(call) => v1::table_action::Type::Action(self.encode_action(call)?),
             Outcome::Via(via) => self.encode_indirect(via)?,
@@ -107,7 +109,8 @@ impl TableBinding {
     }
 
     /// INVALID_ARGUMENT, with the table's name.
-    pub(crate) fn refuse(&self, what: impl std::fmt::Display) -> Refused {
+    #[doc(hidden)]
+    pub fn refuse(&self, what: impl std::fmt::Display) -> Refused {
         Refused::invalid(format!("table {}: {what}", self.name))
     }
 }
@@ -116,7 +119,8 @@ impl TableBinding {
 const UNLIMITED: v1::MeterConfig = v1::MeterConfig { cir: -1, cburst: -1, pir: -1, pburst: -1, eburst: 0 };
 
 /// Decodes a meter configuration by the meter's type (§9.4). `None` is the default configuration.
-pub(crate) fn decode_meter(
+#[doc(hidden)]
+pub fn decode_meter(
     name: &str,
     meter_type: meter_spec::Type,
     config: &v1::MeterConfig,
@@ -169,7 +173,8 @@ pub(crate) fn encode_meter(config: MeterConfig) -> v1::MeterConfig {
     }
 }
 
-pub(crate) fn decode_counter(data: &v1::CounterData) -> Result<CounterValue, Refused> {
+#[doc(hidden)]
+pub fn decode_counter(data: &v1::CounterData) -> Result<CounterValue, Refused> {
     match (u64::try_from(data.packet_count), u64::try_from(data.byte_count)) {
         (Ok(packets), Ok(bytes)) => Ok(CounterValue { packets, bytes }),
         _ => Err(Refused::invalid("a counter's value cannot be negative")),

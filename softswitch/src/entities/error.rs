@@ -32,15 +32,18 @@ pub struct Refused {
 }
 
 impl Refused {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, message)
     }
 
-    pub(crate) fn unimplemented(message: impl Into<String>) -> Self {
+    #[doc(hidden)]
+    pub fn unimplemented(message: impl Into<String>) -> Self {
         Self::new(Code::Unimplemented, message)
     }
 }
@@ -77,7 +80,8 @@ impl From<Refused> for Status {
 
 /// Converts the results of a batch to the RPC's status: OK if all are, otherwise UNKNOWN with one `p4.v1.Error` for
 /// each element, in order (§12.3). `what` is "update" or "read".
-pub(crate) fn batch_status(what: &str, results: &[Result<(), Refused>]) -> Result<(), Status> {
+#[doc(hidden)]
+pub fn batch_status(what: &str, results: &[Result<(), Refused>]) -> Result<(), Status> {
     let failures = results.iter().filter(|r| r.is_err()).count();
     if failures == 0 {
         return Ok(());

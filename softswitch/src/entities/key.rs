@@ -20,7 +20,8 @@ pub struct EntryKey {
 
 impl TableBinding {
     /// Decodes an entry's match fields and priority.
-    pub(crate) fn decode_key(&self, entry: &v1::TableEntry) -> Result<EntryKey, Refused> {
+    #[doc(hidden)]
+    pub fn decode_key(&self, entry: &v1::TableEntry) -> Result<EntryKey, Refused> {
         if self.fields.is_empty() {
             return Err(self.refuse("the table has no key, so it has no entries: set its default action instead"));
         }
@@ -133,7 +134,8 @@ impl TableBinding {
     }
 
     /// Encodes match fields in canonical form: fields that match everything are omitted.
-    pub(crate) fn encode_key(&self, key: &[MatchValue]) -> Vec<v1::FieldMatch> {
+    #[doc(hidden)]
+    pub fn encode_key(&self, key: &[MatchValue]) -> Vec<v1::FieldMatch> {
         let mut rest = key;
         let encode = |field: &FieldBinding| {
             let (own, after) = rest.split_at(pieces(field.width).count().min(rest.len()));

@@ -68,7 +68,8 @@ impl Access {
     }
 
     /// Checks an update against the role's rights (§12: PERMISSION_DENIED for this update).
-    pub(crate) fn check(&self, entity: Option<&v1::Entity>) -> Result<(), Refused> {
+    #[doc(hidden)]
+    pub fn check(&self, entity: Option<&v1::Entity>) -> Result<(), Refused> {
         match entity {
             Some(entity) if !self.covers_entity(entity) => {
                 let id = entity.entity.as_ref().and_then(id_of).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! A port without a pipeline, which connects a switch in another process to a lab's links. Not for direct use.
+//! A port without a pipeline, which connects a switch in another process to a lab's links, or is the CPU port of a
+//! Tofino. Not for direct use.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -19,13 +20,16 @@ use super::observer::Observer;
 use super::tx::TxPort;
 use super::{Device, Observe, PortError, PortSpec, RECEIVE_BUDGET, Receive};
 
+/// Interval at which [`Cable::run_while_up`] polls the interface.
+const CARRIER_POLL: Duration = Duration::from_millis(200);
+
 /// An open port, with its emulated link and its capture.
 pub struct Cable {
     /// Before `receive`, which closes the descriptors.
     readiness: Vec<AsyncFd<RawFd>>,
     receive: Box<dyn Receive>,
     transmit: TxPort,
-    _carrier: Option<Carrier>,
+    carrier: Option<Carrier>,
 }
 
 impl Cable {
@@ -43,7 +47,7 @@ impl Cable {
         let register = |fd| unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }.map_err(io::Error::from);
         let readiness = receive.descriptors().into_iter().map(register).collect::<io::Result<_>>().map_err(failed)?;
         let transmit = TxPort::new(device, &spec.link, observer, Arc::default());
-        Ok(Self { readiness, receive, transmit, _carrier: opened.carrier })
+        Ok(Self { readiness, receive, transmit, carrier: opened.carrier })
     }
 
     /// Sends the frames of the switch until their channel is closed, and passes received ones to `deliver`.
@@ -65,6 +69,20 @@ impl Cable {
         }
     }
 
+    /// Whether the port's interface is up and has a link. Ports of other kinds always are.
+    pub fn is_up(&self) -> bool {
+        self.carrier.as_ref().is_none_or(Carrier::is_up)
+    }
+
+    /// Like [`run`](Self::run), but also returns when the port's interface goes down or is replaced.
+    pub async fn run_while_up(mut self, frames: mpsc::Receiver<Vec<u8>>, deliver: impl FnMut(&[u8])) {
+        let carrier = self.carrier.take();
+        tokio::select! {
+            () = self.run(frames, deliver) => {}
+            () = lost(carrier) => {}
+        }
+    }
+
     fn receive_all(&mut self, deliver: &mut impl FnMut(&[u8])) {
         let mut pass = |frame: &[u8]| {
             self.transmit.observer.iter_mut().for_each(|observer| observer.received(frame));
@@ -72,6 +90,14 @@ impl Cable {
         };
         self.receive.clear_error();
         while self.receive.receive(RECEIVE_BUDGET, &mut pass) > 0 {}
+    }
+}
+
+/// Waits until the interface is down or replaced.
+async fn lost(carrier: Option<Carrier>) {
+    let Some(carrier) = carrier else { return std::future::pending().await };
+    while carrier.is_up() && carrier.is_attached() {
+        tokio::time::sleep(CARRIER_POLL).await;
     }
 }
 

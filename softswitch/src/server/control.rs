@@ -1,43 +1,33 @@
-//! The P4Runtime server's state: controller streams, arbitration, and the loaded configuration.
+//! The state of the embedded switch's P4Runtime server: its controllers, and the loaded configuration.
 //!
 //! ```text
-//!  StreamChannel ──▶ Control ── Arbitration (state machine)
-//!                      │  gate: Write, Set and changes of the primary exclude each other and Reads (§13.4);
-//!                      │        packets do not use it
+//!  StreamChannel ──▶ Control ── Controllers (streams, arbitration)
 //!  Write, Read ──────▶ ├─▶ ForwardingPipeline (saved, or live)
 //!  PacketOut ────────▶ └─▶ Shared ─▶ worker thread ─▶ PacketIn to the primary's stream
 //! ```
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use dmux_p4rt::p4::v1;
-use dmux_p4rt::p4::v1::stream_message_request::Update as RequestUpdate;
-use dmux_p4rt::p4::v1::stream_message_response::Update as ResponseUpdate;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{RwLock, Semaphore, watch};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::answer::MAX_READS;
-use super::arbitration::{Arbitration, ArbitrationError, Denied, ElectionId, Notice, Request, Standing, StreamId};
+use super::controllers::{Controllers, StreamHandler};
 use super::status_counters::CodeCounters;
 use crate::entities::config::ForwardingPipeline;
 use crate::entities::digest;
 use crate::entities::error::Refused;
-use crate::entities::role::{self, Access};
-use crate::shared::stream::{StreamReceiver, StreamSender, channel};
-use crate::shared::{PrimaryStream, Shared};
+use crate::shared::Shared;
 
-/// Maximum open streams, with or without arbitration.
-pub const MAX_STREAMS: usize = 128;
+pub use super::controllers::MAX_STREAMS;
 
 /// The state behind the P4Runtime service.
 pub(crate) struct Control {
-    pub(crate) device_id: u64,
+    pub(crate) controllers: Arc<Controllers>,
     pub(crate) shared: Arc<Shared>,
-    /// Locked exclusively by requests that change state, and shared by reads.
-    pub(crate) gate: Arc<RwLock<()>>,
     /// Permits for concurrent Reads.
     pub(crate) reads: Arc<Semaphore>,
     /// Bytes of answers queued for slow clients.
@@ -48,74 +38,19 @@ pub(crate) struct Control {
     pub(crate) updates: CodeCounters,
     /// Write requests by the code of their answer.
     pub(crate) writes: CodeCounters,
-    streams: Mutex<Streams>,
-}
-
-struct Streams {
-    arbitration: Arbitration,
-    open: HashMap<StreamId, OpenStream>,
-    next: u64,
-    /// Whether the server is shutting down, so that no stream may be opened.
-    closing: bool,
-}
-
-struct OpenStream {
-    sender: StreamSender,
-    /// The role's number, for clients of P4Runtime 1.0; 0 for clients that use names.
-    role_id: u64,
-    /// Dropped with the entry, which ends the stream's task.
-    _alive: watch::Sender<()>,
-}
-
-impl Streams {
-    fn sender(&self, id: StreamId) -> Option<&StreamSender> {
-        self.open.get(&id).map(|stream| &stream.sender)
-    }
-
-    /// The role in messages to a stream: its name or number as used by the controller, with the last primary's
-    /// configuration (§5.4).
-    #[expect(deprecated, reason = "a client of P4Runtime 1.0 names its role by number")]
-    fn role_message(&self, id: StreamId) -> Option<v1::Role> {
-        let (name, config) = self.arbitration.role_of(id)?;
-        let number = self.open.get(&id).map_or(0, |stream| stream.role_id);
-        let named_by_number = number != 0 && name == number.to_string();
-        (!name.is_empty()).then(|| v1::Role {
-            id: if named_by_number { number } else { 0 },
-            name: if named_by_number { String::new() } else { name.to_owned() },
-            config: config.map(|config| config.to_any()),
-        })
-    }
-}
-
-pub(crate) fn election_id(id: Option<v1::Uint128>) -> Option<ElectionId> {
-    id.map(|id| u128::from(id.high) << 64 | u128::from(id.low))
-}
-
-fn wire_id(id: ElectionId) -> v1::Uint128 {
-    // The two halves of a 128-bit number.
-    v1::Uint128 { high: (id >> 64) as u64, low: id as u64 }
 }
 
 impl Control {
     pub(crate) fn new(device_id: u64, shared: Arc<Shared>) -> Self {
-        let streams =
-            Streams { arbitration: Arbitration::new(device_id), open: HashMap::new(), next: 0, closing: false };
         Self {
-            device_id,
+            controllers: Arc::new(Controllers::new(device_id, Arc::clone(&shared.primaries))),
             shared,
-            gate: Arc::default(),
             reads: Arc::new(Semaphore::new(MAX_READS)),
             waiting_bytes: Arc::new(AtomicUsize::new(0)),
             saved: Mutex::default(),
             updates: CodeCounters::default(),
             writes: CodeCounters::default(),
-            streams: Mutex::new(streams),
         }
-    }
-
-    fn streams(&self) -> MutexGuard<'_, Streams> {
-        // No code under the lock can panic in the middle of a change.
-        self.streams.lock()
     }
 
     /// The configuration for reads and writes: the saved one if there is one, else the live one.
@@ -126,220 +61,18 @@ impl Control {
             .ok_or_else(|| Status::failed_precondition("no pipeline is loaded: call SetForwardingPipelineConfig first"))
     }
 
-    /// The checks of every write, in the order of §12. Returns the caller's access rights. The caller must hold the
-    /// gate.
-    pub(crate) fn authorize(&self, device_id: u64, role: &str, id: Option<v1::Uint128>) -> Result<Access, Status> {
-        self.check_device(device_id)?;
-        self.streams().arbitration.authorize(role, election_id(id)).map_err(denied_status)
+    fn live(&self) -> Result<Arc<ForwardingPipeline>, Refused> {
+        self.shared.live.load_full().ok_or_else(|| Refused::new(Code::FailedPrecondition, "no pipeline is loaded"))
     }
+}
 
-    /// The filter for a read with this role; no filter without a role.
-    pub(crate) fn read_filter(&self, role: &str) -> Result<Access, Status> {
-        if role.is_empty() {
-            return Ok(Access::default());
-        }
-        self.streams().arbitration.access_of_role(role).map_err(denied_status)
-    }
-
-    pub(crate) fn check_device(&self, device_id: u64) -> Result<(), Status> {
-        if device_id == self.device_id {
-            return Ok(());
-        }
-        let unknown = ArbitrationError::UnknownDevice { asked: device_id, here: self.device_id };
-        Err(Status::not_found(unknown.to_string()))
-    }
-
-    /// Numbers of open streams, and of streams since the start.
-    pub(crate) fn stream_counts(&self) -> (usize, u64) {
-        let streams = self.streams();
-        (streams.open.len(), streams.next)
-    }
-
-    /// Registers a stream. Returns its id, its outgoing messages, and a receiver that fails when the stream must end.
-    pub(crate) fn open_stream(&self) -> Result<(StreamId, StreamReceiver, watch::Receiver<()>), Status> {
-        let mut streams = self.streams();
-        if streams.closing {
-            return Err(Status::unavailable("the switch is shutting down"));
-        }
-        if streams.open.len() >= MAX_STREAMS {
-            return Err(Status::resource_exhausted(format!("{MAX_STREAMS} streams are open already: close one first")));
-        }
-        let id = StreamId(streams.next);
-        streams.next += 1;
-        let (sender, receiver) = channel();
-        let (alive, ended) = watch::channel(());
-        streams.open.insert(id, OpenStream { sender, role_id: 0, _alive: alive });
-        Ok((id, receiver, ended))
-    }
-
-    pub(crate) fn end_stream(&self, id: StreamId, status: Status) {
-        if let Some(sender) = self.streams().sender(id) {
-            sender.end(status);
-        }
-    }
-
-    /// Removes a stream. If it was the primary's, the role's other controllers are notified.
-    pub(crate) async fn close_stream(&self, id: StreamId) {
-        // Waits until a running Write of the primary is complete (§5.3).
-        let _gate = self.gate.write().await;
-        let mut streams = self.streams();
-        streams.open.remove(&id);
-        let notices = streams.arbitration.disconnected(id);
-        self.send_notices(&mut streams, &notices);
-    }
-
-    /// Ends all streams, and prevents new ones.
-    pub(crate) fn close_all(&self) {
-        let mut streams = self.streams();
-        streams.closing = true;
-        for stream in streams.open.values() {
-            stream.sender.end(Status::unavailable("the switch is shutting down"));
-        }
-        streams.open.clear();
-        self.shared.primaries.store(Arc::default());
-    }
-
-    /// Handles one message of a stream. After an error, the stream must be closed.
-    pub(crate) async fn handle(&self, id: StreamId, request: v1::StreamMessageRequest) -> Result<(), Status> {
-        let refused = match request.update {
-            Some(RequestUpdate::Arbitration(update)) => return self.arbitrate(id, update).await,
-            Some(RequestUpdate::Packet(packet)) => match self.packet_out(id, &packet) {
-                Ok(()) => return Ok(()),
-                Err(refused) => {
-                    // The payload is omitted, because the metadata identifies the packet and is the only part that can
-                    // be invalid.
-                    let packet = v1::PacketOut { metadata: packet.metadata, ..v1::PacketOut::default() };
-                    let details = v1::PacketOutError { packet_out: Some(packet) };
-                    (refused, v1::stream_error::Details::PacketOut(details))
-                }
-            },
-            Some(RequestUpdate::DigestAck(ack)) => match self.acknowledge(id, &ack) {
-                Ok(()) => return Ok(()),
-                Err(refused) => {
-                    let details = v1::DigestListAckError { digest_list_ack: Some(ack) };
-                    (refused, v1::stream_error::Details::DigestListAck(details))
-                }
-            },
-            Some(RequestUpdate::Other(_)) | None => {
-                let refused = Refused::unimplemented("this kind of stream message is not supported");
-                (refused, v1::stream_error::Details::Other(v1::StreamOtherError::default()))
-            }
-        };
-        let (refused, details) = refused;
-        let error = v1::StreamError {
-            canonical_code: refused.code as i32,
-            message: refused.message,
-            details: Some(details),
-            ..v1::StreamError::default()
-        };
-        if let Some(sender) = self.streams().sender(id) {
-            // The specification allows error reports to be lost (§16.6).
-            sender.try_send(ResponseUpdate::Error(error));
-        }
-        Ok(())
-    }
-
-    async fn arbitrate(&self, id: StreamId, update: v1::MasterArbitrationUpdate) -> Result<(), Status> {
-        let asked = update.role.unwrap_or_default();
-        #[expect(deprecated, reason = "a client of P4Runtime 1.0 names its role by number")]
-        let (role, role_id) = (role_name(asked.name, asked.id), asked.id);
-        let request = Request {
-            device_id: update.device_id,
-            role,
-            config: asked.config.as_ref().map(role::parse),
-            election_id: election_id(update.election_id),
-        };
-        // Waits until running writes of the old primary are complete, before the new one is notified.
-        let _gate = self.gate.write().await;
-        let mut streams = self.streams();
-        let notices = streams.arbitration.update(id, &request).map_err(arbitration_status)?;
-        if let Some(stream) = streams.open.get_mut(&id) {
-            stream.role_id = role_id;
-        }
-        self.send_notices(&mut streams, &notices);
-        Ok(())
-    }
-
-    /// Sends arbitration messages, and updates the streams that receive packet-ins. A controller that does not read its
-    /// stream is disconnected.
-    fn send_notices(&self, streams: &mut Streams, notices: &[Notice]) {
-        for notice in notices {
-            let Some(sender) = streams.sender(notice.stream) else { continue };
-            if !sender.send_notice(ResponseUpdate::Arbitration(self.arbitration_message(streams, notice))) {
-                tracing::warn!(stream = notice.stream.0, "a controller does not read its stream and is disconnected");
-                streams.open.remove(&notice.stream);
-            }
-        }
-        let listener = |(id, access)| Some(PrimaryStream { sender: streams.sender(id)?.clone(), access });
-        let listeners: Vec<_> = streams.arbitration.primaries().filter_map(listener).collect();
-        self.shared.primaries.store(Arc::new(listeners));
-    }
-
-    /// The advisory message of §5.4.
-    fn arbitration_message(&self, streams: &Streams, notice: &Notice) -> v1::MasterArbitrationUpdate {
-        let (code, message) = match notice.standing {
-            Standing::Primary => (Code::Ok, "you are the primary"),
-            Standing::Backup => (Code::AlreadyExists, "you are a backup: another controller is the primary"),
-            Standing::NoPrimary => (Code::NotFound, "you are a backup: there is no primary"),
-        };
-        v1::MasterArbitrationUpdate {
-            device_id: self.device_id,
-            role: streams.role_message(notice.stream),
-            election_id: notice.highest.map(wire_id),
-            status: Some(tonic_types::pb::Status {
-                code: code as i32,
-                message: message.to_owned(),
-                details: Vec::new(),
-            }),
-        }
-    }
-
-    fn acknowledge(&self, id: StreamId, ack: &v1::DigestListAck) -> Result<(), Refused> {
-        if !self.streams().arbitration.access(id).is_some_and(|access| access.covers(ack.digest_id)) {
-            return Err(Refused::new(
-                Code::PermissionDenied,
-                "only the primary of a role that includes the digest may acknowledge it",
-            ));
-        }
-        let Some(pipeline) = self.shared.live.load_full() else {
-            return Err(Refused::new(Code::FailedPrecondition, "no pipeline is loaded"));
-        };
-        digest::acknowledge(&pipeline, ack)
-    }
-
-    fn packet_out(&self, id: StreamId, packet: &v1::PacketOut) -> Result<(), Refused> {
-        if self.streams().arbitration.access(id).is_none() {
-            return Err(Refused::new(Code::PermissionDenied, "only the primary of a role may send packets"));
-        }
-        let Some(pipeline) = self.shared.live.load_full() else {
-            return Err(Refused::new(Code::FailedPrecondition, "no pipeline is loaded"));
-        };
-        let frame = pipeline.binding.packet_out.frame(&packet.metadata, &packet.payload)?;
+impl StreamHandler for Control {
+    fn packet_out(&self, packet: &v1::PacketOut) -> Result<(), Refused> {
+        let frame = self.live()?.binding.packet_out.frame(&packet.metadata, &packet.payload)?;
         self.shared.inject(frame)
     }
-}
 
-/// A role's name. Clients of P4Runtime 1.0 use a number instead.
-pub(crate) fn role_name(name: String, id: u64) -> String {
-    if name.is_empty() && id != 0 { id.to_string() } else { name }
-}
-
-fn arbitration_status(error: ArbitrationError) -> Status {
-    let code = match error {
-        ArbitrationError::UnknownDevice { .. } => Code::NotFound,
-        ArbitrationError::DeviceChanged { .. } | ArbitrationError::RoleChanged { .. } => Code::FailedPrecondition,
-        ArbitrationError::RoleName | ArbitrationError::RoleConfig(_) | ArbitrationError::DuplicateElectionId(_) => {
-            Code::InvalidArgument
-        }
-        ArbitrationError::TooManyControllers | ArbitrationError::TooManyRoles => Code::ResourceExhausted,
-    };
-    Status::new(code, error.to_string())
-}
-
-fn denied_status(denied: Denied) -> Status {
-    let code = match denied {
-        Denied::UnknownRole(_) => Code::NotFound,
-        Denied::NoElectionId | Denied::NotPrimary(_) => Code::PermissionDenied,
-    };
-    Status::new(code, denied.to_string())
+    fn acknowledge(&self, ack: &v1::DigestListAck) -> Result<(), Refused> {
+        digest::acknowledge(&*self.live()?, ack)
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use dmux_p4rt::p4::v1;
 use dmux_p4rt::p4::v1::stream_message_response::Update;
@@ -20,7 +20,6 @@ use tonic::Code;
 use crate::entities::config::{Compile, ForwardingPipeline};
 use crate::entities::digest;
 use crate::entities::error::Refused;
-use crate::entities::role::Access;
 use crate::kernel_path::{KernelPath, Pause};
 use crate::pipeline::{EgressQueues, Target, WorkerStats};
 use crate::ports::tx::AllPortCounters;
@@ -28,7 +27,7 @@ use crate::ports::wake::Waker;
 use crate::ports::{MAX_FRAME, PortId, PortStates};
 use crate::saved_registers::StateDirectory;
 use crate::trace::{TraceConfig, Tracer};
-use stream::StreamSender;
+use stream::Primaries;
 
 /// Maximum packet-outs queued for the worker. Further ones are rejected.
 pub const INJECT_QUEUE: usize = 1024;
@@ -92,7 +91,7 @@ pub(crate) struct Shared {
     /// Notified after a write or a commit, which may have brought an earlier idle timeout.
     pub(crate) entries_changed: Notify,
     /// The primaries' streams, which receive packet-ins and notifications.
-    pub(crate) primaries: ArcSwap<Vec<PrimaryStream>>,
+    pub(crate) primaries: Arc<Primaries>,
     /// The target options for programs.
     pub(crate) target: Target,
     compile: Compile,
@@ -114,13 +113,6 @@ pub(crate) struct Shared {
     injected: SyncSender<Vec<u8>>,
     /// Set to true when a worker has ended, regularly or by a panic.
     pub(crate) worker_ended: watch::Sender<bool>,
-}
-
-/// The stream of one role's primary.
-pub(crate) struct PrimaryStream {
-    pub(crate) sender: StreamSender,
-    /// The role's access rights, which limit the notifications that it receives.
-    pub(crate) access: Access,
 }
 
 impl Shared {
@@ -149,7 +141,7 @@ impl Shared {
             cpu_port,
             live: ArcSwapOption::empty(),
             entries_changed: Notify::new(),
-            primaries: ArcSwap::default(),
+            primaries: Arc::default(),
             target,
             compile,
             tracer: trace.map(Tracer::new).transpose()?.map(Mutex::new),

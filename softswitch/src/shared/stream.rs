@@ -3,11 +3,14 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use arc_swap::ArcSwap;
 use dmux_p4rt::p4::v1::StreamMessageResponse;
 use dmux_p4rt::p4::v1::stream_message_response::Update;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::Status;
+
+use crate::entities::role::Access;
 
 /// Maximum packet-ins and stream errors queued for a controller. Further ones are dropped and counted (§16.1 allows the
 /// loss of both).
@@ -17,20 +20,34 @@ pub const PACKET_QUEUE: usize = 1024;
 pub const NOTICE_QUEUE: usize = 64;
 
 /// The sending end of a controller's stream.
+#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub(crate) struct StreamSender {
+pub struct StreamSender {
     notices: mpsc::Sender<Result<StreamMessageResponse, Status>>,
     packets: mpsc::Sender<StreamMessageResponse>,
 }
 
 /// The receiving end, read by gRPC: arbitration messages first, then packets. It ends after an error, or when all
 /// senders are dropped.
+#[doc(hidden)]
 #[derive(Debug)]
-pub(crate) struct StreamReceiver {
+pub struct StreamReceiver {
     notices: mpsc::Receiver<Result<StreamMessageResponse, Status>>,
     packets: mpsc::Receiver<StreamMessageResponse>,
     ended: bool,
 }
+
+/// The stream of one role's primary.
+#[doc(hidden)]
+pub struct PrimaryStream {
+    pub sender: StreamSender,
+    /// The role's access rights, which limit the notifications that it receives.
+    pub access: Access,
+}
+
+/// The primaries' streams, which receive packet-ins and notifications.
+#[doc(hidden)]
+pub type Primaries = ArcSwap<Vec<PrimaryStream>>;
 
 pub(crate) fn channel() -> (StreamSender, StreamReceiver) {
     let (notices, notices_out) = mpsc::channel(NOTICE_QUEUE);
@@ -54,7 +71,7 @@ impl StreamSender {
     }
 
     /// Queues a packet or an error report. False if the queue is full or the controller has disconnected.
-    pub(crate) fn try_send(&self, update: Update) -> bool {
+    pub fn try_send(&self, update: Update) -> bool {
         self.packets.try_send(message(update)).is_ok()
     }
 }

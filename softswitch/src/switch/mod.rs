@@ -92,7 +92,7 @@ impl Switch {
     /// The P4Runtime device id.
     #[must_use]
     pub fn device_id(&self) -> u64 {
-        self.control.device_id
+        self.control.controllers.device_id
     }
 
     /// Opens a port while the switch runs. Returns the local address of a UDP port, with the port number that the
@@ -218,7 +218,7 @@ impl Switch {
     /// Statistics of the P4Runtime server.
     #[must_use]
     pub fn server_statistics(&self) -> ServerStatistics {
-        let (open_streams, streams) = self.control.stream_counts();
+        let (open_streams, streams) = self.control.controllers.stream_counts();
         let (writes, updates) = (self.control.writes.read(), self.control.updates.read());
         ServerStatistics { open_streams, streams, writes, updates }
     }

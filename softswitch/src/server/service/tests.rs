@@ -9,7 +9,6 @@ use dmux_p4rt::p4::v1::stream_message_request::Update;
 use super::*;
 use crate::pipeline::{Program, Target};
 use crate::shared::Shared;
-use crate::shared::stream::StreamReceiver;
 
 const PROGRAM: &[u8] = include_bytes!("../../../tests/programs/intrinsic.json");
 const DEVICE: u64 = 1;
@@ -41,9 +40,14 @@ fn poll_once<T>(call: impl Future<Output = T>) -> Poll<T> {
 }
 
 async fn arbitrate(service: &Service, election_id: Option<v1::Uint128>) -> StreamReceiver {
-    let (id, stream, _ended) = service.0.open_stream().unwrap();
+    let (id, stream, _ended) = service.0.controllers.open_stream().unwrap();
     let update = v1::MasterArbitrationUpdate { device_id: DEVICE, election_id, ..Default::default() };
-    service.0.handle(id, v1::StreamMessageRequest { update: Some(Update::Arbitration(update)) }).await.unwrap();
+    service
+        .0
+        .controllers
+        .handle(&*service.0, id, v1::StreamMessageRequest { update: Some(Update::Arbitration(update)) })
+        .await
+        .unwrap();
     stream
 }
 
@@ -101,7 +105,7 @@ fn cancelled_reads_count_towards_the_limit_until_they_have_ended() {
         assert_eq!(service.read(read()).await.err().map(|status| status.code()), Some(Code::ResourceExhausted));
 
         drop(stall);
-        drop(service.0.gate.write().await);
+        drop(service.0.controllers.gate.write().await);
         assert_eq!(service.0.reads.available_permits(), MAX_READS);
     });
 }
