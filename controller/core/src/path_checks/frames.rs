@@ -16,7 +16,7 @@ use crate::model::{GroupAddress, Transport};
 /// Source port of the checks of members. No flow has it (`FlowSet` of p4src/arch/v1model/flows.p4).
 pub const CHECK_PORT: u16 = DMUX_PORT + 1;
 /// Source of the checks over IPv6 (`CHECK_NETWORK` of p4src/arch/v1model/ipv6/types.p4).
-const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
+pub(crate) const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
 /// IP protocol number of IP in IP.
 const TUNNEL: u8 = 4;
 const TCP_LEN: usize = 20;

@@ -13,11 +13,18 @@ use super::site_change::PlannedSite;
 use super::{Delta, Entry, Planner, static_entities};
 use crate::model::Model;
 use crate::model::ipv6::Ipv6View;
+use crate::path_checks::frames::IPV6_CHECK_SOURCE;
 use crate::site::ipv6::{Ipv6Route, link_local};
 
-/// Sources that no host has: unspecified, loopback, IPv4-compatible and IPv4-mapped ones, and multicast.
-const MARTIANS: [Ipv6Prefix; 2] =
-    [Ipv6Prefix::containing(Ipv6Addr::UNSPECIFIED, 64), Ipv6Prefix::containing(Ipv6Addr::from_bits(u128::MAX), 8)];
+/// Sources that no host has.
+const MARTIANS: [Ipv6Prefix; 3] = [
+    // Unspecified, loopback, IPv4-compatible and IPv4-mapped addresses.
+    Ipv6Prefix::containing(Ipv6Addr::UNSPECIFIED, 64),
+    // A direct member's answer to such a client would go to the controller.
+    Ipv6Prefix::containing(IPV6_CHECK_SOURCE, 64),
+    // Multicast.
+    Ipv6Prefix::containing(Ipv6Addr::from_bits(u128::MAX), 8),
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PlannedIpv6 {

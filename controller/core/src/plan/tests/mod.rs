@@ -5,6 +5,7 @@ mod explained;
 mod group_restart;
 mod groups;
 mod incremental;
+mod ipv6;
 mod metalinks;
 mod next_hops;
 mod priorities;
