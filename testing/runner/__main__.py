@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import catalogue
@@ -19,7 +19,7 @@ import rust
 import tools
 from marks import Tier
 from steps import Counts, Report, Skipped, Step
-from tools import BMV2, ROOT
+from tools import BMV2, ROOT, TOFINO_MODEL
 
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 # Seconds without any output after which a step counts as hanging.
@@ -49,6 +49,7 @@ class Plan:
         together = []
         alone = []
         on_bmv2 = []
+        on_tofino = []
         for test, mark in binary.marks().items():
             title = f"{binary.name}: {test}"
             if mark is None:
@@ -59,6 +60,8 @@ class Plan:
                 self.left_out.append(Skipped(title, reason_for(missing)))
             elif BMV2 in mark.needs:
                 on_bmv2.append(test)
+            elif TOFINO_MODEL in mark.needs:
+                on_tofino.append(test)
             elif mark.is_alone:
                 alone.append(test)
             else:
@@ -70,6 +73,10 @@ class Plan:
             self.exclusive.append(binary.marked_tests(f"{binary.name}, marked tests, alone", alone, 1))
         if on_bmv2:
             self.exclusive.append(binary.marked_tests(f"BMv2: {binary.name}, marked tests", on_bmv2, rust.CPUS))
+        if on_tofino:
+            # One at a time, because a model keeps the CPUs busy. One of these tests runs PTF.
+            step = binary.marked_tests(f"Tofino model: {binary.name}, marked tests", on_tofino, 1)
+            self.exclusive.append(replace(step, prepare=tools.install_ptf))
 
     def keep_only(self, prefix: str) -> None:
         self.shared = [step for step in self.shared if step.name.startswith(prefix)]

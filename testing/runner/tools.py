@@ -22,6 +22,7 @@ PUBLISHED_PACKAGE = "p4runtime==1.6.0"
 P4RUNTIME_SHELL = ROOT / "target" / "p4runtime-shell"
 P4RUNTIME_SHELL_PYTHON = P4RUNTIME_SHELL / "bin" / "python"
 BMV2 = "simple_switch_grpc"
+TOFINO_MODEL = "tofino-model"
 # Folders with generated or installed Python files.
 FOREIGN_FOLDERS = {".git", ".venv", "build", "node_modules", "target"}
 # Steps that run side by side install into the same directories.

@@ -107,7 +107,29 @@ fn decoded(
 
 /// Writes updates of one phase; returns the outcome of each.
 pub async fn write(session: &Session, updates: Vec<Update>) -> Result<Vec<Result<(), UpdateError>>, String> {
-    let results = session.write(updates.into_iter().map(encode).collect()).await.map_err(|e| e.to_string())?;
+    write_encoded(session, updates.into_iter().map(encode).collect()).await
+}
+
+/// Like [`write()`], but leaves out the idle timeouts of tables that have none in this program, as on a Tofino.
+pub(super) async fn write_for(
+    session: &Session,
+    p4info: &P4Info,
+    updates: Vec<Update>,
+) -> Result<Vec<Result<(), UpdateError>>, String> {
+    let mut updates: Vec<_> = updates.into_iter().map(encode).collect();
+    for update in &mut updates {
+        if let Some(Kind::TableEntry(entry)) = update.entity.as_mut().and_then(|entity| entity.entity.as_mut())
+            && entry.idle_timeout_ns != 0
+            && p4info.table(entry.table_id).is_some_and(|table| !table.idle_timeout)
+        {
+            entry.idle_timeout_ns = 0;
+        }
+    }
+    write_encoded(session, updates).await
+}
+
+async fn write_encoded(session: &Session, updates: Vec<v1::Update>) -> Result<Vec<Result<(), UpdateError>>, String> {
+    let results = session.write(updates).await.map_err(|e| e.to_string())?;
     let refused = |e: dmux_p4rt::status::UpdateError| UpdateError { code: e.code as i32, message: e.message };
     Ok(results.into_iter().map(|r| r.map_err(refused)).collect())
 }

@@ -88,6 +88,17 @@ impl PacketOutSink for watch::Receiver<Option<Session>> {
     }
 }
 
+/// Reason why there is no session.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    #[error(
+        "its CPU port is {actual}, not {configured}: set cpu_port = {actual} under [site], and restart the controller"
+    )]
+    CpuPort { actual: u32, configured: u16 },
+}
+
 /// The inputs and outputs of the session task.
 pub(crate) struct SwitchTask<I> {
     /// The switch and the TLS identity for the next connection.
@@ -116,14 +127,11 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
             let election_id = epoch.map(|epoch| ElectionId::of_epoch(epoch, self.node));
             generation += 1;
             let target = self.target.borrow().clone();
-            let why = match Session::connect(target, election_id).await {
+            let why = match self.connect(target, election_id).await {
                 Ok((session, events)) => {
                     pause = RECONNECT.min;
                     if let Some(arrays) = MeterArrays::of(self.pipeline.p4info()) {
                         session.keep_meters_in(arrays.cells());
-                    }
-                    if self.pipeline.is_for_tofino() {
-                        session.set_synchronises_counters();
                     }
                     session.keep_alive();
                     self.session.send_replace(Some(session.fail_fast(READ_TIMEOUT).reading_after_load()));
@@ -144,6 +152,23 @@ impl<I: From<SwitchInput> + Send + 'static> SwitchTask<I> {
             }
             pause = RECONNECT.after(pause);
         }
+    }
+
+    /// Opens a session, and adapts it to a Tofino's server.
+    async fn connect(&self, target: Target, id: Option<ElectionId>) -> Result<(Session, Events), ConnectError> {
+        let (session, events) = Session::connect(target, id).await?;
+        if !self.pipeline.is_for_tofino() {
+            return Ok((session, events));
+        }
+        match session.read_device().await? {
+            Some(device) if device.cpu_port != u32::from(self.cpu_port) => {
+                return Err(ConnectError::CpuPort { actual: device.cpu_port, configured: self.cpu_port });
+            }
+            Some(_) => {}
+            // Only dmux's adapter describes its chip, so this is Stratum.
+            None => session.set_synchronises_counters(),
+        }
+        Ok((session, events))
     }
 
     /// Handles one session until it ends. Returns the reason.
@@ -283,7 +308,7 @@ async fn perform(session: &Session, pipeline: &Pipeline, cpu_port: u16, action: 
         }
         Action::Write(updates) => {
             plan::Event::Written(match io::copy_punt_rates(session, pipeline.p4info(), &updates).await {
-                Ok(()) => io::write(session, updates).await,
+                Ok(()) => io::write_for(session, pipeline.p4info(), updates).await,
                 Err(why) => Err(why),
             })
         }

@@ -54,7 +54,7 @@ impl Command {
     /// The options for the log, which only the switch has.
     pub fn log_args(&self) -> Option<&LogArgs> {
         match self {
-            Self::Switch(args) => Some(&args.log),
+            Self::Switch(args) => Some(args.log()),
             _ => None,
         }
     }

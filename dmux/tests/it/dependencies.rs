@@ -22,6 +22,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "dmux-softswitch",
         &["dmux-kernel", "dmux-lab", "dmux-metrics", "dmux-p4rt", "dmux-softswitch-pipeline", "dmux-tls", "dmux-wire"],
     ),
+    ("dmux-tofino-adapter", &["dmux-p4rt", "dmux-softswitch", "dmux-tls"]),
+    ("dmux-tofino-testing", &["dmux-host", "dmux-lab", "dmux-p4rt", "dmux-tofino-adapter"]),
     ("dmux-controller-routing", &["dmux-wire"]),
     ("dmux-controller-core", &["dmux-controller-routing", "dmux-p4rt", "dmux-tables", "dmux-wire"]),
     (
@@ -67,9 +69,9 @@ const FREE: &[&str] = &["dmux", "dmux-bench", "dmux-cli", "dmux-daemons", "dmux-
 const FOR_ALL: &[&str] = &["dmux-mechanisms", "dmux-tiers", HACK];
 const HACK: &str = "dmux-workspace-hack";
 /// The crates for tests and labs.
-const FOR_TESTS: &[&str] = &["dmux-lab", "dmux-tiers", HACK];
+const FOR_TESTS: &[&str] = &["dmux-lab", "dmux-tiers", "dmux-tofino-testing", HACK];
 /// The only crates that may depend on those outside their tests.
-const TEST_TOOLS: &[&str] = &["dmux-bench", "dmux-lab-scenarios"];
+const TEST_TOOLS: &[&str] = &["dmux-bench", "dmux-lab-scenarios", "dmux-tofino-testing"];
 
 /// Crates without IO, and libraries that would give them some.
 const PURE: &[&str] = &["dmux-controller-core", "dmux-controller-routing", "dmux-mechanisms", "dmux-wire"];

@@ -86,6 +86,7 @@ mod support;
 mod switch_flags;
 mod switch_kinds;
 mod test_networks;
+mod tofino;
 mod tunnel_paths;
 mod uplinks;
 mod watch;

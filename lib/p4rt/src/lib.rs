@@ -9,7 +9,7 @@
 //! | [`status`] | the per-update results of a Write in a gRPC status (§12.3) |
 //! | [`role`] | roles and their configuration (§5.2) |
 //! | [`port_state`], [`port_counts`], [`port_faults`], [`port_shaping`] | link state, counters, faults and shapers of a switch's ports, if it reports them |
-//! | [`tofino`] | a Tofino program in Stratum's format |
+//! | [`tofino`] | a Tofino program as a device configuration |
 //!
 //! The crate is independent of any P4 program: names and ids come from its P4Info. A table entry for a program with one
 //! table:
@@ -63,6 +63,8 @@
 
 pub mod bytestring;
 pub mod client;
+#[doc(hidden)]
+pub mod device;
 mod election;
 pub mod p4info;
 pub mod port_counts;

@@ -1,8 +1,8 @@
-//! A Tofino program in Stratum's format, for the `p4_device_config` of a pipeline configuration.
+//! A Tofino program as the `p4_device_config` of a pipeline configuration, for `dmux switch tofino` and for Stratum.
 //!
 //! P4Runtime leaves the format of this field to the target. These messages have the wire format of Stratum's
 //! `stratum.hal.barefoot.BfPipelineConfig`. The files in them must be uncompressed, as written by the compiler, because
-//! Stratum passes them to the chip's driver unchanged.
+//! both servers pass them to the chip's driver unchanged.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! `dmux switch`: the embedded software switch.
+//! `dmux switch`: the embedded software switch, and the commands about other switches.
 
 mod audit;
 mod bmv2_arguments;
@@ -6,7 +6,9 @@ mod bmv2_cables;
 mod log;
 mod pcap;
 mod program;
+mod server;
 mod tls;
+mod tofino;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use clap::Args;
+use clap::{Args, Subcommand};
 use dmux_host::agent::CABLE;
 use dmux_softswitch::pipeline::{DEFAULT_DROP_PORT, FlowCaching, MAX_PRIORITIES};
 use dmux_softswitch::ports::{Device, Observe, PortSpec};
@@ -28,7 +30,7 @@ use bmv2_cables::{Bmv2Args, Settings, become_bmv2, carry_frames};
 pub use log::LogArgs;
 pub use pcap::spaced_pcap;
 use program::ProgramArgs;
-use tls::TlsArgs;
+use server::ServerArgs;
 
 /// The binary of BMv2.
 const BMV2: &str = "simple_switch_grpc";
@@ -39,26 +41,16 @@ const MAX_DEFAULT_WORKERS: usize = 4;
 /// `egress_spec` has nine bits.
 const MAX_DROP_PORT: i64 = 511;
 
-/// Run the embedded software switch, or compare a gateway's switch with its controller's plan.
+/// Run the embedded software switch or the adapter for a Tofino, or compare a gateway's switch with its controller's plan.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct SwitchArgs {
     #[command(subcommand)]
-    audit: Option<audit::AuditCommand>,
+    command: Option<SwitchCommand>,
     #[command(flatten)]
     program: ProgramArgs,
-    /// Listen address of the P4Runtime server.
-    ///
-    /// Without --tls-cert and --tls-ca there is no authentication: any client that reaches this address controls the
-    /// switch.
-    #[arg(long, visible_alias = "grpc-server-addr", value_name = "IP:PORT", default_value = "127.0.0.1:9559")]
-    #[arg(value_parser = dmux_cli::input::socket_address)]
-    p4runtime: SocketAddr,
     #[command(flatten)]
-    tls: TlsArgs,
-    /// P4Runtime device id of the switch.
-    #[arg(long, value_name = "ID", default_value_t = 1)]
-    device_id: u64,
+    server: ServerArgs,
     /// CPU port: the port number of packet-in and packet-out.
     #[arg(long, value_name = "NUMBER", default_value_t = 510)]
     cpu_port: u16,
@@ -141,12 +133,27 @@ pub struct SwitchArgs {
     #[arg(value_parser = dmux_cli::input::socket_address)]
     metrics: Option<SocketAddr>,
     #[command(flatten)]
-    pub log: LogArgs,
+    log: LogArgs,
     #[command(flatten)]
     bmv2: Bmv2Args,
 }
 
+#[derive(Debug, Subcommand)]
+enum SwitchCommand {
+    /// Serve P4Runtime in front of bf_switchd, the driver of a Tofino 1. Run it on the switch.
+    Tofino(Box<tofino::TofinoArgs>),
+    #[command(flatten)]
+    Audit(audit::AuditCommand),
+}
+
 impl SwitchArgs {
+    pub(crate) fn log(&self) -> &LogArgs {
+        match &self.command {
+            Some(SwitchCommand::Tofino(args)) => &args.log,
+            _ => &self.log,
+        }
+    }
+
     /// Whether this is the switch of `dmux up`, which has small tables and often a small machine.
     pub(crate) fn serves_only_its_agent(&self) -> bool {
         matches!(&self.ports[..], [PortSpec { device: Device::Interface(name), .. }] if name.ends_with(CABLE))
@@ -155,11 +162,13 @@ impl SwitchArgs {
 
 /// Runs until SIGTERM or SIGINT.
 pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
-    if let Some(command) = args.audit {
-        return audit::run(command).await;
+    match args.command {
+        Some(SwitchCommand::Tofino(args)) => return tofino::run(*args).await,
+        Some(SwitchCommand::Audit(command)) => return audit::run(command).await,
+        None => {}
     }
     if let Some(dataplane) = args.bmv2.bmv2_dataplane {
-        let SwitchArgs { p4runtime, device_id, cpu_port, priority_queues, ports, .. } = args;
+        let SwitchArgs { server: ServerArgs { p4runtime, device_id, .. }, cpu_port, priority_queues, ports, .. } = args;
         let settings = Settings { dataplane, p4runtime, device_id, cpu_port, priority_queues, ports };
         return if args.bmv2.cables { carry_frames(&settings).await } else { become_bmv2(&settings) };
     }
@@ -167,18 +176,13 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     let stop = dmux_cli::signals::terminated()?;
     let program = args.program.read()?;
     let has_program = program.is_some();
-    let certificates = args.tls.watch();
-    let tls = args.tls.acceptor()?;
-    let listener = TcpListener::bind(args.p4runtime).await.with_context(|| {
-        format!(
-            "--p4runtime {}: cannot listen there (is the port in use, or the address another machine's?)",
-            args.p4runtime
-        )
-    })?;
+    let certificates = args.server.tls.watch();
+    let tls = args.server.tls.acceptor()?;
+    let listener = args.server.listen().await?;
     // Huge pages speed up lookups in large tables.
     dmux_cli::memory::allow_huge_pages(!args.serves_only_its_agent());
 
-    let mut builder = Switch::builder(args.device_id, args.cpu_port)
+    let mut builder = Switch::builder(args.server.device_id, args.cpu_port)
         .drop_port(args.drop_port)
         .priority_queues(args.priority_queues)
         .flow_cache(if args.no_flow_cache { FlowCaching::Off } else { FlowCaching::On })
@@ -222,7 +226,7 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     switch.replay_after(Duration::from_secs(args.use_files.unwrap_or(0)));
     tracing::info!(
         p4runtime = %listener.local_addr()?,
-        device_id = args.device_id,
+        device_id = args.server.device_id,
         cpu_port = args.cpu_port,
         ports,
         pipeline = has_program,
@@ -232,7 +236,7 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
     match tls {
         Some(acceptor) => tokio::select! {
             served = switch.serve_by(acceptor.clone(), listener, stop) => served?,
-            () = args.tls.follow(acceptor, certificates) => {}
+            () = args.server.tls.follow(acceptor, certificates) => {}
         },
         None => switch.serve(listener, stop).await?,
     }

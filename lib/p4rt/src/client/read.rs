@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use tonic::{Code, Status, Streaming};
 
 use super::{Session, SessionError};
+use crate::device::{self, Device};
 use crate::p4::v1::entity::Entity as Kind;
 use crate::p4::v1::{
     CounterEntry, DigestEntry, Entity, ExternEntry, Index, MeterEntry, ReadRequest, ReadResponse, TableEntry,
@@ -140,6 +141,13 @@ impl Session {
     /// Shapers of the ports ([`port_shaping`]). `None` if the switch has none.
     pub async fn read_port_shaping(&self) -> Result<Option<BTreeMap<u32, PortShaping>>, SessionError> {
         self.read_ports(port_shaping::PORT_SHAPING, port_shaping::decode).await
+    }
+
+    /// Facts about the switch's chip ([`device`]). `None` if the switch does not report them.
+    #[doc(hidden)]
+    pub async fn read_device(&self) -> Result<Option<Device>, SessionError> {
+        let devices = self.read_ports(device::DEVICE, device::decode).await?;
+        Ok(devices.and_then(|devices| devices.into_values().next()))
     }
 
     async fn read_ports<T>(

@@ -1,0 +1,100 @@
+//! A controller and the adapter in front of a stand-in for the driver, which passes no packets.
+
+use std::fs;
+use std::process::Command;
+
+use dmux_lab::{Testbed, free_link};
+use dmux_tofino_testing::StandIn;
+use tempfile::TempDir;
+
+use super::{copy_program, guide_command, guide_configuration};
+use crate::support::{Api, DMUX, Process, free_addresses, get, run_at, testbed, wait};
+
+/// The guide's gateway, at free addresses.
+struct Gateway {
+    controller: Process,
+    adapter: Process,
+    driver: StandIn,
+    api: String,
+    _dir: TempDir,
+}
+
+impl Gateway {
+    /// `prepare` may change the files before the daemons start.
+    fn start(prepare: impl FnOnce(&Testbed)) -> Self {
+        let (dir, testbed) = testbed();
+        let [p4runtime, api, raft] = &free_addresses(3)[..] else { unreachable!() };
+        let configuration = guide_configuration()
+            .replace("127.0.0.1:9559", &p4runtime.to_string())
+            .replace("127.0.0.1:51710", &api.to_string())
+            .replace("127.0.0.1:51720", &raft.to_string());
+        fs::write(testbed.path("controller.toml"), configuration).unwrap();
+        copy_program(dir.path());
+        prepare(&testbed);
+
+        let driver = StandIn::start();
+        let line = guide_command("dmux switch tofino").replace("bf_pci0", &free_link().unwrap().to_string());
+        let line = format!("{line} --driver {} --p4runtime {p4runtime}", driver.address());
+        let adapter = testbed.start("adapter", &line.split(' ').skip(1).collect::<Vec<_>>()).unwrap();
+        let arguments = ["controller", "--config", &testbed.path("controller.toml"), "--bootstrap"];
+        let controller = testbed.start("controller", &arguments).unwrap();
+        Self { controller, adapter, driver, api: api.to_string(), _dir: dir }
+    }
+
+    /// Waits until the chip has the controller's plan, as a new read of the chip confirms.
+    fn wait_until_programmed(&self) {
+        Api::new(self.api.parse().unwrap()).synced();
+        wait("the switch matches the plan", || self.said("switch validate").contains("matches the plan").then_some(()));
+    }
+
+    fn said(&self, line: &str) -> String {
+        let output = Command::new(DMUX).args(line.split(' ')).args(["--api", &self.api]).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    /// Waits until `dmux status` has these words, however it wraps its lines.
+    fn wait_for_status(&self, words: &str) {
+        let status = || self.said("status").split_whitespace().collect::<Vec<_>>().join(" ");
+        wait(words, || status().contains(words).then_some(()));
+    }
+}
+
+#[test]
+fn the_chip_is_loaded_once_for_each_start_of_the_driver() {
+    let mut gateway = Gateway::start(|_| {});
+    gateway.wait_until_programmed();
+    // Its entry has arguments that the chip does not store.
+    run_at(&gateway.api, "group create 198.51.100.20:80/tcp --name web");
+    let links: Vec<_> =
+        get(&gateway.api, "ports").as_array().unwrap().iter().map(|port| port["link"].clone()).collect();
+    assert_eq!(links, ["up", "up"]);
+
+    gateway.adapter.restart().unwrap();
+    gateway.wait_until_programmed();
+    gateway.controller.restart().unwrap();
+    gateway.wait_until_programmed();
+    assert_eq!(gateway.driver.loads(), 1);
+
+    gateway.driver.stop();
+    gateway.wait_for_status(&format!("driver at {} does not answer", gateway.driver.address()));
+    gateway.driver.restart();
+    gateway.wait_until_programmed();
+    assert_eq!(gateway.driver.loads(), 1);
+}
+
+#[test]
+fn the_status_names_a_program_that_the_driver_refuses() {
+    let gateway =
+        Gateway::start(|testbed| fs::write(testbed.path("tofino-configs/gateway.tofino.bin"), "garbage").unwrap());
+    gateway.wait_for_status("refused the program");
+}
+
+#[test]
+fn the_status_names_the_right_cpu_port() {
+    let gateway = Gateway::start(|testbed| {
+        let file = testbed.path("controller.toml");
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace("cpu_port = 320", "cpu_port = 192")).unwrap();
+    });
+    gateway.wait_for_status("its CPU port is 320, not 192");
+    assert_eq!(gateway.driver.loads(), 0);
+}

@@ -1,0 +1,15 @@
+//! Drivers for the tests of the Tofino adapter. Not for direct use.
+//!
+//! [`StandIn`] answers BF Runtime as `bf_switchd` does, and passes no packets. [`Model`] is the real `bf_switchd` on
+//! Intel's model of the chip. `tests/it` runs the same cases on both, so that the stand-in cannot drift.
+
+mod model;
+mod stand_in;
+
+pub use model::Model;
+pub use stand_in::StandIn;
+
+/// The CPU port of both chips, which have four pipes.
+pub const CPU_PORT: u16 = 320;
+/// The files of the gateway's program for Tofino, without their extensions.
+pub const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tofino-configs/gateway");

@@ -1,0 +1,147 @@
+//! The stand-in's fixed tables, with only the fields that the adapter and its tests use. Their ids are not the real
+//! driver's, because the adapter must go by names.
+
+use dmux_tofino_adapter::bfrt::proto::key_field::MatchType;
+use dmux_tofino_adapter::bfrt::schema::{Schema, Table};
+use dmux_tofino_adapter::bfrt::{Value, number_field, proto};
+use serde_json::json;
+use tonic::Status;
+
+use crate::CPU_PORT;
+
+const PIPES: u32 = 4;
+const PORTS_PER_PIPE: u32 = 128;
+/// Each pipe has 16 connectors of four channels, and then its internal ports.
+const FRONT_PORTS_PER_PIPE: u32 = 64;
+const CHANNELS: u32 = 4;
+const QUEUES_PER_CHANNEL: u32 = 8;
+const RECIRCULATION_PORT: u32 = 68;
+/// Above the ids of programs.
+const FIRST_ID: usize = 0xff00_0000;
+const TABLE_SIZE: u32 = 1024;
+
+/// The name of each table, its key, and its data. A field is `NAME:TYPE`.
+const TABLES: [[&str; 3]; 12] = [
+    ["tf1.dev.device_configuration", "", "pcie_cpu_port:uint32 external_port_list:uint32 recirc_port_list:uint32"],
+    ["$PORT_STR_INFO", "$PORT_NAME:string", "$DEV_PORT:uint32"],
+    [
+        "$PORT",
+        "$DEV_PORT:uint32",
+        "$SPEED:string $FEC:string $AUTO_NEGOTIATION:string $PORT_ENABLE:bool $PORT_UP:bool $TX_MTU:uint32 $RX_MTU:uint32",
+    ],
+    [
+        "$PORT_STAT",
+        "$DEV_PORT:uint32",
+        "$FramesReceivedOK:uint64 $OctetsReceivedinGoodFrames:uint64 $FrameswithanyError:uint64 \
+         $FramesDroppedBufferFull:uint64 $FramesTransmittedOK:uint64 $OctetsTransmittedwithouterror:uint64 \
+         $FramesTransmittedwithError:uint64",
+    ],
+    ["tf1.tm.port.cfg", "dev_port:uint32", "pg_id:uint8 egress_qid_queues:uint8"],
+    ["tf1.tm.port.sched_cfg", "dev_port:uint32", "max_rate_enable:bool"],
+    [
+        "tf1.tm.port.sched_shaping",
+        "dev_port:uint32",
+        "unit:string provisioning:string max_rate:uint32 max_burst_size:uint32",
+    ],
+    ["tf1.tm.queue.sched_cfg", "pg_id:uint8 pg_queue:uint8", "min_priority:string max_priority:string"],
+    ["tf1.tm.queue.buffer", "pg_id:uint8 pg_queue:uint8", "guaranteed_cells:uint32"],
+    ["$pre.node", "$MULTICAST_NODE_ID:uint32", "$MULTICAST_RID:uint16 $MULTICAST_LAG_ID:uint8 $DEV_PORT:uint32"],
+    [
+        "$pre.mgid",
+        "$MGID:uint16",
+        "$MULTICAST_NODE_ID:uint32 $MULTICAST_NODE_L1_XID_VALID:bool $MULTICAST_NODE_L1_XID:uint16",
+    ],
+    [
+        "$mirror.cfg",
+        "$sid:uint16",
+        "$session_enable:bool $direction:string $ucast_egress_port:uint32 $ucast_egress_port_valid:bool",
+    ],
+];
+
+pub(super) fn schema_json() -> Vec<u8> {
+    let mut tables = Vec::new();
+    for (index, [name, key, data]) in TABLES.into_iter().enumerate() {
+        let actions = match name {
+            "$mirror.cfg" => json!([{ "name": "$normal", "id": 1 }]),
+            "tf1.tm.queue.buffer" => json!([{ "name": "shared_pool", "id": 1 }]),
+            _ => json!([]),
+        };
+        let id = FIRST_ID + index;
+        tables.push(json!({
+            "name": name, "id": id, "size": TABLE_SIZE, "key": fields(key), "data": fields(data), "action_specs": actions,
+        }));
+    }
+    json!({ "tables": tables }).to_string().into_bytes()
+}
+
+fn fields(list: &str) -> Vec<serde_json::Value> {
+    let fields = list.split_whitespace().filter_map(|field| field.split_once(':'));
+    fields.zip(1..).map(|((name, kind), id)| json!({ "name": name, "id": id, "type": { "type": kind } })).collect()
+}
+
+pub(super) fn schema() -> Schema {
+    Schema::parse(&schema_json()).expect("the schema is valid")
+}
+
+/// Whether an entry's pipe is part of its key.
+pub(super) fn is_per_pipe(table: &Table) -> bool {
+    table.name.starts_with("tf1.tm.queue.")
+}
+
+fn front_ports() -> Vec<u32> {
+    (0..PIPES).flat_map(|pipe| (0..FRONT_PORTS_PER_PIPE).map(move |lane| pipe * PORTS_PER_PIPE + lane)).collect()
+}
+
+/// The entry that a fixed table has for this key without a write, if any.
+pub(super) fn implicit(table: &Table, key: &proto::TableEntry) -> Option<proto::TableEntry> {
+    let key = proto::TableEntry { data: None, table_flags: None, ..key.clone() };
+    let with = |data: &[(&str, Value<'_>)]| table.with_data(key.clone(), None, data).ok();
+    match table.name.as_str() {
+        "tf1.dev.device_configuration" => with(&[
+            ("pcie_cpu_port", Value::Number(CPU_PORT.into())),
+            ("external_port_list", Value::Numbers(&front_ports())),
+            ("recirc_port_list", Value::Numbers(&[RECIRCULATION_PORT])),
+        ]),
+        "$PORT_STR_INFO" => with(&[("$DEV_PORT", Value::Number(number_of_label(table, &key)?))]),
+        "$PORT_STAT" => Some(with_zeros(table, &key)),
+        "tf1.tm.port.cfg" => {
+            let lane = first_key(table, &key)? % PORTS_PER_PIPE;
+            let first = lane % CHANNELS * QUEUES_PER_CHANNEL;
+            let queues: Vec<_> = (first..first + QUEUES_PER_CHANNEL).collect();
+            with(&[("pg_id", Value::Number(lane / CHANNELS)), ("egress_qid_queues", Value::Numbers(&queues))])
+        }
+        "tf1.tm.port.sched_cfg" => with(&[("max_rate_enable", Value::Flag(false))]),
+        "tf1.tm.port.sched_shaping" => with(&[("max_rate", Value::Number(0))]),
+        "tf1.tm.queue.sched_cfg" => with(&[("min_priority", Value::Text("LOW")), ("max_priority", Value::Text("LOW"))]),
+        "tf1.tm.queue.buffer" => with(&[("guaranteed_cells", Value::Number(20))]),
+        _ => None,
+    }
+}
+
+/// The values that an inserted entry has before its own data is added.
+pub(super) fn new_entry(table: &Table, key: &proto::TableEntry) -> Result<proto::TableEntry, Status> {
+    if table.name != "$PORT" {
+        return Ok(with_zeros(table, key));
+    }
+    let entry =
+        table.with_data(key.clone(), None, &[("$PORT_UP", Value::Flag(true)), ("$TX_MTU", Value::Number(10_240))]);
+    entry.map_err(|error| Status::internal(error.to_string()))
+}
+
+fn with_zeros(table: &Table, key: &proto::TableEntry) -> proto::TableEntry {
+    let fields = table.data().map(|field| number_field(field.id, 0, field.bits())).collect();
+    proto::TableEntry { data: Some(proto::TableData { action_id: 0, fields }), ..key.clone() }
+}
+
+fn first_key(table: &Table, key: &proto::TableEntry) -> Option<u32> {
+    key.key_number(table.key.first()?.id)?.try_into().ok()
+}
+
+/// Connectors count from 1, in the order of the ports' numbers.
+fn number_of_label(table: &Table, key: &proto::TableEntry) -> Option<u32> {
+    let MatchType::Exact(label) = key.key_field(table.key.first()?.id)? else { return None };
+    let (connector, channel) = str::from_utf8(&label.value).ok()?.split_once('/')?;
+    let connector: usize = connector.parse().ok()?;
+    let channel: usize = channel.parse().ok()?;
+    front_ports().chunks(CHANNELS as usize).nth(connector.checked_sub(1)?)?.get(channel).copied()
+}

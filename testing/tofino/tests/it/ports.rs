@@ -1,0 +1,127 @@
+//! Ports, their queues and their shapers.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::time::Duration;
+
+use dmux_lab::run;
+use dmux_p4rt::client::{insert, modify};
+use dmux_p4rt::p4::v1::entity::Entity;
+use dmux_p4rt::port_shaping::{self, INTERFACE_SPEED};
+use dmux_tofino_testing::{CPU_PORT, Model};
+
+use crate::rig::{PORTS, Rig, eventually, files};
+
+pub async fn the_chip_has_the_ports_of_the_settings(rig: &mut Rig) {
+    assert_eq!(rig.session.read_device().await.unwrap().unwrap().cpu_port, u32::from(CPU_PORT));
+    let all_up = Some(BTreeMap::from([(4, true), (8, true), (132, true)]));
+    let links = async || match rig.session.read_port_states().await.unwrap() {
+        links if links == all_up => Ok(()),
+        links => Err(format!("{links:?}")),
+    };
+    eventually(links).await;
+    assert_eq!(Vec::from_iter(rig.session.read_port_counts().await.unwrap().unwrap().into_keys()), [4, 8, 132]);
+
+    rig.replace_adapter(&["2/0@10g", "2/1@10g"]).await;
+    rig.reconnect().await;
+    assert_eq!(front_panel_speeds(rig).await, ["4 BF_SPEED_10G", "5 BF_SPEED_10G"]);
+
+    rig.replace_adapter(&PORTS).await;
+    rig.reconnect().await;
+    assert_eq!(front_panel_speeds(rig).await, ["132 BF_SPEED_10G", "4 BF_SPEED_100G", "8 BF_SPEED_25G"]);
+}
+
+async fn front_panel_speeds(rig: &Rig) -> Vec<String> {
+    let mut speeds = Vec::new();
+    for port in rig.inspect().await.rows("$PORT").await {
+        let number = port.key("$DEV_PORT").unwrap();
+        let is_internal = number % 128 >= 64;
+        if !is_internal {
+            speeds.push(format!("{number} {}", port.text("$SPEED").unwrap()));
+        }
+    }
+    speeds.sort();
+    speeds
+}
+
+pub async fn queues_have_strict_priorities(rig: &mut Rig) {
+    let inspector = rig.inspect().await;
+    let loopback = 68;
+    for port in [4, 132, loopback] {
+        let config = inspector.row("tf1.tm.port.cfg", None, &[("dev_port", port)]).await;
+        let mut priorities = Vec::new();
+        let mut protected = Vec::new();
+        for (id, &queue) in config.numbers("egress_qid_queues").unwrap()[..8].iter().enumerate() {
+            let key = [("pg_id", config.number("pg_id").unwrap()), ("pg_queue", queue)];
+            let scheduling = inspector.row("tf1.tm.queue.sched_cfg", Some(port / 128), &key).await;
+            priorities.push(scheduling.text("max_priority").unwrap().to_owned());
+            let buffer = inspector.row("tf1.tm.queue.buffer", Some(port / 128), &key).await;
+            if buffer.number::<u32>("guaranteed_cells").unwrap() >= 400 {
+                protected.push(id);
+            }
+        }
+        assert_eq!(priorities, ["LOW", "1", "2", "3", "4", "5", "6", "7"], "port {port}");
+        assert_eq!(protected, [6, 7], "port {port}");
+    }
+}
+
+pub async fn a_port_is_shaped_to_its_line(rig: &mut Rig) {
+    let line = 950_000_000;
+    rig.write(modify(Entity::ExternEntry(port_shaping::with_rate(132, line)))).await;
+    let shaping = rig.session.read_port_shaping().await.unwrap().unwrap();
+    assert_eq!(shaping[&132].rate, line);
+    assert!((line / 100 * 99..=line).contains(&shaping[&132].effective_rate), "{shaping:?}");
+    assert_eq!(shaping[&4].effective_rate, 0);
+
+    rig.write(modify(Entity::ExternEntry(port_shaping::with_rate(132, INTERFACE_SPEED)))).await;
+    let shaping = rig.session.read_port_shaping().await.unwrap().unwrap();
+    assert_eq!(shaping[&132].effective_rate, 10_000_000_000);
+}
+
+pub async fn a_wrong_port_is_named(rig: &mut Rig) {
+    rig.replace_adapter(&["99/0@10g"]).await;
+    rig.adapter.refuses_with("has no front-panel port 99/0").await;
+    rig.replace_adapter(&["320@10g"]).await;
+    rig.adapter.refuses_with("has no front-panel port 320").await;
+    rig.replace_adapter(&["2/0@10g", "4@10g"]).await;
+    rig.adapter.refuses_with("2/0 and 4 share a channel").await;
+    rig.replace_adapter(&["2/3@10g", "2/2@50g"]).await;
+    rig.adapter.refuses_with("2/3 and 2/2 share a channel").await;
+    rig.replace_adapter(&["2/1@100g"]).await;
+    rig.adapter.refuses_with("port 2/1 cannot run at 100g").await;
+    assert_eq!(front_panel_speeds(rig).await.len(), PORTS.len(), "a wrong setting has changed the chip");
+
+    rig.replace_adapter(&PORTS).await;
+    rig.reconnect().await;
+}
+
+pub async fn links_are_read_while_a_write_waits_for_the_driver(rig: &mut Rig) {
+    rig.driver.set_frozen(true);
+    let write = rig.write(insert(rig.entry("probe_peer", &[6], "known_peer", &[])));
+    let read = async {
+        // The write must arrive first.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let links = rig.session.read_port_states().await;
+        rig.driver.set_frozen(false);
+        links
+    };
+    let ((), links) = tokio::join!(write, read);
+    assert_eq!(links.unwrap().unwrap().len(), PORTS.len());
+}
+
+/// Only for the real driver, whose CPU port has a link and whose load takes many seconds.
+pub async fn the_cpu_port_may_lose_its_link_during_a_load(rig: &mut Rig) {
+    let reset = async {
+        for state in ["down", "up"] {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            run(Command::new("ip").args(["link", "set", Model::CHIP_END_OF_CPU_PORT, state])).unwrap();
+        }
+    };
+    let files = files();
+    let (loaded, ()) = tokio::join!(rig.load(&files), reset);
+    loaded.unwrap();
+
+    // Only a controller that has kept its stream can write.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    rig.write(insert(rig.entry("probe_peer", &[7], "known_peer", &[]))).await;
+}

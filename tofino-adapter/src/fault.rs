@@ -1,0 +1,48 @@
+//! Reasons why the chip cannot be used. Controllers get them as the error of their stream, and `dmux status` shows them.
+
+use dmux_softswitch::PortError;
+
+use crate::bfrt::DriverError;
+use crate::settings::PortName;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    #[error("the Tofino's driver has no device 0: see its log, and restart bf_switchd")]
+    NoDevice,
+    #[error(
+        "the Tofino's driver refused the program, and can no longer use the chip ({0}). Its log has the reason. \
+         Stop the controller, compile the program with the driver's SDE, restart bf_switchd, and start the controller"
+    )]
+    LostByLoad(DriverError),
+    #[error("the Tofino has no front-panel port {0}: correct --port")]
+    UnknownPort(PortName),
+    #[error(
+        "the Tofino's port {name} cannot run at {gbit}g. Correct --port: 40g and 100g begin at channel 0 of a \
+         connector, and 50g at channel 0 or 2"
+    )]
+    PortMisaligned { name: PortName, gbit: u32 },
+    #[error(
+        "the Tofino's ports {first} and {second} share a channel. Correct --port: 40g and 100g take all four channels \
+         of a connector, and 50g takes two"
+    )]
+    PortsOverlap { first: PortName, second: PortName },
+    #[error("the Tofino's driver refuses port {name} at {gbit}g ({message}): see its log, and correct --port")]
+    PortRefused { name: PortName, gbit: u32, message: String },
+    #[error("--cpu-interface cannot be opened: {0}")]
+    CpuInterface(PortError),
+    #[error("the Tofino's CPU interface {0} is down: run `ip link set {0} up`")]
+    CpuInterfaceDown(String),
+}
+
+impl Fault {
+    /// Whether this is what a connection finds after [`Fault::LostByLoad`], until the driver has restarted.
+    pub(crate) fn follows_from_lost_chip(&self) -> bool {
+        match self {
+            Self::NoDevice => true,
+            Self::Driver(error) => !matches!(error, DriverError::InUse(_) | DriverError::Lacks(_)),
+            _ => false,
+        }
+    }
+}
