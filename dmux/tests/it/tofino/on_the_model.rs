@@ -204,6 +204,9 @@ fn a_tofino_serves_routers_metalinks_and_groups_beside_embedded_switches() {
         let mut network = Network::start(2);
         network.connect_client();
         assert_eq!(get(BERLIN_API, "routers")[0]["gateway"], 1);
+        let explained = network.run(None, "dmux explain --client 10.1.1.2 --protocol 41 --output json");
+        let explained: serde_json::Value = serde_json::from_str(&explained).unwrap();
+        assert!(explained["differs"] == false && explained["proof"][0]["in_switch"].is_string(), "{explained}");
 
         a_metalink_is_policed(&mut network);
         a_group_is_served(&mut network);

@@ -8,7 +8,7 @@ use dmux_tofino_testing::StandIn;
 use tempfile::TempDir;
 
 use super::{copy_program, guide_command, guide_configuration};
-use crate::support::{Api, DMUX, Process, free_addresses, get, run_at, testbed, wait};
+use crate::support::{Api, DMUX, Process, free_addresses, get, run_at, succeed, testbed, wait};
 
 /// The guide's gateway, at free addresses.
 struct Gateway {
@@ -22,6 +22,11 @@ struct Gateway {
 impl Gateway {
     /// `prepare` may change the files before the daemons start.
     fn start(prepare: impl FnOnce(&Testbed)) -> Self {
+        Self::start_with_files(&[], prepare)
+    }
+
+    /// Gives the adapter further options, each with the name of a file that `prepare` makes.
+    fn start_with_files(options: &[(&str, &str)], prepare: impl FnOnce(&Testbed)) -> Self {
         let (dir, testbed) = testbed();
         let [p4runtime, api, raft] = &free_addresses(3)[..] else { unreachable!() };
         let configuration = guide_configuration()
@@ -35,7 +40,9 @@ impl Gateway {
         let driver = StandIn::start();
         let line = guide_command("dmux switch tofino").replace("bf_pci0", &free_link().unwrap().to_string());
         let line = format!("{line} --driver {} --p4runtime {p4runtime}", driver.address());
-        let adapter = testbed.start("adapter", &line.split(' ').skip(1).collect::<Vec<_>>()).unwrap();
+        let files: Vec<_> = options.iter().map(|(option, file)| format!("{option}={}", testbed.path(file))).collect();
+        let arguments: Vec<_> = line.split(' ').skip(1).chain(files.iter().map(String::as_str)).collect();
+        let adapter = testbed.start("adapter", &arguments).unwrap();
         let arguments = ["controller", "--config", &testbed.path("controller.toml"), "--bootstrap"];
         let controller = testbed.start("controller", &arguments).unwrap();
         Self { controller, adapter, driver, api: api.to_string(), _dir: dir }
@@ -96,5 +103,44 @@ fn the_status_names_the_right_cpu_port() {
         fs::write(&file, fs::read_to_string(&file).unwrap().replace("cpu_port = 320", "cpu_port = 192")).unwrap();
     });
     gateway.wait_for_status("its CPU port is 320, not 192");
+    assert_eq!(gateway.driver.loads(), 0);
+}
+
+const TLS_OF_ADAPTER: [(&str, &str); 3] =
+    [("--tls-cert", "switch/switch.crt"), ("--tls-key", "switch/switch.key"), ("--tls-ca", "switch/ca.crt")];
+
+const TLS_OF_CONTROLLER: &str = r#"
+[switch.tls]
+cert = "own/controller.crt"
+key = "own/controller.key"
+ca = "own/ca.crt"
+name = "switches.dmux"
+"#;
+
+/// The controller's certificate is of the CA `issuer`, and the adapter's is of the CA `machines`.
+fn use_tls(testbed: &Testbed, issuer: &str) {
+    for authority in ["machines", "strangers"] {
+        succeed(&["ca", "init", "--out", &testbed.path(authority)]);
+    }
+    succeed(&["ca", "switch", "--ca", &testbed.path("machines"), "--name", "s1", "--out", &testbed.path("switch")]);
+    succeed(&["ca", "controller", "--ca", &testbed.path(issuer), "--name", "c1", "--out", &testbed.path("own")]);
+    fs::copy(testbed.path("switch/ca.crt"), testbed.path("own/ca.crt")).unwrap();
+
+    let file = testbed.path("controller.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + TLS_OF_CONTROLLER).unwrap();
+}
+
+#[test]
+fn with_tls_the_adapter_serves_its_own_controller() {
+    let gateway = Gateway::start_with_files(&TLS_OF_ADAPTER, |testbed| use_tls(testbed, "machines"));
+    gateway.wait_until_programmed();
+}
+
+#[test]
+fn with_tls_a_stranger_loads_nothing() {
+    let gateway = Gateway::start_with_files(&TLS_OF_ADAPTER, |testbed| use_tls(testbed, "strangers"));
+    wait("the adapter rejects the certificate", || {
+        gateway.adapter.log().contains("refused a connection").then_some(())
+    });
     assert_eq!(gateway.driver.loads(), 0);
 }
