@@ -126,19 +126,38 @@ impl Chip {
     async fn read_table(&self, source: Source<'_>) -> Result<Vec<proto::TableEntry>, Refused> {
         let table_id = source.driver_id();
         let all = proto::TableEntry { table_id, ..Default::default() };
-        let (count, operation) = match source {
-            Source::Entries(_) | Source::Meter(_) => return Ok(self.driver.read_all(all).await?),
+        match source {
+            Source::Entries(_) | Source::Meter(_) => {}
             Source::CountedEntries(_) | Source::DirectCounters(_) => {
-                (self.driver.read_all(all.clone()).await?.len() as u64, "SyncCounters")
+                let entries = self.driver.read_all(all.clone()).await?;
+                if entries.len() as u64 <= MAX_SINGLE_READS {
+                    return self.read_again_from_chip(entries).await;
+                }
+                self.driver.synchronise(table_id, "SyncCounters").await?;
             }
-            Source::Counter(Counter { array, .. }) | Source::Register(Register { array, .. }) => (array.size, "Sync"),
-        };
-
-        if count <= MAX_SINGLE_READS {
-            return Ok(self.driver.read_all(bfrt::from_hardware(all)).await?);
+            Source::Counter(Counter { array, .. }) | Source::Register(Register { array, .. }) => {
+                if array.size <= MAX_SINGLE_READS {
+                    return Ok(self.driver.read_all(bfrt::from_hardware(all)).await?);
+                }
+                self.driver.synchronise(table_id, "Sync").await?;
+            }
         }
-        self.driver.synchronise(table_id, operation).await?;
         Ok(self.driver.read_all(all).await?)
+    }
+
+    /// Reads entries by their keys, for their current counts. A read of the whole table from the chip takes seconds on
+    /// the model, however few entries it has.
+    async fn read_again_from_chip(&self, entries: Vec<proto::TableEntry>) -> Result<Vec<proto::TableEntry>, Refused> {
+        let mut keys = Vec::new();
+        for proto::TableEntry { table_id, key, .. } in entries {
+            keys.push(bfrt::from_hardware(proto::TableEntry { table_id, key, ..Default::default() }));
+        }
+
+        let mut current = Vec::new();
+        for found in self.driver.read_each(&keys).await? {
+            current.extend(found?);
+        }
+        Ok(current)
     }
 
     fn decode(&self, source: Source<'_>, entries: &[proto::TableEntry]) -> Result<Vec<Entity>, Refused> {

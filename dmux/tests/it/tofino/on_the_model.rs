@@ -218,18 +218,29 @@ fn a_metalink_is_policed(network: &mut Network) {
     network.run(None, "dmux access-link create lan --gateway berlin --capacity 900M");
     network.run(None, "dmux metanet create 41 --name ipv6 --admit-up-to 500M --multipoint");
     network.others.push(spawn(&network.dir, Some(&network.alice), "alice", "dmux client --interface eth0 --rate 64k"));
-    network.retry(Some(&network.alice), &format!("ping -c 1 {PROTOCOL_ROUTER}"), PATIENCE);
+    network.retry(Some(&network.alice), &format!("ping -c 1 -W 2 {PROTOCOL_ROUTER}"), PATIENCE);
 
-    // 100 kbit/s. The model's meters are too inexact for a check of the rate itself.
-    let said = network.run(Some(&network.alice), &format!("ping -c 60 -i 0.1 -s 1200 {PROTOCOL_ROUTER}"));
-    let answered = said.matches("icmp_seq=").count() as u64;
-    assert!((5..55).contains(&answered), "{said}");
+    // 22 kB at once, of which the meter's burst holds 3 kB. The rate itself cannot be checked: the model needs more
+    // than a second for these packets, and its meters are inexact at low rates.
+    let dropped_before = dropped_by_meter();
+    let burst = format!("ping -c 16 -l 16 -s 1400 -W 5 {PROTOCOL_ROUTER}");
+    let said = shell(&network.dir, Some(&network.alice), &burst).output().unwrap().stdout;
+    let said = String::from_utf8(said).unwrap();
+    let answered = said.matches("icmp_seq=").count();
+    let dropped = dropped_by_meter() - dropped_before;
+    println!("of 16 pings, {answered} are answered, and the meter drops {dropped}");
+    assert!(said.contains("16 packets transmitted") && answered <= 12 && dropped >= 4, "{dropped} are dropped: {said}");
 
     let metalink = &get(BERLIN_API, "metalinks")[0];
-    println!("{answered} of 60 pings are answered: {metalink}");
-    assert!(metalink["rx"]["out_of_profile"].as_u64() >= Some(5), "{metalink}");
     // The chip reports violations by digests.
     assert!(metalink["violations"].as_u64() >= Some(1), "{metalink}");
+}
+
+/// The frames from and to alice that were above the rate of her metalink.
+fn dropped_by_meter() -> u64 {
+    let metalink = &get(BERLIN_API, "metalinks")[0];
+    let dropped = |direction| metalink[direction]["out_of_profile"].as_u64().unwrap_or_else(|| panic!("{metalink}"));
+    dropped("rx") + dropped("tx")
 }
 
 fn a_group_is_served(network: &mut Network) {
