@@ -4,8 +4,14 @@ use std::path::Path;
 
 /// The sources that start processes.
 const FOLDERS: [&str; 3] = ["dmux/lab", "dmux/tests", "testing/bench"];
-/// The file with a switch's command line, and the tests of that command's own flags.
-const ALLOWED: [&str; 3] = ["dmux/lab/src/switch.rs", "dmux/tests/it/cli.rs", "dmux/tests/it/switch_flags.rs"];
+/// The file with a switch's command line, and the tests of that command's own flags. The last one starts the adapter for
+/// Tofino, with the command of its guide.
+const ALLOWED: [&str; 4] = [
+    "dmux/lab/src/switch.rs",
+    "dmux/tests/it/cli.rs",
+    "dmux/tests/it/switch_flags.rs",
+    "dmux/tests/it/tofino/on_the_stand_in.rs",
+];
 
 #[test]
 fn one_file_has_the_command_line_of_a_switch() {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use dmux_lab::namespace::NetNamespace;
 use dmux_lab::network::{self, End, cable};
 use dmux_lab::testing::inside_as_root;
-use dmux_lab::{run, wait::until};
+use dmux_lab::{Switch, Testbed, run, wait::until};
 use dmux_tofino_testing::{CPU_PORT, Model, PROGRAM};
 use tempfile::TempDir;
 
@@ -93,12 +93,13 @@ impl Network {
     /// Starts a gateway whose configuration is berlin's, with the addresses of another site and the embedded switch.
     fn start_embedded(&mut self, site: u8, berlin: &str) {
         let mut file: toml::Table = berlin.replace("10.0.1.", &format!("10.0.{site}.")).parse().unwrap();
-        let p4runtime = format!("127.0.0.{site}:9559");
+        let mut switch = Switch::new().unwrap();
+        switch.add_port(4, &format!("uplink{site}"));
         file["node"] = site.into();
         file["data"] = format!("data{site}").into();
         file["gateway"]["id"] = site.into();
         file["gateway"]["name"] = ["paris", "rome"][usize::from(site) - 2].into();
-        file["switch"] = toml::Table::from_iter([("p4runtime".to_owned(), p4runtime.clone().into())]).into();
+        file["switch"] = toml::Table::from_iter([("p4runtime".to_owned(), switch.p4runtime.to_string().into())]).into();
         file["api"]["listen"] = format!("127.0.0.{site}:51710").into();
         file["cluster"]["listen"] = format!("127.0.0.{site}:51720").into();
         let own_site = file["site"].as_table_mut().unwrap();
@@ -107,8 +108,8 @@ impl Network {
         own_site["ports"].as_array_mut().unwrap().truncate(1);
         fs::write(self.dir.path().join(format!("site{site}.toml")), file.to_string()).unwrap();
 
-        let switch = format!("dmux switch --p4runtime {p4runtime} --port 4@uplink{site}");
-        self.others.push(spawn(&self.dir, None, &format!("switch{site}"), &switch));
+        let testbed = Testbed::new(DMUX.as_ref(), self.dir.path()).unwrap();
+        self.others.push(testbed.start_switch(&format!("switch{site}"), &switch).unwrap());
         let controller = format!("dmux controller --config site{site}.toml --bootstrap");
         self.others.push(spawn(&self.dir, None, &format!("controller{site}"), &controller));
     }
