@@ -117,7 +117,7 @@ def build(report: Report, tiers: Sequence[Tier], only: str) -> list[rust.Binary]
     options = ["--workspace", "--profile", "long"] if Tier.LONG in tiers else []
 
     # The steps of test binaries are known only after the build, but their names begin with these words.
-    for word in ("Rust", "BMv2"):
+    for word in ("Rust", "BMv2", "Tofino model"):
         if word.startswith(only) or only.startswith(word):
             return rust.build(report, ["test", "--no-run", *options])
 
