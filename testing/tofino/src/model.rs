@@ -34,6 +34,10 @@ impl Model {
     /// # Panics
     /// A program is missing or does not start.
     pub fn start(dir: &Path, ports: &[(u16, &str)]) -> Self {
+        // As in the guide. A client that waits for the driver could otherwise get this port, and connect to itself.
+        let reserved = "/proc/sys/net/ipv4/ip_local_reserved_ports";
+        fs::write(reserved, Self::DRIVER.port().to_string()).expect("the driver's port is reserved");
+
         network::silent_cable(Self::CHIP_END_OF_CPU_PORT, Self::CPU_INTERFACE, 1)
             .expect("the cable of the CPU port is made");
         let chip = Process::spawn(dir, "tofino-model", &chip_command(dir, ports)).expect("tofino-model starts");
