@@ -70,11 +70,13 @@ impl Cable {
     }
 
     /// Whether the port's interface is up and has a link. Ports of other kinds always are.
+    #[doc(hidden)]
     pub fn is_up(&self) -> bool {
         self.carrier.as_ref().is_none_or(Carrier::is_up)
     }
 
     /// Like [`run`](Self::run), but also returns when the port's interface goes down or is replaced.
+    #[doc(hidden)]
     pub async fn run_while_up(mut self, frames: mpsc::Receiver<Vec<u8>>, deliver: impl FnMut(&[u8])) {
         let carrier = self.carrier.take();
         tokio::select! {

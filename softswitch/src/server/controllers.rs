@@ -72,9 +72,12 @@ impl Streams {
     #[expect(deprecated, reason = "a client of P4Runtime 1.0 names its role by number")]
     fn role_message(&self, id: StreamId) -> Option<v1::Role> {
         let (name, config) = self.arbitration.role_of(id)?;
+        if name.is_empty() {
+            return None;
+        }
         let number = self.open.get(&id).map_or(0, |stream| stream.role_id);
         let named_by_number = number != 0 && name == number.to_string();
-        (!name.is_empty()).then(|| v1::Role {
+        Some(v1::Role {
             id: if named_by_number { number } else { 0 },
             name: if named_by_number { String::new() } else { name.to_owned() },
             config: config.map(|config| config.to_any()),

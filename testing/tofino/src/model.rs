@@ -59,12 +59,14 @@ impl Model {
     }
 
     fn wait_for_driver(&mut self) {
-        let listens = || {
-            self.chip.check().expect("tofino-model runs");
-            self.driver.check().expect("bf_switchd runs");
-            TcpStream::connect(Self::DRIVER).ok()
-        };
-        wait::until(START_TIMEOUT, "bf_switchd listens", listens).expect("bf_switchd starts");
+        wait::until(START_TIMEOUT, "bf_switchd listens", || self.try_connect()).expect("bf_switchd starts");
+    }
+
+    /// `None` while the driver does not listen yet.
+    fn try_connect(&mut self) -> Option<TcpStream> {
+        self.chip.check().expect("tofino-model runs");
+        self.driver.check().expect("bf_switchd runs");
+        TcpStream::connect(Self::DRIVER).ok()
     }
 }
 

@@ -157,7 +157,7 @@ fn cell(table: &Table, index: u64) -> proto::TableEntry {
 }
 
 fn key_of(table: &Table, entry: &proto::TableEntry) -> Key {
-    let entry_tgt = entry.entry_tgt.filter(|_| fixed::is_per_pipe(table));
+    let entry_tgt = if fixed::is_per_pipe(table) { entry.entry_tgt } else { None };
     let key = entry.key.clone();
     proto::TableEntry { key, entry_tgt, is_default_entry: entry.is_default_entry, ..Default::default() }.encode_to_vec()
 }
@@ -212,7 +212,10 @@ fn merged(table: &Table, mut entry: proto::TableEntry, written: &proto::TableEnt
 }
 
 fn forget_unused_arguments(context: &Context, table: &Table, data: &mut proto::TableData) {
-    let Some(name) = table.name.strip_prefix("pipe.").filter(|_| !table.key.is_empty()) else { return };
+    if table.key.is_empty() {
+        return;
+    }
+    let Some(name) = table.name.strip_prefix("pipe.") else { return };
     let Some(action) = table.actions.iter().find(|action| action.id == data.action_id) else { return };
     for field in &mut data.fields {
         let Some(param) = action.params().find(|param| param.id == field.field_id) else { continue };
