@@ -451,6 +451,7 @@ impl Actor {
         for (group, member) in cx.store.read(|r| self.registration.registrar.distrusted_members(&r.0)) {
             self.groups.remove(group, member);
         }
+        self.groups.distrust_restored();
 
         let endpoints = self.attachment.endpoints.detach_distrusted();
         let ended: Vec<_> = cx.store.read(|r| {

@@ -72,7 +72,7 @@ fn causes_are_named_also_after_restarts() {
         gateways.iter_mut().for_each(|site| site.controller.restart().unwrap());
         sites.until_status(&ALL, 2, "critical [no-router]");
         sites.run(2, "revoke --cert member/member.crt");
-        sites.until_status(&ALL, 2, "refuses 10.1.2.2:7: a key is revoked");
+        sites.until_status(&ALL, 2, "has no members: g2 refuses 10.1.2.2:7: a key is revoked");
 
         gateways[0].switch.signal(Signal::STOP).unwrap();
         sites.until_status(&[2], 2, "[switch-down] g1");

@@ -55,6 +55,8 @@ struct Renewal {
     planned_flags: MemberFlags,
     /// The end of the lease that the server was told.
     lease_end: Duration,
+    /// Set while the member is known only from the switch: the time by which a live server has renewed its lease.
+    restored_until: Option<Duration>,
 }
 
 impl Renewal {
@@ -68,6 +70,7 @@ impl Renewal {
             state: None,
             planned_flags: flags,
             lease_end: Duration::MAX,
+            restored_until: None,
         }
     }
 
@@ -130,6 +133,11 @@ fn lease_of(members: usize) -> Duration {
     SHORTEST_LEASE.max(LEASE_PER_MEMBER.saturating_mul(u32::try_from(members).unwrap_or(u32::MAX)))
 }
 
+/// An upper bound of the time for which a member stays after its last renewal, which was answered with this lease.
+pub(crate) fn longest_stay(lease: Duration) -> Duration {
+    lease * LATE_FACTOR as u32 + (TCP_PATIENCE - SHORTEST_LEASE)
+}
+
 /// The members of all groups at this gateway.
 #[derive(Debug, Default)]
 pub struct Members {
@@ -144,6 +152,8 @@ pub struct Members {
     rests: BTreeMap<GroupAddress, Duration>,
     /// Changes of states since the last [`Self::take_events`].
     events: Vec<MemberChange>,
+    /// Set by [`Self::distrust_restored`].
+    distrusts_restored: bool,
 }
 
 impl Members {
@@ -188,7 +198,6 @@ impl Members {
         let is_late = self.renewals.get(&key).is_some_and(|renewal| now >= renewal.lease_end);
         let lease = self.lease();
         let patience = if is_late { lease_of(self.until.len() * LATE_FACTOR) } else { lease };
-        self.keep(group, member, now + patience);
 
         let is_drained = self.settings_of(group, member).draining;
         let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
@@ -198,8 +207,11 @@ impl Members {
             self.changed.insert(group);
         }
         renewal.lease_end = now + lease;
+        renewal.restored_until = None;
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
+
+        self.keep(group, member, now + patience);
         self.update_share(group, member);
         Ok(())
     }
@@ -251,8 +263,27 @@ impl Members {
         lease_of(self.until.len())
     }
 
-    fn keep(&mut self, group: GroupAddress, member: SocketAddrV4, end: Duration) {
+    /// Removes each member that was restored from the switch, unless it renews within its first lease. The switch does
+    /// not record keys, so after a revocation any of these members may be the revoked one.
+    #[doc(hidden)]
+    pub fn distrust_restored(&mut self) {
+        if self.distrusts_restored {
+            return;
+        }
+        self.distrusts_restored = true;
+        for ((group, member), end) in self.until.clone() {
+            self.keep(group, member, end);
+        }
+    }
+
+    fn keep(&mut self, group: GroupAddress, member: SocketAddrV4, mut end: Duration) {
         let key = (group, member);
+        if self.distrusts_restored
+            && let Some(limit) = self.renewals.get(&key).and_then(|renewal| renewal.restored_until)
+        {
+            end = end.min(limit);
+        }
+
         if let Some(before) = self.until.insert(key, end) {
             self.by_end.remove(&(before, group, member));
         }
@@ -356,7 +387,7 @@ impl Members {
                     }
                     None if self.until.len() >= MAX_MEMBERS => continue,
                     None => {
-                        let renewal = Renewal::new(share, flags);
+                        let renewal = Renewal { restored_until: Some(now + longest), ..Renewal::new(share, flags) };
                         self.renewals.insert((group, member), renewal);
                         let lease = match flags {
                             MemberFlags { is_silent: true, .. } => renewal.grace(group.transport),

@@ -51,6 +51,7 @@ pub use flow::{Cell, Flow};
 pub use ingress::IngressProxy;
 pub use join::{JoinProxy, MemberReport};
 pub use member_state::{MemberChange, MemberState, MemberStatus};
+pub(crate) use members::longest_stay;
 pub use members::{Members, TooManyMembers};
 pub use proxies::{Proxies, STARTUP_DELAY};
 pub use rendezvous::{

@@ -20,7 +20,7 @@ use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
 use crate::admission::chain::Identity;
 use crate::groups::member_state::ServerReport;
-use crate::groups::{MAX_MEMBERS, Share};
+use crate::groups::{MAX_MEMBERS, Share, longest_stay};
 use crate::model::{GroupAddress, Transport};
 
 /// A verified request of a server to join or leave a group.
@@ -57,7 +57,7 @@ impl MemberRequest {
 }
 
 /// A server with a verified certificate chain. Kept for a cookie's lifetime, so that a replayed message is recognised
-/// by its sequence number.
+/// by its sequence number, and for as long as it may be a member, so that a revocation finds it.
 #[derive(Debug, Clone)]
 struct VerifiedServer {
     identity: Identity,
@@ -238,6 +238,12 @@ impl Registrar {
     ) -> Vec<Effect> {
         match outcome {
             Ok((lease, failed)) => {
+                if !joining.leaves
+                    && let Some(known) = self.verified_servers.by_member.get_mut(&(joining.group, joining.member))
+                {
+                    known.until = known.until.max(now.mono + longest_stay(lease));
+                }
+
                 let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
                 let [ipv6_high, ipv6_low] = joining.ipv6.map(twin::halves).unwrap_or_default();
                 let joined = Joined {

@@ -129,6 +129,11 @@ impl AnycastGroups {
         self.members.leave(group, member);
     }
 
+    /// Follows a change of the trusted keys or CAs, for the members whose keys this controller has not seen yet.
+    pub fn distrust_restored(&mut self) {
+        self.members.distrust_restored();
+    }
+
     /// Carries out an authenticated server's request to join or leave.
     pub fn on_request(
         &mut self,

@@ -184,16 +184,66 @@ fn an_operators_settings_apply_to_present_and_future_members() {
     assert_eq!(members.groups_with_settings().count(), 0);
 }
 
+/// The switch's entry for a bucket that leads to `member(n)`.
+fn entry_of(group: GroupAddress, n: u8) -> AnyEntry {
+    let key = GroupBucketKey {
+        dst: *group.address.ip(),
+        protocol: group.transport.number(),
+        dst_port: group.address.port(),
+        bucket: n.into(),
+    };
+    let action = GroupBucketAction::ToMember { dst: *member(n).ip(), dst_port: member(n).port() };
+    (key, action).into()
+}
+
+fn present(members: &Members) -> Vec<SocketAddrV4> {
+    members.statuses().map(|(_, member, _)| member).collect()
+}
+
 #[test]
 fn members_that_are_found_in_the_switch_cause_no_events() {
     let group: GroupAddress = WEB.parse().unwrap();
-    let (dst, dst_port, protocol) = (*group.address.ip(), group.address.port(), group.transport.number());
-    let action = GroupBucketAction::ToMember { dst: *member(1).ip(), dst_port: member(1).port() };
-    let entry: AnyEntry = (GroupBucketKey { dst, protocol, dst_port, bucket: 0 }, action).into();
     let mut members = Members::default();
-    members.adopt_entries(seconds(0), [entry].iter());
+    members.adopt_entries(seconds(0), [entry_of(group, 1)].iter());
     members.join(seconds(1), group, member(1), Share::EQUAL).unwrap();
     assert_eq!((members.groups()[&group].len(), events(&mut members)), (1, vec![]));
     assert!(members.leave(group, member(1)));
     assert_eq!(events(&mut members), [(1, "left".into())]);
+}
+
+#[test]
+fn after_a_revocation_a_restored_member_stays_only_if_it_renews() {
+    let group = WEB.parse().unwrap();
+    let entries = [entry_of(group, 1), entry_of(group, 2)];
+    for is_revoked_before_the_switch_is_read in [true, false] {
+        let mut members = Members::default();
+        if is_revoked_before_the_switch_is_read {
+            members.distrust_restored();
+            members.adopt_entries(seconds(0), entries.iter());
+        } else {
+            members.adopt_entries(seconds(0), entries.iter());
+            members.distrust_restored();
+        }
+
+        members.tick(LEASE - seconds(1));
+        assert_eq!(present(&members), [member(1), member(2)], "live servers have a lease to renew");
+        members.join(LEASE - seconds(1), group, member(2), Share::EQUAL).unwrap();
+        members.tick(LEASE);
+        assert_eq!(present(&members), [member(2)]);
+
+        members.tick(TCP_PATIENCE);
+        assert_eq!(present(&members), [member(2)], "connections wait for a member that has shown its key");
+    }
+}
+
+#[test]
+fn connections_wait_for_a_silent_restored_member_only_until_a_revocation() {
+    let mut members = Members::default();
+    members.adopt_entries(seconds(0), [entry_of(WEB.parse().unwrap(), 1)].iter());
+    members.tick(seconds(30));
+    assert_eq!(present(&members), [member(1)]);
+
+    members.distrust_restored();
+    members.tick(seconds(30));
+    assert_eq!(present(&members), []);
 }

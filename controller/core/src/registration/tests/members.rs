@@ -4,8 +4,9 @@ use dmux_wire::control::{Join, JoinBody, MemberBody};
 
 use super::*;
 use crate::admission::chain::group_urn;
-use crate::groups::{LEASE, Share};
+use crate::groups::{LEASE, Share, TCP_PATIENCE};
 use crate::model::GroupAddress;
+use crate::registration::chain::certificate_fingerprint;
 
 const WEB: &str = "198.51.100.20:80/tcp";
 
@@ -157,4 +158,18 @@ fn joining_needs_a_valid_certificate() {
     let mut server = Server::of(&authority, WEB);
     server.body.member = "203.0.113.9:8080".parse().unwrap();
     assert_eq!(refusal(&site.send(&server.join())[0]).0, RefusalCode::AddressMismatch);
+}
+
+#[test]
+fn a_revocation_finds_a_member_that_has_been_silent_for_a_minute() {
+    let (mut site, _, authority) = setup();
+    let mut server = Server::of(&authority, WEB);
+    assert!(matches!(server.joins(&mut site), Kind::Joined(_)));
+    // Its lease was longer than the shortest, so it is still a member.
+    site.pass(TCP_PATIENCE + Duration::from_secs(1));
+    site.registrar.verified_servers.drop_expired(site.now.mono);
+
+    let (fingerprint, note) = certificate_fingerprint(&server.chain[0]).unwrap();
+    site.apply(&Command::Revoke { at: site.now.unix_ms(), fingerprint, note });
+    assert_eq!(site.registrar.distrusted_members(&site.model), [(WEB.parse().unwrap(), server.body.member)]);
 }
