@@ -8,6 +8,7 @@ use dmux_p4rt::p4::v1::entity::Entity as Kind;
 use dmux_p4rt::p4::v1::{CounterData, CounterEntry, DirectCounterEntry, Index, MeterConfig, TableEntry};
 use dmux_tables::internal::codec::KeyReader;
 use dmux_tables::internal::{Array, MetalinkRxTable, MetalinkTxTable, Table, counters};
+use tonic::Code;
 
 use super::io::{Counted, meter_rate};
 use crate::internal::plan::{Entry, Key};
@@ -79,18 +80,30 @@ pub(crate) async fn count(session: &Session, keys: &[Key]) -> Result<lending::By
 
 /// The direct counters of these entries, as far as the switch has them, and maybe those of the rest of their tables.
 pub(super) async fn of_entries(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
-    let mut found = Vec::new();
     if session.synchronises_counters() {
-        for table in keys.iter().map(Key::table_id).collect::<BTreeSet<_>>() {
-            let wanted = TableEntry { counter_data: Some(CounterData::default()), ..all_entries(table) };
-            for entry in session.read_table_with(wanted).await? {
-                let counted = Counted::from(&entry.counter_data.unwrap_or_default());
-                found.push((entry, counted));
-            }
-        }
-        return Ok(found);
+        return of_whole_tables(session, keys).await;
     }
+    match of_single_entries(session, keys).await {
+        // BMv2's answer for a missing entry. It also skips the rest of the request.
+        Err(error) if error.code() == Some(Code::InvalidArgument) => of_whole_tables(session, keys).await,
+        result => result,
+    }
+}
 
+async fn of_whole_tables(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
+    let mut found = Vec::new();
+    for table in keys.iter().map(Key::table_id).collect::<BTreeSet<_>>() {
+        let wanted = TableEntry { counter_data: Some(CounterData::default()), ..all_entries(table) };
+        for entry in session.read_table_with(wanted).await? {
+            let counted = Counted::from(&entry.counter_data.unwrap_or_default());
+            found.push((entry, counted));
+        }
+    }
+    Ok(found)
+}
+
+async fn of_single_entries(session: &Session, keys: &[Key]) -> Result<Vec<(TableEntry, Counted)>, SessionError> {
+    let mut found = Vec::new();
     for keys in keys.chunks(READ_AT_ONCE) {
         let wanted = keys.iter().map(|key| DirectCounterEntry { table_entry: Some(key.encode()), data: None });
         for entity in session.read_present(wanted.map(|entry| Kind::DirectCounterEntry(entry).into()).collect()).await?

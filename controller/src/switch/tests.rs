@@ -57,6 +57,8 @@ struct Held {
     clone_sessions_written: usize,
     /// Number of entities in all read requests.
     reads: usize,
+    /// Reads of direct counters fail, as they do on BMv2 if one of their entries is missing.
+    refuses_direct_counters: bool,
 }
 
 #[derive(Clone, Default)]
@@ -168,6 +170,9 @@ impl P4Runtime for Stratum {
         let mut results = Vec::new();
         for wanted in &request.entities {
             held.reads += 1;
+            if held.refuses_direct_counters && matches!(wanted.entity, Some(Kind::DirectCounterEntry(_))) {
+                return Err(Status::invalid_argument("no such entry"));
+            }
             match held.read(wanted) {
                 Ok(entities) => tx.try_send(Ok(v1::ReadResponse { entities })).unwrap(),
                 // Only failed entities have details.
@@ -347,6 +352,19 @@ async fn each_table_of_counters_is_read_once() {
     assert_eq!(counters.values().map(|packets| packets.sent).collect::<Vec<_>>(), [7; 16]);
     assert_eq!(others, 4);
     assert_eq!(stratum.0.lock().reads, 2);
+}
+
+#[tokio::test]
+async fn a_missing_entry_does_not_hide_the_counters_of_the_others() {
+    let (switch, session) = connected().await;
+    switch.0.lock().refuses_direct_counters = true;
+    let missing = RouterKey { router: RouterIndex(1) };
+    let present = RouterKey { router: RouterIndex(2) };
+    let action = RouterAction::Tunnel { dst: Ipv4Addr::new(203, 0, 113, 1), dst_port: 1 };
+    io::write(&session, vec![Update::Insert((present, action).into(), None)]).await.unwrap();
+
+    let packets = router_counters::packets(&session, &[missing.into(), present.into()]).await.unwrap();
+    assert_eq!(packets, [(present.into(), 7)].into());
 }
 
 #[tokio::test]

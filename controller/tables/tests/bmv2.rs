@@ -1,7 +1,8 @@
 //! Tests of the session and of the typed tables against BMv2. Plain `cargo test` ignores them, because they need
 //! `simple_switch_grpc`. `make check` runs them if it is on PATH.
 //!
-//! BMv2's answers have peculiarities (P4RUNTIME.md), but the entries read back must equal the written ones.
+//! BMv2's answers have peculiarities (docs/reference/bmv2-differences.md), but the entries read back must equal the
+//! written ones.
 
 #![allow(clippy::unwrap_used)] // tests may panic
 
