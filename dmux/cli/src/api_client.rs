@@ -38,7 +38,7 @@ use crate::set_up::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPER
 
 /// Default API address: the controller of this machine.
 const DEFAULT_API: &str = "127.0.0.1";
-/// Timeout of `apply` and `export`, which take longer for more settings, and of `peer accept`.
+/// Timeout of calls that take longer in a larger network, such as `apply`, or that wait for other machines.
 const LONG_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
@@ -176,6 +176,11 @@ impl ApiArgs {
     /// Connects to the main service. Calls time out after [`DEADLINE`]; streams must have begun by then.
     pub async fn connect(&self) -> anyhow::Result<DmuxClient<Connection>> {
         Ok(DmuxClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    /// The same for calls that read a whole switch, possibly several times.
+    pub async fn connect_patiently(&self) -> anyhow::Result<DmuxClient<Connection>> {
+        Ok(DmuxClient::new(self.open(LONG_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Connects to the service for registrations.

@@ -21,6 +21,8 @@ use crate::switch::io;
 const MAX_NAMED: usize = 1000;
 /// Deadline for reading or correcting a switch.
 const WITHIN: Duration = Duration::from_secs(4);
+/// Deadline for another gateway's answer. Its last check may begin just before [`WITHIN`], and reads the switch twice.
+const PEER_DEADLINE: Duration = WITHIN.saturating_mul(4);
 /// Interval between checks of a switch that is being corrected.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -37,7 +39,7 @@ impl DmuxService {
         let node = node.ok_or_else(|| {
             Status::not_found(format!("there is no gateway {gateway}; `dmux get gateways` shows all"))
         })?;
-        Ok(Some(DmuxClient::new(PeerChannel::at(&self.store, node, WITHIN + RECHECK_INTERVAL))))
+        Ok(Some(DmuxClient::new(PeerChannel::at(&self.store, node, PEER_DEADLINE))))
     }
 
     /// Reads a switch and compares it with its plan.
