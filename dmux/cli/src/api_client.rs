@@ -38,8 +38,10 @@ use crate::set_up::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPER
 
 /// Default API address: the controller of this machine.
 const DEFAULT_API: &str = "127.0.0.1";
-/// Timeout of calls that take longer in a larger network, such as `apply`, or that wait for other machines.
+/// Timeout of `apply` and `export`, which take longer for more settings, and of `peer accept`.
 const LONG_DEADLINE: Duration = Duration::from_secs(600);
+/// Timeout of `switch sync` and `switch validate`. A controller waits up to 16 s for another gateway's readings.
+const SWITCH_READ_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Maximum size of a message. Controllers of earlier releases do not stream long answers.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -180,7 +182,7 @@ impl ApiArgs {
 
     /// The same for calls that read a whole switch, possibly several times.
     pub async fn connect_patiently(&self) -> anyhow::Result<DmuxClient<Connection>> {
-        Ok(DmuxClient::new(self.open(LONG_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(DmuxClient::new(self.open(SWITCH_READ_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     /// Connects to the service for registrations.
