@@ -208,6 +208,68 @@ fn a_certificate_counts_until_it_is_revoked_or_expires() {
     assert_eq!(code(&bench.asks(&mut laptop, &renew)), RefusalCode::ChainExpired);
 }
 
+/// An endpoint with a metalink, at an access link that requires certificates.
+struct CertifiedEndpoint {
+    station: Station,
+    key: SigningKey,
+    certificate: Vec<u8>,
+    mli: u32,
+}
+
+impl CertifiedEndpoint {
+    fn connect(bench: &mut Bench, authority: &Ca, n: u8) -> Self {
+        let mut station = station(3, n);
+        let key = signing_key(70 + n);
+        let certificate = authority.router(&key, |params| params.subject_alt_names = name_of(&station));
+        let answer = with_certificate(bench, &mut station, vec![certificate.clone()], &key, Domain::Attach);
+        assert!(matches!(answer, Kind::Attached(_)), "{answer:?}");
+
+        let mli = bench.connected(&mut station, 10).mli;
+        Self { station, key, certificate, mli }
+    }
+
+    fn attach(&mut self, bench: &mut Bench) -> Kind {
+        with_certificate(bench, &mut self.station, vec![self.certificate.clone()], &self.key, Domain::Attach)
+    }
+
+    fn renew(&mut self, bench: &mut Bench) -> Kind {
+        bench.asks(&mut self.station, &Kind::Renew(Renew { mli: self.mli }))
+    }
+}
+
+fn trust_only(bench: &mut Bench, trusted: &[&Ca]) {
+    let certificates: Vec<_> = trusted.iter().map(|authority| authority.der.clone()).collect();
+    bench.attachments.set_authorities(Authorities::from_der(&certificates).unwrap());
+}
+
+#[test]
+fn removing_an_authority_detaches_only_its_endpoints() {
+    let mut bench = setup_with(|link| link.authenticate = true);
+    let removed = Ca::authority(10);
+    let kept = Ca::authority(11);
+    trust_only(&mut bench, &[&removed, &kept]);
+    let mut leaves = CertifiedEndpoint::connect(&mut bench, &removed, 1);
+    let mut stays = CertifiedEndpoint::connect(&mut bench, &kept, 2);
+
+    trust_only(&mut bench, &[&kept]);
+    assert_eq!(bench.attachments.detach_distrusted(), [leaves.station.endpoint()].into());
+    assert_eq!(code(&leaves.renew(&mut bench)), RefusalCode::NotAttached);
+    assert_eq!(code(&leaves.attach(&mut bench)), RefusalCode::UnknownAuthority);
+    assert!(matches!(stays.renew(&mut bench), Kind::Connected(_)));
+}
+
+#[test]
+fn an_endpoint_that_lost_its_authority_during_a_restart_cannot_renew() {
+    let mut bench = setup_with(|link| link.authenticate = true);
+    let mut endpoint = CertifiedEndpoint::connect(&mut bench, &Ca::authority(10), 1);
+
+    let mut restarted = Bench { model: bench.model, now: bench.now, ..setup() };
+    trust_only(&mut restarted, &[&Ca::authority(11)]);
+    assert_eq!(code(&endpoint.renew(&mut restarted)), RefusalCode::NotAttached);
+    assert_eq!(code(&endpoint.attach(&mut restarted)), RefusalCode::UnknownAuthority);
+    assert_eq!(restarted.proposals(), 0);
+}
+
 #[test]
 fn a_later_certificate_requirement_applies_to_attached_endpoints() {
     let mut bench = setup();
