@@ -201,7 +201,13 @@ impl Registrar {
         if self.verified_servers.by_member.len() >= MAX_MEMBERS && !self.verified_servers.by_member.contains_key(&key) {
             return Err(Refused::busy());
         }
-        let until = now.mono + 2 * COOKIE_WINDOW;
+        let mut until = now.mono + 2 * COOKIE_WINDOW;
+        // If this renewal is refused, the member still stays for as long as its last one allows.
+        if !body.leaves
+            && let Some(earlier) = self.verified_servers.by_member.get(&key)
+        {
+            until = until.max(earlier.until);
+        }
         let name = identity.name.clone();
         self.notes.on_verified(now.mono, Server::Member(group, body.member), &identity, false);
         self.verified_servers

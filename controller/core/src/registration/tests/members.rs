@@ -173,3 +173,18 @@ fn a_revocation_finds_a_member_that_has_been_silent_for_a_minute() {
     site.apply(&Command::Revoke { at: site.now.unix_ms(), fingerprint, note });
     assert_eq!(site.registrar.distrusted_members(&site.model), [(WEB.parse().unwrap(), server.body.member)]);
 }
+
+#[test]
+fn a_revocation_finds_a_member_whose_last_renewal_was_not_granted() {
+    let (mut site, _, authority) = setup();
+    let mut server = Server::of(&authority, WEB);
+    assert!(matches!(server.joins(&mut site), Kind::Joined(_)));
+    let effects = site.registrar.handle(site.now, &site.model, ROUTER, REGISTRATION, &server.join());
+    assert!(matches!(&effects[..], [Effect::Join(_)]), "{effects:?}");
+
+    site.pass(TCP_PATIENCE + Duration::from_secs(1));
+    site.registrar.verified_servers.drop_expired(site.now.mono);
+    let (fingerprint, note) = certificate_fingerprint(&server.chain[0]).unwrap();
+    site.apply(&Command::Revoke { at: site.now.unix_ms(), fingerprint, note });
+    assert_eq!(site.registrar.distrusted_members(&site.model), [(WEB.parse().unwrap(), server.body.member)]);
+}
