@@ -84,7 +84,7 @@ pub(super) async fn of_entries(session: &Session, keys: &[Key]) -> Result<Vec<(T
         return of_whole_tables(session, keys).await;
     }
     match of_single_entries(session, keys).await {
-        // BMv2's answer for a missing entry. It also skips the rest of the request.
+        // BMv2's answer for a missing entry, after which it skips the rest. A read of whole tables names no entry.
         Err(error) if error.code() == Some(Code::InvalidArgument) => of_whole_tables(session, keys).await,
         result => result,
     }

@@ -38,7 +38,7 @@ use crate::set_up::ca_cmd::{CA_CERTIFICATE_FILE, OPERATOR_CERTIFICATE_FILE, OPER
 
 /// Default API address: the controller of this machine.
 const DEFAULT_API: &str = "127.0.0.1";
-/// Timeout of `apply` and `export`, which take longer for more settings, and of `peer accept`.
+/// Timeout of `apply` and `export`, which take longer for more settings, of `peer accept`, and of a machine's removal.
 const LONG_DEADLINE: Duration = Duration::from_secs(600);
 /// Timeout of `switch sync` and `switch validate`. A controller waits up to 16 s for another gateway's readings.
 const SWITCH_READ_DEADLINE: Duration = Duration::from_secs(20);
@@ -181,7 +181,7 @@ impl ApiArgs {
     }
 
     /// The same for calls that read a whole switch, possibly several times.
-    pub async fn connect_patiently(&self) -> anyhow::Result<DmuxClient<Connection>> {
+    pub async fn connect_for_switch_reads(&self) -> anyhow::Result<DmuxClient<Connection>> {
         Ok(DmuxClient::new(self.open(SWITCH_READ_DEADLINE).await?).max_decoding_message_size(MAX_MESSAGE))
     }
 

@@ -19,9 +19,10 @@ use crate::switch::io;
 
 /// Maximum number of differences in an answer.
 const MAX_NAMED: usize = 1000;
-/// Deadline for reading or correcting a switch.
+/// Deadline for one reading of a switch, and the time within which a correction begins its checks.
 const WITHIN: Duration = Duration::from_secs(4);
-/// Deadline for another gateway's answer. Its last check may begin just before [`WITHIN`], and reads the switch twice.
+/// Deadline for another gateway's answer. Its last check may begin just before [`WITHIN`], and reads the switch twice;
+/// the fourth part is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
 const PEER_DEADLINE: Duration = WITHIN.saturating_mul(4);
 /// Interval between checks of a switch that is being corrected.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);

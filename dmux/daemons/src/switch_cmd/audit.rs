@@ -32,7 +32,7 @@ pub(crate) async fn run(command: AuditCommand) -> anyhow::Result<()> {
         AuditCommand::Sync(which) => (which, true),
     };
     let name = SwitchName { gateway: GatewayRef::id_or_zero(gateway.as_ref(), &api).await? };
-    let mut client = api.connect_patiently().await?;
+    let mut client = api.connect_for_switch_reads().await?;
     let answer = if syncs { client.sync_switch(name).await } else { client.get_differences(name).await };
     let Differences { differences, left_out, planned } = answer.map_err(status_error)?.into_inner();
     if differences.is_empty() {
