@@ -39,6 +39,11 @@ pub fn authorities_without(all: &Authorities, keys: &BTreeSet<Fingerprint>) -> A
     all.without(keys)
 }
 
+/// Whether an authority of `before` is missing in `after`.
+pub fn is_authority_removed(before: &Authorities, after: &Authorities) -> bool {
+    !after.include(before)
+}
+
 pub mod messages {
     pub use crate::groups::messages::*;
 }

@@ -384,7 +384,9 @@ impl Actor {
                 }
             }
             Input::Authorities(authorities) => {
-                self.trust.on_files(authorities);
+                if self.trust.on_files(authorities) {
+                    self.groups.distrust_restored();
+                }
                 self.trust_changed();
             }
             Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
@@ -451,7 +453,6 @@ impl Actor {
         for (group, member) in cx.store.read(|r| self.registration.registrar.distrusted_members(&r.0)) {
             self.groups.remove(group, member);
         }
-        self.groups.distrust_restored();
 
         let endpoints = self.attachment.endpoints.detach_distrusted();
         let ended: Vec<_> = cx.store.read(|r| {
@@ -470,6 +471,7 @@ impl Actor {
 
     fn replicated_changed(&mut self) {
         if self.cx.store.read(|r| self.trust.follow(r)) {
+            self.groups.distrust_restored();
             self.trust_changed();
         }
         self.registration.provisional.replicated_changed(&self.cx);

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use dmux_wire::GatewayId;
 
-use crate::internal::authorities_without;
 use crate::internal::machines::MachinesView;
+use crate::internal::{authorities_without, is_authority_removed};
 use crate::model::{Fingerprint, Model};
 use crate::registration::Authorities;
 
@@ -31,9 +31,12 @@ impl Trust {
         authorities_without(&self.from_files, &self.ended)
     }
 
-    /// Takes the CAs of files that were read again.
-    pub fn on_files(&mut self, from_files: Authorities) {
+    /// Takes the CAs of files that were read again. Returns whether a CA was removed, because the files are also read
+    /// after a reload and after the renewal of any other certificate.
+    pub fn on_files(&mut self, from_files: Authorities) -> bool {
+        let is_removed = is_authority_removed(&self.from_files, &from_files);
         self.from_files = from_files;
+        is_removed
     }
 
     /// Reads a changed state. Returns whether it refuses other keys or CAs than before.

@@ -205,6 +205,11 @@ impl Authorities {
         Self { anchors: kept.cloned().collect() }
     }
 
+    /// Whether the key of each of `others` is among these authorities.
+    pub(crate) fn include(&self, others: &Self) -> bool {
+        others.anchors.iter().all(|other| self.anchors.iter().any(|own| own.fingerprint == other.fingerprint))
+    }
+
     /// Whether the fingerprint of an authority [begins so](Fingerprint::short).
     pub(crate) fn has(&self, short: u64) -> bool {
         self.anchors.iter().any(|anchor| anchor.fingerprint.short() == short)

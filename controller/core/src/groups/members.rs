@@ -25,6 +25,8 @@ const LEASE_PER_MEMBER: Duration = Duration::from_millis(2);
 /// Factor of that extension after a late renewal. At a gateway that has fallen behind, each member would otherwise fall
 /// silent and return in every lease, and the work for these changes would keep the gateway behind.
 const LATE_FACTOR: usize = 3;
+/// Time after its lease for which a silent member keeps its TCP connections.
+const TCP_GRACE: Duration = TCP_PATIENCE.saturating_sub(SHORTEST_LEASE);
 /// Minimum time between two updates of a group's plan, for each of its members, so that large groups leave time for
 /// other work.
 pub(super) const PACE: Duration = Duration::from_micros(10);
@@ -55,8 +57,8 @@ struct Renewal {
     planned_flags: MemberFlags,
     /// The end of the lease that the server was told.
     lease_end: Duration,
-    /// Set while the member is known only from the switch: the time by which a live server has renewed its lease.
-    restored_until: Option<Duration>,
+    /// Set while the member is known only from the switch: the time by which a live server must have renewed.
+    first_renewal_due: Option<Duration>,
 }
 
 impl Renewal {
@@ -70,7 +72,7 @@ impl Renewal {
             state: None,
             planned_flags: flags,
             lease_end: Duration::MAX,
-            restored_until: None,
+            first_renewal_due: None,
         }
     }
 
@@ -118,7 +120,7 @@ impl Renewal {
     /// The time between the end of its lease and its removal.
     fn grace(&self, transport: Transport) -> Duration {
         let is_patient = transport == Transport::Tcp && !self.flags.is_stopping && !self.closes_on_failure;
-        if is_patient { TCP_PATIENCE - SHORTEST_LEASE } else { GRACE }
+        if is_patient { TCP_GRACE } else { GRACE }
     }
 
     /// The share for the plan.
@@ -135,7 +137,8 @@ fn lease_of(members: usize) -> Duration {
 
 /// An upper bound of the time for which a member stays after its last renewal, which was answered with this lease.
 pub(crate) fn longest_stay(lease: Duration) -> Duration {
-    lease * LATE_FACTOR as u32 + (TCP_PATIENCE - SHORTEST_LEASE)
+    let extended_lease = lease * LATE_FACTOR as u32;
+    extended_lease + TCP_GRACE
 }
 
 /// The members of all groups at this gateway.
@@ -152,7 +155,7 @@ pub struct Members {
     rests: BTreeMap<GroupAddress, Duration>,
     /// Changes of states since the last [`Self::take_events`].
     events: Vec<MemberChange>,
-    /// Set by [`Self::distrust_restored`].
+    /// Set for good by [`Self::distrust_restored`], because the switch may be read only afterwards.
     distrusts_restored: bool,
 }
 
@@ -207,7 +210,7 @@ impl Members {
             self.changed.insert(group);
         }
         renewal.lease_end = now + lease;
-        renewal.restored_until = None;
+        renewal.first_renewal_due = None;
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
 
@@ -263,8 +266,8 @@ impl Members {
         lease_of(self.until.len())
     }
 
-    /// Removes each member that was restored from the switch, unless it renews within its first lease. The switch does
-    /// not record keys, so after a revocation any of these members may be the revoked one.
+    /// Limits each member that is restored from the switch, now or later, to its first lease unless it renews. The
+    /// switch does not record keys, so after a revocation any of these members may be the revoked one.
     #[doc(hidden)]
     pub fn distrust_restored(&mut self) {
         if self.distrusts_restored {
@@ -279,7 +282,7 @@ impl Members {
     fn keep(&mut self, group: GroupAddress, member: SocketAddrV4, mut end: Duration) {
         let key = (group, member);
         if self.distrusts_restored
-            && let Some(limit) = self.renewals.get(&key).and_then(|renewal| renewal.restored_until)
+            && let Some(limit) = self.renewals.get(&key).and_then(|renewal| renewal.first_renewal_due)
         {
             end = end.min(limit);
         }
@@ -387,7 +390,7 @@ impl Members {
                     }
                     None if self.until.len() >= MAX_MEMBERS => continue,
                     None => {
-                        let renewal = Renewal { restored_until: Some(now + longest), ..Renewal::new(share, flags) };
+                        let renewal = Renewal { first_renewal_due: Some(now + longest), ..Renewal::new(share, flags) };
                         self.renewals.insert((group, member), renewal);
                         let lease = match flags {
                             MemberFlags { is_silent: true, .. } => renewal.grace(group.transport),

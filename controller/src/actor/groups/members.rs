@@ -129,7 +129,7 @@ impl AnycastGroups {
         self.members.leave(group, member);
     }
 
-    /// Follows a change of the trusted keys or CAs, for the members whose keys this controller has not seen yet.
+    /// Stops waiting for silent members whose keys this controller has not seen, because one may have lost its trust.
     pub fn distrust_restored(&mut self) {
         self.members.distrust_restored();
     }

@@ -1,6 +1,7 @@
 //! Certificates with revoked keys.
 
 use super::*;
+use crate::internal::is_authority_removed;
 use crate::registration::chain::certificate_fingerprint;
 
 fn revoke(site: &mut Site, certificate: &[u8]) -> Reply {
@@ -114,4 +115,18 @@ fn a_revocation_right_after_the_registration_ends_the_session_at_the_next_keepal
     site.apply(&Command::Unrevoke { at: 1, fingerprint });
     site.pass(Duration::from_secs(2));
     assert_eq!(refusal(&site.send(&router.keepalive())[0]).0, RefusalCode::NotRegistered, "it was taken back");
+}
+
+#[test]
+fn only_a_missing_authority_counts_as_removed() {
+    let old = Ca::authority(10).der;
+    let new = Ca::authority(11).der;
+    let only_old = Authorities::from_der(std::slice::from_ref(&old)).unwrap();
+    let only_new = Authorities::from_der(std::slice::from_ref(&new)).unwrap();
+    let both = Authorities::from_der(&[new, old]).unwrap();
+
+    assert!(!is_authority_removed(&only_old, &only_old));
+    assert!(!is_authority_removed(&only_old, &both));
+    assert!(is_authority_removed(&both, &only_new));
+    assert!(is_authority_removed(&only_old, &only_new));
 }
