@@ -64,6 +64,7 @@ struct VerifiedServer {
     /// Shows a renewal, and proves nothing.
     chain_hash: u32,
     sequence: u64,
+    /// On the [listening clock](Registrar::listening_clock), like the member's lease.
     until: Duration,
 }
 
@@ -79,10 +80,10 @@ impl VerifiedServers {
         self.by_member.iter().map(|(key, known)| (*key, &known.identity))
     }
 
-    pub(crate) fn drop_expired(&mut self, now: Duration) {
-        if now >= self.next_cleanup {
-            self.next_cleanup = now + COOKIE_WINDOW;
-            self.by_member.retain(|_, known| known.until > now);
+    pub(crate) fn drop_expired(&mut self, listening: Duration) {
+        if listening >= self.next_cleanup {
+            self.next_cleanup = listening + COOKIE_WINDOW;
+            self.by_member.retain(|_, known| known.until > listening);
         }
     }
 }
@@ -162,7 +163,8 @@ impl Registrar {
         if self.throttle.is_on_probation(now.mono, asker.from) {
             return Ok(Vec::new());
         }
-        self.verified_servers.drop_expired(now.mono);
+        let listening = self.listening_clock(now.mono);
+        self.verified_servers.drop_expired(listening);
         let known = self.verified_servers.by_member.get(&key);
         if let Some(known) = known {
             check_sequence(now, known.sequence, body.sequence)?;
@@ -201,7 +203,7 @@ impl Registrar {
         if self.verified_servers.by_member.len() >= MAX_MEMBERS && !self.verified_servers.by_member.contains_key(&key) {
             return Err(Refused::busy());
         }
-        let mut until = now.mono + 2 * COOKIE_WINDOW;
+        let mut until = listening + 2 * COOKIE_WINDOW;
         // If this renewal is refused, the member still stays for as long as its last one allows.
         if !body.leaves
             && let Some(earlier) = self.verified_servers.by_member.get(&key)
@@ -244,10 +246,11 @@ impl Registrar {
     ) -> Vec<Effect> {
         match outcome {
             Ok((lease, failed)) => {
+                let listening = self.listening_clock(now.mono);
                 if !joining.leaves
                     && let Some(known) = self.verified_servers.by_member.get_mut(&(joining.group, joining.member))
                 {
-                    known.until = known.until.max(now.mono + longest_stay(lease));
+                    known.until = known.until.max(listening + longest_stay(lease));
                 }
 
                 let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);

@@ -224,7 +224,7 @@ impl Registrar {
             effects.extend(self.on_proposal_result(now, purpose, Err(unknown)));
         }
         self.notes.drop_old(now.mono);
-        self.verified_servers.drop_expired(now.mono);
+        self.verified_servers.drop_expired(self.listening_clock(now.mono));
         let due = self.sessions.due(now.mono);
         for key in self.without_grace_period(now, view, due) {
             effects.extend(self.expire(now, view, key));

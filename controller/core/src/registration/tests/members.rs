@@ -188,3 +188,24 @@ fn a_revocation_finds_a_member_whose_last_renewal_was_not_granted() {
     site.apply(&Command::Revoke { at: site.now.unix_ms(), fingerprint, note });
     assert_eq!(site.registrar.distrusted_members(&site.model), [(WEB.parse().unwrap(), server.body.member)]);
 }
+
+#[test]
+fn a_members_key_is_kept_through_an_outage_of_the_switch_and_then_expires() {
+    let (mut site, _, authority) = setup();
+    let mut server = Server::of(&authority, WEB);
+    assert!(matches!(server.joins(&mut site), Kind::Joined(_)));
+
+    // The member's lease does not run during the outage.
+    site.registrar.report_reception(site.now.mono, false);
+    site.pass(10 * TCP_PATIENCE);
+    site.registrar.report_reception(site.now.mono, true);
+    site.registrar.tick(site.now, &site.model);
+
+    let (fingerprint, note) = certificate_fingerprint(&server.chain[0]).unwrap();
+    site.apply(&Command::Revoke { at: site.now.unix_ms(), fingerprint, note });
+    assert_eq!(site.registrar.distrusted_members(&site.model), [(WEB.parse().unwrap(), server.body.member)]);
+
+    site.pass(2 * TCP_PATIENCE);
+    site.registrar.tick(site.now, &site.model);
+    assert_eq!(site.registrar.distrusted_members(&site.model), []);
+}
