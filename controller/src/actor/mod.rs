@@ -59,7 +59,7 @@ use self::site::punts::PuntReplies;
 use self::site::reconciliation::Reconciliation;
 use self::site::reload::{SiteReload, SiteUsers};
 use self::status::StatusPublisher;
-use self::trust::Trust;
+use self::trust::{Trust, TrustChange};
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
 use crate::calls::PeerServices;
@@ -384,10 +384,8 @@ impl Actor {
                 }
             }
             Input::Authorities(authorities) => {
-                if self.trust.on_files(authorities) {
-                    self.groups.distrust_restored();
-                }
-                self.trust_changed();
+                let change = self.trust.on_files(authorities);
+                self.trust_changed(change);
             }
             Input::Reload(file, adopted) => self.reload.on_file(cx, &mut self.next_hops, now.mono, file, adopted),
             Input::Reconcile => cx.reconciler.audit_now(),
@@ -445,7 +443,10 @@ impl Actor {
     }
 
     /// Ends the service of members and endpoints whose keys are revoked, or whose authorities are removed.
-    fn trust_changed(&mut self) {
+    fn trust_changed(&mut self, change: TrustChange) {
+        if change == TrustChange::Withdrawn {
+            self.groups.distrust_restored();
+        }
         self.attachment.endpoints.set_authorities(self.trust.authorities());
         self.registration.registrar.set_authorities(self.trust.authorities());
 
@@ -470,9 +471,8 @@ impl Actor {
     }
 
     fn replicated_changed(&mut self) {
-        if self.cx.store.read(|r| self.trust.follow(r)) {
-            self.groups.distrust_restored();
-            self.trust_changed();
+        if let Some(change) = self.cx.store.read(|r| self.trust.follow(r)) {
+            self.trust_changed(change);
         }
         self.registration.provisional.replicated_changed(&self.cx);
         self.registration.follow_drains(&self.cx, self.cx.clock.mono());

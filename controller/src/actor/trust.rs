@@ -9,6 +9,15 @@ use crate::internal::{authorities_without, is_authority_removed};
 use crate::model::{Fingerprint, Model};
 use crate::registration::Authorities;
 
+/// What a change of the files or of the replicated state means for the keys that were accepted before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TrustChange {
+    /// All are still accepted, and perhaps further ones.
+    Kept,
+    /// A key or a CA is no longer accepted.
+    Withdrawn,
+}
+
 /// Whom the actor's subsystems trust.
 pub(super) struct Trust {
     gateway: GatewayId,
@@ -31,23 +40,63 @@ impl Trust {
         authorities_without(&self.from_files, &self.ended)
     }
 
-    /// Takes the CAs of files that were read again. Returns whether a CA was removed, because the files are also read
-    /// after a reload and after the renewal of any other certificate.
-    pub fn on_files(&mut self, from_files: Authorities) -> bool {
+    /// Takes the CAs of files that were read again. They are often the same as before, as after a reload.
+    pub fn on_files(&mut self, from_files: Authorities) -> TrustChange {
         let is_removed = is_authority_removed(&self.from_files, &from_files);
         self.from_files = from_files;
-        is_removed
+        if is_removed { TrustChange::Withdrawn } else { TrustChange::Kept }
     }
 
-    /// Reads a changed state. Returns whether it refuses other keys or CAs than before.
-    pub fn follow(&mut self, model: &Model) -> bool {
+    /// Reads a changed state. Returns `None` if it refuses the same keys and CAs as before.
+    pub fn follow(&mut self, model: &Model) -> Option<TrustChange> {
         let view = MachinesView(model);
         let ended = view.ended_authorities(self.gateway);
         if ended == self.ended && view.refused_keys().eq(&self.refused_keys) {
-            return false;
+            return None;
         }
+
+        let refused_before: BTreeSet<_> = self.refused_keys.iter().collect();
+        let is_key_refused = view.refused_keys().any(|key| !refused_before.contains(key));
+        let is_authority_ended = !ended.is_subset(&self.ended);
         self.ended = ended;
         self.refused_keys = view.refused_keys().copied().collect();
-        true
+        Some(if is_key_refused || is_authority_ended { TrustChange::Withdrawn } else { TrustChange::Kept })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Command;
+
+    fn new_authority() -> Vec<u8> {
+        rcgen::generate_simple_self_signed(Vec::new()).unwrap().cert.der().to_vec()
+    }
+
+    #[test]
+    fn reading_the_files_again_withdraws_trust_only_if_a_ca_is_gone() {
+        let certificates = [new_authority(), new_authority()];
+        let first = Authorities::from_der(&certificates[..1]).unwrap();
+        let both = Authorities::from_der(&certificates).unwrap();
+        let mut trust = Trust::new(GatewayId(1), first.clone(), &Model::new());
+
+        assert_eq!(trust.on_files(first.clone()), TrustChange::Kept);
+        assert_eq!(trust.on_files(both), TrustChange::Kept);
+        assert_eq!(trust.on_files(first), TrustChange::Withdrawn);
+    }
+
+    #[test]
+    fn a_revocation_withdraws_trust_and_undoing_it_does_not() {
+        let mut model = Model::new();
+        let mut trust = Trust::new(GatewayId(1), Authorities::from_der(&[new_authority()]).unwrap(), &model);
+        let fingerprint = Fingerprint([7; 32]);
+        assert_eq!(trust.follow(&model), None);
+
+        model.apply_command(1, &Command::Revoke { at: 0, fingerprint, note: String::new() });
+        assert_eq!(trust.follow(&model), Some(TrustChange::Withdrawn));
+        assert_eq!(trust.follow(&model), None);
+
+        model.apply_command(2, &Command::Unrevoke { at: 0, fingerprint });
+        assert_eq!(trust.follow(&model), Some(TrustChange::Kept));
     }
 }

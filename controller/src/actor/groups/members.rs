@@ -129,7 +129,7 @@ impl AnycastGroups {
         self.members.leave(group, member);
     }
 
-    /// Stops waiting for silent members whose keys this controller has not seen, because one may have lost its trust.
+    /// Limits the members that are known only from the switch to one lease, because any of them may have lost its trust.
     pub fn distrust_restored(&mut self) {
         self.members.distrust_restored();
     }
