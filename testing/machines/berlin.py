@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from guest import Guest
-from network import DESKTOP, EDGE, LAPTOP, SERVER, Host, blocks, line
+from network import DESKTOP, EDGE, HOLD_S, LAPTOP, RESTART_S, SERVER, Host, blocks, line
 from shell import sh, until
 
 DATAGRAMS = f"{sys.executable} {Path(__file__).with_name('datagrams.py')}"
@@ -55,8 +55,8 @@ def configure(guest: Guest, options: str = "") -> None:
 
     sections = blocks("reference/configuration.md", "toml")[0].split("\n\n")
     lan = [section for section in sections if re.search(r'role = "access"|site\.access_links', section)]
-    # Long timers, because the guest's clock falls behind that of its router.
-    announce = blocks("guide/sites.md", "toml")[0].replace("bfd_ms = 100", "").replace("]\n", "]\nhold_s = 240\n", 1)
+    timers = f"[announce]\nhold_s = {HOLD_S}\nrestart_s = {RESTART_S}\n"
+    announce = blocks("guide/sites.md", "toml")[0].replace("bfd_ms = 100", "").replace("[announce]\n", timers)
     guest.sh("cat >>/etc/dmux/controller.toml", "\n".join([*lan, announce]).encode())
     # A virtio card reports no speed.
     guest.sh(f"""sed -i '/^role = "wan"/a {line("guide/access.md", "rate = ")}' /etc/dmux/controller.toml""")
@@ -76,6 +76,11 @@ def create_services(guest: Guest) -> None:
 
 def is_announced() -> bool:
     return "via 10.0.1.1 " in EDGE.sh("ip route show 198.51.100.0/24")
+
+
+def wait_for_announcement(guest: Guest) -> None:
+    """Asks the gateway, because BIRD still has the route of an earlier session."""
+    until("the session is back", lambda: "announced" in guest.sh("dmux get announcements"))
 
 
 def download(host: Host, server: str) -> None:

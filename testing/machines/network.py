@@ -11,6 +11,12 @@ from pathlib import Path
 
 from shell import ROOT, run, sh
 
+# BIRD measures the timers of BGP, and a busy guest's clock can be twenty times slower than BIRD's.
+# The guest sends a keepalive after a third of the hold time, so that third must outlast its longest busy period.
+HOLD_S = 3600
+# Twenty times the default.
+RESTART_S = 200
+
 
 @dataclass(frozen=True)
 class Host:
@@ -69,6 +75,7 @@ def build() -> None:
     SERVER.sh("ip address add 203.0.113.100/24 dev eth0")
 
     # Without BFD, because an emulated guest stalls for longer than its intervals.
-    bird = blocks("guide/routing.md", "bird")[0].replace("bfd on;", "debug { states, routes, events };")
+    options = f"hold time {HOLD_S}; debug {{ states, routes, events }};"
+    bird = blocks("guide/routing.md", "bird")[0].replace("bfd on;", options)
     Path("bird.conf").write_text(f'log "bird.log" all;\n{bird}')
     EDGE.start("bird", "bird -f -c bird.conf -s bird.socket")

@@ -46,6 +46,7 @@ def other_ports(guest, undo="true"):
 
 def check_port(guest, device, logged="switch started"):
     use_port(guest, device)
+    berlin.wait_for_announcement(guest)
     berlin.check_uplink()
     berlin.check_order()
     log = berlin.journal(guest, "dmux-switch")
@@ -217,7 +218,7 @@ def test_an_upgrade_and_a_restart_of_the_controller_keep_the_route(guest):
     assert guest.sh(f"cat /etc/default/dmux-switch; systemctl show -P MainPID {UNITS}") == before
 
     guest.sh(line("guide/upgrades.md", "systemctl restart dmux-controller"))
-    until("the session is back", lambda: "announced" in guest.sh("dmux get announcements"))
+    berlin.wait_for_announcement(guest)
     berlin.check_services()
     events = route_events(since)
     assert events and not any("removed" in event for event in events), events
@@ -245,6 +246,7 @@ def test_a_power_cut(guest):
     guest.sh("sync; dmux metanet create 42 --name last --admit-up-to 1M")
     guest.cut_power()
     guest.boot()
+    berlin.wait_for_announcement(guest)
     berlin.check_services()
     expect("last", guest.sh("dmux get metanets"))
 
@@ -342,6 +344,8 @@ def join_the_guest(guest, daemons, host, invitation, directory):
     token = guest.sh(f"{invitation} 2>/dev/null").strip()
     # A machine refuses a gateway whose clock is far from its own, and the guest's falls behind while it computes.
     guest.set_clock()
+    # The controller looks for a step of the clock once a second, by the guest's clock.
+    guest.sh("sleep 2")
     daemon = host.start(directory, f"dmux join --foreground --dir {directory} {token}")
     daemons.callback(daemon.wait)
     daemons.callback(daemon.terminate)
