@@ -13,7 +13,7 @@ use crate::registration::Authorities;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TrustChange {
     /// All are still accepted, and perhaps further ones.
-    Kept,
+    NoneWithdrawn,
     /// A key or a CA is no longer accepted.
     Withdrawn,
 }
@@ -44,7 +44,7 @@ impl Trust {
     pub fn on_files(&mut self, from_files: Authorities) -> TrustChange {
         let is_removed = is_authority_removed(&self.from_files, &from_files);
         self.from_files = from_files;
-        if is_removed { TrustChange::Withdrawn } else { TrustChange::Kept }
+        if is_removed { TrustChange::Withdrawn } else { TrustChange::NoneWithdrawn }
     }
 
     /// Reads a changed state. Returns `None` if it refuses the same keys and CAs as before.
@@ -60,7 +60,7 @@ impl Trust {
         let is_authority_ended = !ended.is_subset(&self.ended);
         self.ended = ended;
         self.refused_keys = view.refused_keys().copied().collect();
-        Some(if is_key_refused || is_authority_ended { TrustChange::Withdrawn } else { TrustChange::Kept })
+        Some(if is_key_refused || is_authority_ended { TrustChange::Withdrawn } else { TrustChange::NoneWithdrawn })
     }
 }
 
@@ -80,8 +80,8 @@ mod tests {
         let both = Authorities::from_der(&certificates).unwrap();
         let mut trust = Trust::new(GatewayId(1), first.clone(), &Model::new());
 
-        assert_eq!(trust.on_files(first.clone()), TrustChange::Kept);
-        assert_eq!(trust.on_files(both), TrustChange::Kept);
+        assert_eq!(trust.on_files(first.clone()), TrustChange::NoneWithdrawn);
+        assert_eq!(trust.on_files(both), TrustChange::NoneWithdrawn);
         assert_eq!(trust.on_files(first), TrustChange::Withdrawn);
     }
 
@@ -97,6 +97,6 @@ mod tests {
         assert_eq!(trust.follow(&model), None);
 
         model.apply_command(2, &Command::Unrevoke { at: 0, fingerprint });
-        assert_eq!(trust.follow(&model), Some(TrustChange::Kept));
+        assert_eq!(trust.follow(&model), Some(TrustChange::NoneWithdrawn));
     }
 }

@@ -9,13 +9,14 @@ use dmux_wire::internal::INNER_PREFIX;
 
 use super::Registrar;
 use super::RegistrationView;
+use super::sessions::Sessions;
 use crate::admission::Refused;
 use crate::admission::chain::Identity;
 use crate::admission::expiry::{SeenCertificate, WARN_BEFORE_S};
 use crate::model::Registration;
 use crate::model::{GroupAddress, RegistrationKey};
 
-/// Time for which a refusal is kept. Routers and members retry sooner.
+/// Time for which a refusal is kept, or the report of a router without a session. Routers and members retry sooner.
 const KEPT_FOR: Duration = Duration::from_mins(2);
 /// Maximum kept refusals, because any host can cause them.
 const MAX_REFUSALS: usize = 1024;
@@ -77,11 +78,13 @@ impl Notes {
         self.reports.get(key).map_or(0, |(_, report)| report.authority)
     }
 
-    pub(crate) fn drop_old(&mut self, now: Duration) {
+    /// Drops old refusals and reports. A report stays as long as its router's session, which outlasts any outage of
+    /// the switch, because it has the CA that this gateway has verified.
+    pub(crate) fn drop_old(&mut self, now: Duration, sessions: &Sessions) {
         if now >= self.next_cleanup {
             self.next_cleanup = now + KEPT_FOR / 4;
             self.refused.retain(|_, (at, _)| now < *at + KEPT_FOR);
-            self.reports.retain(|_, (at, _)| now < *at + KEPT_FOR);
+            self.reports.retain(|key, (at, _)| now < *at + KEPT_FOR || sessions.get(key).is_some());
             self.expiries.retain(|key, _| self.reports.contains_key(key));
         }
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::grace::MAX_ROUTER_PAUSE;
 use crate::probing::STALL_THRESHOLD;
 
-/// Maximum interval between calls of [`Registrar::listen`](super::Registrar::listen). A longer pause counts as an
-/// outage.
+/// Maximum interval between calls of [`Registrar::report_reception`](super::Registrar::report_reception). A longer
+/// pause counts as an outage.
 pub const LISTEN_EVERY: Duration = Duration::from_millis(500);
 
-/// A clock that stops during outages. Without any call of `tell` it runs all the time.
+/// A clock that stops during outages. Without any call of `report` it runs all the time.
 #[derive(Debug)]
 pub(super) struct ReceptionClock {
-    /// Time of the last call of `tell`.
+    /// Time of the last call of `report`.
     last_report: Option<Duration>,
     /// Whether the switch forwards nothing since that call.
     in_outage: bool,

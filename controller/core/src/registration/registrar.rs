@@ -223,7 +223,7 @@ impl Registrar {
             let unknown = ProposalFailed(format!("no answer within {} s", PROPOSAL_DEADLINE.as_secs()));
             effects.extend(self.on_proposal_result(now, purpose, Err(unknown)));
         }
-        self.notes.drop_old(now.mono);
+        self.notes.drop_old(now.mono, &self.sessions);
         self.verified_servers.drop_expired(self.listening_clock(now.mono));
         let due = self.sessions.due(now.mono);
         for key in self.without_grace_period(now, view, due) {

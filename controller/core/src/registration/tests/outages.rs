@@ -226,3 +226,18 @@ fn a_gateway_whose_clock_is_an_hour_slow_keeps_its_routers() {
     assert_eq!(code, RefusalCode::ClockSkew);
     assert!(text.contains("correct the one that is wrong"), "either clock may be wrong: {text}");
 }
+
+#[test]
+fn a_router_of_a_removed_ca_is_refused_after_a_long_outage_of_the_switch() {
+    let (mut site, mut router, _) = agreed();
+    live(&mut site, Duration::from_mins(10), false);
+    live(&mut site, ms(500), true);
+    site.prove(&mut router);
+
+    // This router's keepalives name no CA, so only the gateway's own record shows which one certified it.
+    assert!(matches!(site.send(&router.keepalive())[..], [Kind::KeepaliveAck(_)]));
+    site.registrar.set_authorities(Authorities::from_der(&[Ca::authority(11).der]).unwrap());
+
+    let replies = site.send(&router.keepalive());
+    assert_eq!(refusal(&replies[0]), (RefusalCode::NotRegistered, "its authority is removed"));
+}
