@@ -78,8 +78,8 @@ impl Notes {
         self.reports.get(key).map_or(0, |(_, report)| report.authority)
     }
 
-    /// Drops old refusals and reports. A report stays as long as its router's session, which outlasts any outage of
-    /// the switch, because it has the CA that this gateway has verified.
+    /// Drops old refusals and reports. A report has the CA that this gateway has verified, so it stays as long as its
+    /// router's session, which outlasts any outage of the switch.
     pub(crate) fn drop_old(&mut self, now: Duration, sessions: &Sessions) {
         if now >= self.next_cleanup {
             self.next_cleanup = now + KEPT_FOR / 4;
