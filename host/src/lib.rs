@@ -16,6 +16,7 @@
 //! | `forwarding` | IPv6 forwarding for a router's clients alone |
 //! | [`ping`] | probes of the whole path, and their results (pure) |
 //! | [`privileges`] | capabilities that a running daemon drops |
+//! | `queue` | the short, fair queue in front of a metalink (pure) |
 //! | [`secure`] | encryption between clients and routers |
 //! | [`silence_reports`] | reports that no gateway answers |
 //! | [`status`] | the status of running clients and routers, and the sockets that answer it |
@@ -53,6 +54,7 @@ pub mod nearest;
 mod nftables;
 pub mod ping;
 pub mod privileges;
+mod queue;
 mod retry_policy;
 pub mod router;
 mod rtnetlink;

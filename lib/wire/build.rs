@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(files, [root])?;
     let mut config = prost_build::Config::new();
     // Prost omits these traits for messages that contain a list of messages, but programs rely on them.
-    for message in [".dmux.control.v1.ControlMessage", ".dmux.control.v1.PeerPage"] {
+    for message in [".dmux.control.v1.ControlMessage", ".dmux.control.v1.PeerPage", ".dmux.control.v1.Rates"] {
         config.type_attribute(message, "#[derive(Eq, Hash)]");
     }
     config.compile_fds(descriptors)?;

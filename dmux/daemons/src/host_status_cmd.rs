@@ -212,6 +212,9 @@ fn router_rows(status: &RouterStatus) -> Rows {
     rows.extend(status.kernel_warning.clone().map(|warning| ("warning", warning)));
     rows.extend(status.encryption.as_ref().map(|state| ("encryption", router_encryption(state))));
     rows.push(("packets", format!("{} from clients, {} to clients", status.delivered, status.returned)));
+    if status.over_rate > 0 {
+        rows.push(("over rate", format!("{} packets to metalinks were dropped", status.over_rate)));
+    }
     for (denial, count) in status.denials().into_iter().flatten() {
         rows.push(("dropped", format!("{count}, because {denial}")));
     }

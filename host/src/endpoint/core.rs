@@ -378,11 +378,15 @@ impl EndpointCore {
     /// There is no active metalink, or the metaframe is too long for it.
     pub fn metaframe(&self, n: usize, payload: &[u8]) -> Result<Vec<u8>, NotSent> {
         let (Some(held), Some(gateway)) = (self.held(n), &self.gateway) else { return Err(NotSent::NoMetalink) };
-        let mtu = usize::from(gateway.mtu);
-        if payload.len() > mtu {
-            return Err(NotSent::TooLong { mtu });
-        }
+        self.check_length(n, payload.len())?;
         Ok(frames::metaframe(gateway, self.config.mac, Substrate { mli: held.mli, shim: self.is_router }, payload))
+    }
+
+    /// Checks that a connection has a metalink that carries a metaframe of this length.
+    pub(super) fn check_length(&self, n: usize, length: usize) -> Result<(), NotSent> {
+        let (Some(_), Some(gateway)) = (self.held(n), &self.gateway) else { return Err(NotSent::NoMetalink) };
+        let mtu = usize::from(gateway.mtu);
+        if length > mtu { Err(NotSent::TooLong { mtu }) } else { Ok(()) }
     }
 
     /// The metaframe in a frame from the gateway, and the number of its connection.

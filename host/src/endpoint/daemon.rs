@@ -16,6 +16,7 @@ use super::lan::{AccessPort, Checks, Lan, WakeReason};
 use super::{EndpointCore, Event, NotSent};
 use crate::credentials::Credentials;
 use crate::link::{FrameLink, MAX_FRAME};
+use crate::queue::Lane;
 
 /// Queue length for metaframes from users. When it is full, the users' socket buffers fill.
 const INBOX: usize = 256;
@@ -66,7 +67,7 @@ pub struct MetaframeCounters {
     pub received: u64,
     /// Sent through the tunnel, because there was no metalink, or a silent one.
     pub tunnelled: u64,
-    /// Dropped: no metalink or tunnel, too long, or the shaper's queue was full.
+    /// Dropped: no metalink or tunnel, too long, or above the metalink's rate.
     pub dropped: u64,
 }
 
@@ -164,6 +165,7 @@ impl EndpointDaemon {
                 }
             }
             self.lan.proceed(woken, &mut tell).await?;
+            self.lan.send_queued(Some).await?;
             for (n, metanet) in self.lan.metanets().enumerate() {
                 let mli = self.lan.held(n).map(|held| held.mli);
                 let is_silent = self.lan.is_silent(n);
@@ -178,26 +180,28 @@ impl EndpointDaemon {
         }
         for (n, carried) in self.carried.iter_mut().enumerate() {
             carried.sent = self.lan.sent(n);
+            carried.dropped += self.lan.dropped(n);
         }
         Ok(self.carried)
     }
 
     /// Sends a metaframe from a user.
     async fn outgoing(&mut self, n: usize, metaframe: &[u8]) {
-        let queued = if self.lan.is_silent(n) { Err(NotSent::NoMetalink) } else { self.lan.send(n, metaframe) };
-        let taken = match queued {
-            Ok(taken) => taken,
-            Err(NotSent::NoMetalink) => match (&self.tunnel, self.lan.metanets().nth(n)) {
-                (Some(tunnel), Some(metanet)) => {
-                    tunnel.send(metanet, metaframe).await;
-                    self.carried[n].tunnelled += 1;
-                    true
-                }
-                _ => false,
-            },
-            Err(NotSent::TooLong { .. }) => false,
+        let Some(metanet) = self.lan.metanets().nth(n) else { return };
+        let queued = if self.lan.is_silent(n) {
+            Err(NotSent::NoMetalink)
+        } else {
+            self.lan.enqueue(n, metaframe, Lane::of_data(metanet.protocol, metaframe, 0), 0)
         };
-        self.carried[n].dropped += u64::from(!taken);
+
+        match (queued, &self.tunnel) {
+            (Ok(()), _) => {}
+            (Err(NotSent::NoMetalink), Some(tunnel)) => {
+                tunnel.send(metanet, metaframe).await;
+                self.carried[n].tunnelled += 1;
+            }
+            (Err(_), _) => self.carried[n].dropped += 1,
+        }
     }
 
     /// Passes a metaframe to its user. It is lost if the user does not listen.

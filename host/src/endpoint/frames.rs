@@ -54,12 +54,6 @@ pub(super) fn metaframe(gateway: &Offer, own: MacAddr, header: Substrate, payloa
     frame(own, gateway.gateway_mac, Some(vlan), header, payload)
 }
 
-/// The metaframe in a frame that [`metaframe`] has made.
-pub(super) fn payload(frame: &[u8]) -> Option<&[u8]> {
-    let (_, rest) = Ethernet::parse(frame).ok()?;
-    Substrate::parse(rest).ok().map(|(_, payload)| payload)
-}
-
 /// Encodes a message. Only an Attach with certificates could be too long, and their length was checked at loading; an
 /// empty message is ignored by the gateway.
 fn message(nonce: u64, kind: &Kind) -> Vec<u8> {

@@ -8,10 +8,11 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::answer_timeout::AnswerTimeout;
-use super::{Action, ActiveMetalink, EndpointCore, Event, NotSent, Now, Shaper, frames};
+use super::{Action, ActiveMetalink, EndpointCore, Event, NotSent, Now};
 use crate::credentials::{Credentials, CredentialsWatch};
 use crate::interface::Interface;
 use crate::link::{FrameLink, MAX_FRAME};
+use crate::queue::{FairQueue, Lane, Packet, frame_len};
 
 /// The endpoint's port on the access LAN.
 #[derive(Debug)]
@@ -69,13 +70,13 @@ pub(crate) enum WakeReason {
     Renewed(Box<Credentials>),
 }
 
-/// An endpoint with its access port and one shaper for each connection.
+/// An endpoint with its access port and one queue for each connection.
 #[derive(Debug)]
 pub(crate) struct Lan {
     core: EndpointCore,
     port: AccessPort,
     renewed: CredentialsWatch,
-    shapers: Vec<Shaper>,
+    queues: Vec<FairQueue>,
     checks: Checks,
     /// One for each connection.
     answers: Vec<AnswerTimeout>,
@@ -96,7 +97,7 @@ impl Lan {
             core,
             port,
             renewed: CredentialsWatch::default(),
-            shapers: (0..connections).map(|_| Shaper::default()).collect(),
+            queues: (0..connections).map(|_| FairQueue::default()).collect(),
             checks,
             answers: vec![AnswerTimeout::default(); connections],
             has_carrier: true,
@@ -136,7 +137,7 @@ impl Lan {
     /// Waits for a frame or a deadline. Cancel safe.
     pub(crate) async fn wait(&mut self) -> io::Result<WakeReason> {
         let checks = self.answers.iter().filter_map(AnswerTimeout::due);
-        let due = self.shapers.iter().filter_map(Shaper::due).chain(checks).chain(self.core.deadline()).min();
+        let due = self.queues.iter().filter_map(FairQueue::due).chain(checks).chain(self.core.deadline()).min();
         let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
         tokio::select! {
             received = self.port.receive(&mut self.buffer) => received.map(WakeReason::Frame),
@@ -152,8 +153,7 @@ impl Lan {
         self.core.delivered(&self.buffer[..*length])
     }
 
-    /// Handles what [`wait`](Self::wait) returned and sends what is due. Call it after each wait and after
-    /// [`send`](Self::send).
+    /// Handles what [`wait`](Self::wait) returned, and sends the requests that are due. Call it after each wait.
     pub(crate) async fn proceed(
         &mut self,
         woken: WakeReason,
@@ -180,11 +180,25 @@ impl Lan {
         self.check(|answers| answers.due().is_some_and(|due| due <= now));
         // Deadlines are checked after each frame, because under load there may be no idle moment.
         let actions = self.core.tick(self.now());
-        self.perform(actions, tell).await?;
-        for (shaper, sent) in self.shapers.iter_mut().zip(&mut self.sent) {
-            while let Some(frame) = shaper.pop(self.started.elapsed()) {
-                self.port.send(&frame).await?;
-                *sent += 1;
+        self.perform(actions, tell).await
+    }
+
+    /// Sends the queued metaframes that are due. Call it after [`proceed`](Self::proceed) and after
+    /// [`enqueue`](Self::enqueue). `finish` is the last step for data, such as its encryption; `None` drops the metaframe.
+    pub(crate) async fn send_queued(&mut self, mut finish: impl FnMut(Vec<u8>) -> Option<Vec<u8>>) -> io::Result<()> {
+        // One reading of the clock, so that the loop ends although the port is slower than the rate.
+        let now = self.started.elapsed();
+        for (n, queue) in self.queues.iter_mut().enumerate() {
+            while let Some(Packet { bytes, lane, .. }) = queue.pop(now) {
+                let finished = if lane == Lane::Own { Some(bytes) } else { finish(bytes) };
+                let Some(metaframe) = finished else { continue };
+                match self.core.metaframe(n, &metaframe) {
+                    Ok(frame) => {
+                        self.port.send(&frame).await?;
+                        self.sent[n] += 1;
+                    }
+                    Err(why) => tracing::debug!(?why, "a queued metaframe does not fit its metalink any more"),
+                }
             }
         }
         Ok(())
@@ -210,15 +224,24 @@ impl Lan {
         self.checks != Checks::WithoutTunnel && self.held(n).is_some() && (!self.has_carrier || is_unanswered())
     }
 
-    /// Queues a metaframe for a connection, to be sent within its rate. `false`: the queue is full.
-    pub(crate) fn send(&mut self, n: usize, metaframe: &[u8]) -> Result<bool, NotSent> {
-        let frame = self.core.metaframe(n, metaframe)?;
-        self.answers[n].sent(self.started.elapsed());
-        Ok(self.shapers[n].push(frame))
+    /// Queues a metaframe for a connection, to be sent within its rate. `growth`: bytes that its last step will add.
+    pub(crate) fn enqueue(&mut self, n: usize, metaframe: &[u8], lane: Lane, growth: usize) -> Result<(), NotSent> {
+        let length = metaframe.len() + growth;
+        self.core.check_length(n, length)?;
+
+        let now = self.started.elapsed();
+        self.answers[n].sent(now);
+        self.queues[n].push(now, Packet { bytes: metaframe.to_vec(), frame_len: frame_len(length), lane });
+        Ok(())
     }
 
-    /// Removes and returns the metaframes that were queued for a metalink when it ended, each with the number of its
-    /// connection.
+    /// Number of metaframes that a connection's queue has dropped.
+    pub(crate) fn dropped(&self, n: usize) -> u64 {
+        self.queues[n].dropped()
+    }
+
+    /// Removes and returns the data that was queued for a metalink when it ended, before its last step, each metaframe with
+    /// the number of its connection.
     pub(crate) fn take_undelivered(&mut self) -> Vec<(usize, Vec<u8>)> {
         std::mem::take(&mut self.left)
     }
@@ -250,11 +273,11 @@ impl Lan {
                 Action::Tell(event) => tell(now, &event),
             }
         }
-        for (n, shaper) in self.shapers.iter_mut().enumerate() {
+        for (n, queue) in self.queues.iter_mut().enumerate() {
             let held = self.core.held(n);
-            shaper.set_rate(held.map_or(0, |held| held.rate));
+            queue.set_rate(held.map_or(0, |held| held.rate));
             if held.is_none() {
-                self.left.extend(shaper.take().filter_map(|frame| Some((n, frames::payload(&frame)?.to_vec()))));
+                self.left.extend(queue.take_data().into_iter().map(|packet| (n, packet.bytes)));
             }
         }
         Ok(())

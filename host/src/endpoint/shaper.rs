@@ -1,33 +1,25 @@
-//! Limits a metalink to its rate, and queues bursts instead of dropping them.
+//! A first-in, first-out queue with a rate, for programs. dmux's own daemons use the fair queue of `queue/`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Queue limit, bytes: 0.1 s at 20 Mbit/s.
-const MAX_WAITING: usize = 256 * 1024;
-/// Maximum lead over the rate, which makes up for the timer's granularity. A gateway's meter allows more.
-const BURST: Duration = Duration::from_millis(5);
-/// Time of a stall that a queue makes up for. With [`BURST`] it stays below the 20 ms of the first gateways' meters.
-const CATCH_UP: Duration = Duration::from_millis(12);
-const NANOS: u128 = 1_000_000_000;
+use crate::queue::Pacer;
 
-/// A queue that is drained at a rate (virtual scheduling algorithm, ITU-T I.371). Pure.
+/// Queue limit, bytes.
+const MAX_WAITING: usize = 256 * 1024;
+
+/// A queue that is drained at a rate. Pure.
 #[derive(Debug, Default)]
 pub struct Shaper {
-    /// Rate in bit/s; 0 stops sending.
-    rate: u64,
-    /// Theoretical time at which the link is idle again.
-    free: Duration,
+    pacer: Pacer,
     waiting: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// Frames were still waiting after the last one left.
-    is_backlogged: bool,
 }
 
 impl Shaper {
     /// Sets the rate, bit/s.
     pub fn set_rate(&mut self, rate: u64) {
-        self.rate = rate;
+        self.pacer.set_rate(rate);
     }
 
     /// Queues a frame; `false` if the queue is full and the frame is dropped.
@@ -48,17 +40,13 @@ impl Shaper {
         }
         let frame = self.waiting.pop_front()?;
         self.bytes -= frame.len();
-        let nanos = frame.len() as u128 * 8 * NANOS / u128::from(self.rate);
-        let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let earliest = if self.is_backlogged { now.saturating_sub(CATCH_UP) } else { now };
-        self.free = self.free.max(earliest).saturating_add(takes);
-        self.is_backlogged = !self.waiting.is_empty();
+        self.pacer.sent(now, frame.len(), !self.waiting.is_empty());
         Some(frame)
     }
 
     /// Time at which the next frame may be sent; `None` if the queue is empty or the rate is 0.
     pub fn due(&self) -> Option<Duration> {
-        (self.rate > 0 && !self.waiting.is_empty()).then(|| self.free.saturating_sub(BURST))
+        if self.waiting.is_empty() { None } else { self.pacer.due() }
     }
 
     /// Empties the queue, because the metalink has ended. Returns the number of dropped frames.
@@ -77,6 +65,9 @@ impl Shaper {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    /// The lead that a pacer allows.
+    const BURST: Duration = Duration::from_millis(5);
 
     #[test]
     fn frames_go_at_the_rate_and_one_always_goes_at_once() {

@@ -10,11 +10,15 @@ use dmux_wire::ProtocolId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::metalink::METALINK;
+use super::pacing::{Metalink, Pacing, RateRequest, Released};
 use super::peer_list::{PeerList, PeersByProtocol};
+use super::sink::{Content, Unfinished};
 use super::{Action, Event, Now, Outgoing, RouterCore, Sink, Transport};
 use crate::credentials::{Credentials, CredentialsWatch};
 use crate::link::MAX_FRAME;
 use crate::status::RouterMonitor;
+use crate::status::router::RouterPackets;
 
 /// Packet counters of a router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -33,6 +37,7 @@ pub struct RouterDaemon<T, S> {
     renewed: CredentialsWatch,
     /// The addresses of the clients that are served; `None`: all.
     clients: Option<dmux_wire::Ipv4Prefix>,
+    pacing: Pacing,
     stats: Stats,
     monitor: RouterMonitor,
     /// One for each core, if they are requested.
@@ -50,6 +55,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             sink,
             renewed: CredentialsWatch::default(),
             clients: None,
+            pacing: Pacing::new(rand::random()),
             stats: Stats::default(),
             monitor: RouterMonitor::default(),
             peer_lists: Vec::new(),
@@ -106,8 +112,9 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         })
         .await?;
         while !self.cores.iter().all(RouterCore::is_stopped) {
+            self.send_queued().await?;
             let poll = self.poll_peers().await?;
-            let due = self.cores.iter().filter_map(RouterCore::deadline).chain(poll).min();
+            let due = self.cores.iter().filter_map(RouterCore::deadline).chain(poll).chain(self.pacing.due()).min();
             let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
             tokio::select! {
                 received = self.transport.receive(&mut buffer) => {
@@ -120,19 +127,16 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
                     // Deadlines are checked after each datagram, because under load there may be no idle moment.
                     self.each(&mut tell, RouterCore::tick).await?;
                 }
-                outgoing = self.sink.outgoing() => {
-                    let Outgoing { gateway, payloads, length } = outgoing?;
-                    self.stats.returned += payloads.len().div_ceil(length.max(1)) as u64;
-                    if let Some(longest) = self.transport.send_many(gateway, &payloads, length).await? {
-                        self.sink.too_long(longest);
-                    }
+                packets = self.sink.unfinished() => {
+                    self.send_or_queue(packets?).await?;
                     self.each(&mut tell, RouterCore::tick).await?;
                 }
                 () = sleep(wait) => self.each(&mut tell, RouterCore::tick).await?,
                 request = self.monitor.request() => {
                     let now = self.now().mono;
                     let registrations = self.cores.iter().map(|core| core.status(now)).collect();
-                    let packets = (self.stats.delivered, self.stats.returned);
+                    let Stats { delivered, returned } = self.stats;
+                    let packets = RouterPackets { delivered, returned, over_rate: self.pacing.dropped() };
                     self.monitor.answer(packets, self.sink.denials(), self.sink.encryption(), registrations, request);
                 }
                 outage = next_outage(outages.as_mut()) => {
@@ -163,6 +167,9 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     ) -> io::Result<()> {
         let Some(delivery) = self.cores.iter().find_map(|core| core.delivery(from, payload)) else {
             let now = self.started.elapsed();
+            if self.pacing.takes(payload) {
+                return Ok(());
+            }
             let mut lists = self.cores.iter().zip(&mut self.peer_lists);
             if lists.any(|(core, list)| from == core.identity().0.registration && list.takes(now, payload)) {
                 return Ok(());
@@ -175,10 +182,63 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         {
             return Ok(());
         }
+
         self.stats.delivered += 1;
-        if let Some(answer) = self.sink.packet(&delivery) {
+        if let Some(metalink) = Metalink::of(from, delivery.shim.protocol, delivery.origin) {
+            self.pacing.received_from(self.started.elapsed(), metalink);
+        }
+        let Some(answer) = self.sink.packet(&delivery) else { return Ok(()) };
+
+        let payloads = delivery.answer(&answer);
+        let outgoing = Outgoing { gateway: from, length: payloads.len(), payloads };
+        self.send_or_queue(Unfinished { outgoing, content: Content::Messages }).await
+    }
+
+    /// Queues the packets that go to metalinks, and sends the others.
+    async fn send_or_queue(&mut self, packets: Unfinished) -> io::Result<()> {
+        let Some(Unfinished { outgoing, content }) = self.pacing.admit(self.started.elapsed(), packets) else {
+            return Ok(());
+        };
+        match content {
+            Content::Messages => self.send_messages(outgoing).await,
+            Content::Data | Content::ToEncrypt { .. } => self.send_data(outgoing).await,
+        }
+    }
+
+    /// Sends the queued packets and the requests for rates that are due.
+    async fn send_queued(&mut self) -> io::Result<()> {
+        let now = self.started.elapsed();
+        for released in self.pacing.take_due(now) {
+            match released {
+                Released::Messages(messages) => self.send_messages(messages).await?,
+                Released::Data(data) => self.send_data(data).await?,
+            }
+        }
+
+        for RateRequest { route, payload } in self.pacing.take_requests(now) {
+            // A router's own metalink carries no control messages.
+            let to = match self.cores.first() {
+                Some(core) if route.address == METALINK => core.identity().0.registration,
+                _ => route.address,
+            };
+            self.transport.send(to, &payload).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_messages(&mut self, messages: Outgoing) -> io::Result<()> {
+        for message in messages.payloads.chunks(messages.length.max(1)) {
             self.stats.returned += 1;
-            self.transport.send(from, &delivery.answer(&answer)).await?;
+            self.transport.send(messages.gateway, message).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_data(&mut self, data: Outgoing) -> io::Result<()> {
+        let Some(Outgoing { gateway, payloads, length }) = self.sink.finish(data) else { return Ok(()) };
+        self.stats.returned += payloads.len().div_ceil(length.max(1)) as u64;
+        if let Some(longest) = self.transport.send_many(gateway, &payloads, length).await? {
+            self.sink.too_long(longest);
         }
         Ok(())
     }

@@ -7,9 +7,10 @@ use std::time::Instant;
 
 use dmux_kit::router::Problem;
 use dmux_wire::frame::Datagram;
-use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
+use dmux_wire::{ORIGIN_LEN, Origin, SHIM_LEN};
 use tokio::sync::watch;
 
+use super::sink::{Content, Unfinished};
 use super::{Delivery, Outgoing, Sink, relay};
 use crate::credentials::Credentials;
 use crate::secure::{OVERHEAD, Protected, Received, RouterEncryption, session_origin};
@@ -37,6 +38,13 @@ impl<S> EncryptedSink<S> {
     /// Passes packets to `sink`.
     pub fn new(sink: S, encryption: Option<(RouterEncryption, watch::Receiver<Credentials>)>) -> Self {
         Self { sink, encryption, added: 0, queued: VecDeque::new(), started: Instant::now() }
+    }
+
+    /// The client's real origin, if these packets are addressed to its session.
+    fn client_of_session(&self, packets: &Outgoing) -> Option<Origin> {
+        let (encryption, _) = self.encryption.as_ref()?;
+        let origin = Datagram::parse(&packets.payloads).ok()?.origin?;
+        encryption.address(&origin)
     }
 }
 
@@ -72,36 +80,58 @@ impl<S: Sink> Sink for EncryptedSink<S> {
     }
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
-        if let Some(message) = self.queued.pop_front() {
-            return Ok(message);
-        }
         loop {
-            let mut outgoing = self.sink.outgoing().await?;
-            self.added = 0;
-            let Some((encryption, _)) = &mut self.encryption else { return Ok(outgoing) };
-            // All payloads are for one client.
-            let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&outgoing.payloads) else {
-                return Ok(outgoing);
-            };
-            if relay::is_relayed(outgoing.gateway, &origin) {
+            let Unfinished { outgoing, content } = self.unfinished().await?;
+            if content == Content::Messages {
                 return Ok(outgoing);
             }
-            if let Some(address) = encryption.address(&origin) {
-                let headers = Datagram { shim, origin: Some(address), payload: &[] }.to_vec();
-                for payload in outgoing.payloads.chunks_mut(outgoing.length.max(HEADERS)) {
-                    if let Some(start) = payload.get_mut(..HEADERS) {
-                        start.copy_from_slice(&headers);
-                    }
+            if let Some(finished) = self.finish(outgoing) {
+                return Ok(finished);
+            }
+        }
+    }
+
+    async fn unfinished(&mut self) -> io::Result<Unfinished> {
+        if let Some(outgoing) = self.queued.pop_front() {
+            return Ok(Unfinished { outgoing, content: Content::Messages });
+        }
+
+        let outgoing = self.sink.outgoing().await?;
+        let content = match self.client_of_session(&outgoing) {
+            Some(client) => Content::ToEncrypt { client, growth: OVERHEAD },
+            None => Content::Data,
+        };
+        Ok(Unfinished { outgoing, content })
+    }
+
+    fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
+        let mut data = self.sink.finish(data)?;
+        self.added = 0;
+        let Some((encryption, _)) = &mut self.encryption else { return Some(data) };
+        // All payloads are for one client.
+        let Ok(Datagram { shim, origin: Some(origin), .. }) = Datagram::parse(&data.payloads) else {
+            return Some(data);
+        };
+        if relay::is_relayed(data.gateway, &origin) {
+            return Some(data);
+        }
+
+        if let Some(address) = encryption.address(&origin) {
+            let headers = Datagram { shim, origin: Some(address), payload: &[] }.to_vec();
+            for payload in data.payloads.chunks_mut(data.length.max(HEADERS)) {
+                if let Some(start) = payload.get_mut(..HEADERS) {
+                    start.copy_from_slice(&headers);
                 }
             }
-            match encryption.protect(self.started.elapsed(), &origin, &outgoing.payloads, outgoing.length, HEADERS) {
-                Protected::Clear => return Ok(outgoing),
-                Protected::Encrypted { payloads, length } => {
-                    self.added = OVERHEAD;
-                    return Ok(Outgoing { payloads, length, ..outgoing });
-                }
-                Protected::Dropped => {}
+        }
+
+        match encryption.protect(self.started.elapsed(), &origin, &data.payloads, data.length, HEADERS) {
+            Protected::Clear => Some(data),
+            Protected::Encrypted { payloads, length } => {
+                self.added = OVERHEAD;
+                Some(Outgoing { payloads, length, ..data })
             }
+            Protected::Dropped => None,
         }
     }
 
@@ -138,7 +168,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::time::Duration;
 
-    use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+    use dmux_wire::{ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
 
     use super::*;
     use crate::router::ReturnPath;

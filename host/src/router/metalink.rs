@@ -6,15 +6,17 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
 use std::time::Duration;
 
-use dmux_wire::{DMUX_PORT, Shim};
+use dmux_wire::DMUX_PORT;
+use dmux_wire::frame::Datagram;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::credentials::Credentials;
 use crate::endpoint::{AccessPort, Checks, EndpointCore, Event, Lan, WakeReason};
+use crate::queue::{FlowId, Lane};
 use crate::transport::Transport;
 
 /// The gateway in the return paths of packets from a metalink. No host has this address (RFC 1122, 3.2.1.3).
-const METALINK: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(0, 0, 0, 1), DMUX_PORT);
+pub(super) const METALINK: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(0, 0, 0, 1), DMUX_PORT);
 /// Datagrams that wait between the router and its endpoint, in each direction.
 const QUEUE: usize = 1024;
 
@@ -123,6 +125,7 @@ impl RouterEndpoint {
                 let _ = to_router.try_send(datagram.to_vec());
             }
             lan.proceed(woken, &mut report).await?;
+            lan.send_queued(Some).await?;
             lan.take_undelivered();
         }
         Ok(())
@@ -131,9 +134,16 @@ impl RouterEndpoint {
 
 /// Queues a datagram at the metalink of its protocol.
 fn send(lan: &mut Lan, datagram: &[u8]) {
-    let Ok((shim, _)) = Shim::parse(datagram) else { return };
+    let Ok(Datagram { shim, origin, payload }) = Datagram::parse(datagram) else { return };
     let Some(n) = lan.metanets().position(|metanet| metanet.protocol == shim.protocol) else { return };
-    if let Err(why) = lan.send(n, datagram) {
+
+    // Encrypted packets show no flows, so they take turns by client. The router's own answers have no lane before the data,
+    // because any client can ask for more of them than the metalink carries.
+    let lane = match Lane::of_data(shim.protocol, datagram, datagram.len() - payload.len()) {
+        Lane::Opaque { .. } => Lane::Opaque { flow: FlowId::of(origin) },
+        lane => lane,
+    };
+    if let Err(why) = lan.enqueue(n, datagram, lane, 0) {
         tracing::debug!(?why, "an answer is dropped");
     }
 }

@@ -5,7 +5,7 @@
 //!  transport ──datagram──▶ RouterCore (pure) ──Action::Send──▶ transport
 //!      │                        ▲   └──────────Action::Tell──▶ events
 //!      │ forward packets        │ tick
-//!      └──▶ Sink ──answers──▶ transport
+//!      └──▶ Sink ──answers──▶ Pacing (pure; queues those to metalinks) ──▶ transport
 //! ```
 
 mod core;
@@ -13,6 +13,7 @@ mod daemon;
 mod encryption;
 pub mod ipv6;
 pub mod metalink;
+mod pacing;
 mod peer_list;
 mod relay;
 mod sequence;

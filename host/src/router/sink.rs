@@ -4,7 +4,7 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddrV4};
 
 use dmux_kit::router::Problem;
-use dmux_wire::ipv6;
+use dmux_wire::{Origin, ipv6};
 use tokio::sync::watch;
 
 use super::Delivery;
@@ -26,6 +26,22 @@ pub trait Sink: Send {
         Self: Sized,
     {
         std::future::pending()
+    }
+
+    /// As [`outgoing`](Self::outgoing), but before the last step, so that the router can queue, mark and drop packets while
+    /// they are in the clear. Must be cancel safe.
+    #[doc(hidden)]
+    fn unfinished(&mut self) -> impl Future<Output = io::Result<Unfinished>> + Send
+    where
+        Self: Sized,
+    {
+        async { Ok(Unfinished { outgoing: self.outgoing().await?, content: Content::Data }) }
+    }
+
+    /// The last step for data from [`unfinished`](Self::unfinished), just before it is sent. `None` drops it.
+    #[doc(hidden)]
+    fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
+        Some(data)
     }
 
     /// An outgoing payload was dropped because it exceeds the path's maximum, `longest` bytes.
@@ -63,6 +79,25 @@ pub struct Outgoing {
     pub payloads: Vec<u8>,
     /// Length of each payload except the last, which may be shorter.
     pub length: usize,
+}
+
+/// Packets of a sink that may have to wait in a queue. Programs cannot name this type.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unfinished {
+    pub(super) outgoing: Outgoing,
+    pub(super) content: Content,
+}
+
+/// What [`Unfinished`] packets are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Content {
+    /// The router's own answers, such as advertisements and handshakes. They need no last step.
+    Messages,
+    /// Data for the clients that its origin headers name.
+    Data,
+    /// Data whose origin header names a session. The last step addresses it to `client`, and adds `growth` bytes to each
+    /// packet.
+    ToEncrypt { client: Origin, growth: usize },
 }
 
 /// Answers ICMPv6 echo requests and UDP datagrams over IPv6.

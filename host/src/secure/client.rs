@@ -280,6 +280,11 @@ impl ClientEncryption {
         }
     }
 
+    /// Whether packets are encrypted at present.
+    pub(crate) fn is_active(&self) -> bool {
+        self.current.is_some()
+    }
+
     /// Handles a packet from the router. Returns it if it is for this machine.
     pub(crate) fn received<'a>(&'a mut self, now: Duration, packet: &'a [u8]) -> Option<&'a [u8]> {
         self.expire(now);

@@ -27,6 +27,9 @@ pub struct RouterStatus {
     pub delivered: u64,
     /// Number of packets to clients.
     pub returned: u64,
+    /// Number of packets to clients on metalinks that were dropped, because their senders exceeded the metalink's rate.
+    #[serde(default)]
+    pub over_rate: u64,
     /// `None` if the router does not encrypt.
     pub encryption: Option<RouterEncryptionStatus>,
     /// One for each protocol.
@@ -100,6 +103,14 @@ pub struct RegistrationStatus {
     pub problem: Option<String>,
 }
 
+/// The packet counters of a [`RouterStatus`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RouterPackets {
+    pub delivered: u64,
+    pub returned: u64,
+    pub over_rate: u64,
+}
+
 /// Answers requests for the status of a router. By default there are none.
 #[derive(Debug, Default)]
 pub struct RouterMonitor {
@@ -120,17 +131,17 @@ impl RouterMonitor {
         self.requests.next().await
     }
 
-    /// Answers a request. `packets`: numbers of packets from clients and to them.
+    /// Answers a request.
     pub(crate) fn answer(
         &self,
-        packets: (u64, u64),
+        packets: RouterPackets,
         dropped: Option<Denials>,
         encryption: Option<RouterEncryptionStatus>,
         registrations: Vec<RegistrationStatus>,
         request: oneshot::Sender<RouterStatus>,
     ) {
         let name = self.device.as_deref();
-        let (delivered, returned) = packets;
+        let RouterPackets { delivered, returned, over_rate } = packets;
         let mut status = RouterStatus {
             device: self.device.clone(),
             address: name.and_then(device::address),
@@ -138,6 +149,7 @@ impl RouterMonitor {
             kernel_warning: name.and_then(device::routing_warning),
             delivered,
             returned,
+            over_rate,
             encryption,
             registrations,
             dropped,
@@ -186,14 +198,14 @@ mod tests {
             let registrations =
                 vec![registration(false, None), registration(true, None), registration(true, Some("no"))];
             RouterMonitor::new(StatusRequests::default(), None, is_routed).answer(
-                (3, 4),
+                RouterPackets { delivered: 3, returned: 4, over_rate: 5 },
                 None,
                 None,
                 registrations,
                 request,
             );
             let status = answer.await.unwrap();
-            assert_eq!((status.delivered, status.returned), (3, 4));
+            assert_eq!((status.delivered, status.returned, status.over_rate), (3, 4, 5));
             let json = serde_json::to_string(&status).unwrap();
             assert_eq!(serde_json::from_str::<RouterStatus>(&json).unwrap(), status);
             status.registrations.into_iter().map(|registration| registration.problem).collect::<Vec<_>>()

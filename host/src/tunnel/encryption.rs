@@ -6,7 +6,6 @@ use std::time::Duration;
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 
 use super::Tunnel;
-use crate::endpoint::Event;
 use crate::secure::{ClientEncryption, OVERHEAD, Protected};
 
 impl Tunnel {
@@ -17,13 +16,8 @@ impl Tunnel {
         Self { encryption: Some(encryption.into()), ..self }
     }
 
-    /// Sends packets, each after its shim, over the current path.
-    pub(super) async fn send(
-        &mut self,
-        packets: &[u8],
-        length: usize,
-        tell: &mut impl FnMut(Duration, &Event),
-    ) -> io::Result<()> {
+    /// Encrypts packets, each after its shim, and sends them over the current path. On a metalink they precede all data.
+    pub(super) async fn send(&mut self, packets: &[u8], length: usize) -> io::Result<()> {
         let now = self.started.elapsed();
         let is_unreachable = self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable());
         if self.encryption.is_none()
@@ -31,28 +25,22 @@ impl Tunnel {
             && let Some(query) = self.requirement.unanswered(now)
         {
             let datagram = [&packets[..SHIM_LEN], &query].concat();
-            self.transmit(&datagram, datagram.len(), 0, tell).await?;
+            self.transmit(&datagram, datagram.len(), 0).await?;
         }
         let encryption = self.encryption.as_mut();
         match encryption.map_or(Protected::Clear, |encryption| encryption.protect(now, packets, length, SHIM_LEN)) {
-            Protected::Clear => self.transmit(packets, length, 0, tell).await,
-            Protected::Encrypted { payloads, length } => {
-                self.transmit(&payloads, length, OVERHEAD + ORIGIN_LEN, tell).await
-            }
+            Protected::Clear => self.transmit(packets, length, 0).await,
+            Protected::Encrypted { payloads, length } => self.transmit(&payloads, length, OVERHEAD + ORIGIN_LEN).await,
             Protected::Dropped => Ok(()),
         }
     }
 
     /// Sends the handshake messages that are due.
-    pub(super) async fn send_handshake(
-        &mut self,
-        shim: &[u8],
-        tell: &mut impl FnMut(Duration, &Event),
-    ) -> io::Result<()> {
+    pub(super) async fn send_handshake(&mut self, shim: &[u8]) -> io::Result<()> {
         let now = self.started.elapsed();
         for message in self.encryption.as_mut().map(|encryption| encryption.messages(now)).unwrap_or_default() {
             let datagram = [shim, &message].concat();
-            self.transmit(&datagram, datagram.len(), 0, tell).await?;
+            self.transmit(&datagram, datagram.len(), 0).await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::credentials::Credentials;
 use crate::endpoint::{AccessPort, Checks, EndpointCore, Event, Lan, NotSent, WakeReason};
+use crate::queue::Lane;
 
 /// Number of the connection. The endpoint may have several.
 const CONNECTION: usize = 0;
@@ -58,8 +59,7 @@ impl Metalink {
         Some(packet)
     }
 
-    /// Handles what [`wait`](Self::wait) returned and sends what is due. Call it after each wait and after
-    /// [`send`](Self::send).
+    /// Handles what [`wait`](Self::wait) returned. Call it after each wait.
     pub(super) async fn proceed(
         &mut self,
         woken: WakeReason,
@@ -74,16 +74,20 @@ impl Metalink {
         lasts && !self.lan.is_silent(CONNECTION)
     }
 
-    /// Sends a packet. Returns the MTU if the packet exceeds it.
-    pub(super) fn send(&mut self, packet: &[u8]) -> Option<usize> {
-        match self.lan.send(CONNECTION, packet) {
+    /// Queues a packet, which encryption will make `growth` bytes longer. Returns the MTU if the packet exceeds it.
+    pub(super) fn enqueue(&mut self, packet: &[u8], lane: Lane, growth: usize) -> Option<usize> {
+        match self.lan.enqueue(CONNECTION, packet, lane, growth) {
             Err(NotSent::TooLong { mtu }) => Some(mtu),
-            // The queue is full: TCP slows down after the loss.
-            Ok(_) | Err(NotSent::NoMetalink) => None,
+            Ok(()) | Err(NotSent::NoMetalink) => None,
         }
     }
 
-    /// Packets that were queued when the metalink ended.
+    /// See [`Lan::send_queued`].
+    pub(super) async fn send_queued(&mut self, finish: impl FnMut(Vec<u8>) -> Option<Vec<u8>>) -> io::Result<()> {
+        self.lan.send_queued(finish).await
+    }
+
+    /// Packets of the programs that were queued when the metalink ended. They are not encrypted yet.
     pub(super) fn take_undelivered(&mut self) -> Vec<Vec<u8>> {
         self.lan.take_undelivered().into_iter().map(|(_, packet)| packet).collect()
     }

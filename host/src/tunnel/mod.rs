@@ -324,7 +324,7 @@ impl Tunnel {
                     }
                     () = until(self.started, control_due) => {
                         self.change_port().await;
-                        if self.send_control_packets(&shim, &mut tell).await? {
+                        if self.send_control_packets(&shim).await? {
                             // Due at once, because the router has not answered for longer than a first report waits.
                             silence = Silence::new(self.ipv6.as_ref().map(Ipv6Client::received_at).unwrap_or_default());
                         }
@@ -350,15 +350,15 @@ impl Tunnel {
                     }
                     () = sleep_until(quiet_since + patience) => patience = EARLY_KEEPALIVES.after(patience),
                     () = until(self.started, self.path.as_ref().map(PathMtuDiscovery::due)) => {
-                        self.send_mtu_probes(&shim, &mut tell).await?;
+                        self.send_mtu_probes(&shim).await?;
                         continue;
                     }
                     () = until(self.started, self.encryption.as_deref().map(ClientEncryption::due)) => {
-                        self.send_handshake(&shim, &mut tell).await?;
+                        self.send_handshake(&shim).await?;
                         continue;
                     }
                     () = until(self.started, program_due) => {
-                        self.send_for_program(&shim, &mut tell).await?;
+                        self.send_for_program(&shim).await?;
                         continue;
                     }
                     () = &mut stop => break,
@@ -370,7 +370,7 @@ impl Tunnel {
                 if self.programs.program().is_some_and(|program| !program.has_full_width()) {
                     continue;
                 }
-                out.extend_from_slice(&shim);
+                self.send(&shim, SHIM_LEN).await?;
             } else {
                 let now = self.started.elapsed();
                 if let Some(ipv6) = &mut self.ipv6 {
@@ -380,8 +380,10 @@ impl Tunnel {
                 if let Some(path) = &mut self.path {
                     path.carried(now, length - SHIM_LEN);
                 }
+                self.send_data(&out, length).await?;
             }
-            self.send(&out, length, &mut tell).await?;
+            // The metalink's deadlines are checked here, too, because under load there may be no idle moment.
+            self.on_lan_woken(Ok(WakeReason::Due), &mut tell).await;
         }
         if let Some(metalink) = self.metalink
             && let Err(error) = metalink.leave(&mut tell).await

@@ -4,33 +4,49 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dmux_wire::SHIM_LEN;
+use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 
 use super::metalink::Metalink;
 use super::{IPV6, Tunnel};
 use crate::endpoint::{Event, WakeReason};
+use crate::queue::Lane;
+use crate::secure::{ClientEncryption, OVERHEAD, Protected};
 use crate::udp::UdpTransport;
 
 impl Tunnel {
-    /// Sends packets unchanged, each after its shim, over the current path. `added`: bytes by which each is longer than
-    /// the packet of the programs.
-    pub(super) async fn transmit(
-        &mut self,
-        packets: &[u8],
-        length: usize,
-        added: usize,
-        tell: &mut impl FnMut(Duration, &Event),
-    ) -> io::Result<()> {
+    /// Sends packets of the programs, each after its shim, over the current path.
+    pub(super) async fn send_data(&mut self, packets: &[u8], length: usize) -> io::Result<()> {
+        if !self.uses_metalink {
+            return self.send(packets, length).await;
+        }
+
+        // They are encrypted after the queue, which has to see their flows and to mark them.
+        let is_encrypted = self.encryption.as_deref().is_some_and(ClientEncryption::is_active);
+        let growth = if is_encrypted { OVERHEAD } else { 0 };
+        let protocol = self.shim.protocol;
+        let mtu = self.send_by_metalink(packets, length, growth, |packet| Lane::of_data(protocol, packet, 0)).await;
+        self.reduce_mtu(mtu, if is_encrypted { OVERHEAD + ORIGIN_LEN } else { 0 });
+        Ok(())
+    }
+
+    /// Sends packets unchanged, each after its shim, over the current path. On a metalink they precede all data. `added`:
+    /// bytes by which each is longer than the packet of the programs.
+    pub(super) async fn transmit(&mut self, packets: &[u8], length: usize, added: usize) -> io::Result<()> {
         let longest = if self.uses_metalink {
-            self.send_by_metalink(packets, length, tell).await
+            self.send_by_metalink(packets, length, 0, |_| Lane::Own).await
         } else {
             send_by_tunnel(&self.transport, self.service, packets, length).await?
         };
-        if let Some(longest) = longest.map(|longest| longest.saturating_sub(added)) {
-            let now = self.started.elapsed();
-            self.programs.reduce_mtu(self.path.as_mut().map_or(longest, |path| path.refused(now, longest)));
-        }
+        self.reduce_mtu(longest, added);
         Ok(())
+    }
+
+    /// Tells the programs if the path has refused packets above `longest`, of which `added` bytes are not theirs.
+    fn reduce_mtu(&mut self, longest: Option<usize>, added: usize) {
+        let Some(longest) = longest else { return };
+        let longest = longest.saturating_sub(added);
+        let now = self.started.elapsed();
+        self.programs.reduce_mtu(self.path.as_mut().map_or(longest, |path| path.refused(now, longest)));
     }
 
     /// Handles an event of the access LAN. Returns whether it was a packet.
@@ -56,6 +72,7 @@ impl Tunnel {
             Err(error) => Err(error),
         };
         self.keep_lan(done);
+        self.send_queued().await;
         came
     }
 
@@ -69,18 +86,17 @@ impl Tunnel {
 
     /// Selects the metalink or the tunnel. Returns whether the path has changed.
     pub(super) async fn select_path(&mut self, shim: &[u8]) -> io::Result<bool> {
-        if let Some(metalink) = &mut self.metalink {
-            for packet in metalink.take_undelivered() {
-                let packet = [shim, &packet].concat();
-                send_by_tunnel(&self.transport, self.service, &packet, packet.len()).await?;
-            }
-        }
         let carries = self.metalink.as_ref().is_some_and(Metalink::is_usable);
         let changes = carries != self.uses_metalink;
         self.uses_metalink = carries;
         if changes {
             self.renew_encryption();
             tracing::info!(way = if carries { "metalink" } else { "tunnel" }, "packets use another path");
+        }
+
+        for packet in self.metalink.as_mut().map(Metalink::take_undelivered).unwrap_or_default() {
+            let datagram = [shim, &packet].concat();
+            self.send_data(&datagram, datagram.len()).await?;
         }
         Ok(changes)
     }
@@ -116,20 +132,39 @@ impl Tunnel {
         &mut self,
         packets: &[u8],
         length: usize,
-        tell: &mut impl FnMut(Duration, &Event),
+        growth: usize,
+        lane: impl Fn(&[u8]) -> Lane,
     ) -> Option<usize> {
         let metalink = self.metalink.as_mut()?;
         let mut longest = None;
         for packet in packets.chunks(length).map(|packet| &packet[SHIM_LEN..]) {
             // Ethernet pads an empty keepalive with zeros. Only IPv6 routers can determine that from a packet.
             if !packet.is_empty() || self.shim.protocol == IPV6 {
-                longest = metalink.send(packet).or(longest);
+                longest = metalink.enqueue(packet, lane(packet), growth).or(longest);
             }
             self.carried.by_metalink += u64::from(!packet.is_empty());
         }
-        let done = metalink.proceed(WakeReason::Due, tell).await;
-        self.keep_lan(done);
+
+        self.send_queued().await;
         longest
+    }
+
+    /// Sends the packets that the metalink's queue releases now.
+    async fn send_queued(&mut self) {
+        let Some(metalink) = &mut self.metalink else { return };
+        let now = self.started.elapsed();
+        let done = metalink.send_queued(|packet| protected(self.encryption.as_deref_mut(), now, packet)).await;
+        self.keep_lan(done);
+    }
+}
+
+/// A packet in the form in which it may be sent; `None` if encryption is required and there are no keys.
+fn protected(encryption: Option<&mut ClientEncryption>, now: Duration, packet: Vec<u8>) -> Option<Vec<u8>> {
+    let Some(encryption) = encryption else { return Some(packet) };
+    match encryption.protect(now, &packet, packet.len(), 0) {
+        Protected::Clear => Some(packet),
+        Protected::Encrypted { payloads, .. } => Some(payloads),
+        Protected::Dropped => None,
     }
 }
 

@@ -10,7 +10,6 @@ use dmux_overlay::pipe::Pipe;
 use super::path_mtu::PathMtuDiscovery;
 use super::shared_socket::SharedSocket;
 use super::{DEFAULT_MTU, Local, Tunnel, TunnelConfig};
-use crate::endpoint;
 use crate::narrow::{Halves, Unwrapped, Width};
 use crate::tickets::{Keepalive, TicketHolder};
 
@@ -222,11 +221,7 @@ impl Tunnel {
     }
 
     /// Sends the keepalive or the repetition that is due.
-    pub(super) async fn send_for_program(
-        &mut self,
-        shim: &[u8],
-        tell: &mut impl FnMut(Duration, &endpoint::Event),
-    ) -> io::Result<()> {
+    pub(super) async fn send_for_program(&mut self, shim: &[u8]) -> io::Result<()> {
         let now = self.started.elapsed();
         let Local::Socket(program) = &mut self.programs else { return Ok(()) };
         let datagram = match &mut program.recovery {
@@ -245,6 +240,6 @@ impl Tunnel {
         };
         self.follow_router();
         self.change_port().await;
-        self.send(&datagram, datagram.len(), tell).await
+        self.send(&datagram, datagram.len()).await
     }
 }

@@ -70,6 +70,11 @@ pub mod internal {
     /// and replicated.
     pub const METALINK_ROUTER_PORT: u16 = 51_704;
 
+    /// Metalinks in one request for rates.
+    pub const MAX_RATES: usize = 48;
+    /// Bytes of padding for each of them, which make the request as long as any answer.
+    pub const RATE_PADDING: usize = 20;
+
     /// UDP port of the tunnels between agents.
     pub const AGENT_PORT: u16 = 51_705;
     /// The inner addresses of machines that have joined: a part of the range for benchmarks, which is never routed (RFC 6890).

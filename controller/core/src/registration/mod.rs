@@ -59,6 +59,7 @@ mod foreign_keepalives;
 mod gateway_drains;
 mod grace;
 mod members;
+mod metalink_rates;
 mod peer_lists;
 mod pending;
 mod reception_clock;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_mechanisms::SourceLimiter;
@@ -25,6 +26,7 @@ use super::sessions::Sessions;
 use super::signature_quota::SignatureQuota;
 use super::{CallId, EXPIRE_RETRY, Effect, IgnoredMessage, Level, Now, RegistrationView, describe};
 use crate::admission::{AdmissionConfig, Authorities, Cookies, PROPOSAL_DEADLINE, ProposalFailed, Refused, Token};
+use crate::lending::Loans;
 use crate::model::{self, Command, RegistrationKey, Reply};
 
 /// Refusal reasons after which a proven source gets no further signature verification for an interval.
@@ -62,6 +64,7 @@ pub struct Registrar {
     pub(super) gateway_drains: GatewayDrains,
     pub(super) has_provisional: bool,
     pub(super) peer_lists: PeerLists,
+    pub(super) loans: Arc<Loans>,
     pub(super) notes: Notes,
     /// Limits the routers that are asked to register again.
     pub(super) renewals: SourceLimiter<RegistrationKey>,
@@ -86,6 +89,7 @@ impl Registrar {
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
             peer_lists: PeerLists::default(),
+            loans: Arc::default(),
             notes: Notes::default(),
             renewals: SourceLimiter::new(1, RENEWALS_PER_SECOND),
         }
@@ -206,6 +210,7 @@ impl Registrar {
             Kind::Deregister(request) => Some(self.deregister(now, view, asker, request)),
             Kind::Join(request) if !asker.is_call() => Some(self.join(now, view, asker, request)),
             Kind::ListPeers(request) if !asker.is_call() => Some(self.list_peers(now, view, asker, request)),
+            Kind::GetRates(request) if !asker.is_call() => Some(self.get_rates(view, asker, request)),
             _ => None,
         }
     }

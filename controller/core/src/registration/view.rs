@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use dmux_wire::GatewayId;
+use dmux_wire::{GatewayId, ProtocolId};
 
 use crate::model::peering::ClusterId;
-use crate::model::{Change, Config, Destination, Fingerprint, Level, Model, Registration, RegistrationKey};
+use crate::model::{Change, Config, Destination, Fingerprint, Level, MetalinkId, Model, Registration, RegistrationKey};
 
 /// The part of the replicated state that a [`Registrar`](super::Registrar) reads. It is this node's copy, which may
 /// lag.
@@ -97,6 +97,18 @@ pub trait RegistrationView {
     fn guest_authorities(&self, _: Destination) -> Vec<(ClusterId, Vec<u8>)> {
         Vec::new()
     }
+
+    /// Whether the switches accept a router's packets to clients: it is registered here, or at a peer that exports it.
+    #[doc(hidden)]
+    fn may_return(&self, key: &RegistrationKey) -> bool {
+        self.registration(key).is_some()
+    }
+
+    /// The promised rate of a metalink in bit/s, if it leads to a metanet of this protocol.
+    #[doc(hidden)]
+    fn metalink_rate(&self, _: MetalinkId, _: ProtocolId) -> Option<u64> {
+        None
+    }
 }
 
 impl RegistrationView for Model {
@@ -182,5 +194,14 @@ impl RegistrationView for Model {
 
     fn guest_authorities(&self, destination: Destination) -> Vec<(ClusterId, Vec<u8>)> {
         Model::guest_authorities(self, destination).map(|(peer, certificate)| (peer, certificate.to_vec())).collect()
+    }
+
+    fn may_return(&self, key: &RegistrationKey) -> bool {
+        Model::registration(self, key).is_some()
+    }
+
+    fn metalink_rate(&self, id: MetalinkId, protocol: ProtocolId) -> Option<u64> {
+        let metalink = self.metalink(id)?;
+        if metalink.metanet.protocol == protocol { Some(metalink.rate) } else { None }
     }
 }

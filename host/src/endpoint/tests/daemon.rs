@@ -41,7 +41,8 @@ async fn metaframes_use_the_tunnel_until_there_is_a_metalink() {
     let (carrier, port) = (link_to(&user).await, AccessPort::Link(link_to(&lan).await));
     let carrier_address = carrier.local_addr().unwrap();
     let tunnel = Tunnel::open(SocketAddrV4::new(*address.ip(), address.port())).await.unwrap();
-    let core = endpoint(&[wanted(41, 1_000_000)], 1);
+    // The 50 metaframes below are no excess at this rate.
+    let core = endpoint(&[wanted(41, 100_000_000)], 1);
     let daemon = EndpointDaemon::new(core, port, vec![Some(carrier)], Some(tunnel));
     let (stop, stopped) = oneshot::channel::<()>();
     let events = Arc::new(Mutex::new(Vec::new()));
@@ -78,7 +79,7 @@ async fn metaframes_use_the_tunnel_until_there_is_a_metalink() {
             }
             metaframes.push(payload[0]);
             if metaframes.len() == 50 {
-                // The rate is tested with the shaper.
+                // The rate is tested with the queue.
                 assert!(metaframes.iter().copied().eq(0..50), "in order");
                 stop.take();
             }

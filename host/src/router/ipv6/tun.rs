@@ -200,6 +200,12 @@ impl Sink for TunSink {
         }
     }
 
+    fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
+        // Packets to other gateways may have been sent while these were in a queue.
+        self.last_gateway = Some(data.gateway);
+        Some(data)
+    }
+
     fn denials(&self) -> Option<Denials> {
         Some(self.filter.as_ref()?.denials(self.first_hop.dropped()))
     }

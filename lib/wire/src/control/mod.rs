@@ -13,8 +13,8 @@ pub use body::ListPeersBody;
 pub use body::{BodyError, JoinBody, MemberBody, RegisterBody, RouterReport, SessionBody};
 pub use generated::control_message::Kind;
 pub use generated::{
-    Accepted, Challenge, Check, CheckAck, ControlMessage, Deregister, DeregisterAck, Join, Joined, Keepalive,
-    KeepaliveAck, ListPeers, Peer, PeerPage, RefusalCode, Refused, Register,
+    Accepted, Challenge, Check, CheckAck, ControlMessage, Deregister, DeregisterAck, GetRates, Join, Joined, Keepalive,
+    KeepaliveAck, ListPeers, MetalinkRate, Peer, PeerPage, Rates, RefusalCode, Refused, Register,
 };
 
 pub(crate) mod generated {

@@ -8,6 +8,7 @@ mod dampening;
 mod exports;
 mod hostile;
 mod members;
+mod metalink_rates;
 mod outages;
 mod peer_lists;
 mod provisional;

@@ -1,0 +1,48 @@
+//! The rates of metalinks, for the routers that queue packets to them.
+
+use std::sync::Arc;
+
+use dmux_wire::control::{GetRates, Kind, MetalinkRate, Rates};
+use dmux_wire::internal::MAX_RATES;
+use dmux_wire::{GatewayId, ProtocolId};
+
+use super::pending::Requester;
+use super::registrar::{Proven, Registrar, reply_effects};
+use super::{Effect, RegistrationView};
+use crate::lending::Loans;
+use crate::model::{MetalinkId, Mli, RegistrationKey};
+
+/// Bytes by which a router's tunnelled frame is longer than the frame on the LAN: IPv4, UDP, shim and origin header, in place
+/// of the VLAN tag and the substrate header. The switch meters the tunnelled frame.
+const TUNNEL_OVERHEAD: u32 = (20 + 8 + 8 + 8) - (4 + 4);
+
+impl Registrar {
+    /// Sets the loans of this gateway's metalinks.
+    #[doc(hidden)]
+    pub fn set_loans(&mut self, loans: Arc<Loans>) {
+        self.loans = loans;
+    }
+
+    /// Answers a registered router. Others get nothing, not even a refusal, because routers only ever repeat the request.
+    pub(super) fn get_rates(&self, view: &dyn RegistrationView, asker: Requester, request: &GetRates) -> Vec<Effect> {
+        let Ok(protocol) = u16::try_from(request.protocol).map(ProtocolId) else { return Vec::new() };
+        let Ok(gateway) = u16::try_from(request.gateway).map(GatewayId) else { return Vec::new() };
+        if request.mlis.len() > MAX_RATES || !view.may_return(&RegistrationKey { protocol, router: asker.from }) {
+            return Vec::new();
+        }
+
+        let mut rates = Vec::new();
+        for &mli in &request.mlis {
+            let rate = self.rate_with_loan(view, MetalinkId { gateway, mli: Mli(mli) }, protocol);
+            rates.push(MetalinkRate { mli, rate: rate.unwrap_or(0) });
+        }
+        reply_effects(asker, Kind::Rates(Rates { rates, overhead: TUNNEL_OVERHEAD }), Proven::No)
+    }
+
+    fn rate_with_loan(&self, view: &dyn RegistrationView, id: MetalinkId, protocol: ProtocolId) -> Option<u64> {
+        let promised = view.metalink_rate(id, protocol)?;
+        // Loans are not replicated, so only those of this gateway are known.
+        let loan = if id.gateway == self.gateway { self.loans.get(&id.mli) } else { None };
+        Some(promised.saturating_add(loan.copied().unwrap_or(0)))
+    }
+}
