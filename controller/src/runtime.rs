@@ -232,6 +232,7 @@ impl Controller {
         let group_numbers = pipeline.has_group_numbers();
         let has_flows = pipeline.flow_addresses() > 0;
         let checks_over_ipv6 = pipeline.punts_ipv6_check_answers();
+        let meter_overhead = pipeline.meter_overhead();
         let suspicions = pipeline.has_suspicions();
         let switch = SwitchTask {
             target,
@@ -279,6 +280,7 @@ impl Controller {
             group_numbers,
             has_flows,
             checks_over_ipv6,
+            meter_overhead,
             suspicions,
             clock_unit,
             offered: offered.clone(),

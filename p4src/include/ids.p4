@@ -143,7 +143,7 @@
 #define METER_METALINK_TX       0x15000002
 #define METER_DISCOVERY         0x15000003
 
-/* Registers (0x16). Next free: 0x16000011 */
+/* Registers (0x16). Next free: 0x16000012 */
 #define REGISTER_CLIENT_SEEN    0x16000001
 #define REGISTER_LAST_REPORT    0x16000002
 #define REGISTER_FLOW_CLIENT    0x16000003
@@ -160,6 +160,7 @@
 #define REGISTER_IPV6_CLIENT_LOW 0x1600000E
 #define REGISTER_IPV6_FRAGMENT_END 0x1600000F
 #define REGISTER_IPV6_EXIT      0x16000010
+#define REGISTER_METALINK_TX_CREDIT 0x16000011
 
 /* Digests (0x17): p4c derives their identifiers from a hash of their names (lan_source_t, suspicion_t, violation_t). */
 

@@ -263,18 +263,6 @@ class ReportsAreRateLimited(Upstream):
         self.assertIn(reports.count((self.CELL, NEAR_MLI, NEAR_PORT)), range(1, 100))
 
 
-class Downstream(AccessTest):
-    def runTest(self):
-        frame = into(ROUTER_SIDE, return_to_near(bytes(40)))
-        before = self.cell("metalink_tx_red", NEAR_CELL)
-        self.set_direct_meter("metalink_tx", {"gateway": GATEWAY_ID, "mli": NEAR_MLI, "protocol": PROTOCOL}, 1, 2 * len(frame) + 10)
-        outcome = self.exchange(ROUTER_SIDE, *[frame] * 4)
-        self.assertEqual(outcome.sent[NEAR_PORT], [downward(bytes(40))] * 2)
-        self.assertEqual(outcome.drops, {"metalink_rate": (2, 2 * len(frame))})
-        self.assertEqual(self.cell("metalink_tx_red", NEAR_CELL), (before[0] + 2, before[1] + 2 * len(frame)))
-        self.assertEqual(self.cell("metalink_tx_red", FAR_CELL), (0, 0))
-
-
 class ControlMli(AccessTest):
     def runTest(self):
         frame = upward(b"connect", NEAR_CONTROL_MLI)

@@ -55,6 +55,8 @@ pub(crate) struct Context {
     pub has_flows: bool,
     /// Whether the program punts the answers to checks over IPv6.
     pub checks_over_ipv6: bool,
+    /// Bytes that a metalink's meter counts for each packet from a router, in addition to its frame on the LAN.
+    pub meter_overhead: u32,
     /// The switch's clock, as read from the last packet-in of this session.
     pub switch_clock: Option<SwitchClock>,
     /// Sink of packet-outs.

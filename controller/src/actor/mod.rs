@@ -108,6 +108,8 @@ pub(crate) struct ActorChannels {
     pub has_flows: bool,
     /// Whether the program punts the answers to checks over IPv6.
     pub checks_over_ipv6: bool,
+    /// Bytes that a metalink's meter counts for each packet from a router, in addition to its frame on the LAN.
+    pub meter_overhead: u32,
     /// Whether the program reports signs that routers and members have failed.
     pub suspicions: bool,
     pub clock_unit: ClockUnit,
@@ -225,6 +227,7 @@ impl Actor {
                 sizes,
                 has_flows: channels.has_flows,
                 checks_over_ipv6: channels.checks_over_ipv6,
+                meter_overhead: channels.meter_overhead,
                 switch_clock: None,
                 frames,
                 packet_outs: 0,

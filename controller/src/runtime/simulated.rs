@@ -92,6 +92,7 @@ impl SimulatedController {
             group_numbers: true,
             has_flows: true,
             checks_over_ipv6: false,
+            meter_overhead: 0,
             suspicions: false,
             clock_unit: ClockUnit::Micros,
             offered: PeerServices::default(),

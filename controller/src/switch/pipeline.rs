@@ -17,6 +17,7 @@ use dmux_tables::registers::{CLIENT_SEEN, FLOW_CLIENT};
 use ring::digest;
 use thiserror::Error;
 
+use super::metering::MeterArrays;
 use crate::config::MAX_FLOW_ADDRESSES;
 use crate::explain::ClientSeen;
 use crate::internal::ClockUnit;
@@ -253,6 +254,22 @@ impl Pipeline {
     /// Whether the answers of direct members to checks over IPv6 reach the controller.
     pub(crate) fn punts_ipv6_check_answers(&self) -> bool {
         self.p4info.counter_named(compatibility::IPV6_CHECK_ANSWERS).is_some()
+    }
+
+    /// Bytes that the meter of a metalink counts for each packet from a router, in addition to its frame on the LAN.
+    pub(crate) fn meter_overhead(&self) -> u32 {
+        /// IPv4, UDP, shim and origin header, in place of the VLAN tag and the substrate header.
+        const TUNNEL: u32 = (20 + 8 + 8 + 8) - (4 + 4);
+        /// A Tofino's meters also count Ethernet's frame check sequence.
+        const FCS: u32 = 4;
+
+        if compatibility::has_register(&self.p4info, compatibility::TX_CREDIT) {
+            0
+        } else if MeterArrays::of(&self.p4info).is_some() {
+            TUNNEL + FCS
+        } else {
+            TUNNEL
+        }
     }
 
     /// The ids of the program's tables and digests.

@@ -7,6 +7,7 @@
 //! ```
 
 mod floods;
+mod queues;
 
 use std::net::UdpSocket;
 use std::process::Command;

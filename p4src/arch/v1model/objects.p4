@@ -10,12 +10,8 @@
 #define METERED_BY(METER) meters = METER;
 #define READ_METER(NAME, COLOR) NAME.read(COLOR)
 
-/* Empty, because direct meters are read in the actions of their tables. */
+/* Empty, because direct meters are read in the actions of their tables. MeterTx is in tx_credit.p4. */
 control MeterRx(inout metadata_t meta) {
-    apply { }
-}
-
-control MeterTx(inout metadata_t meta) {
     apply { }
 }
 

@@ -13,6 +13,7 @@
 #include "../../normalise.p4"
 
 #include "objects.p4"
+#include "tx_credit.p4"
 #include "checksum.p4"
 #include "packet_io.p4"
 #include "unreachable.p4"

@@ -17,6 +17,7 @@ const bit<48> BROADCAST_MAC = 0xFFFFFFFFFFFF;
 
 /* Colours of meters (RFC 2698). */
 typedef bit<2> color_t;
+const color_t COLOR_GREEN = 0;
 const color_t COLOR_RED = 2;
 
 /* Complemented old words of a rewritten datagram, for RFC 1624. */

@@ -12,15 +12,19 @@ use super::{Effect, RegistrationView};
 use crate::lending::Loans;
 use crate::model::{MetalinkId, Mli, RegistrationKey};
 
-/// Bytes by which a router's tunnelled frame is longer than the frame on the LAN: IPv4, UDP, shim and origin header, in place
-/// of the VLAN tag and the substrate header. The switch meters the tunnelled frame.
-const TUNNEL_OVERHEAD: u32 = (20 + 8 + 8 + 8) - (4 + 4);
+/// What this gateway's meters do beyond the replicated rates.
+#[derive(Debug, Default)]
+pub(super) struct Meters {
+    loans: Arc<Loans>,
+    overhead: u32,
+}
 
 impl Registrar {
-    /// Sets the loans of this gateway's metalinks.
+    /// Sets the loans of this gateway's metalinks, and the bytes that their meters count for each packet from a router in
+    /// addition to its frame on the LAN.
     #[doc(hidden)]
-    pub fn set_loans(&mut self, loans: Arc<Loans>) {
-        self.loans = loans;
+    pub fn set_meters(&mut self, loans: Arc<Loans>, overhead: u32) {
+        self.meters = Meters { loans, overhead };
     }
 
     /// Answers a registered router. Others get nothing, not even a refusal, because routers only ever repeat the request.
@@ -36,13 +40,13 @@ impl Registrar {
             let rate = self.rate_with_loan(view, MetalinkId { gateway, mli: Mli(mli) }, protocol);
             rates.push(MetalinkRate { mli, rate: rate.unwrap_or(0) });
         }
-        reply_effects(asker, Kind::Rates(Rates { rates, overhead: TUNNEL_OVERHEAD }), Proven::No)
+        reply_effects(asker, Kind::Rates(Rates { rates, overhead: self.meters.overhead }), Proven::No)
     }
 
     fn rate_with_loan(&self, view: &dyn RegistrationView, id: MetalinkId, protocol: ProtocolId) -> Option<u64> {
         let promised = view.metalink_rate(id, protocol)?;
         // Loans are not replicated, so only those of this gateway are known.
-        let loan = if id.gateway == self.gateway { self.loans.get(&id.mli) } else { None };
+        let loan = if id.gateway == self.gateway { self.meters.loans.get(&id.mli) } else { None };
         Some(promised.saturating_add(loan.copied().unwrap_or(0)))
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_mechanisms::SourceLimiter;
@@ -17,6 +16,7 @@ use super::exports::RENEWALS_PER_SECOND;
 use super::foreign_keepalives::ForeignKeepalives;
 use super::gateway_drains::GatewayDrains;
 use super::members::VerifiedServers;
+use super::metalink_rates::Meters;
 use super::peer_lists::PeerLists;
 use super::pending::{Pending, Purpose, RequestChannel, Requester, SlotStatus};
 use super::refusal::Throttle;
@@ -26,7 +26,6 @@ use super::sessions::Sessions;
 use super::signature_quota::SignatureQuota;
 use super::{CallId, EXPIRE_RETRY, Effect, IgnoredMessage, Level, Now, RegistrationView, describe};
 use crate::admission::{AdmissionConfig, Authorities, Cookies, PROPOSAL_DEADLINE, ProposalFailed, Refused, Token};
-use crate::lending::Loans;
 use crate::model::{self, Command, RegistrationKey, Reply};
 
 /// Refusal reasons after which a proven source gets no further signature verification for an interval.
@@ -64,7 +63,7 @@ pub struct Registrar {
     pub(super) gateway_drains: GatewayDrains,
     pub(super) has_provisional: bool,
     pub(super) peer_lists: PeerLists,
-    pub(super) loans: Arc<Loans>,
+    pub(super) meters: Meters,
     pub(super) notes: Notes,
     /// Limits the routers that are asked to register again.
     pub(super) renewals: SourceLimiter<RegistrationKey>,
@@ -89,7 +88,7 @@ impl Registrar {
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
             peer_lists: PeerLists::default(),
-            loans: Arc::default(),
+            meters: Meters::default(),
             notes: Notes::default(),
             renewals: SourceLimiter::new(1, RENEWALS_PER_SECOND),
         }

@@ -53,7 +53,7 @@ impl RouterRegistration {
         (from, to): (SocketAddrV4, SocketAddrV4),
         message: &[u8],
     ) {
-        self.registrar.set_loans(cx.planner.local().loans.clone());
+        self.registrar.set_meters(cx.planner.local().loans.clone(), cx.meter_overhead);
         let effects = cx.state.read(|r| self.registrar.handle(now, r, from, to, message));
         self.perform(cx, groups, effects);
     }

@@ -90,6 +90,10 @@ pub(super) const IPV6_OBJECTS: [&str; 25] = [
 /// The counter of a program that punts the answers to checks over IPv6. Without it, members are checked only over IPv4.
 pub(super) const IPV6_CHECK_ANSWERS: &str = "ipv6_check_answers";
 
+/// The register of a program whose meters count the bytes of a frame on the LAN. Without it, as in older releases and on
+/// Tofino, the meter of frames to an endpoint also counts the headers of the router's tunnel.
+pub(super) const TX_CREDIT: &str = "metalink_tx_credit";
+
 /// Objects that the controller does not use. Without `fragment_ports`, as in older releases, groups get no fragments.
 const UNUSED_OBJECTS: [&str; 1] = ["fragment_ports"];
 
@@ -130,6 +134,9 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
     }
     if p4info.counter_named(IPV6_CHECK_ANSWERS).is_none() {
         without.push(IPV6_CHECK_ANSWERS);
+    }
+    if !has_register(p4info, TX_CREDIT) {
+        without.push(TX_CREDIT);
     }
     if !has_group_policies(p4info) {
         without.extend(POLICY_OBJECTS);
@@ -190,6 +197,11 @@ pub(super) fn first_difference(p4info: &P4Info) -> Option<String> {
         .or_else(|| first_different("register", &registers, without))
         .or_else(|| first_different("digest", &digests, without))
         .or_else(|| (structs[0] != structs[1]).then(|| "its digests are different".to_owned()))
+}
+
+pub(super) fn has_register(p4info: &P4Info, name: &str) -> bool {
+    let mut preambles = p4info.raw().registers.iter().filter_map(|register| register.preamble.as_ref());
+    preambles.any(|preamble| preamble.name == name)
 }
 
 /// Whether a program has the objects of [`POLICY_OBJECTS`].

@@ -242,6 +242,16 @@ fn the_program_for_tofino_is_the_gateway() {
 }
 
 #[test]
+fn routers_are_told_of_the_bytes_that_a_programs_meters_count_too_much() {
+    let configs = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
+    let overhead = |prefix| Pipeline::read(&configs.join(prefix)).unwrap().meter_overhead();
+
+    assert_eq!(overhead("bmv2-configs/gateway"), 0);
+    assert_eq!(overhead("bmv2-configs/gateway-core"), 0);
+    assert_eq!(overhead("tofino-configs/gateway"), 40);
+}
+
+#[test]
 fn the_core_profile_is_built_in() {
     let committed =
         Pipeline::read(&PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../bmv2-configs/gateway-core")).unwrap();

@@ -60,7 +60,7 @@ fn a_router_learns_a_rate_with_its_loan_and_that_of_another_gateway_without() {
     let mut site = with_router();
     let here = lease(&mut site, HERE, PROTOCOL, 1, RATE);
     let there = lease(&mut site, THERE, PROTOCOL, 1, 2 * RATE);
-    site.registrar.set_loans(Arc::new(Loans::from([(here, LOAN), (there, LOAN)])));
+    site.registrar.set_meters(Arc::new(Loans::from([(here, LOAN), (there, LOAN)])), 0);
 
     assert_eq!(ask(&mut site, ROUTER, request(HERE, &[here])), Some(vec![RATE + LOAN]));
     assert_eq!(ask(&mut site, ROUTER, request(THERE, &[there])), Some(vec![2 * RATE]));
@@ -92,6 +92,7 @@ fn only_the_address_port_and_protocol_of_a_registration_get_an_answer() {
 fn the_padding_is_enough_for_the_longest_answer_and_needed_for_it() {
     let mut site = with_router();
     let mli = lease(&mut site, HERE, PROTOCOL, 1, MAX_RATE);
+    site.registrar.set_meters(Arc::default(), 40);
 
     for count in [1, MAX_RATES] {
         let padded = request(HERE, &vec![mli; count]);
