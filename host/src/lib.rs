@@ -17,6 +17,7 @@
 //! | [`ping`] | probes of the whole path, and their results (pure) |
 //! | [`privileges`] | capabilities that a running daemon drops |
 //! | `queue` | the short, fair queue in front of a metalink (pure) |
+//! | `ecn` | congestion marks through the tunnels (pure) |
 //! | [`secure`] | encryption between clients and routers |
 //! | [`silence_reports`] | reports that no gateway answers |
 //! | [`status`] | the status of running clients and routers, and the sockets that answer it |
@@ -35,6 +36,7 @@ mod compat;
 pub mod credentials;
 mod device;
 pub mod dsr;
+mod ecn;
 pub mod endpoint;
 mod file_limit;
 mod firewall;

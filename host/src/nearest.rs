@@ -10,6 +10,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use crate::ecn::Ecn;
 use crate::transport::Transport;
 
 /// Intervals of probes: under traffic or in doubt; to a gateway that has been silent for long; and otherwise, which keeps
@@ -157,6 +158,20 @@ impl<T: Transport> Transport for ToNearest<T> {
 
     async fn send_many(&self, to: SocketAddrV4, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
         self.transport.send_many(to, payloads, length).await
+    }
+
+    async fn send_with_ecn(
+        &self,
+        to: SocketAddrV4,
+        payloads: &[u8],
+        length: usize,
+        ecn: Ecn,
+    ) -> io::Result<Option<usize>> {
+        self.transport.send_with_ecn(to, payloads, length, ecn).await
+    }
+
+    fn received_ecn(&self) -> Option<Ecn> {
+        self.transport.received_ecn()
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {

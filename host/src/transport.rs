@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use dmux_wire::MacAddr;
 
+use crate::ecn::Ecn;
 use crate::link::{FrameLink, LinkSpec};
 use crate::station::{Incoming, Station};
 
@@ -29,6 +30,24 @@ pub trait Transport: Send + Sync {
             }
             Ok(None)
         }
+    }
+
+    /// As [`send_many`](Self::send_many), with this ECN field if the transport can set one.
+    #[doc(hidden)]
+    fn send_with_ecn(
+        &self,
+        to: SocketAddrV4,
+        payloads: &[u8],
+        length: usize,
+        _: Ecn,
+    ) -> impl Future<Output = io::Result<Option<usize>>> + Send {
+        self.send_many(to, payloads, length)
+    }
+
+    /// The ECN field of the datagram that was received last; `None` if the transport does not see that field.
+    #[doc(hidden)]
+    fn received_ecn(&self) -> Option<Ecn> {
+        None
     }
 
     /// The next datagram: its source, and the range of its payload in the buffer. Cancel safe.

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use dmux_kernel::socket::set_option;
 use dmux_wire::Shim;
 use parking_lot::{Mutex, MutexGuard};
-use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
+use quinn_udp::{BATCH_SIZE, EcnCodepoint, RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use self::gso_routes::GsoRoutes;
+use crate::ecn::Ecn;
 use crate::kernel::any_for;
 use crate::secure::OVERHEAD;
 use crate::transport::Transport;
@@ -89,6 +90,8 @@ struct ReceivedBatch {
     filled: Range<usize>,
     /// Offset of the next datagram in its buffer.
     at: usize,
+    /// ECN field of the datagram that was handed on last.
+    last_ecn: Ecn,
 }
 
 impl UdpTransport {
@@ -201,8 +204,8 @@ impl UdpTransport {
         self.arrived.lock()
     }
 
-    async fn transmit(&self, path: Path, contents: &[u8], length: usize) -> io::Result<()> {
-        let transmit = path.transmit(contents, length);
+    async fn transmit(&self, path: Path, contents: &[u8], length: usize, ecn: Ecn) -> io::Result<()> {
+        let transmit = Transmit { ecn: EcnCodepoint::from_bits(ecn as u8), ..path.transmit(contents, length) };
         let send = || {
             let _unchanged = self.set_fragments(length);
             // The library replaces the socket's DSCP by 0.
@@ -247,6 +250,16 @@ impl UdpTransport {
 
     /// As [`Transport::send_many`], for both families.
     pub(crate) async fn send_to(&self, path: Path, payloads: &[u8], length: usize) -> io::Result<Option<usize>> {
+        self.send_to_with_ecn(path, payloads, length, Ecn::NotEct).await
+    }
+
+    pub(crate) async fn send_to_with_ecn(
+        &self,
+        path: Path,
+        payloads: &[u8],
+        length: usize,
+        ecn: Ecn,
+    ) -> io::Result<Option<usize>> {
         let to = path.remote;
         let (mut rest, mut longest) = (payloads, None);
         let mut is_batch =
@@ -254,7 +267,7 @@ impl UdpTransport {
         loop {
             let most = if is_batch { self.max_batch(length) } else { 1 };
             let (now, later) = rest.split_at(rest.len().min(most * length));
-            if let Err(error) = self.transmit(path, now, length).await {
+            if let Err(error) = self.transmit(path, now, length, ecn).await {
                 match Refusal::of(&error, now.len(), length, || path_mtu(to)) {
                     // The kernel fragments only single datagrams.
                     Refusal::TooLong(_)
@@ -314,6 +327,20 @@ impl Transport for UdpTransport {
         self.send_to(SocketAddr::V4(to).into(), payloads, length).await
     }
 
+    async fn send_with_ecn(
+        &self,
+        to: SocketAddrV4,
+        payloads: &[u8],
+        length: usize,
+        ecn: Ecn,
+    ) -> io::Result<Option<usize>> {
+        self.send_to_with_ecn(SocketAddr::V4(to).into(), payloads, length, ecn).await
+    }
+
+    fn received_ecn(&self) -> Option<Ecn> {
+        Some(self.arrived().last_ecn)
+    }
+
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {
         of_ipv4(self.receive_from(buffer).await?).ok_or(io::ErrorKind::Unsupported.into())
     }
@@ -350,6 +377,7 @@ impl ReceivedBatch {
             (self.filled.start, self.at) = (n + 1, 0);
         }
 
+        self.last_ecn = meta.ecn.map_or(Ecn::NotEct, |ecn| Ecn::from_bits(ecn as u8));
         let length = datagram.len().min(buffer.len());
         buffer[..length].copy_from_slice(&datagram[..length]);
         Some((Path { remote: meta.addr, local: meta.dst_ip }, 0..length))
@@ -358,7 +386,13 @@ impl ReceivedBatch {
 
 impl Default for ReceivedBatch {
     fn default() -> Self {
-        Self { buffers: Vec::new(), meta: [RecvMeta::default(); BATCH_SIZE], filled: 0..0, at: 0 }
+        Self {
+            buffers: Vec::new(),
+            meta: [RecvMeta::default(); BATCH_SIZE],
+            filled: 0..0,
+            at: 0,
+            last_ecn: Ecn::NotEct,
+        }
     }
 }
 

@@ -206,12 +206,16 @@ class MeterOfADownwardMetalink(DownwardTest):
         for _ in self.rounds():
             self.add_metalink()
             frame = self.returned()
-            packets, size = self.cell("metalink_tx_red", self.hop["cell"])
 
             self.set_direct_meter("metalink_tx", self.key, *NO_FRAME, peak=EVERY_FRAME)
             self.assert_sends(ROUTER_SIDE, frame, self.hop["port"], self.downward())
 
             self.set_direct_meter("metalink_tx", self.key, *NO_FRAME)
+            # Earlier frames may have left a credit in this cell, which these use up.
+            for _ in range(100):
+                if not self.exchange(ROUTER_SIDE, frame).sent.get(self.hop["port"]):
+                    break
+            packets, size = self.cell("metalink_tx_red", self.hop["cell"])
             self.assert_drops(ROUTER_SIDE, frame, "metalink_rate")
             self.assertEqual(self.cell("metalink_tx_red", self.hop["cell"]), (packets + 1, size + len(frame)))
 

@@ -1,5 +1,6 @@
 //! Hosts without IPv6 between them use it through `dmux client` and `dmux router --tun`, with unmodified programs.
 
+mod ecn;
 mod encryption;
 mod home_routers;
 mod internet_only;

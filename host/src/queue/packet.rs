@@ -5,6 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use dmux_wire::ipv4::{TCP, UDP};
 use dmux_wire::{Ipv6, ProtocolId};
 
+use crate::ecn::Ecn;
+
 const IPV6: ProtocolId = ProtocolId(41);
 /// Bytes before a packet on the LAN: Ethernet, the VLAN tag and the substrate header.
 const LAN_HEADERS: usize = 14 + 4 + 4;
@@ -12,10 +14,6 @@ const LAN_HEADERS: usize = 14 + 4 + 4;
 const MIN_FRAME: usize = 64;
 /// Length of the two ports with which the headers of TCP and UDP begin.
 const PORTS_LEN: usize = 4;
-/// The byte of an IPv6 header that has the ECN field, and that field's bits. All of them set are "congestion experienced",
-/// and none of them "not ECN-capable" (RFC 3168 §5).
-const ECN_BYTE: usize = 1;
-const ECN_BITS: u8 = 0b0011_0000;
 
 /// Length of the frame that carries a packet on the LAN. A metalink's rate counts these bytes.
 pub(crate) fn frame_len(packet_len: usize) -> usize {
@@ -84,11 +82,11 @@ impl Packet {
     /// Marks the packet with "congestion experienced". `false` if its transport does not understand that.
     pub(super) fn mark_congestion(&mut self) -> bool {
         let Lane::Ipv6 { start, .. } = self.lane else { return false };
-        let Some(byte) = self.bytes.get_mut(start + ECN_BYTE) else { return false };
-        let is_capable = *byte & ECN_BITS != 0;
-        if is_capable {
-            *byte |= ECN_BITS;
+        let Some(packet) = self.bytes.get_mut(start..) else { return false };
+        if matches!(Ecn::of(packet), None | Some(Ecn::NotEct)) {
+            return false;
         }
-        is_capable
+        Ecn::Ce.set(packet);
+        true
     }
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddrV4;
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use dmux_wire::ProtocolId;
+use dmux_wire::{ProtocolId, Shim};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -16,9 +16,12 @@ use super::peer_list::{PeerList, PeersByProtocol};
 use super::sink::{Content, Unfinished};
 use super::{Action, Event, Now, Outgoing, RouterCore, Sink, Transport};
 use crate::credentials::{Credentials, CredentialsWatch};
+use crate::ecn::Ecn;
 use crate::link::MAX_FRAME;
 use crate::status::RouterMonitor;
 use crate::status::router::RouterPackets;
+
+const IPV6: ProtocolId = ProtocolId(41);
 
 /// Packet counters of a router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -187,7 +190,13 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
         if let Some(metalink) = Metalink::of(from, delivery.shim.protocol, delivery.origin) {
             self.pacing.received_from(self.started.elapsed(), metalink);
         }
-        let Some(answer) = self.sink.packet(&delivery) else { return Ok(()) };
+        let answer = match self.transport.received_ecn() {
+            Some(outer) if delivery.shim.protocol == IPV6 && from != METALINK => {
+                self.sink.packet_with_ecn(&delivery, outer)
+            }
+            _ => self.sink.packet(&delivery),
+        };
+        let Some(answer) = answer else { return Ok(()) };
 
         let payloads = delivery.answer(&answer);
         let outgoing = Outgoing { gateway: from, length: payloads.len(), payloads };
@@ -235,9 +244,14 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     }
 
     async fn send_data(&mut self, data: Outgoing) -> io::Result<()> {
+        let ecn = self.sink.outer_ecn(&data);
         let Some(Outgoing { gateway, payloads, length }) = self.sink.finish(data) else { return Ok(()) };
+        // Before a metalink, the gateway removes the tunnel's header with its marks.
+        let is_to_metalink = Shim::parse(&payloads).is_ok_and(|(shim, _)| shim.metalink);
+        let ecn = if is_to_metalink { Ecn::NotEct } else { ecn };
+
         self.stats.returned += payloads.len().div_ceil(length.max(1)) as u64;
-        if let Some(longest) = self.transport.send_many(gateway, &payloads, length).await? {
+        if let Some(longest) = self.transport.send_with_ecn(gateway, &payloads, length, ecn).await? {
             self.sink.too_long(longest);
         }
         Ok(())

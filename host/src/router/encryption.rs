@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::sink::{Content, Unfinished};
 use super::{Delivery, Outgoing, Sink, relay};
 use crate::credentials::Credentials;
+use crate::ecn::Ecn;
 use crate::secure::{OVERHEAD, Protected, Received, RouterEncryption, session_origin};
 use crate::status::RouterEncryptionStatus;
 use crate::status::denials::Denials;
@@ -50,15 +51,21 @@ impl<S> EncryptedSink<S> {
 
 impl<S: Sink> Sink for EncryptedSink<S> {
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
-        let Some((encryption, _)) = &mut self.encryption else { return self.sink.packet(delivery) };
+        self.packet_with_ecn(delivery, Ecn::NotEct)
+    }
+
+    fn packet_with_ecn(&mut self, delivery: &Delivery<'_>, outer: Ecn) -> Option<Vec<u8>> {
+        let Some((encryption, _)) = &mut self.encryption else { return self.sink.packet_with_ecn(delivery, outer) };
         let now = self.started.elapsed();
         let (packet, session) = match encryption.received(now, delivery.origin, delivery.packet) {
             Received::Packet { packet, session } => (packet, session),
             Received::Answer(answer) => return Some(answer),
             Received::Dropped => return None,
         };
+
         let origin = session.map_or(delivery.origin, |(id, _)| session_origin(id));
-        let answer = self.sink.packet(&Delivery { packet, origin, ..*delivery });
+        let answer = self.sink.packet_with_ecn(&Delivery { packet, origin, ..*delivery }, outer);
+
         let mut answers = encryption.answers(now, &delivery.origin, session, answer).into_iter();
         let first = answers.next();
         for message in answers.take(MAX_QUEUED - self.queued.len()) {
@@ -102,6 +109,10 @@ impl<S: Sink> Sink for EncryptedSink<S> {
             None => Content::Data,
         };
         Ok(Unfinished { outgoing, content })
+    }
+
+    fn outer_ecn(&self, data: &Outgoing) -> Ecn {
+        self.sink.outer_ecn(data)
     }
 
     fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {

@@ -11,6 +11,7 @@ use dmux_wire::frame::Datagram;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::credentials::Credentials;
+use crate::ecn::Ecn;
 use crate::endpoint::{AccessPort, Checks, EndpointCore, Event, Lan, WakeReason};
 use crate::queue::{FlowId, Lane};
 use crate::transport::Transport;
@@ -68,6 +69,23 @@ impl<T: Transport> Transport for MetalinkTransport<T> {
             self.send(to, payload).await?;
         }
         Ok(Some(*self.mtu.borrow()).filter(|mtu| length > *mtu))
+    }
+
+    async fn send_with_ecn(
+        &self,
+        to: SocketAddrV4,
+        payloads: &[u8],
+        length: usize,
+        ecn: Ecn,
+    ) -> io::Result<Option<usize>> {
+        if to == METALINK {
+            return self.send_many(to, payloads, length).await;
+        }
+        self.inner.send_with_ecn(to, payloads, length, ecn).await
+    }
+
+    fn received_ecn(&self) -> Option<Ecn> {
+        self.inner.received_ecn()
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(SocketAddrV4, Range<usize>)> {

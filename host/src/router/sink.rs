@@ -8,6 +8,7 @@ use dmux_wire::{Origin, ipv6};
 use tokio::sync::watch;
 
 use super::Delivery;
+use crate::ecn::{Ecn, decapsulate};
 use crate::status::RouterEncryptionStatus;
 use crate::status::denials::Denials;
 
@@ -16,6 +17,13 @@ pub trait Sink: Send {
     /// Handles a packet from a client. A returned packet is sent back to the client. Must not block, and must not panic
     /// on any input, because packets come from the network.
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>>;
+
+    /// As [`packet`](Self::packet), for an IPv6 packet whose datagram had this ECN field.
+    #[doc(hidden)]
+    fn packet_with_ecn(&mut self, delivery: &Delivery<'_>, outer: Ecn) -> Option<Vec<u8>> {
+        let packet = decapsulate(delivery.packet, outer)?;
+        self.packet(&Delivery { packet: &packet, ..*delivery })
+    }
 
     /// Called after all packets that arrived together: buffered packets must go out now.
     fn flush(&mut self) {}
@@ -36,6 +44,12 @@ pub trait Sink: Send {
         Self: Sized,
     {
         async { Ok(Unfinished { outgoing: self.outgoing().await?, content: Content::Data }) }
+    }
+
+    /// The ECN field for the datagrams of data from [`unfinished`](Self::unfinished).
+    #[doc(hidden)]
+    fn outer_ecn(&self, _data: &Outgoing) -> Ecn {
+        Ecn::NotEct
     }
 
     /// The last step for data from [`unfinished`](Self::unfinished), just before it is sent. `None` drops it.

@@ -204,6 +204,7 @@ mod tests {
             mtu: None,
             prefixes: prefixes.iter().map(prefix).collect(),
             has_duplicate: false,
+            takes_ecn: false,
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 
-use super::Tunnel;
+use super::{IPV6, Tunnel};
+use crate::ecn::{Ecn, decapsulate};
 use crate::secure::{ClientEncryption, OVERHEAD, Protected};
 
 impl Tunnel {
@@ -18,6 +19,11 @@ impl Tunnel {
 
     /// Encrypts packets, each after its shim, and sends them over the current path. On a metalink they precede all data.
     pub(super) async fn send(&mut self, packets: &[u8], length: usize) -> io::Result<()> {
+        self.send_with_ecn(packets, length, Ecn::NotEct).await
+    }
+
+    /// As [`send`](Self::send), with this ECN field for the tunnel.
+    pub(super) async fn send_with_ecn(&mut self, packets: &[u8], length: usize, ecn: Ecn) -> io::Result<()> {
         let now = self.started.elapsed();
         let is_unreachable = self.ipv6.as_ref().is_some_and(|ipv6| !ipv6.is_reachable());
         if self.encryption.is_none()
@@ -25,12 +31,14 @@ impl Tunnel {
             && let Some(query) = self.requirement.unanswered(now)
         {
             let datagram = [&packets[..SHIM_LEN], &query].concat();
-            self.transmit(&datagram, datagram.len(), 0).await?;
+            self.transmit(&datagram, datagram.len(), 0, Ecn::NotEct).await?;
         }
         let encryption = self.encryption.as_mut();
         match encryption.map_or(Protected::Clear, |encryption| encryption.protect(now, packets, length, SHIM_LEN)) {
-            Protected::Clear => self.transmit(packets, length, 0).await,
-            Protected::Encrypted { payloads, length } => self.transmit(&payloads, length, OVERHEAD + ORIGIN_LEN).await,
+            Protected::Clear => self.transmit(packets, length, 0, ecn).await,
+            Protected::Encrypted { payloads, length } => {
+                self.transmit(&payloads, length, OVERHEAD + ORIGIN_LEN, ecn).await
+            }
             Protected::Dropped => Ok(()),
         }
     }
@@ -40,7 +48,7 @@ impl Tunnel {
         let now = self.started.elapsed();
         for message in self.encryption.as_mut().map(|encryption| encryption.messages(now)).unwrap_or_default() {
             let datagram = [shim, &message].concat();
-            self.transmit(&datagram, datagram.len(), 0).await?;
+            self.transmit(&datagram, datagram.len(), 0, Ecn::NotEct).await?;
         }
         Ok(())
     }
@@ -52,19 +60,26 @@ impl Tunnel {
         }
     }
 
-    /// Handles a packet from the router, which may be encrypted.
-    pub(super) fn arrived(&mut self, now: Duration, packet: &[u8]) {
+    /// Handles a packet from the router, which may be encrypted. `outer`: the ECN field of its datagram.
+    pub(super) fn arrived(&mut self, now: Duration, packet: &[u8], outer: Ecn) {
         let Some(mut encryption) = self.encryption.take() else {
             // Packets of other protocols may look like the answer to a query.
             if self.ipv6.is_none() || self.requirement.received(now, packet) {
-                self.take(now, packet);
+                self.leave_tunnel(now, packet, outer);
             }
             return;
         };
         if let Some(packet) = encryption.received(now, packet) {
-            self.take(now, packet);
+            self.leave_tunnel(now, packet, outer);
         }
         self.encryption = Some(encryption);
+    }
+
+    fn leave_tunnel(&mut self, now: Duration, packet: &[u8], outer: Ecn) {
+        let outer = if self.shim.protocol == IPV6 { outer } else { Ecn::NotEct };
+        if let Some(packet) = decapsulate(packet, outer) {
+            self.take(now, &packet);
+        }
     }
 
     /// Passes the state of the encryption to the status, with the problem if it is the reason why no packets pass.

@@ -17,6 +17,7 @@ use super::router_advertisements::{self, RouterMessage, solicitation};
 use super::routes::IpPrefix;
 use super::stable_address::{device_secret, stable_address};
 use crate::device::{Device, DeviceConfig, Settings, Sysctl};
+use crate::ecn::Ecn;
 
 /// Any address of the link-local prefix.
 const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
@@ -34,6 +35,8 @@ pub(super) struct Ipv6Client {
     answers: Vec<Vec<u8>>,
     /// Whether another machine uses this one's identity. Reported once.
     has_duplicate: bool,
+    /// Whether the last advertisement on this path said that the router passes congestion marks on.
+    router_takes_ecn: bool,
 }
 
 impl Ipv6Client {
@@ -65,6 +68,7 @@ impl Ipv6Client {
             kernel: KernelConfig::open(&config.name, index, config.mtu)?,
             answers: Vec::new(),
             has_duplicate: false,
+            router_takes_ecn: false,
         })
     }
 
@@ -109,6 +113,11 @@ impl Ipv6Client {
         self.handshakes.sent(packet);
     }
 
+    /// The ECN field for the datagram that carries a packet to the router.
+    pub(super) fn outer_ecn(&self, packet: &[u8]) -> Ecn {
+        if self.router_takes_ecn { Ecn::of(packet).unwrap_or_default() } else { Ecn::NotEct }
+    }
+
     /// Handles the start of a round of MTU probes, which the router should answer, too.
     pub(super) fn probed(&mut self, now: Duration) {
         self.reachability.sent(now);
@@ -134,6 +143,7 @@ impl Ipv6Client {
                          /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux client`"
                     );
                 }
+                self.router_takes_ecn = advertisement.takes_ecn;
                 self.kernel.apply(&self.configuration.advertised(now, &advertisement));
             }
             Some(RouterMessage::Identification(answer)) => self.answers.push(answer),
@@ -153,6 +163,7 @@ impl Ipv6Client {
     /// Looks for the router at once, because the path to it has changed.
     pub(super) fn path_changed(&mut self, now: Duration) {
         self.reachability.path_changed(now);
+        self.router_takes_ecn = false;
     }
 
     /// Packets to the router that are due. If the router has become unreachable, withdraws the routes to the device and

@@ -56,6 +56,7 @@ use crate::link::MAX_FRAME;
 use crate::secure::{ClientEncryption, RequirementQuery};
 use crate::silence_reports::Silence;
 use crate::status::{ClientMonitor, ClientStatus, StatusRequests};
+use crate::transport::Transport;
 use crate::udp::UdpTransport;
 use inbound::InboundFilter;
 #[doc(hidden)]
@@ -454,7 +455,7 @@ impl Tunnel {
                 if from == self.service && (shim.kind, shim.protocol) == (ShimKind::Deliver, self.shim.protocol) =>
             {
                 self.port_changes = PortChanges::default();
-                self.arrived(now, packet);
+                self.arrived(now, packet, self.transport.received_ecn().unwrap_or_default());
             }
             _ => self.carried.strange += 1,
         }

@@ -8,6 +8,7 @@ use dmux_wire::{ORIGIN_LEN, SHIM_LEN};
 
 use super::metalink::Metalink;
 use super::{IPV6, Tunnel};
+use crate::ecn::Ecn;
 use crate::endpoint::{Event, WakeReason};
 use crate::queue::Lane;
 use crate::secure::{ClientEncryption, OVERHEAD, Protected};
@@ -17,7 +18,10 @@ impl Tunnel {
     /// Sends packets of the programs, each after its shim, over the current path.
     pub(super) async fn send_data(&mut self, packets: &[u8], length: usize) -> io::Result<()> {
         if !self.uses_metalink {
-            return self.send(packets, length).await;
+            // Packets of one read are of one stream, and have one ECN field.
+            let first = packets.get(SHIM_LEN..).unwrap_or_default();
+            let ecn = self.ipv6.as_ref().map_or(Ecn::NotEct, |ipv6| ipv6.outer_ecn(first));
+            return self.send_with_ecn(packets, length, ecn).await;
         }
 
         // They are encrypted after the queue, which has to see their flows and to mark them.
@@ -31,11 +35,11 @@ impl Tunnel {
 
     /// Sends packets unchanged, each after its shim, over the current path. On a metalink they precede all data. `added`:
     /// bytes by which each is longer than the packet of the programs.
-    pub(super) async fn transmit(&mut self, packets: &[u8], length: usize, added: usize) -> io::Result<()> {
+    pub(super) async fn transmit(&mut self, packets: &[u8], length: usize, added: usize, ecn: Ecn) -> io::Result<()> {
         let longest = if self.uses_metalink {
             self.send_by_metalink(packets, length, 0, |_| Lane::Own).await
         } else {
-            send_by_tunnel(&self.transport, self.service, packets, length).await?
+            send_by_tunnel(&self.transport, self.service, packets, length, ecn).await?
         };
         self.reduce_mtu(longest, added);
         Ok(())
@@ -64,7 +68,7 @@ impl Tunnel {
                 let done = metalink.proceed(woken, tell).await;
                 if let Some(packet) = packet {
                     came = true;
-                    self.arrived(now, &packet);
+                    self.arrived(now, &packet, Ecn::NotEct);
                     self.programs.flush();
                 }
                 done
@@ -174,8 +178,9 @@ async fn send_by_tunnel(
     service: SocketAddr,
     packets: &[u8],
     length: usize,
+    ecn: Ecn,
 ) -> io::Result<Option<usize>> {
-    match transport.send_to(service.into(), packets, length).await {
+    match transport.send_to_with_ecn(service.into(), packets, length, ecn).await {
         Ok(longest) => Ok(longest.map(|longest| longest.saturating_sub(SHIM_LEN))),
         Err(error) if is_broken(&error) => Err(error),
         Err(error) => {

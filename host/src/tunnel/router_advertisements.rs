@@ -9,6 +9,7 @@ use dmux_wire::checksum::Sum;
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN, echo_answer};
 use dmux_wire::ndp::Prefix;
 
+use crate::ecn::ECN_OPTION;
 use crate::router::ipv6::DUPLICATE_OPTION;
 
 /// Hop limit of these messages. Routers decrement it, so it proves that a message comes from the link itself.
@@ -40,6 +41,8 @@ pub(super) struct RouterAdvertisement {
     pub(super) prefixes: Vec<Prefix>,
     /// Whether another machine uses this one's identity.
     pub(super) has_duplicate: bool,
+    /// Whether the router passes congestion marks on.
+    pub(super) takes_ecn: bool,
 }
 
 /// A packet from the router itself, not from a host behind it.
@@ -72,6 +75,7 @@ fn advertisement(body: &[u8]) -> Option<RouterAdvertisement> {
     }
     let lifetime_s = u16::from_be_bytes([fixed[6], fixed[7]]);
     let (mut mtu, mut prefixes, mut has_duplicate) = (None, Vec::new(), false);
+    let mut takes_ecn = false;
     while let [kind, units, ..] = *options {
         // A length of 0 makes the message invalid (RFC 4861 §4.6).
         let (option, rest) = options.split_at_checked(8 * usize::from(units)).filter(|_| units > 0)?;
@@ -82,11 +86,12 @@ fn advertisement(body: &[u8]) -> Option<RouterAdvertisement> {
                 let address = Ipv6Addr::from(*option[16..].first_chunk::<16>()?);
                 prefixes.push(Prefix { address, valid_s: word(4)?, preferred_s: word(8)? });
             }
+            _ if option == ECN_OPTION => takes_ecn = true,
             _ => has_duplicate |= option == DUPLICATE_OPTION,
         }
         options = rest;
     }
-    Some(RouterAdvertisement { lifetime_s, mtu, prefixes, has_duplicate })
+    Some(RouterAdvertisement { lifetime_s, mtu, prefixes, has_duplicate, takes_ecn })
 }
 
 /// A router solicitation from the client's link-local address, by which the router identifies the client. The router
@@ -94,6 +99,7 @@ fn advertisement(body: &[u8]) -> Option<RouterAdvertisement> {
 pub(super) fn solicitation(link_local: Ipv6Addr) -> Vec<u8> {
     let mut body = vec![SOLICITATION, 0, 0, 0, 0, 0, 0, 0, NONCE, NONCE_UNITS];
     body.resize(8 + 8 * usize::from(NONCE_UNITS), 0);
+    body.extend(ECN_OPTION);
     let sum = Sum::default().pseudo_v6(link_local, ALL_ROUTERS, ICMPV6, body.len() as u32).bytes(&body).finish();
     body[2..4].copy_from_slice(&sum.to_be_bytes());
     let mut packet = Vec::with_capacity(IPV6_LEN + body.len());
@@ -133,6 +139,7 @@ mod tests {
             mtu: Some(1456),
             prefixes: prefixes().to_vec(),
             has_duplicate: false,
+            takes_ecn: false,
         };
         assert_eq!(parse(&packet, CLIENT), Some(RouterMessage::Advertisement(expected.clone())));
         let duplicate = sent.packet_with(ROUTER, ALL_NODES, &DUPLICATE_OPTION).unwrap();
@@ -147,6 +154,15 @@ mod tests {
             changed[at] ^= 1;
             assert_eq!(parse(&changed, CLIENT), None, "byte {at}");
         }
+    }
+
+    #[test]
+    fn a_router_announces_that_it_passes_marks_on() {
+        let sent = Advertisement { lifetime_s: 1800, mtu: 1456, prefixes: &prefixes() };
+        let parsed = parse(&sent.packet_with(ROUTER, ALL_NODES, &ECN_OPTION).unwrap(), CLIENT);
+
+        let Some(RouterMessage::Advertisement(advertisement)) = parsed else { panic!("not {parsed:?}") };
+        assert!(advertisement.takes_ecn && !advertisement.has_duplicate);
     }
 
     #[test]
@@ -178,7 +194,7 @@ mod tests {
         let (header, payload) = Ipv6::parse(&packet).unwrap();
         assert_eq!((header.src, ndp::solicitation(&header, payload)), (CLIENT, Ok(())));
         let answer = Advertisement { lifetime_s: 1800, mtu: 1456, prefixes: &prefixes()[..1] };
-        let options = router_address_option(ROUTER, 1800);
+        let options = [&router_address_option(ROUTER, 1800)[..], &ECN_OPTION].concat();
         assert_eq!(packet.len(), answer.packet_with(ROUTER, CLIENT, &options).unwrap().len());
     }
 }

@@ -34,7 +34,7 @@ impl Leased {
 
         // Without a route to the service address, the host has no tunnel to fall back on.
         site.host.ip("route delete default").unwrap();
-        let client = format!("dmux client --interface eth0 --rate {LEASE} --inbound yes {encryption}");
+        let client = format!("dmux client --interface eth0 --rate {LEASE} {encryption}");
         let client = site.spawn(Some(&site.host), &client);
         wait("the host has IPv6", || client.log().contains("IPv6 is configured").then_some(()));
         Self { site, _daemons: [router, client] }
@@ -73,7 +73,7 @@ fn arrivals(at: &UdpSocket) -> Vec<usize> {
 #[test]
 fn a_burst_to_an_endpoint_arrives_whole() {
     inside(|| {
-        let leased = Leased::start("--encrypt off");
+        let leased = Leased::start("--encrypt no");
         let host = leased.at_host();
         let server = at_router();
 

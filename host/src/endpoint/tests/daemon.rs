@@ -81,6 +81,8 @@ async fn metaframes_use_the_tunnel_until_there_is_a_metalink() {
             if metaframes.len() == 50 {
                 // The rate is tested with the queue.
                 assert!(metaframes.iter().copied().eq(0..50), "in order");
+                let length = timeout(PATIENCE, user.recv(&mut buffer)).await.unwrap().unwrap();
+                assert_eq!(&buffer[..length], b"answer");
                 stop.take();
             }
             continue;
@@ -103,8 +105,6 @@ async fn metaframes_use_the_tunnel_until_there_is_a_metalink() {
             }
         }
     }
-    let length = timeout(PATIENCE, user.recv(&mut buffer)).await.unwrap().unwrap();
-    assert_eq!(&buffer[..length], b"answer");
     let carried = timeout(PATIENCE, running).await.unwrap().unwrap().unwrap();
     assert_eq!(carried, [MetaframeCounters { sent: 50, received: 1, tunnelled: 1, dropped: 0 }]);
     let last = events.lock().last().cloned();

@@ -47,6 +47,8 @@ pub(super) struct Client {
     pub(super) is_reported: bool,
     /// Whether the client sends to this router, not to another one with the same prefix.
     pub(super) here: bool,
+    /// Whether the client's last solicitation said that it passes congestion marks on.
+    pub(super) takes_ecn: bool,
 }
 
 impl Client {
@@ -63,6 +65,7 @@ impl Client {
             test_requests: 0,
             is_reported: false,
             here: true,
+            takes_ecn: false,
         }
     }
 

@@ -27,8 +27,10 @@ use dmux_wire::Ipv6;
 use dmux_wire::ipv6::{IPV6_LEN, echo_answer};
 use dmux_wire::ndp::{self, Advertisement, Prefix};
 
+use super::metalink::METALINK;
 use super::{Delivery, ReturnPath};
 use crate::device::MIN_MTU;
+use crate::ecn::{ECN_OPTION, Ecn};
 use crate::status::router_address_option;
 use clients::{CLIENT_TIMEOUT, Clients};
 use duplicates::DuplicateReports;
@@ -227,6 +229,18 @@ impl FirstHop {
         way
     }
 
+    /// The ECN field for the datagram that carries a packet to its client.
+    fn outer_ecn(&self, packet: &[u8]) -> Ecn {
+        let Ok((header, _)) = Ipv6::parse(packet) else { return Ecn::NotEct };
+        let inner = Ecn::from_bits(header.traffic_class);
+        if inner == Ecn::NotEct {
+            return inner;
+        }
+
+        let client = self.prefix.subnet(header.dst).and_then(|subnet| self.clients.get(subnet));
+        if client.is_some_and(|client| client.here && client.takes_ecn) { inner } else { Ecn::NotEct }
+    }
+
     /// The return path for a packet that a peer has relayed. `None` if the client has moved on, because two routers
     /// could otherwise pass the packet back and forth.
     fn relayed(&mut self, packet: &[u8]) -> Option<ReturnPath> {
@@ -299,8 +313,12 @@ impl FirstHop {
             return None;
         };
         self.news.push(subnet);
-        if !solicits && let Some(client) = self.clients.get_mut(subnet) {
-            client.answers = true;
+        if let Some(client) = self.clients.get_mut(subnet) {
+            if solicits {
+                client.takes_ecn = payload.ends_with(&ECN_OPTION);
+            } else {
+                client.answers = true;
+            }
         }
         self.report_duplicate(now, subnet);
         if !solicits && before.is_none() {
@@ -359,11 +377,17 @@ impl FirstHop {
         if let Some(address) = before.filter(|address| self.prefix.subnet(*address) != Some(subnet)) {
             prefixes.push(Prefix { address, valid_s: 0, preferred_s: 0 });
         }
-        let has_rival = self.clients.get(subnet).is_some_and(|client| client.rival().is_some());
+
+        let client = self.clients.get(subnet);
         let mut options = router_address_option(self.prefix.own(), ROUTER_LIFETIME_S.into()).to_vec();
-        if has_rival {
+        if client.is_some_and(|client| client.rival().is_some()) {
             options.extend(DUPLICATE_OPTION);
         }
+        // Before the router's own metalink, the gateway removes the tunnel's header with its marks.
+        if client.is_some_and(|client| client.takes_ecn && client.way.gateway != METALINK) {
+            options.extend(ECN_OPTION);
+        }
+
         let advertisement = Advertisement { lifetime_s: ROUTER_LIFETIME_S, mtu: self.mtu, prefixes: &prefixes };
         advertisement.packet_with(ROUTER, to, &options).ok()
     }

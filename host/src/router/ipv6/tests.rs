@@ -41,12 +41,17 @@ impl Host {
     }
 
     fn solicitation(&self) -> Vec<u8> {
+        self.solicitation_with(&[])
+    }
+
+    fn solicitation_with(&self, options: &[u8]) -> Vec<u8> {
         let routers = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 2);
-        let mut body = vec![133, 0, 0, 0, 0, 0, 0, 0];
-        let sum = Sum::default().pseudo_v6(self.link_local, routers, ICMPV6, 8).bytes(&body).finish();
+        let mut body = [&[133, 0, 0, 0, 0, 0, 0, 0], options].concat();
+        let sum = Sum::default().pseudo_v6(self.link_local, routers, ICMPV6, body.len() as u32).bytes(&body).finish();
         body[2..4].copy_from_slice(&sum.to_be_bytes());
+
         let mut packet = Vec::new();
-        Ipv6 { hop_limit: 255, ..Ipv6::new(self.link_local, routers, ICMPV6) }.emit(8, &mut packet).unwrap();
+        Ipv6 { hop_limit: 255, ..Ipv6::new(self.link_local, routers, ICMPV6) }.emit(body.len(), &mut packet).unwrap();
         packet.extend(body);
         packet
     }
@@ -91,6 +96,24 @@ fn packet(src: Ipv6Addr, dst: Ipv6Addr) -> Vec<u8> {
 
 fn passes(hop: &mut FirstHop, host: &Host, now: Duration) -> bool {
     host.send(hop, now, &host.packet()).pass
+}
+
+#[test]
+fn the_tunnel_has_ecn_only_while_its_client_announces_that_it_passes_marks_on() {
+    let mut hop = hop();
+    let mut host = Host::new(0xa1, 1000);
+    host.solicit(&mut hop, START);
+    let mut capable = packet(SERVER, host.address.unwrap());
+    Ecn::Ect0.set(&mut capable);
+    assert_eq!(hop.outer_ecn(&capable), Ecn::NotEct);
+
+    let advertisement = host.send(&mut hop, START, &host.solicitation_with(&ECN_OPTION)).answer.unwrap();
+    assert!(advertisement.ends_with(&ECN_OPTION));
+    assert_eq!(hop.outer_ecn(&capable), Ecn::Ect0);
+    assert_eq!(hop.outer_ecn(&packet(SERVER, host.address.unwrap())), Ecn::NotEct);
+
+    host.solicit(&mut hop, START);
+    assert_eq!(hop.outer_ecn(&capable), Ecn::NotEct, "the host runs an earlier release again");
 }
 
 #[test]

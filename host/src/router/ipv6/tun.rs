@@ -15,6 +15,7 @@ use super::peers::PeerMessage;
 use super::{FirstHop, Peers, RouterPrefix};
 use crate::device::fragment;
 use crate::device::{Device, DeviceConfig, MIN_MTU, MIN_PROBE, Settings, Sysctl, packet_too_big};
+use crate::ecn::Ecn;
 use crate::router::{Delivery, Outgoing, ReturnPath, Sink};
 use crate::status::denials::Denials;
 use path_mtus::PathMtus;
@@ -198,6 +199,12 @@ impl Sink for TunSink {
                 );
             }
         }
+    }
+
+    fn outer_ecn(&self, data: &Outgoing) -> Ecn {
+        // Packets that are sent together are of one stream, and have one ECN field.
+        let first = data.payloads.get(HEADERS..).unwrap_or_default();
+        self.first_hop.outer_ecn(first)
     }
 
     fn finish(&mut self, data: Outgoing) -> Option<Outgoing> {
