@@ -49,6 +49,7 @@ impl Loaded {
         let (own, of_own) = OwnCertificates::of(config, wall)?;
         warnings.extend(of_own);
         warnings.extend(pipeline.unusable_ports(&config.site));
+        warnings.extend(pipeline.repeated_meters(&config.site));
         Ok(Self { pipeline, authorities, warnings, own, endings: Self::expiries(config, peering)? })
     }
 

@@ -21,7 +21,7 @@ use super::metering::MeterArrays;
 use crate::config::MAX_FLOW_ADDRESSES;
 use crate::explain::ClientSeen;
 use crate::internal::ClockUnit;
-use crate::site::SiteConfig;
+use crate::site::{PortRole, SiteConfig};
 use compatibility::{first_difference, has_group_numbers, has_group_policies, has_suspicions};
 use files::{Files, Target};
 use flow_cells::{resize_p4info, resize_program};
@@ -83,6 +83,8 @@ const FLOWS_OF_AN_ADDRESS: u32 = 131_072;
 /// The ports that p4src/arch/tna/shell.p4 reserves.
 const TOFINO_CPU_PORTS: [u16; 2] = [192, 320];
 const TOFINO_LOOPBACK_PORT: u16 = 68;
+/// A Tofino numbers its ports as 128 · pipe + lane.
+const TOFINO_PORTS_PER_PIPE: u16 = 128;
 
 /// Path of the built-in program in errors.
 const BUILT_IN: &str = "the built-in program";
@@ -222,6 +224,22 @@ impl Pipeline {
             }
         }
         warnings
+    }
+
+    /// A warning if frames to an endpoint can pass several copies of their metalink's meter. The meter is in ingress, of which
+    /// each pipe of a Tofino has its own.
+    pub(crate) fn repeated_meters(&self, site: &SiteConfig) -> Option<String> {
+        let uplinks = site.ports.iter().filter(|port| port.role == PortRole::Wan);
+        let pipes: BTreeSet<u16> = uplinks.map(|port| port.number / TOFINO_PORTS_PER_PIPE).collect();
+        if !self.is_for_tofino() || site.access_links.is_empty() || pipes.len() < 2 {
+            return None;
+        }
+
+        Some(format!(
+            "site.ports: the uplinks are in {0} pipes of the Tofino, and each pipe meters metalinks by itself, so a protocol \
+             router that does not keep a metalink's rate can send {0} times as much; put all uplinks into one pipe",
+            pipes.len()
+        ))
     }
 
     /// A message that names the features which the program leaves out, if there are any.

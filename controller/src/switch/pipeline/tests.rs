@@ -402,3 +402,16 @@ fn ports_that_the_tofino_program_reserves_are_named() {
     let refused = ConfigBuilder::default().access_lan("lan", [0], MacAddr([2; 6]), 7).site().unwrap_err();
     assert!(refused.to_string().contains("as an uplink only"), "{refused}");
 }
+
+#[test]
+fn uplinks_in_two_pipes_of_a_tofino_with_a_lan_are_named() {
+    const MAC: MacAddr = MacAddr([2; 6]);
+    let tofino = Program::new(&TOFINOS).read().unwrap();
+    let uplinks = |second| ConfigBuilder::default().port(4, "wan", MAC).port(second, "wan", MAC);
+    let with_lan = |second| uplinks(second).access_lan("lan", [260], MAC, 7).site().unwrap();
+
+    assert!(tofino.repeated_meters(&with_lan(132)).unwrap().contains("in 2 pipes"));
+    assert_eq!(tofino.repeated_meters(&with_lan(12)), None);
+    assert_eq!(tofino.repeated_meters(&uplinks(132).site().unwrap()), None);
+    assert_eq!(Pipeline::built_in().unwrap().repeated_meters(&with_lan(132)), None);
+}
