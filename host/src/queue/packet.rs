@@ -26,7 +26,7 @@ pub(crate) struct FlowId(u64);
 
 impl FlowId {
     /// The flow of packets that cannot be told apart.
-    pub(super) const SHARED: Self = Self(0);
+    pub(crate) const SHARED: Self = Self(0);
 
     /// The flow of all packets with these fields.
     pub(crate) fn of(fields: impl Hash) -> Self {

@@ -1,20 +1,24 @@
 //! A router on an access LAN, which exchanges its clients' packets with the gateway over metalinks. Registration, checks
 //! and the packets of other gateways use the router's IPv4 address, as all packets do while there is no metalink.
 
+mod arrivals;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
 use std::time::Duration;
 
-use dmux_wire::DMUX_PORT;
 use dmux_wire::frame::Datagram;
+use dmux_wire::{DMUX_PORT, Shim};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::sleep;
 
 use crate::credentials::Credentials;
 use crate::ecn::Ecn;
 use crate::endpoint::{AccessPort, Checks, EndpointCore, Event, Lan, WakeReason};
 use crate::queue::{FlowId, Lane};
 use crate::transport::Transport;
+use arrivals::Arrivals;
 
 /// The gateway in the return paths of packets from a metalink. No host has this address (RFC 1122, 3.2.1.3).
 pub(super) const METALINK: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(0, 0, 0, 1), DMUX_PORT);
@@ -124,12 +128,15 @@ impl RouterEndpoint {
             report(now, event);
         };
 
+        let mut arrivals = Arrivals::default();
         let mut is_stopping = false;
         lan.start(&mut report).await?;
         while !lan.is_stopped() {
             let mut woken = WakeReason::Due;
+            let next_arrival = arrivals.due().map(|due| due.saturating_sub(lan.elapsed()));
             tokio::select! {
                 on_lan = lan.wait() => woken = on_lan?,
+                () = sleep(next_arrival.unwrap_or_default()), if next_arrival.is_some() => {}
                 datagram = from_router.recv(), if !is_stopping => match datagram {
                     Some(datagram) => send(&mut lan, &datagram),
                     None => {
@@ -138,10 +145,18 @@ impl RouterEndpoint {
                     }
                 },
             }
-            if let Some((_, datagram)) = lan.delivered(&woken) {
-                // A full queue drops it, as a socket does.
-                let _ = to_router.try_send(datagram.to_vec());
+
+            let now = lan.elapsed();
+            if let Some((n, datagram)) = lan.delivered(&woken)
+                && let Some(held) = lan.held(n)
+            {
+                arrivals.push(now, n, held.rate, datagram);
             }
+            while let Some(datagram) = arrivals.pop(now) {
+                // A full channel drops it, as a socket does.
+                let _ = to_router.try_send(datagram);
+            }
+
             lan.proceed(woken, &mut report).await?;
             lan.send_queued(Some).await?;
             lan.take_undelivered();
@@ -152,16 +167,22 @@ impl RouterEndpoint {
 
 /// Queues a datagram at the metalink of its protocol.
 fn send(lan: &mut Lan, datagram: &[u8]) {
-    let Ok(Datagram { shim, origin, payload }) = Datagram::parse(datagram) else { return };
+    let Ok((shim, _)) = Shim::parse(datagram) else { return };
     let Some(n) = lan.metanets().position(|metanet| metanet.protocol == shim.protocol) else { return };
+    if let Err(why) = lan.enqueue(n, datagram, lane_of(datagram), 0) {
+        tracing::debug!(?why, "an answer is dropped");
+    }
+}
 
-    // Encrypted packets show no flows, so they take turns by client. The router's own answers have no lane before the data,
-    // because any client can ask for more of them than the metalink carries.
-    let lane = match Lane::of_data(shim.protocol, datagram, datagram.len() - payload.len()) {
+/// The lane of a datagram from or to a client. dmux's own messages have none before the data here, because any client could
+/// fill that lane.
+fn lane_of(datagram: &[u8]) -> Lane {
+    let Ok(Datagram { shim, origin, payload }) = Datagram::parse(datagram) else {
+        return Lane::Opaque { flow: FlowId::SHARED };
+    };
+    match Lane::of_data(shim.protocol, datagram, datagram.len() - payload.len()) {
+        // Encrypted packets show no flows, so they take turns by client.
         Lane::Opaque { .. } => Lane::Opaque { flow: FlowId::of(origin) },
         lane => lane,
-    };
-    if let Err(why) = lan.enqueue(n, datagram, lane, 0) {
-        tracing::debug!(?why, "an answer is dropped");
     }
 }
