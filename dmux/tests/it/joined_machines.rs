@@ -1,4 +1,4 @@
-//! docs/guide/start.md, and each kind of machine that joins.
+//! docs/guide/start.md and the guides that follow it, and each kind of machine that joins.
 
 use crate::support::cloud::{Network, UP, timed};
 use crate::support::namespace::{inside, ip};
@@ -6,11 +6,12 @@ use crate::support::{DMUX, Process, manual, wait};
 use dmux_lab::cloud::Place;
 use dmux_lab::network::{End, cable};
 
-const GUIDE: &str = "guide/start.md";
+const GUIDES: [&str; 4] = ["guide/start.md", "guide/cloud-gateways.md", "guide/machines.md", "guide/phones.md"];
 
 /// Runs the commands of a section, and returns its text.
 fn follow(net: &mut Network, heading: &str) -> &'static str {
-    let section = manual(GUIDE).split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let mut sections = GUIDES.into_iter().flat_map(|page| manual(page).split("\n## "));
+    let section = sections.find(|section| section.starts_with(heading)).unwrap();
     let mut output = String::new();
     for (name, line) in section.lines().filter_map(|line| line.trim().split_once("$ ")) {
         match line.split_once("dmux ").unwrap() {
