@@ -117,7 +117,8 @@ async fn a_cluster_of_e1b6115_is_opened_and_goes_on() {
     assert_eq!((index > APPLIED, reply), (true, Reply::Done));
     for store in &stores {
         let mut changed = store.changed();
-        let risen = changed.wait_for(|_| store.read(|r| r.level()) == Level::NEWEST);
+        // The level may rise before or after the write.
+        let risen = changed.wait_for(|applied| *applied >= index && store.read(|r| r.level()) == Level::NEWEST);
         assert!(tokio::time::timeout(SOON, risen).await.is_ok(), "{:?}", store.status());
         store.read(|r| assert!(r.draining().next().is_none()));
     }
