@@ -10,6 +10,9 @@
 //!            ▲                                           │ no majority: the voters have a leader or a longer log
 //!            └────── next election timeout ◀─────────────┘
 //! ```
+//!
+//! The timeout measures the silence of the others. So it does not run while this member gets no CPU, or while an
+//! election waits for disks, and it is longer on a member that is slow itself (see `slowness`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +23,7 @@ use crate::config::ElectionTimeouts;
 use crate::types::{LogId, StoredMembership};
 
 /// Minimum time for an election, as a multiple of the time that the pre-vote took. An election takes two round trips,
-/// one for the pre-vote and one for the vote, and needs some reserve for a slow disk.
+/// one for the pre-vote and one for the vote, and needs some reserve.
 const MIN_ELECTION_FACTOR: u32 = 3;
 /// Minimum distance between the elections of two followers after the leader's process has ended. All followers detect
 /// that at once, so they start elections in turn: the first must have its votes before the second starts.
@@ -35,8 +38,12 @@ pub(crate) struct ElectionTimer {
     /// Start of the current wait: the last time at which the member had a leader, voted for another member, or started
     /// an election.
     since: Instant,
-    /// Time from `since` to the next election.
+    /// A later start of the current wait, because of a stall or a running election.
+    postponed: Instant,
+    /// Time from the start of the wait to the next election.
     wait: Duration,
+    /// Extension of the wait, because this member is slow.
+    slack: Duration,
     /// The last time at which the member had a leader.
     led: Instant,
     /// After the end of the leader's process: the time between this member's elections, and how many of them remain.
@@ -47,7 +54,7 @@ impl ElectionTimer {
     /// Starts with a full election timeout, so that an existing leader can reach the member first.
     pub(crate) fn new(patience: ElectionTimeouts, now: Instant) -> ElectionTimer {
         let wait = rand::random_range(patience.min..patience.max);
-        ElectionTimer { patience, since: now, wait, led: now, turns: None }
+        ElectionTimer { patience, since: now, postponed: now, wait, slack: Duration::ZERO, led: now, turns: None }
     }
 
     /// Sets this member's position among the voters, by id.
@@ -97,9 +104,30 @@ impl ElectionTimer {
         self.wait = self.turns.map_or_else(|| self.draw(), |(every, _)| every).max(took * MIN_ELECTION_FACTOR);
     }
 
+    /// The wait starts at this time at the earliest.
+    pub(crate) fn postpone(&mut self, until: Instant) {
+        self.postponed = self.postponed.max(until);
+    }
+
+    /// This member has not run for `length`, up to `now`. The leader's messages may be waiting for it.
+    pub(crate) fn stalled(&mut self, now: Instant, length: Duration) {
+        self.postpone(now.min(self.start() + length));
+    }
+
+    /// Sets the extension of the election timeout. Returns the previous one.
+    pub(crate) fn set_slack(&mut self, slack: Duration) -> Duration {
+        std::mem::replace(&mut self.slack, slack)
+    }
+
+    fn start(&self) -> Instant {
+        self.since.max(self.postponed)
+    }
+
     /// The time of the next election, unless something happens before.
     pub(crate) fn due(&self) -> Instant {
-        self.since + self.wait
+        // A leader whose process has ended is not merely slow.
+        let slack = if self.turns.is_some() { Duration::ZERO } else { self.slack };
+        self.start() + self.wait + slack
     }
 
     /// Time without a leader, if it exceeds the shortest election timeout.
@@ -116,6 +144,8 @@ pub(crate) struct Voter<'a> {
     pub(crate) membership: &'a StoredMembership,
     /// Whether the voter received a message from a leader within its lease, or is the leader.
     pub(crate) is_led: bool,
+    /// Whether the voter has voted in an election that may still succeed.
+    pub(crate) is_electing: bool,
 }
 
 /// The candidate's state in a pre-vote request.
@@ -133,6 +163,8 @@ pub(crate) enum PreVoteDecision {
     Granted,
     /// The voter has a leader.
     Led,
+    /// The candidate would cancel a running election.
+    Electing,
     /// The candidate's log lacks entries that may be committed.
     Behind,
     /// The candidate has been removed from the cluster.
@@ -150,6 +182,8 @@ impl Voter<'_> {
             PreVoteDecision::Removed
         } else if self.is_led {
             PreVoteDecision::Led
+        } else if self.is_electing {
+            PreVoteDecision::Electing
         } else if candidate.last_log < self.last_log {
             PreVoteDecision::Behind
         } else {
@@ -242,6 +276,31 @@ mod tests {
     }
 
     #[test]
+    fn a_stall_does_not_count_towards_the_election_timeout() {
+        let start = Instant::now();
+        let stall = Duration::from_secs(60);
+        let mut campaign = ElectionTimer::new(PATIENCE, start);
+        let due = campaign.due();
+        campaign.stalled(start + PATIENCE.tick + stall, stall);
+        assert_eq!(campaign.due(), due + stall);
+    }
+
+    #[test]
+    fn a_slow_follower_of_a_crashed_leader_waits_only_for_a_running_election() {
+        let start = Instant::now();
+        let mut campaign = ElectionTimer::new(PATIENCE, start);
+        campaign.set_slack(Duration::from_secs(8));
+        assert!(campaign.due() >= start + PATIENCE.min + Duration::from_secs(8));
+        campaign.leader_ended(start, Duration::ZERO, 0, 1);
+        assert_eq!(campaign.due(), start + PATIENCE.openraft_lease);
+
+        let election_end = start + Duration::from_secs(18);
+        campaign.pre_vote_sent(campaign.due(), Duration::ZERO);
+        campaign.postpone(election_end);
+        assert_eq!(campaign.due(), election_end + STAGGER * 2);
+    }
+
+    #[test]
     fn followers_of_a_crashed_leader_start_staggered_elections() {
         let start = Instant::now();
         let (second, knock) = (Duration::from_secs(1), Duration::from_millis(1));
@@ -270,7 +329,13 @@ mod tests {
     #[test]
     fn a_pre_vote_needs_a_complete_log_and_no_leader() {
         let membership = members(at(1, 5), &[&[1, 2, 3]]);
-        let voter = |is_led| Voter { last_log: at(2, 9), applied: at(2, 8), membership: &membership, is_led };
+        let voter = |is_led| Voter {
+            last_log: at(2, 9),
+            applied: at(2, 8),
+            membership: &membership,
+            is_led,
+            is_electing: false,
+        };
         let candidate = |id, last_log, member_by| Candidate { id, last_log, member_by };
         for (is_led, candidate, ballot) in [
             (false, candidate(2, at(2, 9), at(1, 5)), PreVoteDecision::Granted),
@@ -287,6 +352,8 @@ mod tests {
         ] {
             assert_eq!(voter(is_led).decide_pre_vote(&candidate), ballot, "{candidate:?}, led: {is_led}");
         }
+        let electing = Voter { is_electing: true, ..voter(false) };
+        assert_eq!(electing.decide_pre_vote(&candidate(2, at(2, 9), at(1, 5))), PreVoteDecision::Electing);
         let unsure = Voter { applied: at(1, 4), ..voter(false) };
         assert_eq!(unsure.decide_pre_vote(&candidate(4, at(2, 9), at(1, 4))), PreVoteDecision::Granted);
     }

@@ -2,9 +2,11 @@
 //! its vote, and detects the removal of this node. `election` decides; this module acts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::error::Fatal;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -14,10 +16,12 @@ use crate::election::{Candidate, ElectionTimer, is_majority, successor};
 use crate::error::StoreError;
 use crate::status::Member;
 use crate::transport::{PreVote, Remote};
-use crate::types::{LogId, Raft, StoredMembership};
+use crate::types::{LogId, Raft, StoredMembership, Vote};
 
 /// Timeout for a voter's answer, including a new connection.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
+
+type ServerMetrics = openraft::metrics::RaftServerMetrics<u64, Member>;
 
 /// Outcome of a round of pre-votes.
 enum Asked {
@@ -73,97 +77,189 @@ pub(crate) async fn run_election_task(
     member_by: Option<LogId>,
 ) -> Result<(), StoreError> {
     let mut server = raft.server_metrics();
-    let mut campaign = ElectionTimer::new(patience, Instant::now());
-    let (id, is_recorded) = (remote.peers.me().node_id, member_by.is_some());
-    let mut own = OwnMembership { id, member_by, is_recorded, voters: BTreeSet::new() };
-    let (mut leader, mut told, mut tried) = (None, false, false);
-    let mut vote = server.borrow().vote;
+    let id = remote.peers.me().node_id;
+    let mut task = ElectionTask {
+        raft,
+        remote,
+        patience,
+        timer: ElectionTimer::new(patience, Instant::now()),
+        own: OwnMembership { id, member_by, is_recorded: member_by.is_some(), voters: BTreeSet::new() },
+        vote: server.borrow().vote,
+        logged_leader: None,
+        has_warned: false,
+        has_campaigned: false,
+    };
     loop {
-        let now = Instant::now();
         let seen = server.borrow_and_update().clone();
-        let membership = &*seen.membership_config;
-        own.update(membership);
-        let applied = raft.data_metrics().borrow().last_applied;
-        if own.member_by <= applied {
-            own.record(&remote).await;
-        }
-        if let Some(place) = own.voters.iter().position(|voter| *voter == own.id) {
-            campaign.set_position(place);
-        }
+        task.update_membership(&seen).await;
+
         // A leader needs no other one; a node that has not joined needs none yet.
-        let idle = seen.state == ServerState::Leader || own.member_by.is_none();
-        campaign.leader_seen(if idle { now } else { remote.peers.contacts().leader_heard() });
-        if std::mem::replace(&mut vote, seen.vote) != seen.vote && seen.vote.leader_id().node_id != own.id {
-            campaign.voted_for_other(now);
-        }
-        if let Some(leader) =
-            remote.peers.contacts().take_disconnected_leader().filter(|id| !idle && seen.current_leader == Some(*id))
+        let needs_leader = seen.state != ServerState::Leader && task.own.member_by.is_some();
+        let now = Instant::now();
+        task.update_timer(&seen, needs_leader, now);
+
+        if let Some(leader) = task.remote.peers.contacts().take_disconnected_leader()
+            && needs_leader
+            && seen.current_leader == Some(leader)
         {
-            let addr = membership.membership().get_node(&leader).map(|member| member.addr.clone()).unwrap_or_default();
-            // A hung leader closes its connections without answering this question, and its followers start elections
-            // nevertheless.
-            let is_gone = timeout_at(campaign.due(), remote.has_process_ended(leader, &addr)).await.unwrap_or(false);
-            if is_gone && remote.peers.contacts().leader_heard() < now {
-                remote.peers.contacts().gone();
-                let others: BTreeSet<u64> =
-                    membership.voter_ids().filter(|id| ![own.id, leader].contains(id)).collect();
-                campaign.leader_ended(Instant::now(), now.elapsed(), others.range(..own.id).count(), others.len());
-            }
+            task.check_leader_process(leader, &seen.membership_config).await;
             continue;
         }
-        if seen.current_leader != leader && seen.current_leader.is_some() {
-            leader = seen.current_leader;
-            tracing::info!(leader, term = seen.vote.leader_id().term, "the cluster has a leader");
-        }
+        task.log_leader(&seen, now);
+
         // A single voter does not wait for others.
-        let alone = seen.state == ServerState::Follower && is_majority(membership, &BTreeSet::from([own.id]));
-        let due = if alone && !tried { now } else { campaign.due() };
-        if idle || now < due {
-            if campaign.leaderless(now).is_none() && std::mem::take(&mut told) {
-                tracing::info!(leader, "connected to a leader again");
-            }
-            let hangs_up = remote.peers.contacts().wait_leader_disconnected();
-            if !wait(&mut server, campaign.due(), hangs_up).await {
-                return Ok(());
-            }
-            continue;
+        let is_alone =
+            seen.state == ServerState::Follower && is_majority(&seen.membership_config, &BTreeSet::from([id]));
+        let is_due = now >= task.timer.due() || (is_alone && !task.has_campaigned);
+        let flow = if needs_leader && is_due {
+            task.campaign(&seen.membership_config).await?
+        } else {
+            task.wait(&mut server).await
+        };
+        if flow.is_break() {
+            return Ok(());
         }
-        let last_log = raft.data_metrics().borrow().last_log;
-        let candidate = Candidate { id: own.id, last_log, member_by: own.member_by };
-        let asked = ask(&remote, &own, membership, candidate).await;
-        if asked.is_err() {
-            own.record(&remote).await;
-        }
-        let (asked, took) = asked?;
-        let is_voter = membership.voter_ids().any(|voter| voter == own.id);
-        // A leader may have sent a message meanwhile, or this node may have voted for another candidate.
-        let is_free = remote.peers.contacts().leader_heard() < now && server.borrow().vote == vote;
-        match asked {
-            Asked::Elect if is_voter && is_free => {
-                if raft.trigger().elect().await.is_err() {
-                    return Ok(());
-                }
-            }
-            Asked::Elect => {}
-            Asked::Wait(last) if !told => {
-                told = true;
-                let since = campaign.leaderless(now).unwrap_or_default();
-                tracing::warn!(?since, %last, "no leader, and no majority would vote for this node");
-            }
-            Asked::Wait(_) => {}
-        }
-        tried = true;
-        campaign.pre_vote_sent(Instant::now(), took);
     }
 }
 
-/// Waits until `due`, until the leader's connection closes, or until the leader or the membership changes. Returns
-/// false once openraft has stopped.
-async fn wait<T>(server: &mut watch::Receiver<T>, due: Instant, hangs_up: impl Future<Output = ()>) -> bool {
-    tokio::select! {
-        () = tokio::time::sleep_until(due) => true,
-        () = hangs_up => true,
-        changed = server.changed() => changed.is_ok(),
+/// The state of the election task. Its steps return [`ControlFlow::Break`] once openraft has stopped.
+struct ElectionTask {
+    raft: Raft,
+    remote: Remote,
+    patience: ElectionTimeouts,
+    timer: ElectionTimer,
+    own: OwnMembership,
+    /// The last vote that the timer has taken into account.
+    vote: Vote,
+    logged_leader: Option<u64>,
+    /// The log says that this node has no leader.
+    has_warned: bool,
+    has_campaigned: bool,
+}
+
+impl ElectionTask {
+    async fn update_membership(&mut self, seen: &ServerMetrics) {
+        self.own.update(&seen.membership_config);
+        let applied = self.raft.data_metrics().borrow().last_applied;
+        if self.own.member_by <= applied {
+            self.own.record(&self.remote).await;
+        }
+        if let Some(place) = self.own.voters.iter().position(|voter| *voter == self.own.id) {
+            self.timer.set_position(place);
+        }
+    }
+
+    /// Tells the timer about the leader's messages, and about this node's votes and delays.
+    fn update_timer(&mut self, seen: &ServerMetrics, needs_leader: bool, now: Instant) {
+        let peers = &self.remote.peers;
+        self.timer.leader_seen(if needs_leader { peers.contacts().leader_heard() } else { now });
+
+        if seen.vote != self.vote && seen.vote.leader_id().node_id != self.own.id {
+            self.timer.voted_for_other(now);
+        }
+        self.vote = seen.vote;
+        if let Some(end) = peers.slowness().election_end(now) {
+            self.timer.postpone(end);
+        }
+
+        let slack = peers.slowness().election_slack(now);
+        let previous = self.timer.set_slack(slack);
+        if previous < self.patience.min && slack >= self.patience.min {
+            tracing::info!(by = ?slack, "this node's disk or CPU is slow, so it extends its election timeout");
+        }
+    }
+
+    /// Shortens the wait if the leader's connection has closed because its process has ended.
+    async fn check_leader_process(&mut self, leader: u64, membership: &StoredMembership) {
+        let began = Instant::now();
+        let contacts = self.remote.peers.contacts();
+        let addr = membership.membership().get_node(&leader).map(|member| member.addr.clone()).unwrap_or_default();
+
+        // A hung leader closes its connections without answering this question, and its followers start elections
+        // nevertheless.
+        let has_ended = timeout_at(self.timer.due(), self.remote.has_process_ended(leader, &addr)).await;
+        if has_ended != Ok(true) || contacts.leader_heard() >= began {
+            return;
+        }
+
+        contacts.gone();
+        let others: BTreeSet<u64> = membership.voter_ids().filter(|id| ![self.own.id, leader].contains(id)).collect();
+        self.timer.leader_ended(Instant::now(), began.elapsed(), others.range(..self.own.id).count(), others.len());
+    }
+
+    fn log_leader(&mut self, seen: &ServerMetrics, now: Instant) {
+        if seen.current_leader.is_some() && seen.current_leader != self.logged_leader {
+            self.logged_leader = seen.current_leader;
+            tracing::info!(leader = self.logged_leader, term = seen.vote.leader_id().term, "the cluster has a leader");
+        }
+        if self.has_warned && self.timer.leaderless(now).is_none() {
+            self.has_warned = false;
+            tracing::info!(leader = self.logged_leader, "connected to a leader again");
+        }
+    }
+
+    /// Waits until an election is due, until the leader's connection closes, or until the leader or the membership
+    /// changes. Waits for one tick at most, because only a late timer shows that this node got no CPU.
+    async fn wait(&mut self, server: &mut watch::Receiver<ServerMetrics>) -> ControlFlow<()> {
+        let began = Instant::now();
+        let wake = self.timer.due().clamp(began, began + self.patience.tick);
+        tokio::select! {
+            () = tokio::time::sleep_until(wake) => {}
+            () = self.remote.peers.contacts().wait_leader_disconnected() => {}
+            changed = server.changed() => {
+                if changed.is_err() {
+                    return ControlFlow::Break(());
+                }
+            }
+        }
+
+        let now = Instant::now();
+        let stall = now.saturating_duration_since(wake);
+        self.timer.stalled(now, stall);
+        self.remote.peers.slowness().delayed(now, stall);
+        ControlFlow::Continue(())
+    }
+
+    /// Sends pre-votes, and starts the election if a majority grants them.
+    async fn campaign(&mut self, membership: &StoredMembership) -> Result<ControlFlow<()>, StoreError> {
+        let began = Instant::now();
+        let last_log = self.raft.data_metrics().borrow().last_log;
+        let candidate = Candidate { id: self.own.id, last_log, member_by: self.own.member_by };
+        let asked = ask(&self.remote, &self.own, membership, candidate).await;
+        if asked.is_err() {
+            self.own.record(&self.remote).await;
+        }
+        let (asked, took) = asked?;
+
+        let is_voter = membership.voter_ids().any(|voter| voter == self.own.id);
+        match asked {
+            Asked::Elect if is_voter => {
+                if self.elect(began).await.is_err() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            Asked::Wait(last) if !self.has_warned => {
+                self.has_warned = true;
+                let since = self.timer.leaderless(began).unwrap_or_default();
+                tracing::warn!(?since, %last, "no leader, and no majority would vote for this node");
+            }
+            Asked::Elect | Asked::Wait(_) => {}
+        }
+
+        self.has_campaigned = true;
+        self.timer.pre_vote_sent(Instant::now(), took);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Starts openraft's election, unless a leader has sent a message since the pre-vote began, or this node has voted.
+    async fn elect(&self, pre_vote_began: Instant) -> Result<(), Fatal<u64>> {
+        // The metrics lag while openraft waits for the disk. This request waits with it, so elections never queue up,
+        // where each would cancel the one before.
+        let vote = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+        if vote == self.vote && self.remote.peers.contacts().leader_heard() < pre_vote_began {
+            self.raft.trigger().elect().await?;
+        }
+        Ok(())
     }
 }
 
@@ -175,14 +271,16 @@ async fn ask(
     membership: &StoredMembership,
     candidate: Candidate,
 ) -> Result<(Asked, Duration), StoreError> {
-    let (began, mut took) = (Instant::now(), Duration::ZERO);
+    let began = Instant::now();
+    let mut took = Duration::ZERO;
+    let within = ASK_WITHIN + remote.peers.slowness().slack(began);
     let mut granted = BTreeSet::from([own.id]);
     let mut last = "no other member is known".to_owned();
     let mut answers = JoinSet::new();
     let members: BTreeMap<u64, Member> = membership.nodes().map(|(&id, member)| (id, member.clone())).collect();
     for voter in membership.voter_ids().filter(|voter| *voter != own.id) {
         let (remote, addr) = (remote.clone(), members.get(&voter).map(|m| m.addr.clone()).unwrap_or_default());
-        answers.spawn(async move { (voter, remote.pre_vote(voter, &addr, candidate, ASK_WITHIN).await) });
+        answers.spawn(async move { (voter, remote.pre_vote(voter, &addr, candidate, within).await) });
     }
     while !is_majority(membership, &granted) {
         match answers.join_next().await {

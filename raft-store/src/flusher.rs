@@ -9,11 +9,17 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use crate::engine::{Engine, EngineError};
 use crate::format::VOTE_FILE;
+use crate::slowness::Slowness;
+
+/// Syncs that replace a file: that of its content and that of its directory.
+const SYNCS_OF_A_FILE: u32 = 2;
 
 /// Returns the duration of the next sync of a simulated disk.
 pub type SyncTime = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -34,25 +40,30 @@ struct Job {
 #[derive(Clone)]
 pub(crate) struct Flusher {
     jobs: UnboundedSender<Job>,
+    slowness: Arc<Mutex<Slowness>>,
 }
 
 impl Flusher {
     pub(crate) fn start(engine: Arc<dyn Engine>) -> std::io::Result<(Flusher, JoinHandle<()>)> {
         let (jobs, queue) = unbounded_channel();
-        let thread = std::thread::Builder::new().name("raft-flusher".to_owned()).spawn(move || run(&*engine, queue))?;
-        Ok((Flusher { jobs }, thread))
+        let flusher = Flusher { jobs, slowness: Arc::default() };
+        let slowness = flusher.slowness.clone();
+        let builder = std::thread::Builder::new().name("raft-flusher".to_owned());
+        let thread = builder.spawn(move || run(&*engine, queue, &slowness))?;
+        Ok((flusher, thread))
     }
 
     /// Starts a task that syncs a simulated disk.
     pub(crate) fn simulated(engine: Arc<dyn Engine>, time: SyncTime) -> Flusher {
-        let (jobs, mut queue) = unbounded_channel();
-        tokio::spawn(async move {
-            while let Some(group) = gather(queue.recv().await, &mut queue) {
-                tokio::time::sleep(time()).await;
-                complete(&*engine, group);
-            }
-        });
-        Flusher { jobs }
+        let (jobs, queue) = unbounded_channel();
+        let flusher = Flusher { jobs, slowness: Arc::default() };
+        tokio::spawn(run_simulated(engine, queue, flusher.slowness.clone(), time));
+        flusher
+    }
+
+    /// This member's recent delays, to which the flusher adds its syncs.
+    pub(crate) fn slowness(&self) -> MutexGuard<'_, Slowness> {
+        self.slowness.lock()
     }
 
     /// Calls `done` when everything written before this call is durable, or with an error.
@@ -86,9 +97,31 @@ impl Flusher {
     }
 }
 
-fn run(engine: &dyn Engine, mut queue: UnboundedReceiver<Job>) {
+fn run(engine: &dyn Engine, mut queue: UnboundedReceiver<Job>, slowness: &Mutex<Slowness>) {
     while let Some(group) = gather(queue.blocking_recv(), &mut queue) {
-        complete(engine, group);
+        slowness.lock().sync_began(Instant::now());
+        let synced = engine.sync();
+        slowness.lock().sync_ended(Instant::now());
+        complete(engine, group, &synced);
+    }
+}
+
+async fn run_simulated(
+    engine: Arc<dyn Engine>,
+    mut queue: UnboundedReceiver<Job>,
+    slowness: Arc<Mutex<Slowness>>,
+    time: SyncTime,
+) {
+    while let Some(group) = gather(queue.recv().await, &mut queue) {
+        slowness.lock().sync_began(Instant::now());
+        sleep(time()).await;
+        let synced = engine.sync();
+        slowness.lock().sync_ended(Instant::now());
+
+        if group.iter().any(|job| job.vote_file.is_some()) {
+            sleep(time() * SYNCS_OF_A_FILE).await;
+        }
+        complete(&*engine, group, &synced);
     }
 }
 
@@ -98,11 +131,10 @@ fn gather(first: Option<Job>, queue: &mut UnboundedReceiver<Job>) -> Option<Vec<
     Some(std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).collect())
 }
 
-/// Syncs once for all jobs of a group, then completes them.
-fn complete(engine: &dyn Engine, group: Vec<Job>) {
-    let synced = engine.sync();
+/// Completes the jobs of a group after their sync.
+fn complete(engine: &dyn Engine, group: Vec<Job>, synced: &Result<(), EngineError>) {
     for job in group {
-        let result = match (&synced, job.vote_file) {
+        let result = match (synced, job.vote_file) {
             (Ok(()), Some(bytes)) => engine.write_file(VOTE_FILE, &bytes),
             (result, _) => result.clone(),
         };

@@ -43,7 +43,10 @@ pub(crate) fn has_quorum(raft: &Raft, peers: &Peers, timeouts: ElectionTimeouts)
         ServerState::Leader => !contacts.lacks_majority(),
         ServerState::Shutdown => false,
         // openraft reports the last leader until there is another one.
-        _ => metrics.current_leader.is_some_and(|id| contacts.has_useful_leader(id, timeouts.for_position(0).min)),
+        _ => {
+            let within = timeouts.for_position(0).min + peers.slowness().slack(Instant::now());
+            metrics.current_leader.is_some_and(|id| contacts.has_useful_leader(id, within))
+        }
     }
 }
 
@@ -63,15 +66,18 @@ pub(crate) async fn watch_followers(raft: Raft, peers: &Peers, members: Members,
             }
             continue;
         }
-        let (mut answering, unable_to_call) = contacts.followers(majority_timeout);
+        let slack = peers.slowness().slack(Instant::now());
+        let (mut answering, unable_to_call) = contacts.followers(majority_timeout + slack);
         answering.insert(me);
         let has_majority = is_majority(&seen.membership_config, &answering);
         if contacts.set_lacks_majority(!has_majority) {
-            match has_majority {
-                true => tracing::info!("a majority of the voters answers again"),
-                false => tracing::warn!("no quorum: a majority of the voters does not answer, so changes fail"),
+            if has_majority {
+                tracing::info!("a majority of the voters answers again");
+            } else {
+                tracing::warn!("no quorum: a majority of the voters does not answer, so changes fail");
             }
         }
+
         let voters: BTreeSet<u64> = seen.membership_config.voter_ids().collect();
         let successor = unable_to_call.intersection(&voters).next().copied();
         let able_to_call = &answering - &unable_to_call;

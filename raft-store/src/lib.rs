@@ -84,7 +84,7 @@
 //! `engine` and `format` store bytes; `log_store`, `state` and `flusher` build openraft's storage on them. `transport`
 //! calls other members; `batcher`, `members`, `start`, `leadership`, `own_address` and the election task use it. `service` answers other members.
 //! `member_server` has the listener, and adds the application's services. `store` joins these modules, and their tasks
-//! run on one thread.
+//! run on one thread. `slowness` extends the timeouts of a member whose disk or CPU is slow.
 //!
 //! # Guarantees
 //! * An acknowledged command is durable on a majority and survives `kill -9` and loss of power of any node.
@@ -126,6 +126,7 @@ mod retry_backoff;
 mod runtime;
 mod service;
 mod simulated;
+mod slowness;
 mod snapshot_watermark;
 mod start;
 mod state;

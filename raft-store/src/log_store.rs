@@ -7,6 +7,7 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::engine::{Engine, EngineError, Op};
 use crate::flusher::Flusher;
@@ -191,8 +192,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let record = format::encode(KEY_VOTE, vote).map_err(vote_failed)?;
         let file = format::encode_vote_file(vote).map_err(vote_failed)?;
+
+        self.flusher.slowness().vote_began(Instant::now());
         self.engine.write(vec![Op::Put(KEY_VOTE.to_vec(), record)]).map_err(vote_failed)?;
         self.flusher.durable_with(Some(file)).await.map_err(vote_failed)?;
+        self.flusher.slowness().vote_saved(Instant::now());
+
         self.bounds().vote = Some(*vote);
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! openraft 0.9 limits an append, and the confirmation of a read, to the time between two heartbeats. That would tie
 //! the detection of a dead leader to the round-trip time to the farthest member. This runtime separates the two:
 //! heartbeats have the configured interval, and a call ends with its answer, with its connection (the transport's
-//! keepalive), or after [`LONGEST_CALL`].
+//! keepalive), or after [`LONGEST_CALL`] or [`LONGEST_VOTE`].
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,8 +13,11 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 /// Timeout of calls to members. Only a call that hangs on a live connection takes this long, for example because the
 /// member's disk does not respond.
 pub(crate) const LONGEST_CALL: Duration = Duration::from_secs(10);
+/// Timeout of a vote request. Unlike an append it is not repeated, and the voter may first have to save its votes for
+/// several other candidates, with three syncs each.
+pub(crate) const LONGEST_VOTE: Duration = Duration::from_secs(60);
 
-/// Tokio, with a timeout of at least [`LONGEST_CALL`] for calls to members.
+/// Tokio, with timeouts that do not end a call to a member before the call's own deadline.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Runtime;
 
@@ -48,7 +51,7 @@ impl AsyncRuntime for Runtime {
 
     /// openraft uses this for calls to members, and for the end of its core task, which ends soon or never.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(LONGEST_CALL), future)
+        TokioRuntime::timeout(duration.max(LONGEST_VOTE), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {

@@ -86,11 +86,12 @@ impl Service {
     /// Whether this member has a leader: it received a message from one within the lease, or is the leader and a
     /// majority has confirmed that.
     fn is_led(&self) -> bool {
+        let lease = self.timeouts.lease + self.peers.slowness().election_slack(Instant::now());
         if self.raft.server_metrics().borrow().state == ServerState::Leader {
             let acknowledged = self.raft.data_metrics().borrow().millis_since_quorum_ack;
-            return acknowledged.is_none_or(|ms| Duration::from_millis(ms) < self.timeouts.lease);
+            return acknowledged.is_none_or(|ms| Duration::from_millis(ms) < lease);
         }
-        self.peers.contacts().is_led(self.timeouts.lease)
+        self.peers.contacts().is_led(lease)
     }
 }
 
@@ -125,12 +126,14 @@ impl RaftService for Service {
         let membership = self.raft.server_metrics().borrow().membership_config.clone();
         let data = self.raft.data_metrics().borrow().clone();
         let (last_log, applied) = (data.last_log, data.last_applied);
-        let voter = Voter { last_log, applied, membership: &membership, is_led: self.is_led() };
+        let is_electing = self.peers.slowness().is_electing(Instant::now());
+        let voter = Voter { last_log, applied, membership: &membership, is_led: self.is_led(), is_electing };
         let (last, member_by) = (request.last_log.map(Into::into), request.member_by.map(Into::into));
         let refused = |why: &str| Some(pre_vote_reply::Outcome::Refused(why.to_owned()));
         let outcome = match voter.decide_pre_vote(&Candidate { id, last_log: last, member_by }) {
             PreVoteDecision::Granted => None,
             PreVoteDecision::Led => refused("it has a leader"),
+            PreVoteDecision::Electing => refused("it has voted in an election that is still under way"),
             PreVoteDecision::Behind => refused("its log has more entries"),
             PreVoteDecision::Removed => {
                 let is_voter = |id: u64| membership.voter_ids().any(|voter| voter == id);

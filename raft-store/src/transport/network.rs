@@ -18,7 +18,7 @@ use super::peers::{Client, Peers};
 use super::proto::{Message, SnapshotPart};
 use super::tls::failure;
 use crate::format::Meta;
-use crate::runtime::LONGEST_CALL;
+use crate::runtime::{LONGEST_CALL, LONGEST_VOTE};
 use crate::status::Member;
 use crate::types::{LogId, NodeId, TypeConfig, Vote};
 use crate::unsynced_appends::UnsyncedAppends;
@@ -220,7 +220,7 @@ impl RaftNetwork<TypeConfig> for Connection {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<NodeId>, _option: RPCOption) -> Result<VoteResponse<NodeId>, RpcError> {
-        let request = self.request(self.message(&rpc)?, LONGEST_CALL);
+        let request = self.request(self.message(&rpc)?, LONGEST_VOTE);
         let reply = self.record_reachability(self.client()?.vote(request).await)?;
         Ok(self.open(&reply)?)
     }

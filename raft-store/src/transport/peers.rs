@@ -21,6 +21,7 @@ use crate::error::StoreError;
 use crate::flusher::Flusher;
 use crate::format::{self, Identity, KEY_MEMBER, peer_key};
 use crate::levels::Levels;
+use crate::slowness::Slowness;
 use crate::types::LogId;
 
 /// Maximum number of recorded node ids, those of lost and removed nodes included.
@@ -105,6 +106,11 @@ impl Peers {
 
     pub(crate) fn contacts(&self) -> &PeerActivity {
         &self.contacts
+    }
+
+    /// This member's own recent delays, which extend the time that it waits for the others.
+    pub(crate) fn slowness(&self) -> MutexGuard<'_, Slowness> {
+        self.flusher.slowness()
     }
 
     pub(crate) fn ready(&self) -> bool {

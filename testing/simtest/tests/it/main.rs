@@ -3,6 +3,7 @@
 
 mod common;
 mod crashes;
+mod elections;
 mod entropy;
 mod releases;
 mod scenarios;
