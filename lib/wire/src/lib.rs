@@ -59,6 +59,7 @@ pub use udp::Udp;
 /// For the crates of dmux: any release may change it.
 pub mod internal {
     pub use crate::ipv6_prefix::{AnyPrefix, Ipv6Prefix};
+    pub use crate::metalink::routed_mtu::{encode_offer, routed_mtu};
     pub use crate::reason::DropReason;
     pub use crate::tcp::{TCP_LEN, Tcp, TcpSegment};
 

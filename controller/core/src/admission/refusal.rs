@@ -17,7 +17,7 @@ pub struct Refused {
     pub(crate) code: RefusalCode,
     /// The fault and its correction, as text.
     pub(crate) text: String,
-    /// The highest rate that would be granted, bit/s; 0 if the rate is not the reason.
+    /// The highest rate that would be granted, bit/s, or the lowest number of a claim; 0 if neither is the reason.
     pub(crate) fits: u64,
     /// Time after which a retry may succeed; 0 if time alone does not help.
     pub(crate) retry_after: Duration,
@@ -48,7 +48,7 @@ impl Refused {
         let until = |at: u64| Duration::from_millis(at.saturating_sub(now.unix_ms()));
         let new = |code| Self::new(code, why.to_string());
         match why {
-            R::StaleSequence { .. } => new(C::Replayed),
+            R::StaleSequence { have, .. } => Self { fits: have.saturating_add(1), ..new(C::Replayed) },
             R::Revoked(_) => new(C::Revoked),
             R::NoSuchRegistration => new(C::NotRegistered),
             R::BadRegistration(_) | R::BadClaim(_) => new(C::Malformed),

@@ -48,8 +48,15 @@ impl Recipient {
 
     /// The frame of an answer; `None` if it would be too long.
     pub(super) fn frame(&self, kind: &Kind) -> Option<Outgoing> {
-        let message = metalink::encode(self.nonce, kind).ok().filter(|message| message.len() <= self.limit)?;
-        Some(frames::outgoing(&self.place, self.endpoint.mac, self.vlan, self.mli, &message))
+        self.frame_of(&metalink::encode(self.nonce, kind).ok()?)
+    }
+
+    /// The frame of an encoded answer; `None` if it would be too long.
+    pub(super) fn frame_of(&self, message: &[u8]) -> Option<Outgoing> {
+        if message.len() > self.limit {
+            return None;
+        }
+        Some(frames::outgoing(&self.place, self.endpoint.mac, self.vlan, self.mli, message))
     }
 }
 

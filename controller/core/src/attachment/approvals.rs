@@ -124,7 +124,8 @@ impl ApprovalRequests {
             let known = &entry.wish.claim;
             if claim.request < known.request {
                 let text = format!("request {} is older than request {}", claim.request, known.request);
-                return Err(Refused::new(RefusalCode::Replayed, text));
+                let fits = known.request.saturating_add(1);
+                return Err(Refused { fits, ..Refused::new(RefusalCode::Replayed, text) });
             }
             let is_new = claim.request > known.request;
             match &entry.state {

@@ -26,7 +26,7 @@ impl Attachments {
         let metanet = destination(connect.metanet);
         let subject = Subject::Metanet(metanet);
         let is_repeated = |pending: &Purpose| match pending {
-            Purpose::Connect(pending) => pending.request == connect.request,
+            Purpose::Connect(pending) | Purpose::Move(pending) => pending.request == connect.request,
             Purpose::Program(metalink) => metalink.request == connect.request,
             // A grant sends no answer.
             Purpose::Grant(_) => true,
@@ -39,6 +39,16 @@ impl Attachments {
             let text = "a rate of 0 bit/s carries nothing; release the metalink instead";
             return self.refuse(&asker, Refused::new(RefusalCode::BadRate, text));
         }
+        if let Some(left) = self.metalink_left_behind(model, &asker, &connect) {
+            return self.release_for_move(now, asker, connect, left);
+        }
+        self.claim(now, model, asker, connect)
+    }
+
+    /// Answers with the endpoint's metalink, claims one, or asks the metanet owner.
+    fn claim(&mut self, now: Now, model: &Model, asker: Recipient, connect: Connect) -> Result<Vec<Effect>, Dropped> {
+        let metanet = destination(connect.metanet);
+        let subject = Subject::Metanet(metanet);
         let owner = Owner { gateway: self.gateway, endpoint: asker.endpoint, metanet };
         // The endpoint's lease may have run out while this controller restarted, and only a quorum can make a claim.
         if let Some(kept) = model.metalink_of(&owner).filter(|kept| !self.has_quorum && kept.rate == connect.rate) {
@@ -153,6 +163,11 @@ impl Attachments {
                 };
                 // If too many requests are pending, the endpoint repeats its own.
                 self.await_provisioning(now, Some(asker), metalink).unwrap_or_default()
+            }
+            (Purpose::Move(connect), Reply::Done) => {
+                let Some(asker) = asker else { return Vec::new() };
+                // If too many requests are pending, the endpoint repeats its own.
+                self.claim(now, model, asker, connect).unwrap_or_default()
             }
             (Purpose::Renew(metalink), Reply::Metalink { rate, until, .. }) => {
                 let metalink = Metalink { rate, until, ..*metalink };

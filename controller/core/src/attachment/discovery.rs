@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use dmux_wire::control::{Domain, RefusalCode};
+use dmux_wire::internal::encode_offer;
 use dmux_wire::metalink::{self, Attach, AttachBody, Attached, Discover, Kind, Offer, OfferedMetanet};
 use dmux_wire::{CONTROL_MLI, MacAddr, Now};
 
@@ -38,7 +39,7 @@ impl Attachments {
             authenticate: self.requires_certificates(model, asker),
             cookie: self.cookies.make(now.mono, &source(asker.endpoint)).to_vec(),
         };
-        let bare = metalink::encode(asker.nonce, &Kind::Offer(offer.clone())).map_or(usize::MAX, |bytes| bytes.len());
+        let bare = encode_offer(asker.nonce, &offer, place.routed_mtu).map_or(usize::MAX, |bytes| bytes.len());
         // The length field of a long offer takes one more byte.
         let mut room = asker.limit().min(metalink::LENGTH_LEN + metalink::MAX_METALINK).saturating_sub(bare + 1);
         let after = discover.after.map_or(Bound::Unbounded, |id| Bound::Excluded(destination(id)));
@@ -53,9 +54,11 @@ impl Attachments {
             room = left;
             offer.metanets.push(metanet);
         };
-        let effect = asker.answer(&Kind::Offer(offer)).ok_or(Dropped::TooShort)?;
+
+        let message = encode_offer(asker.nonce, &offer, place.routed_mtu)?;
+        let frame = asker.frame_of(&message).ok_or(Dropped::TooShort)?;
         self.counts.offers += 1;
-        Ok(vec![effect])
+        Ok(vec![Effect::Send(frame)])
     }
 
     pub(super) fn attach(

@@ -34,6 +34,7 @@
 //! | a frame is lost | the endpoint repeats the request; one that was carried out already is answered again |
 //! | this controller restarts | its cookies are void and no endpoint is attached: requests are refused as not attached, the endpoint attaches again and finds its metalinks unchanged |
 //! | the endpoint is silent for [`IDLE`] and has no metalink | it is detached |
+//! | it moves to another port | it attaches there, and its next claim releases its metalink at the old port |
 //! | its certificate expires | its next request is refused; its leases end |
 //! | a key of its certificates is revoked | the same command releases its metalinks; its next request is refused |
 //! | the access link begins to require certificates | the next request of an endpoint without a certificate is refused |
@@ -47,6 +48,7 @@ mod connect;
 mod discovery;
 mod frames;
 mod leases;
+mod moves;
 mod notices;
 mod pending;
 
@@ -71,6 +73,7 @@ use answers::Recipient;
 use approvals::ApprovalRequests;
 use attached::AttachedEndpoints;
 use frames::PuntedFrame;
+use moves::WrongGuesses;
 use notices::NotifiedMetalinks;
 use pending::Flights;
 
@@ -226,6 +229,7 @@ pub struct Attachments {
     flights: Flights,
     wishes: ApprovalRequests,
     notified: NotifiedMetalinks,
+    wrong_guesses: WrongGuesses,
     loans: Arc<Loans>,
     discoveries: SourceLimiter<u16>,
     attachments: SourceLimiter<u16>,
@@ -249,6 +253,7 @@ impl Attachments {
             flights: Flights::default(),
             wishes: ApprovalRequests::default(),
             notified: NotifiedMetalinks::default(),
+            wrong_guesses: WrongGuesses::default(),
             loans: Arc::default(),
             discoveries: SourceLimiter::new(DISCOVERIES_PER_PORT, DISCOVERIES_PER_SECOND),
             attachments: SourceLimiter::new(ATTACHMENTS_PER_PORT, ATTACHMENTS_PER_SECOND),

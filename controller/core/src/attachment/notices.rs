@@ -65,6 +65,10 @@ impl Attachments {
 
     fn notice(&mut self, now: Now, model: &Model, mli: Mli) -> Option<Effect> {
         let current = model.metalink(MetalinkId { gateway: self.gateway, mli });
+        if current.is_none() {
+            self.wrong_guesses.forget(mli);
+        }
+
         let known = current.map(|metalink| {
             let Metalink { endpoint, metanet, yields, .. } = *metalink;
             NotifiedMetalink { endpoint, metanet, rate: self.current_rate(metalink), yields }

@@ -33,6 +33,8 @@ impl Subject {
 #[derive(Debug, Clone)]
 pub(super) enum Purpose {
     Connect(Connect),
+    /// The endpoint's metalink at another port is being released, and this request follows.
+    Move(Connect),
     Renew(Box<Metalink>),
     Release(Mli),
     /// The metanet owner granted the request. There is no answer, because the endpoint repeats its request.

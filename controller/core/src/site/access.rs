@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use dmux_tables::{AccessLinkIndex, PortId, Priority8, VlanId};
-use dmux_wire::MacAddr;
+use dmux_wire::{MacAddr, ORIGIN_LEN, SHIM_LEN};
 use serde::{Deserialize, Serialize};
 
 use super::{PortRole, SiteConfig, SiteError, value};
@@ -16,6 +16,10 @@ const MAX_VID: u16 = 4094;
 const MIN_MTU: u16 = 68;
 /// The highest priority code point and egress queue.
 const MAX_PRIORITY: u8 = 7;
+/// The shim and the origin header, which precede a client's packet on its way to a protocol router.
+const ROUTER_HEADERS: u16 = (SHIM_LEN + ORIGIN_LEN) as u16;
+/// The further headers of a packet to a router that has no metalink.
+const IPV4_AND_UDP: u16 = 20 + 8;
 
 /// An access LAN. The switch bridges its ports. Each access LAN has at least one port, so there are fewer of them than
 /// ports.
@@ -70,9 +74,21 @@ pub(crate) struct LanPort {
     pub pcp: Priority8,
     pub queue: Priority8,
     pub mtu: u16,
+    /// The longest metaframe of a host that reaches a protocol router.
+    pub routed_mtu: u16,
 }
 
 impl SiteConfig {
+    /// The longest metaframe of a host that fits a router's metalink on this LAN, and the uplinks. These are the next
+    /// hops of the widest route, which is the default route if there is one.
+    fn routed_mtu(&self, lan: &AccessLan) -> u16 {
+        let on_lan = lan.mtu.saturating_sub(ROUTER_HEADERS);
+        let Some(widest) = self.routes.iter().min_by_key(|route| route.prefix.length()) else { return on_lan };
+
+        let uplinks = widest.next_hops.iter().filter_map(|name| self.next_hops.get(name));
+        uplinks.map(|hop| hop.mtu.saturating_sub(IPV4_AND_UDP + ROUTER_HEADERS)).fold(on_lan, u16::min)
+    }
+
     /// The ports of access LANs, by number. Incomplete if the configuration is invalid.
     pub(crate) fn lan_ports(&self) -> BTreeMap<u16, LanPort> {
         let lan_port = |lan: &AccessLan, port: PortId| {
@@ -85,6 +101,7 @@ impl SiteConfig {
                 pcp: Priority8::new(lan.pcp)?,
                 queue: Priority8::new(lan.queue)?,
                 mtu: lan.mtu,
+                routed_mtu: self.routed_mtu(lan),
             })
         };
         let all = self.access_links.iter().flat_map(|lan| lan.port_ids().filter_map(move |port| lan_port(lan, port)));

@@ -6,6 +6,7 @@
 //! [`Kind`]. [`Domain::Attach`](crate::control::Domain) defines the signed bytes of an [`Attach`].
 
 mod check;
+pub(crate) mod routed_mtu;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -104,7 +105,11 @@ pub struct Decoded {
 /// # Errors
 /// [`MetalinkError::TooLong`].
 pub fn encode(nonce: u64, kind: &Kind) -> Result<Vec<u8>, MetalinkError> {
-    let message = generated::MetalinkMessage { nonce, kind: Some(kind.to_raw()) };
+    encode_raw(nonce, kind.to_raw())
+}
+
+fn encode_raw(nonce: u64, kind: Raw) -> Result<Vec<u8>, MetalinkError> {
+    let message = generated::MetalinkMessage { nonce, kind: Some(kind) };
     let length = message.encoded_len();
     let prefix = u16::try_from(length).ok().filter(|_| length <= MAX_METALINK);
     let prefix = prefix.ok_or(MetalinkError::TooLong(length))?;
@@ -120,6 +125,12 @@ pub fn encode(nonce: u64, kind: &Kind) -> Result<Vec<u8>, MetalinkError> {
 /// # Errors
 /// The bytes contain no message. A message with an invalid value is not an error here: [`Decoded::kind`] has the value.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, MetalinkError> {
+    let message = decode_raw(bytes)?;
+    let raw = message.kind.ok_or(MetalinkError::UnknownKind)?;
+    Ok(Decoded { nonce: message.nonce, kind: Kind::of_raw(raw) })
+}
+
+fn decode_raw(bytes: &[u8]) -> Result<generated::MetalinkMessage, MetalinkError> {
     let have = bytes.len();
     let cut = |need| MetalinkError::Truncated { need, have };
     let (prefix, rest) = split::<LENGTH_LEN>("metalink message", bytes).map_err(|_| cut(LENGTH_LEN))?;
@@ -128,9 +139,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, MetalinkError> {
         return Err(MetalinkError::TooLong(length));
     }
     let message = rest.get(..length).ok_or(cut(LENGTH_LEN + length))?;
-    let message = generated::MetalinkMessage::decode(message).map_err(|e| MetalinkError::Malformed(e.to_string()))?;
-    let raw = message.kind.ok_or(MetalinkError::UnknownKind)?;
-    Ok(Decoded { nonce: message.nonce, kind: Kind::of_raw(raw) })
+    generated::MetalinkMessage::decode(message).map_err(|e| MetalinkError::Malformed(e.to_string()))
 }
 
 impl Kind {

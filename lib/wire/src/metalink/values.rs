@@ -69,6 +69,7 @@ impl Offer {
             more: self.more,
             authenticate: self.authenticate,
             cookie: self.cookie.clone(),
+            routed_mtu: 0,
         }
     }
 

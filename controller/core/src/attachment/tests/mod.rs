@@ -3,6 +3,7 @@
 mod discovery;
 mod hostile;
 mod metalinks;
+mod moves;
 mod operators;
 
 use std::collections::{BTreeSet, VecDeque};
