@@ -1,11 +1,13 @@
 //! A network interface for substrate frames (AF_PACKET), as endpoints use it on an access LAN.
 
+pub(crate) mod state;
+
 use std::ffi::c_int;
 use std::io::{self, IoSlice};
 use std::mem::{self, MaybeUninit};
 use std::ptr;
 
-use dmux_kernel::link::{Link, index_of};
+use dmux_kernel::link::index_of;
 use dmux_kernel::netlink::Netlink;
 use dmux_kernel::socket::{bind_to_interface, bound_interface, set_option};
 use dmux_wire::offload::{OFFLOAD_LEN, Offload};
@@ -13,6 +15,8 @@ use dmux_wire::{MLI_DISCOVERY, MLI_MAX, MacAddr, PROVISIONED_MLI_MAX, ethernet};
 use socket2::{Domain, MaybeUninitSlice, MsgHdrMut, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
+use self::state::InterfaceFault;
+pub(crate) use self::state::LinkState;
 use crate::rtnetlink::Notifications;
 
 /// Length of the destination and source addresses: the VLAN tag follows them.
@@ -26,11 +30,17 @@ const TC_PRIO_INTERACTIVE: u32 = 6;
 const PACKET_IGNORE_OUTGOING: c_int = 23;
 
 /// An interface whose substrate frames are sent and received. All other frames are the kernel's.
+///
+/// An endpoint follows it by its name, because an adapter that is plugged in again has another index. The socket is only
+/// bound anew then, which needs no privilege.
 #[derive(Debug)]
 pub struct Interface {
     socket: AsyncFd<Socket>,
+    name: String,
+    /// The last known address; zero until the interface has appeared.
     mac: MacAddr,
-    index: c_int,
+    /// `None` while there is no such interface.
+    state: Option<LinkState>,
     /// Notifications about links, and a socket for queries. `None` if the process may not use netlink.
     links: Option<(Notifications, Netlink)>,
 }
@@ -38,14 +48,44 @@ pub struct Interface {
 impl Interface {
     /// Opens the interface. Requires CAP_NET_RAW. Must be called within a tokio runtime.
     pub fn open(name: &str) -> io::Result<Self> {
-        let fail = |what: &str, source: io::Error| {
-            io::Error::new(source.kind(), format!("interface {name}: {what}: {source}"))
+        let index = index_of(name).ok_or_else(|| no_such_interface(name))?;
+        let mut interface = Self::unbound(name)?;
+        interface.bind(index)?;
+
+        let not_ethernet = || failed(name, "not Ethernet", io::ErrorKind::Unsupported.into());
+        interface.mac = hardware_address(interface.socket.get_ref())?.ok_or_else(not_ethernet)?;
+        let assumed = LinkState { index, mac: interface.mac, is_up: true, has_carrier: true, mtu: None };
+        interface.state = Some(interface.query().unwrap_or(assumed));
+        Ok(interface)
+    }
+
+    /// As [`open`](Self::open), but the interface may be missing: an endpoint then uses it once it appears.
+    pub fn open_or_wait(name: &str) -> io::Result<Self> {
+        let mut interface = match Self::open(name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::unbound(name)?,
+            opened => return opened,
         };
-        let index = index_of(name).ok_or_else(|| fail("there is no such interface", io::ErrorKind::NotFound.into()))?;
+        let is_valid_name = (1..libc::IFNAMSIZ).contains(&name.len());
+        if !is_valid_name || interface.links.is_none() {
+            return Err(no_such_interface(name));
+        }
+
+        // It may have appeared before the subscription to notifications.
+        interface.refresh();
+        if let Some(fault @ InterfaceFault::Missing(_)) = interface.fault() {
+            tracing::warn!("{fault}");
+        }
+        Ok(interface)
+    }
+
+    /// An interface whose socket receives nothing yet.
+    fn unbound(name: &str) -> io::Result<Self> {
+        let fail = |what: &str, source| failed(name, what, source);
         let socket = Socket::new_raw(Domain::PACKET, Type::RAW.nonblocking().cloexec(), None).map_err(|e| {
             let is_denied = e.kind() == io::ErrorKind::PermissionDenied;
             fail(if is_denied { "a raw socket requires root or CAP_NET_RAW" } else { "cannot open a packet socket" }, e)
         })?;
+
         let set = |option, what| set_option(&socket, libc::SOL_PACKET, option, &1).map_err(|e| fail(what, e));
         // The kernel strips VLAN tags from frames and reports them in a control message.
         set(libc::PACKET_AUXDATA, "cannot enable VLAN tags (PACKET_AUXDATA)")?;
@@ -55,40 +95,109 @@ impl Interface {
         // The first band of pfifo_fast, and the highest priority that needs no privilege.
         socket.set_priority(TC_PRIO_INTERACTIVE).map_err(|e| fail("cannot set the priority", e))?;
         socket.attach_filter(&substrate_only()).map_err(|e| fail("cannot attach the packet filter", e))?;
-        // Promiscuous, because most network cards drop frames of VLANs and for addresses that are not configured on
-        // this machine.
-        let promiscuous = libc::packet_mreq {
-            mr_ifindex: index,
-            mr_type: libc::PACKET_MR_PROMISC as u16,
-            mr_alen: 0,
-            mr_address: [0; 8],
-        };
-        set_option(&socket, libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &promiscuous)
-            .map_err(|e| fail("cannot enable promiscuous mode", e))?;
-        // All protocols, because VLAN tags are reported only to such sockets.
-        bind_to_interface(&socket, index, libc::ETH_P_ALL as u16).map_err(|e| fail("cannot bind the socket", e))?;
-        let mac = hardware_address(&socket)?.ok_or_else(|| fail("not Ethernet", io::ErrorKind::Unsupported.into()))?;
+
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
         let socket = unsafe { AsyncFd::register(socket) }
             .map_err(|e| fail("cannot poll the socket", io::Error::other(e.to_string())))?;
         let links = Notifications::subscribe(libc::RTMGRP_LINK).ok().zip(Netlink::open(libc::NETLINK_ROUTE).ok());
-        Ok(Self { socket, mac, index, links })
+        Ok(Self { socket, name: name.to_owned(), mac: MacAddr::ZERO, state: None, links })
     }
 
-    /// Waits until the interface loses its carrier or, unless it `had_carrier`, gets it. Cancel safe.
-    pub(crate) async fn carrier_changed(&self, had_carrier: bool) {
-        let Some((notifications, queries)) = &self.links else { return std::future::pending().await };
+    /// Binds the socket to the interface with this index.
+    fn bind(&self, index: c_int) -> io::Result<()> {
+        let socket = self.socket.get_ref();
+        if let Some(old) = self.bound_index() {
+            // The old interface may have vanished by now, and its promiscuous mode with it.
+            let _ = set_option(socket, libc::SOL_PACKET, libc::PACKET_DROP_MEMBERSHIP, &promiscuous(old));
+        }
+
+        // Promiscuous, because most network cards drop frames of VLANs and for addresses that are not configured on
+        // this machine.
+        set_option(socket, libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &promiscuous(index))
+            .map_err(|e| failed(&self.name, "cannot enable promiscuous mode", e))?;
+        // All protocols, because VLAN tags are reported only to such sockets.
+        bind_to_interface(socket, index, libc::ETH_P_ALL as u16)
+            .map_err(|e| failed(&self.name, "cannot bind the socket", e))
+    }
+
+    /// The index that the socket is bound to. The kernel unbinds the socket when its interface vanishes.
+    fn bound_index(&self) -> Option<c_int> {
+        let index = bound_interface(self.socket.get_ref()).ok()?.sll_ifindex;
+        (index > 0).then_some(index)
+    }
+
+    /// The present state of the interface with this name, or of the bound one if that was only renamed.
+    fn query(&self) -> Option<LinkState> {
+        let (_, queries) = self.links.as_ref()?;
+        let index = index_of(&self.name).or_else(|| self.bound_index())?;
+        LinkState::of(queries, index)
+    }
+
+    /// Waits until there is something to [`refresh`](Self::refresh). Cancel safe.
+    pub(crate) async fn changed(&self) {
+        let Some((notifications, _)) = &self.links else { return std::future::pending().await };
         loop {
             notifications.next().await;
-            if Link::get(queries, self.index.cast_unsigned()).is_some_and(|link| link.has_carrier) != had_carrier {
+            let state = self.query();
+            let is_unbound = state.is_some() && self.bound_index().is_none();
+            if state != self.state || is_unbound {
                 return;
             }
         }
     }
 
-    /// Its Ethernet address.
+    /// Adopts the present state. Returns whether the socket is now bound to a new interface.
+    pub(crate) fn refresh(&mut self) -> bool {
+        let before = self.state;
+        self.state = self.query();
+        let Some(state) = self.state else {
+            if before.is_some() {
+                tracing::warn!(interface = self.name, "the interface has vanished; it is used again when it returns");
+            }
+            return false;
+        };
+
+        let is_new = self.bound_index() != Some(state.index);
+        if is_new {
+            if let Err(error) = self.bind(state.index) {
+                tracing::warn!(%error, "the interface cannot be used");
+                self.state = None;
+                return false;
+            }
+            tracing::info!(interface = self.name, mac = %state.mac, "the interface has appeared");
+        }
+
+        // The socket keeps ENETDOWN from the outage, which would cost the next frame.
+        let _ = self.socket.get_ref().take_error();
+        self.mac = state.mac;
+        is_new
+    }
+
+    /// The state at the last [`refresh`](Self::refresh); `None` if there was no such interface.
+    pub(crate) fn state(&self) -> Option<LinkState> {
+        self.state
+    }
+
+    /// The reason why the interface carries no frames, if there is one.
+    pub(crate) fn fault(&self) -> Option<InterfaceFault> {
+        InterfaceFault::of_state(&self.name, self.state)
+    }
+
+    /// Whether the interface exists. False only after [`open_or_wait`](Self::open_or_wait), or if it has vanished.
+    pub fn exists(&self) -> bool {
+        self.state.is_some()
+    }
+
+    /// Its Ethernet address; zero until the interface has appeared.
     pub fn mac(&self) -> MacAddr {
         self.mac
+    }
+
+    /// Receives copies of the frames that [`restrict_to_control_messages`](Self::restrict_to_control_messages) leaves
+    /// to the kernel, or ends that.
+    pub(crate) fn sample_metalinks(&self, is_on: bool) -> io::Result<()> {
+        let socket = self.socket.get_ref();
+        if is_on { socket.attach_filter(&substrate_only()) } else { socket.attach_filter(&control_only()) }
     }
 
     /// Leaves the frames of metalinks to the kernel, and sends with this priority in the interface's queues. Requires
@@ -98,7 +207,7 @@ impl Interface {
         self.socket.get_ref().set_priority(priority)
     }
 
-    /// Sends a frame. It is dropped if the interface has no carrier or a full queue.
+    /// Sends a frame. It is dropped if the interface is missing, or has no carrier or a full queue.
     pub async fn send(&self, frame: &[u8]) -> io::Result<()> {
         // An empty offload header: the frame is complete.
         let whole = [IoSlice::new(&[0; OFFLOAD_LEN]), IoSlice::new(frame)];
@@ -121,9 +230,21 @@ impl Interface {
     }
 }
 
-/// Whether an error is temporary: the interface is down or has no buffer space.
+fn failed(name: &str, what: &str, source: io::Error) -> io::Error {
+    io::Error::new(source.kind(), format!("interface {name}: {what}: {source}"))
+}
+
+fn no_such_interface(name: &str) -> io::Error {
+    failed(name, "there is no such interface", io::ErrorKind::NotFound.into())
+}
+
+fn promiscuous(index: c_int) -> libc::packet_mreq {
+    libc::packet_mreq { mr_ifindex: index, mr_type: libc::PACKET_MR_PROMISC as u16, mr_alen: 0, mr_address: [0; 8] }
+}
+
+/// Whether an error is temporary: the interface is missing or down, or has no buffer space.
 fn is_temporary(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::ENETDOWN | libc::ENOBUFS | libc::EMSGSIZE))
+    matches!(error.raw_os_error(), Some(libc::ENXIO | libc::ENODEV | libc::ENETDOWN | libc::ENOBUFS | libc::EMSGSIZE))
 }
 
 fn receive(socket: &Socket, buffer: &mut [u8]) -> io::Result<usize> {

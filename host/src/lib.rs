@@ -88,6 +88,12 @@ pub mod internal {
         pub use crate::agent::status::{RelayStatus, TunnelStatus};
     }
 
+    /// What `dmux endpoint` learns besides the events of its endpoint.
+    pub mod endpoint {
+        pub use crate::endpoint::daemon::LanReport;
+        pub use crate::interface::state::InterfaceFault;
+    }
+
     /// dmux's rules in a host's firewall.
     pub mod firewall {
         pub use crate::firewall::{Firewall, FirewallFault, GROUP_DEVICES, Guard, Needs, guard, remove_rules};

@@ -201,9 +201,10 @@ impl ClientArgs {
     fn endpoint(&self, interface: &str) -> anyhow::Result<Endpoint> {
         ensure!(self.rate.0 > 0, "--rate: must be more than 0 bit/s");
         let name = interface;
-        let interface = Interface::open(name).context("--interface")?;
+        let interface = Interface::open_or_wait(name).context("--interface")?;
         let mac = interface.mac();
-        ensure!(mac != MacAddr::ZERO, "--interface {name}: it has no MAC address, so it is not on an access LAN");
+        let lacks_address = interface.exists() && mac == MacAddr::ZERO;
+        ensure!(!lacks_address, "--interface {name}: it has no MAC address, so it is not on an access LAN");
         let files = self.credentials.as_ref().map(|dir| Files {
             certificate: dir.join(ENDPOINT_CERTIFICATE_FILE),
             key: dir.join(ENDPOINT_KEY_FILE),

@@ -21,6 +21,7 @@ use dmux_host::endpoint::{
     MetaframeCounters, MetalinkRequest, RetryPolicy, Tunnel, shown,
 };
 use dmux_host::interface::Interface;
+use dmux_host::internal::endpoint::LanReport;
 use dmux_host::link::{FrameLink, LinkSpec};
 use dmux_host::silence_reports::Silence;
 use dmux_wire::metalink::{Lease, MetanetId, Offer};
@@ -180,7 +181,9 @@ impl EndpointArgs {
         }
         match (&self.interface, self.link, self.mac) {
             (Some(name), _, mac) => {
-                let interface = Interface::open(name).context("--interface")?;
+                let looks_only = self.connect.is_empty() && self.multipoint.is_none();
+                let interface = if looks_only { Interface::open(name) } else { Interface::open_or_wait(name) };
+                let interface = interface.context("--interface")?;
                 let mac = mac.unwrap_or(interface.mac());
                 Ok((AccessPort::Interface(interface), mac))
             }
@@ -243,7 +246,7 @@ pub(crate) async fn run(args: EndpointArgs) -> anyhow::Result<()> {
         monitor.on(now, event);
         say(&line(now, event, args.output));
         match event {
-            Event::Found(_) => has_gateway.set(true),
+            Event::Found(_) | Event::Attached { .. } => has_gateway.set(true),
             Event::Lost => has_gateway.set(false),
             _ => {}
         }
@@ -251,15 +254,9 @@ pub(crate) async fn run(args: EndpointArgs) -> anyhow::Result<()> {
             seen.notify_one();
         }
     };
-    let on_silence = |metanet, is_silent| {
-        if let Some(sockets) = &sockets {
-            sockets.borrow_mut().set_silent(metanet, is_silent);
-        }
-        monitor.set_silent(metanet, is_silent);
-        say(&silence_line(metanet, is_silent, args.output));
-    };
+    let on_report = |report| handle_report(report, sockets.as_ref(), &monitor, args.output);
     dmux_cli::systemd::notify_ready();
-    let carried = daemon.run_reporting_silence(stop, on_event, on_silence).await;
+    let carried = daemon.run_reporting(stop, on_event, on_report).await;
     let carried = carried.context("the access LAN failed; start the endpoint again");
     if let Some(sockets) = sockets {
         sockets.into_inner().stop().await;
@@ -281,6 +278,25 @@ pub(crate) async fn run(args: EndpointArgs) -> anyhow::Result<()> {
         say(&sums);
     }
     Ok(())
+}
+
+/// Passes a report to the sockets and the status, and prints it.
+fn handle_report(report: LanReport, sockets: Option<&RefCell<Sockets>>, monitor: &EndpointMonitor, format: Format) {
+    match report {
+        LanReport::Silence { metanet, is_silent } => {
+            if let Some(sockets) = sockets {
+                sockets.borrow_mut().set_silent(metanet, is_silent);
+            }
+            monitor.set_silent(metanet, is_silent);
+            say(&silence_line(metanet, is_silent, format));
+        }
+        LanReport::NewInterface { index, mac } => {
+            if let Some(sockets) = sockets {
+                sockets.borrow().set_interface(index, mac);
+            }
+        }
+        LanReport::TooLong { metanet, length, mtu } => say(&too_long_line(metanet, length, mtu, format)),
+    }
 }
 
 /// Reports that no gateway answers on the access LAN. Never returns.
@@ -322,6 +338,15 @@ fn silence_line(metanet: MetanetId, is_silent: bool, format: Format) -> String {
         (Format::Table, false) => format!("metanet {metanet}: the metalink answers again"),
         (Format::Json, true) => json!({ "event": "silent", "metanet": metanet }).to_string(),
         (Format::Json, false) => json!({ "event": "answering", "metanet": metanet }).to_string(),
+    }
+}
+
+/// The line for a packet that exceeds its metalink's MTU.
+fn too_long_line(metanet: MetanetId, length: usize, mtu: usize, format: Format) -> String {
+    let metanet = shown(metanet);
+    match format {
+        Format::Table => format!("metanet {metanet}: a packet of {length} bytes is dropped; send at most {mtu} bytes"),
+        Format::Json => json!({ "event": "too_long", "metanet": metanet, "length": length, "mtu": mtu }).to_string(),
     }
 }
 

@@ -154,6 +154,9 @@ fn client_rows(Client { tunnel: status, multicast }: &Client) -> Rows {
         "gateway",
         format!("{gateway}; service address {}", status.ipv6_service.unwrap_or(status.service.into())),
     ));
+    if status.metalink_problem != status.problem {
+        rows.extend(status.metalink_problem.clone().map(|problem| ("metalink", problem)));
+    }
     rows.push(("encryption", status.encryption.as_ref().map_or_else(|| without_own_encryption(status), encryption)));
     rows.extend(status.inbound.as_ref().map(|state| ("inbound", inbound(state))));
     rows.extend(quality(&status.path, "probes"));

@@ -29,7 +29,7 @@ fn get(gateway: &Gateway, resource: &str) -> Value {
     serde_json::from_str(&gateway.run(&format!("get {resource} -o json"))).expect("JSON")
 }
 
-fn metalinks(gateway: &Gateway) -> Vec<Value> {
+pub fn metalinks(gateway: &Gateway) -> Vec<Value> {
     get(gateway, "metalinks").as_array().expect("a list").clone()
 }
 
@@ -61,7 +61,7 @@ fn dropped(gateway: &Gateway, reason: &str) -> u64 {
 }
 
 /// Socket of a program that uses a metalink, and the endpoint's `--carry` argument for it.
-fn user() -> (UdpSocket, String) {
+pub fn user() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     let own = socket.local_addr().expect("an address");
     let [endpoint] = support::free_addresses(1)[..] else { panic!("an address") };
@@ -71,7 +71,7 @@ fn user() -> (UdpSocket, String) {
 }
 
 /// Sends echo requests through a metalink until the router answers.
-fn ping(user: &UdpSocket, sequence: u16) {
+pub fn ping(user: &UdpSocket, sequence: u16) {
     let echo = |reply| Echo { reply, identifier: 7, sequence, data: b"metaframe" };
     let request = echo(false).packet(ENDPOINT, ROUTER).expect("a packet");
     let mut buffer = [0; 2048];
@@ -89,7 +89,7 @@ fn ping(user: &UdpSocket, sequence: u16) {
     });
 }
 
-fn router_is_there(gateway: &Gateway) {
+pub fn router_is_there(gateway: &Gateway) {
     wait("the router is in the switch", || (entries(gateway, "router")? == 1).then_some(()));
 }
 

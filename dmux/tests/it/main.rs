@@ -45,6 +45,7 @@ mod joins_over_ipv6;
 mod lab;
 mod lan;
 mod lan_first;
+mod laptops;
 mod later_changes;
 mod lending;
 mod machine_removal;

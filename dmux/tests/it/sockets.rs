@@ -8,7 +8,7 @@ use crate::support::namespace::{Host, inside_as_root, ip};
 use crate::support::{DMUX, Gateway, Process, host_address, refused, wait};
 
 /// A command line on a host whose endpoint has this Unix socket.
-fn command(host: &Host, socket: &Path, line: &str) -> Command {
+pub fn command(host: &Host, socket: &Path, line: &str) -> Command {
     let (program, arguments) = line.split_once(' ').expect("a program");
     let program = Path::new(DMUX).with_file_name(program);
     assert!(program.exists(), "run `cargo build --bin mdp` first");

@@ -1,7 +1,14 @@
 //! Detection of a metalink that carries nothing any more, long before its lease ends.
 //!
 //! Packets without an answer only start a check, because a stream may be unidirectional: the endpoint renews the lease.
-//! The metalink is silent if the gateway does not answer that either.
+//! If the gateway does not answer that, only its controller may be away, so the user is asked to make its router answer.
+//!
+//! ```text
+//!          check             no answer              no answer
+//!  Working ─────▶ Checking ─────────────▶ Probing ─────────────▶ Silent
+//!     ▲              │                       │                     │
+//!     └──────────────┴── a packet, or an answer of the gateway ────┘
+//! ```
 
 use std::time::Duration;
 
@@ -9,22 +16,31 @@ use dmux_mechanisms::Backoff;
 
 /// Silence before the metalink is checked at the gateway.
 const CHECK_INTERVAL: Backoff = Backoff { min: Duration::from_millis(300), max: Duration::from_secs(20) };
+/// Time for the gateway's answer to a check, before the router is probed.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
+/// Further time for the answer of either, before the metalink counts as silent.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Working,
+    Checking { until: Duration },
+    Probing { until: Duration },
+    Silent,
+}
 
 /// Detects that sent packets stay without an answer. Pure.
 #[derive(Debug, Clone)]
 pub(super) struct AnswerTimeout {
-    /// Time of the last received packet.
-    received: Duration,
-    /// Time of the last check.
-    checked: Duration,
-    /// Time of the first packet that was sent after both.
+    state: State,
+    /// Time of the first packet that was sent after the last received one, and after the last check.
     since: Option<Duration>,
     interval: Duration,
 }
 
 impl Default for AnswerTimeout {
     fn default() -> Self {
-        Self { received: Duration::ZERO, checked: Duration::ZERO, since: None, interval: CHECK_INTERVAL.min }
+        Self { state: State::Working, since: None, interval: CHECK_INTERVAL.min }
     }
 }
 
@@ -39,8 +55,9 @@ impl AnswerTimeout {
         self.sent(now);
     }
 
-    pub(super) fn received(&mut self, now: Duration) {
-        *self = Self { received: now, ..Self::default() };
+    /// Records a packet. It shows that the switch forwards, even while its controller is away.
+    pub(super) fn received(&mut self) {
+        *self = Self::default();
     }
 
     /// Time of the next check.
@@ -48,17 +65,40 @@ impl AnswerTimeout {
         Some(self.since? + self.interval)
     }
 
-    /// Records the start of a check.
-    pub(super) fn checked(&mut self, now: Duration) {
-        self.checked = now;
-        self.since = None;
-        self.interval = CHECK_INTERVAL.after(self.interval);
+    /// Time of the next check, or of the next call of [`advance`](Self::advance).
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let timeout = match self.state {
+            State::Checking { until } | State::Probing { until } => Some(until),
+            State::Working | State::Silent => None,
+        };
+        timeout.into_iter().chain(self.due()).min()
     }
 
-    /// Whether the metalink is silent, although a request to the gateway is unanswered since `requested`. Packets show
-    /// that the switch forwards while its controller is away.
-    pub(super) fn is_silent(&self, requested: Duration) -> bool {
-        self.received <= requested.max(self.checked)
+    /// Records the start of a check.
+    pub(super) fn checked(&mut self, now: Duration) {
+        self.since = None;
+        self.interval = CHECK_INTERVAL.after(self.interval);
+        if self.state == State::Working {
+            self.state = State::Checking { until: now + CHECK_TIMEOUT };
+        }
+    }
+
+    /// Follows a check. `is_unanswered`: the gateway owes the answer to a renewal. Returns whether to probe the router,
+    /// which is also due after a silence, because the router may have been given up meanwhile.
+    pub(super) fn advance(&mut self, now: Duration, is_unanswered: bool) -> bool {
+        let (state, should_probe) = match self.state {
+            state if !is_unanswered => (State::Working, state == State::Silent),
+            State::Checking { until } if until <= now => (State::Probing { until: now + PROBE_TIMEOUT }, true),
+            State::Probing { until } if until <= now => (State::Silent, false),
+            state => (state, false),
+        };
+        self.state = state;
+        should_probe
+    }
+
+    /// Whether neither the gateway nor a router has answered since a check.
+    pub(super) fn is_silent(&self) -> bool {
+        self.state == State::Silent
     }
 }
 
@@ -87,7 +127,7 @@ mod tests {
         let mut timeout = AnswerTimeout::default();
         assert_eq!(timeout.due(), None, "nothing was sent");
         assert_eq!(checks(&mut timeout, AnswerTimeout::sent), [3, 10, 23, 48, 97, 194, 387, 588, 789, 990]);
-        timeout.received(100 * SECOND);
+        timeout.received();
         timeout.sent(101 * SECOND);
         assert_eq!(timeout.due(), Some(Duration::from_millis(101_300)));
     }
@@ -97,15 +137,43 @@ mod tests {
         assert_eq!(checks(&mut AnswerTimeout::default(), AnswerTimeout::may_have_sent), [200, 401, 602, 803]);
     }
 
-    #[test]
-    fn a_metalink_without_a_controller_is_silent_once_its_packets_end() {
+    /// A metalink whose check the gateway has not answered in time.
+    fn probing() -> AnswerTimeout {
         let mut timeout = AnswerTimeout::default();
-        let requested = SECOND;
-        assert!(timeout.is_silent(requested));
-        timeout.received(2 * SECOND);
-        timeout.sent(3 * SECOND);
-        assert!(!timeout.is_silent(requested));
-        timeout.checked(4 * SECOND);
-        assert!(timeout.is_silent(requested));
+        timeout.checked(SECOND);
+        assert!(!timeout.advance(SECOND, true));
+        assert_eq!(timeout.deadline(), Some(SECOND + CHECK_TIMEOUT));
+        assert!(timeout.advance(SECOND + CHECK_TIMEOUT, true), "the router is probed");
+        timeout
+    }
+
+    #[test]
+    fn a_metalink_without_a_controller_works_while_its_router_answers() {
+        let mut timeout = probing();
+        timeout.received();
+        timeout.advance(60 * SECOND, true);
+        assert!(!timeout.is_silent());
+    }
+
+    #[test]
+    fn a_metalink_is_silent_from_an_unanswered_probe_until_the_gateway_answers() {
+        let mut timeout = probing();
+        assert!(!timeout.is_silent());
+        timeout.advance(timeout.deadline().unwrap(), true);
+        assert!(timeout.is_silent());
+
+        timeout.checked(2 * SECOND);
+        timeout.advance(2 * SECOND, true);
+        assert!(timeout.is_silent(), "another check changes nothing");
+
+        assert!(timeout.advance(3 * SECOND, false), "the router is probed");
+        assert!(!timeout.is_silent());
+    }
+
+    #[test]
+    fn an_idle_metalink_without_a_controller_is_not_silent() {
+        let mut timeout = AnswerTimeout::default();
+        assert!(!timeout.advance(60 * SECOND, true));
+        assert!(!timeout.is_silent());
     }
 }

@@ -6,6 +6,7 @@ use dmux_wire::MacAddr;
 use dmux_wire::control::RefusalCode;
 use dmux_wire::metalink::{Connect, Connected, Kind, MetanetId, Notice, Offer, Refused, Release, Renew};
 
+use super::claim_numbers::ClaimNumbers;
 use super::request::{MAX_TRANSMISSIONS, RandomSource, Request};
 use super::{Action, ActiveMetalink, EndReason, Event, MetalinkRequest, Now, RetryPolicy, frames};
 use crate::retry_policy::{backed_off, printable};
@@ -24,6 +25,11 @@ const CHECK_TRANSMISSIONS: u32 = 2;
 const MAX_PENDING: Duration = Duration::from_secs(60);
 /// Maximum accepted `retry_after` of a refusal.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+/// Time for which a working metalink is kept after each step in which its renewal is unanswered.
+const GRACE: Duration = Duration::from_secs(10);
+/// Consecutive refusals after which the endpoint no longer removes their cause by itself, and reports them.
+const MAX_REMEDIES: u32 = 3;
 
 /// Time, gateway and output of one step of a connection.
 pub(super) struct StepContext<'a> {
@@ -73,6 +79,16 @@ enum Doubt {
     Checking,
     /// The endpoint had to attach again.
     Reattached,
+    /// The endpoint has kept the metalink beyond its lease.
+    Overdue,
+}
+
+/// A metalink of the endpoint's previous MAC address, whose lease still holds capacity.
+#[derive(Debug)]
+struct Abandoned {
+    /// The frame that releases it.
+    release: Vec<u8>,
+    until: Duration,
 }
 
 /// A requested metalink.
@@ -81,10 +97,8 @@ pub(super) struct Connection {
     wanted: MetalinkRequest,
     held: Option<ActiveMetalink>,
     step: Step,
-    /// Number of the pending claim. Repetitions keep it until the gateway decides.
-    claim: Option<u64>,
-    /// Number of the last claim.
-    last_claim: u64,
+    claims: ClaimNumbers,
+    abandoned: Option<Abandoned>,
     /// Time at which the last renewal was first sent.
     renewed: Duration,
     /// Consecutive refusals.
@@ -99,8 +113,8 @@ impl Connection {
             wanted,
             held: None,
             step: Step::Resting { until: Duration::ZERO },
-            claim: None,
-            last_claim: 0,
+            claims: ClaimNumbers::default(),
+            abandoned: None,
             renewed: Duration::ZERO,
             failures: 0,
             leaving: false,
@@ -149,18 +163,59 @@ impl Connection {
 
     /// Renews the metalink as soon as possible, because the gateway may have dropped it.
     pub(super) fn check(&mut self, now: Duration) {
-        if let (Some(held), Step::Resting { until }) = (&self.held, &mut self.step)
-            && !self.leaving
-            && !held.yields
-        {
+        if self.leaving || self.held.is_none_or(|held| held.yields) {
+            return;
+        }
+
+        if let Step::Resting { until } = &mut self.step {
             *until = now.max(self.renewed + PAUSE).min(*until);
+        }
+        if self.doubt == Doubt::None {
             self.doubt = Doubt::Checking;
         }
     }
 
     /// Whether packets wait for the outcome of a check.
-    pub(super) fn is_checking(&self) -> bool {
-        self.doubt == Doubt::Checking && self.held.is_some()
+    fn is_checking(&self) -> bool {
+        matches!(self.doubt, Doubt::Checking | Doubt::Overdue) && self.held.is_some()
+    }
+
+    /// Whether the gateway owes the answer to a renewal or a check.
+    pub(super) fn awaits_renewal(&self) -> bool {
+        self.is_checking() || matches!(self.step, Step::Asking(RequestKind::Renew, _))
+    }
+
+    /// Keeps the metalink beyond its lease if its renewal is unanswered. Only a controller removes a metalink from the
+    /// switch, and the switch accepts an MLI only from its owner, so this harms no other endpoint.
+    pub(super) fn keep(&mut self, now: Duration) {
+        let is_unanswered = self.awaits_renewal() && self.unanswered().is_some();
+        let Some(held) = &mut self.held else { return };
+        let ends_soon = (now..now + GRACE).contains(&held.until);
+        if is_unanswered && ends_soon && !held.yields {
+            held.until = now + GRACE;
+            self.doubt = Doubt::Overdue;
+        }
+    }
+
+    /// Asks at once, because the endpoint may be on another LAN or at another port.
+    pub(super) fn reconnect(&mut self, desk: &mut StepContext<'_>) {
+        self.failures = 0;
+        if self.held.is_some() {
+            self.doubt = Doubt::Checking;
+            self.send(desk, RequestKind::Renew);
+        } else if let Step::Resting { until } = &mut self.step {
+            *until = desk.now.mono;
+        }
+    }
+
+    /// Drops the metalink, because the endpoint gives up the MAC address of `desk`.
+    pub(super) fn abandon(&mut self, desk: &mut StepContext<'_>) {
+        if let Some(held) = &self.held {
+            let kind = Kind::Release(Release { mli: held.mli });
+            let release = frames::request(desk.gateway, desk.mac, desk.dice.nonce(), &kind);
+            self.abandoned = Some(Abandoned { release, until: held.until });
+        }
+        self.moved(desk.now, desk.out);
     }
 
     /// Ends the metalink if its lease has expired.
@@ -171,9 +226,8 @@ impl Connection {
         }
     }
 
-    /// Drops the metalink, because the endpoint has moved to another gateway.
+    /// Drops the metalink, because the endpoint has moved to another gateway or port.
     pub(super) fn moved(&mut self, now: Now, out: &mut Vec<Action>) {
-        self.claim = None;
         self.end_metalink(EndReason::Moved, now.mono, out);
     }
 
@@ -181,8 +235,8 @@ impl Connection {
     fn end_metalink(&mut self, why: EndReason, again: Duration, out: &mut Vec<Action>) {
         if let Some(held) = self.held.take() {
             out.push(Action::Tell(Event::Gone { held, why }));
-            self.claim = None;
         }
+        self.doubt = Doubt::None;
         self.step = if self.leaving { Step::Over } else { Step::Resting { until: again } };
     }
 
@@ -206,7 +260,9 @@ impl Connection {
     /// Sends the pending request again, because the gateway has a fresh attachment of the endpoint.
     pub(super) fn resend(&mut self, desk: &mut StepContext<'_>) {
         if let Step::Asking(ask, _) = self.step {
-            self.doubt = Doubt::Reattached;
+            if self.doubt != Doubt::Overdue {
+                self.doubt = Doubt::Reattached;
+            }
             self.send(desk, ask);
         }
     }
@@ -235,7 +291,7 @@ impl Connection {
         let mli = self.held.as_ref().map_or(0, |held| held.mli);
         let kind = match ask {
             RequestKind::Connect => {
-                let number = self.claim_number(desk.now);
+                let number = self.claims.pending(desk.now.unix);
                 let MetalinkRequest { metanet, rate, lease } = self.wanted;
                 Kind::Connect(Connect { metanet, rate, lease, request: number })
             }
@@ -255,22 +311,13 @@ impl Connection {
         self.step = Step::Asking(ask, request);
     }
 
-    /// Number of the pending claim: the time in µs, or the last number plus one if the clock did not advance.
-    fn claim_number(&mut self, now: Now) -> u64 {
-        let time = u64::try_from(now.unix.as_micros()).unwrap_or(u64::MAX);
-        let next = time.max(self.last_claim.saturating_add(1));
-        let number = *self.claim.get_or_insert(next);
-        self.last_claim = self.last_claim.max(number);
-        number
-    }
-
     /// Handles the answer to the pending request. Other messages are ignored and leave it pending.
     pub(super) fn handle_answer(&mut self, desk: &mut StepContext<'_>, kind: &Kind) -> GatewayState {
         let Step::Asking(ask, request) = &self.step else { return GatewayState::Fine };
         let (ask, asked) = (*ask, request.first_sent);
         match (ask, kind) {
             (RequestKind::Connect | RequestKind::Renew, Kind::Connected(connected)) => {
-                self.connected(desk, ask, asked, connected)
+                self.connected(desk, asked, connected)
             }
             (RequestKind::Connect, Kind::Pending(pending)) => {
                 let wish = Duration::from_millis(pending.retry_after_ms.into());
@@ -292,7 +339,7 @@ impl Connection {
         GatewayState::Fine
     }
 
-    fn connected(&mut self, desk: &mut StepContext<'_>, ask: RequestKind, asked: Duration, connected: &Connected) {
+    fn connected(&mut self, desk: &mut StepContext<'_>, asked: Duration, connected: &Connected) {
         let Connected { mli, metanet, rate, lease, yields, .. } = *connected;
         if metanet != self.metanet() {
             return;
@@ -301,9 +348,8 @@ impl Connection {
         let until = asked + Duration::from_millis(connected.lease_ms).min(MAX_LEASE);
         let held = ActiveMetalink { metanet, mli, rate, lease, until, yields };
         let old = self.held.replace(held);
-        if ask == RequestKind::Connect {
-            self.claim = None;
-        }
+        self.claims.granted(connected.request);
+        self.abandoned = None;
         self.failures = 0;
         self.doubt = Doubt::None;
         let event = match old {
@@ -346,22 +392,53 @@ impl Connection {
             self.ask(desk);
             return GatewayState::Fine;
         }
+
+        // Without a decision the claim may still have been granted, so the same claim is repeated.
+        if ask == RequestKind::Connect && !matches!(code, RefusalCode::Busy | RefusalCode::ClusterUnavailable) {
+            self.claims.refused();
+            if let Some(pause) = self.remedy(desk, refused) {
+                self.step = Step::Resting { until: now + pause };
+                return GatewayState::Fine;
+            }
+        }
+
         let retry_after = self.retry_after(desk, code, refused.retry_after_ms);
         if ask == RequestKind::Renew && code == RefusalCode::NoSuchMetalink {
             // The pause keeps an endpoint from undoing an operator's removal at once.
-            let pause = if doubt == Doubt::Reattached { PAUSE } else { retry_after };
-            self.end_metalink(EndReason::Revoked, now + pause, desk.out);
+            let pause = if doubt == Doubt::None { retry_after } else { PAUSE };
+            let why = if doubt == Doubt::Overdue { EndReason::LeaseEnded } else { EndReason::Revoked };
+            self.end_metalink(why, now + pause, desk.out);
             return GatewayState::Fine;
         }
-        // Without a decision the claim may still have been granted, so the same claim is repeated.
-        if ask == RequestKind::Connect && !matches!(code, RefusalCode::Busy | RefusalCode::ClusterUnavailable) {
-            self.claim = None;
-        }
+
         let fits = (code == RefusalCode::NoRoom).then_some(refused.fits);
         let (metanet, text) = (Some(self.metanet()), printable(&refused.text));
         desk.out.push(Action::Tell(Event::Refused { metanet, code, text, fits, retry_after }));
         self.step = Step::Resting { until: now + retry_after };
         GatewayState::Fine
+    }
+
+    /// Removes the cause of a refused claim, if that lies in the endpoint's own past. Returns the pause before the next
+    /// claim.
+    fn remedy(&mut self, desk: &mut StepContext<'_>, refused: &Refused) -> Option<Duration> {
+        if self.failures >= MAX_REMEDIES {
+            return None;
+        }
+
+        let pause = match (refused.code, &self.abandoned) {
+            (RefusalCode::Replayed, _) => {
+                self.claims.skip_to(refused.fits);
+                PAUSE
+            }
+            // Only if the capacity is needed, because another host may use the old adapter by now.
+            (RefusalCode::NoRoom, Some(abandoned)) if desk.now.mono < abandoned.until => {
+                desk.out.push(Action::Send(abandoned.release.clone()));
+                desk.timers.first_retry
+            }
+            _ => return None,
+        };
+        self.failures += 1;
+        Some(pause)
     }
 
     /// Pause before the next request, not shorter than the gateway requires: earlier ones are refused too.
@@ -387,6 +464,10 @@ impl Connection {
         if notice.rate > 0 && notice.rate < held.rate {
             held.rate = notice.rate;
             out.push(Action::Tell(Event::Adjusted(*held)));
+        }
+        // The notice explains why packets stay without an answer.
+        if self.doubt == Doubt::Checking {
+            self.doubt = Doubt::None;
         }
         if !self.leaving && !held.yields {
             self.step = Step::Resting { until: now.mono.max(self.renewed + PAUSE) };

@@ -1,8 +1,11 @@
 //! An endpoint's state machine: discovery, attachment, metalinks.
 
+mod changes;
+
 use std::time::Duration;
 
 use dmux_wire::control::{Domain, RefusalCode};
+use dmux_wire::internal::routed_mtu;
 use dmux_wire::metalink::{self, Attach, AttachBody, Discover, Kind, MetanetId, Offer, Refused};
 use dmux_wire::{MLI_DISCOVERY, MacAddr, Substrate};
 use ed25519_dalek::Signer;
@@ -16,7 +19,7 @@ use crate::retry_policy::{backed_off, printable};
 
 /// Maximum accepted `retry_after` of a refused attachment.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
-/// Maximum pause between discoveries while packets stay without an answer.
+/// Maximum pause between discoveries while the endpoint has a metalink, or has just been plugged in.
 const MAX_URGENT_RETRY: Duration = Duration::from_secs(1);
 
 /// The endpoint's state machine of discovery, attachment and metalinks. Pure: frames and time go in, [`Action`]s come
@@ -38,6 +41,10 @@ pub struct EndpointCore {
     idle_after: Duration,
     /// Deadline for the answers to releases.
     release_deadline: Option<Duration>,
+    /// End of the frequent discoveries after a change of the port.
+    urgent_until: Duration,
+    /// The longest metaframe that the endpoint's interface sends.
+    port_mtu: u16,
     /// Its metaframes begin with a shim and an origin header.
     pub(crate) is_router: bool,
 }
@@ -71,6 +78,8 @@ impl EndpointCore {
             last_answer: Duration::ZERO,
             idle_after: Duration::ZERO,
             release_deadline: None,
+            urgent_until: Duration::ZERO,
+            port_mtu: u16::MAX,
             is_router: false,
         }
     }
@@ -185,7 +194,11 @@ impl EndpointCore {
         let incoming = Incoming::parse(frame, self.config.mac).filter(|incoming| !incoming.has_shim)?;
         if incoming.mli == MLI_DISCOVERY {
             let decoded = metalink::decode(incoming.payload).ok()?;
-            self.handle_discovery_answer(now, incoming.src, decoded.nonce, decoded.kind.ok()?, out);
+            let mut kind = decoded.kind.ok()?;
+            if let Kind::Offer(offer) = &mut kind {
+                offer.mtu = self.usable_mtu(offer.mtu, routed_mtu(incoming.payload));
+            }
+            self.handle_discovery_answer(now, incoming.src, decoded.nonce, kind, out);
             return Some(());
         }
         let gateway = self.gateway.as_ref().filter(|gateway| is_from(gateway, &incoming))?;
@@ -219,11 +232,29 @@ impl EndpointCore {
                 self.failures = 0;
                 self.last_answer = now.mono;
                 // An answer proves the attachment, so no discovery is needed.
-                self.state = State::Attached;
+                if !matches!(self.state, State::Attached) {
+                    self.set_attached(out);
+                }
             }
         }
         self.finish(now);
         Some(())
+    }
+
+    /// The longest metaframe that arrives, given the sizes in an offer. The switch drops longer ones without a message.
+    fn usable_mtu(&self, on_lan: u16, routed: Option<u16>) -> u16 {
+        let mtu = on_lan.min(self.port_mtu);
+        match routed {
+            Some(routed) if !self.is_router => mtu.min(routed),
+            _ => mtu,
+        }
+    }
+
+    fn set_attached(&mut self, out: &mut Vec<Action>) {
+        self.state = State::Attached;
+        if let Some(offer) = &self.gateway {
+            out.push(Action::Tell(Event::Attached { gateway: offer.gateway }));
+        }
     }
 
     /// Handles an answer on MLI 0.
@@ -235,9 +266,7 @@ impl EndpointCore {
             (State::Attaching(request), Kind::Attached(attached)) if request.nonce == nonce => {
                 self.idle_after = Duration::from_millis(attached.idle_after_ms.into());
                 self.last_answer = now.mono;
-                self.state = State::Attached;
-                let gateway = self.gateway.as_ref().map(|offer| offer.gateway);
-                out.extend(gateway.map(|gateway| Action::Tell(Event::Attached { gateway })));
+                self.set_attached(out);
                 self.for_each_connection(now, out, |connection, desk| {
                     connection.resend(desk);
                     // Sends at once what became due meanwhile.
@@ -313,7 +342,8 @@ impl EndpointCore {
 
     fn request(&mut self, nonce: u64, frame: Vec<u8>, now: Now, out: &mut Vec<Action>) -> Request {
         let timers = &self.config.timers;
-        let is_urgent = self.connections.iter().any(Connection::is_checking);
+        let has_metalink = self.connections.iter().any(|connection| connection.held().is_some());
+        let is_urgent = has_metalink || now.mono < self.urgent_until;
         let max_retry = if is_urgent { timers.max_retry.min(MAX_URGENT_RETRY) } else { timers.max_retry };
         Request::send(nonce, frame, now.mono, max_retry, (timers, &mut self.dice), out)
     }
@@ -385,7 +415,7 @@ impl EndpointCore {
     /// Checks that a connection has a metalink that carries a metaframe of this length.
     pub(super) fn check_length(&self, n: usize, length: usize) -> Result<(), NotSent> {
         let (Some(_), Some(gateway)) = (self.held(n), &self.gateway) else { return Err(NotSent::NoMetalink) };
-        let mtu = usize::from(gateway.mtu);
+        let mtu = usize::from(gateway.mtu.min(self.port_mtu));
         if length > mtu { Err(NotSent::TooLong { mtu }) } else { Ok(()) }
     }
 

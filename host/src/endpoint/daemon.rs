@@ -1,54 +1,68 @@
 //! An endpoint that exchanges metaframes with local users.
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_wire::frame::Datagram;
 use dmux_wire::metalink::MetanetId;
-use dmux_wire::{ProviderId, Shim, ShimKind};
+use dmux_wire::{MacAddr, ProviderId, Shim, ShimKind};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-use super::lan::{AccessPort, Checks, Lan, WakeReason};
-use super::{EndpointCore, Event, NotSent};
+use super::lan::{Checks, Lan, WakeReason};
+use super::{AccessPort, EndpointCore, Event, NotSent};
 use crate::credentials::Credentials;
 use crate::link::{FrameLink, MAX_FRAME};
 use crate::queue::Lane;
 
 /// Queue length for metaframes from users. When it is full, the users' socket buffers fill.
 const INBOX: usize = 256;
+/// Minimum interval between the reports about a connection's metaframes that are too long.
+const TOO_LONG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a running endpoint reports besides its events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LanReport {
+    /// A metalink has fallen silent, or answers again. The end of the metalink ends its silence without a report.
+    Silence { metanet: MetanetId, is_silent: bool },
+    /// The endpoint uses the interface with this index from now on, with this address.
+    NewInterface { index: i32, mac: MacAddr },
+    /// A metaframe of `length` bytes was dropped, because the metalink carries at most `mtu`.
+    TooLong { metanet: MetanetId, length: usize, mtu: usize },
+}
 
 /// The tunnel to the service address, which carries metaframes while there is no metalink, or a silent one.
 #[derive(Debug)]
 pub struct Tunnel {
+    /// Not connected, so that it needs no route at the start, and its source address follows the host's.
     socket: UdpSocket,
+    service: SocketAddr,
 }
 
 impl Tunnel {
     /// Opens the tunnel. Sends nothing yet.
     pub async fn open(service: SocketAddrV4) -> io::Result<Self> {
         let socket = UdpSocket::bind("0.0.0.0:0").await?;
-        socket.connect(service).await?;
-        Ok(Self { socket })
+        Ok(Self { socket, service: service.into() })
     }
 
-    /// Sends a metaframe. One that cannot be delivered is dropped.
-    async fn send(&self, metanet: MetanetId, metaframe: &[u8]) {
+    /// Sends a metaframe. Fails if the host has no route, for example.
+    async fn send(&self, metanet: MetanetId, metaframe: &[u8]) -> io::Result<()> {
         let shim = Shim::new(ShimKind::Data, metanet.protocol, metanet.provider);
         let datagram = Datagram { shim, origin: None, payload: metaframe }.to_vec();
-        if let Err(error) = self.socket.send(&datagram).await {
-            tracing::debug!(%error, "a metaframe could not be tunnelled");
-        }
+        self.socket.send_to(&datagram, self.service).await?;
+        Ok(())
     }
 
     /// The next metaframe and its metanet. Cancel safe.
     async fn receive(&self, buffer: &mut [u8]) -> (MetanetId, Vec<u8>) {
         loop {
-            let Ok(length) = self.socket.recv(buffer).await else { continue };
-            if let Ok(Datagram { shim, origin: None, payload }) = Datagram::parse(&buffer[..length])
+            let Ok((length, from)) = self.socket.recv_from(buffer).await else { continue };
+            if from == self.service
+                && let Ok(Datagram { shim, origin: None, payload }) = Datagram::parse(&buffer[..length])
                 && shim.kind == ShimKind::Deliver
             {
                 let metanet = MetanetId { protocol: shim.protocol, provider: shim.provider };
@@ -79,6 +93,8 @@ pub struct EndpointDaemon {
     /// Links to the users of the metaframes, by connection.
     users: Vec<Option<Arc<FrameLink>>>,
     carried: Vec<MetaframeCounters>,
+    /// The earliest time of the next [`LanReport::TooLong`], by connection.
+    next_too_long: Vec<Duration>,
 }
 
 impl EndpointDaemon {
@@ -89,7 +105,13 @@ impl EndpointDaemon {
         users.resize_with(connections, || None);
         let checks = if tunnel.is_some() { Checks::WhenUnanswered } else { Checks::WithoutTunnel };
         let carried = vec![MetaframeCounters::default(); connections];
-        Self { lan: Lan::new(core, port, checks), tunnel, users, carried }
+        Self {
+            lan: Lan::new(core, port, checks),
+            tunnel,
+            users,
+            carried,
+            next_too_long: vec![Duration::ZERO; connections],
+        }
     }
 
     /// Checks the metalinks at intervals, for sockets: the kernel moves their packets, and they have their own tunnel.
@@ -115,17 +137,33 @@ impl EndpointDaemon {
         stop: impl Future<Output = ()>,
         tell: impl FnMut(Duration, &Event),
     ) -> io::Result<Vec<MetaframeCounters>> {
-        self.run_reporting_silence(stop, tell, |_, _| {}).await
+        self.run_reporting(stop, tell, |_| {}).await
     }
 
     /// As [`run`](Self::run). `silence` receives `true` for a metanet whose metalink falls silent, and `false` when it
     /// answers again. The end of the metalink ends its silence without a call.
     #[doc(hidden)]
     pub async fn run_reporting_silence(
+        self,
+        stop: impl Future<Output = ()>,
+        tell: impl FnMut(Duration, &Event),
+        mut silence: impl FnMut(MetanetId, bool),
+    ) -> io::Result<Vec<MetaframeCounters>> {
+        self.run_reporting(stop, tell, |report| {
+            if let LanReport::Silence { metanet, is_silent } = report {
+                silence(metanet, is_silent);
+            }
+        })
+        .await
+    }
+
+    /// As [`run`](Self::run), with further reports.
+    #[doc(hidden)]
+    pub async fn run_reporting(
         mut self,
         stop: impl Future<Output = ()>,
         mut tell: impl FnMut(Duration, &Event),
-        mut silence: impl FnMut(MetanetId, bool),
+        mut report: impl FnMut(LanReport),
     ) -> io::Result<Vec<MetaframeCounters>> {
         // MLI of each connection's metalink, while it is silent.
         let mut silent = vec![None; self.users.len()];
@@ -150,7 +188,7 @@ impl EndpointDaemon {
                         self.pass_to_user(n, metaframe).await;
                     }
                 }
-                Some((n, metaframe)) = inbox.recv() => self.outgoing(n, &metaframe).await,
+                Some((n, metaframe)) = inbox.recv() => self.outgoing(n, &metaframe, &mut report).await,
                 (metanet, metaframe) = from_tunnel(self.tunnel.as_ref(), &mut tunnelled) => {
                     let same = |m: MetanetId| m.protocol == metanet.protocol
                         && (m.provider == metanet.provider || m.provider == ProviderId::ANY);
@@ -166,16 +204,19 @@ impl EndpointDaemon {
             }
             self.lan.proceed(woken, &mut tell).await?;
             self.lan.send_queued(Some).await?;
+            if let Some((index, mac)) = self.lan.take_new_interface() {
+                report(LanReport::NewInterface { index, mac });
+            }
             for (n, metanet) in self.lan.metanets().enumerate() {
                 let mli = self.lan.held(n).map(|held| held.mli);
                 let is_silent = self.lan.is_silent(n);
                 if mli.is_some() && is_silent != (silent[n] == mli) {
-                    silence(metanet, is_silent);
+                    report(LanReport::Silence { metanet, is_silent });
                 }
                 silent[n] = mli.filter(|_| is_silent);
             }
             for (n, metaframe) in self.lan.take_undelivered() {
-                self.outgoing(n, &metaframe).await;
+                self.outgoing(n, &metaframe, &mut report).await;
             }
         }
         for (n, carried) in self.carried.iter_mut().enumerate() {
@@ -186,21 +227,29 @@ impl EndpointDaemon {
     }
 
     /// Sends a metaframe from a user.
-    async fn outgoing(&mut self, n: usize, metaframe: &[u8]) {
+    async fn outgoing(&mut self, n: usize, metaframe: &[u8], report: &mut impl FnMut(LanReport)) {
         let Some(metanet) = self.lan.metanets().nth(n) else { return };
-        let queued = if self.lan.is_silent(n) {
-            Err(NotSent::NoMetalink)
-        } else {
-            self.lan.enqueue(n, metaframe, Lane::of_data(metanet.protocol, metaframe, 0), 0)
-        };
-
-        match (queued, &self.tunnel) {
-            (Ok(()), _) => {}
-            (Err(NotSent::NoMetalink), Some(tunnel)) => {
-                tunnel.send(metanet, metaframe).await;
-                self.carried[n].tunnelled += 1;
+        let needs_tunnel = self.lan.held(n).is_none() || self.lan.is_silent(n);
+        if needs_tunnel && let Some(tunnel) = &self.tunnel {
+            match tunnel.send(metanet, metaframe).await {
+                Ok(()) => {
+                    self.carried[n].tunnelled += 1;
+                    return;
+                }
+                // A silent metalink is still worth a try, because only its controller may be away.
+                Err(error) => tracing::debug!(%error, "a metaframe could not be tunnelled"),
             }
-            (Err(_), _) => self.carried[n].dropped += 1,
+        }
+
+        let queued = self.lan.enqueue(n, metaframe, Lane::of_data(metanet.protocol, metaframe, 0), 0);
+        if queued.is_err() {
+            self.carried[n].dropped += 1;
+        }
+        if let Err(NotSent::TooLong { mtu }) = queued
+            && self.next_too_long[n] <= self.lan.elapsed()
+        {
+            self.next_too_long[n] = self.lan.elapsed() + TOO_LONG_INTERVAL;
+            report(LanReport::TooLong { metanet, length: metaframe.len(), mtu });
         }
     }
 

@@ -1,50 +1,25 @@
 //! An [`EndpointCore`] on its access LAN: IO, the clock, and rate limits of the metalinks.
 
 use std::io;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dmux_wire::MacAddr;
 use dmux_wire::metalink::MetanetId;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::answer_timeout::AnswerTimeout;
-use super::{Action, ActiveMetalink, EndpointCore, Event, NotSent, Now};
+use super::boot_clock::BootInstant;
+use super::problem::{MetalinkProblem, Refusals};
+use super::{AccessPort, Action, ActiveMetalink, EndpointCore, Event, NotSent, Now};
 use crate::credentials::{Credentials, CredentialsWatch};
-use crate::interface::Interface;
-use crate::link::{FrameLink, MAX_FRAME};
+use crate::link::MAX_FRAME;
 use crate::queue::{FairQueue, Lane, Packet, frame_len};
 
-/// The endpoint's port on the access LAN.
-#[derive(Debug)]
-pub enum AccessPort {
-    /// A network interface.
-    Interface(Interface),
-    /// A frame link to a port of the switch.
-    Link(FrameLink),
-}
-
-impl AccessPort {
-    pub(super) async fn send(&self, frame: &[u8]) -> io::Result<()> {
-        match self {
-            Self::Interface(interface) => interface.send(frame).await,
-            Self::Link(link) => link.send(frame).await,
-        }
-    }
-
-    pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Interface(interface) => interface.receive(buffer).await,
-            Self::Link(link) => link.receive(buffer).await,
-        }
-    }
-
-    async fn carrier_changed(&self, had_carrier: bool) {
-        match self {
-            Self::Interface(interface) => interface.carrier_changed(had_carrier).await,
-            Self::Link(_) => std::future::pending().await,
-        }
-    }
-}
+/// The longest wait. Timers stand still while the host sleeps, so the endpoint has to look at its clock.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// A longer time between two steps shows that the host has slept, or that the process was stopped.
+const MIN_SLEEP: Duration = Duration::from_secs(3);
 
 /// When metalinks are checked at the gateway, besides the renewals of their leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,8 +39,8 @@ pub(crate) enum WakeReason {
     Frame(usize),
     /// A deadline has passed, or a queued frame may be sent.
     Due,
-    /// The port has lost its carrier, or has it again.
-    Carrier,
+    /// The interface has changed: its carrier, its address or its MTU, or it has vanished or appeared.
+    Port,
     /// Renewed credentials.
     Renewed(Box<Credentials>),
 }
@@ -80,8 +55,14 @@ pub(crate) struct Lan {
     checks: Checks,
     /// One for each connection.
     answers: Vec<AnswerTimeout>,
-    has_carrier: bool,
-    started: Instant,
+    /// Whether the user should make its router answer, to learn whether the metalinks work.
+    should_probe: bool,
+    /// Whether the interface or its address has changed since [`Self::take_new_interface`].
+    has_new_interface: bool,
+    refusals: Refusals,
+    /// Time of the last call of [`Self::proceed`].
+    last_step: Duration,
+    started: BootInstant,
     buffer: Vec<u8>,
     /// Metaframes sent, by connection.
     sent: Vec<u64>,
@@ -100,8 +81,11 @@ impl Lan {
             queues: (0..connections).map(|_| FairQueue::default()).collect(),
             checks,
             answers: vec![AnswerTimeout::default(); connections],
-            has_carrier: true,
-            started: Instant::now(),
+            should_probe: false,
+            has_new_interface: false,
+            refusals: Refusals::default(),
+            last_step: Duration::ZERO,
+            started: BootInstant::now(),
             buffer: vec![0; MAX_FRAME],
             sent: vec![0; connections],
             left: Vec::new(),
@@ -119,6 +103,8 @@ impl Lan {
 
     /// Starts the discovery. Here and below, `tell` receives events with the time on the clock of the leases.
     pub(crate) async fn start(&mut self, tell: &mut impl FnMut(Duration, &Event)) -> io::Result<()> {
+        self.adopt_interface_mtu();
+        self.last_step = self.started.elapsed();
         let actions = self.core.start(self.now());
         self.perform(actions, tell).await
     }
@@ -136,12 +122,12 @@ impl Lan {
 
     /// Waits for a frame or a deadline. Cancel safe.
     pub(crate) async fn wait(&mut self) -> io::Result<WakeReason> {
-        let checks = self.answers.iter().filter_map(AnswerTimeout::due);
+        let checks = self.answers.iter().filter_map(AnswerTimeout::deadline).chain([self.last_step + MAX_WAIT]);
         let due = self.queues.iter().filter_map(FairQueue::due).chain(checks).chain(self.core.deadline()).min();
         let wait = due.map_or(Duration::MAX, |at| at.saturating_sub(self.started.elapsed()));
         tokio::select! {
             received = self.port.receive(&mut self.buffer) => received.map(WakeReason::Frame),
-            () = self.port.carrier_changed(self.has_carrier) => Ok(WakeReason::Carrier),
+            () = self.port.changed() => Ok(WakeReason::Port),
             () = sleep(wait) => Ok(WakeReason::Due),
             credentials = self.renewed.next() => Ok(WakeReason::Renewed(Box::new(credentials))),
         }
@@ -159,25 +145,26 @@ impl Lan {
         woken: WakeReason,
         tell: &mut impl FnMut(Duration, &Event),
     ) -> io::Result<()> {
+        // First, because frames from before the sleep may still wait in the socket.
+        let actions = self.notice_sleep();
+        self.perform(actions, tell).await?;
+
         let actions = match woken {
             WakeReason::Frame(length) => match self.core.delivered(&self.buffer[..length]) {
                 Some((n, _)) => {
-                    self.answers[n].received(self.started.elapsed());
+                    self.on_metaframe(n);
                     Vec::new()
                 }
                 None => self.core.frame(self.now(), &self.buffer[..length]),
             },
             WakeReason::Renewed(credentials) => self.core.renew(self.now(), *credentials),
-            WakeReason::Carrier => {
-                self.has_carrier = !self.has_carrier;
-                self.check(|_| true);
-                Vec::new()
-            }
+            WakeReason::Port => self.follow_port(),
             WakeReason::Due => Vec::new(),
         };
         self.perform(actions, tell).await?;
         let now = self.started.elapsed();
         self.check(|answers| answers.due().is_some_and(|due| due <= now));
+        self.follow_checks(now);
         // Deadlines are checked after each frame, because under load there may be no idle moment.
         let actions = self.core.tick(self.now());
         self.perform(actions, tell).await
@@ -204,24 +191,126 @@ impl Lan {
         Ok(())
     }
 
+    /// Reconnects if the host has slept since the last step.
+    fn notice_sleep(&mut self) -> Vec<Action> {
+        let now = self.started.elapsed();
+        let pause = now.saturating_sub(self.last_step);
+        self.last_step = now;
+        if pause < MIN_SLEEP {
+            return Vec::new();
+        }
+
+        tracing::debug!(?pause, "the host has slept");
+        self.reconnect()
+    }
+
+    /// Adopts a change of the interface.
+    fn follow_port(&mut self) -> Vec<Action> {
+        let has_own_address = self.port.has_address(self.core.mac());
+        self.has_new_interface |= self.port.refresh();
+        self.adopt_interface_mtu();
+
+        if let Some(state) = self.port.state()
+            && has_own_address
+            && state.mac != self.core.mac()
+        {
+            self.has_new_interface = true;
+            return self.core.change_mac(self.now(), state.mac);
+        }
+        if !self.port.has_carrier() {
+            self.check(|_| true);
+            return Vec::new();
+        }
+        self.reconnect()
+    }
+
+    fn reconnect(&mut self) -> Vec<Action> {
+        self.check(|_| true);
+        self.core.reconnect(self.now())
+    }
+
+    fn adopt_interface_mtu(&mut self) {
+        if let Some(mtu) = self.port.state().and_then(|state| state.mtu) {
+            self.core.set_interface_mtu(mtu);
+        }
+    }
+
+    /// Records a metaframe of a connection.
+    fn on_metaframe(&mut self, n: usize) {
+        if self.checks != Checks::Periodic {
+            self.answers[n].received();
+            return;
+        }
+
+        // One frame must do for all connections, because a copy of each frame would undo the gain of the kernel's path.
+        self.answers.iter_mut().for_each(AnswerTimeout::received);
+        self.sample_metalinks(false);
+    }
+
+    /// Begins or ends to receive copies of the frames that the kernel moves.
+    fn sample_metalinks(&self, is_on: bool) {
+        if let Some(interface) = self.port.interface()
+            && let Err(error) = interface.sample_metalinks(is_on)
+        {
+            tracing::debug!(%error, "cannot change the packet filter");
+        }
+    }
+
+    /// Advances the checks, and keeps the metalinks that are of use although no controller renews them.
+    fn follow_checks(&mut self, now: Duration) {
+        for n in 0..self.answers.len() {
+            self.should_probe |= self.answers[n].advance(now, self.core.awaits_renewal(n));
+            if self.port.has_carrier() && !self.is_silent(n) {
+                self.core.keep(now, n);
+            }
+        }
+    }
+
     /// Renews the metalinks for which `is_due` holds at the next tick, to learn whether the gateway answers.
     fn check(&mut self, is_due: impl Fn(&AnswerTimeout) -> bool) {
         let now = self.started.elapsed();
+        let mut has_begun = false;
         for (n, answers) in self.answers.iter_mut().enumerate() {
             if is_due(answers) {
                 answers.checked(now);
                 self.core.check_one(now, n);
+                has_begun = true;
             }
             if self.checks == Checks::Periodic {
                 answers.may_have_sent(now);
             }
         }
+
+        if has_begun && self.checks == Checks::Periodic {
+            self.sample_metalinks(true);
+        }
     }
 
-    /// Whether a connection has a metalink that carries nothing: the port has no carrier, or the gateway does not answer.
+    /// Whether a connection should leave its metalink: the port has no carrier, or nothing answers.
     pub(crate) fn is_silent(&self, n: usize) -> bool {
-        let is_unanswered = || self.core.unanswered(n).is_some_and(|requested| self.answers[n].is_silent(requested));
-        self.checks != Checks::WithoutTunnel && self.held(n).is_some() && (!self.has_carrier || is_unanswered())
+        let could_leave = self.checks != Checks::WithoutTunnel && self.held(n).is_some();
+        could_leave && (!self.port.has_carrier() || self.answers[n].is_silent())
+    }
+
+    /// The reason why a connection has no working metalink, if there is one.
+    pub(crate) fn problem(&self, n: usize) -> Option<MetalinkProblem> {
+        if let Some(fault) = self.port.fault() {
+            return Some(MetalinkProblem::Interface(fault));
+        }
+        self.refusals.problem(&self.core, n, self.answers.get(n)?.is_silent())
+    }
+
+    /// Whether the user should send a packet that its router answers. True once for each occasion.
+    pub(crate) fn take_probe(&mut self) -> bool {
+        std::mem::take(&mut self.should_probe)
+    }
+
+    /// The interface's index and the endpoint's address, once after each change.
+    pub(crate) fn take_new_interface(&mut self) -> Option<(i32, MacAddr)> {
+        if !std::mem::take(&mut self.has_new_interface) {
+            return None;
+        }
+        Some((self.port.state()?.index, self.core.mac()))
     }
 
     /// Queues a metaframe for a connection, to be sent within its rate. `growth`: bytes that its last step will add.
@@ -270,7 +359,10 @@ impl Lan {
         for action in actions {
             match action {
                 Action::Send(frame) => self.port.send(&frame).await?,
-                Action::Tell(event) => tell(now, &event),
+                Action::Tell(event) => {
+                    self.refusals.on(&event);
+                    tell(now, &event);
+                }
             }
         }
         for (n, queue) in self.queues.iter_mut().enumerate() {

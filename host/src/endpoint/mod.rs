@@ -11,15 +11,19 @@
 //! Every request is repeated until it is answered, so a lost frame costs one repetition. If requests on the control MLI
 //! stay unanswered, the gateway has dropped the attachment (after a restart of its controller, for example): the
 //! endpoint attaches again and repeats them. Metalinks are independent of the attachment: they carry metaframes until
-//! the lease ends.
+//! the lease ends, and longer while no controller is there to end it.
 
 mod answer_timeout;
+mod boot_clock;
+mod claim_numbers;
 mod connection;
 mod core;
-mod daemon;
+pub(crate) mod daemon;
 mod frames;
 mod lan;
 pub mod multipoint;
+mod port;
+mod problem;
 mod request;
 mod shaper;
 
@@ -32,8 +36,9 @@ use dmux_wire::{GatewayId, MacAddr, ProviderId};
 
 pub use self::core::EndpointCore;
 pub use self::daemon::{EndpointDaemon, MetaframeCounters, Tunnel};
-pub use self::lan::AccessPort;
 pub(crate) use self::lan::{Checks, Lan, WakeReason};
+pub use self::port::AccessPort;
+pub(crate) use self::problem::MetalinkProblem;
 pub use self::shaper::Shaper;
 pub use crate::retry_policy::RetryPolicy;
 pub use dmux_wire::Now;
@@ -93,7 +98,8 @@ pub struct ActiveMetalink {
     pub rate: u64,
     /// Short-term or long-term.
     pub lease: Lease,
-    /// End of the lease, on the clock of [`Now::mono`]; never later than the gateway's.
+    /// End of the lease, on the clock of [`Now::mono`]; never later than the gateway's, as long as its controller
+    /// answers.
     pub until: Duration,
     /// The lease is not renewed any more, because it yields to a long-term claim.
     pub yields: bool,
@@ -106,7 +112,7 @@ pub enum EndReason {
     LeaseEnded,
     /// The gateway has no such metalink: it was revoked.
     Revoked,
-    /// The endpoint moved to another gateway.
+    /// The endpoint moved to another gateway or port, or has another MAC address.
     Moved,
     /// The endpoint released it.
     Released,
@@ -117,7 +123,7 @@ impl fmt::Display for EndReason {
         f.write_str(match self {
             Self::LeaseEnded => "its lease ended",
             Self::Revoked => "it was revoked",
-            Self::Moved => "the endpoint is at another gateway",
+            Self::Moved => "the endpoint is at another gateway or port, or has another MAC address",
             Self::Released => "it was released",
         })
     }

@@ -77,8 +77,8 @@ fn answer(frame: &[u8], own: MacAddr, nonce: u64, metanet: MetanetId) -> Option<
 /// # Errors
 /// The port or the program's link has failed.
 pub async fn run(
-    port: AccessPort,
-    own: MacAddr,
+    mut port: AccessPort,
+    mut own: MacAddr,
     metanet: MetanetId,
     program: FrameLink,
     mut report: impl FnMut(Option<Channel>),
@@ -98,6 +98,16 @@ pub async fn run(
                 discover_at = Instant::now() + if channel.is_some() { REFRESH } else { RETRY };
                 let discover = Kind::Discover(Discover { after: after.take() });
                 port.send(&frames::discovery(own, MacAddr::BROADCAST, nonce, &discover)).await?;
+            }
+            () = port.changed() => {
+                let has_own_address = port.has_address(own);
+                port.refresh();
+                if let Some(state) = port.state()
+                    && has_own_address
+                {
+                    own = state.mac;
+                }
+                discover_at = Instant::now();
             }
             length = program.receive(&mut from_program) => {
                 let datagram = &from_program[..length?];

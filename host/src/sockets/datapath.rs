@@ -43,11 +43,27 @@ pub struct PacketCounters {
 /// The host's ways to the metanets, which all protocols share.
 #[derive(Debug)]
 pub(super) struct Uplinks {
-    /// Index of the interface on the access LAN, and the endpoint's address there.
-    pub(super) interface: Option<(i32, MacAddr)>,
+    /// `None` without an access LAN, and until its interface has appeared.
+    pub(super) port: Mutex<Option<Arc<LanPort>>>,
     pub(super) queues: Mutex<Queues>,
     /// Service address of the tunnel.
     pub(super) tunnel: Option<SocketAddrV4>,
+}
+
+/// The endpoint's interface on the access LAN. A new interface is a new value, even if it has the old index.
+#[derive(Debug)]
+pub(super) struct LanPort {
+    pub(super) index: i32,
+    /// The endpoint's address.
+    pub(super) mac: MacAddr,
+}
+
+/// The metalink in use, and its programs at the interface.
+#[derive(Debug)]
+struct AttachedMetalink {
+    metalink: Metalink,
+    port: Arc<LanPort>,
+    links: [Link; 2],
 }
 
 /// Moves the packets of one protocol.
@@ -57,8 +73,7 @@ pub(super) struct Datapath {
     pub(super) closes: CloseMonitor,
     uplinks: Arc<Uplinks>,
     classes: MetalinkClasses,
-    /// The metalink in use, with its programs.
-    metalink: Option<(Metalink, [Link; 2])>,
+    metalink: Option<AttachedMetalink>,
     deliver: Option<Link>,
     relay: Relay,
     /// Before `_send`, so that no packet leaves unchecked while this is dropped.
@@ -118,17 +133,22 @@ impl Datapath {
     pub(super) fn set_metalink(&mut self, metalink: Option<Metalink>) -> io::Result<()> {
         let old = self.metalink.take();
         self.relay.set_has_metalink(false);
-        let (Some(new), Some((interface, own))) = (metalink, self.uplinks.interface) else { return Ok(()) };
+        let Some(new) = metalink else { return Ok(()) };
+        let Some(port) = self.uplinks.port.lock().clone() else { return Ok(()) };
         self.uplinks.queues.lock().set_rate(&self.classes, new.rate)?;
-        let links = match old.filter(|(old, _)| Metalink { rate: new.rate, ..*old } == new) {
-            Some((_, links)) => links,
+
+        let reusable =
+            old.filter(|old| Arc::ptr_eq(&old.port, &port) && Metalink { rate: new.rate, ..old.metalink } == new);
+        let links = match reusable {
+            Some(old) => old.links,
             None => {
-                let (outer, maps) = (self.devices.outer, self.maps());
-                let from = Link::attach(&programs::from_metalink(&new, own, outer, maps), interface, Hook::Ingress)?;
-                [from, Link::attach(&programs::to_metalink(&new, own, interface, maps), outer, Hook::Ingress)?]
+                let LanPort { index, mac } = *port;
+                let outer = self.devices.outer;
+                let from = Link::attach(&programs::from_metalink(&new, mac, outer, self.maps()), index, Hook::Ingress)?;
+                [from, Link::attach(&programs::to_metalink(&new, mac, index, self.maps()), outer, Hook::Ingress)?]
             }
         };
-        self.metalink = Some((new, links));
+        self.metalink = Some(AttachedMetalink { metalink: new, port, links });
         self.relay.set_has_metalink(true);
         Ok(())
     }

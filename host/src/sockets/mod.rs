@@ -36,6 +36,7 @@ use std::net::SocketAddrV4;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
 use dmux_kernel::link::index_of;
 use dmux_metanet::User;
@@ -49,7 +50,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, watch};
 
 pub use self::datapath::PacketCounters;
-use self::datapath::{Datapath, Uplinks};
+use self::datapath::{Datapath, LanPort, Uplinks};
 pub use self::filter::MAX_FILTER;
 pub use self::metalinks::{Metalink, MetalinkTracker};
 use self::private_namespace::VethPair;
@@ -77,13 +78,22 @@ pub struct SocketsConfig {
     pub daemon_group: String,
     /// The group whose members may open sockets; `None`: all users.
     pub socket_group: Option<String>,
+    /// Whether the interface of `access_lan` may be missing until [`SocketService::set_interface`].
+    pub waits_for_interface: bool,
 }
 
 impl SocketsConfig {
     /// A configuration without a way to any metanet.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let daemon_group = DEFAULT_DAEMON_GROUP.to_owned();
-        Self { path: path.into(), access_lan: None, tunnel: None, daemon_group, socket_group: None }
+        Self {
+            path: path.into(),
+            access_lan: None,
+            tunnel: None,
+            daemon_group,
+            socket_group: None,
+            waits_for_interface: false,
+        }
     }
 }
 
@@ -133,6 +143,10 @@ pub enum SocketsError {
 pub struct SocketService {
     metalinks: watch::Sender<BTreeMap<MetanetId, Metalink>>,
     path: PathBuf,
+    /// Weak, because the server removes the queues before it releases its lock.
+    uplinks: Weak<Uplinks>,
+    /// Name of the interface on the access LAN.
+    interface: Option<String>,
 }
 
 impl SocketService {
@@ -151,11 +165,24 @@ impl SocketService {
         // The path is in the name, so that the lock also covers the devices.
         let device_prefix = format!("dmux{:04x}m", crc32c(path.as_os_str().as_bytes()) & 0xffff);
         VethPair::remove_all(&device_prefix);
-        let uplinks = uplinks(&config)?;
+        let uplinks = Arc::new(uplinks(&config)?);
         let listener = listen(&path).map_err(unusable)?;
         let ((metalinks, current), (events, receiver)) = (watch::channel(BTreeMap::new()), mpsc::unbounded_channel());
+        let interface = config.access_lan.as_ref().map(|lan| lan.interface.clone());
+        let service = Self { metalinks, path, uplinks: Arc::downgrade(&uplinks), interface };
         tokio::spawn(Server::new(config, uplinks, lock, device_prefix, current, events).run(listener));
-        Ok((Self { metalinks, path }, receiver))
+        Ok((service, receiver))
+    }
+
+    /// Moves the queues and the metalinks to the interface with this index, which has replaced that of the access LAN.
+    /// `mac` is the endpoint's address from now on. Sockets stay open. After an error their packets take the tunnel.
+    pub fn set_interface(&self, index: i32, mac: MacAddr) -> Result<(), SocketsError> {
+        let (Some(uplinks), Some(name)) = (self.uplinks.upgrade(), &self.interface) else { return Ok(()) };
+        let plugged = plug(&uplinks, name, LanPort { index, mac });
+
+        // The protocols attach their programs anew.
+        self.metalinks.send_modify(|_| {});
+        plugged
     }
 
     /// Sets the active metalinks. Protocols of other metanets use the tunnel.
@@ -171,16 +198,29 @@ impl Drop for SocketService {
 }
 
 fn uplinks(config: &SocketsConfig) -> Result<Uplinks, SocketsError> {
-    let mut uplinks = Uplinks { interface: None, queues: Mutex::default(), tunnel: config.tunnel };
-    if let Some(AccessLan { interface, mac, link_rate, .. }) = &config.access_lan {
-        let index = index_of(interface).ok_or_else(|| SocketsError::NoInterface(interface.clone()))?;
-        let queues = Queues::install(index, *link_rate).map_err(|reason| match reason.kind() {
-            io::ErrorKind::AlreadyExists => SocketsError::ForeignQueues(interface.clone()),
-            _ => SocketsError::Queues { interface: interface.clone(), reason },
-        })?;
-        (uplinks.interface, uplinks.queues) = (Some((index, *mac)), Mutex::new(queues));
+    let queues = Queues::new(config.access_lan.as_ref().and_then(|lan| lan.link_rate));
+    let uplinks = Uplinks { port: Mutex::default(), queues: Mutex::new(queues), tunnel: config.tunnel };
+    let Some(AccessLan { interface, mac, .. }) = &config.access_lan else { return Ok(uplinks) };
+
+    match index_of(interface) {
+        Some(index) => plug(&uplinks, interface, LanPort { index, mac: *mac })?,
+        None if config.waits_for_interface => {}
+        None => return Err(SocketsError::NoInterface(interface.clone())),
     }
     Ok(uplinks)
+}
+
+/// Installs the queues on the interface with this name, and lets metalinks use it.
+fn plug(uplinks: &Uplinks, name: &str, port: LanPort) -> Result<(), SocketsError> {
+    let mut current = uplinks.port.lock();
+    *current = None;
+
+    uplinks.queues.lock().install(port.index).map_err(|reason| match reason.kind() {
+        io::ErrorKind::AlreadyExists => SocketsError::ForeignQueues(name.to_owned()),
+        _ => SocketsError::Queues { interface: name.to_owned(), reason },
+    })?;
+    *current = Some(Arc::new(port));
+    Ok(())
 }
 
 /// The file beside the Unix socket whose lock shows that an endpoint runs. Other users cannot open it.

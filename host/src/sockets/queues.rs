@@ -78,6 +78,8 @@ impl MetalinkClasses {
 pub(super) struct Queues {
     /// `None` without metalinks. Programs have classes even then, because the relay serves them in turn.
     device: Option<Device>,
+    /// Rate that metalinks and legacy traffic share, bit/s; `None`: what the interface sends.
+    link_rate: Option<u64>,
     /// The parent of each class of a metalink, a queue or a program.
     parents: BTreeMap<u16, u16>,
     last: u16,
@@ -86,9 +88,15 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// Replaces the interface's default queueing discipline until this is dropped. Fails with
-    /// [`io::ErrorKind::AlreadyExists`] if an administrator has set another.
-    pub(super) fn install(interface: i32, link_rate: Option<u64>) -> io::Result<Self> {
+    /// Queues that are on no interface yet.
+    pub(super) fn new(link_rate: Option<u64>) -> Self {
+        Self { link_rate, ..Self::default() }
+    }
+
+    /// Moves all classes to this interface, without the rates of the metalinks. They replace its default queueing
+    /// discipline until this is dropped. Fails with [`io::ErrorKind::AlreadyExists`] if an administrator has set another.
+    pub(super) fn install(&mut self, interface: i32) -> io::Result<()> {
+        self.device = None;
         let device = Device { netlink: Netlink::open(libc::NETLINK_ROUTE)?, interface };
         // A killed endpoint leaves its own behind.
         device.remove();
@@ -97,7 +105,7 @@ impl Queues {
         let mut root = device.message(HANDLE, TC_H_ROOT);
         root.attributes = htb([(TCA_HTB_INIT, global)]);
         device.request(&NewQueueDiscipline(root), NLM_F_CREATE | NLM_F_EXCL)?;
-        let link = link_rate.unwrap_or(UNLIMITED);
+        let link = self.link_rate.unwrap_or(UNLIMITED);
         device.set_class(LINK, 0, link, link, 0)?;
         device.set_class(LEGACY, LINK, MIN_LEGACY_RATE.min(link), link, 0)?;
         device.set_class(CONTROL, LINK, link, link, 0)?;
@@ -105,7 +113,22 @@ impl Queues {
         fair.attributes = vec![TcAttribute::Kind("fq_codel".into())];
         // Without this kernel module, the class keeps its FIFO.
         let _ = device.request(&NewQueueDiscipline(fair), NLM_F_CREATE);
-        Ok(Self { device: Some(device), ..Self::default() })
+
+        // Each class needs its parent.
+        let metalinks = self.children_of(&[LINK]);
+        let queues = self.children_of(&metalinks);
+        let programs = self.children_of(&queues);
+        for (classes, ceiling) in [(metalinks, NONE), (queues, NONE), (programs, UNLIMITED)] {
+            for class in classes {
+                device.set_class(class, self.parents[&class], NONE, ceiling, 0)?;
+            }
+        }
+        self.device = Some(device);
+        Ok(())
+    }
+
+    fn children_of(&self, parents: &[u16]) -> Vec<u16> {
+        self.parents.iter().filter(|(_, parent)| parents.contains(parent)).map(|(class, _)| *class).collect()
     }
 
     /// The name of the interface, if another program has replaced its queueing discipline.

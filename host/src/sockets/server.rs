@@ -76,13 +76,13 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new(
         config: SocketsConfig,
-        uplinks: Uplinks,
+        uplinks: Arc<Uplinks>,
         lock: File,
         device_prefix: String,
         metalinks: watch::Receiver<BTreeMap<MetanetId, Metalink>>,
         events: mpsc::UnboundedSender<SocketsEvent>,
     ) -> Arc<Self> {
-        let (uplinks, registry) = (Arc::new(uplinks), Mutex::default());
+        let registry = Mutex::default();
         Arc::new(Self { config, uplinks, _lock: lock, device_prefix, metalinks, events, registry })
     }
 

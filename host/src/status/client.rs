@@ -12,6 +12,7 @@ use super::advertisement::{self, RouterNotice};
 use super::device;
 use super::path_statistics::{PathReport, PathStatistics};
 use super::socket::{Status, StatusRequests};
+use crate::endpoint::MetalinkProblem;
 use crate::gateway_check::{Finding, GatewayCheck};
 
 /// Number of times that the address is looked up after an advertisement, because it may be configured late.
@@ -36,6 +37,9 @@ pub struct ClientStatus {
     pub ipv6_service: Option<SocketAddr>,
     /// Whether packets use a metalink instead of the tunnel.
     pub metalink: bool,
+    /// Reason why a client on an access LAN has no working metalink. The tunnel may work nevertheless.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metalink_problem: Option<String>,
     /// Global IPv6 address of the device.
     pub address: Option<Ipv6Addr>,
     /// The router's own address, if it advertises it.
@@ -113,6 +117,7 @@ pub(crate) struct ClientMonitor {
     encryption: Option<EncryptionStatus>,
     /// Reason why client and router cannot agree on encryption, if no packets pass because of it.
     encryption_problem: Option<String>,
+    metalink_problem: Option<MetalinkProblem>,
     /// Whether the device has the path's MTU.
     has_path_mtu: bool,
     /// Remaining lookups of the address after an advertisement.
@@ -146,6 +151,7 @@ impl ClientMonitor {
             notice: RouterNotice::default(),
             encryption: None,
             encryption_problem: None,
+            metalink_problem: None,
             has_path_mtu: false,
             lookups: 0,
             logged: None,
@@ -189,6 +195,11 @@ impl ClientMonitor {
     /// Sets the reason why encryption, or its absence, lets no packets pass, for the next answer.
     pub(crate) fn set_encryption_problem(&mut self, problem: Option<String>) {
         self.encryption_problem = problem;
+    }
+
+    /// Sets the reason why there is no working metalink, for the next answer.
+    pub(crate) fn set_metalink_problem(&mut self, problem: Option<MetalinkProblem>) {
+        self.metalink_problem = problem;
     }
 
     /// Answers a request. Returns whether the client should send probes now, so that the next status is up to date.
@@ -279,14 +290,14 @@ impl ClientMonitor {
             && (finding != Finding::OldPort || self.encryption_problem.is_some())
         {
             self.unreported = None;
-            let cause = self.encryption_problem.clone().unwrap_or_else(|| self.silence_cause(&finding));
+            let cause = self.encryption_problem.clone().unwrap_or_else(|| self.silence_cause(metalink, &finding));
             tracing::warn!(?lasting, "no answers, so IPv6 has no route here until a router answers: {cause}");
         }
     }
 
     /// Where unanswered packets end; `None` until that is known.
     fn find(&mut self, now: Duration, metalink: bool) -> Option<Finding> {
-        // A metalink is used only while its gateway answers.
+        // The check of the gateway would take the tunnel.
         if metalink {
             return Some(Finding::NoRouter);
         }
@@ -297,8 +308,16 @@ impl ClientMonitor {
         }
     }
 
-    /// Cause and remedy of a silence.
-    fn silence_cause(&self, finding: &Finding) -> String {
+    /// Cause and remedy of a silence. The metalink's problem comes first, because a host on an access LAN needs no tunnel.
+    fn silence_cause(&self, metalink: bool, finding: &Finding) -> String {
+        match &self.metalink_problem {
+            Some(problem) if metalink || *finding == Finding::NoRoute => problem.to_string(),
+            _ => self.path_cause(finding),
+        }
+    }
+
+    /// Cause and remedy of a silence on the path in use.
+    fn path_cause(&self, finding: &Finding) -> String {
         let Self { service, protocol, .. } = self;
         if let Some(problem) = finding.path_problem(*service, "--service") {
             return problem;
@@ -353,7 +372,7 @@ impl ClientMonitor {
             // With other protocols, only the keepalives of a program with events expect an answer.
             _ if !self.is_probed && !path.silent => None,
             _ if self.encryption_problem.is_some() => self.encryption_problem.clone(),
-            _ if path.silent => Some(self.silence_cause(&finding.unwrap_or(Finding::NoGateway))),
+            _ if path.silent => Some(self.silence_cause(metalink, &finding.unwrap_or(Finding::NoGateway))),
             Some(name) => self.device_problem(name, address.is_some(), path.last_answer_ms.is_some()),
             None => None,
         };
@@ -368,6 +387,7 @@ impl ClientMonitor {
             },
             ipv6_service: Some(self.service).filter(SocketAddr::is_ipv6),
             metalink,
+            metalink_problem: self.metalink_problem.as_ref().map(MetalinkProblem::to_string),
             address,
             router: self.notice.router,
             mtu: name.and_then(device::mtu),
@@ -477,6 +497,21 @@ mod tests {
         let mut monitor = monitor(Some("a/b"), true);
         assert_eq!(monitor.find(Duration::ZERO, false), Some(Finding::NoRoute));
         assert_eq!(monitor.find(Duration::ZERO, true), Some(Finding::NoRouter));
+    }
+
+    #[test]
+    fn a_client_without_a_route_blames_its_metalink() {
+        let mut monitor = monitor(Some("a/b"), true);
+        [1, 200, 700].into_iter().for_each(|at| monitor.probed(Duration::from_millis(at), &[1456]));
+        monitor.set_metalink_problem(Some(MetalinkProblem::NoCertificate));
+        let expected = Some(MetalinkProblem::NoCertificate.to_string());
+
+        let without_route = monitor.status(Duration::from_secs(60), false, Some(Finding::NoRoute));
+        assert_eq!(without_route.problem, expected);
+
+        let behind_firewall = monitor.status(Duration::from_secs(60), false, Some(Finding::Firewall));
+        assert!(behind_firewall.problem.unwrap().contains("firewall"));
+        assert_eq!(behind_firewall.metalink_problem, expected);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::credentials::Credentials;
-use crate::endpoint::{AccessPort, Checks, EndpointCore, Event, Lan, NotSent, WakeReason};
+use crate::endpoint::{AccessPort, Checks, EndpointCore, Event, Lan, MetalinkProblem, NotSent, WakeReason};
 use crate::queue::Lane;
 
 /// Number of the connection. The endpoint may have several.
@@ -68,7 +68,22 @@ impl Metalink {
         self.lan.proceed(woken, tell).await
     }
 
-    /// Whether the metalink is usable: it is active, and the gateway answers.
+    /// Sets whether packets could take the tunnel. If not, they stay on a silent metalink.
+    pub(super) fn set_has_tunnel(&mut self, has_tunnel: bool) {
+        self.lan.set_checks(if has_tunnel { Checks::WhenUnanswered } else { Checks::WithoutTunnel });
+    }
+
+    /// See [`Lan::take_probe`].
+    pub(super) fn take_probe(&mut self) -> bool {
+        self.lan.take_probe()
+    }
+
+    /// The reason why the metalink is missing or does not work, if there is one.
+    pub(super) fn problem(&self) -> Option<MetalinkProblem> {
+        self.lan.problem(CONNECTION)
+    }
+
+    /// Whether the metalink is usable: it is active, and answers or is the only path.
     pub(super) fn is_usable(&self) -> bool {
         let lasts = self.lan.held(CONNECTION).is_some_and(|held| held.until > self.lan.elapsed() + MARGIN);
         lasts && !self.lan.is_silent(CONNECTION)

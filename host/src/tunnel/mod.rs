@@ -262,12 +262,14 @@ impl Tunnel {
         let (mut quiet_since, mut patience) = (Instant::now(), EARLY_KEEPALIVES.min);
         let mut silence = Silence::new(self.started.elapsed());
         let mut has_moved = false;
+        self.update_fallback();
         if let Some(metalink) = &mut self.metalink {
             metalink.start(&mut tell).await?;
         }
         loop {
             out.clear();
             self.monitor.log_address();
+            self.probe_metalink();
             let changes =
                 self.select_path(&shim).await? | std::mem::take(&mut has_moved) | self.has_changed_encryption();
             // Length of each datagram except the last, which may be shorter.
@@ -344,6 +346,7 @@ impl Tunnel {
                     request = self.monitor.request() => {
                         let now = self.started.elapsed();
                         self.report_encryption(now);
+                        self.report_metalink();
                         if self.monitor.answer(now, self.uses_metalink, request) && let Some(path) = &mut self.path {
                             path.probe_now(now);
                         }
@@ -398,11 +401,13 @@ impl Tunnel {
     fn report(&mut self, silence: &mut Silence) {
         let now = self.started.elapsed();
         self.report_encryption(now);
+        self.report_metalink();
         self.monitor.log_silence(now, self.uses_metalink, silence.report(now));
     }
 
     /// Restores the device's configuration. Returns whether packets take another path.
     fn on_network_change(&mut self, change: NetworkChange) -> bool {
+        self.update_fallback();
         if let Some(ipv6) = &self.ipv6 {
             ipv6.restore(self.started.elapsed(), change.removes_routes);
         }

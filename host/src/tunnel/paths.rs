@@ -105,6 +105,30 @@ impl Tunnel {
         Ok(changes)
     }
 
+    /// Tells the metalink whether the tunnel has a route.
+    pub(super) fn update_fallback(&mut self) {
+        let Some(mut metalink) = self.metalink.take() else { return };
+        metalink.set_has_tunnel(!self.has_lost_its_route());
+        self.metalink = Some(metalink);
+    }
+
+    /// Solicits the router if the metalink needs an answer. That answer keeps it in use while its controller is away.
+    pub(super) fn probe_metalink(&mut self) {
+        let is_due = self.metalink.as_mut().is_some_and(Metalink::take_probe);
+        if is_due
+            && self.uses_metalink
+            && let Some(ipv6) = &mut self.ipv6
+        {
+            ipv6.path_changed(self.started.elapsed());
+        }
+    }
+
+    /// Passes the metalink's problem to the status.
+    pub(super) fn report_metalink(&mut self) {
+        let problem = self.metalink.as_ref().and_then(Metalink::problem);
+        self.monitor.set_metalink_problem(problem);
+    }
+
     /// Binds another port for the next solicitation of an unreachable router, if that is due.
     pub(super) async fn change_port(&mut self) {
         let tickets = self.programs.program().and_then(|program| program.tickets());

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::{EndpointArgs, EndpointMonitor, say};
 use dmux_cli::api_client::Format;
+use dmux_cli::output::print_warning;
 use dmux_cli::{signals, systemd};
 
 #[derive(Debug, Args)]
@@ -89,6 +90,7 @@ impl Sockets {
         (config.access_lan, config.tunnel) = (access_lan, args.tunnel);
         (config.daemon_group, config.socket_group) =
             (args.sockets.daemon_group.clone(), args.sockets.socket_group.clone());
+        config.waits_for_interface = true;
         let (path, format) = (config.path.display().to_string(), args.output);
         let (service, mut events) = SocketService::start(config).map_err(start_error)?;
         say(&match format {
@@ -125,6 +127,12 @@ impl Sockets {
             self.silent.remove(&metanet);
         }
         self.update();
+    }
+
+    pub(super) fn set_interface(&self, index: i32, mac: MacAddr) {
+        if let Err(error) = self.service.set_interface(index, mac) {
+            print_warning(format_args!("sockets cannot use metalinks: {error}; then plug the interface in again"));
+        }
     }
 
     fn update(&self) {

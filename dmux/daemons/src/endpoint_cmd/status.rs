@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use dmux_host::endpoint::multipoint::Channel;
 use dmux_host::endpoint::{Event, shown};
+use dmux_host::internal::endpoint::InterfaceFault;
 use dmux_host::sockets::SocketsEvent;
 use dmux_host::status::{self, Status};
 use dmux_wire::Rate;
@@ -86,10 +87,17 @@ impl EndpointMonitor {
         // Several endpoints may use one interface, with other MAC addresses.
         let mut requests = status::listen_as("endpoint", &std::process::id().to_string());
         let shared = monitor.clone();
+        let interface = args.interface.clone();
         tokio::spawn(async move {
             loop {
+                let request = requests.next().await;
+                let mut status = shared.status();
+                if let Some(fault) = interface.as_deref().and_then(InterfaceFault::of) {
+                    status.problem = Some(fault.to_string());
+                }
+
                 // The command that requested it may have ended.
-                let _ = requests.next().await.send(shared.status());
+                let _ = request.send(status);
             }
         });
         monitor

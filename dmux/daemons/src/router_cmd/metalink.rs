@@ -56,7 +56,7 @@ pub(crate) async fn around<T>(
     let (name, Rate(rate)) = interface.as_ref().zip(*rate).context("give --interface and --rate")?;
     ensure!(rate > 0, "--rate: it must be more than 0 bit/s");
     ensure!(args.protocols.len() <= MAX_CONNECTIONS, "--protocol: at most {MAX_CONNECTIONS} with --interface");
-    let interface = Interface::open(name).context("--interface")?;
+    let interface = Interface::open_or_wait(name).context("--interface")?;
     let mac = interface.mac();
     let files = endpoint_credentials.as_ref().map(|dir| Files {
         certificate: dir.join(ENDPOINT_CERTIFICATE_FILE),

@@ -13,7 +13,7 @@ use crate::credentials::Credentials;
 const LEASE: Duration = Duration::from_secs(30);
 
 /// VLAN ID, MLI, nonce and message of a frame from the endpoint.
-fn read(frame: &[u8]) -> (Option<u16>, u32, u64, Kind) {
+pub(super) fn read(frame: &[u8]) -> (Option<u16>, u32, u64, Kind) {
     let (header, rest) = Ethernet::parse(frame).unwrap();
     let (substrate, rest) = Substrate::parse(rest).unwrap();
     let decoded = metalink::decode(rest).unwrap();
@@ -21,7 +21,12 @@ fn read(frame: &[u8]) -> (Option<u16>, u32, u64, Kind) {
 }
 
 /// Exchanges messages until neither side has one to send. Returns the endpoint's events.
-fn exchange(endpoint: &mut EndpointCore, gateway: &mut Gateway, now: Duration, actions: Vec<Action>) -> Vec<Event> {
+pub(super) fn exchange(
+    endpoint: &mut EndpointCore,
+    gateway: &mut Gateway,
+    now: Duration,
+    actions: Vec<Action>,
+) -> Vec<Event> {
     let mut events = events_of(&actions);
     let mut frames = sent(&actions);
     while let Some(frame) = frames.pop() {
@@ -34,7 +39,7 @@ fn exchange(endpoint: &mut EndpointCore, gateway: &mut Gateway, now: Duration, a
     events
 }
 
-fn connected(gateway: &mut Gateway, wanted: &[MetalinkRequest]) -> EndpointCore {
+pub(super) fn connected(gateway: &mut Gateway, wanted: &[MetalinkRequest]) -> EndpointCore {
     let mut endpoint = endpoint(wanted, 1);
     let now = Duration::from_secs(1);
     let actions = endpoint.start(at(now));

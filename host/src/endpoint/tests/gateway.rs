@@ -192,8 +192,8 @@ impl Gateway {
             return connected(now, id, same);
         }
         let last = self.metalinks.get(&id).map(|m| m.request).or(self.last_claims.get(&id).copied());
-        if last.is_some_and(|last| connect.request <= last) {
-            return refused(RefusalCode::Replayed, 0, 0);
+        if let Some(last) = last.filter(|last| connect.request <= *last) {
+            return refused(RefusalCode::Replayed, last + 1, 0);
         }
         let others: u64 = self.metalinks.iter().filter(|(other, _)| **other != id).map(|(_, m)| m.rate).sum();
         if connect.rate > self.capacity - others {

@@ -1,5 +1,6 @@
 //! An endpoint against a simulated gateway.
 
+mod changes;
 mod channel;
 mod conversation;
 mod daemon;
