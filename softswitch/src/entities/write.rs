@@ -350,9 +350,9 @@ fn write_other_entity(pipeline: &ForwardingPipeline, update: &v1::Update) -> Res
 
 fn set_shaping(pipeline: &ForwardingPipeline, entry: &v1::ExternEntry) -> Result<(), Refused> {
     let (port, shaping) = port_shaping::decode(entry).ok_or_else(|| Refused::invalid("the entry is no PortShaping"))?;
+    shaping.check().map_err(Refused::invalid)?;
     let line = pipeline.carried.get().and_then(|ports| ports.lines().remove(&port.try_into().ok()?));
-    line.ok_or_else(|| Refused::new(tonic::Code::NotFound, format!("the switch has no port {port}")))?
-        .request(shaping.rate);
+    line.ok_or_else(|| Refused::new(tonic::Code::NotFound, format!("the switch has no port {port}")))?.request(shaping);
     Ok(())
 }
 

@@ -118,13 +118,16 @@ impl Carrier {
         link::received_frames(&Netlink::open(libc::NETLINK_ROUTE).ok()?, index.cast_unsigned())
     }
 
-    /// Updates the speed of a line that is to be shaped, and the drops in its interface's queue.
+    /// Updates the speed of a line and, if it is shaped, the drops in its interface's queue.
     pub(crate) fn describe(&self, line: &Line) {
-        if !line.is_requested() || self.outlet.is_down() {
+        if self.outlet.is_down() {
+            return line.count_interface_drops(None);
+        }
+        line.set_speed(self.interface.speed());
+        if !line.is_requested() {
             return line.count_interface_drops(None);
         }
 
-        line.set_speed(self.interface.speed());
         let index = self.interface.index().ok();
         let qdisc = RootQdisc::all().unwrap_or_default().into_iter().find(|qdisc| Some(qdisc.interface) == index);
         line.count_interface_drops(qdisc.map(|qdisc| qdisc.drops));

@@ -21,6 +21,7 @@ pub mod observer;
 mod offload;
 pub mod packet;
 pub mod pcap;
+mod reserves;
 mod ring;
 pub(crate) mod shaper;
 mod socket;

@@ -3,9 +3,11 @@
 //!
 //! Each worker has its own queues, and all share the time at which the line is free. A higher priority may run further
 //! ahead of that time, so it also precedes the lower ones of other workers. Frames pass a free line without a copy.
+//! Within its [reserve](super::reserves), a queue ranks above all priorities.
+//!
 //! Times are nanoseconds since the switch started.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,11 +17,15 @@ use dmux_kernel::bpf::shared::Words;
 use dmux_p4rt::port_shaping::{INTERFACE_SPEED, PortShaping};
 use parking_lot::Mutex;
 
+use super::reserves::Reserves;
 use crate::pipeline::MAX_PRIORITIES;
 use crate::pipeline::internal::kernel::port::{self, FRAME_OVERHEAD, LEAD, MIN_FRAME};
 
 /// What each higher priority adds to [`LEAD`].
 const LEAD_PER_PRIORITY: u64 = 250_000;
+/// The rank of a frame within its queue's reserve.
+const RESERVED: usize = MAX_PRIORITIES as usize;
+const FULL_FRAME: usize = 1514;
 /// How much of the line's idle time a late worker makes up for: no more than the queue behind the port surely holds.
 const CATCH_UP: u64 = 8_000_000;
 const CATCH_UP_BYTES: usize = 64 << 10;
@@ -45,11 +51,27 @@ pub(crate) enum Speed {
 #[derive(Debug, Default)]
 struct Settings {
     requested: u64,
+    /// Percentages of the rate, by queue.
+    reserves: BTreeMap<u32, u32>,
+    /// The part of the rate that is left to the kernel, whose frames do not pass the shaper.
+    idle_percent: u32,
     speed: Speed,
     /// The rate of the port's egress queues, which replace the shaper.
     egress_link: Option<u64>,
     interface_drops: Option<u32>,
     last_overflow: Option<Instant>,
+}
+
+impl Settings {
+    /// The rate of the line in bit/s; 0 if it is not shaped.
+    fn line_rate(&self) -> u64 {
+        match self.speed {
+            _ if self.egress_link.is_some() => 0,
+            Speed::BitsPerSecond(speed) => self.requested.min(speed),
+            _ if self.requested == INTERFACE_SPEED => 0,
+            _ => self.requested,
+        }
+    }
 }
 
 /// The line behind a port.
@@ -58,6 +80,7 @@ pub(crate) struct Line {
     /// The words of [`port`] from `first` on, which the kernel path may share.
     words: Arc<Words>,
     first: usize,
+    reserves: Reserves,
     settings: Mutex<Settings>,
 }
 
@@ -69,7 +92,12 @@ impl Default for Line {
 
 impl Line {
     pub(crate) fn among(words: Arc<Words>, number: u16) -> Self {
-        Self { words, first: usize::from(number) * port::WORDS, settings: Mutex::default() }
+        Self {
+            words,
+            first: usize::from(number) * port::WORDS,
+            reserves: Reserves::default(),
+            settings: Mutex::default(),
+        }
     }
 
     #[inline]
@@ -77,8 +105,16 @@ impl Line {
         &self.words[self.first + number]
     }
 
-    pub(crate) fn request(&self, rate: u64) {
-        self.change(|settings| settings.requested = rate);
+    /// Takes the settings of a controller, which have passed [`PortShaping::check`].
+    pub(crate) fn request(&self, shaping: PortShaping) {
+        self.change(|settings| {
+            if settings.reserves != shaping.reserves {
+                self.reserves.set(&shaping.reserves);
+            }
+            settings.requested = shaping.rate;
+            settings.reserves = shaping.reserves;
+            settings.idle_percent = shaping.idle_percent;
+        });
     }
 
     pub(crate) fn set_speed(&self, speed: Speed) {
@@ -93,14 +129,11 @@ impl Line {
         let mut settings = self.settings.lock();
         change(&mut settings);
 
-        let rate = match settings.speed {
-            _ if settings.egress_link.is_some() => 0,
-            Speed::BitsPerSecond(speed) => settings.requested.min(speed),
-            _ if settings.requested == INTERFACE_SPEED => 0,
-            _ => settings.requested,
-        };
+        let line_rate = settings.line_rate();
+        let rate = line_rate - line_rate / 100 * u64::from(settings.idle_percent);
         if self.word(port::RATE).swap(rate, Relaxed) != rate {
             self.word(port::FREE_AT).store(0, Relaxed);
+            self.reserves.set(&settings.reserves);
             settings.interface_drops = None;
             settings.last_overflow = None;
         }
@@ -123,7 +156,13 @@ impl Line {
         let settings = self.settings.lock();
         let mut state = PortShaping::default();
         state.rate = settings.requested;
-        state.effective_rate = settings.egress_link.unwrap_or(self.word(port::RATE).load(Relaxed));
+        state.effective_rate = settings.egress_link.unwrap_or(settings.line_rate());
+        state.speed = match (settings.egress_link, settings.speed) {
+            (Some(speed), _) | (None, Speed::BitsPerSecond(speed)) => speed,
+            (None, Speed::Unlimited | Speed::Unknown) => 0,
+        };
+        state.reserves = settings.reserves.clone();
+        state.idle_percent = settings.idle_percent;
         state.lacks_speed = settings.speed == Speed::Unknown;
         state.last_overflow_ms = settings.last_overflow.map(|at| at.elapsed().as_millis() as u64);
         state
@@ -134,16 +173,17 @@ impl Line {
         (bits * 1_000_000_000).checked_div(self.word(port::RATE).load(Relaxed)).unwrap_or(0)
     }
 
-    /// Takes the line for some time, if it is free for this priority. The time may begin up to `catch_up` ago.
-    fn take(&self, now: u64, priority: usize, duration: u64, catch_up: u64) -> bool {
+    /// Takes the line for some time, if it is free for this rank. The time may begin up to `catch_up` ago.
+    fn take(&self, now: u64, rank: usize, duration: u64, catch_up: u64) -> bool {
         let earliest = now.saturating_sub(catch_up);
-        let taken = |free_at: u64| (free_at <= now + lead(priority)).then(|| free_at.max(earliest) + duration);
+        let taken = |free_at: u64| (free_at <= now + lead(rank)).then(|| free_at.max(earliest) + duration);
         self.word(port::FREE_AT).fetch_update(Relaxed, Relaxed, taken).is_ok()
     }
 }
 
-fn lead(priority: usize) -> u64 {
-    LEAD + LEAD_PER_PRIORITY * priority as u64
+/// A rank is a priority, or [`RESERVED`].
+fn lead(rank: usize) -> u64 {
+    LEAD + LEAD_PER_PRIORITY * rank as u64
 }
 
 #[derive(Default)]
@@ -178,6 +218,9 @@ impl Shaper {
         if self.line.word(port::RATE).load(Relaxed) == 0 {
             return true;
         }
+        if self.highest.is_some() && self.within_reserve(now).is_some() {
+            return false;
+        }
 
         let duration = frames as u64 * self.line.duration(length);
         (frames == 1 || duration <= LEAD) && self.line.take(now, priority, duration, self.catch_up())
@@ -203,17 +246,38 @@ impl Shaper {
 
     /// The next frame that may leave.
     pub(crate) fn pop(&mut self, now: u64) -> Option<Vec<u8>> {
-        let priority = self.highest?;
+        let highest = self.highest?;
+        let (priority, rank) = match self.within_reserve(now) {
+            Some(priority) => (priority, RESERVED),
+            None => (highest, highest),
+        };
+
         let catch_up = self.catch_up();
         let queue = &mut self.queues[priority];
-        if !self.line.take(now, priority, self.line.duration(queue.frames.front()?.len()), catch_up) {
+        let duration = self.line.duration(queue.frames.front()?.len());
+        if !self.line.take(now, rank, duration, catch_up) {
             return None;
+        }
+        if rank == RESERVED {
+            self.line.reserves.spend(priority, now, duration);
         }
 
         let frame = queue.frames.pop_front()?;
         queue.bytes -= frame.len().max(MIN_FRAME) as u64;
         self.highest = self.queues.iter().rposition(|queue| !queue.frames.is_empty());
         Some(frame)
+    }
+
+    /// The queues that have frames and a reserve, the highest first, each with the time from which it may use that.
+    fn waiting_for_reserves(&self) -> impl Iterator<Item = (usize, u64)> {
+        let full_frame = self.line.duration(FULL_FRAME);
+        let waiting = self.queues.iter().enumerate().rev().filter(|(_, queue)| !queue.frames.is_empty());
+        waiting.filter_map(move |(priority, _)| Some((priority, self.line.reserves.usable_from(priority, full_frame)?)))
+    }
+
+    /// The highest queue whose next frame is within its reserve.
+    fn within_reserve(&self, now: u64) -> Option<usize> {
+        self.waiting_for_reserves().find(|(_, from)| *from <= now).map(|(priority, _)| priority)
     }
 
     /// Tells the kernel path whether frames wait here, after all others have been sent.
@@ -232,8 +296,11 @@ impl Shaper {
 
     /// The time of the next [`pop`](Self::pop).
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let lead = lead(self.highest?);
-        Some(self.line.word(port::FREE_AT).load(Relaxed).saturating_sub(lead))
+        let highest = self.highest?;
+        let free_at = self.line.word(port::FREE_AT).load(Relaxed);
+        let by_priority = free_at.saturating_sub(lead(highest));
+        let by_reserves = self.waiting_for_reserves().map(|(_, from)| from.max(free_at.saturating_sub(lead(RESERVED))));
+        Some(by_reserves.fold(by_priority, u64::min))
     }
 }
 
@@ -250,10 +317,87 @@ mod tests {
     const LENGTH: usize = 1000 - FRAME_OVERHEAD;
     const MS: u64 = 1_000_000;
 
+    const METALINKS: u8 = 7;
+    const VITAL: u8 = 6;
+    const BEST_EFFORT: u8 = 0;
+
+    fn at_rate(rate: u64) -> PortShaping {
+        let mut shaping = PortShaping::default();
+        shaping.rate = rate;
+        shaping
+    }
+
     fn line(rate: u64) -> Arc<Line> {
         let line = Arc::new(Line::default());
-        line.request(rate);
+        line.request(at_rate(rate));
         line
+    }
+
+    /// A line for 1,000 frames a second, with reserves of 5 % and 10 %.
+    fn line_with_reserves(idle_percent: u32) -> Arc<Line> {
+        let mut shaping = at_rate(8_000_000);
+        shaping.reserves = [(VITAL.into(), 5), (BEST_EFFORT.into(), 10)].into();
+        shaping.idle_percent = idle_percent;
+        let line = Arc::new(Line::default());
+        line.request(shaping);
+        line
+    }
+
+    /// Offers twice the line's rate in each of these priorities for ten seconds. Returns their percentages of the line.
+    fn shares_of_floods<const N: usize>(line: &Arc<Line>, workers: usize, priorities: [u8; N]) -> [u32; N] {
+        let mut shapers: Vec<_> = (0..workers).map(|_| Shaper::new(line.clone())).collect();
+        let mut sent = [0; N];
+        for now in (0..10_000 * MS).step_by(100_000) {
+            for (flood, priority) in priorities.into_iter().enumerate().filter(|_| now % (MS / 2) == 0) {
+                let shaper = &mut shapers[flood % workers];
+                if shaper.passes(now, priority, 1, LENGTH) {
+                    sent[flood] += 1;
+                } else {
+                    shaper.push(priority, &[flood as u8; LENGTH]);
+                }
+            }
+            for shaper in shapers.iter_mut().filter(|shaper| shaper.next_deadline().is_some_and(|due| due <= now)) {
+                sent[usize::from(shaper.pop(now).expect("a frame is due")[0])] += 1;
+            }
+        }
+        sent.map(|frames| (frames + 50) / 100)
+    }
+
+    #[test]
+    fn no_flood_takes_the_reserve_of_another_queue_or_more_than_its_own() {
+        for workers in [1, 2, 3] {
+            let shares = shares_of_floods(&line_with_reserves(0), workers, [METALINKS, VITAL, BEST_EFFORT]);
+            assert_eq!(shares, [85, 5, 10], "{workers} workers");
+        }
+    }
+
+    #[test]
+    fn an_unused_reserve_goes_to_the_highest_priority() {
+        assert_eq!(shares_of_floods(&line_with_reserves(0), 1, [METALINKS]), [100]);
+        assert_eq!(shares_of_floods(&line_with_reserves(0), 1, [VITAL, BEST_EFFORT]), [90, 10]);
+    }
+
+    #[test]
+    fn the_idle_part_of_a_line_stays_free() {
+        let line = line_with_reserves(2);
+        assert_eq!(shares_of_floods(&line, 1, [METALINKS]), [98]);
+        assert_eq!(line.state().effective_rate, 8_000_000);
+    }
+
+    #[test]
+    fn a_frame_within_its_reserve_overtakes_higher_priorities() {
+        let mut shaper = Shaper::new(line_with_reserves(0));
+        assert!(shaper.push(VITAL, b"keepalive"));
+        assert!(!shaper.passes(0, METALINKS, 1, LENGTH));
+        assert!(shaper.push(METALINKS, &[0; LENGTH]));
+        assert_eq!(shaper.pop(0), Some(b"keepalive".to_vec()));
+    }
+
+    #[test]
+    fn a_line_reports_its_speed_before_it_is_shaped() {
+        let line = line(0);
+        line.set_speed(Speed::BitsPerSecond(100));
+        assert_eq!((line.state().speed, line.state().effective_rate), (100, 0));
     }
 
     #[test]
@@ -311,7 +455,7 @@ mod tests {
         assert!(shaper.passes(0, 0, 1, LENGTH) && shaper.push(0, b"waits"));
         assert_eq!(shaper.pop(MS), None);
 
-        line.request(0);
+        line.request(at_rate(0));
         assert!(!shaper.passes(MS, 0, 1, LENGTH));
         assert_eq!(shaper.pop(MS), Some(b"waits".to_vec()));
         assert!(shaper.passes(MS, 0, 64, LENGTH) && shaper.next_deadline().is_none());

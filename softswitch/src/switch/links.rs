@@ -130,6 +130,11 @@ impl LinkPoller {
             progress
         };
 
+        // A controller admits metalinks by the speed, so its first read has to find it.
+        if let Some(counters) = self.port.counters.first() {
+            carrier.describe(&counters.line);
+        }
+
         let mut polls = 0u32;
         let mut silence = SilenceWatch::default();
         while !self.is_stopping() {

@@ -11,6 +11,7 @@ mod write;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dmux_p4rt::port_shaping::PortShaping;
 use dmux_softswitch::server::error::Refused;
 use parking_lot::Mutex;
 use tonic::Code;
@@ -40,8 +41,8 @@ pub(crate) struct Chip {
     links: Mutex<BTreeMap<u32, bool>>,
     written_meters: Mutex<WrittenMeters>,
     unstored_arguments: Mutex<UnstoredArguments>,
-    /// The rates that controllers have asked of the ports' shapers, in bit/s. The chip rounds them.
-    written_rates: Mutex<BTreeMap<u32, u64>>,
+    /// What controllers have asked of the ports' shapers. The chip rounds the rates.
+    written_shapers: Mutex<BTreeMap<u32, PortShaping>>,
     pub(crate) digests: Mutex<Subscriptions>,
 }
 
@@ -73,7 +74,7 @@ impl Chip {
             links: Mutex::default(),
             written_meters: Mutex::default(),
             unstored_arguments: Mutex::default(),
-            written_rates: Mutex::default(),
+            written_shapers: Mutex::default(),
             digests: Mutex::default(),
         };
 

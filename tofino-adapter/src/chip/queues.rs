@@ -1,15 +1,20 @@
 //! Strict priorities for the queues of each port: the program's queue 7 is served first, and queue 0 last. The driver's
-//! default gives all queues equal shares.
+//! default gives all queues equal shares. The chip serves guaranteed rates before all other traffic, so they are the
+//! reserves of a port's shaper.
 //!
 //! Four neighbouring ports are a *port group* and share 32 queues. The driver names a queue by its pipe, its port group,
 //! and its number within the group.
 
+use std::collections::BTreeMap;
+
 use super::Chip;
+use super::shaping::BURST_BYTES;
 use crate::bfrt::proto::update::Type;
 use crate::bfrt::{self, DriverError, Value, proto};
 
 const PORT_QUEUES: &str = "tf1.tm.port.cfg";
 const SCHEDULING: &str = "tf1.tm.queue.sched_cfg";
+const SHAPING: &str = "tf1.tm.queue.sched_shaping";
 const BUFFERS: &str = "tf1.tm.queue.buffer";
 
 /// Each queue's priority, as the driver returns it.
@@ -47,6 +52,35 @@ impl Chip {
             }
         }
         self.driver.write(&updates).await
+    }
+
+    /// Sets the guaranteed rates of a port's queues in kbit/s, by the program's queue id. The other queues get none.
+    pub(super) async fn set_guaranteed_rates(&self, port: u32, rates: &BTreeMap<u32, u32>) -> Result<(), DriverError> {
+        let mut updates = Vec::new();
+        for (id, queue) in (0..).zip(self.queues_of(port).await?) {
+            let rate = rates.get(&id).copied().filter(|kbit| *kbit > 0);
+            if let Some(kbit) = rate {
+                let data = [
+                    ("unit", Value::Text("BPS")),
+                    ("provisioning", Value::Text("UPPER")),
+                    ("min_rate", Value::Number(kbit)),
+                    ("min_burst_size", Value::Number(BURST_BYTES)),
+                ];
+                updates.push(self.queue_update(SHAPING, queue, &data)?);
+            }
+            updates.push(self.queue_update(SCHEDULING, queue, &[("min_rate_enable", Value::Flag(rate.is_some()))])?);
+        }
+        self.driver.write(&updates).await
+    }
+
+    fn queue_update(
+        &self,
+        table: &str,
+        queue: Queue,
+        data: &[(&str, Value<'_>)],
+    ) -> Result<proto::Update, DriverError> {
+        let entry = self.fixed.table(table)?.with_data(self.queue_key(table, queue)?, None, data)?;
+        Ok(bfrt::update(Type::Modify, entry))
     }
 
     /// The queues for the program's queue ids 0 to 7.

@@ -11,13 +11,27 @@ use crate::bfrt::{self, DriverError, Value, proto};
 const SCHEDULING: &str = "tf1.tm.port.sched_cfg";
 const SHAPING: &str = "tf1.tm.port.sched_shaping";
 /// Above the largest frame.
-const BURST_BYTES: u32 = 16_384;
+pub(super) const BURST_BYTES: u32 = 16_384;
 const BITS_PER_KBIT: u64 = 1_000;
 const BITS_PER_GBIT: u64 = 1_000_000_000;
 
 impl Chip {
+    /// Sets a port's rate and the reserves of its queues. No part is left idle, because no kernel sends beside the chip.
+    pub(super) async fn set_shaping(&self, port: Port, shaping: PortShaping) -> Result<(), DriverError> {
+        self.set_rate(port, shaping.rate).await?;
+
+        let line = if shaping.rate == 0 { speed(port) } else { shaping.rate.min(speed(port)) };
+        let kbit =
+            |percent: u32| u32::try_from((line / 100 * u64::from(percent)).div_ceil(BITS_PER_KBIT)).unwrap_or(u32::MAX);
+        let guarantees = shaping.reserves.iter().map(|(queue, percent)| (*queue, kbit(*percent))).collect();
+        self.set_guaranteed_rates(port.number, &guarantees).await?;
+
+        self.written_shapers.lock().insert(port.number, shaping);
+        Ok(())
+    }
+
     /// Sets a port's rate in bit/s. With 0, or at least the port's speed, the shaper is off.
-    pub(super) async fn set_rate(&self, port: Port, rate: u64) -> Result<(), DriverError> {
+    async fn set_rate(&self, port: Port, rate: u64) -> Result<(), DriverError> {
         let is_shaped = rate != 0 && rate < speed(port);
         let mut updates = Vec::new();
         if is_shaped {
@@ -33,9 +47,7 @@ impl Chip {
         }
         updates.push(self.port_update(SCHEDULING, port, &[("max_rate_enable", Value::Flag(is_shaped))])?);
 
-        self.driver.write(&updates).await?;
-        self.written_rates.lock().insert(port.number, rate);
-        Ok(())
+        self.driver.write(&updates).await
     }
 
     pub(super) async fn shaping(&self, port: Port) -> Result<PortShaping, DriverError> {
@@ -48,7 +60,13 @@ impl Chip {
         }
 
         let mut shaping = PortShaping::default();
-        shaping.rate = self.written_rates.lock().get(&port.number).copied().unwrap_or(in_chip);
+        shaping.rate = in_chip;
+        if let Some(written) = self.written_shapers.lock().get(&port.number) {
+            shaping.rate = written.rate;
+            shaping.reserves = written.reserves.clone();
+            shaping.idle_percent = written.idle_percent;
+        }
+        shaping.speed = speed(port);
         // A rate such as `INTERFACE_SPEED` leaves the shaper off, and the port's speed is the limit.
         shaping.effective_rate = if in_chip == 0 && shaping.rate != 0 { speed(port) } else { in_chip };
         Ok(shaping)

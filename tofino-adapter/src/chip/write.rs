@@ -119,7 +119,8 @@ impl Chip {
         let Some(&port) = self.ports.iter().find(|port| port.number == number) else {
             return Err(Refused::new(Code::NotFound, format!("there is no port {number}: add it with --port")));
         };
-        Ok(self.set_rate(port, shaping.rate).await?)
+        shaping.check().map_err(Refused::invalid)?;
+        Ok(self.set_shaping(port, shaping).await?)
     }
 }
 

@@ -21,7 +21,7 @@ const FIRST_ID: usize = 0xff00_0000;
 const TABLE_SIZE: u32 = 1024;
 
 /// The name of each table, its key, and its data. A field is `NAME:TYPE`.
-const TABLES: [[&str; 3]; 12] = [
+const TABLES: [[&str; 3]; 13] = [
     ["tf1.dev.device_configuration", "", "pcie_cpu_port:uint32 external_port_list:uint32 recirc_port_list:uint32"],
     ["$PORT_STR_INFO", "$PORT_NAME:string", "$DEV_PORT:uint32"],
     [
@@ -43,7 +43,16 @@ const TABLES: [[&str; 3]; 12] = [
         "dev_port:uint32",
         "unit:string provisioning:string max_rate:uint32 max_burst_size:uint32",
     ],
-    ["tf1.tm.queue.sched_cfg", "pg_id:uint8 pg_queue:uint8", "min_priority:string max_priority:string"],
+    [
+        "tf1.tm.queue.sched_cfg",
+        "pg_id:uint8 pg_queue:uint8",
+        "min_priority:string max_priority:string min_rate_enable:bool",
+    ],
+    [
+        "tf1.tm.queue.sched_shaping",
+        "pg_id:uint8 pg_queue:uint8",
+        "unit:string provisioning:string min_rate:uint32 min_burst_size:uint32",
+    ],
     ["tf1.tm.queue.buffer", "pg_id:uint8 pg_queue:uint8", "guaranteed_cells:uint32"],
     ["$pre.node", "$MULTICAST_NODE_ID:uint32", "$MULTICAST_RID:uint16 $MULTICAST_LAG_ID:uint8 $DEV_PORT:uint32"],
     [
@@ -112,7 +121,12 @@ pub(super) fn implicit(table: &Table, key: &proto::TableEntry) -> Option<proto::
         }
         "tf1.tm.port.sched_cfg" => with(&[("max_rate_enable", Value::Flag(false))]),
         "tf1.tm.port.sched_shaping" => with(&[("max_rate", Value::Number(0))]),
-        "tf1.tm.queue.sched_cfg" => with(&[("min_priority", Value::Text("LOW")), ("max_priority", Value::Text("LOW"))]),
+        "tf1.tm.queue.sched_cfg" => with(&[
+            ("min_priority", Value::Text("LOW")),
+            ("max_priority", Value::Text("LOW")),
+            ("min_rate_enable", Value::Flag(false)),
+        ]),
+        "tf1.tm.queue.sched_shaping" => with(&[("min_rate", Value::Number(0))]),
         "tf1.tm.queue.buffer" => with(&[("guaranteed_cells", Value::Number(20))]),
         _ => None,
     }

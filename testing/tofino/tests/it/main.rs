@@ -67,6 +67,7 @@ cases! {
     ports::the_chip_has_the_ports_of_the_settings,
     ports::queues_have_strict_priorities,
     ports::a_port_is_shaped_to_its_line,
+    ports::reserves_are_guaranteed_rates_of_queues,
     ports::a_wrong_port_is_named,
     ports::links_are_read_while_a_write_waits_for_the_driver,
     restarts::a_new_adapter_leaves_the_chip_as_it_is,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dmux_lab::run;
 use dmux_p4rt::client::{insert, modify};
 use dmux_p4rt::p4::v1::entity::Entity;
-use dmux_p4rt::port_shaping::{self, INTERFACE_SPEED};
+use dmux_p4rt::port_shaping::{self, INTERFACE_SPEED, PortShaping};
 use dmux_tofino_testing::{CPU_PORT, Model};
 
 use crate::rig::{PORTS, Rig, eventually, files};
@@ -76,6 +76,37 @@ pub async fn a_port_is_shaped_to_its_line(rig: &mut Rig) {
     rig.write(modify(Entity::ExternEntry(port_shaping::with_rate(132, INTERFACE_SPEED)))).await;
     let shaping = rig.session.read_port_shaping().await.unwrap().unwrap();
     assert_eq!(shaping[&132].effective_rate, 10_000_000_000);
+}
+
+pub async fn reserves_are_guaranteed_rates_of_queues(rig: &mut Rig) {
+    let mut shaper = PortShaping::default();
+    shaper.rate = 1_000_000_000;
+    shaper.reserves = [(0, 10), (6, 5)].into();
+    rig.write(modify(Entity::ExternEntry(port_shaping::encode(132, &shaper)))).await;
+    assert_eq!(guaranteed_mbit(rig, 132).await, [(0, 100), (6, 50)].into());
+
+    let read = rig.session.read_port_shaping().await.unwrap().unwrap();
+    assert_eq!(read[&132].reserves, shaper.reserves);
+    assert_eq!(read[&4].speed, 100_000_000_000, "a port without a shaper has a speed, too");
+
+    rig.write(modify(Entity::ExternEntry(port_shaping::with_rate(132, 0)))).await;
+    assert!(guaranteed_mbit(rig, 132).await.is_empty());
+}
+
+/// By the program's queue id. In steps of 10 Mbit/s, because the chip rounds up.
+async fn guaranteed_mbit(rig: &Rig, port: u32) -> BTreeMap<u32, u32> {
+    let inspector = rig.inspect().await;
+    let config = inspector.row("tf1.tm.port.cfg", None, &[("dev_port", port)]).await;
+    let mut rates = BTreeMap::new();
+    for (id, &queue) in (0..8).zip(config.numbers("egress_qid_queues").unwrap()) {
+        let key = [("pg_id", config.number("pg_id").unwrap()), ("pg_queue", queue)];
+        let scheduling = inspector.row("tf1.tm.queue.sched_cfg", Some(port / 128), &key).await;
+        if scheduling.flag("min_rate_enable").unwrap() {
+            let shaping = inspector.row("tf1.tm.queue.sched_shaping", Some(port / 128), &key).await;
+            rates.insert(id, shaping.number::<u32>("min_rate").unwrap() / 10_000 * 10);
+        }
+    }
+    rates
 }
 
 pub async fn a_wrong_port_is_named(rig: &mut Rig) {
