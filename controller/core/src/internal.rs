@@ -9,6 +9,8 @@ pub use crate::admission::Refused;
 pub use crate::admission::expiry::{SITE_AUTHORITY, SeenCertificate, is_of_site, warn_from};
 pub use crate::model::format::{decode, encode};
 pub use crate::model::ipv6::{Ipv6View, scope_command};
+pub use crate::model::policy::{PolicyEffect, is_automatic};
+pub use crate::model::uplink::UplinkUse;
 pub use crate::next_hops::ipv6::Ipv6Resolver;
 pub use crate::observed::NOT_EXPIRED;
 pub use crate::probing::stamps::ClockUnit;

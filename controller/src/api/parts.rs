@@ -99,6 +99,8 @@ mod tests {
             yields: true,
             programmed: false,
             not_programmed: String::new(),
+            automatic: true,
+            renewal_rate: Some(u64::MAX),
         };
         assert!(
             crate::api::v1::MetalinkPage { metalinks: vec![metalink; MAX_PAGE], next: None }.encoded_len()

@@ -54,8 +54,9 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
         | R::TooManyMetalinks(_)
         | R::TooManyGroups(_)
         | R::MlisRest { .. }
-        | R::NoRoom { .. } => Code::ResourceExhausted,
-        R::NotAdmitted(_) => Code::PermissionDenied,
+        | R::NoRoom { .. }
+        | R::NoRoomOnUplink { .. } => Code::ResourceExhausted,
+        R::NotAdmitted(_) | R::NoLongerAdmitted => Code::PermissionDenied,
         // Another change came first, or the switch cannot take it: the client must read the state again before it
         // retries.
         R::ConfigVersion { .. } | R::GatewayTaken { .. } | R::NotProgrammed(_) => Code::Aborted,
@@ -63,7 +64,7 @@ pub(crate) fn status_of(refusal: &Refusal) -> Status {
     };
     let mut status = Status::new(code, refusal.to_string());
     let retry_at = match refusal {
-        R::NoRoom { fits, retry_at, .. } => {
+        R::NoRoom { fits, retry_at, .. } | R::NoRoomOnUplink { fits, retry_at } => {
             status.metadata_mut().insert(FITS_KEY, MetadataValue::from(*fits));
             *retry_at
         }

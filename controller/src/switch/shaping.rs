@@ -1,4 +1,5 @@
-//! Keeps the shapers of the embedded switch at the rates of the site's lines.
+//! Keeps the shapers of the embedded switch and of a Tofino at the rates and reserves of the site's lines, and reports
+//! the speeds of their ports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use dmux_p4rt::client::{Session, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
-use dmux_p4rt::port_shaping::{self, INTERFACE_SPEED};
+use dmux_p4rt::port_shaping::{self, INTERFACE_SPEED, PortShaping};
 use dmux_raft_store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which they are compared with the switch.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The speeds that a switch reports, in bit/s, by port.
+pub(crate) type PortSpeeds = BTreeMap<u16, u64>;
+
 /// The lines of this gateway.
 pub(crate) fn own_lines(file: &ConfigFile, model: &Model) -> BTreeMap<u16, Line> {
     lines(&file.site, &file.routing.port_rates, model, file.gateway_id())
@@ -31,20 +35,20 @@ pub(crate) async fn keep(
     mut sessions: watch::Receiver<Option<Session>>,
     config: watch::Receiver<Arc<ConfigFile>>,
     store: Store<Replicated>,
+    speeds: watch::Sender<Option<PortSpeeds>>,
 ) {
     let mut written = BTreeMap::new();
     let mut audit_at = Instant::now();
     let mut retry_until = Instant::now() + AUDIT_INTERVAL;
     while let Ok(Some(session)) = sessions.wait_for(Option::is_some).await.map(|session| session.clone()) {
         let file = config.borrow().clone();
-        let lines = store.read(|r| own_lines(&file, r));
-        let rates = lines.into_iter().map(|(port, line)| (port.into(), line.rate.unwrap_or(INTERFACE_SPEED))).collect();
-        if rates != written || audit_at <= Instant::now() {
-            let is_set = set_rates(&session, &rates).await;
+        let wanted = store.read(|r| wanted_shapers(&file, r));
+        if wanted != written || audit_at <= Instant::now() {
+            let is_set = reconcile(&session, &wanted, &speeds).await;
             // A switch that has just connected may have no program yet.
             let pause = if !is_set && Instant::now() < retry_until { POLL_INTERVAL } else { AUDIT_INTERVAL };
             audit_at = Instant::now() + pause;
-            written = rates;
+            written = wanted;
         }
 
         if tokio::time::timeout(POLL_INTERVAL, sessions.changed()).await.is_ok() {
@@ -55,15 +59,49 @@ pub(crate) async fn keep(
     }
 }
 
-/// Returns whether the switch has the rates.
-async fn set_rates(session: &Session, rates: &BTreeMap<u32, u64>) -> bool {
-    let Ok(Some(ports)) = session.read_port_shaping().await else { return false };
+/// The settings of the ports that are shaped.
+fn wanted_shapers(file: &ConfigFile, model: &Model) -> BTreeMap<u32, PortShaping> {
+    let mut shapers = BTreeMap::new();
+    for (port, line) in own_lines(file, model) {
+        let reserves = line.reserves(&file.site, port);
+        let mut shaper = PortShaping::default();
+        shaper.rate = line.rate.unwrap_or(INTERFACE_SPEED);
+        shaper.reserves = reserves.of_queues;
+        shaper.idle_percent = reserves.of_kernel;
+        shapers.insert(port.into(), shaper);
+    }
+    shapers
+}
+
+/// Reads the shapers, reports the speeds, and writes what differs. Returns whether the switch has the `wanted` settings.
+async fn reconcile(
+    session: &Session,
+    wanted: &BTreeMap<u32, PortShaping>,
+    speeds: &watch::Sender<Option<PortSpeeds>>,
+) -> bool {
+    let Ok(shapers) = session.read_port_shaping().await else { return false };
+    let reported = Some(shapers.as_ref().map(speeds_of).unwrap_or_default());
+    if *speeds.borrow() != reported {
+        speeds.send_replace(reported);
+    }
+    let Some(shapers) = shapers else { return false };
+
+    let unshaped = PortShaping::default();
     let mut updates = Vec::new();
-    for (port, shaping) in ports {
-        let rate = rates.get(&port).copied().unwrap_or(0);
-        if rate != shaping.rate {
-            updates.push(modify(Kind::ExternEntry(port_shaping::with_rate(port, rate))));
+    for (port, actual) in shapers {
+        let wanted = wanted.get(&port).unwrap_or(&unshaped);
+        if !has_same_settings(&actual, wanted) {
+            updates.push(modify(Kind::ExternEntry(port_shaping::encode(port, wanted))));
         }
     }
     updates.is_empty() || session.write(updates).await.is_ok_and(|results| results.iter().all(Result::is_ok))
+}
+
+fn has_same_settings(one: &PortShaping, other: &PortShaping) -> bool {
+    one.rate == other.rate && one.reserves == other.reserves && one.idle_percent == other.idle_percent
+}
+
+fn speeds_of(shapers: &BTreeMap<u32, PortShaping>) -> PortSpeeds {
+    let known = shapers.iter().filter(|(_, shaper)| shaper.speed > 0);
+    known.filter_map(|(port, shaper)| Some((u16::try_from(*port).ok()?, shaper.speed))).collect()
 }

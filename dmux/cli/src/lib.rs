@@ -36,8 +36,8 @@ use std::pin::Pin;
 use clap::Subcommand;
 
 use change::{
-    access_cmd, backup_cmd, config_cmd, filter_cmd, gateway_cmd, group_cmd, machine_cmd, node_cmd, peer_cmd,
-    prefix_cmd, registry_cmd, settings_cmd,
+    access_cmd, backup_cmd, config_cmd, filter_cmd, gateway_cmd, group_cmd, machine_cmd, metanet_cmd, node_cmd,
+    peer_cmd, prefix_cmd, registry_cmd, settings_cmd,
 };
 use look::{dashboard, explain_cmd, get_cmd, ping_cmd, status_cmd, watch_cmd};
 use set_up::{ca_cmd, completion_cmd, context_cmd, manual_cmd, site_cmd};
@@ -74,7 +74,7 @@ pub enum Command {
     Prefix(prefix_cmd::PrefixArgs),
     Peer(peer_cmd::PeerArgs),
     AccessLink(access_cmd::AccessLinkArgs),
-    Metanet(access_cmd::MetanetArgs),
+    Metanet(metanet_cmd::MetanetArgs),
     Metalink(access_cmd::MetalinkArgs),
     Gateway(gateway_cmd::GatewayArgs),
     Machine(machine_cmd::MachineArgs),
@@ -110,7 +110,7 @@ impl Command {
                 Self::Prefix(args) => prefix_cmd::run(args).await,
                 Self::Peer(args) => peer_cmd::run(args).await,
                 Self::AccessLink(args) => access_cmd::access_link(args).await,
-                Self::Metanet(args) => access_cmd::metanet(args).await,
+                Self::Metanet(args) => metanet_cmd::metanet(args).await,
                 Self::Metalink(args) => access_cmd::metalink(args).await,
                 Self::Gateway(args) => gateway_cmd::run(args).await,
                 Self::Machine(args) => machine_cmd::run(args).await,

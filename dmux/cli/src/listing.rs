@@ -26,6 +26,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 pub use access::MetalinkState;
+pub(crate) use access::all_metalinks;
 pub use columns::{Columns, Filter, Row};
 pub use groups::list_members;
 pub(crate) use machines::{MachineState, runs_gateway};

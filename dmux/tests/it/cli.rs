@@ -180,7 +180,7 @@ fn invalid_arguments_are_refused_with_a_hint() {
         refused(&[&switch[..], &[port]].concat(), &[word]);
     }
     refused(&["access-link", "put", "--gateway", "1", "--name", "a", "--capacity", "100MB"], &["100MB", "bit/s"]);
-    refused(&["metanet", "create", "--protocol", "41", "--name", "video"], &["--admit-up-to"]);
+    refused(&["metanet", "create", "41", "--by-owner", "--admit-up-to", "1M"], &["--admit-up-to"]);
     refused(&["ping", "--protocol", "0"], &["--protocol 0"]);
     refused(&["ping", "--protocol", "ipv7"], &["ipv6 = 41"]);
     let member = ["member", "--group", "192.0.2.1:53/udp", "--serve", "127.0.0.1:53", "--dry-run"];

@@ -6,6 +6,7 @@
 //!                                             └─ neighbour
 //! ```
 
+mod admission;
 mod floods;
 mod queues;
 

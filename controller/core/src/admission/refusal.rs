@@ -58,11 +58,12 @@ impl Refused {
             R::NoSuchAccessLink => new(C::NoMetalinks),
             R::NoSuchMetanet => new(C::NoSuchMetanet),
             R::NotAdmitted(_) => new(C::NotAdmitted),
-            R::NoRoom { fits, retry_at, .. } => {
+            R::NoRoom { fits, retry_at, .. } | R::NoRoomOnUplink { fits, retry_at } => {
                 Self { fits: *fits, retry_after: retry_at.map_or(Duration::ZERO, until), ..new(C::NoRoom) }
             }
             R::MlisRest { retry_at } => Self { retry_after: until(*retry_at), ..new(C::Busy) },
-            R::NoSuchMetalink | R::LeaseEnded { .. } => new(C::NoSuchMetalink),
+            // After any other refusal of a renewal, an endpoint would use the metalink until its lease ends.
+            R::NoSuchMetalink | R::LeaseEnded { .. } | R::NoLongerAdmitted => new(C::NoSuchMetalink),
             R::NotProgrammed(_) => Self { retry_after: RETRY_AFTER, ..new(C::NotProgrammed) },
             R::Yields { until: end } => Self { retry_after: until(*end), ..new(C::Yields) },
             _ => Self::retry(C::ClusterUnavailable, why.to_string()),

@@ -10,6 +10,7 @@ use super::answers::Recipient;
 use super::pending::{PendingRequest, Purpose, Subject};
 use super::{Attachments, Dropped, Effect, Token};
 use crate::admission::Refused;
+use crate::model::policy::PolicyEffect;
 use crate::model::{Command, Metalink, MetalinkId, Mli, Model};
 
 /// A lease is not renewed again while less than this fraction (a quarter) of it has passed; the answer is the present
@@ -40,13 +41,22 @@ impl Attachments {
         let lasts = model.access_link(&metalink.link).map_or(0, |link| link.lease_ms(metalink.lease));
         // A clock that was set back must not promise more than a lease.
         let metalink = Metalink { until: metalink.until.min(now.unix_ms().saturating_add(lasts)), ..metalink };
+        let by_policy = PolicyEffect::at_next_renewal(model, &metalink);
+
         if !self.has_quorum {
+            if by_policy == PolicyEffect::Ends {
+                let text = "the metanet no longer admits the endpoint automatically, so its lease is not extended";
+                return self.refuse(&asker, Refused::new(RefusalCode::NotAdmitted, text));
+            }
             let extended = now.unix_ms().saturating_add(lasts.min(MAX_EXTENSION_MS));
             self.extended_until = self.extended_until.max(extended);
             let metalink = Metalink { until: metalink.until.max(extended), ..metalink };
             return Ok(self.send_connected(now, &asker, &metalink));
         }
-        if metalink.until.saturating_sub(now.unix_ms()) > lasts - lasts / MIN_RENEWAL_FRACTION && !metalink.yields {
+
+        let is_fresh = metalink.until.saturating_sub(now.unix_ms()) > lasts - lasts / MIN_RENEWAL_FRACTION;
+        let is_unchanged = !metalink.yields && by_policy == PolicyEffect::Keeps;
+        if is_fresh && is_unchanged {
             return Ok(self.send_connected(now, &asker, &metalink));
         }
         let id = metalink.id();

@@ -47,6 +47,9 @@ pub struct RoutingConfig {
     /// What a slow switch can forward. `None`: as much as its links carry.
     #[doc(hidden)]
     pub max_packet_rate: Option<PacketRate>,
+    /// Maximum sum of the metalinks' rates in bit/s, in place of the one that follows from the uplinks' rates.
+    #[doc(hidden)]
+    pub uplink_capacity: Option<u64>,
     /// The gateways of this LAN, of which the first that works answers ARP for the dmux-prefix.
     pub arp_gateways: Vec<u16>,
     /// `None`: the gateway has no IPv6.
@@ -242,6 +245,7 @@ struct SiteKeys {
     #[serde(default)]
     has_priority_queues: bool,
     max_packet_rate: Option<PacketRate>,
+    uplink_capacity: Option<LineRate>,
     #[serde(default)]
     arp_gateways: Vec<u16>,
     ipv6: Option<Ipv6Site>,
@@ -310,6 +314,7 @@ impl Keys {
         routing.port_rates = ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect();
         routing.has_priority_queues = site.has_priority_queues;
         routing.max_packet_rate = site.max_packet_rate;
+        routing.uplink_capacity = site.uplink_capacity.map(|rate| rate.0);
         routing.arp_gateways = site.arp_gateways;
         routing.ipv6 = site.ipv6;
         if let Some(dscp) = site.metalink_dscp.filter(|dscp| *dscp != 0) {

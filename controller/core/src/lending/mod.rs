@@ -21,6 +21,8 @@
 //! | the switch refuses a loan | the loan is withdrawn, and that metalink gets no further ones |
 //! | the switch cannot be read | loans stay, because the switch could not be written either |
 //!
+//! The loans of all access links together also stay within the idle capacity of the gateway's uplink, where that is known.
+//!
 //! So for one [`PERIOD`], and the duration of a write, an access link may carry more than its assignable capacity, by
 //! at most the sum of its loans. Because of that, operators enable lending for each access link.
 //!
@@ -36,6 +38,8 @@ use std::time::Duration;
 
 use dmux_wire::GatewayId;
 
+use crate::model::policy::PolicyEffect;
+use crate::model::uplink::UplinkUse;
 use crate::model::{AccessLink, Admission, Endpoint, LeaseKind, Metalink, Mli, Model};
 
 use record::UsageHistory;
@@ -116,7 +120,17 @@ impl Lending {
             self.records.insert(metalink.mli, record);
         }
         self.refused.retain(|mli| self.records.contains_key(mli));
-        let loans = lenders.iter().flat_map(|(link, metalinks)| self.loans_on_link(model, link, metalinks)).collect();
+
+        let mut offers: Vec<_> =
+            lenders.iter().flat_map(|(link, metalinks)| self.offers_on_link(model, link, metalinks)).collect();
+        if let Some(uplink) = UplinkUse::of(model, self.gateway) {
+            let lenders = lenders.iter().flat_map(|(_, metalinks)| metalinks);
+            let idle: u64 = lenders.map(|metalink| metalink.rate - self.demand(metalink)).sum();
+            cut_to(uplink.capacity.saturating_sub(uplink.promised - idle), &mut offers);
+        }
+
+        let loans = offers.iter().map(|offer| (offer.to.mli, self.significant_loan(offer.to, offer.loan)));
+        let loans: Loans = loans.filter(|(_, loan)| *loan > 0).collect();
         if loans != *self.loans {
             self.loans = Arc::new(loans);
         }
@@ -147,14 +161,19 @@ impl Lending {
         lenders.into_values().collect()
     }
 
-    /// The loans on one access link.
-    fn loans_on_link(&self, model: &Model, link: &AccessLink, metalinks: &[&Metalink]) -> Vec<(Mli, u64)> {
-        let needs = |m: &&Metalink| self.records.get(&m.mli).map_or(m.rate, |record| record.promised_demand(m.rate));
-        let needed: u64 = metalinks.iter().map(needs).sum();
+    /// The part of its promised rate that a metalink needs, in bit/s.
+    fn demand(&self, metalink: &Metalink) -> u64 {
+        let Some(record) = self.records.get(&metalink.mli) else { return metalink.rate };
+        record.promised_demand(metalink.rate).min(metalink.rate)
+    }
+
+    /// The loans that one access link has room for.
+    fn offers_on_link<'a>(&self, model: &Model, link: &AccessLink, metalinks: &[&'a Metalink]) -> Vec<Offer<'a>> {
+        let needed: u64 = metalinks.iter().map(|metalink| self.demand(metalink)).sum();
         let pool = link.capacity.saturating_sub(model.link_use(&link.key).long).saturating_sub(needed);
 
-        let mut borrowers: BTreeMap<Endpoint, Vec<(&Metalink, Borrower)>> = BTreeMap::new();
-        for metalink in metalinks.iter().filter(|m| !m.yields && !self.refused.contains(&m.mli)) {
+        let mut borrowers: BTreeMap<Endpoint, Vec<(&'a Metalink, Borrower)>> = BTreeMap::new();
+        for &metalink in metalinks.iter().filter(|m| !m.yields && !self.refused.contains(&m.mli)) {
             let wish = self.records.get(&metalink.mli).map_or(0, |record| record.extra_demand(metalink.rate));
             let most = wish.min(admitted(model, metalink).saturating_sub(metalink.rate));
             if most > 0 {
@@ -171,8 +190,7 @@ impl Lending {
             })
             .collect();
         let metalinks = borrowers.values().flatten().map(|(metalink, _)| *metalink);
-        let loans = metalinks.zip(share(pool, &households)).map(|(m, loan)| (m.mli, self.significant_loan(m, loan)));
-        loans.filter(|(_, loan)| *loan > 0).collect()
+        metalinks.zip(share(pool, &households)).map(|(to, loan)| Offer { to, loan }).collect()
     }
 
     /// The new loan, or the current one if the increase is insignificant.
@@ -183,9 +201,28 @@ impl Lending {
     }
 }
 
+/// A possible loan.
+struct Offer<'a> {
+    to: &'a Metalink,
+    /// In bit/s.
+    loan: u64,
+}
+
+/// Reduces loans, in proportion to the promised rates, until their sum is at most `pool`.
+fn cut_to(pool: u64, offers: &mut [Offer<'_>]) {
+    let borrowers = offers.iter().map(|offer| Borrower { promise: offer.to.rate, most: offer.loan }).collect();
+    let all = [EndpointShare { room: pool, borrowers }];
+    for (offer, loan) in offers.iter_mut().zip(share(pool, &all)) {
+        offer.loan = loan;
+    }
+}
+
 /// The metanet's maximum for one endpoint, in bit/s. If the metanet's owner decides about admission, that applies to
 /// the promised rate only.
 fn admitted(model: &Model, metalink: &Metalink) -> u64 {
+    if PolicyEffect::at_next_renewal(model, metalink) == PolicyEffect::Ends {
+        return 0;
+    }
     match model.metanet(metalink.metanet).map(|metanet| metanet.admission) {
         Some(Admission::Automatic { up_to }) => up_to,
         Some(Admission::ByOperator) | None => u64::MAX,

@@ -7,7 +7,7 @@ use dmux_wire::{MacAddr, ProtocolId};
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Claim, Command, Destination, Gateway, LinkKey, MetalinkId, Metanet, Reply};
+use crate::model::{Claim, Command, Destination, Gateway, Level, LinkKey, MetalinkId, Metanet, Reply};
 
 const HERE: GatewayId = GatewayId(1);
 const M: u64 = 1_000_000;
@@ -153,6 +153,51 @@ fn loans_do_not_reduce_the_capacity_for_claims() {
     assert_eq!(lan.loans(), [(busy, 10 * M)]);
     // Another long-term claim makes the borrower's lease yield.
     assert_eq!(lan.claim(4, CLOSED, 40 * M, LeaseKind::Long), None);
+    lan.look();
+    assert_eq!(lan.loans(), []);
+}
+
+/// A short-term claim that the policy has to admit.
+fn automatic(link: LinkKey, n: u8) -> Command {
+    let (endpoint, lease) = (endpoint(n), LeaseKind::Short);
+    let claim =
+        Claim { link, endpoint, metanet: OPEN, rate: 10 * M, lease, request: 1, by_operator: false, chain: Vec::new() };
+    Command::ClaimMetalink { at: 0, claim }
+}
+
+#[test]
+fn the_loans_of_all_links_share_what_is_idle_on_the_uplink() {
+    let mut lan = Lan::new();
+    let other = LinkKey { gateway: HERE, name: "b".into() };
+    let link = AccessLink { lend_unused: true, ..AccessLink::new(other.clone(), 100 * M) };
+    lan.does(Command::PutAccessLink { at: 0, link });
+    lan.does(Command::SetUplinkCapacity { at: 0, gateway: HERE, capacity: Some(60 * M) });
+    lan.claim(1, CLOSED, 20 * M, LeaseKind::Long).expect("the claim fits");
+    lan.short(2, CLOSED, 10 * M, 0);
+
+    let here = lan.short(3, OPEN, 10 * M, 1_000 * M);
+    let Reply::Metalink { mli: there, .. } = lan.apply(&automatic(other, 4)) else { panic!("the claim fits") };
+    lan.wishes.insert(there, 1_000 * M);
+    lan.settle();
+    assert_eq!(lan.loans(), [(here, 10 * M), (there, 10 * M)]);
+
+    lan.does(Command::SetUplinkCapacity { at: 0, gateway: HERE, capacity: Some(30 * M) });
+    lan.look();
+    assert_eq!(lan.loans(), [], "the promises exceed the uplink");
+}
+
+#[test]
+fn a_denied_endpoint_borrows_nothing() {
+    let mut lan = Lan::new();
+    lan.does(Command::RaiseLevel { level: Level::NEWEST });
+    let link = LinkKey { gateway: HERE, name: "a".into() };
+    let Reply::Metalink { mli, .. } = lan.apply(&automatic(link, 1)) else { panic!("the claim fits") };
+    lan.wishes.insert(mli, 1_000 * M);
+    lan.settle();
+    assert_eq!(lan.loans(), [(mli, 50 * M)]);
+
+    let metanet = Metanet { deny: [endpoint(1).mac].into(), ..lan.model.metanet(OPEN).unwrap().clone() };
+    lan.does(Command::PutMetanet { at: 0, metanet });
     lan.look();
     assert_eq!(lan.loans(), []);
 }

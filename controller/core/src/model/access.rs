@@ -2,7 +2,7 @@
 //! Internet", §3.2). VLANs and ports are in the site configuration; only values that all controllers have to agree on
 //! are replicated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -40,6 +40,13 @@ pub struct LinkKey {
     pub gateway: GatewayId,
     /// The name in the site configuration: letters, digits, `-`, `_` and `.`; at most [`MAX_LINK_NAME`] bytes.
     pub name: String,
+}
+
+impl LinkKey {
+    /// The key that precedes those of all access links of a gateway.
+    pub(super) fn first_of(gateway: GatewayId) -> Self {
+        Self { gateway, name: String::new() }
+    }
 }
 
 impl fmt::Display for LinkKey {
@@ -201,6 +208,12 @@ pub(super) struct Access {
     pub(super) numbers: BTreeMap<GatewayId, Numbers>,
     /// MLIs of metanets on multipoint VLANs.
     pub(super) shared: SharedMlis,
+    /// Maximum sum of the rates of a gateway's metalinks, in bit/s, where the rate of its uplink is known.
+    #[serde(default)]
+    pub(super) uplinks: BTreeMap<GatewayId, u64>,
+    /// The metalinks that their metanets' policies have admitted, and not an owner or an operator.
+    #[serde(default)]
+    pub(super) automatic: BTreeSet<MetalinkId>,
 }
 
 /// The promised capacity of an access link, in bit/s.
@@ -255,8 +268,7 @@ impl Model {
 
     /// The access links of a gateway, by name.
     pub fn access_links_of(&self, gateway: GatewayId) -> impl Iterator<Item = &AccessLink> {
-        let first = LinkKey { gateway, name: String::new() };
-        let links = self.state.access.links.range(first..).map(|(_, link)| link);
+        let links = self.state.access.links.range(LinkKey::first_of(gateway)..).map(|(_, link)| link);
         links.take_while(move |link| link.key.gateway == gateway)
     }
 

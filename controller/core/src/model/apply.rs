@@ -43,10 +43,7 @@ impl Model {
             Command::GiveMetalinkBack { at, metalink, request, rate, held, why } => {
                 self.roll_back_metalink(*at, *metalink, (*request, *rate), *held, why)
             }
-            Command::RaiseLevel { level } => {
-                self.state.level = self.state.level.max(*level);
-                Ok(Reply::Done)
-            }
+            Command::RaiseLevel { level } => self.raise_level(*level),
             Command::HandOver { gateway, from, to, .. } => self.hand_over(*gateway, *from, *to),
             Command::ClearPenalty { key, .. } => self.clear_penalty(key),
             Command::ExpireExcused { at, key, gateway, sequence } => self.expire(*at, key, *gateway, *sequence, true),
@@ -71,8 +68,17 @@ impl Model {
             Command::InviteMachine { at, id, invitation, maker } => self.invite_machine(*at, *id, invitation, maker),
             Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
             Command::WithdrawGroup { key, group, .. } => self.withdraw_group(key, *group),
+            Command::SetUplinkCapacity { gateway, capacity, .. } => self.set_uplink_capacity(*gateway, *capacity),
         };
         outcome.unwrap_or_else(Reply::Refused)
+    }
+
+    fn raise_level(&mut self, level: Level) -> Result<Reply, Refusal> {
+        if self.level() < Level::V27 && level >= Level::V27 {
+            self.find_automatic_metalinks();
+        }
+        self.state.level = self.state.level.max(level);
+        Ok(Reply::Done)
     }
 
     pub(super) fn note(&mut self, change: Change) {
@@ -151,6 +157,7 @@ impl Model {
             self.state.latencies.retain(|&(from, to), _| from != id && to != id);
             self.state.coordinates.remove(&id);
             self.state.drained.remove(&id);
+            self.state.access.uplinks.remove(&id);
             for known in self.state.prefixes.values_mut() {
                 known.gateways.remove(&id);
             }

@@ -75,6 +75,12 @@ impl CapacityTotals {
         self.links.get(key)
     }
 
+    /// The totals of a gateway's access links that have metalinks.
+    pub(super) fn links_of(&self, gateway: GatewayId) -> impl Iterator<Item = &LinkTotals> {
+        let links = self.links.range(LinkKey::first_of(gateway)..);
+        links.take_while(move |(key, _)| key.gateway == gateway).map(|(_, totals)| totals)
+    }
+
     pub(super) fn metanet(&self, id: Destination) -> MetanetUse {
         self.metanets.get(&id).copied().unwrap_or_default()
     }
@@ -201,6 +207,9 @@ impl CapacityTotals {
         let all_known = access.metalinks.keys().all(|id| access.numbers.contains_key(&id.gateway));
         if !all_known || access.waiting.iter().any(|(key, list)| list.is_empty() || !access.links.contains_key(key)) {
             return Err("the quarantined numbers or the waiting claims do not match the metalinks");
+        }
+        if access.automatic.iter().any(|id| !access.metalinks.contains_key(id)) {
+            return Err("a metalink that does not exist is automatic");
         }
         Ok(books)
     }

@@ -132,7 +132,8 @@ pub enum Command {
         claim: Claim,
     },
     /// Renews the leases of metalinks, each independently: [`Reply::Each`]. Batched, because each of thousands of
-    /// leases is renewed several times.
+    /// leases is renewed several times. From format version 27 on, a metalink that its metanet's policy has admitted is
+    /// lowered or removed if the policy has changed.
     RenewMetalinks {
         /// Refused if the lease has ended by then.
         at: u64,
@@ -268,6 +269,10 @@ pub enum Command {
     /// Takes the grant of one anycast group from a joined machine, with the tokens by which it could get the grant back.
     #[doc(hidden)]
     WithdrawGroup { at: u64, key: Fingerprint, group: GroupAddress },
+    /// Sets the maximum sum of the rates of a gateway's metalinks in bit/s, or removes it. Proposed by the gateway's own
+    /// controller. Existing metalinks do not change.
+    #[doc(hidden)]
+    SetUplinkCapacity { at: u64, gateway: GatewayId, capacity: Option<u64> },
 }
 
 impl PeeringChange {

@@ -10,15 +10,20 @@
 //!    until then no other claim gets the reserved capacity. Waiting claims are served in order of arrival.
 //! 4. A lease that yields does so to its end, even if the long-term claim is never repeated. Long-term leases never yield,
 //!    and raising the rate of a metalink makes no lease yield.
+//! 5. The same holds for the capacity of the gateway's uplink, for which the leases of all its access links yield.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use dmux_wire::GatewayId;
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessLink;
+use super::capacity::LinkTotals;
 use super::metalink::{Claim, Metalink, MetalinkId, Owner};
-use super::{LinkKey, Model};
+use super::uplink::UplinkUse;
+use super::{LinkKey, Mli, Model};
 
 /// Time for which capacity stays reserved for a long-term claim after the yielding leases have ended, in ms.
 pub const WAIT_GRACE_MS: u64 = 10_000;
@@ -72,9 +77,29 @@ impl Model {
         waiting.take_while(|w| w.owner != *owner).map(|w| w.rate).sum()
     }
 
-    /// Removes claims that were not repeated in time.
+    /// The waiting claims of all access links of a gateway.
+    pub(super) fn waiting_at(&self, gateway: GatewayId) -> impl Iterator<Item = (&LinkKey, &Waiting)> {
+        let links = self.state.access.waiting.range(LinkKey::first_of(gateway)..);
+        let own = links.take_while(move |(link, _)| link.gateway == gateway);
+        own.flat_map(|(link, claims)| claims.iter().map(move |waiting| (link, waiting)))
+    }
+
+    /// Capacity of the uplink that is reserved against this owner. Claims of different access links have no order, so
+    /// each respects the others.
+    pub(super) fn reserved_on_uplink(&self, link: &LinkKey, owner: &Owner) -> u64 {
+        let elsewhere = self.waiting_at(link.gateway).filter(|(other, _)| *other != link);
+        elsewhere.map(|(_, waiting)| waiting.rate).fold(self.reserved_before(link, owner), u64::saturating_add)
+    }
+
+    /// Removes claims that were not repeated in time, as far as they hold capacity that this access link needs.
     pub(super) fn drop_expired_claims(&mut self, at: u64, link: &LinkKey) {
-        self.retain_waiting(link, |w| at <= w.from.saturating_add(WAIT_GRACE_MS));
+        let mut links = BTreeSet::from([link.clone()]);
+        if self.state.access.uplinks.contains_key(&link.gateway) {
+            links.extend(self.waiting_at(link.gateway).map(|(other, _)| other.clone()));
+        }
+        for link in links {
+            self.retain_waiting(&link, |w| at <= w.from.saturating_add(WAIT_GRACE_MS));
+        }
     }
 
     /// Removes the owner's waiting claim, because it is granted.
@@ -95,49 +120,98 @@ impl Model {
     /// necessary. Returns when they have ended, in ms since the Unix epoch; `None` if the claim would not fit then
     /// either.
     pub(super) fn reserve(&mut self, at: u64, link: &AccessLink, claim: &Claim) -> Option<u64> {
-        let owner = claim.owner();
-        let own = self.metalink_of(&owner).filter(|own| own.link == link.key).cloned();
-        let own_long = own.as_ref().filter(|own| own.lease == LeaseKind::Long).map_or(0, |own| own.rate);
-        let long = self.books.link(&link.key).map_or(0, |book| book.long) - own_long;
-        let before = self.reserved_before(&link.key, &owner);
-        if long.saturating_add(before).saturating_add(claim.rate) > link.capacity {
+        if !self.fits_without_short_leases(link, claim) {
             return None;
         }
-        let rate = claim.rate.saturating_sub(own.as_ref().map_or(0, Metalink::retained_rate));
-        let from = at.saturating_add(link.short_lease_ms);
-        let waiting = self.state.access.waiting.entry(link.key.clone()).or_default();
-        let room = waiting.len() < MAX_WAITING;
-        let from = match waiting.iter_mut().find(|w| w.owner == owner) {
-            Some(known) => {
-                if rate > known.rate {
-                    known.from = known.from.max(from);
-                }
-                known.rate = rate;
-                known.from
-            }
-            None if room => {
-                waiting.push(Waiting { owner, rate, from });
-                from
-            }
-            None => return None,
-        };
-        let kept: u64 = waiting.iter().map(|w| w.rate).sum();
-        let book = self.books.link(&link.key);
-        let free = link.capacity - book.map_or(0, |book| book.promised());
-        let mut missing = kept.saturating_sub(free + book.map_or(0, |book| book.yielding));
-        while missing > 0 {
-            let own = own.as_ref().map(|own| own.mli);
-            let youngest = self
-                .books
-                .link(&link.key)
-                .and_then(|book| book.unyielding.iter().rev().map(|(_, mli)| *mli).find(|mli| Some(*mli) != own));
-            let Some(mli) = youngest else { break };
-            let id = MetalinkId { gateway: link.key.gateway, mli };
-            let Some(mut yielding) = self.metalink(id).cloned() else { break };
-            yielding.yields = true;
-            missing = missing.saturating_sub(yielding.rate);
-            self.put_metalink(yielding);
+
+        let owner = claim.owner();
+        let own = self.metalink_of(&owner).filter(|own| own.link == link.key);
+        let own_mli = own.map(|own| own.mli);
+        let rate = claim.rate.saturating_sub(own.map_or(0, Metalink::retained_rate));
+        let from = at.saturating_add(self.longest_yield_ms(link));
+        let from = self.add_waiting(&link.key, Waiting { owner, rate, from })?;
+
+        while self.is_link_overbooked(link)
+            && let Some(mli) = youngest_unyielding(self.books.link(&link.key), own_mli)
+        {
+            self.make_yield(MetalinkId { gateway: owner.gateway, mli })?;
+        }
+        while self.is_uplink_overbooked(owner.gateway)
+            && let Some(mli) = youngest_unyielding(self.books.links_of(owner.gateway), own_mli)
+        {
+            self.make_yield(MetalinkId { gateway: owner.gateway, mli })?;
         }
         Some(from)
     }
+
+    /// Whether a claim fits beside the long-term leases and the claims that wait before it.
+    fn fits_without_short_leases(&self, link: &AccessLink, claim: &Claim) -> bool {
+        let owner = claim.owner();
+        let own = self.metalink_of(&owner).filter(|own| own.link == link.key && own.lease == LeaseKind::Long);
+        let own_rate = own.map_or(0, |own| own.rate);
+        let needed = |long: u64, reserved: u64| (long - own_rate).saturating_add(reserved).saturating_add(claim.rate);
+
+        let long_on_link = self.books.link(&link.key).map_or(0, |book| book.long);
+        if needed(long_on_link, self.reserved_before(&link.key, &owner)) > link.capacity {
+            return false;
+        }
+        let Some(uplink) = UplinkUse::of(self, owner.gateway) else { return true };
+        let long_on_uplink = self.total_at(owner.gateway, |book| book.long);
+        needed(long_on_uplink, self.reserved_on_uplink(&link.key, &owner)) <= uplink.capacity
+    }
+
+    /// The time within which all leases end that may yield to a claim on this access link, in ms.
+    fn longest_yield_ms(&self, link: &AccessLink) -> u64 {
+        let gateway = link.key.gateway;
+        if !self.state.access.uplinks.contains_key(&gateway) {
+            return link.short_lease_ms;
+        }
+        let with_short_leases = self.access_links_of(gateway).filter(|other| self.link_use(&other.key).short > 0);
+        with_short_leases.map(|other| other.short_lease_ms).fold(link.short_lease_ms, u64::max)
+    }
+
+    /// Adds a waiting claim, or updates that of the same owner. Returns its [`Waiting::from`]; `None` if too many wait.
+    fn add_waiting(&mut self, link: &LinkKey, claim: Waiting) -> Option<u64> {
+        let waiting = self.state.access.waiting.entry(link.clone()).or_default();
+        if let Some(known) = waiting.iter_mut().find(|known| known.owner == claim.owner) {
+            if claim.rate > known.rate {
+                known.from = known.from.max(claim.from);
+            }
+            known.rate = claim.rate;
+            return Some(known.from);
+        }
+
+        if waiting.len() >= MAX_WAITING {
+            return None;
+        }
+        let from = claim.from;
+        waiting.push(claim);
+        Some(from)
+    }
+
+    /// Whether the leases that do not yield leave too little of an access link for its waiting claims.
+    fn is_link_overbooked(&self, link: &AccessLink) -> bool {
+        let used = self.link_use(&link.key);
+        used.long + used.short - used.yielding + used.waiting > link.capacity
+    }
+
+    /// The same for a gateway's uplink.
+    fn is_uplink_overbooked(&self, gateway: GatewayId) -> bool {
+        let Some(uplink) = UplinkUse::of(self, gateway) else { return false };
+        let retained = uplink.promised - self.total_at(gateway, |book| book.yielding);
+        retained.saturating_add(uplink.waiting) > uplink.capacity
+    }
+
+    /// `None` if the metalink does not exist.
+    fn make_yield(&mut self, id: MetalinkId) -> Option<()> {
+        let metalink = Metalink { yields: true, ..self.metalink(id)?.clone() };
+        self.put_metalink(metalink);
+        Some(())
+    }
+}
+
+/// The youngest short-term lease of these access links that does not yield, other than the claimant's own.
+fn youngest_unyielding<'a>(links: impl IntoIterator<Item = &'a LinkTotals>, own: Option<Mli>) -> Option<Mli> {
+    let youngest = links.into_iter().filter_map(|link| link.unyielding.iter().rfind(|(_, mli)| Some(*mli) != own));
+    youngest.max().map(|(_, mli)| *mli)
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AccessLink, Endpoint, LinkKey};
 use super::numbers::{Cell, Mli};
-use super::{Change, Destination, Fingerprint, LeaseKind, MAX_RENEWALS, Model, Refusal, Reply};
+use super::{Change, Destination, Fingerprint, LeaseKind, Level, MAX_RENEWALS, Model, Refusal, Reply};
 
 /// Maximum metalinks of all gateways: as many as eight gateways have cells.
 pub const MAX_METALINKS: usize = 131_072;
@@ -145,6 +145,48 @@ impl fmt::Display for Limit {
     }
 }
 
+/// The highest rates that an owner can have now, in bit/s.
+#[derive(Debug, Clone, Copy)]
+struct Available {
+    by_policy: u64,
+    for_endpoint: u64,
+    on_link: u64,
+    on_uplink: u64,
+}
+
+impl Available {
+    fn rate(&self) -> u64 {
+        self.by_policy.min(self.for_endpoint).min(self.on_link).min(self.on_uplink)
+    }
+
+    /// The first limit that sets the rate. `None` for the uplink, because [`Limit`] is released and cannot grow.
+    fn limit(&self) -> Option<Limit> {
+        let limits =
+            [(self.by_policy, Limit::Policy), (self.for_endpoint, Limit::Endpoint), (self.on_link, Limit::Link)];
+        limits.into_iter().find(|(rate, _)| *rate == self.rate()).map(|(_, limit)| limit)
+    }
+
+    /// The refusal of a higher rate.
+    fn refusal(&self, retry_at: Option<u64>) -> Refusal {
+        let fits = self.rate();
+        match self.limit() {
+            Some(limit) => Refusal::NoRoom { limit, fits, retry_at },
+            None => Refusal::NoRoomOnUplink { fits, retry_at },
+        }
+    }
+
+    /// Whether a claim that does not fit may wait for capacity that short-term leases have.
+    fn may_wait(&self, claim: &Claim, level: Level) -> bool {
+        // Older versions let leases yield even to a claim that another limit refuses afterwards.
+        let lacks_only_capacity = if level >= Level::V27 {
+            claim.rate <= self.by_policy.min(self.for_endpoint)
+        } else {
+            self.limit() == Some(Limit::Link)
+        };
+        claim.lease == LeaseKind::Long && lacks_only_capacity
+    }
+}
+
 impl Model {
     /// The metalinks by gateway and MLI, from a bound on.
     pub fn metalinks_from(&self, from: Bound<MetalinkId>) -> impl Iterator<Item = &Metalink> {
@@ -195,13 +237,14 @@ impl Model {
         if let Some(old) = old.as_ref().filter(|old| old.yields && claim.lease == LeaseKind::Short) {
             return Err(Refusal::Yields { until: old.until });
         }
+
         self.drop_expired_claims(at, &link.key);
-        let (fits, limit) = self.available_rate(&link, &owner, policy);
-        if claim.rate > fits {
-            let may_wait = limit == Limit::Link && claim.lease == LeaseKind::Long;
-            let retry_at = if may_wait { self.reserve(at, &link, claim) } else { None };
-            return Err(Refusal::NoRoom { limit, fits, retry_at });
+        let available = self.available(&link, &owner, policy);
+        if claim.rate > available.rate() {
+            let retry_at = if available.may_wait(claim, self.level()) { self.reserve(at, &link, claim) } else { None };
+            return Err(available.refusal(retry_at));
         }
+
         let (mli, cell, granted_at) = match &old {
             Some(old) => (old.mli, old.cell, old.granted_at),
             None if self.state.access.metalinks.len() >= MAX_METALINKS => {
@@ -232,6 +275,7 @@ impl Model {
             link: link.key,
         };
         let reply = metalink.reply();
+        self.set_automatic(metalink.id(), !claim.by_operator);
         self.put_metalink(metalink);
         Ok(reply)
     }
@@ -251,6 +295,8 @@ impl Model {
             return Err(Refusal::Yields { until: metalink.until });
         }
         let lease_ms = self.access_link(&metalink.link).ok_or(Refusal::NoSuchAccessLink)?.lease_ms(metalink.lease);
+
+        metalink.rate = self.enforce_policy(at, &metalink)?;
         // A renewal that arrives late must not shorten the lease.
         metalink.until = metalink.until.max(at.saturating_add(lease_ms));
         let reply = metalink.reply();
@@ -262,18 +308,24 @@ impl Model {
         let mut metalink = self.metalink(id).ok_or(Refusal::NoSuchMetalink)?.clone();
         check_rate(rate)?;
         metalink.check_lease(at)?;
-        if rate > metalink.rate {
+
+        let is_raised = rate > metalink.rate;
+        if is_raised {
             if metalink.yields {
                 return Err(Refusal::Yields { until: metalink.until });
             }
             let link = self.access_link(&metalink.link).cloned().ok_or(Refusal::NoSuchAccessLink)?;
             self.drop_expired_claims(at, &link.key);
-            let (fits, limit) = self.available_rate(&link, &metalink.owner(), u64::MAX);
-            if rate > fits {
-                return Err(Refusal::NoRoom { limit, fits, retry_at: None });
+            let available = self.available(&link, &metalink.owner(), u64::MAX);
+            if rate > available.rate() {
+                return Err(available.refusal(None));
             }
         }
+
         metalink.rate = rate;
+        if is_raised {
+            self.exempt_if_above_policy(&metalink);
+        }
         let reply = metalink.reply();
         self.put_metalink(metalink);
         Ok(reply)
@@ -297,7 +349,7 @@ impl Model {
         let Some(mut metalink) = current.cloned() else { return Ok(Reply::Done) };
         // Capacity that the adjustment released may have been claimed since.
         let link = self.access_link(&metalink.link);
-        let fits = link.map_or(0, |link| self.available_rate(link, &metalink.owner(), u64::MAX).0);
+        let fits = link.map_or(0, |link| self.available(link, &metalink.owner(), u64::MAX).rate());
         match held.map(|held| held.min(fits)).filter(|&held| held > 0 && held != rate) {
             Some(held) => {
                 metalink.rate = held;
@@ -318,21 +370,23 @@ impl Model {
         Ok(Reply::Done)
     }
 
-    /// The highest rate that the owner can have on the access link now, in bit/s, and the limit that sets it. Its
-    /// current rate counts as free and, unless its lease yields, is not reserved for waiting claims.
-    fn available_rate(&self, link: &AccessLink, owner: &Owner, policy: u64) -> (u64, Limit) {
+    /// The highest rates that the owner can have on the access link now. Its current rate counts as free and, unless its
+    /// lease yields, is not reserved for waiting claims.
+    fn available(&self, link: &AccessLink, owner: &Owner, by_policy: u64) -> Available {
         let own = self.metalink_of(owner).filter(|own| own.link == link.key);
-        let (own, firm) = own.map_or((0, 0), |own| (own.rate, own.retained_rate()));
+        let own_rate = own.map_or(0, |own| own.rate);
+        let retained = own.map_or(0, Metalink::retained_rate);
+
         let book = self.books.link(&link.key);
         let free = link.capacity - book.map_or(0, |book| book.promised());
-        let to_endpoint = book.and_then(|book| book.endpoints.get(&owner.endpoint)).map_or(0, |rate| rate - own);
-        let kept = self.reserved_before(&link.key, owner);
-        let bounds = [
-            (policy, Limit::Policy),
-            (link.endpoint_maximum.saturating_sub(to_endpoint), Limit::Endpoint),
-            (firm + (free + own - firm).saturating_sub(kept), Limit::Link),
-        ];
-        bounds.into_iter().min_by_key(|(fits, _)| *fits).unwrap_or((0, Limit::Link))
+        let to_endpoint = book.and_then(|book| book.endpoints.get(&owner.endpoint)).map_or(0, |rate| rate - own_rate);
+        let reserved = self.reserved_before(&link.key, owner);
+        Available {
+            by_policy,
+            for_endpoint: link.endpoint_maximum.saturating_sub(to_endpoint),
+            on_link: retained + (free + own_rate - retained).saturating_sub(reserved),
+            on_uplink: self.available_on_uplink(&link.key, owner).unwrap_or(u64::MAX),
+        }
     }
 
     /// Inserts or replaces a metalink, and updates the capacity totals.
@@ -356,9 +410,10 @@ impl Model {
         gone.len()
     }
 
-    fn remove_metalink(&mut self, at: u64, id: MetalinkId, why: Option<String>) {
+    pub(super) fn remove_metalink(&mut self, at: u64, id: MetalinkId, why: Option<String>) {
         if let Some(old) = self.state.access.metalinks.remove(&id) {
             self.books.remove(&old);
+            self.set_automatic(id, false);
             let numbers = self.state.access.numbers.entry(id.gateway).or_default();
             numbers.quarantine(at, id.mli, old.owner(), old.request, why);
             self.note(Change::Metalink(id));

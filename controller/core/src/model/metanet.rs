@@ -120,7 +120,7 @@ impl Model {
         self.books.metanet(id)
     }
 
-    /// Existing metalinks do not change with the policy.
+    /// Existing metalinks meet the policy at their next renewal.
     pub(super) fn put_metanet(&mut self, metanet: &Metanet) -> Result<Reply, Refusal> {
         metanet.check().map_err(Refusal::BadMetanet)?;
         let metanets = &mut self.state.access.metanets;

@@ -35,6 +35,7 @@ mod metanet;
 mod numbers;
 #[doc(hidden)]
 pub mod peering;
+pub(crate) mod policy;
 mod refusal;
 mod register;
 mod registration;
@@ -44,6 +45,7 @@ mod shared;
 mod snapshot;
 mod state;
 pub mod table_sizes;
+pub(crate) mod uplink;
 
 pub use access::{
     AccessLink, DEFAULT_LONG_LEASE_MS, DEFAULT_SHORT_LEASE_MS, Endpoint, LinkKey, LinkUse, MAX_ACCESS_LINKS,

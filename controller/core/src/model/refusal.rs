@@ -210,6 +210,14 @@ pub enum Refusal {
         "this group is the machine's last grant, so nothing is changed; remove the machine with `dmux machine remove`"
     )]
     LastGrant,
+    /// As [`NoRoom`](Self::NoRoom), for the capacity that all access links of the gateway share.
+    #[error("the rate is more than the gateway's uplink has left for metalinks; {} would fit{}", rate(.fits), later(.retry_at))]
+    NoRoomOnUplink { fits: u64, retry_at: Option<u64> },
+    /// A renewal has removed the metalink, because the metanet's policy has changed.
+    #[error(
+        "the metanet no longer admits the endpoint automatically, so its metalink has ended; its owner may grant one"
+    )]
+    NoLongerAdmitted,
 }
 
 fn rate(bits: &u64) -> Rate {

@@ -3,7 +3,7 @@
 //! | packets | queue | DSCP |
 //! | --- | --- | --- |
 //! | from a metalink, within its rate | that of the access links | the site's, on the way to a router |
-//! | the controller's, answers to probes and to ARP | the next lower one, because strangers can cause them | |
+//! | vital: the controller's, answers to probes and to ARP | the next lower one, because strangers can cause them; the port's shaper serves it first within its [reserve](crate::site::lines::Reserves) | |
 //! | others with the site's DSCP | 0 | 0, except in transit from a WAN port, where the network's edge has checked it |
 
 use dmux_tables::internal::{Dscp, PortRole, Priority, Priority8, Ternary, TrafficClassAction, TrafficClassKey};
@@ -11,6 +11,7 @@ use dmux_wire::GatewayId;
 
 use super::{Entry, SiteConfig};
 use crate::model::Model;
+use crate::site::lines::vital_queue;
 
 /// Values of `Path` in p4src/include/headers.p4.
 const TRANSIT: u8 = 0;
@@ -38,7 +39,7 @@ impl TrafficClasses {
             self.metalink_dscp.map(|_| 0)?
         };
         let queue = Priority8::new(highest)?;
-        let control = SetQueue { queue: Priority8::new(if highest > 1 { highest - 1 } else { highest })? };
+        let vital = SetQueue { queue: Priority8::new(vital_queue(site).unwrap_or(highest).min(highest))? };
 
         let any = TrafficClassKey {
             priority: Priority::of::<10>(),
@@ -51,9 +52,9 @@ impl TrafficClasses {
         let conforming = TrafficClassKey { priority: Priority::of::<40>(), conforming: Ternary::exact(true), ..any };
         let mut entries = vec![
             (conforming, SetQueue { queue }),
-            (TrafficClassKey { port_role: Ternary::exact(PortRole::Cpu as u8), ..own }, control),
-            (TrafficClassKey { path: Ternary::exact(REFLECT), ..own }, control),
-            (TrafficClassKey { path: Ternary::exact(ARP), ..own }, control),
+            (TrafficClassKey { port_role: Ternary::exact(PortRole::Cpu as u8), ..own }, vital),
+            (TrafficClassKey { path: Ternary::exact(REFLECT), ..own }, vital),
+            (TrafficClassKey { path: Ternary::exact(ARP), ..own }, vital),
         ];
 
         if let Some(dscp) = self.metalink_dscp {

@@ -1,8 +1,16 @@
 //! The lines behind a site's ports: the rates at which their queues have to form in the gateway, and the promises that
 //! depend on it.
+//!
+//! An uplink that metalinks use is divided as follows. A class may use what the others leave, except the kernel's part.
+//!
+//! ```text
+//!   │◀──────────────── metalinks: 75 % ────────────────▶│ their headers │ best effort │ vital │ kernel │
+//!                                                              8 %            10 %       5 %     2 %
+//! ```
 
 use std::collections::BTreeMap;
 
+use dmux_tables::Priority8;
 use dmux_wire::GatewayId;
 
 use super::{PortRole, SiteConfig};
@@ -10,6 +18,25 @@ use crate::model::Model;
 
 /// The lowest rate of a line in bit/s. Below it, a single frame would delay the answers to endpoints too long.
 pub(crate) const MIN_LINE_RATE: u64 = 100_000;
+/// The part of any line in which vital packets precede metalinks: ARP, neighbour discovery, probes and all that the
+/// controller sends through its switch. It is limited, because strangers can cause such packets.
+const VITAL_PERCENT: u32 = 5;
+/// The part of an uplink that best-effort packets get in any case, also beside metalinks that are full of short packets.
+const BEST_EFFORT_PERCENT: u32 = 10;
+/// The part of an uplink that a software switch leaves idle. The kernel sends BFD, BGP and Raft beside the switch, and on
+/// a line that the switch fills they would wait in a queue that knows no priorities.
+const KERNEL_PERCENT: u32 = 2;
+/// The part of an uplink that is promised to metalinks.
+const METALINK_PERCENT: u32 = 75;
+/// Bytes that a metalink's frame takes on the uplink beyond those that its rate counts: 36 of the tunnel's headers, and
+/// 24 of Ethernet's preamble, check sequence and gap.
+const TUNNEL_GROWTH: u32 = 60;
+/// The shortest average frame with which all metalinks get their rates at once.
+const COVERED_FRAME: u32 = 576;
+const _: () = assert!(
+    METALINK_PERCENT * (COVERED_FRAME + TUNNEL_GROWTH)
+        <= (100 - VITAL_PERCENT - BEST_EFFORT_PERCENT - KERNEL_PERCENT) * COVERED_FRAME
+);
 /// The handle of the queueing discipline of `dmux site queues`, without the port's number.
 const QDISC_HANDLES: u16 = 0xd000;
 
@@ -51,4 +78,52 @@ pub fn lines(site: &SiteConfig, rates: &BTreeMap<u16, u64>, model: &Model, gatew
         lines.entry(*port).or_default().rate = Some(*rate);
     }
     lines
+}
+
+/// The maximum sum of the rates of a site's metalinks; `None` if no uplink has a known rate. `rates` are the configured
+/// ones and `speeds` those that the switch reports, by port. All are in bit/s. The slowest uplink counts, because routes
+/// may move all metalinks to it.
+pub fn uplink_capacity(site: &SiteConfig, rates: &BTreeMap<u16, u64>, speeds: &BTreeMap<u16, u64>) -> Option<u64> {
+    let uplinks = site.ports.iter().filter(|port| port.role == PortRole::Wan);
+    let slowest = uplinks.flat_map(|port| [rates.get(&port.number), speeds.get(&port.number)]).flatten().min()?;
+    Some(slowest / 100 * u64::from(METALINK_PERCENT))
+}
+
+/// The queue of vital packets: the next below those of metalinks, so that only their reserve precedes any of
+/// them. `None` if only the queue of best effort is below.
+pub(crate) fn vital_queue(site: &SiteConfig) -> Option<u8> {
+    if site.access_links.is_empty() {
+        return Some(Priority8::MAX - 1);
+    }
+    let lowest = site.access_links.iter().map(|link| link.queue).filter(|queue| *queue > 1).min()?;
+    Some(lowest - 1)
+}
+
+/// The parts of a line that metalinks cannot take, in percent.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reserves {
+    /// By queue: the part in which the queue precedes all others.
+    pub of_queues: BTreeMap<u32, u32>,
+    /// The part that the switch leaves idle.
+    pub of_kernel: u32,
+}
+
+impl Line {
+    /// The reserves of this line behind a port. A LAN keeps none for best effort, because its operator has set the
+    /// capacity that metalinks may fill.
+    pub fn reserves(&self, site: &SiteConfig, port: u16) -> Reserves {
+        let mut reserves = Reserves::default();
+        if self.promised == 0 {
+            return reserves;
+        }
+
+        if let Some(queue) = vital_queue(site) {
+            reserves.of_queues.insert(queue.into(), VITAL_PERCENT);
+        }
+        if site.ports.iter().any(|known| known.number == port && known.role == PortRole::Wan) {
+            reserves.of_queues.insert(0, BEST_EFFORT_PERCENT);
+            reserves.of_kernel = KERNEL_PERCENT;
+        }
+        reserves
+    }
 }

@@ -7,3 +7,4 @@ pub(crate) mod mac_learning;
 pub(crate) mod metanet_owners;
 pub(crate) mod provisioning;
 pub(crate) mod renewals;
+pub(crate) mod uplink;

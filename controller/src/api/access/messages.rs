@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use dmux_api::v1;
 use dmux_wire::{GatewayId, MacAddr};
 
+use crate::internal::{PolicyEffect, UplinkUse, is_automatic};
 use crate::messages::{metanet_id, metanet_name};
 use crate::model::{
     AccessLink, Admission, Claim, Endpoint, LinkKey, MAX_LINK_NAME, Metalink, MetalinkId, Metanet, Mli, Model,
@@ -62,6 +63,7 @@ pub(crate) fn link_of(wanted: &v1::AccessLink) -> Result<AccessLink, String> {
 
 pub(crate) fn link_to_api(model: &Model, link: &AccessLink) -> v1::AccessLink {
     let promised = model.link_use(&link.key);
+    let uplink = UplinkUse::of(model, link.key.gateway);
     v1::AccessLink {
         id: Some(v1::AccessLinkName { gateway: link.key.gateway.0.into(), name: link.key.name.clone() }),
         capacity: link.capacity,
@@ -78,6 +80,8 @@ pub(crate) fn link_to_api(model: &Model, link: &AccessLink) -> v1::AccessLink {
         in_site: String::new(),
         lend_unused: link.lend_unused,
         lent: None,
+        uplink_capacity: uplink.map(|uplink| uplink.capacity),
+        uplink_free: uplink.map(|uplink| uplink.free()),
     }
 }
 
@@ -95,7 +99,7 @@ pub(crate) fn claim_of(wanted: &v1::ClaimMetalinkRequest, now: u64) -> Result<Cl
     })
 }
 
-pub(crate) fn metalink_to_api(metalink: &Metalink) -> v1::Metalink {
+pub(crate) fn metalink_to_api(model: &Model, metalink: &Metalink) -> v1::Metalink {
     v1::Metalink {
         id: Some(metalink_name(metalink.id())),
         cell: metalink.cell.0.into(),
@@ -109,6 +113,12 @@ pub(crate) fn metalink_to_api(metalink: &Metalink) -> v1::Metalink {
         granted_at_ms: metalink.granted_at,
         request: metalink.request,
         yields: metalink.yields,
+        automatic: is_automatic(model, metalink.id()),
+        renewal_rate: match PolicyEffect::at_next_renewal(model, metalink) {
+            PolicyEffect::Keeps => None,
+            PolicyEffect::LowersTo(rate) => Some(rate),
+            PolicyEffect::Ends => Some(0),
+        },
         ..Default::default()
     }
 }

@@ -76,7 +76,7 @@ impl AccessService {
 
     /// The metalink after a command that changed it.
     async fn metalink(&self, id: MetalinkId) -> Result<Response<v1::Metalink>, Status> {
-        let found = self.up_to_date(|model| model.metalink(id).map(metalink_to_api)).await?;
+        let found = self.up_to_date(|model| Some(metalink_to_api(model, model.metalink(id)?))).await?;
         found.map(Response::new).ok_or_else(|| status_of(&Refusal::NoSuchMetalink))
     }
 
@@ -298,7 +298,7 @@ fn page(model: &Model, only: Option<GatewayId>, after: Option<MetalinkId>, size:
         (None, None) => Bound::Unbounded,
     };
     let mut found = model.metalinks_from(from).take_while(|m| only.is_none_or(|only| m.link.gateway == only));
-    let metalinks: Vec<_> = found.by_ref().take(size).map(metalink_to_api).collect();
+    let metalinks: Vec<_> = found.by_ref().take(size).map(|metalink| metalink_to_api(model, metalink)).collect();
     let next = found.next().and_then(|_| metalinks.last()?.id);
     v1::MetalinkPage { metalinks, next }
 }

@@ -1,6 +1,7 @@
 //! Descriptions of commands: the object, what is done to it, and its values before and after. Pure.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::time::Duration;
 
 use dmux_wire::units::{counted, date, exact_time};
@@ -9,17 +10,20 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::api::names::{GatewayNames, invitation_name};
-use crate::internal::Ipv6View;
 use crate::internal::model::peering::{ClusterId, PeerSettings, PeeringChange, destination_text};
 use crate::internal::model::{
-    AnycastPrefix, Command, Destination, Endpoint, Fingerprint, LinkKey, MetalinkId, Model, RegistrationKey, Revocation,
+    AnycastPrefix, Command, Destination, Endpoint, Fingerprint, LinkKey, MetalinkId, Metanet, Model, RegistrationKey,
+    Revocation,
 };
+use crate::internal::{Ipv6View, PolicyEffect, is_automatic};
 use crate::machines::{Grant, MachineChange, MachineInvitation};
 
 /// Fields that hold a rate, in bit/s.
 const RATES: [&str; 3] = ["capacity", "endpoint_maximum", "admit_up_to"];
 /// Fields that change each time, or that identify the object.
 const SKIPPED: [&str; 6] = ["address", "id", "key", "prefix", "request", "version"];
+/// Maximum endpoints in a list, so that a description stays within its length.
+const NAMED_ENDPOINTS: usize = 5;
 
 /// Describes the effect of a command on a model.
 pub(in crate::api) fn describe(model: &Model, command: &Command) -> String {
@@ -48,7 +52,8 @@ fn with_twins(model: &Model, command: &Command) -> String {
         Command::HandOver { gateway, from, to, .. } => format!("gateway {}: node {from} → {to}", gateway_name(gateway)),
         Command::RemoveGateway { gateway, .. } => format!("gateway {}: removed", gateway_name(gateway)),
         Command::PutMetanet { metanet, .. } => {
-            format!("{}: {}", metanet_of(metanet.id), changes(model.metanet(metanet.id), metanet))
+            let changes = changes(model.metanet(metanet.id), metanet);
+            format!("{}: {changes}{}", metanet_of(metanet.id), hit_metalinks(model, metanet))
         }
         Command::RemoveMetanet { metanet, .. } => format!("{}: deleted", metanet_of(*metanet)),
         Command::PutAccessLink { link, .. } => {
@@ -135,6 +140,32 @@ fn with_twins(model: &Model, command: &Command) -> String {
         // Commands of controllers, which are not changes by an operator.
         other => format!("{other:?}"),
     }
+}
+
+/// The endpoints whose metalinks a policy ends or lowers at their next renewal. Empty if there are none.
+fn hit_metalinks(model: &Model, metanet: &Metanet) -> String {
+    let mut ended = Vec::new();
+    let mut lowered = Vec::new();
+    let of_metanet = model.metalinks_from(Bound::Unbounded).filter(|metalink| metalink.metanet == metanet.id);
+    for metalink in of_metanet.filter(|metalink| is_automatic(model, metalink.id())) {
+        let mac = metalink.endpoint.mac;
+        match PolicyEffect::of(metanet, mac, metalink.rate) {
+            PolicyEffect::Keeps => {}
+            PolicyEffect::LowersTo(_) => lowered.push(mac),
+            PolicyEffect::Ends => ended.push(mac),
+        }
+    }
+
+    let mut text = String::new();
+    for (verb, endpoints) in [("ends", ended), ("lowers", lowered)] {
+        if endpoints.is_empty() {
+            continue;
+        }
+        let named: Vec<_> = endpoints.iter().take(NAMED_ENDPOINTS).map(ToString::to_string).collect();
+        let more = if endpoints.len() > NAMED_ENDPOINTS { " …" } else { "" };
+        text += &format!("; {verb} {} ({}{more})", counted(endpoints.len(), "metalink"), named.join(" "));
+    }
+    text
 }
 
 fn new_invitation(id: &Fingerprint, invitation: &MachineInvitation) -> String {

@@ -1,103 +1,24 @@
-//! `dmux metanet`, `dmux access-link` and `dmux metalink`: the `Access` service.
+//! `dmux access-link` and `dmux metalink`: the `Access` service.
 
-use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use dmux_api::collect_stream;
 use dmux_api::states::PortRole;
 use dmux_api::v1::{
-    AccessLink, AccessLinkName, AdjustMetalinkRequest, ClaimMetalinkRequest, GetRequest, Metalink, MetalinkName,
-    Metanet, Port,
+    AccessLink, AccessLinkName, AdjustMetalinkRequest, ClaimMetalinkRequest, GetRequest, Metalink, MetalinkName, Port,
 };
 use dmux_controller::model::{DEFAULT_LONG_LEASE_MS, DEFAULT_SHORT_LEASE_MS, LeaseKind, OutOfProfile};
 use dmux_wire::units::{exact_time, parse_seconds, parse_yes_or_no};
-use dmux_wire::{MacAddr, ParseMacError, Rate};
+use dmux_wire::{MacAddr, Rate};
 
 use crate::api_client::{ApiArgs, ChangeArgs, LINEARIZABLE_READ, status_error};
-use crate::change::admit_cmd::{self, AdmitArgs};
 use crate::input::in_time;
 use crate::listing::{Listing, Resource};
 use crate::metanet::{MetanetId, shown};
 use crate::names::GatewayRef;
 use crate::output::{print_line, print_warning};
-
-/// Manage metanets: the networks to which endpoints on access LANs lease metalinks.
-///
-/// `dmux get metanets` lists them.
-#[derive(Debug, Args)]
-pub struct MetanetArgs {
-    #[command(subcommand)]
-    command: MetanetCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum MetanetCommand {
-    /// Create a metanet, or change it. --allow, --deny and --multipoint keep their values if they are omitted.
-    #[command(aliases = ["put", "set"])]
-    Create(CreateArgs),
-    #[command(alias = "serve")]
-    Admit(AdmitArgs),
-    /// Remove a metanet that has no metalinks.
-    #[command(alias = "delete")]
-    Remove {
-        #[command(flatten)]
-        metanet: MetanetId,
-        #[command(flatten)]
-        api: ChangeArgs,
-    },
-}
-
-#[derive(Debug, Args)]
-struct CreateArgs {
-    #[command(flatten)]
-    metanet: MetanetId,
-    /// Display name, at most 64 bytes.
-    #[arg(long)]
-    name: String,
-    /// Admit endpoints automatically, each up to this rate.
-    #[arg(long, value_name = "RATE", required_unless_present = "by_owner")]
-    admit_up_to: Option<Rate>,
-    /// Admit no endpoint automatically: the metanet's owner decides on each request (`dmux metanet admit`).
-    #[arg(long, alias = "by-operator", conflicts_with = "admit_up_to")]
-    by_owner: bool,
-    /// Admit only this endpoint automatically. Repeat for more; `none` removes the list.
-    #[arg(long, value_name = "MAC|none", conflicts_with = "by_owner")]
-    allow: Vec<ListItem>,
-    /// Never admit this endpoint automatically. Repeat for more; `none` removes the list.
-    #[arg(long, value_name = "MAC|none")]
-    deny: Vec<ListItem>,
-    /// Let the endpoints of a LAN exchange packets directly, best effort, through a shared MLI on the multipoint VLAN
-    /// [default: no].
-    #[arg(long, value_name = "YES|NO", num_args = 0..=1, require_equals = true, default_missing_value = "yes", value_parser = parse_yes_or_no)]
-    multipoint: Option<bool>,
-    #[command(flatten)]
-    api: ChangeArgs,
-}
-
-/// An endpoint, or `none` for an empty list.
-#[derive(Debug, Clone, Copy)]
-struct ListItem(Option<MacAddr>);
-
-impl FromStr for ListItem {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "none" => Ok(Self(None)),
-            mac => mac.parse().map(|mac| Self(Some(mac))).map_err(|error: ParseMacError| error.to_string()),
-        }
-    }
-}
-
-/// The given list, or else the previous one.
-fn list_of(given: &[ListItem], before: Vec<String>) -> Vec<String> {
-    if given.is_empty() {
-        before
-    } else {
-        given.iter().filter_map(|ListItem(mac)| Some(mac.as_ref()?.to_string())).collect()
-    }
-}
 
 /// Manage access links: the capacity that endpoints on a LAN can lease as metalinks.
 ///
@@ -154,9 +75,10 @@ struct PutArgs {
     link: LinkId,
     /// Assignable capacity: the sum of all metalinks' rates, in each direction. Choose a value just below the LAN's
     /// real speed, because the gateway limits all traffic into the LAN to this capacity while a metalink exists. To
-    /// lease only a part of the LAN, also give the access port a `rate` in the controller's configuration.
+    /// lease only a part of the LAN, also give the access port a `rate` in the controller's configuration. Required
+    /// for a new access link.
     #[arg(long, value_name = "RATE")]
-    capacity: Rate,
+    capacity: Option<Rate>,
     /// Maximum sum of the rates of one endpoint's metalinks [default: the capacity].
     #[arg(long, value_name = "RATE")]
     endpoint_maximum: Option<Rate>,
@@ -270,47 +192,6 @@ struct ClaimArgs {
     api: ChangeArgs,
 }
 
-impl CreateArgs {
-    /// Creates the metanet, or changes the given options. Returns the result.
-    async fn put(&self) -> anyhow::Result<Metanet> {
-        let id = self.metanet.name(&self.api).await?;
-        let mut access = self.api.access().await?;
-        let mut older = access.clone();
-        let known = collect_stream(access.stream_metanets(LINEARIZABLE_READ), older.get_metanets(LINEARIZABLE_READ))
-            .await
-            .map_err(status_error)?;
-        let before = known.metanets.into_iter().find(|known| known.id == Some(id)).unwrap_or_default();
-        let wanted = Metanet {
-            id: Some(id),
-            name: self.name.clone(),
-            admit_up_to: self.admit_up_to.map(|rate| rate.0),
-            allow: list_of(&self.allow, before.allow),
-            deny: list_of(&self.deny, before.deny),
-            multipoint: self.multipoint.unwrap_or(before.multipoint),
-            ..Metanet::default()
-        };
-        access.put_metanet(wanted.clone()).await.map_err(status_error)?;
-        Ok(wanted)
-    }
-}
-
-/// A metanet with its whole policy, including values that were set before.
-fn described_metanet(metanet: &Metanet) -> String {
-    let id = metanet.id.as_ref().map_or_else(String::new, shown);
-    let mut text = format!("metanet {id} ({})", metanet.name);
-    if let Some(rate) = metanet.admit_up_to {
-        text += &format!(" admits up to {} an endpoint", Rate(rate));
-        for (which, list) in [("only", &metanet.allow), ("never", &metanet.deny)] {
-            if !list.is_empty() {
-                text += &format!(", {which} {}", list.join(" "));
-            }
-        }
-    } else {
-        text += " admits endpoints by its owner's decision";
-    }
-    text + if metanet.multipoint { ", and connects the endpoints of a LAN directly" } else { "" }
-}
-
 impl PutArgs {
     /// Creates the access link, or changes the given options. Returns the result.
     async fn put(&self) -> anyhow::Result<AccessLink> {
@@ -321,13 +202,14 @@ impl PutArgs {
         let known =
             collect_stream(access.stream_capacity(request), older.get_capacity(request)).await.map_err(status_error)?;
         let before = known.links.into_iter().find(|known| known.id.as_ref() == Some(&id));
-        let wanted = self.changed(id, before);
+        let capacity = self.capacity.map(|rate| rate.0).or(before.as_ref().map(|before| before.capacity));
+        let capacity = capacity.with_context(|| format!("access link {} is new, so it needs --capacity", id.name))?;
+        let wanted = self.changed(id, capacity, before);
         access.put_access_link(wanted.clone()).await.map_err(status_error)?;
         Ok(wanted)
     }
 
-    fn changed(&self, id: AccessLinkName, before: Option<AccessLink>) -> AccessLink {
-        let capacity = self.capacity.0;
+    fn changed(&self, id: AccessLinkName, capacity: u64, before: Option<AccessLink>) -> AccessLink {
         let before = before.unwrap_or_else(|| AccessLink {
             short_lease_ms: DEFAULT_SHORT_LEASE_MS,
             long_lease_ms: DEFAULT_LONG_LEASE_MS,
@@ -370,20 +252,6 @@ fn described_link(link: &AccessLink, gateway: &GatewayRef) -> String {
         (link.lend_unused, ", unused capacity is lent"),
     ];
     text + &unusual.iter().filter(|(is_set, _)| *is_set).map(|(_, said)| *said).collect::<String>()
-}
-
-/// Runs `dmux metanet`.
-pub(crate) async fn metanet(args: MetanetArgs) -> anyhow::Result<()> {
-    match args.command {
-        MetanetCommand::Create(args) => print_line(described_metanet(&args.put().await?))?,
-        MetanetCommand::Admit(args) => admit_cmd::run(args).await?,
-        MetanetCommand::Remove { metanet, api } => {
-            let metanet = metanet.name(&api).await?;
-            api.access().await?.delete_metanet(metanet).await.map_err(status_error)?;
-            print_line(format_args!("metanet {} is removed", shown(&metanet)))?;
-        }
-    }
-    Ok(())
 }
 
 /// Runs `dmux access-link`.

@@ -8,6 +8,7 @@ pub(crate) mod filter_cmd;
 pub(crate) mod gateway_cmd;
 pub(crate) mod group_cmd;
 pub(crate) mod machine_cmd;
+pub(crate) mod metanet_cmd;
 pub(crate) mod node_cmd;
 pub mod peer_cmd;
 pub(crate) mod prefix_cmd;

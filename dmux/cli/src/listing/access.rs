@@ -64,22 +64,27 @@ impl Serialize for MetalinkState {
     }
 }
 
+/// The metalinks of a gateway, or of all gateways for 0.
+pub(crate) async fn all_metalinks(api: &ApiArgs, gateway: u32) -> anyhow::Result<Vec<Metalink>> {
+    let mut client = api.access().await?;
+    let mut all = Vec::new();
+    let mut page = ListMetalinksRequest { gateway, ..ListMetalinksRequest::default() };
+    loop {
+        let metalinks = client.list_metalinks(page).await.map_err(status_error)?.into_inner();
+        all.extend(metalinks.metalinks);
+        if metalinks.next.is_none() {
+            return Ok(all);
+        }
+        page.after = metalinks.next;
+    }
+}
+
 /// All metalinks of the cluster, with their state in the switches, and the gateways that did not answer.
 pub(crate) async fn metalink_states(
     api: &ApiArgs,
     request: GetRequest,
 ) -> anyhow::Result<(Vec<MetalinkState>, Vec<String>)> {
-    let mut client = api.access().await?;
-    let mut all = Vec::new();
-    let mut page = ListMetalinksRequest { gateway: request.gateway, ..ListMetalinksRequest::default() };
-    loop {
-        let metalinks = client.list_metalinks(page).await.map_err(status_error)?.into_inner();
-        all.extend(metalinks.metalinks);
-        if metalinks.next.is_none() {
-            break;
-        }
-        page.after = metalinks.next;
-    }
+    let all = all_metalinks(api, request.gateway).await?;
     let mut uses = uses(api, request).await?;
     let silent = std::mem::take(&mut uses.silent);
     Ok((with_use(all, uses), silent))
@@ -199,12 +204,20 @@ pub fn leases(list: &[MetalinkState]) -> Columns {
     let mut t = Columns::new(&header, &["LINK", "PORT", "AGE", "REQUEST"]);
     for MetalinkState { metalink: m, .. } in list {
         let [gateway, mli, link, port, endpoint, metanet, rate, _, ends] = metalink(m);
-        let renewable = if m.yields { "no: it yields to a long-term claim" } else { "yes" };
         let (age, request) = (age(m.granted_at_ms), m.request.to_string());
         let lease = m.lease.clone();
-        t.row([ends, gateway, mli, endpoint, metanet, lease, rate, renewable.into(), link, port, age, request]);
+        t.row([ends, gateway, mli, endpoint, metanet, lease, rate, renewable(m), link, port, age, request]);
     }
     t
+}
+
+fn renewable(metalink: &Metalink) -> String {
+    match metalink.renewal_rate {
+        _ if metalink.yields => "no: it yields to a long-term claim".into(),
+        Some(0) => "no: the metanet no longer admits it".into(),
+        Some(rate) => format!("at {}", Rate(rate)),
+        None => "yes".into(),
+    }
 }
 
 pub fn endpoints(list: &[EndpointUse]) -> Columns {
@@ -251,8 +264,12 @@ pub fn capacity(list: &[AccessLink]) -> Columns {
         // Capacity reserved for waiting claims is not free.
         let taken = [l.long_promised, l.short_promised, l.waiting];
         let free = taken.into_iter().fold(l.capacity, u64::saturating_sub);
-        let rates = [l.capacity, l.long_promised, l.short_promised, free].map(|rate| Rate(rate).to_string());
-        let [capacity, long, short, free] = rates;
+        let free = match l.uplink_free {
+            Some(on_uplink) if on_uplink < free => format!("{} (uplink)", Rate(on_uplink)),
+            _ => Rate(free).to_string(),
+        };
+        let [capacity, long, short] =
+            [l.capacity, l.long_promised, l.short_promised].map(|rate| Rate(rate).to_string());
         t.row([
             id.gateway.to_string(),
             id.name,

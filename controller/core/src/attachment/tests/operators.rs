@@ -38,6 +38,41 @@ fn the_owner_receives_a_request_once_and_may_grant_other_values() {
     assert!(bench.attachments.open_approval_requests(|_| true).is_empty());
 }
 
+/// An endpoint with a metalink of 40 bit/s whose metanet's policy has just changed, and its renewal.
+fn after_policy_change(change: impl FnOnce(&mut Metanet, MacAddr)) -> (Bench, Station, Kind) {
+    let mut bench = setup();
+    bench.does(Command::RaiseLevel { level: crate::model::Level::NEWEST });
+    let mut station = bench.attached(3, 1);
+    let mli = bench.connected(&mut station, 40).mli;
+
+    let mut metanet = bench.model.metanet(answers::destination(VIDEO)).unwrap().clone();
+    change(&mut metanet, station.endpoint().mac);
+    bench.does(Command::PutMetanet { at: 0, metanet });
+    (bench, station, Kind::Renew(Renew { mli }))
+}
+
+#[test]
+fn even_an_early_renewal_gets_the_lower_rate() {
+    let (mut bench, mut station, renew) =
+        after_policy_change(|metanet, _| metanet.admission = Admission::Automatic { up_to: 5 });
+    assert!(matches!(bench.asks(&mut station, &renew), Kind::Connected(Connected { rate: 5, .. })));
+}
+
+#[test]
+fn a_denied_endpoint_gets_no_extension_loses_its_metalink_and_must_ask_the_owner() {
+    let (mut bench, mut station, renew) = after_policy_change(|metanet, mac| metanet.deny = [mac].into());
+    bench.attachments.set_quorum(false);
+    assert_eq!(code(&bench.asks(&mut station, &renew)), RefusalCode::NotAdmitted);
+
+    bench.attachments.set_quorum(true);
+    let answers = bench.sends(&mut station, &renew).unwrap();
+    assert!(answers.iter().any(|kind| matches!(kind, Kind::Refused(why) if why.code == RefusalCode::NoSuchMetalink)));
+    assert_eq!(bench.model.metalinks_of(HERE).count(), 0);
+
+    let connect = station.wish(VIDEO, 10, Lease::Short);
+    assert!(pending(&bench.asks(&mut station, &connect)));
+}
+
 #[test]
 fn a_refusal_is_repeated_until_it_expires() {
     let mut bench = setup();

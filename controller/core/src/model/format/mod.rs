@@ -67,10 +67,12 @@ impl Level {
     pub const V25: Self = Self(25);
     /// Adds the withdrawal of a group from a machine.
     pub const V26: Self = Self(26);
+    /// Adds the capacities of uplinks. A metanet's policy applies to the renewals of the metalinks that it has admitted.
+    pub const V27: Self = Self(27);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V26;
+    pub const NEWEST: Self = Self::V27;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

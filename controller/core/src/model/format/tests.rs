@@ -11,7 +11,7 @@ use super::types::{OlderTypes, TYPES, older_types};
 use super::*;
 
 /// The released format versions, each with the CRC-32 of its lines in `types.txt` and of all lines before.
-const RELEASED: [(Level, u32); 11] = [
+const RELEASED: [(Level, u32); 12] = [
     (Level::V15, 0xaa9993e1),
     (Level::V16, 0xe2caf0df),
     (Level::V17, 0x28651576),
@@ -23,6 +23,7 @@ const RELEASED: [(Level, u32); 11] = [
     (Level::V23, 0x53e1ac79),
     (Level::V24, 0x072d3957),
     (Level::V25, 0x1735d3a0),
+    (Level::V26, 0x1a3ce377),
 ];
 
 /// The lines of a type: version, name, type.

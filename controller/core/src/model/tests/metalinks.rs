@@ -9,7 +9,9 @@ use crate::model::access::Access;
 use crate::model::capacity::CapacityTotals;
 
 mod numbers;
+mod policies;
 mod sequences;
+mod uplinks;
 
 const METANET: Destination = Destination { protocol: ProtocolId(41), provider: ProviderId(7) };
 const OTHER: Destination = Destination { protocol: ProtocolId(42), provider: ProviderId::ANY };

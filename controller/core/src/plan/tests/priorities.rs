@@ -11,7 +11,7 @@ use crate::model::table_sizes::TableSizes;
 use crate::model::{Command, DEFAULT_BUCKETS, OutOfProfile, Refusal};
 use crate::plan::{Entry, Planner, SiteConfig, TrafficClasses};
 use crate::selection::{LocalState, Selection};
-use crate::site::lines::{Line, lines};
+use crate::site::lines::{Line, Reserves, lines, uplink_capacity};
 
 fn count(planner: &Planner, is_wanted: impl Fn(&Entry) -> bool) -> usize {
     planner.plan().table_entries().values().filter(|entry| is_wanted(entry)).count()
@@ -40,6 +40,34 @@ fn only_ports_that_metalinks_use_and_those_with_a_rate_are_shaped() {
     log.claimed(claim(endpoint(2, 5), "floor-2", METANET, 2_000, 1));
     let expected = [(1, line(None, 3_000)), (3, line(Some(1_000_000_000_000), 1_000)), (5, line(Some(900_000), 2_000))];
     assert_eq!(lines(&access_site(), &rates, &log.model, OWN), expected.into());
+}
+
+#[test]
+fn the_slowest_known_uplink_sets_the_capacity() {
+    const UPLINK: u16 = 1;
+    const LAN: u16 = 3;
+    let capacity = |rates: &[(u16, u64)], speeds: &[(u16, u64)]| {
+        uplink_capacity(&access_site(), &rates.iter().copied().collect(), &speeds.iter().copied().collect())
+    };
+    assert_eq!(capacity(&[(LAN, 1_000)], &[(LAN, 1_000)]), None);
+    assert_eq!(capacity(&[(UPLINK, 1_000)], &[]), Some(750));
+    assert_eq!(capacity(&[], &[(UPLINK, 2_000)]), Some(1_500));
+    assert_eq!(capacity(&[(UPLINK, 4_000)], &[(UPLINK, 2_000)]), Some(1_500));
+}
+
+#[test]
+fn only_lines_with_metalinks_have_reserves_and_a_lan_only_the_vital_one() {
+    let mut site = access_site();
+    site.access_links.iter_mut().for_each(|link| link.queue = 7);
+    let used = Line { rate: None, promised: 1 };
+    assert_eq!(used.reserves(&site, 1), Reserves { of_queues: [(0, 10), (6, 5)].into(), of_kernel: 2 });
+    assert_eq!(used.reserves(&site, 3), Reserves { of_queues: [(6, 5)].into(), of_kernel: 0 });
+    assert_eq!(Line { rate: Some(900_000), promised: 0 }.reserves(&site, 1), Reserves::default());
+
+    site.access_links[0].queue = 3;
+    assert_eq!(used.reserves(&site, 3).of_queues, [(2, 5)].into(), "below the metalinks of every LAN");
+    site.access_links.iter_mut().for_each(|link| link.queue = 0);
+    assert_eq!(used.reserves(&site, 3), Reserves::default(), "a switch with one queue");
 }
 
 #[test]

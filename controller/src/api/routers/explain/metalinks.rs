@@ -65,7 +65,7 @@ impl Explainer<'_> {
         // It may have been released since the request was checked.
         let found = self.store.read(|r| {
             let metalink = find(r, id, self.wall.unix_ms())?;
-            Ok::<_, Status>((metalink_to_api(metalink), metalink.cell))
+            Ok::<_, Status>((metalink_to_api(r, metalink), metalink.cell))
         });
         let (mut metalink, cell) = found?;
         let differs = there.iter().chain(&back).any(|entry| entry.differs && OWN.contains(&entry.table.as_str()));

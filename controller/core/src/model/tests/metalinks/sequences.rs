@@ -6,6 +6,8 @@ use std::ops::Bound;
 use proptest::prelude::*;
 
 use super::*;
+use crate::model::policy::PolicyEffect;
+use crate::model::uplink::UplinkUse;
 
 /// A step. Times are relative to the previous step, and numbers are taken modulo the number of items.
 #[derive(Debug, Clone)]
@@ -19,6 +21,7 @@ enum Step {
     RemoveLink(LinkKey),
     PutMetanet(Metanet),
     RemoveMetanet(Destination),
+    SetUplink(Option<u64>),
 }
 
 fn links() -> impl Strategy<Value = LinkKey> {
@@ -75,6 +78,7 @@ fn steps() -> impl Strategy<Value = Step> {
         1 => links().prop_map(Step::RemoveLink),
         2 => put_metanet.prop_map(Step::PutMetanet),
         1 => ids().prop_map(Step::RemoveMetanet),
+        2 => prop::option::of(10..120_u64).prop_map(Step::SetUplink),
     ]
 }
 
@@ -136,7 +140,11 @@ impl Log {
             assert!(matches!(asks(fits), Reply::Metalink { rate, .. } if rate == fits), "{claim:?}: {:?}", asks(fits));
         }
         let one_more = asks(fits + 1);
-        assert!(matches!(one_more, Reply::Refused(Refusal::NoRoom { fits: told, .. }) if told == fits), "{one_more:?}");
+        let Reply::Refused(Refusal::NoRoom { fits: told, .. } | Refusal::NoRoomOnUplink { fits: told, .. }) = one_more
+        else {
+            panic!("{one_more:?}");
+        };
+        assert_eq!(told, fits);
     }
 }
 
@@ -154,6 +162,10 @@ proptest! {
             let nth = |n: usize| before.get(n % before.len().max(1)).map_or(MetalinkId { gateway: G1, mli: Mli(77) }, Metalink::id);
             let ended = match &step { Step::EndLeases(gateway) => Some(*gateway), _ => None };
             let released = match &step { Step::Release(n) => Some(nth(*n)), _ => None };
+            let denied = match &step { Step::Renew(n) => log.model.metalink(nth(*n)), _ => None }
+                .filter(|old| PolicyEffect::at_next_renewal(&log.model, old) == PolicyEffect::Ends)
+                .map(Metalink::id);
+            let promised = before.iter().filter(|m| m.link.gateway == G1).map(|m| m.rate).sum::<u64>();
             match step {
                 Step::Claim { mut claim, repeat } => {
                     request += 1;
@@ -170,7 +182,7 @@ proptest! {
                                 prop_assert_eq!(log.claim(at + 1, claim), reply.clone());
                             }
                         }
-                        Reply::Refused(Refusal::NoRoom { fits, retry_at, .. }) => {
+                        Reply::Refused(Refusal::NoRoom { fits, retry_at, .. } | Refusal::NoRoomOnUplink { fits, retry_at }) => {
                             prop_assert!(claim.rate > *fits);
                             prop_assert!(retry_at.is_none() || claim.lease == LeaseKind::Long);
                             log.is_exact(at, &claim, *fits);
@@ -182,7 +194,7 @@ proptest! {
                 Step::Renew(n) => {
                     let old = before.iter().find(|m| m.id() == nth(n));
                     let reply = log.renew(at, nth(n));
-                    let may = old.is_some_and(|old| at < old.until && !old.yields);
+                    let may = old.is_some_and(|old| at < old.until && !old.yields) && denied.is_none();
                     prop_assert_eq!(reply.refusal().is_none(), may, "{:?}: {:?}", old, reply);
                 }
                 Step::Adjust(n, rate) => {
@@ -197,12 +209,16 @@ proptest! {
                 Step::RemoveLink(link) => { log.apply(Command::RemoveAccessLink { at, link }); }
                 Step::PutMetanet(metanet) => { log.apply(Command::PutMetanet { at, metanet }); }
                 Step::RemoveMetanet(metanet) => { log.apply(Command::RemoveMetanet { at, metanet }); }
+                Step::SetUplink(capacity) => log.done(Command::SetUplinkCapacity { at, gateway: G1, capacity }),
             }
             log.adds_up();
+            if let Some(uplink) = UplinkUse::of(&log.model, G1) {
+                prop_assert!(uplink.promised <= uplink.capacity.max(promised), "{uplink:?} has grown from {promised}");
+            }
             for old in before {
                 if log.model.metalink(old.id()).is_none() {
                     let due = ended == Some(old.link.gateway) && old.until <= at;
-                    prop_assert!(due || released == Some(old.id()), "{old:?} ended before its time");
+                    prop_assert!(due || [released, denied].contains(&Some(old.id())), "{old:?} ended before its time");
                     freed.insert(old.id(), at);
                 }
             }
