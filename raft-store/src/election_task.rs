@@ -239,9 +239,11 @@ impl ElectionTask {
                 }
             }
             Asked::Wait(last) if !self.has_warned => {
-                self.has_warned = true;
-                let since = self.timer.leaderless(began).unwrap_or_default();
-                tracing::warn!(?since, %last, "no leader, and no majority would vote for this node");
+                // Before the election timeout, a refusal is usual: another follower of a crashed leader was first.
+                if let Some(since) = self.timer.leaderless(began) {
+                    self.has_warned = true;
+                    tracing::warn!(?since, %last, "no leader, and no majority would vote for this node");
+                }
             }
             Asked::Elect | Asked::Wait(_) => {}
         }
