@@ -13,6 +13,8 @@ use thiserror::Error;
 pub const INPUT_HANDLE: u16 = 0xdfff;
 /// The minor number of the class that has the whole rate, in this queue and in those of the ports.
 pub const ROOT_CLASS: u16 = 1;
+/// The minor number of the first class of metalinks. The queues of 0.1.2 have no such class.
+pub const FIRST_METALINK_CLASS: u16 = 0x100;
 /// Bytes that HTB adds to each frame. HTB limits only bytes, but with this overhead all frames cost about the same.
 pub const FRAME_COST: u16 = 65_000;
 

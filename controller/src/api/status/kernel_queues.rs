@@ -7,7 +7,7 @@ use dmux_kernel::qdisc::RootQdisc;
 use dmux_wire::Rate;
 
 use crate::internal::lines::qdisc_handle;
-use crate::internal::switch_input::{INPUT_HANDLE, PacketRate, ROOT_CLASS, switch_interface};
+use crate::internal::switch_input::{FIRST_METALINK_CLASS, INPUT_HANDLE, PacketRate, ROOT_CLASS, switch_interface};
 use crate::problem::Problem;
 
 const RUN_AGAIN: &str = "run `dmux site queues … | sh` again, with all ports";
@@ -17,6 +17,8 @@ pub(super) struct KernelQueues {
     /// The rates of the ports' output queues in bytes per second, which is HTB's unit.
     output_rates: BTreeMap<u16, u64>,
     input_rate: Option<u64>,
+    /// Whether metalinks have separate classes in the input queue.
+    metalinks_take_turns: bool,
     /// The ports whose frames the switch takes from the input queue.
     ports_behind_input: BTreeSet<u16>,
 }
@@ -25,12 +27,16 @@ impl KernelQueues {
     /// Asks the kernel, and so may block. What cannot be read counts as missing.
     pub fn read(ports: &[u16]) -> Self {
         let qdiscs = RootQdisc::all().unwrap_or_default();
-        let rate_of = |handle| qdiscs.iter().find(|qdisc| qdisc.handle == handle)?.htb_rate(ROOT_CLASS);
+        let rate_of = |handle, class| qdiscs.iter().find(|qdisc| qdisc.handle == handle)?.htb_rate(class);
         let captured = link::with_packet_sockets().unwrap_or_default();
 
-        let mut queues = Self { input_rate: rate_of(INPUT_HANDLE), ..Self::default() };
+        let mut queues = Self {
+            input_rate: rate_of(INPUT_HANDLE, ROOT_CLASS),
+            metalinks_take_turns: rate_of(INPUT_HANDLE, FIRST_METALINK_CLASS).is_some(),
+            ..Self::default()
+        };
         for &port in ports {
-            if let Some(rate) = rate_of(qdisc_handle(port)) {
+            if let Some(rate) = rate_of(qdisc_handle(port), ROOT_CLASS) {
                 queues.output_rates.insert(port, rate);
             }
             if link::index_of(&switch_interface(port)).is_some_and(|index| captured.contains(&index)) {
@@ -58,7 +64,7 @@ impl KernelQueues {
         problems
     }
 
-    /// Checks that the frames of all `ports` pass an input queue with the configured rate.
+    /// Checks that the frames of all `ports` pass an input queue with the configured rate, in which metalinks take turns.
     pub fn input_problem(&self, packet_rate: PacketRate, ports: &[u16]) -> Option<Problem> {
         let Some(actual) = self.input_rate else {
             let cause = "its switch has a `max_packet_rate`, but the kernel has no queue that keeps it";
@@ -69,11 +75,18 @@ impl KernelQueues {
             return Some(Problem::new(cause.into(), RUN_AGAIN.into()));
         }
 
-        let &port = ports.iter().find(|port| !self.ports_behind_input.contains(port))?;
-        let cause =
-            format!("a flood at port {port} bypasses the queue in front of its switch, and can displace metalinks");
-        let remedy = format!("{RUN_AGAIN}, and start BMv2 with `-i {port}@{}`", switch_interface(port));
-        Some(Problem::new(cause, remedy))
+        if let Some(&port) = ports.iter().find(|port| !self.ports_behind_input.contains(port)) {
+            let cause =
+                format!("a flood at port {port} bypasses the queue in front of its switch, and can displace metalinks");
+            let remedy = format!("{RUN_AGAIN}, and start BMv2 with `-i {port}@{}`", switch_interface(port));
+            return Some(Problem::new(cause, remedy));
+        }
+        if !self.metalinks_take_turns {
+            let cause =
+                "the queue in front of its switch is of an earlier release, so one metalink can displace others";
+            return Some(Problem::new(cause.into(), RUN_AGAIN.into()));
+        }
+        None
     }
 }
 
@@ -92,6 +105,7 @@ mod tests {
         KernelQueues {
             output_rates: [(1, 2_000_000)].into(),
             input_rate: Some(packet_rate(2000).htb_rate() / 8),
+            metalinks_take_turns: true,
             ports_behind_input: PORTS.into(),
         }
     }
@@ -113,6 +127,13 @@ mod tests {
 
         let after_boot = KernelQueues::default().input_problem(packet_rate(2000), &PORTS).unwrap();
         assert!(after_boot.cause.contains("no queue"));
+    }
+
+    #[test]
+    fn metalinks_have_to_take_turns_in_the_input_queue() {
+        let shared = KernelQueues { metalinks_take_turns: false, ..queues() };
+        let problem = shared.input_problem(packet_rate(2000), &PORTS).unwrap();
+        assert!(problem.cause.contains("one metalink can displace others"));
     }
 
     #[test]

@@ -1,24 +1,23 @@
 //! A metalink beside floods, on the site of docs/guide/bmv2.md with its own rates. With `--nocapture`, the tests print the
 //! rows of that guide's table.
 
+mod excess;
+
 use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dmux_lab::{BMV2, SwitchKind};
-use dmux_wire::{DMUX_PORT, ProtocolId, ProviderId, Shim, ShimKind};
 use rustix::process::Signal;
 
 use super::{ROUTER, Site, bmv2_line, echo, socket};
 use crate::support::namespace::inside;
-use crate::support::{PATIENCE, Process, reserve_processors, wait};
+use crate::support::{PATIENCE, Process, reserve_processors};
 
 const ECHOES: usize = 50;
 /// The interval at which a flood sends the packets that are due.
 const TICK: Duration = Duration::from_millis(1);
-/// Packets in each tick that are several times the guide's `max_packet_rate`.
-const BURST: usize = 10;
 
 #[derive(Debug, Clone, Copy)]
 struct Flood {
@@ -211,42 +210,6 @@ fn bmv2_does_not_block_on_the_output_queues_of_its_own_interfaces() {
     });
 }
 
-/// Only the switch knows that these frames belong to no metalink, so they fill the highest class of the input queue.
-#[test]
-fn control_frames_pass_beside_a_flood_in_the_class_of_metalinks() {
-    let _processors = reserve_processors();
-    inside(|| {
-        let leased = lease(SwitchKind::of_tests(), Queues::InKernel);
-        let site = &leased.site;
-        let mut as_router = Vec::new();
-        Shim { metalink: true, ..Shim::new(ShimKind::Return, ProtocolId(41), ProviderId(7)) }.emit(&mut as_router);
-        let outside = UdpSocket::bind("10.0.1.254:0").unwrap();
-
-        let is_over = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                let began = Instant::now();
-                while !is_over.load(Ordering::Relaxed) && began.elapsed() < PATIENCE {
-                    for _ in 0..BURST {
-                        outside.send_to(&as_router, ("10.0.1.1", DMUX_PORT)).unwrap();
-                    }
-                    std::thread::sleep(TICK);
-                }
-            });
-
-            wait("the class of metalinks is full", || {
-                let class = site.at_gateway("tc -s class show dev dmux-input classid dfff:2");
-                (!class.contains("dropped 0")).then_some(())
-            });
-
-            // A new endpoint needs discovery, which is in the class of control frames.
-            let offers = site.run(Some(&site.neighbour), "dmux endpoint --interface eth0");
-            is_over.store(true, Ordering::Relaxed);
-            assert!(offers.contains("metanets 41"), "{offers}");
-        });
-    });
-}
-
 #[test]
 fn the_status_compares_the_kernels_queues_with_the_configuration() {
     inside(|| {
@@ -265,6 +228,10 @@ fn the_status_compares_the_kernels_queues_with_the_configuration() {
         site.at_gateway("dmux access-link create lan --gateway berlin --capacity 5M");
         site.wait_for("dmux status", "all is well");
         echo(&leased.program);
+
+        // The queues of 0.1.2 lack this class.
+        site.at_gateway("tc class delete dev dmux-input classid dfff:100");
+        site.wait_for("dmux status", "one metalink can displace others");
 
         let mut too_much =
             site.shell(Some(&site.gateway), "dmux access-link create lan --gateway berlin --capacity 7M");

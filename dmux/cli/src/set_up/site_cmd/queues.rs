@@ -3,17 +3,21 @@
 //! Each port gets an output queue at the rate of its link. With `max_packet_rate`, all ports also share an input queue:
 //!
 //! ```text
-//!   in:   eth0 ─ copy ─▶ dmux-pipe1 ═══════════ veth pair ═══▶ dmux-port1 ──▶ BMv2
-//!                          │    ▲
-//!                          ▼    │
-//!                        dmux-input, the input queue of all ports
+//!   in:   eth0 ─ copy ─▶ dmux-split1 ══▶ dmux-parts1 ──▶ dmux-pipe1 ══▶ dmux-port1 ──▶ BMv2
+//!                                                          │    ▲
+//!                                                          ▼    │
+//!                                           dmux-input, the input queue of all ports
 //!
-//!   out:  eth0 with its output queue ◀─ copy ─ dmux-pipe1 ◀═══ dmux-port1 ◀── BMv2
+//!   out:  eth0 with its output queue ◀────── copy ────── dmux-pipe1 ◀══ dmux-port1 ◀── BMv2
 //! ```
 //!
-//! BMv2 gets a veth pair, because it captures an interface's frames before any filter or queue of that interface.
-//! dmux-input is an IFB device, which returns each frame to the place from which it was redirected.
+//! Each double line is a veth pair. The first splits the segments that a NIC or a sender has merged, so that the input
+//! queue counts the frames that BMv2 gets. BMv2 gets the second, because it captures an interface's frames before any
+//! filter or queue of that interface. dmux-input is an IFB device, which returns each frame to the place from which it
+//! was redirected.
 
+mod bpf;
+mod classes;
 mod filters;
 
 use std::path::PathBuf;
@@ -22,22 +26,31 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::internal::lines::qdisc_handle;
-use dmux_controller::internal::switch_input::{FRAME_COST, INPUT_HANDLE, PacketRate, ROOT_CLASS, switch_interface};
+use dmux_controller::internal::switch_input::{FRAME_COST, INPUT_HANDLE, PacketRate, switch_interface};
 
-use self::filters::{Class, DROP_ALL, Filter, MATCH_ALL, Tags};
+use self::classes::{Class, METALINK_CLASSES, PriorityQueue};
+use self::filters::{DROP_ALL, Filter, MATCH_ALL, Tags};
 use crate::output::print_line;
 
 /// The IFB device that holds the input queue.
 const INPUT: &str = "dmux-input";
 /// Frames that the input queue may pass at once.
 const INPUT_BURST_FRAMES: u64 = 8;
-/// Frames in each class of the input queue.
+/// Frames in each class of the input queue. A class of metalinks is shorter, because there are many.
 const INPUT_QUEUE_FRAMES: u32 = 256;
+const INPUT_METALINK_FRAMES: u32 = 128;
+/// The part of the input queue's rate that best effort gets in any case. The excess of a metalink is dropped only behind
+/// this queue, and would otherwise stop all tunnels. Control frames rarely use half of their part, which leaves room.
+const INPUT_BEST_EFFORT_PERCENT: u64 = 5;
+/// The part of a port's rate in which control frames precede metalinks. It is limited, because strangers can cause them.
+const OUTPUT_CONTROL_PERCENT: u64 = 5;
+/// The part of an uplink's rate that best effort gets in any case.
+const UPLINK_BEST_EFFORT_PERCENT: u64 = 10;
+/// The longest frame of usual NICs.
+const JUMBO_FRAME_BYTES: u64 = 9216;
 const NO_ETHTOOL: &str = "BMv2 will lose frames: install ethtool, repeat this command, and restart BMv2";
 /// The preference of our filters. A later run replaces these, and leaves an operator's own filters alone.
 const PREFERENCE: u16 = 5170;
-/// The rate of a class that should only borrow, in bit/s. HTB refuses 0.
-const NEXT_TO_NOTHING: u64 = 1000;
 /// Bytes of preamble, check sequence and gap, which a frame also occupies on its link.
 const LINK_OVERHEAD: u16 = 24;
 /// An output queue may pass one frame at once, and the bytes of 100 µs.
@@ -96,24 +109,10 @@ pub fn run(args: &QueuesArgs) -> anyhow::Result<()> {
     if let Some(packet_rate) = file.routing.max_packet_rate {
         script.add_input_queue(packet_rate);
         for port in &args.ports {
-            script.add_veth_pair(port);
+            script.add_veth_pairs(port);
         }
     }
     print_line(script.lines.join("\n"))
-}
-
-/// An HTB discipline whose classes are served in the order of their priorities.
-struct PriorityQueue<'a> {
-    device: &'a str,
-    handle: u16,
-    /// In bit/s.
-    rate: u64,
-    /// The part of the rate that control frames get even beside metalinks.
-    reserved_for_control: u64,
-    /// Bytes that are added to the length of each frame.
-    overhead: u16,
-    /// Bytes that may pass at once, to make up for a late timer.
-    burst: u64,
 }
 
 /// Shell commands. They can run again after a change of the configuration, while the switch keeps its interfaces.
@@ -124,23 +123,28 @@ struct Script<'a> {
 
 impl Script<'_> {
     fn add_output_queue(&mut self, port: &Port, rate: u64) {
+        // A LAN keeps nothing for best effort, because its operator has set the capacity that metalinks may fill.
+        let is_lan = self.file.site.access_links.iter().any(|link| link.ports.contains(&port.number));
+        let has_veth_pair = self.file.routing.max_packet_rate.is_some();
         let queue = PriorityQueue {
             device: &port.interface,
             handle: qdisc_handle(port.number),
             rate,
-            // The meters have already limited the metalinks here, and they may need the whole link.
-            reserved_for_control: NEXT_TO_NOTHING,
+            reserved_for_control: rate / 100 * OUTPUT_CONTROL_PERCENT,
+            reserved_for_best_effort: if is_lan { 0 } else { rate / 100 * UPLINK_BEST_EFFORT_PERCENT },
             overhead: LINK_OVERHEAD,
             burst: FULL_FRAME_BYTES + rate / 8 / OUTPUT_BURSTS_PER_SECOND,
+            quantum: FULL_FRAME_BYTES,
+            metalink_classes: if has_veth_pair { METALINK_CLASSES } else { 1 },
         };
         self.lines.push(format!("# Port {}: output queue", port.number));
 
-        if self.file.routing.max_packet_rate.is_some() {
+        if has_veth_pair {
             let bytes = (rate / 8 / QUEUES_PER_SECOND).clamp(MIN_QUEUE_BYTES, MAX_QUEUE_BYTES);
-            self.add_queue(&queue, |_| format!("bfifo limit {bytes}"));
+            self.lines.extend(queue.commands(|_| format!("bfifo limit {bytes}")));
             self.add_filters(&queue, &filters::of_output(self.file, port.number, Tags::Stripped));
         } else {
-            self.add_queue(&queue, |class| format!("pfifo limit {}", frames_within_socket_buffer(class)));
+            self.lines.extend(queue.commands(|class| format!("pfifo limit {}", frames_within_socket_buffer(class))));
             self.add_filters(&queue, &filters::of_output(self.file, port.number, Tags::InFrame));
         }
     }
@@ -151,28 +155,34 @@ impl Script<'_> {
             handle: INPUT_HANDLE,
             rate: packet_rate.htb_rate(),
             reserved_for_control: packet_rate.htb_rate_of_control(),
+            reserved_for_best_effort: packet_rate.htb_rate() / 100 * INPUT_BEST_EFFORT_PERCENT,
             overhead: FRAME_COST,
             burst: INPUT_BURST_FRAMES * u64::from(FRAME_COST),
+            quantum: u64::from(FRAME_COST) + JUMBO_FRAME_BYTES,
+            metalink_classes: METALINK_CLASSES,
         };
 
         self.lines.push("# All ports: input queue".to_owned());
         self.add_device(INPUT, "ifb");
         self.set_up(INPUT);
-        self.add_queue(&queue, |_| format!("pfifo limit {INPUT_QUEUE_FRAMES}"));
+        self.lines.extend(queue.commands(|class| format!("pfifo limit {}", frames_in_input(class))));
         self.add_filters(&queue, &filters::of_input(self.file));
     }
 
-    fn add_veth_pair(&mut self, port: &Port) {
+    fn add_veth_pairs(&mut self, port: &Port) {
         let Port { number, interface } = port;
         let inner = switch_interface(*number);
         let pipe = format!("dmux-pipe{number}");
+        let split = format!("dmux-split{number}");
+        let parts = format!("dmux-parts{number}");
         self.lines.push(format!("# Port {number}: start BMv2 with -i {number}@{inner}"));
         self.add_device(&pipe, &format!("veth peer name {inner}"));
+        self.add_device(&split, &format!("veth peer name {parts}"));
 
         // libpcap divides a buffer of fixed size into slots for the longest frame. With offloads that would be 64 KiB, and
         // BMv2 would have only 31 slots. Without offloads, the kernel also completes checksums and splits merged segments.
         self.lines.push(format!(r"mtu=$(ip -o link show dev {interface} | sed 's/.* mtu \([0-9]*\).*/\1/')"));
-        for device in [&pipe, &inner] {
+        for device in [&split, &parts, &pipe, &inner] {
             self.lines.push(format!("ip link set dev {device} mtu $mtu"));
             self.lines.push(format!(
                 "ethtool -K {device} tx off tso off gso off gro off >/dev/null || echo '{NO_ETHTOOL}' >&2"
@@ -189,7 +199,11 @@ impl Script<'_> {
         self.set_filter(&pipe, "egress", &format!("{MATCH_ALL} action mirred egress redirect dev {INPUT}"));
         self.set_up(&pipe);
 
-        self.set_filter(interface, "ingress", &format!("{MATCH_ALL} action mirred egress mirror dev {pipe} continue"));
+        self.set_filter(&parts, "ingress", &format!("{MATCH_ALL} action mirred egress redirect dev {pipe}"));
+        self.set_up(&parts);
+        self.set_up(&split);
+
+        self.set_filter(interface, "ingress", &format!("{MATCH_ALL} action mirred egress mirror dev {split} continue"));
         self.lines.push(format!("ip link set dev {interface} promisc on"));
     }
 
@@ -210,51 +224,37 @@ impl Script<'_> {
         self.lines.push(format!("tc filter add dev {device} {hook} pref {PREFERENCE} protocol all {filter}"));
     }
 
-    /// `leaf` gives the discipline of each class.
-    fn add_queue(&mut self, queue: &PriorityQueue<'_>, leaf: impl Fn(Class) -> String) {
-        let PriorityQueue { device, handle, rate, reserved_for_control, overhead, burst } = queue;
-        let root = format!("{handle:x}:{ROOT_CLASS}");
-        let limits = format!("ceil {rate}bit overhead {overhead} cburst {burst} quantum {FULL_FRAME_BYTES}");
-        let default = Class::BestEffort as u8;
-        self.lines.extend([
-            format!("tc qdisc delete dev {device} root 2>/dev/null || true"),
-            format!("tc qdisc add dev {device} root handle {handle:x}: htb default {default}"),
-            format!(
-                "tc class add dev {device} parent {handle:x}: classid {root} htb rate {rate}bit burst {burst} {limits}"
-            ),
-        ]);
-
-        // What a class needs beyond its own rate, it borrows from the root, in the order of the priorities.
-        for class in Class::ALL {
-            let own = if class == Class::Control { *reserved_for_control } else { NEXT_TO_NOTHING };
-            let minor = class as u8;
-            let id = format!("{handle:x}:{minor}");
-            self.lines.extend([
-                format!("tc class add dev {device} parent {root} classid {id} htb rate {own}bit {limits} prio {minor}"),
-                format!("tc qdisc add dev {device} parent {id} {}", leaf(class)),
-            ]);
-        }
-    }
-
     fn add_filters(&mut self, queue: &PriorityQueue<'_>, filters: &[Filter]) {
         let PriorityQueue { device, handle, .. } = queue;
         // Each filter has a preference of its own, because classifiers of different kinds cannot share one.
-        for (preference, Filter { class, selector }) in (1..).zip(filters) {
-            let flow = format!("{handle:x}:{}", *class as u8);
+        for (preference, filter) in (1..).zip(filters) {
+            let classifier = match filter {
+                Filter::Fixed { class, matches } => format!("u32 {matches} flowid {}", queue.class_id(*class as u16)),
+                Filter::ByMli { conditions, mli } => {
+                    format!("bpf bytecode '{}'", bpf::class_by_mli(conditions, *mli, *handle))
+                }
+            };
             self.lines.push(format!(
-                "tc filter add dev {device} parent {handle:x}: pref {preference} {selector} flowid {flow}"
+                "tc filter add dev {device} parent {handle:x}: pref {preference} protocol all {classifier}"
             ));
         }
     }
 }
 
+/// The length of a class of the input queue.
+fn frames_in_input(class: Class) -> u32 {
+    if class == Class::Metalinks { INPUT_METALINK_FRAMES } else { INPUT_QUEUE_FRAMES }
+}
+
 /// The length of a class if BMv2 sends straight to the interface. Waiting frames are then charged to BMv2's socket, whose
-/// buffer holds 92 full frames by default. If all classes together held more, BMv2 would block, and its frames would
-/// wait in BMv2 without any priority.
+/// buffer holds 92 full frames by default, or three times as many short ones, such as control frames. If all classes
+/// together held more, BMv2 would block, and its frames would wait in BMv2 without any priority.
 fn frames_within_socket_buffer(class: Class) -> u32 {
     match class {
         Class::Metalinks => 32,
-        Class::Control => 16,
         Class::BestEffort => 40,
+        Class::Neighbours | Class::Registrations | Class::Probes | Class::Endpoints => 12,
+        // These are charged to the controller's sockets.
+        Class::Bfd | Class::Bgp | Class::Raft => 64,
     }
 }

@@ -8,7 +8,10 @@ use dmux_controller::announce::bfd;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::internal::path_checks::frames::CHECK_PORT;
 use dmux_wire::ipv6::{ICMPV6, IPV6_LEN};
-use dmux_wire::{DMUX_PORT, Ipv4Prefix, ShimKind, ethernet, ipv4};
+use dmux_wire::{CONTROL_MLI, DMUX_PORT, Ipv4Prefix, MLI_DISCOVERY, ShimKind, ethernet, ipv4};
+
+use super::bpf::{Condition, Field};
+use super::classes::Class;
 
 /// Selects all frames, for an action.
 pub(super) const MATCH_ALL: &str = "u32 match u32 0 0";
@@ -20,9 +23,17 @@ const ETHER_TYPE_AT: i8 = -2;
 const TAG_CONTROL_AT: i8 = -4;
 const TAG_TYPE_AT: i8 = -6;
 const VID_MASK: u16 = 0xfff;
-/// Offsets of the type of service in IPv4, and of the shim behind IPv4 and UDP.
+const MLI_MASK: u32 = 0xff_ffff;
+/// Offsets in a packet of IPv4 and UDP, and of the shim and the origin header behind them.
 const TOS_AT: u8 = 1;
+const PROTOCOL_AT: u8 = 9;
+const SOURCE_AT: u8 = 12;
+const DESTINATION_AT: u8 = 16;
+const SOURCE_PORT_AT: u8 = 20;
+const DESTINATION_PORT_AT: u8 = 22;
 const SHIM_AT: u8 = 28;
+const ORIGIN_AT: u8 = 36;
+const DSCP_MASK: u8 = 0xfc;
 /// The shim's first byte is its version and its kind. Its second byte has the flags.
 const SHIM_VERSION: u8 = 0x10;
 const FLAG_METALINK: u8 = 1;
@@ -31,62 +42,44 @@ const NEXT_HEADER_AT: u8 = 6;
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const BGP_PORT: u16 = 179;
-
-/// The classes of a queue with their minor numbers, the highest priority first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum Class {
-    Metalinks = 2,
-    /// Frames whose loss would make the controller think that a neighbour has failed.
-    Control = 3,
-    BestEffort = 4,
-}
-
-impl Class {
-    pub const ALL: [Self; 3] = [Self::Metalinks, Self::Control, Self::BestEffort];
-}
+/// For BPF, whose offsets count from the start of a frame without a tag.
+const ETHER_TYPE: Field = Field::U16(12);
+const ETHERNET_LEN: u32 = 14;
 
 /// Where the VLAN tag of a frame is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tags {
-    /// As BMv2 has sent it.
+    /// As BMv2 has sent it. All metalinks then share one class.
     InFrame,
     /// In the kernel's metadata, as in each frame that an interface has received.
     Stripped,
 }
 
-pub(super) struct Filter {
-    pub class: Class,
-    /// The words of `tc filter` from `protocol` to the classifier's last match.
-    pub selector: String,
+pub(super) enum Filter {
+    /// Frames that pass these matches of `u32` go to one class.
+    Fixed { class: Class, matches: String },
+    /// Frames that meet the conditions go to the class of the MLI in this field.
+    ByMli { conditions: Vec<Condition>, mli: Field },
 }
 
 fn by_u32(class: Class, matches: &[&str]) -> Filter {
-    Filter { class, selector: format!("protocol all u32 {}", matches.join(" ")) }
+    Filter::Fixed { class, matches: matches.join(" ") }
 }
 
 /// The filters for frames that leave a port. No host can claim the class of metalinks here: the gateway does not bridge
 /// the provisioned VLAN, and does not accept its own address as a source.
 pub(super) fn of_output(file: &ConfigFile, port: u16, tags: Tags) -> Vec<Filter> {
-    let own = ipv4_with("src", Ipv4Prefix::host(file.gateway.address));
-    // With `metalink_dscp`, packets above their metalink's rate lack the mark. Without it, they cannot be told apart.
-    let tos = file.routing.metalink_dscp.map_or(0, |dscp| dscp.get() << 2);
-    let within_rate = format!("match u8 {tos:#x} 0xfc at {TOS_AT}");
-    let forwarded = shim_of_metalink(ShimKind::Forward);
-
-    let mut filters =
-        vec![by_u32(Class::Metalinks, &[&own, &with_port(ipv4::UDP, "sport", DMUX_PORT), &forwarded, &within_rate])];
+    let mut filters = vec![from_or_to_endpoints(CONTROL_MLI), forwarded_packets(file, tags)];
     if let Some(link) = file.site.access_links.iter().find(|link| link.ports.contains(&port)) {
         filters.push(metaframes(link.provisioned_vid, tags));
     }
     filters.extend(control_of_switch(file, "src", "sport"));
 
     // The controller's own sessions leave by the same queue. Their packets arrive without passing the input queue.
-    filters.push(by_u32(Class::Control, &[&with_port(ipv4::UDP, "dport", bfd::PORT)]));
-    for session_port in [BGP_PORT, file.cluster.listen.port()] {
-        for field in ["sport", "dport"] {
-            filters.push(by_u32(Class::Control, &[&with_port(ipv4::TCP, field, session_port)]));
-        }
+    filters.extend(in_both_families(Class::Bfd, ipv4::UDP, "dport", bfd::PORT));
+    for field in ["sport", "dport"] {
+        filters.extend(in_both_families(Class::Bgp, ipv4::TCP, field, BGP_PORT));
+        filters.extend(in_both_families(Class::Raft, ipv4::TCP, field, file.cluster.listen.port()));
     }
     filters
 }
@@ -94,10 +87,7 @@ pub(super) fn of_output(file: &ConfigFile, port: u16, tags: Tags) -> Vec<Filter>
 /// The filters for frames that arrive at any port. A sender can claim a class here, as it can at an Ethernet switch,
 /// because only the P4 program knows the metalinks and the routers.
 pub(super) fn of_input(file: &ConfigFile) -> Vec<Filter> {
-    let own = ipv4_with("dst", Ipv4Prefix::host(file.gateway.address));
-    let returned = shim_of_metalink(ShimKind::Return);
-
-    let mut filters = vec![by_u32(Class::Metalinks, &[&own, &with_port(ipv4::UDP, "dport", DMUX_PORT), &returned])];
+    let mut filters = vec![from_or_to_endpoints(CONTROL_MLI), returned_packets(file)];
     for link in &file.site.access_links {
         filters.push(metaframes(link.provisioned_vid, Tags::Stripped));
     }
@@ -110,25 +100,37 @@ fn control_of_switch(file: &ConfigFile, address: &str, port: &str) -> Vec<Filter
     // At any address, because each anycast prefix has its own for registrations.
     let dmux_port = with_port(ipv4::UDP, port, DMUX_PORT);
     let mut filters = vec![
-        by_u32(Class::Control, &[&dmux_port, &shim_of(ShimKind::Control)]),
-        by_u32(Class::Control, &[&dmux_port, &shim_of(ShimKind::Probe)]),
-        by_u32(Class::Control, &[&ether_type(ethernet::ARP)]),
+        by_u32(Class::Registrations, &[&dmux_port, &shim_of(ShimKind::Control)]),
+        by_u32(Class::Probes, &[&dmux_port, &shim_of(ShimKind::Probe)]),
+        by_u32(Class::Neighbours, &[&ether_type(ethernet::ARP)]),
         neighbour_discovery(NEIGHBOUR_SOLICITATION),
         neighbour_discovery(NEIGHBOUR_ADVERTISEMENT),
-        discovery(),
+        from_or_to_endpoints(MLI_DISCOVERY),
     ];
 
     let check_port = format!("match ip {port} {CHECK_PORT} 0xffff");
     for own in [Ipv4Prefix::host(file.gateway.address)].into_iter().chain(file.gateway.flow_addresses) {
-        filters.push(by_u32(Class::Control, &[&ipv4_with(address, own), &check_port]));
+        filters.push(by_u32(Class::Probes, &[&ipv4_with(address, own), &check_port]));
     }
     filters
 }
 
 fn neighbour_discovery(message_type: u8) -> Filter {
-    let is_icmpv6 = format!("match u8 {ICMPV6} 0xff at {NEXT_HEADER_AT}");
     let has_type = format!("match u8 {message_type} 0xff at {IPV6_LEN}");
-    by_u32(Class::Control, &[&ether_type(ethernet::IPV6), &is_icmpv6, &has_type])
+    by_u32(Class::Neighbours, &[&ipv6_with(ICMPV6), &has_type])
+}
+
+/// The frames of the substrate with an MLI that belongs to no metalink.
+fn from_or_to_endpoints(mli: u32) -> Filter {
+    by_u32(Class::Endpoints, &[&ether_type(ethernet::SUBSTRATE), &format!("match u32 {mli:#x} {MLI_MASK:#x} at 0")])
+}
+
+/// The packets with a port, over IPv4 and over IPv6. `field` is `sport` or `dport`.
+fn in_both_families(class: Class, protocol: u8, field: &str, port: u16) -> [Filter; 2] {
+    [
+        by_u32(class, &[&with_port(protocol, field, port)]),
+        by_u32(class, &[&ipv6_with(protocol), &format!("match ip6 {field} {port} 0xffff")]),
+    ]
 }
 
 fn ether_type(value: u16) -> String {
@@ -140,6 +142,10 @@ fn ipv4_with(field: &str, prefix: Ipv4Prefix) -> String {
     format!("{} match ip {field} {prefix}", ether_type(ethernet::IPV4))
 }
 
+fn ipv6_with(next_header: u8) -> String {
+    format!("{} match u8 {next_header} 0xff at {NEXT_HEADER_AT}", ether_type(ethernet::IPV6))
+}
+
 /// `field` is `sport` or `dport`.
 fn with_port(protocol: u8, field: &str, port: u16) -> String {
     format!("{} match ip protocol {protocol} 0xff match ip {field} {port} 0xffff", ether_type(ethernet::IPV4))
@@ -149,16 +155,51 @@ fn shim_of(kind: ShimKind) -> String {
     format!("match u8 {:#x} 0xff at {SHIM_AT}", SHIM_VERSION | kind as u8)
 }
 
-fn shim_of_metalink(kind: ShimKind) -> String {
-    format!("{} match u8 {FLAG_METALINK} {FLAG_METALINK} at {}", shim_of(kind), SHIM_AT + 1)
+/// The packets of metalinks on their way to a protocol router.
+fn forwarded_packets(file: &ConfigFile, tags: Tags) -> Filter {
+    // With `metalink_dscp`, packets above their metalink's rate lack the mark. Without it, they cannot be told apart.
+    let tos = file.routing.metalink_dscp.map_or(0, |dscp| dscp.get() << 2);
+    if tags == Tags::InFrame {
+        let own = ipv4_with("src", Ipv4Prefix::host(file.gateway.address));
+        let from_dmux_port = with_port(ipv4::UDP, "sport", DMUX_PORT);
+        let of_metalink = format!("match u8 {FLAG_METALINK} {FLAG_METALINK} at {}", SHIM_AT + 1);
+        let within_rate = format!("match u8 {tos:#x} {DSCP_MASK:#x} at {TOS_AT}");
+        return by_u32(
+            Class::Metalinks,
+            &[&own, &from_dmux_port, &shim_of(ShimKind::Forward), &of_metalink, &within_rate],
+        );
+    }
+
+    let gateways_end = [
+        Condition::equal(Field::U32(in_frame(SOURCE_AT)), file.gateway.address),
+        Condition::equal(Field::U16(in_frame(SOURCE_PORT_AT)), DMUX_PORT),
+        Condition { field: Field::U8(in_frame(TOS_AT)), mask: DSCP_MASK.into(), value: tos.into() },
+    ];
+    tunnelled(ShimKind::Forward, &gateways_end)
 }
 
-/// The frames of the substrate with MLI 0, by which an endpoint finds its gateway.
-fn discovery() -> Filter {
-    by_u32(Class::Control, &[&ether_type(ethernet::SUBSTRATE), "match u32 0 0xffffff at 0"])
+/// The packets of protocol routers for metalinks.
+fn returned_packets(file: &ConfigFile) -> Filter {
+    let gateways_end = [
+        Condition::equal(Field::U32(in_frame(DESTINATION_AT)), file.gateway.address),
+        Condition::equal(Field::U16(in_frame(DESTINATION_PORT_AT)), DMUX_PORT),
+    ];
+    tunnelled(ShimKind::Return, &gateways_end)
 }
 
-/// The frames in the provisioned VLAN.
+/// The packets with this kind of shim whose origin header names a metalink, if they also meet the `further` conditions.
+fn tunnelled(kind: ShimKind, further: &[Condition]) -> Filter {
+    let mut conditions = vec![
+        Condition::equal(ETHER_TYPE, ethernet::IPV4),
+        Condition::equal(Field::U8(in_frame(PROTOCOL_AT)), ipv4::UDP),
+        Condition::equal(Field::U8(in_frame(SHIM_AT)), SHIM_VERSION | kind as u8),
+        Condition { field: Field::U8(in_frame(SHIM_AT + 1)), mask: FLAG_METALINK.into(), value: FLAG_METALINK.into() },
+    ];
+    conditions.extend_from_slice(further);
+    Filter::ByMli { conditions, mli: Field::U32(in_frame(ORIGIN_AT)) }
+}
+
+/// The frames of the substrate in the provisioned VLAN.
 fn metaframes(vid: u16, tags: Tags) -> Filter {
     match tags {
         Tags::InFrame => {
@@ -166,30 +207,17 @@ fn metaframes(vid: u16, tags: Tags) -> Filter {
             let has_vid = format!("match u16 {vid} {VID_MASK:#x} at {TAG_CONTROL_AT}");
             by_u32(Class::Metalinks, &[&is_tagged, &has_vid, &ether_type(ethernet::SUBSTRATE)])
         }
-        Tags::Stripped => Filter {
-            class: Class::Metalinks,
-            selector: format!("protocol 802.1Q bpf bytecode '{}'", has_stripped_vid(vid)),
-        },
+        Tags::Stripped => {
+            let conditions = vec![
+                Condition::equal(ETHER_TYPE, ethernet::SUBSTRATE),
+                Condition { field: Field::VlanTag, mask: VID_MASK.into(), value: vid.into() },
+            ];
+            Filter::ByMli { conditions, mli: Field::U32(ETHERNET_LEN) }
+        }
     }
 }
 
-/// A program of classic BPF, because `u32` cannot read the kernel's metadata. Each instruction is "code, jump if true,
-/// jump if false, operand", with the constants of linux/filter.h.
-fn has_stripped_vid(vid: u16) -> String {
-    const LOAD_WORD: u8 = 0x20;
-    const AND: u8 = 0x54;
-    const JUMP_IF_EQUAL: u8 = 0x15;
-    const RETURN: u8 = 0x06;
-    /// `SKF_AD_OFF + SKF_AD_VLAN_TAG`.
-    const VLAN_TAG: u32 = 0xffff_f02c;
-    const MATCH: u32 = u32::MAX;
-
-    let instructions = [
-        format!("{LOAD_WORD} 0 0 {VLAN_TAG}"),
-        format!("{AND} 0 0 {VID_MASK}"),
-        format!("{JUMP_IF_EQUAL} 0 1 {vid}"),
-        format!("{RETURN} 0 0 {MATCH}"),
-        format!("{RETURN} 0 0 0"),
-    ];
-    format!("{},{}", instructions.len(), instructions.join(","))
+/// Converts an offset of `u32` to one of BPF.
+fn in_frame(offset: u8) -> u32 {
+    ETHERNET_LEN + u32::from(offset)
 }
