@@ -138,24 +138,51 @@ fn the_labs_hold_on_bmv2() {
     }
 }
 
-/// Only the order of the rates is checked, because the lab's own bound of 1 % needs an idle machine.
-fn metalinks_precede_legacy_traffic(switch: &str) {
+/// Runs the lab of metalinks, and returns its steps. They may fail, because the lab's own bounds need an idle machine. So
+/// only the order of the rates is checked.
+fn metalinks_precede_legacy_traffic(options: &[&str]) -> Vec<Value> {
     let _processors = reserve_processors();
-    for direction in [None, Some("--from-hosts")] {
-        let lab = ["lab", "--metalinks", "--quick", "--json", "--svg", "/dev/null", "--switch", switch];
-        let output = Command::new(DMUX).args(lab).args(direction).output().unwrap();
-        let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
-        let rates = &document["steps"][2]["measured"]["windows"][2]["mbps"];
-        let [first, second, one, other] = [0, 1, 2, 3].map(|n| rates[n].as_f64().unwrap());
-        // They have 45 % of the link. Without priority, they would get 18 %.
-        assert!(first < second && first + second > (one + other) / 2.0 && one + other > 0.0, "{direction:?}: {rates}");
-    }
+    let lab = ["lab", "--metalinks", "--quick", "--json", "--svg", "/dev/null"];
+    let output = Command::new(DMUX).args(lab).args(options).output().unwrap();
+    let document: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+
+    let rates = &document["steps"][2]["measured"]["windows"][2]["mbps"];
+    let [first, second, one, other] = [0, 1, 2, 3].map(|n| rates[n].as_f64().unwrap());
+    // They have 45 % of the link. Without priority, they would get 18 %.
+    assert!(first < second && first + second > (one + other) / 2.0 && one + other > 0.0, "{options:?}: {rates}");
+    document["steps"].as_array().unwrap().clone()
+}
+
+/// Behind a meter alone, the video loses over a tenth of its packets, and the download gets far less than its lease.
+fn assert_applications_work(steps: &[Value]) {
+    assert_eq!(names(&steps[3..]), ["video", "download", "flood"]);
+    let number = |step: usize, key: &str| steps[step]["measured"][key].as_f64().unwrap();
+    assert!(number(3, "lost_packets") < number(3, "sent_packets") / 20.0, "{}", steps[3]);
+    assert!(number(4, "mbps") > number(4, "provisioned_mbps") / 2.0, "{}", steps[4]);
+    assert!(number(5, "mbps") > 0.0, "{}", steps[5]);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_lab_of_metalinks_carries_a_video_and_a_download_beside_a_flood() {
+    assert_applications_work(&metalinks_precede_legacy_traffic(&[]));
+}
+
+#[test]
+#[ignore = "long"]
+fn the_lab_of_metalinks_runs_from_the_hosts() {
+    metalinks_precede_legacy_traffic(&["--from-hosts"]);
 }
 
 #[test]
 #[ignore = "needs simple_switch_grpc"]
-fn the_lab_of_metalinks_runs_in_both_directions_on_both_switches() {
-    ["embedded", "bmv2"].into_iter().for_each(metalinks_precede_legacy_traffic);
+fn the_lab_of_metalinks_fits_its_rates_to_what_bmv2_forwards() {
+    let steps = metalinks_precede_legacy_traffic(&["--switch", "bmv2"]);
+    assert_applications_work(&steps);
+    let speed = &steps[2]["measured"]["bmv2"];
+    assert!(2 * speed["max_packet_rate"].as_u64().unwrap() <= speed["forwarded"].as_u64().unwrap(), "{speed}");
+
+    metalinks_precede_legacy_traffic(&["--switch", "bmv2", "--from-hosts"]);
 }
 
 #[test]

@@ -123,8 +123,9 @@ pub struct LabArgs {
     /// Kill a gateway of --internet this many more times, and check how long packets are lost.
     #[arg(long, value_name = "TIMES", requires = "internet", default_value_t = 0)]
     repeat: u32,
-    /// Run another lab: two metalinks and best-effort traffic share an access link of 100 Mbit/s, or 10 with BMv2.
-    /// Measures the rates for a minute and draws them.
+    /// Run another lab: two metalinks and best-effort traffic share an access link of 100 Mbit/s, or with BMv2 of up
+    /// to 10, after measuring what BMv2 forwards. Measures the rates for a minute and draws them, and then runs a video and
+    /// a TCP download beside a flood.
     #[arg(long, conflicts_with = "pcap")]
     metalinks: bool,
     /// In --metalinks, let the hosts send to the gateway, through an Ethernet switch with 802.1p priorities.
@@ -181,6 +182,9 @@ async fn run(args: LabArgs) -> anyhow::Result<()> {
     if needs_tun || needs_kernel_queues || has_machines {
         namespace::enter(privileges)?;
     }
+    // The download of --metalinks is optional. A held lab does without, so that its API stays on this machine's loopback.
+    let wants_download = args.metalinks && !args.from_hosts && !args.hold;
+    let has_namespace = needs_kernel_queues || (wants_download && namespace::enter(privileges).is_ok());
     if args.rendezvous {
         let has_programs = sshd::is_installed() && dmux_lab::on_path("rsync").is_some();
         anyhow::ensure!(
@@ -210,7 +214,8 @@ async fn run(args: LabArgs) -> anyhow::Result<()> {
         return in_cloud(&dir, report, is_json, args.hold).await;
     }
     if args.metalinks {
-        let setup = metalinks::Setup { is_bmv2: args.switch != Switches::Embedded, from_hosts: args.from_hosts };
+        let setup =
+            metalinks::Setup { is_bmv2: args.switch != Switches::Embedded, from_hosts: args.from_hosts, has_namespace };
         let mut site = metalinks::run(&mut report, &dir, &args.svg, setup, args.quick).await?;
         if is_json {
             print_line(report.json()?)?;

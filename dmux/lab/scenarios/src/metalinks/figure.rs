@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::TRANSITION;
 use super::flows::{BIN, Flow};
 
-/// Part of each interval that is excluded from its mean, because rates are still changing.
-const TRANSITION: f64 = 0.2;
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 360.0;
 const MARGIN: f64 = 48.0;
@@ -28,7 +27,7 @@ pub struct Window {
 
 /// Rates of all flows.
 pub struct Figure {
-    names: Vec<&'static str>,
+    names: Vec<String>,
     /// Mbit/s by flow and [`BIN`].
     series: Vec<Vec<f64>>,
     /// Mean rates by interval.
@@ -54,11 +53,17 @@ impl Figure {
             })
             .collect();
         let seconds = (interval * super::WINDOWS).as_secs_f64();
-        Self { names: flows.iter().map(|f| f.name).collect(), series, windows, seconds, link_mbps: link as f64 / 1e6 }
+        Self {
+            names: flows.iter().map(|f| f.label.clone()).collect(),
+            series,
+            windows,
+            seconds,
+            link_mbps: link as f64 / 1e6,
+        }
     }
 
     fn of(&self, name: &str) -> impl Iterator<Item = f64> {
-        let at = self.names.iter().position(|n| *n == name);
+        let at = self.names.iter().position(|n| n == name);
         self.windows.iter().filter_map(move |w| at.and_then(|at| w.mbps.get(at).copied().flatten()))
     }
 

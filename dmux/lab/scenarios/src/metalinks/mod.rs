@@ -10,23 +10,31 @@
 //! Switch, controller, routers and endpoint are processes that work as in production. The lab relays their frames,
 //! injects more traffic than may pass, and counts the received frames by flow and time. With `--from-hosts` all flows
 //! take the other direction, as in the paper. BMv2 gets its priorities from the kernel, as at a real site (`bmv2`).
+//! A second experiment then sends a video and a TCP download over the same metalinks (`applications`).
 
+mod applications;
 mod bmv2;
 mod cable;
+mod channel;
+mod download;
 mod figure;
 mod flows;
 mod relay;
 mod site;
+mod video;
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use dmux_wire::Rate;
+use serde_json::json;
+use tokio::task::block_in_place;
 
 use self::figure::Figure;
 use self::flows::Flow;
 use self::site::Site;
-use super::report::Report;
+use super::report::{Report, human};
 use dmux_cli::output::print_warning;
 
 /// Bytes of preamble, check sequence and gap.
@@ -35,19 +43,24 @@ const FRAME_OVERHEAD: usize = 24;
 const INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(2)];
 /// Number of intervals.
 const WINDOWS: u32 = 6;
+/// Length of the second experiment, in intervals.
+const APPLICATION_WINDOWS: u32 = 2;
+/// Part of each measurement that is excluded from its mean, because rates are still changing.
+const TRANSITION: f64 = 0.2;
+/// A metalink's rate may be this far off, in percent. Where that is less than a few frames, these count instead.
+const TOLERANCE_PERCENT: f64 = 1.0;
+const TOLERANCE_FRAMES: f64 = 2.0;
+const MIN_FILLED_PERCENT: f64 = 97.0;
+/// A stall from which senders exceed the bursts that meters and queues allow.
+const HARMFUL_STALL: Duration = Duration::from_millis(10);
 
 /// A variant of the experiment.
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
     pub is_bmv2: bool,
     pub from_hosts: bool,
-}
-
-impl Setup {
-    /// Rate of the access link, bit/s.
-    fn link(self) -> u64 {
-        if self.is_bmv2 { 10_000_000 } else { 100_000_000 }
-    }
+    /// The lab runs in a network namespace of its own, and so can make further ones.
+    pub has_namespace: bool,
 }
 
 /// Runs the experiment, and writes its drawing to `svg`.
@@ -68,36 +81,74 @@ pub(crate) async fn run(
 }
 
 async fn experiment(report: &mut Report, site: &mut Site, interval: Duration, svg: &Path) -> anyhow::Result<()> {
-    let link = site.setup.link();
-    site.ready(link).await?;
-    let mlis = site.connect().await?;
-    let flows = Flow::all(site.setup, interval, &mlis)?;
-    report.say(&format!("{} s with {} flows…", (interval * WINDOWS).as_secs(), flows.len()));
-    let counts = tokio::task::block_in_place(|| flows::run(site, &flows, interval * WINDOWS))?;
-    let drops = site.out_of_profile().await?;
-    let figure = Figure::new(&flows, &counts, interval, link);
-    std::fs::write(svg, figure.svg()).with_context(|| format!("writing {}", svg.display()))?;
-    for flow in flows.iter().filter(|f| f.provisioned.is_some()) {
-        let (lowest, highest) = figure.extremes(flow.name);
-        let provisioned = flow.provisioned.unwrap_or_default() as f64 / 1e6;
-        let off = figure.deviation(flow.name, provisioned) * 100.0;
-        report.step(
-flow.name,
-            off <= 1.0,
-            vec![format!(
-                "{}: {lowest:.2} to {highest:.2} Mbit/s in each interval of {provisioned} Mbit/s provisioned, {off:.2} % off at most",
-                flow.name
-            )],
-            serde_json::json!({ "provisioned_mbps": provisioned, "lowest_mbps": lowest, "highest_mbps": highest, "off_percent": off }),
-        );
+    site.until_programmed().await?;
+    let mut speed = None;
+    if site.setup.is_bmv2 {
+        speed = Some(block_in_place(|| bmv2::fit_site(report, site))?);
     }
-    let filled = figure.filled() / (link as f64 / 1e6) * 100.0;
-    report.step(
-        "link",
-        filled > 97.0,
-        figure.table(),
-        serde_json::json!({ "windows": figure.windows, "filled_percent": filled, "out_of_profile_frames": drops }),
-    );
+    site.offer_metanets().await?;
+    let mlis = site.connect().await?;
+
+    let flows = Flow::all(site, interval, &mlis)?;
+    report.say(&format!("{} s with {} flows…", (interval * WINDOWS).as_secs(), flows.len()));
+    let received = block_in_place(|| flows::run(site, &flows, interval * WINDOWS))?;
+    let figure = Figure::new(&flows, &received.bits, interval, site.link);
+    std::fs::write(svg, figure.svg()).with_context(|| format!("writing {}", svg.display()))?;
+
+    for flow in &flows {
+        report_metalink(report, &figure, flow, interval);
+    }
+    let filled = figure.filled() / (site.link as f64 / 1e6) * 100.0;
+    let measured = json!({
+        "windows": figure.windows,
+        "filled_percent": filled,
+        "out_of_profile_frames": site.out_of_profile().await?,
+        "link_mbps": site.link as f64 / 1e6,
+        "bmv2": speed,
+    });
+    report.step("link", filled > MIN_FILLED_PERCENT, figure.table(), measured);
     report.say(&format!("figure: {}", svg.display()));
+
+    let mut stall = received.stall;
+    if !site.setup.from_hosts {
+        stall = stall.max(block_in_place(|| applications::run(report, site, interval * APPLICATION_WINDOWS))?);
+    }
+    if !report.ok() {
+        block_in_place(|| explain_failure(site, speed, stall))?;
+    }
+    Ok(())
+}
+
+/// Compares a flow with the rate of its metalink, if it has one.
+fn report_metalink(report: &mut Report, figure: &Figure, flow: &Flow, interval: Duration) {
+    let Some(rate) = flow.provisioned else { return };
+    let provisioned = rate as f64 / 1e6;
+    let (lowest, highest) = figure.extremes(&flow.label);
+    let off = figure.deviation(&flow.label, provisioned) * 100.0;
+
+    let frames = rate as f64 * interval.as_secs_f64() * (1.0 - TRANSITION) / flow.bits() as f64;
+    let tolerance = TOLERANCE_PERCENT.max(TOLERANCE_FRAMES / frames * 100.0);
+    let line = format!(
+        "{}: {lowest:.2} to {highest:.2} Mbit/s in each interval of {} provisioned, {off:.2} % off at most",
+        flow.label,
+        Rate(rate)
+    );
+    let measured =
+        json!({ "provisioned_mbps": provisioned, "lowest_mbps": lowest, "highest_mbps": highest, "off_percent": off });
+    report.step(flow.name, off <= tolerance, vec![line], measured);
+}
+
+/// Warns if the machine, and not the gateway, may have caused a failure. `stall` is the longest delay of the lab's sender.
+fn explain_failure(site: &Site, speed: Option<bmv2::Speed>, stall: Duration) -> anyhow::Result<()> {
+    const REMEDY: &str = "stop other processes, and run the lab again";
+    if stall > HARMFUL_STALL {
+        print_warning(format!("this machine has stalled the lab for {}, which distorts rates; {REMEDY}", human(stall)));
+    }
+    if let Some(speed) = speed
+        && let Some(now) = speed.shortfall(site)?
+    {
+        let needed = speed.max_packet_rate;
+        print_warning(format!("BMv2 now forwards only {now} of the {needed} packets a second that it gets; {REMEDY}"));
+    }
     Ok(())
 }

@@ -10,12 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use parking_lot::Mutex;
+use socket2::SockRef;
 
 use super::flows::{BIN, Flow, FlowKey};
 
 /// Time until a dropped relay's threads end.
 const LOOK: Duration = Duration::from_millis(100);
-const LONGEST_FRAME: usize = 2048;
+pub const LONGEST_FRAME: usize = 2048;
+/// The receive buffer that a socket asks for, bytes, so that a stall of its thread loses nothing. The kernel may give less.
+const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// Socket addresses of a relay's ends, each with that of its peer.
 #[derive(Debug, Clone, Copy)]
@@ -40,17 +43,22 @@ struct Counting {
     begin: Instant,
     /// Bits by flow and [`BIN`].
     counts: Vec<Vec<u64>>,
+    /// Frames of all flows.
+    frames: u64,
 }
 
 impl Counting {
-    fn count(&mut self, frame: &[u8]) {
-        let bin = (self.begin.elapsed().as_nanos() / BIN.as_nanos()) as usize;
+    /// Returns whether the frame belongs to one of the flows.
+    fn count(&mut self, frame: &[u8]) -> bool {
         let mark = FlowKey::of(frame);
-        if let Some(n) = self.flows.iter().position(|flow| Some(flow.mark) == mark)
-            && let Some(cell) = self.counts[n].get_mut(bin)
-        {
-            *cell += self.flows[n].bits();
+        let Some(flow) = self.flows.iter().position(|flow| Some(flow.mark) == mark) else { return false };
+
+        self.frames += 1;
+        let bin = (self.begin.elapsed().as_nanos() / BIN.as_nanos()) as usize;
+        if let Some(cell) = self.counts[flow].get_mut(bin) {
+            *cell += self.flows[flow].bits();
         }
+        true
     }
 }
 
@@ -58,7 +66,7 @@ impl Relay {
     /// Connects a port with a process. Frames of the experiment are counted and dropped; all others are forwarded.
     pub fn start(ends: Ends) -> anyhow::Result<Self> {
         let open = |(far, own): (SocketAddr, SocketAddr)| -> anyhow::Result<Arc<UdpSocket>> {
-            let socket = UdpSocket::bind(own).with_context(|| format!("binding {own}"))?;
+            let socket = bind(own)?;
             socket.connect(far)?;
             socket.set_read_timeout(Some(LOOK))?;
             Ok(Arc::new(socket))
@@ -73,10 +81,10 @@ impl Relay {
             let (port, counting, gone) = (port.clone(), counting.clone(), gone.clone());
             move || {
                 carry(&port, &gone, |frame| {
-                    match &mut *counting.lock() {
-                        Some(counting) if FlowKey::of(frame).is_some() => counting.count(frame),
+                    let is_counted = counting.lock().as_mut().is_some_and(|counting| counting.count(frame));
+                    if !is_counted {
                         // Lost if the process is not running.
-                        _ => drop(device.send(frame)),
+                        let _ = device.send(frame);
                     }
                 });
             }
@@ -87,8 +95,13 @@ impl Relay {
     /// Starts counting the frames that leave the switch's port.
     pub fn count(&self, flows: &[Flow], begin: Instant, length: Duration) {
         let bins = (length.as_nanos() / BIN.as_nanos()) as usize;
-        let counting = Counting { flows: flows.to_vec(), begin, counts: vec![vec![0; bins]; flows.len()] };
+        let counting = Counting { flows: flows.to_vec(), begin, counts: vec![vec![0; bins]; flows.len()], frames: 0 };
         *self.counting.lock() = Some(counting);
+    }
+
+    /// The frames that have been counted so far.
+    pub fn frames(&self) -> u64 {
+        self.counting.lock().as_ref().map_or(0, |counting| counting.frames)
     }
 
     /// Stops counting. Returns bits by flow and [`BIN`].
@@ -106,6 +119,13 @@ impl Drop for Relay {
             let _ = thread.join();
         }
     }
+}
+
+/// A socket with a large receive buffer.
+pub fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
+    let socket = UdpSocket::bind(address).with_context(|| format!("binding {address}"))?;
+    SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER)?;
+    Ok(socket)
 }
 
 fn carry(from: &UdpSocket, gone: &AtomicBool, mut to: impl FnMut(&[u8])) {

@@ -1,6 +1,6 @@
 //! Processes of the experiment: a switch with its controller, two routers, and the endpoint.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ use dmux_tables::P4INFO_TEXT;
 use dmux_wire::{GatewayId, MacAddr, ProtocolId, ProviderId};
 use serde_json::Value;
 use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{self, Endpoint};
 
+use super::channel::Channel;
 use super::relay::{Ends, Relay};
 use super::{Setup, bmv2};
 use crate::operator::{LOAD_PATIENCE, Operator};
@@ -34,7 +35,9 @@ pub const ENDPOINT: MacAddr = MacAddr([2, 0, 0, 0, 3, 2]);
 /// Switch ports of the legacy senders.
 pub const SENDER_PORTS: [u16; 2] = [3, 4];
 pub const ENDPOINT_PORT: u16 = 2;
-const PORTS: u16 = 5;
+pub const PORTS: u16 = 5;
+/// Rate of the access link with the embedded switch, bit/s.
+const LINK: u64 = 100_000_000;
 const PROVIDER: ProviderId = ProviderId(7);
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -49,7 +52,7 @@ pub struct Net {
     pub port: u16,
     /// Rate of the endpoint's metalink, in percent of the link's.
     percent: u64,
-    /// Its names with the embedded switch, and with BMv2.
+    /// The names of its step with the embedded switch, and with BMv2.
     pub names: [&'static str; 2],
 }
 
@@ -76,9 +79,9 @@ const fn router(last: u8) -> SocketAddrV4 {
 }
 
 impl Net {
-    /// Rate of the endpoint's metalink, bit/s.
-    pub fn rate(&self, setup: Setup) -> u64 {
-        setup.link() / 100 * self.percent
+    /// Rate of the endpoint's metalink on a link of this rate, bit/s.
+    pub fn rate(&self, link: u64) -> u64 {
+        link / 100 * self.percent
     }
 
     /// MAC address of the router.
@@ -95,9 +98,13 @@ pub fn sender_mac(port: u16) -> MacAddr {
 /// Running processes and the relays between them.
 pub struct Site {
     pub setup: Setup,
-    testbed: Testbed,
+    /// Rate of the access link, bit/s.
+    pub link: u64,
+    pub testbed: Testbed,
     pub gateway: Gateway,
     pub processes: Processes,
+    /// The applications' sockets, in the order of [`NETS`].
+    pub channels: [Channel; 2],
     /// Relays by switch port, from 1.
     relays: Vec<Relay>,
     /// The link from each process to its relay.
@@ -131,31 +138,27 @@ impl Site {
             }
         }
         gateway.add_access_lan("lan", &lan);
-        gateway.set_port_rate(ENDPOINT_PORT, setup.link());
+        gateway.set_port_rate(ENDPOINT_PORT, LINK);
 
         let testbed = testbed(dir)?;
         let mut patches = JoinSet::new();
         if setup.is_bmv2 {
             gateway.switch.kind = SwitchKind::Bmv2;
-            patches = bmv2::set_up(&testbed, &mut gateway, setup.link())?;
+            patches = bmv2::set_up(&testbed, &mut gateway)?;
         }
 
         let processes = Processes::default();
-        let mut site = Self { setup, testbed, gateway, processes, relays, links, _patches: patches };
+        let channels = [Channel::new()?, Channel::new()?];
+        let mut site =
+            Self { setup, link: LINK, testbed, gateway, processes, channels, relays, links, _patches: patches };
         // A compilation during the experiment would disturb its rates.
         site.testbed.compiles_at_load = true;
         site.processes.add_all(site.testbed.start_gateway(&site.gateway)?);
         site.testbed.issue_provider(PROVIDER, &NETS.map(|net| net.protocol))?;
-        for net in &NETS {
-            site.start_router(net)?;
+        for (index, net) in NETS.iter().enumerate() {
+            site.start_router(net, site.channels[index].server.local_addr()?)?;
         }
         Ok(site)
-    }
-
-    /// Creates the access link and the metanets, and waits until the switch is programmed.
-    pub(crate) async fn ready(&self, link: u64) -> anyhow::Result<()> {
-        self.promise(link).await?;
-        self.routers_are_there().await
     }
 
     /// The relay of a port.
@@ -163,33 +166,33 @@ impl Site {
         self.relays.get(usize::from(port).wrapping_sub(1)).context("no such port")
     }
 
-    fn link(&self, port: u16) -> anyhow::Result<LinkSpec> {
+    fn link_of(&self, port: u16) -> anyhow::Result<LinkSpec> {
         self.links.get(usize::from(port).wrapping_sub(1)).copied().context("no such port")
     }
 
-    fn start_router(&mut self, net: &Net) -> anyhow::Result<()> {
+    fn start_router(&mut self, net: &Net, application: SocketAddr) -> anyhow::Result<()> {
         let router = Router {
             name: &format!("router{}", net.protocol),
             address: *net.router.ip(),
             protocol: net.protocol,
             provider: PROVIDER,
-            link: self.link(net.port)?,
+            link: self.link_of(net.port)?,
             mac: net.router_mac(),
             gateway_mac: GATEWAY_MAC,
         };
         self.testbed.issue_router(router.name, PROVIDER, router.address)?;
-        self.processes.add(self.testbed.start_router(&router, &[])?);
+        self.processes.add(self.testbed.start_router(&router, &["--socket", &application.to_string()])?);
         Ok(())
     }
 
-    async fn access(&self) -> anyhow::Result<AccessClient<Channel>> {
+    async fn access(&self) -> anyhow::Result<AccessClient<transport::Channel>> {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.gateway.api))?.timeout(PATIENCE);
         Ok(AccessClient::new(endpoint.connect_lazy()))
     }
 
     /// Makes half of the link assignable, as the paper does. Both metanets admit the endpoint automatically.
-    async fn promise(&self, link: u64) -> anyhow::Result<()> {
-        let capacity = link / 2;
+    pub(crate) async fn offer_metanets(&self) -> anyhow::Result<()> {
+        let capacity = self.link / 2;
         let wanted = AccessLink {
             id: Some(AccessLinkName { gateway: GATEWAY.0.0.into(), name: "lan".into() }),
             capacity,
@@ -205,7 +208,7 @@ impl Site {
             let metanet = Metanet {
                 id: Some(MetanetName { protocol: net.protocol.0.into(), provider: 0 }),
                 name: format!("metanet {}", net.protocol),
-                admit_up_to: Some(net.rate(self.setup)),
+                admit_up_to: Some(net.rate(self.link)),
                 ..Metanet::default()
             };
             self.access().await?.put_metanet(metanet).await?;
@@ -213,7 +216,8 @@ impl Site {
         Ok(())
     }
 
-    async fn routers_are_there(&self) -> anyhow::Result<()> {
+    /// Waits until the routers are registered, and the switch is programmed.
+    pub(crate) async fn until_programmed(&self) -> anyhow::Result<()> {
         let operator = Operator::new(self.gateway.api)?;
         let look = async || {
             let registered = operator.routers().await?.len() == NETS.len();
@@ -225,11 +229,17 @@ impl Site {
 
     /// Starts the endpoint. Returns its MLIs, in the order of [`NETS`].
     pub(crate) async fn connect(&mut self) -> anyhow::Result<Vec<u32>> {
-        let link = self.link(ENDPOINT_PORT)?.to_string();
+        let link = self.link_of(ENDPOINT_PORT)?.to_string();
         let mac = ENDPOINT.to_string();
-        let [first, second] = NETS.map(|net| format!("--connect={}@{}:long", net.protocol, net.rate(self.setup)));
-        let arguments = ["endpoint", "--output", "json", "--link", &link, "--mac", &mac, &first, &second];
+        let mut options = Vec::new();
+        for (net, channel) in NETS.iter().zip(&self.channels) {
+            options.push(format!("--connect={}@{}:long", net.protocol, net.rate(self.link)));
+            options.push(format!("--carry={}={}", net.protocol, channel.endpoint_link()?));
+        }
+        let mut arguments = vec!["endpoint", "--output", "json", "--link", &link, "--mac", &mac];
+        arguments.extend(options.iter().map(String::as_str));
         self.processes.add(self.testbed.start("endpoint", &arguments)?);
+
         let endpoint = self.processes.get("endpoint")?;
         until_async(PATIENCE, "the endpoint is connected", async || Ok(mlis(&endpoint.log()).transpose())).await?
     }
