@@ -18,8 +18,9 @@ use dmux_mechanisms::Backoff;
 const CHECK_INTERVAL: Backoff = Backoff { min: Duration::from_millis(300), max: Duration::from_secs(20) };
 /// Time for the gateway's answer to a check, before the router is probed.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
-/// Further time for the answer of either, before the metalink counts as silent.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Further time for the answer of either, before the metalink counts as silent. It grows with each false alarm, because the
+/// router may be far away.
+const PROBE_TIMEOUT: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(4) };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -36,11 +37,13 @@ pub(super) struct AnswerTimeout {
     /// Time of the first packet that was sent after the last received one, and after the last check.
     since: Option<Duration>,
     interval: Duration,
+    /// Silences that a packet has ended since the gateway last answered.
+    false_alarms: u32,
 }
 
 impl Default for AnswerTimeout {
     fn default() -> Self {
-        Self { state: State::Working, since: None, interval: CHECK_INTERVAL.min }
+        Self { state: State::Working, since: None, interval: CHECK_INTERVAL.min, false_alarms: 0 }
     }
 }
 
@@ -57,7 +60,8 @@ impl AnswerTimeout {
 
     /// Records a packet. It shows that the switch forwards, even while its controller is away.
     pub(super) fn received(&mut self) {
-        *self = Self::default();
+        let false_alarms = self.false_alarms.saturating_add(self.is_silent().into());
+        *self = Self { false_alarms, ..Self::default() };
     }
 
     /// Time of the next check.
@@ -86,9 +90,14 @@ impl AnswerTimeout {
     /// Follows a check. `is_unanswered`: the gateway owes the answer to a renewal. Returns whether to probe the router,
     /// which is also due after a silence, because the router may have been given up meanwhile.
     pub(super) fn advance(&mut self, now: Duration, is_unanswered: bool) -> bool {
+        if !is_unanswered {
+            self.false_alarms = 0;
+        }
+
+        let probe_timeout = PROBE_TIMEOUT.nth(self.false_alarms);
         let (state, should_probe) = match self.state {
             state if !is_unanswered => (State::Working, state == State::Silent),
-            State::Checking { until } if until <= now => (State::Probing { until: now + PROBE_TIMEOUT }, true),
+            State::Checking { until } if until <= now => (State::Probing { until: now + probe_timeout }, true),
             State::Probing { until } if until <= now => (State::Silent, false),
             state => (state, false),
         };
@@ -168,6 +177,23 @@ mod tests {
 
         assert!(timeout.advance(3 * SECOND, false), "the router is probed");
         assert!(!timeout.is_silent());
+    }
+
+    #[test]
+    fn a_distant_router_stops_causing_false_alarms_while_the_controller_is_down() {
+        const ROUND_TRIP: Duration = SECOND;
+        let mut timeout = AnswerTimeout::default();
+        let mut was_silent = Vec::new();
+        for round in 1..=5 {
+            let checked = 10 * round * SECOND;
+            timeout.checked(checked);
+            timeout.advance(checked + CHECK_TIMEOUT, true);
+            timeout.advance(checked + ROUND_TRIP, true);
+            was_silent.push(timeout.is_silent());
+            timeout.received();
+        }
+
+        assert_eq!(was_silent, [true, true, false, false, false]);
     }
 
     #[test]

@@ -101,8 +101,10 @@ pub(super) struct Connection {
     abandoned: Option<Abandoned>,
     /// Time at which the last renewal was first sent.
     renewed: Duration,
-    /// Consecutive refusals.
+    /// Consecutive refusals that will pass, for the back-off.
     failures: u32,
+    /// Refusals whose cause the endpoint has tried to remove since its last metalink or its last report.
+    remedies: u32,
     leaving: bool,
     doubt: Doubt,
 }
@@ -117,6 +119,7 @@ impl Connection {
             abandoned: None,
             renewed: Duration::ZERO,
             failures: 0,
+            remedies: 0,
             leaving: false,
             doubt: Doubt::None,
         }
@@ -200,6 +203,7 @@ impl Connection {
     /// Asks at once, because the endpoint may be on another LAN or at another port.
     pub(super) fn reconnect(&mut self, desk: &mut StepContext<'_>) {
         self.failures = 0;
+        self.remedies = 0;
         if self.held.is_some() {
             self.doubt = Doubt::Checking;
             self.send(desk, RequestKind::Renew);
@@ -323,6 +327,7 @@ impl Connection {
                 let wish = Duration::from_millis(pending.retry_after_ms.into());
                 let retry_after = wish.clamp(desk.timers.first_retry, MAX_PENDING);
                 self.failures = 0;
+                self.remedies = 0;
                 self.step = Step::Resting { until: desk.now.mono + retry_after };
                 let event = Event::Pending { metanet: self.metanet(), retry_after };
                 desk.out.push(Action::Tell(event));
@@ -351,6 +356,7 @@ impl Connection {
         self.claims.granted(connected.request);
         self.abandoned = None;
         self.failures = 0;
+        self.remedies = 0;
         self.doubt = Doubt::None;
         let event = match old {
             Some(old) if old.mli != held.mli => {
@@ -421,12 +427,13 @@ impl Connection {
     /// Removes the cause of a refused claim, if that lies in the endpoint's own past. Returns the pause before the next
     /// claim.
     fn remedy(&mut self, desk: &mut StepContext<'_>, refused: &Refused) -> Option<Duration> {
-        if self.failures >= MAX_REMEDIES {
+        if self.remedies >= MAX_REMEDIES {
             return None;
         }
 
         let pause = match (refused.code, &self.abandoned) {
             (RefusalCode::Replayed, _) => {
+                // With this code, `fits` is the lowest number of a claim that the gateway accepts.
                 self.claims.skip_to(refused.fits);
                 PAUSE
             }
@@ -437,7 +444,7 @@ impl Connection {
             }
             _ => return None,
         };
-        self.failures += 1;
+        self.remedies += 1;
         Some(pause)
     }
 
@@ -454,6 +461,7 @@ impl Connection {
             return pause.max(asked).min(lease.unwrap_or(desk.timers.refused_retry)).max(PAUSE);
         }
         self.failures = 0;
+        self.remedies = 0;
         if asked.is_zero() { desk.dice.jittered(desk.timers.refused_retry) } else { asked.max(desk.timers.first_retry) }
     }
 

@@ -259,7 +259,9 @@ impl Lan {
     /// Advances the checks, and keeps the metalinks that are of use although no controller renews them.
     fn follow_checks(&mut self, now: Duration) {
         for n in 0..self.answers.len() {
-            self.should_probe |= self.answers[n].advance(now, self.core.awaits_renewal(n));
+            // A yielding lease is not renewed, so only a packet can answer its check.
+            let is_unanswered = self.core.awaits_renewal(n) || self.held(n).is_some_and(|held| held.yields);
+            self.should_probe |= self.answers[n].advance(now, is_unanswered);
             if self.port.has_carrier() && !self.is_silent(n) {
                 self.core.keep(now, n);
             }

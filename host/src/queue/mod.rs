@@ -35,6 +35,8 @@ const MAX_DELAY: Duration = Duration::from_millis(400);
 /// Bounds of the backlog, bytes: TCP's initial window fits on the slowest link, and fast links take bounded memory.
 const MIN_BACKLOG: usize = 10 * FULL_FRAME;
 const MAX_BACKLOG: usize = 8 << 20;
+/// Backlog of own messages that precedes the data, bytes: a round of MTU probes, and a handshake.
+const MAX_OWN_BACKLOG: usize = 16 * FULL_FRAME;
 /// Flows with packets in the queue. Further ones share [`FlowId::SHARED`].
 const MAX_FLOWS: usize = 1024;
 /// An overflow drops one more packet for this many flows, so that the search for the longest flow is rare.
@@ -90,16 +92,22 @@ impl FairQueue {
 
     /// Queues a packet. If the queue overflows, the longest flow loses its oldest packets.
     pub(crate) fn push(&mut self, now: Duration, packet: Packet) {
-        let limit = self.pacer.bytes_in(MAX_DELAY).clamp(MIN_BACKLOG, MAX_BACKLOG);
-        match packet.lane {
-            Lane::Own if self.own.bytes >= limit => self.dropped += 1,
-            Lane::Own => self.own.push(now, packet),
-            Lane::Ipv6 { flow, .. } | Lane::Opaque { flow } => {
-                self.data_bytes += packet.frame_len;
-                self.flow(flow).waiting.push(now, packet);
-                self.shrink_to(limit);
-            }
-        }
+        let flow = match packet.lane {
+            Lane::Own if self.own_lane_has_room() => return self.own.push(now, packet),
+            Lane::Own => FlowId::OWN_EXCESS,
+            Lane::Ipv6 { flow, .. } | Lane::Opaque { flow } => flow,
+        };
+
+        self.data_bytes += packet.frame_len;
+        self.flow(flow).waiting.push(now, packet);
+        self.shrink_to(self.pacer.bytes_in(MAX_DELAY).clamp(MIN_BACKLOG, MAX_BACKLOG));
+    }
+
+    /// Whether an own message may precede the data. A router's answers are own messages, and some routers answer in bulk.
+    /// Those become a flow like any other, so that they starve nothing.
+    fn own_lane_has_room(&self) -> bool {
+        let has_excess = self.flows.get(&FlowId::OWN_EXCESS).is_some_and(|excess| excess.waiting.bytes > 0);
+        self.own.bytes < MAX_OWN_BACKLOG && !has_excess
     }
 
     /// The flow with this identifier, which is created if necessary.
@@ -212,7 +220,9 @@ impl FairQueue {
         self.old_flows.clear();
         self.own = Fifo::default();
         self.data_bytes = 0;
-        flows.into_values().flat_map(|flow| flow.waiting.packets).map(|(_, packet)| packet).collect()
+
+        let packets = flows.into_values().flat_map(|flow| flow.waiting.packets).map(|(_, packet)| packet);
+        packets.filter(|packet| packet.lane != Lane::Own).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Maximum lead over the rate, which makes up for the timer's granularity. A gateway's meter allows more.
 const BURST: Duration = Duration::from_millis(5);
-/// Time of a stall that a queue makes up for. With [`BURST`] it stays below the 20 ms of the first gateways' meters.
+/// Time of a stall that a queue makes up for. With [`BURST`] it stays below 20 ms, the meters' burst in early releases.
 const CATCH_UP: Duration = Duration::from_millis(12);
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 const BITS_PER_BYTE: u128 = 8;

@@ -27,6 +27,8 @@ pub(crate) struct FlowId(u64);
 impl FlowId {
     /// The flow of packets that cannot be told apart.
     pub(crate) const SHARED: Self = Self(0);
+    /// The flow of own messages that do not fit into their lane.
+    pub(super) const OWN_EXCESS: Self = Self(1);
 
     /// The flow of all packets with these fields.
     pub(crate) fn of(fields: impl Hash) -> Self {

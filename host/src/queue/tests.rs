@@ -146,8 +146,23 @@ fn own_messages_and_flows_take_bounded_memory() {
         queue.push(Duration::ZERO, packet(port, SMALL, NOT_ECT));
     }
 
-    assert!(queue.backlog() <= 2 * queue.pacer.bytes_in(MAX_DELAY) + FULL_FRAME);
+    assert!(queue.backlog() <= queue.pacer.bytes_in(MAX_DELAY) + MAX_OWN_BACKLOG + FULL_FRAME);
     assert_eq!(queue.flows.len(), MAX_FLOWS + 1, "the others share one");
+}
+
+#[test]
+fn a_flood_of_own_messages_leaves_the_data_its_share() {
+    let mut queue = queue(4 * MBIT);
+    let left = run(&mut queue, 2000, |queue, now| {
+        queue.push(ms(now), packet(BULK_PORT, FULL, NOT_ECT));
+        for _ in 0..20 {
+            queue.push(ms(now), own_message());
+        }
+    });
+
+    let data: usize =
+        left.iter().filter(|(_, packet)| packet.lane != Lane::Own).map(|(_, packet)| packet.frame_len).sum();
+    assert!((480_000..510_000).contains(&data), "{data} of a million bytes");
 }
 
 #[test]

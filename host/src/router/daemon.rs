@@ -170,7 +170,7 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
     ) -> io::Result<()> {
         let Some(delivery) = self.cores.iter().find_map(|core| core.delivery(from, payload)) else {
             let now = self.started.elapsed();
-            if self.pacing.takes(payload) {
+            if self.pacing.handle_answer(payload) {
                 return Ok(());
             }
             let mut lists = self.cores.iter().zip(&mut self.peer_lists);
@@ -224,8 +224,10 @@ impl<T: Transport, S: Sink> RouterDaemon<T, S> {
             }
         }
 
+        self.pacing.sweep(now);
         for RateRequest { route, payload } in self.pacing.take_requests(now) {
-            // A router's own metalink carries no control messages.
+            // A router's own metalink carries no control messages. Any gateway knows the rates, so any of the router's
+            // registration addresses will do.
             let to = match self.cores.first() {
                 Some(core) if route.address == METALINK => core.identity().0.registration,
                 _ => route.address,

@@ -174,8 +174,8 @@ fn send(lan: &mut Lan, datagram: &[u8]) {
     }
 }
 
-/// The lane of a datagram from or to a client. dmux's own messages have none before the data here, because any client could
-/// fill that lane.
+/// The lane of a datagram from or to a client. dmux's own messages do not precede the data here, because any client
+/// could fill that lane.
 fn lane_of(datagram: &[u8]) -> Lane {
     let Ok(Datagram { shim, origin, payload }) = Datagram::parse(datagram) else {
         return Lane::Opaque { flow: FlowId::SHARED };

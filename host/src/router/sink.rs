@@ -105,7 +105,7 @@ pub struct Unfinished {
 /// What [`Unfinished`] packets are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
-    /// The router's own answers, such as advertisements and handshakes. They need no last step.
+    /// Answers of [`Sink::packet`], which are mostly advertisements, handshakes and the echoes of probes. They need no last step.
     Messages,
     /// Data for the clients that its origin headers name.
     Data,

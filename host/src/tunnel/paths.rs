@@ -29,6 +29,7 @@ impl Tunnel {
         let growth = if is_encrypted { OVERHEAD } else { 0 };
         let protocol = self.shim.protocol;
         let mtu = self.send_by_metalink(packets, length, growth, |packet| Lane::of_data(protocol, packet, 0)).await;
+        // The gateway adds an origin header on the way to the router, so an encrypted packet leaves room for that, too.
         self.reduce_mtu(mtu, if is_encrypted { OVERHEAD + ORIGIN_LEN } else { 0 });
         Ok(())
     }

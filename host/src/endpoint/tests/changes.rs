@@ -94,6 +94,18 @@ fn a_host_that_restarts_with_an_earlier_clock_skips_to_the_gateways_number() {
     assert_eq!(gateway.metalinks[&metanet(41)].request, earlier_number + 1);
 }
 
+#[test]
+fn an_election_does_not_use_up_the_remedies_for_an_earlier_clock() {
+    let mut gateway = Gateway::new(LEASE);
+    connected(&mut gateway, &[wanted(41, 1000)]);
+    gateway.metalinks.get_mut(&metanet(41)).unwrap().request += 3_600_000_000;
+    gateway.busy = 3;
+
+    let mut restarted = endpoint(&[wanted(41, 1000)], 2);
+    let actions = restarted.start(at(2 * SECOND));
+    assert!(time_to_connect(&mut restarted, &mut gateway, 2 * SECOND, actions) < 10 * SECOND);
+}
+
 /// Follows the timers of an endpoint whose controller is away. Returns the time of the last step.
 fn keep_without_controller(endpoint: &mut EndpointCore, end: Duration) -> Duration {
     let mut now = SECOND;

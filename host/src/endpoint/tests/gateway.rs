@@ -35,6 +35,8 @@ pub(super) struct Gateway {
     pub(super) id: u16,
     pub(super) lease: Duration,
     pub(super) capacity: u64,
+    /// Number of claims that it will refuse as busy.
+    pub(super) busy: u32,
     /// Metanets whose owner decides on requests, and the request that the owner has approved.
     pub(super) decided_by_owner: BTreeMap<MetanetId, Option<u64>>,
     /// Public key of the certificates that it requires.
@@ -52,6 +54,7 @@ impl Gateway {
             id: 1,
             lease,
             capacity: 100_000_000,
+            busy: 0,
             decided_by_owner: BTreeMap::new(),
             authenticate: None,
             attached: None,
@@ -184,6 +187,11 @@ impl Gateway {
     }
 
     fn connect(&mut self, now: Duration, connect: &Connect) -> Kind {
+        if self.busy > 0 {
+            self.busy -= 1;
+            return refused(RefusalCode::Busy, 0, 0);
+        }
+
         let id = connect.metanet;
         if self.decided_by_owner.get(&id).is_some_and(|decided| *decided != Some(connect.request)) {
             return Kind::Pending(Pending { retry_after_ms: 1000 });

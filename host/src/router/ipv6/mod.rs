@@ -282,7 +282,9 @@ impl FirstHop {
     /// Updates an active client and its return path. Returns an advertisement if one is due.
     fn refresh(&mut self, now: Duration, subnet: u64, way: ReturnPath) -> Option<Vec<u8>> {
         let client = self.clients.get_mut(subnet)?;
-        let due = client.advertised.is_none_or(|at| now.saturating_sub(at) >= ADVERTISE_EVERY);
+        // The client must stop using ECN when this router's own metalink comes up.
+        let loses_ecn = client.takes_ecn && way.gateway == METALINK && client.way.gateway != METALINK;
+        let due = loses_ecn || client.advertised.is_none_or(|at| now.saturating_sub(at) >= ADVERTISE_EVERY);
         if due || client.way != way || !client.here {
             self.news.push(subnet);
         }

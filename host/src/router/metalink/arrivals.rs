@@ -2,7 +2,7 @@
 //!
 //! These packets have many senders, so no sender can queue them, and the gateway's meter passes them in bursts. TCP gets a
 //! fraction of the rate that way. Here they are delayed as a link of that rate would delay them. The acknowledgements then pace
-//! the senders, and the queue's signals reach them before the meter's burst is used up.
+//! the senders, and the meter drops only what a link with a buffer of its burst would drop.
 
 use std::time::Duration;
 

@@ -52,7 +52,8 @@ impl Metalink {
     /// The metalink of a client whose packets go to the gateway at `address`; `None` if the client has a tunnel.
     pub(super) fn of(address: SocketAddrV4, protocol: ProtocolId, client: Origin) -> Option<Self> {
         let Origin::Metalink { mli, gateway } = client else { return None };
-        // The origin of an encrypted session looks like a metalink. It gets here if the session has ended.
+        // The origin of an encrypted session looks like a metalink. It gets here if the session has ended, and
+        // `Sink::finish` then drops the packet.
         if session_at(&client).is_some() {
             return None;
         }
@@ -157,19 +158,23 @@ impl Pacing {
         batches
     }
 
-    /// The requests for rates that are due.
-    pub(super) fn take_requests(&mut self, now: Duration) -> Vec<RateRequest> {
+    /// Removes unused queues and rates, if that is due.
+    pub(super) fn sweep(&mut self, now: Duration) {
         if now >= self.next_sweep {
             self.next_sweep = now + SWEEP_INTERVAL;
             self.queues.retain(|_, queue| !queue.is_idle(now));
             self.rates.forget_unused(now);
         }
+    }
+
+    /// The requests for rates that are due.
+    pub(super) fn take_requests(&mut self, now: Duration) -> Vec<RateRequest> {
         self.rates.take_requests(now)
     }
 
     /// Handles the payload of a datagram that is no client's packet. Returns whether it was the answer to a request.
-    pub(super) fn takes(&mut self, payload: &[u8]) -> bool {
-        self.rates.takes(payload)
+    pub(super) fn handle_answer(&mut self, payload: &[u8]) -> bool {
+        self.rates.handle_answer(payload)
     }
 
     /// Notes a packet from a metalink, so that its rate is remembered while the router has nothing to send.

@@ -18,7 +18,7 @@ use super::{Metalink, Route};
 use crate::router::core::control_datagram;
 
 /// Intervals between two rounds of requests. They grow without answers, because gateways of earlier releases never answer.
-const ROUNDS: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(16) };
+const ROUNDS: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(8) };
 /// Time after which a metalink without packets in either direction is forgotten. Clients send a keepalive every 20 s.
 const LIFETIME: Duration = Duration::from_secs(120);
 /// Known metalinks: as many as a cluster can have. Packets to further ones are not queued.
@@ -65,7 +65,7 @@ struct RouteRates {
     new: Vec<u32>,
     /// MLIs that have had packets since the last round.
     busy: Vec<u32>,
-    next_round: Duration,
+    last_round: Duration,
     unanswered_rounds: u32,
 }
 
@@ -87,12 +87,13 @@ impl RateTable {
             && let Some(known) = route.metalinks.get_mut(&metalink.mli)
         {
             known.used_at = now;
+            let rate = known.rate;
             if !known.is_busy {
                 known.is_busy = true;
                 route.busy.push(metalink.mli);
-                self.due = earliest(self.due, route.next_round);
+                self.due = earliest(self.due, route.next_round());
             }
-            return known.rate;
+            return rate;
         }
 
         self.add(now, metalink);
@@ -107,7 +108,7 @@ impl RateTable {
 
         let route = self.routes.entry(metalink.route).or_insert_with(|| RouteRates {
             nonce: self.random.next_u64(),
-            next_round: now + ROUNDS.min,
+            last_round: now,
             ..RouteRates::default()
         });
         route.metalinks.insert(metalink.mli, Known { rate: None, used_at: now, is_busy: false });
@@ -142,14 +143,14 @@ impl RateTable {
             let mlis = rates.take_wanted(now);
             requests.extend(mlis.chunks(MAX_RATES).filter_map(|mlis| request(*route, rates.nonce, mlis)));
             if !rates.busy.is_empty() {
-                self.due = earliest(self.due, rates.next_round);
+                self.due = earliest(self.due, rates.next_round());
             }
         }
         requests
     }
 
     /// Handles the payload of a datagram. Returns whether it was the answer to a request.
-    pub(super) fn takes(&mut self, payload: &[u8]) -> bool {
+    pub(super) fn handle_answer(&mut self, payload: &[u8]) -> bool {
         if self.routes.is_empty() {
             return false;
         }
@@ -159,6 +160,9 @@ impl RateTable {
         let Some(route) = self.routes.values_mut().find(|route| route.nonce == nonce) else { return false };
 
         route.learn(&answer);
+        if !route.busy.is_empty() {
+            self.due = earliest(self.due, route.next_round());
+        }
         true
     }
 
@@ -173,10 +177,15 @@ impl RateTable {
 }
 
 impl RouteRates {
+    fn next_round(&self) -> Duration {
+        // The answer to the last round may still be on its way.
+        self.last_round + ROUNDS.nth(self.unanswered_rounds.saturating_sub(1))
+    }
+
     /// The MLIs to ask about now.
     fn take_wanted(&mut self, now: Duration) -> Vec<u32> {
         let mut wanted = std::mem::take(&mut self.new);
-        if self.busy.is_empty() || now < self.next_round {
+        if self.busy.is_empty() || now < self.next_round() {
             return wanted;
         }
 
@@ -186,7 +195,7 @@ impl RouteRates {
                 wanted.push(mli);
             }
         }
-        self.next_round = now + ROUNDS.nth(self.unanswered_rounds);
+        self.last_round = now;
         self.unanswered_rounds = self.unanswered_rounds.saturating_add(1);
         wanted
     }

@@ -75,13 +75,14 @@ impl World {
 
     fn pass(&mut self, time: Duration) {
         self.now += time;
+        self.pacing.sweep(self.now);
         for request in self.pacing.take_requests(self.now) {
             self.requests += 1;
             let (nonce, body) = decoded(&request);
             if let Some(rate) = self.rate {
                 let answer = answer(nonce, &body.mlis, rate, self.overhead);
                 assert!(answer.len() <= request.payload.len(), "a gateway sends no longer answer");
-                assert!(self.pacing.takes(&answer));
+                assert!(self.pacing.handle_answer(&answer));
             }
         }
 
@@ -164,6 +165,29 @@ fn a_rate_holds_while_the_controller_is_down() {
 }
 
 #[test]
+fn the_first_answer_after_an_outage_ends_the_back_off() {
+    let mut world = World::knowing([MLI], Some(2 * MBIT), 0);
+    let send_for_100_ms = |world: &mut World| {
+        world.pacing.admit(world.now, batch(Content::Data, &[on_metalink(MLI)]));
+        world.pass(ms(100));
+    };
+    world.rate = None;
+    for _ in 0..600 {
+        send_for_100_ms(&mut world);
+    }
+
+    world.rate = Some(2 * MBIT);
+    let unanswered = world.requests;
+    while world.requests == unanswered {
+        send_for_100_ms(&mut world);
+    }
+    for _ in 0..30 {
+        send_for_100_ms(&mut world);
+    }
+    assert_eq!(world.requests - unanswered, 4, "one in each second");
+}
+
+#[test]
 fn a_gateway_that_never_answers_gets_all_packets_at_once_and_few_requests() {
     let mut world = World::knowing([MLI], None, 0);
     for _ in 0..600 {
@@ -171,7 +195,7 @@ fn a_gateway_that_never_answers_gets_all_packets_at_once_and_few_requests() {
         world.pass(ms(100));
     }
 
-    assert!((5..=10).contains(&world.requests), "{} requests in a minute", world.requests);
+    assert!((8..=12).contains(&world.requests), "{} requests in a minute", world.requests);
 }
 
 #[test]
@@ -181,11 +205,11 @@ fn only_an_answer_with_the_nonce_counts_however_late_it_is() {
     pacing.admit(Duration::ZERO, packets.clone());
     let (nonce, _) = decoded(&pacing.take_requests(Duration::ZERO)[0]);
 
-    assert!(!pacing.takes(&answer(nonce ^ 1, &[MLI], 1, 0)));
+    assert!(!pacing.handle_answer(&answer(nonce ^ 1, &[MLI], 1, 0)));
     assert!(pacing.admit(ms(2000), packets.clone()).is_some());
     assert_eq!(pacing.take_requests(ms(2000)).len(), 1);
 
-    assert!(pacing.takes(&answer(nonce, &[MLI], MBIT, 0)));
+    assert!(pacing.handle_answer(&answer(nonce, &[MLI], MBIT, 0)));
     assert_eq!(pacing.admit(ms(3000), packets), None);
 }
 
