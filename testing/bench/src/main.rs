@@ -44,6 +44,7 @@ mod joined;
 mod joining;
 mod keepalives;
 mod learners;
+mod leases;
 mod load;
 mod machine;
 mod metalinks;
@@ -80,7 +81,7 @@ mod writes;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::gateway::Pipeline;
@@ -104,9 +105,12 @@ struct Cli {
 /// Selection and duration of the measurements.
 #[derive(Debug, Clone, Args)]
 pub struct Options {
-    /// Measure only these sections; docs/benchmarks.md is then left alone
+    /// Measure only these sections; docs/benchmarks.md is then left alone, except with --fill
     #[arg(long, value_enum, value_name = "SECTION", value_delimiter = ',')]
     only: Vec<Name>,
+    /// With `--only leases`: write that section's tables to docs/benchmarks.md, and leave the other tables alone
+    #[arg(long, requires = "only", conflicts_with_all = ["quick", "out"])]
+    fill: bool,
     /// Short runs, one repetition, to check that everything works; docs/benchmarks.md is left alone
     #[arg(long)]
     quick: bool,
@@ -232,6 +236,17 @@ enum Internal {
         #[arg(long)]
         quick: bool,
     },
+    /// One switch of the section leases, inside a network namespace.
+    Leases {
+        #[arg(value_enum)]
+        switch: leases::Switch,
+        #[arg(long)]
+        pipeline: PathBuf,
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
     /// The section joined, inside a network namespace.
     Joined {
         #[arg(long)]
@@ -329,6 +344,8 @@ enum Name {
     Groups,
     /// 10,000 metalinks on one gateway: connecting, and renewing their leases
     Metalinks,
+    /// TCP, pings and a video on a metalink, beside tc tbf and CAKE
+    Leases,
     /// Sockets of a metanet beside UDP sockets: CPU, isolation, 10,000 sockets (needs root)
     Sockets,
     /// Programs of two hosts over dmux, and over wireguard-go
@@ -369,6 +386,9 @@ fn main() -> Result<()> {
         Some(Command::Internal(Internal::Nat { pipeline, quick })) => nat::run(&pipeline, quick),
         Some(Command::Internal(Internal::Memory)) => groups::measure_memory(),
         Some(Command::Internal(Internal::Hosts { pipeline, dir, quick })) => hosts::run(&pipeline, &dir, quick),
+        Some(Command::Internal(Internal::Leases { switch, pipeline, dir, quick })) => {
+            leases::run(switch, &pipeline, &dir, quick)
+        }
         Some(Command::Internal(Internal::Joined { dir, quick })) => joined::run(&dir, quick),
         Some(Command::Internal(Internal::Routing { part, pipeline, busy_minutes, quick })) => {
             routing::run(part, &pipeline, quick, busy_minutes)
@@ -420,6 +440,11 @@ fn last_results() -> Result<PathBuf> {
 }
 
 fn bench(options: &Options) -> Result<()> {
+    ensure!(
+        !options.fill || options.only == [Name::Leases],
+        "--fill needs `--only leases`: the other tables share the conditions of one whole run"
+    );
+
     let root = root();
     let pipeline = Pipeline::load(&options.pipeline)?;
     let plain = Pipeline::load(&programs().join("router"))?;
@@ -463,6 +488,7 @@ fn bench(options: &Options) -> Result<()> {
             }
             Name::Groups => ("anycast groups", groups::measure(options, dir.path())),
             Name::Metalinks => ("10 000 metalinks on one gateway", metalinks::measure(options, dir.path())),
+            Name::Leases => (leases::TITLE, Ok(leases::measure(options, dir.path()))),
             Name::Sockets => {
                 let svg = out.as_ref().map(|out| out.with_file_name("sockets.svg"));
                 (sockets::TITLE, sockets::measure(options, svg.as_deref()))
@@ -491,6 +517,9 @@ fn bench(options: &Options) -> Result<()> {
         let run = Run { conditions, sections };
         std::fs::write(last_results()?, serde_json::to_vec(&run)?).context("the results cannot be saved")?;
         run.publish(&root)?;
+        println!("written to docs/benchmarks.md");
+    } else if options.fill {
+        Run { conditions, sections }.publish_leases(&root)?;
         println!("written to docs/benchmarks.md");
     }
     Ok(())

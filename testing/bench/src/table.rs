@@ -33,7 +33,8 @@ impl Cell {
         Self::Samples(samples)
     }
 
-    fn median(&self) -> Option<f64> {
+    /// `None` unless the cell is measured.
+    pub fn median(&self) -> Option<f64> {
         match self {
             Self::Samples(s) => Some(median(s)),
             _ => None,

@@ -1,6 +1,7 @@
 //! Fills the tables of docs/benchmarks.md and of the README with the results of one run.
 //!
-//! A page marks a generated part by `<!-- NAME -->` and `<!-- end -->`. `tables.txt` has the rows of each name.
+//! A page marks a generated part by `<!-- NAME -->` and `<!-- end -->`. `tables.txt` has the rows of each name,
+//! except for the grids of the section leases.
 
 mod drawing;
 
@@ -9,11 +10,15 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::leases;
 use crate::table::{Cell, Row, Section, escape, number};
 
 const TABLES: &str = include_str!("tables.txt");
 const SUMMARY: &str = "summary";
 const END: &str = "<!-- end -->";
+const PAGE: &str = "docs/benchmarks.md";
+/// The text in place of a missing figure.
+pub const NOT_MEASURED: &str = "not measured";
 
 /// The results of a run.
 #[derive(Serialize, Deserialize)]
@@ -94,7 +99,7 @@ impl Run {
             // The terminal has the reason for a missing figure.
             let figure = |cell: fn(&Row) -> &Cell| match row.map(cell) {
                 Some(cell @ Cell::Samples(_)) => grouped_by_commas(&cell.text()),
-                _ => "not measured".to_owned(),
+                _ => NOT_MEASURED.to_owned(),
             };
             let unit = row.filter(|row| !row.unit.is_empty()).map(|row| format!(", {}", row.unit)).unwrap_or_default();
             text += &format!("| {}{} | {} |", line.label, escape(&unit), figure(|row| &row.ours));
@@ -117,18 +122,38 @@ impl Run {
         for table in lines().chunk_by(|a, b| a.table == b.table) {
             page = replace_part(&page, table[0].table, &self.table(table))?;
         }
+        self.fill_leases(&page)
+    }
+
+    /// The section leases states its own conditions, because it can be measured again alone.
+    fn fill_leases(&self, page: &str) -> Result<String> {
+        let section = self.sections.iter().find(|section| section.title == leases::TITLE);
+        let rows = section.map(|section| section.rows.as_slice()).unwrap_or_default();
+
+        let run = format!("The run of these tables: {}.\n", self.conditions.join(",\n"));
+        let mut page = replace_part(page, "leases-run", &run)?;
+        for (name, table) in leases::tables(rows) {
+            page = replace_part(&page, name, &table)?;
+        }
         Ok(page)
+    }
+
+    /// Writes only the tables of the section leases.
+    pub fn publish_leases(&self, root: &Path) -> Result<()> {
+        let file = root.join(PAGE);
+        let page = std::fs::read_to_string(&file).with_context(|| format!("{PAGE} cannot be read"))?;
+        std::fs::write(&file, self.fill_leases(&page)?).with_context(|| format!("{PAGE} cannot be written"))
     }
 
     /// Writes the page, its drawing, and the README's rows.
     pub fn publish(&self, root: &Path) -> Result<()> {
         let read = |file| std::fs::read_to_string(root.join(file)).with_context(|| format!("{file} cannot be read"));
-        let page = self.fill(&read("docs/benchmarks.md")?)?;
+        let page = self.fill(&read(PAGE)?)?;
         let readme = repeat_rows(&read("README.md")?, &page)?;
         let summary = lines().into_iter().filter(|line| line.table == SUMMARY);
         let bars = summary.filter_map(|line| Some((format!("{} ({})", line.label, line.peer), self.ratio(&line)?)));
         let drawing = drawing::bars(&bars.collect::<Vec<_>>());
-        for (file, text) in [("docs/benchmarks.md", page), ("docs/benchmarks.svg", drawing), ("README.md", readme)] {
+        for (file, text) in [(PAGE, page), ("docs/benchmarks.svg", drawing), ("README.md", readme)] {
             std::fs::write(root.join(file), text).with_context(|| format!("{file} cannot be written"))?;
         }
         Ok(())
@@ -214,6 +239,20 @@ mod tests {
         section.rows.push(Row { peer: Cell::samples(vec![5000.0]), ..ours });
         let page = Run { conditions: Vec::new(), sections: vec![section] }.fill(&read("docs/benchmarks.md")).unwrap();
         assert!(page.contains(", 1/s | 2,000 (1,000–3,000) | BMv2: 5,000 | 2.5 × worse |"), "{page}");
-        assert_eq!(page.lines().filter(|line| line.contains("not measured")).count(), lines().len() - 1);
+        let missing = |text: &str| text.lines().filter(|line| line.contains(NOT_MEASURED)).count();
+        let of_leases: usize = leases::tables(&[]).iter().map(|(_, table)| missing(table)).sum();
+        assert_eq!(missing(&page), lines().len() - 1 + of_leases);
+    }
+
+    #[test]
+    fn a_run_of_leases_alone_keeps_the_other_tables() {
+        let before = read(PAGE);
+        let run = Run { conditions: vec!["date today".to_owned()], sections: Vec::new() };
+        let after = run.fill_leases(&before).unwrap();
+
+        assert!(after[part(&after, "leases-run").unwrap()].contains("date today"));
+        for name in lines().iter().map(|line| line.table).chain(["run"]) {
+            assert_eq!(after[part(&after, name).unwrap()], before[part(&before, name).unwrap()]);
+        }
     }
 }
