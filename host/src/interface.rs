@@ -25,6 +25,9 @@ const ADDRESSES: usize = 12;
 const AUX: usize = mem::size_of::<libc::cmsghdr>();
 /// Buffer size for that one control message, as no other is enabled.
 const CONTROL: usize = AUX + mem::size_of::<libc::tpacket_auxdata>();
+/// Size of the socket's receive buffer, bytes. The kernel's default holds only 5 ms at 200 Mbit/s, which is less than the
+/// bursts of a router's queue.
+const RECEIVE_BUFFER: c_int = 4 << 20;
 const TC_PRIO_INTERACTIVE: u32 = 6;
 /// `PACKET_IGNORE_OUTGOING` (Linux 4.20).
 const PACKET_IGNORE_OUTGOING: c_int = 23;
@@ -94,6 +97,7 @@ impl Interface {
         set(PACKET_IGNORE_OUTGOING, "cannot ignore outgoing frames (PACKET_IGNORE_OUTGOING)")?;
         // The first band of pfifo_fast, and the highest priority that needs no privilege.
         socket.set_priority(TC_PRIO_INTERACTIVE).map_err(|e| fail("cannot set the priority", e))?;
+        enlarge_receive_buffer(&socket);
         socket.attach_filter(&substrate_only()).map_err(|e| fail("cannot attach the packet filter", e))?;
 
         // SAFETY: the socket owns the descriptor and keeps it open for its lifetime.
@@ -240,6 +244,14 @@ fn no_such_interface(name: &str) -> io::Error {
 
 fn promiscuous(index: c_int) -> libc::packet_mreq {
     libc::packet_mreq { mr_ifindex: index, mr_type: libc::PACKET_MR_PROMISC as u16, mr_alen: 0, mr_address: [0; 8] }
+}
+
+/// Makes room for bursts. Without CAP_NET_ADMIN, `net.core.rmem_max` limits it. A refusal is no error, because the room only
+/// reduces loss under load.
+fn enlarge_receive_buffer(socket: &Socket) {
+    if set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER).is_err() {
+        let _ = set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, &RECEIVE_BUFFER);
+    }
 }
 
 /// Whether an error is temporary: the interface is missing or down, or has no buffer space.

@@ -33,6 +33,28 @@ fn substrate_frames_cross_interfaces_with_their_tags() {
     });
 }
 
+#[test]
+fn a_burst_waits_in_the_socket_until_it_is_read() {
+    /// More than the kernel's default buffer holds, and less than it grants without privileges.
+    const BURST: usize = 150;
+    inside(|| {
+        cable(End::here("lan"), End::here("far").mac(FAR)).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let lan = Interface::open("lan").unwrap();
+            let far = Interface::open("far").unwrap();
+            let sent = frame(FAR, None, ethernet::SUBSTRATE, &[1; 1400]);
+            for _ in 0..BURST {
+                lan.send(&sent).await.unwrap();
+            }
+
+            for _ in 0..BURST {
+                timeout(PATIENCE, far.receive(&mut [0; 2048])).await.expect("no loss").unwrap();
+            }
+        });
+    });
+}
+
 fn frame(dst: MacAddr, vlan: Option<Vlan>, ether_type: u16, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     Ethernet { dst, src: MacAddr([2, 0, 0, 0, 9, 1]), vlan, ether_type }.emit(&mut frame);
