@@ -24,6 +24,22 @@ fn generated_cases() -> Vec<(usize, Command)> {
     parse::parse(include_str!("../../tofino.stf")).unwrap()
 }
 
+/// The cases, with the credit of a metalink cleared wherever one makes its meter red. Each case expects a fresh switch, but
+/// registers keep their values, and only the program for v1model has this one.
+fn cases_for_v1model() -> Vec<(usize, Command)> {
+    let mut commands = Vec::new();
+    for (line, command) in generated_cases() {
+        if let Command::Meter { name, index: Some(index), .. } = &command
+            && name == "metalink_tx_meter"
+        {
+            let name = "metalink_tx_credit".to_owned();
+            commands.push((line, Command::RegisterWrite { name, index: *index, value: "0".to_owned() }));
+        }
+        commands.push((line, command));
+    }
+    commands
+}
+
 /// Reads the table of stages in the resource report of `make p4`.
 #[test]
 fn the_program_for_tofino_fits_the_chip() {
@@ -44,7 +60,7 @@ fn the_program_for_tofino_fits_the_chip() {
 
 #[tokio::test]
 async fn both_gateway_programs_give_the_same_results() {
-    let commands = generated_cases();
+    let commands = cases_for_v1model();
     let tests = commands.iter().filter(|(_, c)| matches!(c, Command::Test { .. })).count();
     assert!(tests >= 300, "only {tests} tests");
     let outcome = run(&Kind::Ours, &v1model_program(), &commands).await.unwrap();
