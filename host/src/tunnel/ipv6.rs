@@ -22,6 +22,9 @@ use crate::ecn::Ecn;
 /// Any address of the link-local prefix.
 const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
 
+/// Minimum interval of the solicitations that only offer ECN. A router of an earlier release never accepts the offer.
+const ECN_OFFER_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The IPv6 configuration of the client's device.
 #[derive(Debug)]
 pub(super) struct Ipv6Client {
@@ -37,6 +40,8 @@ pub(super) struct Ipv6Client {
     has_duplicate: bool,
     /// Whether the last advertisement on this path said that the router passes congestion marks on.
     router_takes_ecn: bool,
+    /// Time from which ECN may be offered again.
+    next_ecn_offer: Duration,
 }
 
 impl Ipv6Client {
@@ -69,6 +74,7 @@ impl Ipv6Client {
             answers: Vec::new(),
             has_duplicate: false,
             router_takes_ecn: false,
+            next_ecn_offer: Duration::ZERO,
         })
     }
 
@@ -143,7 +149,7 @@ impl Ipv6Client {
                          /var/lib/dbus/machine-id; systemd-machine-id-setup`, and restart `dmux client`"
                     );
                 }
-                self.router_takes_ecn = advertisement.takes_ecn;
+                self.follow_ecn(now, advertisement.takes_ecn);
                 self.kernel.apply(&self.configuration.advertised(now, &advertisement));
             }
             Some(RouterMessage::Identification(answer)) => self.answers.push(answer),
@@ -155,6 +161,16 @@ impl Ipv6Client {
         is_for_kernel
     }
 
+    /// Follows an advertisement. One without ECN may come from a router that has never had this client's solicitation, because
+    /// it has restarted, or has found the client by a keepalive. So the client sends one.
+    fn follow_ecn(&mut self, now: Duration, router_takes_ecn: bool) {
+        self.router_takes_ecn = router_takes_ecn;
+        if !router_takes_ecn && now >= self.next_ecn_offer {
+            self.next_ecn_offer = now + ECN_OFFER_INTERVAL;
+            self.answers.push(solicitation(self.link_local));
+        }
+    }
+
     /// Restores addresses and routes that are missing in the kernel. `removes_routes`: whether it has reported that.
     pub(super) fn restore(&self, now: Duration, removes_routes: bool) {
         self.kernel.restore(&self.configuration.current(now), removes_routes);
@@ -164,6 +180,7 @@ impl Ipv6Client {
     pub(super) fn path_changed(&mut self, now: Duration) {
         self.reachability.path_changed(now);
         self.router_takes_ecn = false;
+        self.next_ecn_offer = now;
     }
 
     /// Packets to the router that are due. If the router has become unreachable, withdraws the routes to the device and

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use socket2::SockRef;
 
 use super::network::Network;
+use super::{connect, talk};
 use crate::support::namespace::{Host, inside_as_root};
 use crate::support::wait;
 
@@ -30,9 +31,7 @@ fn send_with_ecn(from: &Host, to: IpAddr) {
     let _ = socket.send_to(b"ECN", SocketAddr::new(to, DISCARD_PORT));
 }
 
-fn marks_pass_in_both_directions(options: &[&str]) {
-    let network = Network::start();
-    let _client = network.client(options);
+fn marks_pass_in_both_directions(network: &Network) {
     congest(&network.here);
     congest(&network.there);
 
@@ -49,11 +48,33 @@ fn marks_pass_in_both_directions(options: &[&str]) {
 #[test]
 #[ignore = "needs root and nft"]
 fn marks_pass_a_tunnel() {
-    inside_as_root(|| marks_pass_in_both_directions(&[]));
+    inside_as_root(|| {
+        let network = Network::start();
+        let _client = network.client(&[]);
+        marks_pass_in_both_directions(&network);
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft"]
+fn marks_pass_again_after_the_router_has_restarted() {
+    inside_as_root(|| {
+        let mut network = Network::start();
+        wait("the router is registered", || network.router.log().contains(" registered ").then_some(()));
+        let _client = network.client(&[]);
+        talk(&mut connect(&network.here, network.server));
+
+        network.restart_router();
+        marks_pass_in_both_directions(&network);
+    });
 }
 
 #[test]
 #[ignore = "needs root and nft"]
 fn marks_pass_an_encrypted_tunnel() {
-    inside_as_root(|| marks_pass_in_both_directions(&["--encrypt", "require"]));
+    inside_as_root(|| {
+        let network = Network::start();
+        let _client = network.client(&["--encrypt", "require"]);
+        marks_pass_in_both_directions(&network);
+    });
 }
