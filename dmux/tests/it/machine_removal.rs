@@ -19,7 +19,10 @@ fn with_gateways(others: &str, homes: &str) -> Network {
     for name in others.split_whitespace() {
         net.join(name, "site");
     }
-    net.shows("berlin", "status", "all is well");
+
+    // A gateway behind a NAT warns until the first machine has reached it, so a single one is not well yet.
+    let settled = if others.is_empty() { "1 of 1 take clients" } else { "all is well" };
+    net.shows("berlin", "status", settled);
     net
 }
 
