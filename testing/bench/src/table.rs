@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The text in place of a missing figure.
+pub const NOT_MEASURED: &str = "not measured";
+
 /// Whether a higher or a lower figure is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Better {

@@ -2,8 +2,7 @@
 
 use super::plan::{Case, Distance, Load, Qdisc, Stream, Switch};
 use super::rows::Figure;
-use crate::page::NOT_MEASURED;
-use crate::table::{Cell, Row};
+use crate::table::{Cell, NOT_MEASURED, Row};
 
 /// The generated parts of the page, each with its name. `rows` are those of the section.
 pub fn tables(rows: &[Row]) -> [(&'static str, String); 3] {

@@ -11,14 +11,12 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::leases;
-use crate::table::{Cell, Row, Section, escape, number};
+use crate::table::{Cell, NOT_MEASURED, Row, Section, escape, number};
 
 const TABLES: &str = include_str!("tables.txt");
 const SUMMARY: &str = "summary";
 const END: &str = "<!-- end -->";
 const PAGE: &str = "docs/benchmarks.md";
-/// The text in place of a missing figure.
-pub const NOT_MEASURED: &str = "not measured";
 
 /// The results of a run.
 #[derive(Serialize, Deserialize)]
