@@ -4,6 +4,7 @@
 
 mod backoff;
 mod cookies;
+mod liveness;
 mod rate;
 mod replay;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 pub use backoff::Backoff;
 pub use cookies::{COOKIE_WINDOW, Cookies};
+pub use liveness::{Attempt, Attempts, Liveness, MAX_MARGIN, Patience, ResponseTime, Verdict};
 pub use rate::{RateLimiter, SourceLimiter};
 pub use replay::ReplayWindow;
 
