@@ -2,6 +2,8 @@
 //!
 //! The worker is a function of the two IP addresses alone, so every frame of a flow, including fragments and the
 //! opposite direction, goes to the same worker. Frames without an IP header go to the first worker.
+//!
+//! The last sockets get the [control frames](super::control_frames), so that they never wait behind clients' packets.
 
 use std::mem;
 use std::net::Ipv4Addr;
@@ -10,6 +12,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use dmux_kernel::socket::{set_option, set_raw_option};
 
 use super::PortError;
+use super::control_frames::{CLASSES, Class, Field, Test};
 
 // From linux/if_packet.h, linux/filter.h and linux/if_ether.h. The libc crate does not have all of them.
 const PACKET_FANOUT: libc::c_int = 18;
@@ -28,6 +31,10 @@ const ETHERTYPE_IPV6: u32 = 0x86dd;
 const IPV4_DESTINATION: u32 = 16;
 
 const LOAD: u16 = 0x20;
+const LOAD_HALF: u16 = 0x28;
+const LOAD_BYTE: u16 = 0x30;
+const AND: u16 = 0x54;
+const MODULO: u16 = 0x94;
 const ADD_X: u16 = 0x0c;
 const MULTIPLY: u16 = 0x24;
 const SHIFT_RIGHT: u16 = 0x74;
@@ -86,8 +93,30 @@ fn attach(
     unsafe { set_raw_option(socket, level, option, &program) }
 }
 
-/// A BPF program that hashes the sum of the addresses. The kernel takes the result modulo the number of sockets.
-fn address_hash_program() -> Vec<libc::sock_filter> {
+/// A part of a BPF program, which returns `socket` for a control frame of this class.
+fn control_frame_program(class: &Class, socket: u32) -> Vec<libc::sock_filter> {
+    const STEPS_OF_TEST: usize = 3;
+
+    let mut code = Vec::new();
+    for rule in class.rules {
+        for (n, &Test { field, mask, value }) in rule.iter().enumerate() {
+            let load = match field {
+                Field::EtherType => op(LOAD, 0, 0, AD_PROTOCOL),
+                Field::Byte(at) => op(LOAD_BYTE, 0, 0, NETWORK_HEADER + at),
+                Field::Half(at) => op(LOAD_HALF, 0, 0, NETWORK_HEADER + at),
+                Field::Word(at) => op(LOAD, 0, 0, NETWORK_HEADER + at),
+            };
+            // A mismatch skips the rule's other tests and its return.
+            let rest_of_rule = (rule.len() - n - 1) * STEPS_OF_TEST + 1;
+            code.extend([load, op(AND, 0, 0, mask), op(JUMP_IF_EQUAL, 0, rest_of_rule as u8, value)]);
+        }
+        code.push(op(RETURN, 0, 0, socket));
+    }
+    code
+}
+
+/// The end of a BPF program, which returns the number of a worker by a hash of the sum of the addresses.
+fn address_hash_program(workers: u32) -> Vec<libc::sock_filter> {
     let add = |words: std::ops::Range<u32>| {
         let mut code = Vec::new();
         for (n, at) in words.step_by(4).enumerate() {
@@ -98,7 +127,8 @@ fn address_hash_program() -> Vec<libc::sock_filter> {
             code.push(op(TO_X, 0, 0, 0));
         }
         // Fibonacci hashing (Knuth): multiplies by 2³² divided by the golden ratio, and uses the well-mixed upper half.
-        code.extend([op(MULTIPLY, 0, 0, 0x9e37_79b1), op(SHIFT_RIGHT, 0, 0, 16), op(RETURN_A, 0, 0, 0)]);
+        code.extend([op(MULTIPLY, 0, 0, 0x9e37_79b1), op(SHIFT_RIGHT, 0, 0, 16)]);
+        code.extend([op(MODULO, 0, 0, workers), op(RETURN_A, 0, 0, 0)]);
         code
     };
     let (four, six) = (add(12..20), add(8..40));
@@ -114,18 +144,26 @@ fn address_hash_program() -> Vec<libc::sock_filter> {
     code
 }
 
-/// Makes one fanout group of bound sockets, then lets them accept frames.
+/// Makes one fanout group of bound sockets, then lets them accept frames: one for each worker, and then one for each
+/// class of control frames.
 pub(super) fn join(interface: &str, sockets: &[OwnedFd]) -> Result<(), PortError> {
     let fail = |source| {
-        PortError::io(format!("interface {interface}: its frames cannot be distributed over several workers"), source)
+        PortError::io(format!("interface {interface}: its frames cannot be distributed over its sockets"), source)
     };
+    let workers = (sockets.len() - CLASSES.len()) as u32;
+    let mut program = Vec::new();
+    for (class, socket) in CLASSES.iter().zip(workers..) {
+        program.extend(control_frame_program(class, socket));
+    }
+    program.extend(address_hash_program(workers));
+
     let kind = PACKET_FANOUT_CBPF | PACKET_FANOUT_FLAG_IGNORE_OUTGOING;
     let mut group = (kind | PACKET_FANOUT_FLAG_UNIQUEID) << 16;
     for (n, socket) in sockets.iter().enumerate() {
         set_option(socket, libc::SOL_PACKET, PACKET_FANOUT, &group).map_err(fail)?;
         if n == 0 {
             group = (kind << 16) | (group_of(socket).map_err(fail)? & 0xffff);
-            attach(socket, libc::SOL_PACKET, PACKET_FANOUT_DATA, &mut address_hash_program()).map_err(fail)?;
+            attach(socket, libc::SOL_PACKET, PACKET_FANOUT_DATA, &mut program).map_err(fail)?;
         }
     }
     sockets.iter().try_for_each(|socket| accept_incoming(socket, &[])).map_err(fail)

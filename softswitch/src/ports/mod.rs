@@ -9,6 +9,7 @@ mod backlog;
 #[doc(hidden)]
 pub mod cable;
 pub mod carrier;
+mod control_frames;
 pub mod error;
 mod fanout;
 pub mod files;

@@ -18,6 +18,7 @@ use crate::pipeline::PREFETCH_DISTANCE;
 
 use super::backlog::{Backlog, is_syn, is_udp};
 use super::carrier::InterfaceState;
+use super::control_frames::{CLASSES, ControlFirst};
 use super::offload::deliver_wire_frames;
 use super::ring::{self, FrameLocation, Ring, SLOTS};
 use super::socket::Unbound;
@@ -68,30 +69,71 @@ impl Receivers {
         ring_slots: usize,
     ) -> Result<Self, PortError> {
         let mut all = Self::default();
+        if count == 0 {
+            return Ok(all);
+        }
         for _ in 0..count {
-            let socket = receiving_socket(interface, index, count > 1)?;
-            let duplicate = socket.socket.try_clone();
-            all.sockets.push(duplicate.map_err(|e| PortError::io(format!("interface {interface}: no descriptor"), e))?);
-            all.halves.push(match path {
-                ReceivePath::Ring => Box::new(RingReceive::open(interface, socket, ring_slots)?),
-                ReceivePath::Queue => Box::new(SocketQueue::new(socket.bind()?)),
-            });
+            let half = all.add_socket(interface, index, path, ring_slots)?;
+            all.halves.push(half);
         }
 
-        if count > 1 {
-            fanout::join(interface, &all.sockets)?;
+        for class in CLASSES {
+            let control = all.add_socket(interface, index, path, class.slots)?;
+            let others = all.halves.remove(0);
+            all.halves.insert(0, Box::new(ControlFirst { control, others }));
         }
+
+        match fanout::join(interface, &all.sockets) {
+            Ok(()) => Ok(all),
+            // Before 6.13, Linux makes no fanout group on an interface that is down.
+            Err(error) if count == 1 => {
+                tracing::warn!(
+                    %error,
+                    "interface {interface}: ARP and dmux's own messages will wait behind data; start the switch while it is up"
+                );
+                Self::with_one_socket(interface, index, path, ring_slots)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn with_one_socket(
+        interface: &str,
+        index: libc::c_int,
+        path: ReceivePath,
+        ring_slots: usize,
+    ) -> Result<Self, PortError> {
+        let mut all = Self::default();
+        let half = all.add_socket(interface, index, path, ring_slots)?;
+        all.halves.push(half);
+        fanout::accept_incoming(&all.sockets[0], &[])
+            .map_err(|e| PortError::io(format!("interface {interface}: a filter cannot be set"), e))?;
         Ok(all)
+    }
+
+    fn add_socket(
+        &mut self,
+        interface: &str,
+        index: libc::c_int,
+        path: ReceivePath,
+        ring_slots: usize,
+    ) -> Result<Box<dyn Receive>, PortError> {
+        let socket = receiving_socket(interface, index)?;
+        let duplicate = socket.socket.try_clone();
+        self.sockets.push(duplicate.map_err(|e| PortError::io(format!("interface {interface}: no descriptor"), e))?);
+
+        Ok(match path {
+            ReceivePath::Ring => Box::new(RingReceive::open(interface, socket, ring_slots)?),
+            ReceivePath::Queue => Box::new(SocketQueue::new(socket.bind()?)),
+        })
     }
 }
 
-/// A socket for all frames of an interface. A `shared` one drops them until it joins a fanout group.
-fn receiving_socket(interface: &str, index: libc::c_int, shared: bool) -> Result<Unbound, PortError> {
+/// A socket for all frames of an interface. It drops them until it gets another filter.
+fn receiving_socket(interface: &str, index: libc::c_int) -> Result<Unbound, PortError> {
     let socket = Unbound::open(interface, index, libc::ETH_P_ALL as u16)?;
-    if shared {
-        fanout::close(&socket.socket)
-            .map_err(|e| PortError::io(format!("interface {interface}: a filter cannot be set"), e))?;
-    }
+    fanout::close(&socket.socket)
+        .map_err(|e| PortError::io(format!("interface {interface}: a filter cannot be set"), e))?;
 
     socket.set(libc::SOL_PACKET, libc::PACKET_VNET_HDR, &ON, "PACKET_VNET_HDR")?;
     socket.set(libc::SOL_PACKET, libc::PACKET_AUXDATA, &ON, "PACKET_AUXDATA")?;
@@ -302,6 +344,8 @@ mod tests {
 
     use dmux_lab::testing::{inside_as_root, ip};
 
+    use dmux_wire::{DMUX_PORT, Shim, ShimKind};
+
     use super::*;
     use crate::ports::socket::interface_index;
 
@@ -309,6 +353,42 @@ mod tests {
 
     impl Deliver for Discard {
         fn deliver(&mut self, _frame: &[u8]) {}
+    }
+
+    #[derive(Default)]
+    struct Frames(Vec<Vec<u8>>);
+
+    impl Deliver for Frames {
+        fn deliver(&mut self, frame: &[u8]) {
+            self.0.push(frame.to_vec());
+        }
+    }
+
+    #[test]
+    fn a_keepalive_overtakes_a_flood_that_has_filled_the_ring() {
+        const RING_SLOTS: usize = 64;
+        dmux_lab::testing::inside(|| {
+            let index = interface_index("lo").unwrap();
+            let mut port = Receivers::open("lo", index, 1, ReceivePath::Ring, RING_SLOTS).unwrap().halves.remove(0);
+            let gateway = UdpSocket::bind(("127.0.0.1", DMUX_PORT)).unwrap();
+            let send = |kind: ShimKind| {
+                let mut shim = Vec::new();
+                Shim::of_no_protocol(kind).emit(&mut shim);
+                gateway.send_to(&shim, gateway.local_addr().unwrap()).unwrap();
+                shim
+            };
+
+            for _ in 0..10 * RING_SLOTS {
+                send(ShimKind::Data);
+            }
+            let keepalive = send(ShimKind::Control);
+
+            let mut received = Frames::default();
+            port.receive(8, &mut received);
+            assert!(received.0[0].ends_with(&keepalive));
+            assert_eq!(received.0.len(), 8);
+            assert!(port.take_losses().overruns > 0);
+        });
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! AF_XDP ports on veth pairs, in copy mode.
 
+use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use dmux_lab::testing::{inside, inside_as_root, ip};
 use dmux_softswitch::Switch;
+use dmux_wire::frame::udp_frame;
+use dmux_wire::{DMUX_PORT, MacAddr, Shim, ShimKind, ethernet};
 
 use crate::p4runtime_support::*;
 use crate::veth::{Wire, tagged, until};
@@ -14,6 +17,7 @@ fn af_xdp_ports_as_root() {
     inside_as_root(|| {
         frames_bypass_the_kernel_and_keep_their_tags();
         the_kernel_gets_broadcasts_and_frames_for_its_address();
+        control_frames_pass_to_their_own_ring();
         frames_that_cannot_be_sent_are_counted();
         frames_longer_than_a_buffer_pass_after_the_mtu_is_raised();
         for (workers, queues) in [(1, 4), (2, 4), (4, 2)] {
@@ -85,6 +89,25 @@ fn the_kernel_gets_broadcasts_and_frames_for_its_address() {
         assert!(Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+fn control_frames_pass_to_their_own_ring() {
+    let (_switch, [a, b]) = cable("k", 1, 1);
+    let kernel = Wire::on("k1");
+    let datagram = |kind| {
+        let mut shim = Vec::new();
+        Shim::of_no_protocol(kind).emit(&mut shim);
+        let gateway = SocketAddrV4::new([192, 0, 2, 1].into(), DMUX_PORT);
+        udp_frame(MacAddr([2; 6]), MacAddr([2; 6]), gateway, gateway, &shim).unwrap()
+    };
+
+    let arp_reply = frame(0x0202_0202_0202, ethernet::ARP, &[0; 28]);
+    for sent in [datagram(ShimKind::Data), datagram(ShimKind::Control), arp_reply.clone()] {
+        a.send(&sent);
+        assert_eq!(b.receive(), Some((sent, None)), "the program gets each frame once");
+    }
+    assert_eq!(kernel.receive(), Some((datagram(ShimKind::Control), None)));
+    assert_eq!(kernel.receive(), Some((arp_reply, None)));
 }
 
 fn frames_that_cannot_be_sent_are_counted() {

@@ -100,7 +100,11 @@ impl Receive for XdpReceive {
     }
 
     fn descriptors(&self) -> Vec<RawFd> {
-        self.queues.iter().map(|queue| self.port.queues[*queue].lock().descriptor()).chain(self.readiness()).collect()
+        self.queues
+            .iter()
+            .map(|queue| self.port.queues[*queue].lock().descriptor())
+            .chain(self.passed.descriptors())
+            .collect()
     }
 
     fn clear_error(&mut self) {

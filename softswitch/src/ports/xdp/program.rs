@@ -2,7 +2,8 @@
 //! that the kernel may need and those that no socket can take. These pass to the kernel and the port's AF_PACKET socket:
 //!
 //! - broadcast and multicast frames, and frames to the interface's own Ethernet address,
-//! - frames longer than a socket's buffers, and frames of a queue without a socket.
+//! - frames longer than a socket's buffers, and frames of a queue without a socket,
+//! - [control frames](crate::ports::control_frames), which have rings of their own there.
 //!
 //! The program is detached when its descriptors are closed, so also when the switch is killed.
 
@@ -10,9 +11,11 @@ use std::io;
 use std::os::fd::RawFd;
 
 use dmux_kernel::bpf::assembler::Register::{self, R0, R1, R2, R3, R6, R7, R8, R10};
-use dmux_kernel::bpf::assembler::{Assembler, Instruction, Size};
+use dmux_kernel::bpf::assembler::{Assembler, Instruction, Label, Size};
 use dmux_kernel::bpf::uapi::*;
 use dmux_kernel::bpf::{Hook, Link, Map};
+
+use crate::ports::control_frames::{CLASSES, Field, Test};
 
 /// Registers that calls preserve: the context, and the start and end of the frame.
 const CONTEXT: Register = R6;
@@ -40,6 +43,13 @@ fn instructions(own_address: RawFd, sockets: RawFd, max_frame: i32) -> Vec<Instr
 
     code.load(Size::U8, R2, (START, 0));
     code.jump64(BPF_JSET, R2, GROUP_BIT, pass);
+
+    for rule in CLASSES.iter().flat_map(|class| class.rules) {
+        let next_rule = code.label();
+        rule.iter().for_each(|test| jump_unless(&mut code, test, next_rule));
+        code.jump(pass);
+        code.place(next_rule);
+    }
 
     // R0: the interface's address.
     code.store(Size::U32, (R10, KEY), 0);
@@ -69,6 +79,27 @@ fn instructions(own_address: RawFd, sockets: RawFd, max_frame: i32) -> Vec<Instr
     code.alu64(BPF_MOV, R0, XDP_PASS);
     code.exit();
     code.finish()
+}
+
+/// Jumps if the frame fails the test, or is too short for it.
+fn jump_unless(code: &mut Assembler, test: &Test, to: Label) {
+    let after_header = |at: u32| libc::ETH_HLEN + at.cast_signed();
+    let (size, bytes, at) = match test.field {
+        Field::EtherType => (Size::U16, 2, libc::ETH_HLEN - 2),
+        Field::Byte(at) => (Size::U8, 1, after_header(at)),
+        Field::Half(at) => (Size::U16, 2, after_header(at)),
+        Field::Word(at) => (Size::U32, 4, after_header(at)),
+    };
+    code.alu64(BPF_MOV, R2, START);
+    code.alu64(BPF_ADD, R2, at + bytes);
+    code.jump64(BPF_JGT, R2, END, to);
+
+    code.load(size, R2, (START, at as i16));
+    if bytes > 1 {
+        code.network_order(R2, 8 * bytes);
+    }
+    code.alu32(BPF_AND, R2, test.mask.cast_signed());
+    code.jump32(BPF_JNE, R2, test.value.cast_signed(), to);
 }
 
 /// The attached program.
