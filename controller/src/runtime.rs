@@ -463,6 +463,10 @@ impl Controller {
         let outcome = loop {
             tokio::select! {
                 () = &mut shutdown => {
+                    // Without this, members with idle leases only return later.
+                    let _ = self.configuration.actor.try_send(Input::Ends);
+                    tokio::time::sleep(shutdown::LAST_FRAMES_TIME).await;
+
                     let announces = self.configuration.current.borrow().routing.announce.is_some();
                     if announces && shutdown::machine_shuts_down().await {
                         // Fails only if the actor has ended.

@@ -27,7 +27,8 @@ mod udp_listeners;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::time::Duration;
 
-use dmux_wire::control::{self, Domain, Join, JoinBody, Kind, MemberBody, RefusalCode};
+use dmux_mechanisms::{Attempt, Attempts};
+use dmux_wire::control::{self, Domain, Join, JoinBody, Joined, Kind, MemberBody, RefusalCode};
 use dmux_wire::failed_checks::FailedChecks;
 use dmux_wire::frame::Datagram;
 use dmux_wire::internal::twin;
@@ -80,13 +81,25 @@ enum Request {
 pub struct MemberCore {
     config: MemberConfig,
     credentials: Credentials,
-    /// Nonce of the last request.
-    nonce: u64,
+    /// The requests that may still be answered, with the wall clock's time.
+    attempts: Attempts<Request>,
+    /// The request that was answered last.
+    answered: Option<Attempt<Request>>,
+    /// The repetitions of that request. The gateway remembers the last one that has reached it.
+    repetitions: Attempts<Request>,
+    /// Its lease is an idle one, which the gateway may shorten.
+    is_idle: bool,
+    /// The server asks for idle leases, and joins at this many other gateways.
+    idle_beside: Option<u32>,
+    /// The gateway has the certificates, so requests leave them out.
+    is_chain_known: bool,
     /// Last signed sequence number.
     sequence: u64,
     cookie: Vec<u8>,
     draining: bool,
     stopping: bool,
+    /// The last request ends the membership.
+    is_leaving: bool,
     has_moved: bool,
     is_at_several_gateways: bool,
     /// Unicast address of the gateway that has answered last, if it names one.
@@ -103,11 +116,17 @@ impl MemberCore {
         Self {
             config,
             credentials,
-            nonce: 0,
+            attempts: Attempts::default(),
+            answered: None,
+            repetitions: Attempts::default(),
+            is_idle: false,
+            idle_beside: None,
+            is_chain_known: false,
             sequence: 0,
             cookie: Vec::new(),
             draining: false,
             stopping: false,
+            is_leaving: false,
             has_moved: false,
             is_at_several_gateways: false,
             gateway: None,
@@ -138,6 +157,7 @@ impl MemberCore {
     /// long enough to join again.
     pub fn set_stopping(&mut self) {
         self.stopping = true;
+        self.attempts.clear();
     }
 
     /// Sets whether the server's flows move to other members while its checks fail. `None`: those of UDP do.
@@ -153,6 +173,9 @@ impl MemberCore {
     /// Uses renewed credentials from the next request on.
     pub fn renew(&mut self, credentials: Credentials) {
         self.credentials = credentials;
+        self.is_chain_known = false;
+        // Their answers would say that the gateway has the new chain.
+        self.attempts.clear();
     }
 
     /// Sets whether the server is a backup, from the next request on.
@@ -198,7 +221,15 @@ impl MemberCore {
         let [leaves, direct, standby] = [Request::Leave, Request::Direct, Request::Standby].map(|kind| kind == request);
         // Other members get the clients until direct return works.
         let backup = backup || standby;
-        self.nonce = nonce;
+
+        // An answer to a join must not pass for one to a leave, or the other way round.
+        if self.is_leaving != leaves {
+            self.attempts.clear();
+        }
+        self.is_leaving = leaves;
+        self.attempts.add(unix, nonce, request);
+        self.is_idle = false;
+
         self.sequence = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX).max(self.sequence + 1);
         let (sequence, cookie) = (self.sequence, self.cookie.clone());
         let join = JoinBody { group, transport, member, weight, backup, leaves, sequence, cookie, direct };
@@ -208,15 +239,18 @@ impl MemberCore {
         body.standby = standby;
         body.moved = self.has_moved;
         body.at_several_gateways = self.is_at_several_gateways;
+        body.idle_beside = self.idle_beside;
         body.close_on_failure = self.close_on_failure;
         body.check.clone_from(&self.check);
         let body = body.encode();
+
         // The first request is unsigned, because the source address is not confirmed yet.
         let join = if self.cookie.is_empty() {
             Join { body, ..Join::default() }
         } else {
             let signature = self.credentials.key.sign(&Domain::Join.signed_bytes(&body)).to_bytes().to_vec();
-            Join { body, chain: self.credentials.chain.clone(), signature }
+            let chain = if self.is_chain_known { Vec::new() } else { self.credentials.chain.clone() };
+            Join { body, chain, signature }
         };
         // Never fails: credentials that are too long are refused at loading.
         let message = control::encode(nonce, Kind::Join(join)).unwrap_or_default();
@@ -224,23 +258,32 @@ impl MemberCore {
         Datagram { shim, origin: None, payload: &message }.to_vec()
     }
 
-    /// Handles the payload of a datagram from the registration address. `None` unless it answers the last request.
+    /// Handles the payload of a datagram from the registration address. `None` unless it answers one of the requests since
+    /// the last answer, or shortens an idle lease.
     pub fn answer(&mut self, payload: &[u8]) -> Option<Answer> {
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return None };
-        let (nonce, kind) = control::decode(message).ok().filter(|(nonce, _)| *nonce == self.nonce)?;
-        self.nonce = nonce.wrapping_add(1);
+        let (nonce, kind) = control::decode(message).ok()?;
+
+        let is_usual_lease = matches!(kind, Kind::Joined(Joined { is_idle: false, .. }));
+        let shortens_lease = self.is_idle && is_usual_lease && self.is_of_answered_request(nonce);
+        if !shortens_lease {
+            self.answered = Some(self.attempts.take(nonce)?);
+            // The later requests have the cookie that this answer may replace, so their answers do not count.
+            self.repetitions = std::mem::take(&mut self.attempts);
+        }
+
         match kind {
             Kind::Challenge(challenge) => {
                 self.cookie = challenge.cookie;
+                self.is_chain_known = false;
                 Some(Answer::Again)
             }
             Kind::Joined(joined) => {
-                self.ipv6 = (joined.ipv6_high != 0).then(|| twin::from_halves([joined.ipv6_high, joined.ipv6_low]));
-                self.gateway = (joined.gateway_address != 0).then(|| joined.gateway_address.into());
-                self.failed_checks = FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused);
+                self.on_joined(&joined);
                 Some(Answer::Joined(Duration::from_millis(joined.lease_ms.into())))
             }
             Kind::Refused(refused) => {
+                self.is_chain_known = false;
                 let passes = matches!(
                     refused.code(),
                     RefusalCode::Busy | RefusalCode::ClusterUnavailable | RefusalCode::Limit | RefusalCode::Replayed
@@ -248,6 +291,23 @@ impl MemberCore {
                 Some(Answer::Refused { why: refusal_text(&refused), passes })
             }
             _ => None,
+        }
+    }
+
+    fn is_of_answered_request(&self, nonce: u64) -> bool {
+        self.answered.is_some_and(|request| request.nonce == nonce) || self.repetitions.contains(nonce)
+    }
+
+    fn on_joined(&mut self, joined: &Joined) {
+        self.ipv6 = (joined.ipv6_high != 0).then(|| twin::from_halves([joined.ipv6_high, joined.ipv6_low]));
+        self.gateway = (joined.gateway_address != 0).then(|| joined.gateway_address.into());
+        self.failed_checks = FailedChecks::from_fields(joined.failed_checks_from, joined.checks_refused);
+        self.is_idle = joined.is_idle;
+
+        // Gateways of earlier releases send no cookie here, and need the chain in each request.
+        self.is_chain_known = joined.cookie_high != 0 || joined.cookie_low != 0;
+        if self.is_chain_known {
+            self.cookie = [joined.cookie_high.to_be_bytes(), joined.cookie_low.to_be_bytes()].concat();
         }
     }
 }
@@ -269,6 +329,76 @@ mod tests {
     fn answered(core: &mut MemberCore, nonce: u64, kind: Kind) -> Option<Answer> {
         let (shim, message) = (Shim::of_no_protocol(ShimKind::Control), control::encode(nonce, kind).unwrap());
         core.answer(&Datagram { shim, origin: None, payload: &message }.to_vec())
+    }
+
+    const NOW: Duration = Duration::from_secs(1_700_000_000);
+    const WITH_COOKIE: Joined = Joined {
+        lease_ms: 3_000,
+        gateway: 1,
+        failed_checks_from: 0,
+        checks_refused: false,
+        gateway_address: 0,
+        ipv6_high: 0,
+        ipv6_low: 0,
+        cookie_high: 1,
+        cookie_low: 2,
+        is_idle: false,
+    };
+
+    fn server() -> MemberCore {
+        let member = "203.0.113.7:8080".parse().unwrap();
+        let config =
+            MemberConfig { group: "198.51.100.20:80".parse().unwrap(), transport: 6, member, weight: 1, backup: false };
+        MemberCore::new(config, Credentials { key: SigningKey::from_bytes(&[7; 32]), chain: vec![vec![1; 300]] })
+    }
+
+    #[test]
+    fn a_late_answer_to_an_earlier_request_counts_unless_the_server_leaves_meanwhile() {
+        for leaves in [false, true] {
+            let mut core = server();
+            core.ask(NOW, 1, false);
+            core.ask(NOW, 2, leaves);
+            assert_eq!(answered(&mut core, 1, Kind::Joined(WITH_COOKIE)).is_none(), leaves);
+        }
+    }
+
+    #[test]
+    fn the_chain_is_sent_once_and_again_after_a_challenge() {
+        let mut core = server();
+        core.ask(NOW, 1, false);
+        answered(&mut core, 1, Kind::Joined(WITH_COOKIE));
+
+        let (_, renewal) = said(&core.ask(NOW, 2, false));
+        assert!(renewal.chain.is_empty() && !renewal.signature.is_empty());
+        assert_eq!(JoinBody::decode(&renewal.body).unwrap().cookie, (1_u128 << 64 | 2).to_be_bytes());
+
+        answered(&mut core, 2, Kind::Challenge(Challenge { cookie: vec![9; 16] }));
+        assert_eq!(said(&core.ask(NOW, 3, false)).1.chain.len(), 1);
+    }
+
+    #[test]
+    fn a_second_answer_shortens_an_idle_lease_once_and_never_extends_it() {
+        let idle = Kind::Joined(Joined { lease_ms: 45_000, is_idle: true, ..WITH_COOKIE });
+        let mut core = server();
+        core.ask(NOW, 1, false);
+        assert!(answered(&mut core, 1, idle.clone()).is_some());
+
+        assert_eq!(answered(&mut core, 1, idle), None);
+        assert_eq!(answered(&mut core, 2, Kind::Joined(WITH_COOKIE)), None);
+        assert_eq!(answered(&mut core, 1, Kind::Joined(WITH_COOKIE)), Some(Answer::Joined(Duration::from_secs(3))));
+        assert_eq!(answered(&mut core, 1, Kind::Joined(WITH_COOKIE)), None);
+    }
+
+    #[test]
+    fn on_a_slow_line_an_idle_lease_is_shortened_with_the_nonce_of_a_repetition() {
+        let idle = Kind::Joined(Joined { lease_ms: 45_000, is_idle: true, ..WITH_COOKIE });
+        let mut core = server();
+        core.ask(NOW, 1, false);
+        core.ask(NOW, 2, false);
+        assert!(answered(&mut core, 1, idle.clone()).is_some());
+        assert_eq!(answered(&mut core, 2, idle), None);
+
+        assert_eq!(answered(&mut core, 2, Kind::Joined(WITH_COOKIE)), Some(Answer::Joined(Duration::from_secs(3))));
     }
 
     #[test]

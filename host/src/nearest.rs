@@ -6,6 +6,7 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::ops::Range;
 use std::time::Duration;
 
+use dmux_mechanisms::{Liveness, Patience, Verdict};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -18,31 +19,38 @@ use crate::transport::Transport;
 const BUSY: Duration = Duration::from_millis(80);
 const SILENT: Duration = Duration::from_secs(2);
 const IDLE: Duration = Duration::from_secs(10);
-/// Time without an answer after which a gateway is silent, besides two round trips.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// Time without an answer after which another gateway is preferred. The last one stays in use however long it is silent.
+const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(250));
 /// Another gateway takes over if it is nearer by a quarter and this much.
 const MARGIN: Duration = Duration::from_millis(10);
 /// The start of a probe to a site's port 51700, whose agent returns it. It has no version of the shim.
 pub(crate) const PROBE: &[u8] = b"\0dmux nearest";
 
 /// The probes to one gateway. Pure.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Probes {
     last: Option<Duration>,
-    unanswered_since: Option<Duration>,
+    gateway: Liveness,
     round_trip: Option<Duration>,
     /// Packets have passed since the last probe.
     pub is_used: bool,
 }
 
+impl Default for Probes {
+    fn default() -> Self {
+        Self { last: None, gateway: Liveness::new(PATIENCE), round_trip: None, is_used: false }
+    }
+}
+
 impl Probes {
     pub fn due(&self) -> Duration {
-        let interval = |last: Duration| match self.unanswered_since {
-            Some(since) => ((last - since) / 8).clamp(BUSY, SILENT),
+        let Some(last) = self.last else { return Duration::ZERO };
+        let interval = match self.gateway.silent_for(last) {
+            Some(silence) => (silence.max(self.round_trip.unwrap_or_default()) / 8).clamp(BUSY, SILENT),
             None if self.is_used => BUSY,
             None => IDLE,
         };
-        self.last.map_or(Duration::ZERO, |last| last + interval(last))
+        last + interval
     }
 
     /// Whether to send a probe now.
@@ -51,21 +59,30 @@ impl Probes {
         if is_due {
             self.last = Some(now);
             self.is_used = false;
-            self.unanswered_since.get_or_insert(now);
+            self.gateway.asked(now);
         }
         is_due
     }
 
-    /// A longer round trip counts slowly, because the own traffic fills queues.
-    pub fn on_answer(&mut self, sample: Duration) {
-        self.unanswered_since = None;
+    /// In the distance, a longer round trip counts slowly, because the own traffic fills queues.
+    pub fn on_answer(&mut self, now: Duration, sample: Duration) {
+        self.gateway.answered(now, sample);
         self.round_trip = Some(self.round_trip.map_or(sample, |known| sample.min(known + Duration::from_micros(100))));
+    }
+
+    /// Notes any other authentic packet from the gateway.
+    pub fn on_packet(&mut self, now: Duration) {
+        self.gateway.heard(now);
+    }
+
+    /// See [`Liveness::woke`].
+    pub fn woke(&mut self, now: Duration, due: Duration) {
+        self.gateway.woke(now, due);
     }
 
     /// The round trip; `None` while the gateway is silent.
     pub fn distance(&self, now: Duration) -> Option<Duration> {
-        self.round_trip
-            .filter(|round_trip| self.unanswered_since.is_none_or(|since| now < since + PATIENCE + 2 * *round_trip))
+        if self.gateway.verdict(now) == Verdict::Alive { self.round_trip } else { None }
     }
 }
 
@@ -99,8 +116,11 @@ async fn probe<A: Into<SocketAddr> + Copy + PartialEq + Display>(
     let head = [PROBE, &rand::random::<[u8; 8]>()].concat();
     let started = Instant::now();
     let mut buffer = [0; 64];
+    let mut due = Duration::ZERO;
     while !nearest.is_closed() {
         let now = started.elapsed();
+        all.iter_mut().for_each(|(_, probes)| probes.woke(now, due));
+
         let present = *nearest.borrow();
         let answering = all.iter().filter_map(|(gateway, probes)| Some((*gateway, probes.distance(now)?)));
         if let Some(gateway) = choose(Some(present), answering).filter(|chosen| *chosen != present) {
@@ -118,12 +138,13 @@ async fn probe<A: Into<SocketAddr> + Copy + PartialEq + Display>(
             }
         }
 
-        let due = all.iter().map(|(_, probes)| probes.due()).min().unwrap_or_default();
+        due = all.iter().map(|(_, probes)| probes.due()).min().unwrap_or_default();
         if let Ok(Ok((length, from))) = timeout_at(started + due, socket.recv_from(&mut buffer)).await
             && let Some(sent) = buffer[..length].strip_prefix(&head[..]).and_then(<[u8]>::first_chunk)
             && let Some((_, probes)) = all.iter_mut().find(|(gateway, _)| from == (*gateway).into())
         {
-            probes.on_answer(started.elapsed().saturating_sub(Duration::from_micros(u64::from_be_bytes(*sent))));
+            let now = started.elapsed();
+            probes.on_answer(now, now.saturating_sub(Duration::from_micros(u64::from_be_bytes(*sent))));
         }
     }
 }
@@ -193,7 +214,7 @@ mod tests {
     fn a_gateway_in_use_is_silent_within_half_a_second_but_not_after_two_lost_probes() {
         let mut probes = Probes::default();
         assert!(probes.sends(Duration::ZERO));
-        probes.on_answer(30 * MS);
+        probes.on_answer(30 * MS, 30 * MS);
         assert_eq!(probes.due(), IDLE);
 
         probes.is_used = true;

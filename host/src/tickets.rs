@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use dmux_kit::host::Event;
 use dmux_kit::router::{PATH_LEN, ReturnPath};
+use dmux_mechanisms::{Liveness, Patience, Verdict};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
@@ -28,10 +29,10 @@ const TAG_LEN: usize = 16;
 const TICKET_LIFETIME: Duration = Duration::from_secs(120);
 /// Interval of requests while they are answered.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Time for an answer.
-const TIMEOUT: Duration = Duration::from_millis(500);
-/// Unanswered requests after which the router counts as lost. They outlast a gateway's failover.
-const ATTEMPTS: u32 = 4;
+/// Interval of requests while they are not, and twice that once the router is lost.
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
+/// Silence after which the router counts as lost. It outlasts a gateway's failover, and the round trip of a full line.
+const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 
 type Ticket = [u8; SIGNED_LEN + TAG_LEN];
 
@@ -114,14 +115,14 @@ pub(crate) struct TicketHolder {
     /// Zeros before the first answer.
     ticket: Ticket,
     due: Duration,
-    unanswered: u32,
+    router: Liveness,
     /// [`Event::Connected`] or [`Event::NoRouter`], once that is known.
     state: Option<Event>,
 }
 
 impl TicketHolder {
     pub fn new() -> Self {
-        Self { ticket: [0; _], due: Duration::ZERO, unanswered: 0, state: None }
+        Self { ticket: [0; _], due: Duration::ZERO, router: Liveness::new(PATIENCE), state: None }
     }
 
     /// Time of the next [`request`](Self::request).
@@ -146,23 +147,30 @@ impl TicketHolder {
     /// Requests a ticket at once, because the host has another address or path.
     pub fn path_changed(&mut self, now: Duration) {
         self.due = now;
-        self.unanswered = 0;
+        self.router.suspend();
     }
 
     /// The request that is due, and the event if too many were not answered.
     pub fn request(&mut self, now: Duration) -> (Keepalive, Option<Event>) {
-        let is_lost = self.unanswered >= ATTEMPTS;
-        let event = Some(Event::NoRouter).filter(|_| is_lost && self.state != Some(Event::NoRouter));
-        self.state = event.or(self.state);
-        self.unanswered = self.unanswered.saturating_add(1);
-        self.due = now + if is_lost { 2 * TIMEOUT } else { TIMEOUT };
+        if self.router.silent_for(now).is_some() {
+            self.router.woke(now, self.due);
+        }
+        self.router.asked(now);
+        let is_lost = self.router.verdict(now) == Verdict::Dead;
+        self.due = now + if is_lost { 2 * REPEAT_AFTER } else { REPEAT_AFTER };
+
+        let mut event = None;
+        if is_lost && self.state != Some(Event::NoRouter) {
+            event = Some(Event::NoRouter);
+            self.state = event;
+        }
         (Keepalive::Request(self.ticket), event)
     }
 
     /// Takes the ticket of an answer.
     pub fn answered(&mut self, now: Duration, ticket: Ticket) -> Option<Event> {
         let before = std::mem::replace(&mut self.ticket, ticket);
-        self.unanswered = 0;
+        self.router.heard(now);
         self.due = now + INTERVAL;
         if self.state.replace(Event::Connected) != Some(Event::Connected) {
             return Some(Event::Connected);
@@ -215,7 +223,7 @@ mod tests {
             let now = client.due();
             events.extend(client.request(now).1.map(|event| (now, event)));
         }
-        assert_eq!(events, [(Duration::from_secs(7), Event::NoRouter)]);
+        assert_eq!(events, [(INTERVAL + PATIENCE.dead_after, Event::NoRouter)]);
         assert_eq!(client.state(), Some(Event::NoRouter));
         assert_eq!(exchange(&mut client, &router, HOME), (Some(HOME), Some(Event::Connected)));
     }

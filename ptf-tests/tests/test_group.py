@@ -475,6 +475,22 @@ class AClientUsesItsPortAgain(FlowTableTest):
                               out_of(ROUTER_SIDE, tcp((GATEWAY, flow_port), OTHER, flags=SYN, ttl=63)))
 
 
+class ARepeatedSynSelectsAMemberAgain(FlowTableTest):
+    """A connection that was never established does not wait for a member that gets no new flows. An established one stays."""
+
+    def runTest(self):
+        SYN, ACK = 2, 16
+        for sent_before, member in (([SYN], OTHER), ([SYN, ACK], MEMBER)):
+            client, flow_port = self.unused(self.CLIENTS, tcp)
+            self.lead_to(MEMBER, p.TCP)
+            for flags in sent_before:
+                self.exchange_flags(client, flow_port, flags)
+
+            self.lead_to(OTHER, p.TCP)
+            self.assert_sends(CLIENT_SIDE, into(CLIENT_SIDE, tcp(client, (GROUP, PORT), flags=SYN)), ROUTER_SIDE,
+                              out_of(ROUTER_SIDE, tcp((GATEWAY, flow_port), member, flags=SYN, ttl=63)))
+
+
 class SeveralAddressesForFlows(GroupTest):
     """Flows use the ports of 1 or 16 gateway addresses, depending on the program's cells."""
 

@@ -23,6 +23,7 @@ pub use dmux_controller_routing::Ipv6Announcement;
 
 pub mod census {
     pub use crate::groups::census::*;
+    pub use crate::groups::flow_owners::*;
 }
 
 pub mod change_log {
@@ -55,7 +56,7 @@ pub mod path_checks {
 }
 
 pub mod members {
-    pub use crate::groups::member_state::ServerReport;
+    pub use crate::groups::member_state::{IDLE_LEASE, ServerReport};
     pub use crate::groups::remote::{Contact, RemoteMembers};
 }
 

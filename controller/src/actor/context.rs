@@ -59,6 +59,8 @@ pub(crate) struct Context {
     pub meter_overhead: u32,
     /// The switch's clock, as read from the last packet-in of this session.
     pub switch_clock: Option<SwitchClock>,
+    /// Frames wait or get lost in the switch, so missing answers say nothing about others.
+    pub is_switch_overloaded: bool,
     /// Sink of packet-outs.
     pub frames: Arc<dyn PacketOutSink>,
     /// Packet-outs since the start.

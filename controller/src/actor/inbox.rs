@@ -66,6 +66,12 @@ pub(crate) enum Input {
     Certificates(oneshot::Sender<Vec<dmux_controller_core::internal::SeenCertificate>>),
     /// Announcement: this machine shuts down, and its switch with it.
     ShutDown,
+    /// Announcement: the switch has answered a call, although its test frames are overdue.
+    SwitchAnswers,
+    /// Groups: this controller is about to end.
+    Ends,
+    /// Groups: the cells of these connections are cleared, and their ends have to learn that.
+    FlowsEnded(Vec<dmux_controller_core::internal::census::EndedFlow>),
     /// Registration: the smallest tables among the cluster's switches.
     SmallestTables(TableSizes),
     /// Next hops: the operator API requests their states.

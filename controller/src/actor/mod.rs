@@ -203,6 +203,7 @@ impl Actor {
             next_hops: NextHops::new(&config, &routing),
             announcement: PrefixAnnouncement::new(
                 routing.announce.map(|announce| announce.via),
+                session.clone(),
                 clock.mono(),
                 clock.unix_ms(),
             ),
@@ -229,6 +230,7 @@ impl Actor {
                 checks_over_ipv6: channels.checks_over_ipv6,
                 meter_overhead: channels.meter_overhead,
                 switch_clock: None,
+                is_switch_overloaded: false,
                 frames,
                 packet_outs: 0,
                 inputs,
@@ -333,7 +335,7 @@ impl Actor {
             wake.add(reconciliation.tick(cx, now.mono));
         }
         wake.add(reload.tick(cx, SiteUsers { next_hops, observations, mac_learning, attachment }, now.mono));
-        wake.add(announcement.tick(cx, now.mono));
+        wake.add(announcement.tick(cx, next_hops, groups.kept_flows.is_ready(), now.mono));
         status.provisional = registration.provisional.len();
         status.groups = groups.statistics();
         status.publish(cx, attachment, &probing.prober, now.mono);
@@ -416,6 +418,9 @@ impl Actor {
                         .collect(),
                 );
             }
+            Input::SwitchAnswers => self.announcement.on_api_answer(),
+            Input::Ends => self.groups.end_idle_leases(cx, &self.registration.registrar),
+            Input::FlowsEnded(flows) => groups::prod_ends(cx, &flows),
             Input::ShutDown => self.announcement.shut_down(),
             Input::SmallestTables(sizes) => self.registration.smallest_tables = sizes,
             Input::NextHops(reply) => {

@@ -146,7 +146,9 @@ fn dead_routers(
             true => registrar.is_unheard(&router.key).then_some((router.key, NOT_EXPIRED)),
             false => Some((router.key, router.sequence)),
         });
-    unanswering.chain(silent.map(|router| (router.key, router.sequence))).collect()
+    let sequence =
+        |router: &Registration| if registrar.is_suspect(&router.key) { NOT_EXPIRED } else { router.sequence };
+    unanswering.chain(silent.map(|router| (router.key, sequence(router)))).collect()
 }
 
 /// Draining routers, and when this controller learned that they drain.

@@ -35,8 +35,8 @@ impl Actor {
                     }
                     let has_groups = entries.clone().any(|entry| matches!(entry, AnyEntry::Group(..)));
                     self.groups.kept_flows.on_entries(cx, now.mono, has_groups);
-                    // Until the members are back, other gateways must not hear that there are none.
-                    if self.groups.kept_flows.deadline().is_none() {
+                    // Until the members are restored, other gateways must not hear that there are none.
+                    if !self.groups.kept_flows.is_reading() {
                         self.peers.adopt(cx, entries);
                     }
                     self.mac_learning.tick(cx);

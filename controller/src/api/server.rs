@@ -23,6 +23,7 @@ use super::access::metanets::MetanetApi;
 use super::audit::AuditLayer;
 use super::cluster::nodes::NodesService;
 use super::cluster::settings::{MAX_FILES, SettingsService};
+use super::groups::ended_flows::EndedFlowsTask;
 use super::groups::flow_census::FlowCensusTask;
 use super::machines::service::MachinesService;
 use super::peering::PeersService;
@@ -60,6 +61,7 @@ impl DmuxService {
         // Ends with this function.
         let mut background = JoinSet::new();
         background.spawn(FlowCensusTask::new(&groups).run());
+        background.spawn(EndedFlowsTask::new(&groups).run());
         let service = Arc::new(self);
         background.spawn(table_sizes::follow(service.clone()));
         background.spawn(status::refresh(service.clone()));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -14,11 +14,12 @@ use super::additions::{Additions, FullRequest};
 use super::decision::REMOVED;
 use super::{Answer, JOIN_PORT, MAX_MESSAGE, Refused, Request, issuer};
 use crate::model::Fingerprint;
-use crate::peering::tls::Tls;
-use crate::peering::{Connection, Dial};
+use crate::peering::Connection;
+use crate::peering::tls::{Tls, connect};
 use crate::registration::chain::certificate_fingerprint;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// Time for each step that takes one round trip: the lookup of a name, TCP's handshake, and that of TLS.
+const STEP_WITHIN: Duration = Duration::from_secs(3);
 /// The lead of a name's IPv4 addresses, by which a new gateway shows the address that it is to have.
 const IPV4_FIRST_BY: Duration = Duration::from_millis(300);
 /// Longer than the deadline of a proposal.
@@ -49,7 +50,9 @@ impl Caller {
 
     /// A connection to the first address of a host that proves one of these authorities.
     async fn connect(&self, host: &str, authorities: &BTreeSet<Fingerprint>) -> Result<Connection, Refused> {
-        let addresses = lookup_host((host, JOIN_PORT)).await.map_err(|error| unreachable(host, &error.to_string()))?;
+        let found = timeout(STEP_WITHIN, lookup_host((host, JOIN_PORT))).await;
+        let found = found.map_err(|_| unreachable(host, "the DNS does not answer"))?;
+        let addresses = found.map_err(|error| unreachable(host, &error.to_string()))?;
         let addresses: Vec<_> = addresses.take(MAX_ADDRESSES).collect();
         let has_ipv4 = addresses.iter().any(SocketAddr::is_ipv4);
         let mut attempts = FuturesUnordered::new();
@@ -71,14 +74,24 @@ impl Caller {
                 )),
                 Err(why) => unreachable(host, &why),
             };
-            refusal = refusal.max(Some(why));
+            // Of addresses that do not answer, the last one says most: a family without a route fails at once.
+            if !matches!(refusal, Some(Refused::Unavailable(_))) {
+                refusal = Some(why);
+            }
         }
         Err(refusal.unwrap_or_else(|| unreachable(host, "the name has no address")))
     }
 
     /// A connection, and the authority that the other side has proved.
     async fn dial(&self, address: SocketAddr) -> Result<(Connection, Fingerprint), String> {
-        let connection = self.0.dial(&address.to_string()).await?;
+        let began = Instant::now();
+        let tcp = timeout(STEP_WITHIN, connect(&address.to_string())).await.map_err(|_| "no answer")?;
+        let tcp = tcp.map_err(|error| error.to_string())?;
+
+        // The site lives, and its line is as slow as that handshake has shown.
+        let within = STEP_WITHIN + 2 * began.elapsed();
+        let connection = timeout(within, self.0.secure(tcp)).await.map_err(|_| "no answer")??;
+
         let certificate = connection.chain.first().ok_or("it shows no certificate")?;
         let (key, _) = certificate_fingerprint(certificate).map_err(|why| why.to_string())?;
         Ok((connection, key))
@@ -98,8 +111,7 @@ pub async fn ask_with(
     request: &Request,
     additions: &Additions,
 ) -> Result<Answer, Refused> {
-    let connected = timeout(CONNECT_WITHIN, caller.connect(host, authorities)).await;
-    let mut connection = connected.map_err(|_| unreachable(host, "no answer"))??;
+    let mut connection = caller.connect(host, authorities).await?;
 
     let exchange = async {
         connection.send_bytes(&serde_json::to_vec(&FullRequest { request, additions }).unwrap_or_default()).await?;

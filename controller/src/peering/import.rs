@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use dmux_controller_core::peering::{HEARTBEAT, Importer, RefusalLog, Side, Step, lapsed_offers};
-use dmux_mechanisms::Backoff;
+use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
 use tokio::time::{sleep, sleep_until};
 
 use super::connection::{Connection, unavailable};
 use super::service::{AUTHENTICATE_EVERY, Peering, Welcomed, at_address, more_informative};
 use crate::model::peering::{ClusterId, PeerCluster, PeeringChange, PeeringRefusal, Reason};
 
-/// Time without an update after which a connection is lost.
-const SILENT_AFTER: Duration = HEARTBEAT.saturating_mul(3);
+/// Delay of a heartbeat after which a connection is lost.
+const PATIENCE: Patience = Patience::dead_after(HEARTBEAT.saturating_mul(2));
 
 /// Pause after all addresses have failed.
 const PAUSE: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
@@ -108,6 +108,7 @@ impl Import {
         let Some(mut importer) = importer.transpose()? else { return Ok(()) };
         let mut changed = store.changed();
         let opened = clock.mono();
+        let mut exporter = Liveness::new(PATIENCE);
         let mut heard = clock.mono();
         let mut authenticated = clock.mono();
         while self.read(|peer| importer.is_current(peer)) == Some(true) && self.own_addresses() == greeted_with {
@@ -119,17 +120,25 @@ impl Import {
                 }
                 authenticated = clock.mono();
             }
+
             let wake = self.step(&mut importer).await;
             let reads_from = importer.reads_from();
-            let silent_at = heard.max(reads_from) + SILENT_AFTER;
+            exporter.asked(heard.max(reads_from) + HEARTBEAT);
+            let silent_at = exporter.deadline(Duration::ZERO).unwrap_or_default();
             tokio::select! {
                 biased;
                 message = receive_from(&mut connection, &self.peering, reads_from) => {
                     let message = message?;
                     store.read(|r| importer.receive(clock.now(), r, message))?;
                     heard = clock.mono();
+                    exporter.heard(heard);
                 }
-                () = sleep_until(clock.at(silent_at)) => return Err(unavailable("it has fallen silent")),
+                () = sleep_until(clock.at(silent_at)) => {
+                    exporter.woke(clock.mono(), silent_at);
+                    if exporter.verdict(clock.mono()) == Verdict::Dead {
+                        return Err(unavailable("it has fallen silent"));
+                    }
+                }
                 () = sleep_until(clock.at(wake)) => {}
                 Ok(()) = changed.changed() => {}
             }

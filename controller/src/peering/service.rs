@@ -16,8 +16,8 @@ use crate::internal::model::peering::{ClusterId, Description, PeeringChange, Pee
 use crate::internal::model::{Fingerprint, Refusal, Reply};
 use crate::replicated::Replicated;
 
-/// Timeout of a connection with its TLS handshake.
-const CONNECT_WITHIN: Duration = Duration::from_secs(3);
+/// Timeout of a connection with its TLS handshake: two round trips of a line that is full.
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Deadline of a write or a linearizable read.
 pub(super) const CLUSTER_WITHIN: Duration = Duration::from_secs(3);

@@ -79,7 +79,7 @@ pub(crate) struct Tls(pub watch::Receiver<Option<Identity>>);
 ///
 /// Linux may give the socket one of dmux's own ports, and keeps that port for a minute after the connection. A gateway's agent
 /// connects every second, so without SO_REUSEADDR it would now and then keep its controller from restarting.
-async fn connect(host: &str) -> std::io::Result<TcpStream> {
+pub(crate) async fn connect(host: &str) -> std::io::Result<TcpStream> {
     let mut last_error = std::io::Error::other("the name has no address");
     for address in tokio::net::lookup_host(host).await? {
         let attempt = async {
@@ -97,26 +97,31 @@ async fn connect(host: &str) -> std::io::Result<TcpStream> {
 
 impl Dial for Tls {
     fn dial(&self, address: &str) -> Dialled {
-        let mut current = self.0.clone();
-        let identity = current.borrow_and_update().clone();
+        let tls = self.clone();
         let address = address.to_owned();
-        Box::pin(async move {
-            let identity = identity.ok_or("the connecting controller has no certificate; give its file [peering]")?;
-            let connected = async {
-                let tcp = connect(&address).await?;
-                tcp.set_nodelay(true)?;
-                TlsConnector::from(identity.client).connect(ServerName::from(tcp.peer_addr()?.ip()), tcp).await
-            };
-            let stream = connected.await.map_err(|error| error.to_string())?;
-            let chain = presented(stream.get_ref().1);
-            let mut connection = Connection::new(stream, chain);
-            connection.identity = Some(current);
-            Ok(connection)
-        })
+        Box::pin(async move { tls.secure(connect(&address).await.map_err(|error| error.to_string())?).await })
     }
 }
 
 impl Tls {
+    /// Makes the client's handshake on a new TCP connection.
+    pub(crate) async fn secure(&self, tcp: TcpStream) -> Result<Connection, String> {
+        let mut current = self.0.clone();
+        let identity = current.borrow_and_update().clone();
+        let identity = identity.ok_or("the connecting controller has no certificate; give its file [peering]")?;
+
+        let handshake = async {
+            tcp.set_nodelay(true)?;
+            TlsConnector::from(identity.client).connect(ServerName::from(tcp.peer_addr()?.ip()), tcp).await
+        };
+        let stream = handshake.await.map_err(|error| error.to_string())?;
+
+        let chain = presented(stream.get_ref().1);
+        let mut connection = Connection::new(stream, chain);
+        connection.identity = Some(current);
+        Ok(connection)
+    }
+
     /// Passes on the connections of a listener after their handshakes. Runs for ever.
     pub async fn listen(self, listener: TcpListener, accepted: mpsc::Sender<Connection>) {
         self.listen_with(PendingConnections::new(MAX_PENDING), listener, accepted).await;

@@ -8,6 +8,8 @@ use tokio::process::Command;
 
 /// Time for the BGP sessions to send the withdrawal.
 pub(super) const WITHDRAW_TIME: Duration = Duration::from_millis(300);
+/// Time for the last frames to reach the switch.
+pub(super) const LAST_FRAMES_TIME: Duration = Duration::from_millis(20);
 /// Timeout of systemd's answer.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The variable that names a file which exists during a shutdown (deploy/systemd/dmux-shutdown.service).

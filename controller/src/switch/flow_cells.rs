@@ -1,8 +1,8 @@
-//! Reads the flow cells of anycast groups (p4src/arch/v1model/flows.p4) for the number of flows of each member.
+//! Reads and clears the flow cells of anycast groups (p4src/arch/v1model/flows.p4).
 
-use dmux_p4rt::client::{Session, SessionError};
+use dmux_p4rt::client::{Session, SessionError, WriteError, modify};
 use dmux_p4rt::p4::v1::entity::Entity as Kind;
-use dmux_p4rt::p4::v1::{Entity, Index, RegisterEntry, p4_data};
+use dmux_p4rt::p4::v1::{Entity, Index, P4Data, RegisterEntry, p4_data};
 use dmux_p4rt::register_cells::{self, Window};
 use dmux_tables::{Array, registers};
 use dmux_wire::internal::twin;
@@ -132,6 +132,32 @@ pub(crate) async fn ipv6_clients(session: &Session, cells: &[usize]) -> Result<V
         .iter()
         .map(|cell| twin::from_halves(halves.map(|half| values.get(&(half.id, *cell)).copied().unwrap_or(0))))
         .collect())
+}
+
+/// Those of these few cells that no packet has renewed or taken since they were read.
+pub(crate) async fn unchanged(session: &Session, cells: &[(usize, Cell)]) -> Result<Vec<(usize, Cell)>, ReadError> {
+    let wanted = cells.iter().map(|(index, _)| request(&registers::FLOW_UNTIL, Some(*index))).collect();
+    let mut expiries = BTreeMap::new();
+    read_values(session, wanted, &mut |_, index, until| _ = expiries.insert(index, until as u32)).await?;
+
+    Ok(cells.iter().filter(|(index, cell)| expiries.get(index) == Some(&cell.until)).copied().collect())
+}
+
+/// Frees these cells.
+pub(crate) async fn clear(session: &Session, cells: &[usize]) -> Result<(), WriteError> {
+    let unused = |cell: &usize| {
+        let entry = RegisterEntry {
+            register_id: registers::FLOW_UNTIL.id,
+            // At most MAX_CELLS.
+            index: Some(Index { index: *cell as i64 }),
+            data: Some(P4Data { data: Some(p4_data::Data::Bitstring(vec![0])) }),
+        };
+        modify(Kind::RegisterEntry(entry))
+    };
+    for batch in cells.chunks(BATCH) {
+        session.write(batch.iter().map(unused).collect()).await?;
+    }
+    Ok(())
 }
 
 /// The cells that expire within the window, each with only `until`.

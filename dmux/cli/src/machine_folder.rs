@@ -134,6 +134,8 @@ impl MachineFolder {
             {
                 Ok(answer) => return self.store(&answer).map(|()| answer),
                 Err(why @ Refused::Final(_)) => return Err(why.into()),
+                // A token lists IPv4 first, and this machine may have no IPv6. Then that error would hide the cause.
+                Err(Refused::Unreachable(_)) if refusal.is_some() && site.contains(':') => {}
                 Err(why) => refusal = refusal.max(Some(why)),
             }
         }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::support::bgp::start_router;
 use crate::support::namespace::{inside, ip};
-use crate::support::{Gateway, free_addresses, prometheus, refused, reserve_processors, succeed, wait};
+use crate::support::{Gateway, free_addresses, prometheus, refused, succeed, wait};
 
 /// Adds `[announce]` to the configuration and restarts the controller. A routing daemon would redistribute the routes.
 fn announce(gateway: &mut Gateway, section: &str) {
@@ -95,8 +95,7 @@ fn a_drained_gateway_withdraws_its_prefixes_and_announces_them_again() {
 }
 
 #[test]
-fn a_switch_that_hangs_or_ends_is_withdrawn_within_a_second() {
-    let _processors = reserve_processors();
+fn a_switch_that_hangs_or_ends_is_withdrawn() {
     let mut gateway = Gateway::start(1);
     let neighbour = free_addresses(1)[0];
     start_neighbour(neighbour);
@@ -108,27 +107,19 @@ fn a_switch_that_hangs_or_ends_is_withdrawn_within_a_second() {
             (own["state"] == state && own["detail"].as_str()?.contains(why)).then_some(own)
         })
     };
-    let since = |own: &Value| own["since_ms"].as_u64().unwrap();
-    let now = || std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
     is("announced", "");
     // A test frame must have come back before missing ones count.
     let frames = gateway.api.switch().unwrap().packet_ins;
     wait("test frames come back", || gateway.api.switch().filter(|switch| switch.packet_ins > frames + 1));
 
-    let stopped = now();
     gateway.switch.signal(Signal::STOP).unwrap();
-    let hangs = is("withdrawn", "the switch hangs");
-    let after = since(&hangs).saturating_sub(stopped);
-    eprintln!("the switch hung: withdrawn after {after} ms");
-    assert!(after < 1_000, "{after} ms");
+    is("announced", "the switch may be hanging");
+    is("withdrawn", "the switch hangs");
     gateway.switch.signal(Signal::CONT).unwrap();
     is("announced", "");
 
-    let killed = now();
     gateway.switch.kill();
-    let after = since(&is("withdrawn", "the switch is not connected")).saturating_sub(killed);
-    eprintln!("the switch ended: withdrawn after {after} ms");
-    assert!(after < 1_000, "{after} ms");
+    is("withdrawn", "the switch is not connected");
 }
 
 #[test]

@@ -27,8 +27,9 @@ use crate::udp::{Path, UdpTransport};
 
 /// Handshake messages in a second beyond which sources need cookies.
 const HANDSHAKES_WITHOUT_COOKIE: u64 = 400;
-/// Interval between handshakes with a silent site, which may have restarted.
-const HANDSHAKE_EVERY: Duration = Duration::from_secs(1);
+/// Interval between handshakes with a silent site, which may have restarted. Only the last two can be answered, so
+/// twice this is the longest round trip at which a tunnel opens.
+const HANDSHAKE_EVERY: Duration = Duration::from_millis(1_250);
 /// Silence after which a machine's session is dropped: three probes. A machine whose clock has gone back is accepted then.
 const FORGET_AFTER: Duration = Duration::from_secs(35);
 /// The header and the authentication tag of a data message.

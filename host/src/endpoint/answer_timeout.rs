@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use dmux_mechanisms::Backoff;
+use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
 
 /// Silence before the metalink is checked at the gateway.
 const CHECK_INTERVAL: Backoff = Backoff { min: Duration::from_millis(300), max: Duration::from_secs(20) };
@@ -22,18 +22,18 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 /// router may be far away.
 const PROBE_TIMEOUT: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(4) };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Working,
-    Checking { until: Duration },
-    Probing { until: Duration },
-    Silent,
+fn patience(false_alarms: u32) -> Patience {
+    Patience { suspect_after: CHECK_TIMEOUT, dead_after: CHECK_TIMEOUT + PROBE_TIMEOUT.nth(false_alarms) }
 }
 
 /// Detects that sent packets stay without an answer. Pure.
 #[derive(Debug, Clone)]
 pub(super) struct AnswerTimeout {
-    state: State,
+    /// Suspect while the router is probed, and dead while the metalink is silent.
+    metalink: Liveness,
+    verdict: Verdict,
+    /// The time at which the verdict changes.
+    verdict_due: Option<Duration>,
     /// Time of the first packet that was sent after the last received one, and after the last check.
     since: Option<Duration>,
     interval: Duration,
@@ -43,7 +43,14 @@ pub(super) struct AnswerTimeout {
 
 impl Default for AnswerTimeout {
     fn default() -> Self {
-        Self { state: State::Working, since: None, interval: CHECK_INTERVAL.min, false_alarms: 0 }
+        Self {
+            metalink: Liveness::new(patience(0)),
+            verdict: Verdict::Alive,
+            verdict_due: None,
+            since: None,
+            interval: CHECK_INTERVAL.min,
+            false_alarms: 0,
+        }
     }
 }
 
@@ -61,7 +68,8 @@ impl AnswerTimeout {
     /// Records a packet. It shows that the switch forwards, even while its controller is away.
     pub(super) fn received(&mut self) {
         let false_alarms = self.false_alarms.saturating_add(self.is_silent().into());
-        *self = Self { false_alarms, ..Self::default() };
+        self.metalink.suspend();
+        *self = Self { false_alarms, metalink: self.metalink, ..Self::default() };
     }
 
     /// Time of the next check.
@@ -71,43 +79,39 @@ impl AnswerTimeout {
 
     /// Time of the next check, or of the next call of [`advance`](Self::advance).
     pub(super) fn deadline(&self) -> Option<Duration> {
-        let timeout = match self.state {
-            State::Checking { until } | State::Probing { until } => Some(until),
-            State::Working | State::Silent => None,
-        };
-        timeout.into_iter().chain(self.due()).min()
+        self.verdict_due.into_iter().chain(self.due()).min()
     }
 
     /// Records the start of a check.
     pub(super) fn checked(&mut self, now: Duration) {
         self.since = None;
         self.interval = CHECK_INTERVAL.after(self.interval);
-        if self.state == State::Working {
-            self.state = State::Checking { until: now + CHECK_TIMEOUT };
-        }
+        self.metalink.patience = patience(self.false_alarms);
+        self.metalink.asked(now);
+        self.verdict_due = self.metalink.deadline(now);
     }
 
     /// Follows a check. `is_unanswered`: the gateway owes the answer to a renewal. Returns whether to probe the router,
     /// which is also due after a silence, because the router may have been given up meanwhile.
     pub(super) fn advance(&mut self, now: Duration, is_unanswered: bool) -> bool {
-        if !is_unanswered {
+        if is_unanswered {
+            self.metalink.woke(now, self.verdict_due.unwrap_or(now));
+        } else {
             self.false_alarms = 0;
+            self.metalink.answered_any(now);
         }
 
-        let probe_timeout = PROBE_TIMEOUT.nth(self.false_alarms);
-        let (state, should_probe) = match self.state {
-            state if !is_unanswered => (State::Working, state == State::Silent),
-            State::Checking { until } if until <= now => (State::Probing { until: now + probe_timeout }, true),
-            State::Probing { until } if until <= now => (State::Silent, false),
-            state => (state, false),
-        };
-        self.state = state;
-        should_probe
+        let before = std::mem::replace(&mut self.verdict, self.metalink.verdict(now));
+        self.verdict_due = self.metalink.deadline(now);
+        matches!(
+            (before, self.verdict),
+            (Verdict::Alive, Verdict::Suspect | Verdict::Dead) | (Verdict::Dead, Verdict::Alive)
+        )
     }
 
     /// Whether neither the gateway nor a router has answered since a check.
     pub(super) fn is_silent(&self) -> bool {
-        self.state == State::Silent
+        self.verdict == Verdict::Dead
     }
 }
 
@@ -187,8 +191,9 @@ mod tests {
         for round in 1..=5 {
             let checked = 10 * round * SECOND;
             timeout.checked(checked);
-            timeout.advance(checked + CHECK_TIMEOUT, true);
-            timeout.advance(checked + ROUND_TRIP, true);
+            while let Some(deadline) = timeout.deadline().filter(|deadline| *deadline <= checked + ROUND_TRIP) {
+                timeout.advance(deadline, true);
+            }
             was_silent.push(timeout.is_silent());
             timeout.received();
         }

@@ -75,6 +75,21 @@ impl DirectReturn {
         }
     }
 
+    /// Notes which request an answer belongs to, before [`on_answer`](Self::on_answer). On a slow line it is an earlier one.
+    pub fn note_answered(&mut self, core: &MemberCore) {
+        match core.answered.map(|request| request.what) {
+            Some(super::Request::Direct) => self.next = Request::Direct,
+            Some(super::Request::Standby) => self.next = Request::Standby,
+            Some(super::Request::Join) => self.next = Request::Translated,
+            Some(super::Request::Leave) | None => {}
+        }
+    }
+
+    /// Whether a timeout of the next request would start the search again.
+    pub fn is_standby(&self) -> bool {
+        self.next == Request::Standby
+    }
+
     /// Handles the answer to that request, `None` after a timeout. Returns what it means for the membership.
     pub fn on_answer(&mut self, answer: Option<Answer>) -> Option<Answer> {
         match (self.next, &answer) {

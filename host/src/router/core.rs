@@ -19,6 +19,7 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use dmux_kit::router::Problem;
+use dmux_mechanisms::{Attempts, Liveness, Patience};
 use dmux_wire::control::RouterReport;
 use dmux_wire::control::{self, CheckAck, Kind};
 use dmux_wire::frame::Datagram;
@@ -49,8 +50,10 @@ pub struct RouterCore {
     credentials: Credentials,
     random: StdRng,
     state: State,
-    /// Nonce of the pending request. The first answer consumes it.
-    nonce: Option<u64>,
+    /// The requests that may still be answered.
+    attempts: Attempts,
+    /// Whether a gateway answers the keepalives.
+    gateway: Liveness,
     sequence: SequenceNumbers,
     /// Consecutive failed registrations.
     failures: u32,
@@ -123,7 +126,8 @@ impl RouterCore {
             credentials,
             random,
             state: State::Idle,
-            nonce: None,
+            attempts: Attempts::default(),
+            gateway: Liveness::new(Patience::dead_after(ASSUMED_LIFETIME)),
             sequence: SequenceNumbers::default(),
             failures: 0,
             draining: false,
@@ -174,6 +178,7 @@ impl RouterCore {
             self.state = if self.is_stopping { State::Stopped } else { State::Suspended };
             return Vec::new();
         }
+        self.attempts.clear();
         let until = now.mono + self.config.timers.farewell;
         let resend = now.mono + self.config.timers.first_retry;
         self.state = State::Leaving { until, resend, challenges: 0 };
@@ -305,20 +310,18 @@ impl RouterCore {
         ours.then_some(Delivery { gateway: from, shim, origin: origin?, packet: payload })
     }
 
-    /// Handles the payload of any other datagram: answers to the pending request, and checks by gateways. Ignores all
+    /// Handles the payload of any other datagram: answers to recent requests, and checks by gateways. Ignores all
     /// others.
     pub fn datagram(&mut self, now: Now, from: SocketAddrV4, payload: &[u8]) -> Vec<Action> {
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return Vec::new() };
         match control::decode(message) {
             Ok((nonce, Kind::Check(check))) => self.answer_check(from, nonce, check.protocol, payload.len()),
             // The nonce proves that the answer's sender has seen the request.
-            Ok((nonce, kind)) if from == self.config.registration && self.nonce == Some(nonce) => {
-                self.nonce = None;
+            Ok((nonce, kind)) if from == self.config.registration => {
+                let Some(request) = self.attempts.take(nonce) else { return Vec::new() };
+                let round_trip = now.mono.saturating_sub(request.sent_at);
                 self.path.returned(now.mono, KEEPALIVE_LENGTH);
-                if let Kind::KeepaliveAck(ack) = &kind {
-                    self.report.authority = ack.authority;
-                }
-                self.handle_answer(now, kind)
+                self.handle_answer(now, kind, round_trip)
             }
             _ => Vec::new(),
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dmux_kit::router::Peer;
+use dmux_mechanisms::Attempts;
 use dmux_wire::control::{self, Kind, ListPeers, ListPeersBody, PeerPage};
 use dmux_wire::{Shim, ShimKind};
 use ed25519_dalek::{Signer, SigningKey};
@@ -18,7 +19,7 @@ use super::core::control_datagram;
 /// The peers of a router, by protocol.
 pub type PeersByProtocol = BTreeMap<u16, Arc<[Peer]>>;
 
-/// Interval of polls, and time for an answer.
+/// Interval of polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which an unchanged list is fetched again for its distances.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -30,8 +31,8 @@ const WARN_AFTER: u32 = 10;
 #[derive(Debug, Default)]
 pub(super) struct PeerList {
     due: Duration,
-    /// Nonce of the pending request.
-    nonce: Option<u64>,
+    /// The requests since the last answer. They are all the same, so an answer to any of them counts.
+    attempts: Attempts,
     unanswered: u32,
     cookie: Vec<u8>,
     /// The last answer was a challenge. Another one is not followed at once, so that challenges cannot loop.
@@ -57,7 +58,7 @@ impl PeerList {
         }
         self.unanswered = self.unanswered.saturating_add(1);
         self.due = now + POLL_INTERVAL;
-        self.nonce = Some(nonce);
+        self.attempts.add(now, nonce, ());
         self.known = self.known.filter(|(_, refresh)| now < *refresh);
         let last = self.partial.as_ref().and_then(|(_, peers)| peers.last());
         let body = ListPeersBody {
@@ -75,10 +76,12 @@ impl PeerList {
     /// Handles the payload of a datagram from the registration address. Returns whether it was the answer.
     pub fn takes(&mut self, now: Duration, payload: &[u8]) -> bool {
         let Ok((Shim { kind: ShimKind::Control, .. }, message)) = Shim::parse(payload) else { return false };
-        let Some((_, kind)) = control::decode(message).ok().filter(|(nonce, _)| self.nonce == Some(*nonce)) else {
+        let Ok((nonce, kind)) = control::decode(message) else { return false };
+        if self.attempts.take(nonce).is_none() {
             return false;
-        };
-        self.nonce = None;
+        }
+
+        self.attempts.clear();
         self.unanswered = 0;
         let was_challenged = std::mem::replace(&mut self.is_challenged, matches!(kind, Kind::Challenge(_)));
         match kind {

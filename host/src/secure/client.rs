@@ -321,6 +321,10 @@ impl ClientEncryption {
         let Some(handshake) = self.handshake.as_mut().filter(|handshake| handshake.id == id) else { return };
         match &mut handshake.step {
             Step::Hello { cookie, .. } if *cookie != new => {
+                // On a slow line, the first round trip has used up the repetitions.
+                if *cookie == NO_COOKIE {
+                    handshake.tries = handshake.tries.min(1);
+                }
                 *cookie = new;
                 handshake.due = now;
             }

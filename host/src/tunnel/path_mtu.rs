@@ -23,8 +23,9 @@ use crate::device::{MIN_MTU, MIN_PROBE};
 const LENGTHS: [u16; 6] = [1448, 1420, 1380, MIN_MTU, 1244, MIN_PROBE];
 /// Timeouts of the successive probes in a round, besides their round-trip time.
 const PROBE_TIMEOUTS: [Duration; 3] = [Duration::from_millis(200), Duration::from_millis(500), Duration::from_secs(1)];
-/// Interval of rounds, because the path may change where the client cannot see it, for example behind a NAT.
-const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval of rounds, because the path may change where the client cannot see it, for example behind a NAT. It is
+/// long, because a round costs 3 kB of a line that may be metered.
+const ROUND_INTERVAL: Duration = Duration::from_mins(5);
 /// The same after a packet of the programs. Its answer may be long, and lost without a trace.
 const ACTIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The same after a packet that a narrower path would drop: its stream stalls until the next round.

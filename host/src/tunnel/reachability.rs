@@ -1,7 +1,7 @@
 //! Router reachability: whether packets come back from the IPv6 router.
 //!
 //! ```text
-//!              a packet was sent, and nothing came back           three solicitations without an answer
+//!              a packet was sent, and nothing came back             no answer for 2.5 s and the margin
 //!  reachable ───────────────────────────────────────▶ soliciting ──────────────────────────────────────▶ unreachable
 //!      ▲                                                  │                                                   │
 //!      └──────────────────────────────────── any packet ──┴───────────────────────────────────────────────────┘
@@ -9,15 +9,15 @@
 
 use std::time::Duration;
 
-use dmux_mechanisms::Backoff;
+use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
 
 /// Time without a packet after a sent one, before the first solicitation. It grows while only solicitations are
 /// answered, because a stream may be unidirectional.
 const ANSWER_TIMEOUT: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(20) };
-/// Timeouts of the successive solicitations. With the one above, their sum is longer than a controller needs to fail
-/// over.
-const SOLICITATION_TIMEOUTS: [Duration; 3] =
-    [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(1)];
+/// Silence from the first solicitation on. With the time above, it is longer than a controller needs to fail over.
+const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
+/// Interval of solicitations meanwhile.
+const REPEAT_AFTER: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(1) };
 /// Time without any packet before a solicitation, on an idle host.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval of solicitations to an unreachable router, as a fraction of the time without an answer ...
@@ -33,15 +33,20 @@ pub(super) struct Reachability {
     received: Duration,
     /// Time of the next solicitation.
     due: Duration,
-    /// Number of solicitations since the last received packet.
-    unanswered: usize,
+    router: Liveness,
     answer_timeout: Duration,
 }
 
 impl Reachability {
     /// Unreachable until the first packet.
     pub(super) fn new(now: Duration) -> Self {
-        Self { is_reachable: false, received: now, due: now, unanswered: 0, answer_timeout: ANSWER_TIMEOUT.min }
+        Self {
+            is_reachable: false,
+            received: now,
+            due: now,
+            router: Liveness::new(PATIENCE),
+            answer_timeout: ANSWER_TIMEOUT.min,
+        }
     }
 
     pub(super) fn is_reachable(&self) -> bool {
@@ -60,7 +65,7 @@ impl Reachability {
 
     /// Handles a packet of the host's programs.
     pub(super) fn sent(&mut self, now: Duration) {
-        if self.is_reachable && self.unanswered == 0 {
+        if self.is_reachable && self.router.silent_for(now).is_none() {
             self.due = self.due.min(now + self.answer_timeout);
         }
     }
@@ -68,15 +73,19 @@ impl Reachability {
     /// Handles a packet from the network. `by_router`: from the router itself, not from a host behind it. Returns
     /// whether the router was unreachable.
     pub(super) fn received(&mut self, now: Duration, by_router: bool) -> bool {
-        let answer_timeout = if by_router { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
-        let was_reachable = self.is_reachable;
-        *self = Self { is_reachable: true, received: now, due: now + IDLE_TIMEOUT, unanswered: 0, answer_timeout };
+        self.answer_timeout = if by_router { ANSWER_TIMEOUT.after(self.answer_timeout) } else { ANSWER_TIMEOUT.min };
+        self.received = now;
+        self.due = now + IDLE_TIMEOUT;
+        self.router.heard(now);
+
+        let was_reachable = std::mem::replace(&mut self.is_reachable, true);
         !was_reachable
     }
 
     /// Solicits at once, because the path has changed.
     pub(super) fn path_changed(&mut self, now: Duration) {
-        (self.due, self.unanswered) = (now, 0);
+        self.due = now;
+        self.router.suspend();
     }
 
     /// Whether to send a solicitation now. The router becomes unreachable here.
@@ -84,12 +93,20 @@ impl Reachability {
         if now < self.due {
             return false;
         }
-        let timeout = SOLICITATION_TIMEOUTS.get(self.unanswered).filter(|_| self.is_reachable);
-        self.is_reachable = timeout.is_some();
-        let (shortest, longest) = RETRY_INTERVALS;
-        let retry = || (now.saturating_sub(self.received) / RETRY_FRACTION).clamp(shortest, longest);
-        self.due = now + timeout.copied().unwrap_or_else(retry);
-        self.unanswered += 1;
+        // The first solicitation of a silence may have been due at any earlier time.
+        if self.router.silent_for(now).is_some() {
+            self.router.woke(now, self.due);
+        }
+        self.router.asked(now);
+        self.is_reachable &= self.router.verdict(now) != Verdict::Dead;
+
+        if self.is_reachable {
+            let repetition = now + self.router.retry_interval(now, REPEAT_AFTER);
+            self.due = self.router.deadline(now).map_or(repetition, |deadline| deadline.min(repetition));
+        } else {
+            let (shortest, longest) = RETRY_INTERVALS;
+            self.due = now + (now.saturating_sub(self.received) / RETRY_FRACTION).clamp(shortest, longest);
+        }
         true
     }
 }
@@ -118,9 +135,8 @@ mod tests {
         router.sent(10 * SECOND);
         router.sent(10 * SECOND + ANSWER_TIMEOUT.min / 2);
         let times = solicitations(&mut router, 14 * SECOND);
-        let expected =
-            [(10_500, true), (11_000, true), (12_000, true), (13_000, false), (13_250, false), (13_500, false)];
-        assert_eq!(times[..6], expected);
+        assert_eq!(times[..5], [10_500, 11_000, 11_500, 12_000, 12_500].map(|ms| (ms, true)));
+        assert_eq!(times[5..8], [13_000, 13_250, 13_500].map(|ms| (ms, false)));
         assert!(router.received(14 * SECOND, true) && router.is_reachable());
         assert!(!router.received(14 * SECOND, false));
     }
@@ -160,6 +176,21 @@ mod tests {
         router.received(SECOND, false);
         router.path_changed(2 * SECOND);
         let times = solicitations(&mut router, 5 * SECOND);
-        assert_eq!(times[..4], [(2000, true), (2500, true), (3500, true), (4500, false)]);
+        assert_eq!((times[0], times[5]), ((2000, true), (4500, false)));
+    }
+
+    #[test]
+    fn a_router_that_has_answered_slowly_gets_more_time() {
+        let mut router = Reachability::new(Duration::ZERO);
+        router.received(SECOND, false);
+        router.path_changed(2 * SECOND);
+        solicitations(&mut router, 4 * SECOND);
+        router.received(4 * SECOND, false);
+
+        router.path_changed(4 * SECOND);
+        solicitations(&mut router, 10 * SECOND);
+        assert!(router.is_reachable());
+        solicitations(&mut router, 11 * SECOND);
+        assert!(!router.is_reachable());
     }
 }

@@ -1,5 +1,5 @@
 /* v1model: the flow table of anycast groups. Each flow between a client and a member has a cell in registers, which
- * only packets write.
+ * packets write. The controller only clears cells: those of members that have left, and the idlest of a full table.
  *
  *   cell index: number of the gateway's address (4 bits), TCP or UDP (1), port (16) ── address and port identify the flow to the member
  *     flow_client   the client's address and port, the group's port
@@ -23,6 +23,9 @@
  *
  * A flow keeps its member while that is in its group. If the member has joined at another gateway, the cell contains that
  * gateway's address instead, and no port is needed. A packet's accesses to a cell are atomic.
+ *
+ * A connection that was never established, or that its client has closed, has nothing to lose. So its next SYN selects a
+ * member again, and does not wait for one that has died.
  *
  * The clock wraps around every 203 days. Long before that, a packet of the controller sweeps each set of expired flows.
  *
@@ -68,6 +71,7 @@ const bit<24> SWEPT = 0xFF0000;
 
 /* States in flow_until. */
 const bit<40> SECOND_CHANCE = 0x100000000;
+const bit<40> CLIENT_FIN = 0x01000000;
 const bit<40> BOTH_FINS = 0x03000000;
 const bit<40> HALF_OPEN = 0x40000000;
 const bit<40> ENDED = 0x08000000;
@@ -178,6 +182,8 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
     bool there;
     bool keep;
     bool begins;
+    /* The flow is known, but this packet may give it to another member. */
+    bool may_move;
     /* The packet goes back to the gateway that has tried this one. */
     bool returns;
     /* All possible cells are in use. This only matters to the gateway that translates addresses. */
@@ -357,26 +363,30 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                     known = false;
                 }
             }
-            if (known) {
+            if (known && meta.arch.ipv6.enters) {
+                /* Another client may have the same stand-in and port. */
+                flow_ipv6_high.read(client0, cell);
+                flow_ipv6_low.read(client1, cell);
+                if (client0 != meta.arch.ipv6.client_high || client1 != meta.arch.ipv6.client_low) {
+                    meta.drop_reason = DropReason.FLOWS_FULL;
+                }
+            }
+            may_move = known && begins && !hdr.quoted.isValid() && until & (HALF_OPEN | CLIENT_FIN) != 0;
+            if (known && !may_move) {
                 meta.dst = to[63:32];
                 meta.new_dst_port = to[31:16];
                 meta.arch.group = to[15:0];
-                if (meta.arch.ipv6.enters) {
-                    /* Another client may have the same stand-in and port. */
-                    flow_ipv6_high.read(client0, cell);
-                    flow_ipv6_low.read(client1, cell);
-                    if (client0 != meta.arch.ipv6.client_high || client1 != meta.arch.ipv6.client_low) {
-                        meta.drop_reason = DropReason.FLOWS_FULL;
-                    }
-                }
             } else if (hdr.ipv4.fragment_offset != 0) {
                 /* The first fragment was dropped. */
                 meta.drop_reason = DropReason.FRAGMENT;
             } else if (meta.arch.mark & MARK_TRY != 0 && meta.arch.mark != MARK_QUERY) {
                 returns = true;
             } else if (meta.drop_reason == DropReason.NONE) {
-                until = 0;
                 select_member.apply(hdr, meta);
+                known = may_move && to == meta.dst ++ meta.new_dst_port ++ meta.arch.group;
+                if (!known) {
+                    until = 0;
+                }
                 if (meta.arch.mark == MARK_QUERY) {
                     returns = meta.drop_reason == DropReason.NONE && meta.arch.way != Way.PROXY;
                     if (!returns) {
@@ -438,7 +448,7 @@ control Flows(inout headers_t hdr, inout metadata_t meta) {
                         }
                     }
                     /* A SYN neither extends nor ends an existing flow, unless the client has sent a FIN. */
-                    keep = !full && !(begins && known && until[24:24] == 0);
+                    keep = !full && !(begins && known && until & CLIENT_FIN == 0);
                 }
                 meta.new_src_port = cell[15:0];
                 if (meta.arch.way == Way.TRANSLATED) {

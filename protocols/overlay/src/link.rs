@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_mechanisms::ReplayWindow;
+use dmux_mechanisms::{Liveness, Patience, ReplayWindow, Verdict};
 use ed25519_dalek::SigningKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,10 +17,10 @@ use crate::encoding::{decode, encode};
 use crate::handshake::{Handshake, Keys, SEALED};
 use crate::keyring::{Keyring, Opened};
 
-/// Intervals of silence after which a session ends.
-const HOLD_INTERVALS: u32 = 6;
-/// Time after which a link without a session is replaced.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Missing keepalives after which a neighbour is suspect.
+const SUSPECT_AFTER_INTERVALS: u32 = 5;
+/// Silence after which it is dead.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Minimum interval between rounds of updates, which bounds the exploration of paths after a failure (BGP's MRAI).
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 /// Datagrams of a round, and updates in each: three of 380 bytes fit into 1,200.
@@ -76,8 +76,9 @@ pub struct Link<Update> {
     session: Option<Session<Update>>,
     /// Time of the next hello or acknowledgement.
     send_at: Duration,
-    /// Time of the last datagram of the session, or of this link's creation.
-    received_at: Duration,
+    neighbour: Liveness,
+    /// A hello has arrived while the neighbour was suspect, so it has probably restarted.
+    has_restarted: bool,
 }
 
 #[derive(Debug)]
@@ -103,12 +104,14 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         neighbour: (Ipv4Addr, &[u8; 32]),
         nonce: u64,
     ) -> Option<Self> {
+        let suspect_after = SUSPECT_AFTER_INTERVALS * protocol.interval;
         Some(Self {
             interval: protocol.interval,
             handshake: Handshake::new(protocol.name, own, neighbour, nonce)?,
             session: None,
             send_at: now,
-            received_at: now,
+            neighbour: Liveness::new(Patience { suspect_after, dead_after: DEAD_AFTER.max(suspect_after) }),
+            has_restarted: false,
         })
     }
 
@@ -116,15 +119,19 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         self.session.is_some()
     }
 
-    /// The end of the link, unless the neighbour sends something.
-    pub fn expires_at(&self) -> Duration {
-        self.received_at + if self.is_established() { HOLD_INTERVALS * self.interval } else { HANDSHAKE_TIMEOUT }
+    /// What the silence of the session's neighbour means.
+    pub fn verdict(&self, now: Duration) -> Verdict {
+        if self.has_restarted { Verdict::Dead } else { self.neighbour.verdict(now) }
     }
 
-    /// Prolongs the hold time, because this router has not run for so long. Datagrams that were queued meanwhile may have
-    /// prolonged it already.
-    pub fn stalled(&mut self, now: Duration, time: Duration) {
-        self.received_at = now.min(self.received_at + time);
+    /// The next change of the verdict, unless the neighbour sends something.
+    pub fn verdict_due(&self, now: Duration) -> Option<Duration> {
+        self.neighbour.deadline(now)
+    }
+
+    /// See [`Liveness::woke`].
+    pub fn woke(&mut self, now: Duration, due: Duration) {
+        self.neighbour.woke(now, due);
     }
 
     pub fn receive<'a>(&mut self, now: Duration, datagram: &'a mut [u8]) -> Result<Received<'a, Update>, Rejection> {
@@ -132,13 +139,22 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
             return self.shake_hands(now, datagram).ok_or(Rejection::NotANeighbour);
         };
         if datagram.first() != Some(&SEALED) {
-            // The datagram may be a replay. If the neighbour has restarted, the session expires.
-            return Handshake::is_message(datagram).then_some(Received::Nothing).ok_or(Rejection::NotANeighbour);
+            if !Handshake::is_message(datagram) {
+                return Err(Rejection::NotANeighbour);
+            }
+            // Even an authentic one may be a replay, so it only ends a session that is silent anyway.
+            let is_silent = self.neighbour.verdict(now) != Verdict::Alive;
+            if is_silent && self.handshake.receive(now, datagram).is_some() {
+                self.has_restarted = true;
+            }
+            return Ok(Received::Nothing);
         }
 
         let (frame, rest) =
             decode(session.open(now, datagram).ok_or(Rejection::NotANeighbour)?).map_err(|_| Rejection::Malformed)?;
-        self.received_at = now;
+        self.neighbour.heard(now);
+        self.neighbour.asked(now + self.interval);
+
         Ok(match frame {
             Frame::Packet => Received::Packet(rest),
             Frame::Updates { sequence, updates } => {
@@ -163,7 +179,7 @@ impl<Update: Clone + Serialize + DeserializeOwned> Link<Update> {
         let (answer, keys) = self.handshake.receive(now, datagram)?;
         let Some(keys) = keys else { return Some(answer.map_or(Received::Nothing, Received::Answer)) };
 
-        self.received_at = now;
+        self.neighbour.asked(now + self.interval);
         let session = self.session.insert(Session {
             keys: Keyring::new(now, keys),
             sent: 0,
@@ -331,18 +347,31 @@ mod tests {
     }
 
     #[test]
-    fn a_session_outlasts_a_stall_of_its_own_router_by_one_hold_time_at_most() {
+    fn a_stall_of_its_own_router_makes_no_neighbour_suspect() {
         let after = Duration::from_secs(100);
         for has_queued_datagram in [false, true] {
-            let mut a = link(1, 1, 2, 10);
-            let mut b = link(2, 2, 1, 20);
-            handshake(&mut a, &mut b);
+            let [mut a, mut b] = session();
             if has_queued_datagram {
                 b.receive(after, &mut a.seal_packet(&(), b"old").unwrap()).unwrap();
             }
-            b.stalled(after, after);
-            assert_eq!(b.expires_at(), after + HOLD_INTERVALS * b.interval);
+            b.woke(after, NOW);
+            assert_eq!(b.verdict(after), Verdict::Alive);
+            assert_eq!(b.verdict(after + 2 * DEAD_AFTER), Verdict::Dead);
         }
+    }
+
+    #[test]
+    fn only_an_authentic_hello_ends_a_session_and_only_while_it_is_silent() {
+        let [_, mut b] = session();
+        let hello = link(1, 1, 2, 11).poll(NOW, true, std::iter::empty()).remove(0);
+        b.receive(NOW, &mut hello.clone()).unwrap();
+        let suspect_from = b.verdict_due(NOW).unwrap();
+        let mut forged = link(1, 3, 2, 11).poll(NOW, true, std::iter::empty()).remove(0);
+        b.receive(suspect_from, &mut forged).unwrap();
+        assert_eq!(b.verdict(suspect_from), Verdict::Suspect);
+
+        b.receive(suspect_from, &mut hello.clone()).unwrap();
+        assert_eq!(b.verdict(suspect_from), Verdict::Dead);
     }
 
     #[test]

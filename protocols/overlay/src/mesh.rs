@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_kit::router::Peer;
-use dmux_mechanisms::RateLimiter;
+use dmux_mechanisms::{Backoff, RateLimiter, Verdict};
 use ed25519_dalek::SigningKey;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -17,6 +17,8 @@ pub use crate::link::{Protocol, Rejection};
 
 /// Time for which a router counts as certified after its registration has ended, as it does when its gateway fails.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(30);
+/// Time after which a link without a session is replaced. It grows, because a handshake takes several round trips.
+const HANDSHAKE_TIMEOUT: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(8) };
 /// Mean interval of key exchanges with routers that call first, because anyone can forge their addresses.
 const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
 
@@ -50,6 +52,11 @@ pub trait Listener {
     /// A session has begun, or ended.
     fn changed(&mut self, neighbour: Ipv4Addr, is_established: bool);
 
+    /// Whether this router can do the work of its last neighbour. If not, it keeps a suspect one until that is dead.
+    fn can_serve_alone(&self) -> bool {
+        false
+    }
+
     fn has_updates(&self, _for: Ipv4Addr) -> bool {
         false
     }
@@ -72,11 +79,15 @@ struct Certified {
     public_key: [u8; 32],
     /// `None` while it is registered.
     left_at: Option<Duration>,
+    /// Links that have ended without a session since the last one with.
+    failed_handshakes: u32,
 }
 
 #[derive(Debug)]
 struct Neighbour<Update> {
     link: Link<Update>,
+    /// The end of the link, unless it has a session by then.
+    handshake_until: Duration,
     public_key: [u8; 32],
     sent: u64,
     received: u64,
@@ -124,15 +135,18 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
             certified.left_at.get_or_insert(now);
         }
         for peer in peers.iter().filter(|peer| peer.address != self.own) {
-            self.certified.insert(peer.address, Certified { public_key: peer.public_key, left_at: None });
+            let failed_handshakes = self.certified.get(&peer.address).map_or(0, |known| known.failed_handshakes);
+            self.certified
+                .insert(peer.address, Certified { public_key: peer.public_key, left_at: None, failed_handshakes });
         }
     }
 
     fn new_neighbour(&mut self, now: Duration, address: Ipv4Addr) -> Option<Neighbour<Update>> {
-        let public_key = self.certified.get(&address)?.public_key;
+        let Certified { public_key, failed_handshakes, .. } = *self.certified.get(&address)?;
         let nonce = self.random.next_u64().max(1);
         let link = Link::new(now, self.protocol, (self.own, &self.key), (address, &public_key), nonce)?;
-        Some(Neighbour { link, public_key, sent: 0, received: 0 })
+        let handshake_until = now + HANDSHAKE_TIMEOUT.nth(failed_handshakes);
+        Some(Neighbour { link, handshake_until, public_key, sent: 0, received: 0 })
     }
 
     pub fn receive<'a>(
@@ -210,35 +224,57 @@ impl<Update: Clone + Serialize + DeserializeOwned> Mesh<Update> {
 
     /// Ends and begins sessions, and sends hellos, keepalives and updates.
     pub fn poll(&mut self, now: Duration, listener: &mut impl Listener<Update = Update>) {
-        let late = now.saturating_sub(self.due);
         self.certified.retain(|_, certified| certified.left_at.is_none_or(|at| now < at + REGISTRATION_GRACE));
-        self.neighbours.retain(|address, neighbour| {
-            if late > self.protocol.interval {
-                neighbour.link.stalled(now, late);
-            }
-            let is_certified =
-                self.certified.get(address).is_some_and(|known| known.public_key == neighbour.public_key);
-            let stays = is_certified && now < neighbour.link.expires_at();
-            if !stays && neighbour.link.is_established() {
-                let cause = if is_certified { "it is silent" } else { "its key is no longer registered" };
-                tracing::warn!(neighbour = %address, "the session with a neighbour has ended: {cause}");
-                listener.changed(*address, false);
-            }
-            stays
-        });
+        self.end_links(now, listener);
+
         let missing: Vec<_> =
             self.wanted.iter().filter(|wanted| !self.neighbours.contains_key(wanted)).copied().collect();
         for address in missing {
             let neighbour = self.new_neighbour(now, address);
             self.neighbours.extend(neighbour.map(|neighbour| (address, neighbour)));
         }
+
         self.due = now + self.protocol.interval;
         for (&address, Neighbour { link, .. }) in &mut self.neighbours {
             let updates = std::iter::from_fn(|| listener.next_update(address));
             let datagrams = link.poll(now, self.wanted.contains(&address), updates);
             self.output.extend(datagrams.into_iter().map(|datagram| (address, datagram)));
-            self.due = self.due.min(link.due(listener.has_updates(address))).min(link.expires_at());
+            self.due = self.due.min(link.due(listener.has_updates(address)));
+            self.due = link.verdict_due(now).map_or(self.due, |due| due.min(self.due));
         }
+    }
+
+    /// Ends the links to neighbours that are no longer certified, that complete no handshake, or that are silent.
+    fn end_links(&mut self, now: Duration, listener: &mut impl Listener<Update = Update>) {
+        for neighbour in self.neighbours.values_mut() {
+            neighbour.link.woke(now, self.due);
+        }
+        let is_alive = |link: &Link<Update>| link.is_established() && link.verdict(now) == Verdict::Alive;
+        let has_better = listener.can_serve_alone() || self.neighbours.values().any(|other| is_alive(&other.link));
+        let ending = if has_better { Verdict::Suspect } else { Verdict::Dead };
+
+        self.neighbours.retain(|address, Neighbour { link, handshake_until, public_key, .. }| {
+            let certified = self.certified.get_mut(address).filter(|known| known.public_key == *public_key);
+            let cause = match certified {
+                None if !link.is_established() => return false,
+                None => "its key is no longer registered",
+                Some(certified) if !link.is_established() => {
+                    let has_failed = now >= *handshake_until;
+                    certified.failed_handshakes = certified.failed_handshakes.saturating_add(has_failed.into());
+                    return !has_failed;
+                }
+                Some(certified) => {
+                    certified.failed_handshakes = 0;
+                    if link.verdict(now) < ending {
+                        return true;
+                    }
+                    "it is silent"
+                }
+            };
+            tracing::warn!(neighbour = %address, "the session with a neighbour has ended: {cause}");
+            listener.changed(*address, false);
+            false
+        });
     }
 
     pub fn status(&self) -> Vec<NeighbourStatus> {

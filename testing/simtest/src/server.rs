@@ -147,6 +147,9 @@ async fn serve(
         };
         let mut answer = tokio::time::timeout(ANSWERS_WITHIN, answer).await.ok().flatten();
         if let Some((_, path)) = &mut direct {
+            if answer.is_some() {
+                path.note_answered(&core);
+            }
             answer = path.on_answer(answer);
         }
         let pause = match answer {

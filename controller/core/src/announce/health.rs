@@ -9,6 +9,8 @@
 //!    └────────────────▶ Withdrawn ◀──────────────┘
 //! ```
 //!
+//! A switch that may be hanging is no fault yet. The prefixes only get a low preference, which ends with its next frame.
+//!
 //! All inputs are facts about this gateway alone. Quorum, other gateways, registered routers and changes of a plan that
 //! the switch has held once are no inputs, because a fault that all sites share would withdraw the prefixes everywhere.
 
@@ -20,7 +22,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use dmux_mechanisms::Backoff;
+use dmux_mechanisms::{Backoff, Verdict};
 
 use self::test_frames::TestFrames;
 use super::Announcement;
@@ -48,7 +50,7 @@ pub struct Conditions {
     pub is_programmed: bool,
     /// A WAN port has a link, or the switch does not report links.
     pub has_link: bool,
-    /// A next hop is reachable, or none is checked.
+    /// A next hop may be alive, or none is checked.
     pub has_next_hop: bool,
     /// An operator drains the gateway.
     pub is_drained: bool,
@@ -193,6 +195,44 @@ impl Health {
         }
     }
 
+    /// Sends test frames at another interval than ten a second.
+    #[doc(hidden)]
+    pub fn set_test_interval(&mut self, interval: Duration) {
+        if let Some(frames) = &mut self.test_frames {
+            frames.interval = interval;
+        }
+    }
+
+    /// Whether a test frame is overdue. A call by P4Runtime then shows whether the switch is frozen, or only overloaded.
+    #[doc(hidden)]
+    pub fn is_switch_in_doubt(&self) -> bool {
+        self.test_frames.as_ref().is_some_and(TestFrames::is_in_doubt)
+    }
+
+    /// Handles the switch's answer to that call.
+    #[doc(hidden)]
+    pub fn on_api_answer(&mut self) {
+        if let Some(frames) = &mut self.test_frames {
+            frames.on_api_answer();
+        }
+    }
+
+    /// Whether test frames wait or get lost in the switch. Then so do the answers of everybody else.
+    #[doc(hidden)]
+    pub fn is_switch_overloaded(&self) -> bool {
+        self.test_frames.as_ref().is_some_and(TestFrames::is_overloaded)
+    }
+
+    /// Whether the switch may be hanging, so that other gateways should be preferred.
+    #[doc(hidden)]
+    pub fn is_switch_suspect(&self) -> bool {
+        self.switch_verdict() == Verdict::Suspect
+    }
+
+    fn switch_verdict(&self) -> Verdict {
+        self.test_frames.as_ref().map_or(Verdict::Alive, TestFrames::verdict)
+    }
+
     /// Test frames that were lost since the start.
     pub fn lost_test_frames(&self) -> u64 {
         self.test_frames.as_ref().map_or(0, TestFrames::lost)
@@ -220,6 +260,9 @@ impl Health {
                 let seconds = self.hold_down.as_secs();
                 Some(format!("announced again after {seconds} s without a fault; the last one: {fault}"))
             }
+            Availability::Up { .. } if self.is_switch_suspect() => {
+                Some("the switch may be hanging: its test frames are overdue".to_owned())
+            }
             Availability::Down { .. } | Availability::Up { .. } => None,
         };
         drained.into_iter().chain(fault).collect::<Vec<_>>().join("; ")
@@ -229,14 +272,16 @@ impl Health {
     pub fn announcement(&self, prefixes: &BTreeSet<Ipv4Prefix>) -> Announcement {
         match self.state() {
             State::Starting => Announcement::Undecided,
-            State::Announced => Announcement::Prefixes { prefixes: prefixes.clone(), draining: false },
+            State::Announced => {
+                Announcement::Prefixes { prefixes: prefixes.clone(), draining: self.is_switch_suspect() }
+            }
             State::Draining => Announcement::Prefixes { prefixes: prefixes.clone(), draining: true },
             State::Withdrawn => Announcement::Prefixes { prefixes: BTreeSet::new(), draining: false },
         }
     }
 
     fn fault(&self, conditions: &Conditions) -> Option<Fault> {
-        let hangs = self.test_frames.as_ref().is_some_and(TestFrames::are_lost);
+        let hangs = self.switch_verdict() == Verdict::Dead;
         [
             (conditions.shuts_down, Fault::Shutdown),
             (!conditions.owns_gateway, Fault::NotOwner),

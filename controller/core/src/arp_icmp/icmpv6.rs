@@ -37,12 +37,13 @@ pub fn packet(frame: &[u8]) -> Option<&[u8]> {
     packet.get(..IPV6_LEN + Ipv6::parse(packet).ok()?.1.len())
 }
 
-/// A frame with a message whose checksum is still zero.
+/// A frame with a message of ICMPv6 or TCP, whose checksum it sets.
 fn frame([src, dst]: [MacAddr; 2], header: Ipv6, mut message: Vec<u8>) -> Option<Vec<u8>> {
+    let at = if header.next_header == TCP { 16 } else { 2 };
+    message.get_mut(at..at + 2)?.fill(0);
     let sum =
         Sum::default().pseudo_v6(header.src, header.dst, header.next_header, message.len() as u32).bytes(&message);
-    let at = if header.next_header == TCP { 16 } else { 2 };
-    message.get_mut(at..at + 2)?.copy_from_slice(&sum.finish().to_be_bytes());
+    message[at..at + 2].copy_from_slice(&sum.finish().to_be_bytes());
 
     let mut frame = Vec::new();
     Ethernet { dst, src, vlan: None, ether_type: ETHER_TYPE }.emit(&mut frame);
@@ -50,7 +51,7 @@ fn frame([src, dst]: [MacAddr; 2], header: Ipv6, mut message: Vec<u8>) -> Option
     Some([frame, message].concat())
 }
 
-fn routed(header: Ipv6, message: Vec<u8>) -> Option<Outgoing> {
+pub(crate) fn routed(header: Ipv6, message: Vec<u8>) -> Option<Outgoing> {
     Some(Outgoing { egress: Egress::Routed, frame: frame([MacAddr::ZERO; 2], header, message)? })
 }
 

@@ -4,13 +4,12 @@
 //! new one. Flows that begin and are replaced between two readings are missed: with [`INTERVAL`], that needs more than
 //! 6,000 new flows a second.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use super::flow::{Cell, FLOWS, FLOWS_PER_ADDRESS};
 use crate::model::{GroupAddress, Transport};
-use dmux_tables::internal::MemberKey;
 use dmux_wire::splitmix::mix;
 
 /// Time between two readings.
@@ -73,25 +72,6 @@ pub struct UsedCells {
     pub cells: Vec<(usize, Cell)>,
 }
 
-impl UsedCells {
-    /// The entries of the table `member` that the open flows need. Without the switch's time, expired flows count too.
-    pub fn members(&self, clock_us: Option<u64>) -> BTreeSet<MemberKey> {
-        let has_expired = |cell: &Cell| clock_us.is_some_and(|now| cell.left(now).is_none());
-        let is_open = |cell: &Cell| !cell.has_ended() && !cell.is_closing() && !has_expired(cell);
-
-        let mut members = BTreeSet::new();
-        for (_, cell) in self.cells.iter().filter(|(_, cell)| is_open(cell)) {
-            let member = cell.member();
-            members.insert(MemberKey {
-                dst: *member.ip(),
-                dst_port: member.port(),
-                group: cell.serving_group().unwrap_or(0),
-            });
-        }
-        members
-    }
-}
-
 /// State between two readings.
 #[derive(Debug, Default)]
 pub struct FlowCensus {
@@ -135,17 +115,6 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-
-    #[test]
-    fn an_expired_flow_needs_no_member() {
-        let member = |port: u64| (0x0a00_0001 << 32) | (port << 16) | 1;
-        let cell = |port, until| (0, Cell { member: member(port), until, ..Cell::default() });
-        let used = UsedCells { cells: vec![cell(80, 900), cell(81, 1100)], ..UsedCells::default() };
-        let ports = |clock| Vec::from_iter(used.members(clock).iter().map(|member| member.dst_port));
-
-        assert_eq!(ports(None), [80, 81]);
-        assert_eq!(ports(Some(1000 << 20)), [81]);
-    }
 
     const WEB: &str = "198.51.100.20:80/tcp";
     const SECOND: u64 = 1_000_000;

@@ -20,6 +20,8 @@ const SET: u32 = 8;
 const FIRST_PORT: u16 = 1024;
 /// Flag in `flow_until`: the TCP connection is closing.
 const CLOSING: u32 = 1 << 31;
+/// Flag in `flow_until`: the client has sent one packet, whose source may be forged.
+pub(super) const HALF_OPEN: u32 = 1 << 30;
 /// Flag in `flow_until`: both sides have ended the flow, or UDP has an answer to each question. A new flow may replace
 /// it.
 pub(super) const ENDED: u32 = 1 << 27;
@@ -34,9 +36,9 @@ const HALF_CLOSED_IDLE: u32 = 4;
 const MEMBER_BITS: u32 = 48;
 /// Width of the time in `flow_until`, in ticks of 2^20 µs.
 const TIME_BITS: u32 = 24;
-const TICK_BITS: u32 = 20;
+pub(super) const TICK_BITS: u32 = 20;
 /// The longest lifetime of a flow without packets, in ticks.
-const MAX_LIFETIME: u32 = 7110;
+pub(super) const MAX_LIFETIME: u32 = 7110;
 
 /// A flow, from its client's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +122,15 @@ impl Cell {
 
     pub fn is_closing(&self) -> bool {
         self.until & CLOSING != 0
+    }
+
+    pub(super) fn is_half_open(&self) -> bool {
+        self.until & HALF_OPEN != 0
+    }
+
+    /// For TCP: it has begun, and is not closing.
+    pub(super) fn is_established(&self) -> bool {
+        self.until & (HALF_OPEN | CLOSING) == 0
     }
 
     /// Remaining time by the switch's clock in µs; `None` if the flow has ended.

@@ -2,9 +2,13 @@
 
 use std::fmt;
 use std::net::SocketAddrV4;
+use std::time::Duration;
 
 use super::Share;
 use crate::model::GroupAddress;
+
+/// The lease of a group's only server, if it asks for it. Nobody could take its clients, so there is no hurry to miss it.
+pub const IDLE_LEASE: Duration = Duration::from_secs(45);
 
 /// Whether a member gets new flows, or the reason why it does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -82,6 +86,8 @@ pub struct ServerReport {
     pub has_moved: bool,
     /// The server is a member at several gateways that announce the same addresses.
     pub is_at_several_gateways: bool,
+    /// The gateway gives the server an [`IDLE_LEASE`].
+    pub is_idle: bool,
 }
 
 impl ServerReport {
@@ -94,6 +100,7 @@ impl ServerReport {
             is_standby: false,
             has_moved: false,
             is_at_several_gateways: false,
+            is_idle: false,
         }
     }
 }

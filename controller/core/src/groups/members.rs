@@ -1,5 +1,6 @@
 //! The members of anycast groups at this gateway, with their leases and the operators' settings.
 
+mod renewal;
 #[cfg(test)]
 mod tests;
 
@@ -8,16 +9,17 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use dmux_tables::internal::AnyEntry;
+use dmux_wire::internal::INNER_PREFIX;
 use dmux_wire::splitmix::mix;
 use thiserror::Error;
 
-use super::member_state::ServerReport;
+use self::renewal::{IDLE_RENEWAL, Renewal, TCP_GRACE};
+use super::member_state::{IDLE_LEASE, ServerReport};
 use super::records::{self, FlagsByMember, MemberFlags};
 use super::{
-    Count, GRACE, LEASE, MAX_MEMBERS, MAX_SAMPLED_MEMBERS, MemberChange, MemberState, MemberStatus, SHORTEST_LEASE,
-    Share, Shares, TCP_PATIENCE,
+    Count, LEASE, MAX_MEMBERS, MAX_SAMPLED_MEMBERS, MemberChange, MemberStatus, SHORTEST_LEASE, Share, Shares,
 };
-use crate::model::{GroupAddress, MemberSettings, Transport};
+use crate::model::{GroupAddress, MemberSettings};
 
 /// Extension of all leases for each member. It limits all members together to 2,000 renewals a second, at four renewals
 /// in a lease.
@@ -25,8 +27,6 @@ const LEASE_PER_MEMBER: Duration = Duration::from_millis(2);
 /// Factor of that extension after a late renewal. At a gateway that has fallen behind, each member would otherwise fall
 /// silent and return in every lease, and the work for these changes would keep the gateway behind.
 const LATE_FACTOR: usize = 3;
-/// Time after its lease for which a silent member keeps its TCP connections.
-const TCP_GRACE: Duration = TCP_PATIENCE.saturating_sub(SHORTEST_LEASE);
 /// Minimum time between two updates of a group's plan, for each of its members, so that large groups leave time for
 /// other work.
 pub(super) const PACE: Duration = Duration::from_micros(10);
@@ -38,97 +38,6 @@ pub struct TooManyMembers;
 
 /// Operators' settings of a group's members.
 type Settings = BTreeMap<SocketAddrV4, MemberSettings>;
-
-/// A server's last renewal.
-#[derive(Debug, Clone, Copy)]
-struct Renewal {
-    /// The share that the server requested.
-    share: Share,
-    flags: MemberFlags,
-    /// Its flows move to other members while checks fail.
-    closes_on_failure: bool,
-    /// It has joined only to try DSR.
-    is_standby: bool,
-    /// It has DSR, and is a member at other gateways of the site as well.
-    is_shared: bool,
-    /// The member's state after the last change. `None` until it has joined.
-    state: Option<MemberState>,
-    /// The flags for the plan after the last change.
-    planned_flags: MemberFlags,
-    /// The end of the lease that the server was told.
-    lease_end: Duration,
-    /// Set while the member is known only from the switch: the time by which a live server must have renewed.
-    first_renewal_due: Option<Duration>,
-}
-
-impl Renewal {
-    fn new(share: Share, flags: MemberFlags) -> Self {
-        Self {
-            share,
-            flags,
-            closes_on_failure: flags.is_shedding,
-            is_standby: false,
-            is_shared: false,
-            state: None,
-            planned_flags: flags,
-            lease_end: Duration::MAX,
-            first_renewal_due: None,
-        }
-    }
-
-    fn state(&self, settings: MemberSettings) -> MemberState {
-        match self.flags {
-            MemberFlags { is_stopping: true, .. } => MemberState::Stopping,
-            MemberFlags { is_silent: true, .. } => MemberState::Silent,
-            MemberFlags { has_moved: true, .. } => MemberState::Moved,
-            MemberFlags { is_failing: true, .. } => MemberState::Failing,
-            _ if settings.draining => MemberState::Drained,
-            MemberFlags { is_unreachable: true, .. } => MemberState::Unreachable,
-            _ if self.share.backup => MemberState::Backup,
-            _ => MemberState::Serving,
-        }
-    }
-
-    /// The flags for the plan.
-    fn flags(&self, settings: MemberSettings) -> MemberFlags {
-        let is_shedding = self.closes_on_failure && (self.flags.is_failing || self.flags.is_unreachable);
-        MemberFlags { is_shedding, is_closed: self.flags.is_closed && settings.draining, ..self.flags }
-    }
-
-    /// Follows a further report of the server.
-    fn update(&mut self, report: ServerReport, transport: Transport) {
-        let is_known = self.state.is_some();
-        self.flags.is_silent = false;
-        self.flags.has_moved = report.has_moved;
-        if is_known && (report.is_standby || report.has_moved) {
-            return;
-        }
-        self.flags.is_stopping = report.is_stopping;
-        // A server that stops reports failing checks, for gateways of earlier releases.
-        if is_known && report.is_stopping {
-            return;
-        }
-        self.flags.was_translated =
-            report.share.direct && (self.flags.was_translated || is_known && !self.share.direct);
-        self.flags.is_failing = report.is_failing && !report.is_stopping;
-        self.share = Share { weight: report.share.weight.max(1), silent: false, ..report.share };
-        self.closes_on_failure = report.close_on_failure.unwrap_or(transport == Transport::Udp);
-        self.is_standby = report.is_standby;
-        self.is_shared = report.is_at_several_gateways && report.share.direct;
-    }
-
-    /// The time between the end of its lease and its removal.
-    fn grace(&self, transport: Transport) -> Duration {
-        let is_patient = transport == Transport::Tcp && !self.flags.is_stopping && !self.closes_on_failure;
-        if is_patient { TCP_GRACE } else { GRACE }
-    }
-
-    /// The share for the plan.
-    fn share(&self, settings: MemberSettings) -> Share {
-        let silent = !matches!(self.state(settings), MemberState::Serving | MemberState::Backup);
-        Share { weight: settings.weight.unwrap_or(self.share.weight), silent, ..self.share }
-    }
-}
 
 /// The lease at a gateway with this number of members.
 fn lease_of(members: usize) -> Duration {
@@ -201,22 +110,36 @@ impl Members {
         let is_late = self.renewals.get(&key).is_some_and(|renewal| now >= renewal.lease_end);
         let lease = self.lease();
         let patience = if is_late { lease_of(self.until.len() * LATE_FACTOR) } else { lease };
+        let least = if report.is_idle { IDLE_LEASE } else { Duration::ZERO };
 
         let is_drained = self.settings_of(group, member).draining;
         let renewal = self.renewals.entry(key).or_insert_with(|| Renewal::new(report.share, MemberFlags::default()));
-        let was_shared = renewal.is_shared;
+        let had_movable_flows = renewal.has_movable_flows();
         renewal.update(report, group.transport);
-        if renewal.is_shared != was_shared {
+        if renewal.has_movable_flows() != had_movable_flows {
             self.changed.insert(group);
         }
-        renewal.lease_end = now + lease;
+        renewal.lease_end = now + lease.max(least);
+        renewal.idle_removal = if report.is_idle { Some(now + renewal.idle_stay(group.transport)) } else { None };
         renewal.first_renewal_due = None;
         // The draining may have ended while the controller was away.
         renewal.flags.is_closed &= is_drained;
 
-        self.keep(group, member, now + patience);
+        self.keep(group, member, now + patience.max(least));
         self.update_share(group, member);
         Ok(())
+    }
+
+    /// Replaces a member's idle lease by the usual one, from now on.
+    #[doc(hidden)]
+    pub fn shorten_lease(&mut self, now: Duration, group: GroupAddress, member: SocketAddrV4) {
+        let end = now + self.lease();
+        if let Some(renewal) = self.renewals.get_mut(&(group, member))
+            && end < renewal.lease_end
+        {
+            renewal.lease_end = end;
+            self.keep(group, member, end);
+        }
     }
 
     /// Sets whether the gateway's checks of a member fail. Then it gets new flows only if the group has no other members.
@@ -244,6 +167,13 @@ impl Members {
         self.renewals.get(&(group, member)).map(|renewal| (renewal.share, renewal.planned_flags))
     }
 
+    /// Whether this is the group's only member here, and it serves.
+    #[doc(hidden)]
+    pub fn serves_alone(&self, group: GroupAddress, member: SocketAddrV4) -> bool {
+        let Some(shares) = self.groups.get(&group) else { return false };
+        shares.len() == 1 && shares.get(&member).is_some_and(|share| !share.silent)
+    }
+
     /// The flags of a group's members, for the plan.
     #[doc(hidden)]
     pub fn flags(&self, group: GroupAddress) -> FlagsByMember {
@@ -257,8 +187,9 @@ impl Members {
     #[doc(hidden)]
     pub fn reported_count(&self, group: GroupAddress, shares: &Shares, flags: &FlagsByMember) -> Count {
         let count = records::reported_count(shares, flags);
-        let is_shared = |member: &SocketAddrV4| self.renewals.get(&(group, *member)).is_some_and(|of| of.is_shared);
-        if count.silent() == 0 && shares.keys().all(is_shared) { count.with_movable_flows(true) } else { count }
+        let is_movable =
+            |member: &SocketAddrV4| self.renewals.get(&(group, *member)).is_some_and(Renewal::has_movable_flows);
+        if count.silent() == 0 && shares.keys().all(is_movable) { count.with_movable_flows(true) } else { count }
     }
 
     /// The lease of a new or renewed member. With four renewals in a lease, a single lost datagram removes no member.
@@ -359,8 +290,8 @@ impl Members {
             match self.renewals.get_mut(&(group, member)) {
                 Some(renewal) if !renewal.flags.is_silent => {
                     renewal.flags.is_silent = true;
-                    let grace = renewal.grace(group.transport);
-                    self.keep(group, member, end + grace);
+                    let removal = renewal.idle_removal.unwrap_or(end + renewal.grace(group.transport));
+                    self.keep(group, member, removal);
                     self.update_share(group, member);
                 }
                 _ => drop(self.leave(group, member)),
@@ -376,7 +307,10 @@ impl Members {
         // Many members have long leases, and renew them rarely.
         let longest = lease_of(held.values().map(|held| held.members.len()).sum()).max(LEASE);
         for (group, held) in held {
+            let is_alone = held.members.len() == 1;
             for (member, (share, flags)) in held.members {
+                let may_be_idle = is_alone && INNER_PREFIX.contains(*member.ip());
+                let longest = if may_be_idle { longest.max(IDLE_RENEWAL + SHORTEST_LEASE) } else { longest };
                 match self.renewals.get_mut(&(group, member)) {
                     // Its renewal was faster than the reading of the switch, but lacks what only the gateway knows.
                     Some(renewal) if !renewal.is_standby && !renewal.flags.is_stopping => {
@@ -393,6 +327,9 @@ impl Members {
                         let renewal = Renewal { first_renewal_due: Some(now + longest), ..Renewal::new(share, flags) };
                         self.renewals.insert((group, member), renewal);
                         let lease = match flags {
+                            MemberFlags { is_silent: true, .. } if may_be_idle => {
+                                longest.max(renewal.grace(group.transport))
+                            }
                             MemberFlags { is_silent: true, .. } => renewal.grace(group.transport),
                             MemberFlags { is_stopping: true, .. } => SHORTEST_LEASE,
                             _ => longest,

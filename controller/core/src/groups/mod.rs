@@ -21,20 +21,23 @@
 //! | `members`, `member_state` | the members here, with leases and settings |
 //! | `records` | their state in the switch, for a restart of the controller |
 //! | `flow`, `census` | the switch's flow cells; number of flows of each member |
+//! | `flow_owners` | the members that the cells name: to restore them, or to end their flows |
 //! | `change_log`, `statistics` | limits log lines about members; figures for the metrics |
 //! | `count`, `join`, `rendezvous`, `ingress`, `proxies` | exchange of member counts between gateways |
-//! | `remote` | the counts of gateways with which that exchange fails |
+//! | `remote`, `recent_joins` | the counts of gateways with which that exchange fails; whether their servers have moved |
 
 pub(crate) mod census;
 pub(crate) mod change_log;
 mod count;
 mod flow;
+pub(crate) mod flow_owners;
 mod ingress;
 mod join;
 pub(crate) mod member_state;
 mod members;
 pub(crate) mod messages;
 mod proxies;
+mod recent_joins;
 pub(crate) mod records;
 pub(crate) mod remote;
 mod rendezvous;

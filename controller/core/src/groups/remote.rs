@@ -10,7 +10,8 @@
 //! | its switch answers a query about a group without live members | one backup |
 //!
 //! In all cases, members count as silent while checks through their gateway fail. A gateway whose switch stops answering
-//! keeps its TCP connections for [`TCP_PATIENCE`], whatever the rendezvous proxies say meanwhile.
+//! keeps its TCP connections for [`TCP_PATIENCE`], whatever the rendezvous proxies say meanwhile. They wait only for
+//! [`RESTART_PATIENCE`] if its servers have moved: as many members have joined at other gateways since as it had.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use dmux_tables::internal::AnyEntry;
 use dmux_wire::GatewayId;
 
+use super::recent_joins::RecentJoins;
 use super::{Count, FORGET_AFTER, MembersByGateway, MembershipDelta, Proxies, RendezvousProxy, TCP_PATIENCE, records};
 use crate::model::{GroupAddress, Transport};
 
@@ -31,6 +33,9 @@ pub(super) const GROUPS_PER_POLL: usize = 24;
 const UNCHECKED_AFTER: Duration = Duration::from_secs(10);
 /// Time in which a report reaches all rendezvous proxies, also those that have just started.
 const REPORT_TIME: Duration = Duration::from_secs(5);
+
+/// Time in which a gateway restarts. Its servers move meanwhile, but their translated flows go on when it is back.
+const RESTART_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The state of the calls between this controller and another gateway's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +71,10 @@ struct Outage {
     ended: Option<Duration>,
     /// It has lasted for [`TCP_PATIENCE`].
     is_long: bool,
+    /// It has lasted for [`RESTART_PATIENCE`].
+    is_no_restart: bool,
+    /// The live members of these groups at all other gateways, shortly before it began.
+    members_beside: BTreeMap<GroupAddress, u32>,
     /// The counts of TCP groups when it began. A gateway that is cut off itself loses all reports.
     last_counts: BTreeMap<GroupAddress, Count>,
 }
@@ -84,7 +93,10 @@ pub struct RemoteMembers {
     own: GatewayId,
     /// This gateway's counts, for the polls of others.
     own_counts: RendezvousProxy,
+    /// The number of live members here.
+    own_members: BTreeMap<GroupAddress, u32>,
     reported: BTreeMap<GroupAddress, MembersByGateway>,
+    recent_joins: RecentJoins,
     /// Disagreements of rendezvous proxies, each with its start.
     disputes: BTreeMap<GroupAddress, (Duration, BTreeSet<GatewayId>)>,
     kept: BTreeMap<GatewayId, KeptCounts>,
@@ -99,7 +111,9 @@ impl RemoteMembers {
         Self {
             own,
             own_counts: RendezvousProxy::new(era),
+            own_members: BTreeMap::new(),
             reported: BTreeMap::new(),
+            recent_joins: RecentJoins::default(),
             disputes: BTreeMap::new(),
             kept: BTreeMap::new(),
             outages: BTreeMap::new(),
@@ -110,6 +124,13 @@ impl RemoteMembers {
 
     pub fn set_own_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
         self.own_counts.joined(now, self.own, false, [(group, count)]);
+
+        let live = live_members(count);
+        let before = if live == 0 { self.own_members.remove(&group) } else { self.own_members.insert(group, live) };
+        self.recent_joins.note(now, group, self.own, before.unwrap_or(0), live);
+        if self.outages.values().any(|outage| outage.members_beside.contains_key(&group)) {
+            self.changed.insert(group);
+        }
     }
 
     /// The answer to another gateway's poll.
@@ -220,21 +241,53 @@ impl RemoteMembers {
         for &gateway in unreachable.iter().filter(|gateway| contacts.contains_key(gateway)) {
             match self.outages.get_mut(&gateway) {
                 None => {
-                    let last_counts = self.tcp_counts_at(gateway);
-                    self.outages.insert(gateway, Outage { since: now, ended: None, is_long: false, last_counts });
+                    let outage = self.begin_outage(now, gateway);
+                    self.outages.insert(gateway, outage);
                 }
                 Some(outage) if outage.ended.is_some() => {
                     outage.since = now;
                     outage.ended = None;
+                    outage.is_no_restart = false;
                 }
                 Some(outage) if !outage.is_long && now >= outage.since + TCP_PATIENCE => {
                     outage.is_long = true;
                     self.changed.extend(std::mem::take(&mut outage.last_counts).into_keys());
                     self.changed.extend(self.tcp_counts_at(gateway).into_keys());
                 }
+                Some(outage) if !outage.is_no_restart && now >= outage.since + RESTART_PATIENCE => {
+                    outage.is_no_restart = true;
+                    self.changed.extend(outage.last_counts.keys());
+                }
                 Some(_) => {}
             }
         }
+    }
+
+    fn begin_outage(&mut self, now: Duration, gateway: GatewayId) -> Outage {
+        let last_counts = self.tcp_counts_at(gateway);
+        let recent = self.recent_joins.beside(now, gateway);
+
+        let mut members_beside = BTreeMap::new();
+        for &group in last_counts.keys() {
+            let present = self.members_beside(gateway, group, &self.at(group));
+            members_beside.insert(group, present.saturating_sub(recent.get(&group).copied().unwrap_or(0)));
+        }
+        Outage { since: now, ended: None, is_long: false, is_no_restart: false, members_beside, last_counts }
+    }
+
+    /// The live members of a group at all gateways but one. `all` are the counts of the other gateways.
+    fn members_beside(&self, gateway: GatewayId, group: GroupAddress, all: &MembersByGateway) -> u32 {
+        let others = all.iter().filter(|(at, _)| **at != gateway).map(|(_, count)| live_members(*count));
+        others.fold(self.own_members.get(&group).copied().unwrap_or(0), u32::saturating_add)
+    }
+
+    /// Whether the servers of a gateway that does not answer have joined at others.
+    fn have_moved(&self, gateway: GatewayId, outage: &Outage, group: GroupAddress, all: &MembersByGateway) -> bool {
+        let (Some(last), Some(before)) = (outage.last_counts.get(&group), outage.members_beside.get(&group)) else {
+            return false;
+        };
+        let arrivals = self.members_beside(gateway, group, all).saturating_sub(*before);
+        outage.ended.is_none() && outage.is_no_restart && arrivals >= last.total()
     }
 
     fn tcp_counts_at(&self, gateway: GatewayId) -> BTreeMap<GroupAddress, Count> {
@@ -337,6 +390,11 @@ impl RemoteMembers {
 
     fn on_report(&mut self, now: Duration, group: GroupAddress, at: MembersByGateway) {
         let before = self.reported.remove(&group).unwrap_or_default();
+        for gateway in before.keys().chain(at.keys()).collect::<BTreeSet<_>>() {
+            let live = |counts: &MembersByGateway| counts.get(gateway).copied().map_or(0, live_members);
+            self.recent_joins.note(now, group, *gateway, live(&before), live(&at));
+        }
+
         for (gateway, kept) in self.kept.iter_mut().filter(|(gateway, _)| before.get(gateway) != at.get(gateway)) {
             kept.next_poll = now;
             // A missing count may only have been forgotten.
@@ -378,8 +436,9 @@ impl RemoteMembers {
             if let Some(&last) = outage.last_counts.get(&group) {
                 all.entry(gateway).or_insert(silenced(last));
             }
+            let is_given_up = outage.is_long || self.have_moved(gateway, outage, group, &all);
             if let Some(count) = all.get_mut(&gateway)
-                && outage.is_long
+                && is_given_up
                 && group.transport == Transport::Tcp
             {
                 *count = count.with_movable_flows(true);
@@ -387,6 +446,10 @@ impl RemoteMembers {
         }
         all
     }
+}
+
+fn live_members(count: Count) -> u32 {
+    count.total() - count.silent()
 }
 
 /// The same members, as a last resort.
@@ -442,6 +505,32 @@ mod tests {
         own.set_contacts(2 * TCP_PATIENCE, &working, &BTreeSet::new());
         assert!(own.changed.contains(&web));
         assert_eq!(own.at(web), reported, "its next outage gets the whole time again");
+    }
+
+    #[test]
+    fn connections_stop_waiting_for_a_gateway_whose_servers_have_all_joined_elsewhere() {
+        const THIRD: GatewayId = GatewayId(3);
+        let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+        let working = [(OTHER, Contact::Working), (THIRD, Contact::Working)].into();
+        let counts = |third| MembersByGateway::from([(OTHER, Count::live(2, 0)), (THIRD, Count::live(third, 0))]);
+        let mut own = RemoteMembers::new(GatewayId(1), 1);
+        own.on_report(Duration::ZERO, web, counts(5));
+
+        // One server has moved before the death is noticed, and one moves after it.
+        let died = Duration::from_mins(1);
+        own.on_report(died, web, counts(6));
+        own.set_contacts(died, &working, &[OTHER].into());
+        own.on_report(died, web, counts(7));
+        assert!(!own.at(web)[&OTHER].has_movable_flows(), "it may only restart");
+
+        let later = died + RESTART_PATIENCE;
+        own.set_contacts(later, &working, &[OTHER].into());
+        assert!(own.at(web)[&OTHER].has_movable_flows());
+
+        own.on_report(later, web, counts(6));
+        assert!(!own.at(web)[&OTHER].has_movable_flows(), "one server is missing");
+        own.set_own_count(later, web, Count::live(1, 0));
+        assert!(own.at(web)[&OTHER].has_movable_flows());
     }
 
     #[test]

@@ -8,7 +8,8 @@ use dmux_tables::internal::{AnyEntry, Ipv6RouteAction, PortId};
 use dmux_wire::MacAddr;
 use dmux_wire::internal::Ipv6Prefix;
 
-use super::{MAX_UNANSWERED, Neighbour, State, is_unicast};
+use super::neighbour::Neighbour;
+use super::{State, is_unicast};
 use crate::arp_icmp::{Egress, Outgoing, icmpv6};
 use crate::site::SiteConfig;
 use crate::site::ipv6::{Ipv6NextHop, Ipv6Route, Ipv6Site, SHARES, link_local};
@@ -28,19 +29,12 @@ impl Ipv6Resolver {
             let mut new =
                 Neighbour::new(name.clone(), hop.address?, PortId::new(hop.port)?, port_mac, link_local(port_mac));
             if let Some(ms) = hop.timeout_ms {
-                new.answer_timeout = Duration::from_millis(ms.into()) / u32::from(MAX_UNANSWERED);
+                new.set_timeout(Duration::from_millis(ms.into()));
             }
-            let Some(old) = self.neighbours.iter().find(|old| (old.port, old.address) == (new.port, new.address))
-            else {
-                return Some(new);
-            };
-            Some(Neighbour {
-                name: new.name,
-                port_mac,
-                own: new.own,
-                answer_timeout: new.answer_timeout,
-                ..old.clone()
-            })
+            if let Some(old) = self.neighbours.iter().find(|old| (old.port, old.address) == (new.port, new.address)) {
+                new.inherit(old);
+            }
+            Some(new)
         });
         Self { neighbours: neighbours.collect(), site }
     }
@@ -71,7 +65,7 @@ impl Ipv6Resolver {
                 frames.extend(frame.map(|frame| Outgoing { egress: Egress::Port(neighbour.port), frame }));
             }
         }
-        (frames, self.neighbours.iter().filter_map(|neighbour| neighbour.due).min())
+        (frames, self.neighbours.iter().filter_map(|neighbour| neighbour.next_call).min())
     }
 
     /// Handles a punted advertisement. Returns two stations the first time that both answer for one address.
@@ -88,9 +82,12 @@ impl Ipv6Resolver {
 
     /// Whether a next hop may still answer its first requests.
     pub fn is_resolving(&self) -> bool {
-        self.neighbours
-            .iter()
-            .any(|known| known.state == State::Resolving && known.due.is_some() && known.unanswered <= MAX_UNANSWERED)
+        self.neighbours.iter().any(Neighbour::is_resolving)
+    }
+
+    /// Forgets all silences, because the switch may have dropped the answers.
+    pub fn excuse_silence(&mut self) {
+        self.neighbours.iter_mut().for_each(Neighbour::excuse_silence);
     }
 
     /// The state of a next hop that has an address, its start, and the MAC address.
@@ -98,25 +95,34 @@ impl Ipv6Resolver {
         self.neighbours.iter().find(|known| known.name == name).map(|known| (known.state, known.since, known.mac))
     }
 
-    /// Only the shares of a lost next hop move. A prefix without any has no route, so that answers leave by another gateway.
+    /// Only the shares of an unreachable next hop move. If all next hops of a prefix are unreachable, they are used until
+    /// they are dead. Then the prefix has no route, so that answers leave by another gateway.
     pub fn routes(&self, ports_down: &BTreeSet<u16>) -> Vec<Ipv6Route> {
         let mut routes = Vec::new();
         for (prefix, hops) in self.site.routes() {
+            let with_link = |hop: &Ipv6NextHop| !ports_down.contains(&hop.port);
+            let has_reachable =
+                hops.iter().any(|(name, hop)| with_link(hop) && self.mac_of(name, hop, false).is_some());
             let usable = |(name, hop): &(&str, &Ipv6NextHop)| {
-                let mac = hop.mac.or_else(|| self.state(name).filter(|(state, ..)| *state == State::Reachable)?.2)?;
-                (!ports_down.contains(&hop.port)).then_some(Ipv6Route {
-                    prefix,
-                    share: 0,
-                    port: hop.port,
-                    mac,
-                    mtu: hop.mtu,
-                })
+                let mac = self.mac_of(name, hop, !has_reachable)?;
+                with_link(hop).then_some(Ipv6Route { prefix, share: 0, port: hop.port, mac, mtu: hop.mtu })
             };
+
             let mut substitutes = hops.iter().filter_map(usable).cycle();
             for (share, hop) in (0..).zip(hops.iter().cycle().take(SHARES)) {
                 routes.extend(usable(hop).or_else(|| substitutes.next()).map(|route| Ipv6Route { share, ..route }));
             }
         }
         routes
+    }
+
+    /// The MAC address of a next hop that can be used. As a last resort, an unreachable one can.
+    fn mac_of(&self, name: &str, hop: &Ipv6NextHop, is_last_resort: bool) -> Option<MacAddr> {
+        if hop.mac.is_some() {
+            return hop.mac;
+        }
+        let neighbour = self.neighbours.iter().find(|known| known.name == name)?;
+        let is_usable = neighbour.state == State::Reachable || is_last_resort && neighbour.may_be_alive();
+        if is_usable { neighbour.mac } else { None }
     }
 }

@@ -1,19 +1,23 @@
 //! Resolution of next hops by ARP (RFC 826), and detection of routers that no longer answer.
 //!
 //! ```text
-//!                    answer                 no answer to 4 requests within 300 ms
-//!   unresolved ──────────────▶ reachable ◀──────────────────────────────────────▶ unreachable
+//!                    answer                 no answer to 4 requests within 300 ms                  4 s more
+//!   unresolved ──────────────▶ reachable ◀──────────────────────────────────────▶ unreachable ─────────────▶ dead
 //!   broadcast requests         a unicast request each second          answer      broadcast requests
 //! ```
 //!
-//! The 300 ms are the default of a next hop's `arp_timeout_ms`. Requests never end, because a lost router may return at
-//! any time. Only an answer to a pending request changes an entry, so forged announcements have no effect. A next hop
-//! that ignores unicast requests is asked by broadcast before it counts as unreachable.
+//! The 300 ms are the default of a next hop's `arp_timeout_ms`, and [`Liveness`](dmux_mechanisms::Liveness) adds what recent answers took. Other
+//! next hops get the flows of an unreachable one, but only dead ones make a gateway withdraw its prefixes.
+//!
+//! Requests never end, because a lost router may return at any time. Only an answer to a pending request changes an
+//! entry, so forged announcements have no effect. A next hop that ignores unicast requests is asked by broadcast before
+//! it counts as unreachable.
 //!
 //! Time without a session to the switch, or without a link at the port, does not count: no requests are sent, and the
 //! entry stays as it is.
 
 pub(crate) mod ipv6;
+mod neighbour;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -24,6 +28,7 @@ use dmux_wire::arp::ArpOperation;
 use dmux_wire::{Arp, Ethernet, MacAddr, WireError, ethernet};
 use thiserror::Error;
 
+use self::neighbour::Neighbour;
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::config::RoutingConfig;
 use crate::site::{ArpEntry, SiteConfig};
@@ -32,12 +37,6 @@ use crate::site::{ArpEntry, SiteConfig};
 pub const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Default time for an answer before a request is repeated.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(75);
-/// Requests without an answer after which a next hop is unreachable.
-const MAX_UNANSWERED: u8 = 4;
-/// The first requests of a round go to the held MAC address only.
-const UNICAST_REQUESTS: u8 = 2;
-/// Delay of this process from which on missing answers do not count: they may wait to be read.
-const MAX_DELAY: Duration = Duration::from_millis(75);
 /// Minimum interval between announcements of the gateway's address at a port with a flapping link.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -85,7 +84,7 @@ pub enum Ignored {
 /// Resolves the next hops whose configuration has an IPv4 address in place of a MAC address.
 #[derive(Debug)]
 pub struct Resolver {
-    neighbours: Vec<Neighbour>,
+    neighbours: Vec<Neighbour<Ipv4Addr>>,
     ports: Vec<Port>,
     changed: Vec<Status>,
 }
@@ -99,29 +98,6 @@ struct Port {
     own: Ipv4Addr,
     is_usable: bool,
     announced: Option<Duration>,
-}
-
-#[derive(Debug, Clone)]
-struct Neighbour<A = Ipv4Addr> {
-    name: String,
-    address: A,
-    port: PortId,
-    port_mac: MacAddr,
-    /// The gateway's address at the port, from which requests are sent.
-    own: A,
-    /// Time for an answer before a request is repeated.
-    answer_timeout: Duration,
-    mac: Option<MacAddr>,
-    state: State,
-    since: Duration,
-    /// Requests since the last answer.
-    unanswered: u8,
-    /// When to send the next request; `None` while the port is unusable.
-    due: Option<Duration>,
-    /// A different station that answered a broadcast. It replaces the held one if that stays silent.
-    candidate: Option<MacAddr>,
-    has_answered: bool,
-    is_duplicate_reported: bool,
 }
 
 impl Resolver {
@@ -138,7 +114,7 @@ impl Resolver {
             let own = routing.port_addresses.get(&number).map_or(gateway, |own| own.address);
             let mut neighbour = Neighbour::new(name.clone(), address, PortId::new(number)?, port.mac, own);
             if let Some(timeout) = routing.arp_timeouts.get(name) {
-                neighbour.answer_timeout = *timeout / u32::from(MAX_UNANSWERED);
+                neighbour.set_timeout(*timeout);
             }
             Some(neighbour)
         });
@@ -158,8 +134,7 @@ impl Resolver {
         for new in &mut self.neighbours {
             if let Some(old) = earlier.neighbours.iter().find(|old| (old.port, old.address) == (new.port, new.address))
             {
-                let Neighbour { port_mac, own, answer_timeout, .. } = *new;
-                *new = Neighbour { name: new.name.clone(), port_mac, own, answer_timeout, ..old.clone() };
+                new.inherit(old);
             }
         }
         for new in &mut self.ports {
@@ -174,8 +149,19 @@ impl Resolver {
     /// Whether a next hop may still answer its first requests.
     #[doc(hidden)]
     pub fn is_resolving(&self) -> bool {
-        let unresolved = self.neighbours.iter().filter(|neighbour| neighbour.state == State::Resolving);
-        unresolved.filter(|neighbour| neighbour.due.is_some()).any(|neighbour| neighbour.unanswered <= MAX_UNANSWERED)
+        self.neighbours.iter().any(Neighbour::is_resolving)
+    }
+
+    /// Whether a next hop has answered, and is not dead. It may be unreachable.
+    #[doc(hidden)]
+    pub fn may_be_alive(&self, name: &str) -> bool {
+        self.neighbours.iter().any(|neighbour| neighbour.name == name && neighbour.may_be_alive())
+    }
+
+    /// Forgets all silences, because the switch may have dropped the answers.
+    #[doc(hidden)]
+    pub fn excuse_silence(&mut self) {
+        self.neighbours.iter_mut().for_each(Neighbour::excuse_silence);
     }
 
     /// Adopts the MAC address that the switch held when the controller started, until an answer differs.
@@ -210,13 +196,13 @@ impl Resolver {
             if let Some(to) = neighbour.request(now) {
                 let frame = request(neighbour.port_mac, neighbour.own, neighbour.address, to);
                 frames.push(Outgoing { egress: Egress::Port(neighbour.port), frame });
-                is_absent = neighbour.state == State::Resolving && neighbour.unanswered == MAX_UNANSWERED + 1;
+                is_absent = neighbour.has_just_missed_first_round();
             }
             if is_absent || before != neighbour.resolution() {
                 self.changed.push(neighbour.status());
             }
         }
-        (frames, self.neighbours.iter().filter_map(|neighbour| neighbour.due).min())
+        (frames, self.neighbours.iter().filter_map(|neighbour| neighbour.next_call).min())
     }
 
     /// Handles a punted ARP frame.
@@ -269,7 +255,7 @@ impl Resolver {
 
     /// The ARP entries for the plan, by name.
     pub fn entries(&self) -> BTreeMap<String, ArpEntry> {
-        let entry = |neighbour: &Neighbour| ArpEntry {
+        let entry = |neighbour: &Neighbour<Ipv4Addr>| ArpEntry {
             address: neighbour.address,
             mac: neighbour.mac,
             is_reachable: neighbour.state == State::Reachable,
@@ -280,114 +266,15 @@ impl Resolver {
     /// Whether a next hop has answered this process and still does. `None` if all next hops have a configured MAC
     /// address.
     pub fn is_any_answering(&self) -> Option<bool> {
-        let answers = |neighbour: &Neighbour| neighbour.has_answered && neighbour.state == State::Reachable;
+        let answers = |neighbour: &Neighbour<Ipv4Addr>| neighbour.has_answered && neighbour.state == State::Reachable;
         (!self.neighbours.is_empty()).then(|| self.neighbours.iter().any(answers))
     }
 }
 
-impl Neighbour {
+impl Neighbour<Ipv4Addr> {
     fn status(&self) -> Status {
         let Self { name, address, mac, state, since, .. } = self;
         Status { name: name.clone(), address: *address, mac: *mac, state: *state, since: *since }
-    }
-}
-
-impl<A> Neighbour<A> {
-    fn new(name: String, address: A, port: PortId, port_mac: MacAddr, own: A) -> Self {
-        Self {
-            name,
-            address,
-            port,
-            port_mac,
-            own,
-            answer_timeout: ANSWER_TIMEOUT,
-            mac: None,
-            state: State::Resolving,
-            since: Duration::ZERO,
-            unanswered: 0,
-            due: None,
-            candidate: None,
-            has_answered: false,
-            is_duplicate_reported: false,
-        }
-    }
-
-    fn resolution(&self) -> (State, Option<MacAddr>) {
-        (self.state, self.mac)
-    }
-
-    fn adopt(&mut self, now: Duration, mac: MacAddr) {
-        if self.mac.is_none() && is_unicast(mac) {
-            self.mac = Some(mac);
-            self.state = State::Reachable;
-            self.since = now;
-            self.pause();
-        }
-    }
-
-    fn pause(&mut self) {
-        self.due = None;
-        self.unanswered = 0;
-        self.candidate = None;
-    }
-
-    /// Returns the destination of the next request if it is due.
-    fn request(&mut self, now: Duration) -> Option<MacAddr> {
-        let due = *self.due.get_or_insert(now);
-        if now < due {
-            return None;
-        }
-        if let Some(mac) = self.candidate.take() {
-            self.answered(now, mac);
-            return None;
-        }
-        if now > due + MAX_DELAY {
-            self.unanswered = 0;
-        }
-        if self.unanswered >= MAX_UNANSWERED && self.state == State::Reachable {
-            (self.state, self.since) = (State::Unreachable, now);
-        }
-        let to = self.mac.filter(|_| self.state == State::Reachable && self.unanswered < UNICAST_REQUESTS);
-        self.unanswered = self.unanswered.saturating_add(1);
-        self.due = Some(now + if self.unanswered <= MAX_UNANSWERED { self.answer_timeout } else { REQUEST_INTERVAL });
-        Some(to.unwrap_or(MacAddr::BROADCAST))
-    }
-
-    /// Handles a well-formed reply from the next hop's address to this gateway.
-    /// The error has the held station and another one, the first time that both answer.
-    fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), Option<[MacAddr; 2]>> {
-        let is_pending = self.unanswered > 0 && self.due.is_some();
-        let is_broadcast = self.state != State::Reachable || self.unanswered > UNICAST_REQUESTS;
-        match self.mac {
-            Some(held) if held != mac => {
-                if is_pending && is_broadcast && self.candidate.is_none_or(|candidate| candidate == mac) {
-                    // The held station may answer, too.
-                    self.candidate = Some(mac);
-                    self.due = self.due.map(|due| due.min(now + self.answer_timeout));
-                    return Ok(());
-                }
-                Err(self.duplicate(held, mac))
-            }
-            _ if !is_pending => Err(None),
-            _ => {
-                let other = self.candidate.take();
-                self.answered(now, mac);
-                other.map_or(Ok(()), |other| Err(self.duplicate(mac, other)))
-            }
-        }
-    }
-
-    fn answered(&mut self, now: Duration, mac: MacAddr) {
-        if self.resolution() != (State::Reachable, Some(mac)) {
-            (self.state, self.mac, self.since) = (State::Reachable, Some(mac), now);
-        }
-        self.has_answered = true;
-        self.unanswered = 0;
-        self.due = Some(now + REQUEST_INTERVAL);
-    }
-
-    fn duplicate(&mut self, mac: MacAddr, other: MacAddr) -> Option<[MacAddr; 2]> {
-        (!std::mem::replace(&mut self.is_duplicate_reported, true)).then_some([mac, other])
     }
 }
 

@@ -12,6 +12,9 @@
 //! A self-test is a frame through this gateway's own switch. One follows the second check, and proves that it has left.
 //! Another one queues behind any answer before the verdict. So a stalled switch or controller accuses no target.
 //!
+//! A series lasts longer by what [recent answers](ResponseTime) took. An answer that comes after the verdict still counts,
+//! and makes the next series wait for as long.
+//!
 //! | module | content |
 //! | --- | --- |
 //! | `frames` | checks of members and ICMP errors, as bytes |
@@ -27,16 +30,18 @@ pub mod traffic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dmux_mechanisms::RateLimiter;
+use dmux_mechanisms::{Attempts, RateLimiter, ResponseTime};
 use dmux_wire::splitmix::mix;
 
 /// Unanswered checks after which a target has failed.
 const CHECKS: u32 = 4;
-/// Duration of a series, without two round trips: in general, and after an error from the target's address.
+/// Duration of a series on a path without delay: in general, and after an error from the target's address.
 const PATIENCE: Duration = Duration::from_millis(280);
 const PATIENCE_AFTER_ERROR: Duration = Duration::from_millis(60);
-/// Assumed until a target has answered, and the most that counts.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// The margin until a target has answered.
+const FIRST_MARGIN: Duration = Duration::from_secs(1);
+/// An answer without a nonce that comes later than this is the end of a break, and shows no round trip.
+const MAX_UNNUMBERED_WAIT: Duration = Duration::from_secs(3);
 /// A change of the round trip that needs no further measurement.
 const JITTER: Duration = Duration::from_millis(5);
 /// Time for which errors get the general patience after an answer has refuted one, because they may be forged.
@@ -108,33 +113,49 @@ impl State {
     }
 }
 
+/// What a nonce was used for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Series,
+    /// All checks of a failed target. Their answer shows no round trip.
+    Return,
+}
+
 #[derive(Debug)]
 struct Target {
     state: State,
     due: Duration,
-    /// The same for a series and the failure after it, so that a late answer counts, but for no other series.
+    /// The nonce of the latest checks.
     nonce: u32,
+    unanswered: Attempts<Purpose>,
     /// Start of the last series.
     began: Duration,
-    round_trip: Option<Duration>,
+    response_time: ResponseTime,
+    has_answered: bool,
+    routine: Duration,
     next_series: Duration,
     doubts_errors_until: Duration,
     must_answer: bool,
 }
 
 impl Target {
-    /// Updates the round trip, which rises at once and falls in steps. Returns whether it has hardly changed.
-    fn measure(&mut self, measured: Duration) -> bool {
-        let measured = measured.min(MAX_ROUND_TRIP);
-        let before = self.round_trip.unwrap_or_default();
-        self.round_trip = Some(measured.max(before / 4));
+    fn take_next_nonce(&mut self, now: Duration, purpose: Purpose) {
+        self.nonce = self.nonce.wrapping_add(TARGET_BITS + 1);
+        self.unanswered.add(now, self.nonce.into(), purpose);
+    }
+
+    /// Returns whether the round trip is about the known one.
+    fn measure(&mut self, now: Duration, measured: Duration) -> bool {
+        let before = self.response_time.mean().unwrap_or_default();
+        self.response_time.add_round_trip(now, measured);
         measured.abs_diff(before) <= measured.min(before) + JITTER
     }
 
     /// Time between two checks of a series.
-    fn pause(&self, cause: Suspicion) -> Duration {
+    fn pause(&self, now: Duration, cause: Suspicion) -> Duration {
         let patience = if cause == Suspicion::Error { PATIENCE_AFTER_ERROR } else { PATIENCE };
-        (patience + 2 * self.round_trip.unwrap_or(MAX_ROUND_TRIP)) / CHECKS
+        let margin = if self.response_time.mean().is_some() { self.response_time.margin(now) } else { FIRST_MARGIN };
+        (patience + margin) / CHECKS
     }
 }
 
@@ -179,8 +200,11 @@ impl<K: Ord + Copy> PathChecks<K> {
             state: State::Up,
             due: now,
             nonce,
+            unanswered: Attempts::default(),
             began: now,
-            round_trip: None,
+            response_time: ResponseTime::default(),
+            has_answered: false,
+            routine: self.policy.routine,
             next_series: Duration::ZERO,
             doubts_errors_until: Duration::ZERO,
             must_answer: self.policy.must_answer,
@@ -194,6 +218,15 @@ impl<K: Ord + Copy> PathChecks<K> {
     pub fn expect_answers(&mut self, key: &K) {
         if let Some(target) = self.targets.get_mut(key) {
             target.must_answer = true;
+        }
+    }
+
+    /// Replaces the policy's interval between routine checks for one target.
+    pub fn set_routine(&mut self, now: Duration, key: K, routine: Duration) {
+        let Some(target) = self.targets.get_mut(&key) else { return };
+        target.routine = routine;
+        if target.state == State::Up && target.due > now + routine {
+            self.set(key, State::Up, now + routine);
         }
     }
 
@@ -223,7 +256,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         std::mem::take(&mut self.changed)
     }
 
-    /// The target whose last series has this nonce.
+    /// The target whose latest checks have this nonce.
     pub fn with_nonce(&self, nonce: u32) -> Option<K> {
         self.owner_of(nonce).filter(|key| self.targets.get(key).is_some_and(|target| target.nonce == nonce))
     }
@@ -249,23 +282,56 @@ impl<K: Ord + Copy> PathChecks<K> {
         }
     }
 
-    /// Handles an answer to a check.
-    pub fn on_answer(&mut self, now: Duration, key: K) {
+    /// Handles the answer to any recent check. Returns whether the nonce is that of such a check.
+    pub fn on_answer(&mut self, now: Duration, nonce: u32) -> bool {
+        let Some(key) = self.owner_of(nonce) else { return false };
+        let Some(target) = self.targets.get_mut(&key) else { return false };
+        // All checks of a series have one nonce, and only their first answer counts.
+        let Some(check) = target.unanswered.take(nonce.into()) else { return target.nonce == nonce };
+
+        let is_settled = check.what == Purpose::Series && target.measure(now, now.saturating_sub(check.sent_at));
+        self.answered(now, key, is_settled);
+        true
+    }
+
+    /// Handles an answer without a nonce. It may belong to the first check of the last series.
+    pub fn on_unnumbered_answer(&mut self, now: Duration, key: K) {
         let Some(target) = self.targets.get_mut(&key) else { return };
+        let waited = now.saturating_sub(target.began);
         let is_settled = match target.state {
             State::Up | State::Checking { sent: 0, .. } => return,
-            State::Checking { .. } | State::SelfTest { .. } => target.measure(now.saturating_sub(target.began)),
-            State::Down { .. } => {
-                target.round_trip = target.round_trip.or(Some(MAX_ROUND_TRIP));
-                false
-            }
+            State::Down { .. } if waited > MAX_UNNUMBERED_WAIT => false,
+            State::Checking { .. } | State::SelfTest { .. } | State::Down { .. } => target.measure(now, waited),
         };
-        if let State::Checking { cause: Suspicion::Error, .. } | State::SelfTest { cause: Suspicion::Error, .. } =
-            target.state
-        {
-            target.doubts_errors_until = now + DOUBT_ERRORS_FOR;
+        self.answered(now, key, is_settled);
+    }
+
+    /// Notes that a target answers its clients. That refutes silence, but no error, which may be newer.
+    pub fn on_traffic(&mut self, now: Duration, key: K) {
+        let Some(target) = self.targets.get(&key) else { return };
+        let is_thought_silent = match target.state {
+            State::Up | State::Checking { sent: 0, .. } => false,
+            State::Checking { cause, .. } | State::SelfTest { cause, .. } => cause == Suspicion::Silence,
+            State::Down { failure, .. } => failure == Failure::Silent,
+        };
+        if is_thought_silent {
+            self.set(key, State::Up, now + target.routine);
         }
-        self.set(key, State::Up, now + if is_settled { self.policy.routine } else { RETURN_INTERVAL });
+    }
+
+    fn answered(&mut self, now: Duration, key: K, is_settled: bool) {
+        let Some(target) = self.targets.get_mut(&key) else { return };
+        target.has_answered = true;
+        match target.state {
+            // The answer is older than the suspicion.
+            State::Checking { sent: 0, .. } => return,
+            State::Checking { cause: Suspicion::Error, .. } | State::SelfTest { cause: Suspicion::Error, .. } => {
+                target.doubts_errors_until = now + DOUBT_ERRORS_FOR;
+            }
+            _ => {}
+        }
+        let next_check = if is_settled { target.routine } else { RETURN_INTERVAL };
+        self.set(key, State::Up, now + next_check);
     }
 
     /// Handles a reset or an ICMP error that contains the nonce of a check.
@@ -281,7 +347,7 @@ impl<K: Ord + Copy> PathChecks<K> {
         let waiting = |&(due, key): &(Duration, K)| {
             let target = self.targets.get(&key).filter(|_| now < due)?;
             let State::SelfTest { cause, sent, nonce: awaited } = target.state else { return None };
-            (awaited == nonce).then(|| (key, cause, sent, target.pause(cause)))
+            (awaited == nonce).then(|| (key, cause, sent, target.pause(now, cause)))
         };
         let waiting: Vec<_> = self.queues[SERIES].iter().filter_map(waiting).collect();
         for (key, cause, sent, pause) in waiting {
@@ -332,14 +398,14 @@ impl<K: Ord + Copy> PathChecks<K> {
                 return Some(nonce);
             }
         };
-        if sent == CHECKS && !target.must_answer && target.round_trip.is_none() {
+        if sent == CHECKS && !target.must_answer && !target.has_answered {
             target.next_series = now + MUTE_INTERVAL;
             self.set(key, State::Up, now + MUTE_INTERVAL.max(self.policy.routine));
             return None;
         }
-        let pause = target.pause(cause);
+        let pause = target.pause(now, cause);
         if sent == 0 {
-            target.nonce = target.nonce.wrapping_add(TARGET_BITS + 1);
+            target.take_next_nonce(now, Purpose::Series);
             target.began = now;
             target.next_series = now + SERIES_INTERVAL;
         }
@@ -356,6 +422,9 @@ impl<K: Ord + Copy> PathChecks<K> {
     }
 
     fn fail(&mut self, now: Duration, key: K, failure: Failure) {
+        if let Some(target) = self.targets.get_mut(&key) {
+            target.take_next_nonce(now, Purpose::Return);
+        }
         self.set(key, State::Down { failure, since: now }, now + RETURN_INTERVAL);
     }
 

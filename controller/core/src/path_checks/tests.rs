@@ -40,9 +40,7 @@ impl Rig {
             let now = self.now;
             for (_, frame) in self.in_flight.extract_if(.., |(at, _)| now >= self.stalled_until.max(*at)) {
                 match frame {
-                    Outbound::Check(_, nonce) => {
-                        self.checks.with_nonce(nonce).into_iter().for_each(|key| self.checks.on_answer(now, key));
-                    }
+                    Outbound::Check(_, nonce) => _ = self.checks.on_answer(now, nonce),
                     Outbound::SelfTest(nonce) => self.checks.on_self_test(now, nonce),
                 }
                 self.has_failed |= !self.checks.failed().is_empty();
@@ -70,11 +68,14 @@ impl Rig {
     }
 }
 
+/// The margin after a single round trip of 2 ms, and the rig's steps of 1 ms.
+const MARGIN: Duration = Duration::from_millis(11);
+
 #[test]
 fn a_silent_target_fails_after_its_patience_and_returns_with_one_answer() {
     for (suspicion, patience) in [(Suspicion::Error, PATIENCE_AFTER_ERROR), (Suspicion::Silence, PATIENCE)] {
         let mut rig = Rig::new(1, false, Some(ms(2)));
-        assert_eq!(rig.time_to_fail(suspicion), patience + ms(7));
+        assert_eq!(rig.time_to_fail(suspicion), patience + MARGIN);
         assert_eq!(rig.checks.take_changes(), [0].into());
         rig.round_trip = Some(ms(2));
         rig.run(RETURN_INTERVAL + ms(2));
@@ -83,12 +84,52 @@ fn a_silent_target_fails_after_its_patience_and_returns_with_one_answer() {
 }
 
 #[test]
-fn one_late_answer_delays_no_later_failover() {
+fn one_late_answer_delays_failovers_for_less_than_a_minute() {
     let mut rig = Rig::new(1, false, Some(ms(2)));
     rig.stalled_until = rig.now + ms(60);
     rig.checks.suspect(rig.now, 0, Suspicion::Silence);
-    rig.run(ms(1_000));
+    rig.run(ms(50_500));
     assert!(rig.time_to_fail(Suspicion::Silence) < PATIENCE + 4 * JITTER);
+}
+
+#[test]
+fn a_target_whose_path_becomes_slow_fails_once_and_returns_with_its_late_answer() {
+    for round_trip in [ms(700), ms(2_000)] {
+        let mut rig = Rig::new(1, true, Some(ms(2)));
+        rig.round_trip = Some(round_trip);
+        rig.checks.suspect(rig.now, 0, Suspicion::Silence);
+        rig.run(round_trip + ms(2));
+        assert!(rig.has_failed && rig.checks.failed().is_empty());
+
+        rig.has_failed = false;
+        for _ in 0..600 {
+            rig.checks.suspect(rig.now, 0, Suspicion::Silence);
+            rig.run(ms(100));
+        }
+        assert!(!rig.has_failed, "{round_trip:?}");
+    }
+}
+
+#[test]
+fn answers_to_clients_refute_silence_but_no_error() {
+    for (suspicion, fails) in [(Suspicion::Silence, false), (Suspicion::Error, true)] {
+        let mut rig = Rig::new(1, true, Some(ms(2)));
+        rig.round_trip = None;
+        rig.checks.suspect(rig.now, 0, suspicion);
+        rig.run(ms(30));
+        rig.checks.on_traffic(rig.now, 0);
+        rig.run(ms(500));
+        assert_eq!(rig.has_failed, fails, "{suspicion:?}");
+    }
+}
+
+#[test]
+fn an_answer_counts_once() {
+    let mut rig = Rig::new(1, true, Some(ms(2)));
+    let replayed = rig.checks.targets[&0].nonce;
+    rig.time_to_fail(Suspicion::Silence);
+    rig.checks.on_answer(rig.now, replayed);
+    assert!(rig.checks.failure(&0).is_some());
 }
 
 #[test]
@@ -96,7 +137,7 @@ fn a_refuted_error_makes_further_ones_count_as_silence() {
     let mut rig = Rig::new(1, false, Some(ms(2)));
     rig.checks.suspect(rig.now, 0, Suspicion::Error);
     rig.run(ms(100));
-    assert_eq!(rig.time_to_fail(Suspicion::Error), PATIENCE + ms(7));
+    assert_eq!(rig.time_to_fail(Suspicion::Error), PATIENCE + MARGIN);
 }
 
 #[test]
@@ -127,7 +168,7 @@ fn a_target_that_has_never_answered_fails_only_if_it_must_answer() {
 fn a_suspicion_overtakes_the_routine_checks_of_many_targets() {
     let mut rig = Rig::new(10_000, true, Some(ms(2)));
     assert!(rig.sent <= 100 + BURST as usize + 1, "{} checks in a second", rig.sent);
-    assert_eq!(rig.time_to_fail(Suspicion::Error), PATIENCE_AFTER_ERROR + ms(7));
+    assert_eq!(rig.time_to_fail(Suspicion::Error), PATIENCE_AFTER_ERROR + MARGIN);
 }
 
 proptest! {

@@ -379,6 +379,9 @@ impl Planner {
     }
 
     pub(super) fn remove(&mut self, key: &Key) {
+        if matches!(key, Key::Member(_)) {
+            self.groups.member_removals += 1;
+        }
         self.plan.meters.remove(key);
         if self.plan.entries.remove(key).is_some() && self.records_delta {
             self.delta.keys.insert(*key);

@@ -8,15 +8,13 @@
 //!
 //! A missing reply counts against a peer only if this gateway could have received it. Five rules prevent false alarms
 //! on a busy machine:
-//! - A probe is lost when its reply takes longer than recent ones: more than the mean plus four deviations ([RFC 6298]),
-//!   measured by this controller, not by the switches' stamps.
+//! - A probe is lost when its reply takes longer than [recent ones](dmux_mechanisms::ResponseTime), measured by this
+//!   controller, not by the switches' stamps. Its reply still counts when it comes.
 //! - When the prober is called late, all deadlines are extended, so that waiting replies can be read.
 //! - A lost probe counts as a miss only if another peer replied meanwhile. Otherwise this gateway's switch or link may
 //!   have failed. While a watched peer is in doubt, up to [`REFERENCE_PEERS`] reference peers are probed as often.
 //! - On a lossy path, more consecutive misses are necessary ([`MAX_FALSE_ALARM_PROBABILITY`]).
 //! - If no peer replies, misses count after [`ISOLATION_TIMEOUT`].
-//!
-//! [RFC 6298]: https://www.rfc-editor.org/rfc/rfc6298#section-2
 
 mod loss;
 mod peer;
@@ -36,11 +34,11 @@ pub use stamps::{MAX_RTT, Stamps};
 #[doc(hidden)]
 pub use crate::compat::probing::*;
 
-/// Maximum outstanding probes to one peer. Above it, the oldest is dropped.
-pub const MAX_OUTSTANDING: usize = 32;
+/// Maximum outstanding probes to one peer: five seconds of them while it is watched. Above it, the oldest is dropped.
+pub const MAX_OUTSTANDING: usize = 128;
 /// Minimum time before an unanswered probe counts as lost, because a busy machine may need that long.
 pub const MIN_ALLOWANCE: Duration = Duration::from_millis(40);
-/// Maximum of that time, also used before the first reply.
+/// That time before the first reply.
 pub const MAX_ALLOWANCE: Duration = Duration::from_millis(500);
 /// A call of the prober that is late by more than this counts as a stall of the controller.
 pub const STALL_THRESHOLD: Duration = Duration::from_millis(20);

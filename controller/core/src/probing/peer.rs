@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use dmux_mechanisms::smoothed_rtt;
+use dmux_mechanisms::{ResponseTime, smoothed_rtt};
 
 use super::loss::{Loss, distance_us};
 use super::{
@@ -38,35 +38,6 @@ struct OutstandingProbe {
     is_reference: bool,
 }
 
-/// Response time as measured by this controller, including delays of the controller and its switch (RFC 6298 §2).
-#[derive(Debug, Clone, Copy, Default)]
-struct ResponseTime {
-    mean_ns: u64,
-    deviation_ns: u64,
-    samples: u32,
-}
-
-impl ResponseTime {
-    fn add(&mut self, took: Duration) {
-        let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX).min(MAX_ALLOWANCE.as_nanos() as u64);
-        if self.samples == 0 {
-            (self.mean_ns, self.deviation_ns) = (ns, ns / 2);
-        } else {
-            self.deviation_ns = self.deviation_ns - self.deviation_ns / 4 + self.mean_ns.abs_diff(ns) / 4;
-            self.mean_ns = self.mean_ns - self.mean_ns / 8 + ns / 8;
-        }
-        self.samples = self.samples.saturating_add(1);
-    }
-
-    /// The time after which an unanswered probe counts as lost.
-    fn allowance(&self) -> Duration {
-        if self.samples == 0 {
-            return MAX_ALLOWANCE;
-        }
-        Duration::from_nanos(self.mean_ns + 4 * self.deviation_ns).clamp(MIN_ALLOWANCE, MAX_ALLOWANCE)
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Peer {
     pub address: Ipv4Addr,
@@ -79,6 +50,7 @@ pub(super) struct Peer {
     /// Time of the first probe after the last reply.
     unanswered_since: Option<Duration>,
     outstanding: VecDeque<OutstandingProbe>,
+    /// As this controller measures it, with its own delays and those of its switch.
     answers: ResponseTime,
     /// Minimum round trip of the current window, and the end of the window.
     window: Option<Duration>,
@@ -152,8 +124,11 @@ impl Peer {
     }
 
     /// The time after which an unanswered probe counts as lost.
-    pub fn allowance(&self) -> Duration {
-        self.answers.allowance()
+    pub fn allowance(&self, now: Duration) -> Duration {
+        if self.answers.mean().is_none() {
+            return MAX_ALLOWANCE;
+        }
+        self.answers.margin(now).max(MIN_ALLOWANCE)
     }
 
     /// Timeout of the first unanswered probe.
@@ -174,7 +149,7 @@ impl Peer {
         while self.outstanding.len() >= MAX_OUTSTANDING {
             self.outstanding.pop_front();
         }
-        let deadline = now + self.answers.allowance();
+        let deadline = now + self.allowance(now);
         let as_witness = std::mem::take(&mut self.is_reference_peer);
         self.outstanding.push_back(OutstandingProbe {
             sequence,
@@ -264,7 +239,7 @@ impl Peer {
             !drop
         });
         self.outstanding.iter_mut().filter(|other| other.at < sent.at).for_each(|other| other.answered_later = true);
-        self.answers.add(now.saturating_sub(sent.at));
+        self.answers.add_round_trip(now, now.saturating_sub(sent.at));
         self.heard = Some(now);
         self.unanswered_since = self.outstanding.iter().find(|sent| !sent.answered_later).map(|sent| sent.at);
         let missed = std::mem::take(&mut self.missed);

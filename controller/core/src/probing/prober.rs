@@ -170,7 +170,8 @@ impl Prober {
     /// peers answer: the misses, and the allowance of the last.
     pub fn detects_within(&self, peer: GatewayId) -> Option<Duration> {
         let ProbeSchedule { interval, misses, .. } = self.pace(true);
-        self.peers.get(&peer).map(|peer| interval * peer.required_misses(misses) + peer.allowance())
+        let peer = self.peers.get(&peer)?;
+        Some(interval * peer.required_misses(misses) + peer.allowance(peer.last_sent().unwrap_or_default()))
     }
 
     /// The latencies to record in the replicated state now: those that differ significantly from the recorded ones

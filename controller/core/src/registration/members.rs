@@ -19,7 +19,7 @@ use super::sessions::is_signed;
 use super::{Effect, Now, RegistrationView};
 use crate::admission::Refused;
 use crate::admission::chain::Identity;
-use crate::groups::member_state::ServerReport;
+use crate::groups::member_state::{IDLE_LEASE, ServerReport};
 use crate::groups::{MAX_MEMBERS, Share, longest_stay};
 use crate::model::{GroupAddress, Transport};
 
@@ -39,6 +39,9 @@ pub struct MemberRequest {
     pub name: String,
     /// The group's IPv6 address, which the caller sets for the answer.
     pub ipv6: Option<std::net::Ipv6Addr>,
+    /// The server asks for an idle lease, and joins at this many other gateways.
+    #[doc(hidden)]
+    pub idle_beside: Option<u32>,
     close_on_failure: Option<bool>,
     is_stopping: bool,
     is_standby: bool,
@@ -51,8 +54,15 @@ impl MemberRequest {
     #[doc(hidden)]
     pub fn report(&self) -> ServerReport {
         let &Self { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved, .. } = self;
-        let is_at_several_gateways = self.is_at_several_gateways;
-        ServerReport { share, is_failing, close_on_failure, is_stopping, is_standby, has_moved, is_at_several_gateways }
+        ServerReport {
+            is_failing,
+            close_on_failure,
+            is_stopping,
+            is_standby,
+            has_moved,
+            is_at_several_gateways: self.is_at_several_gateways,
+            ..ServerReport::healthy(share)
+        }
     }
 }
 
@@ -155,6 +165,7 @@ impl Registrar {
             standby,
             moved,
             at_several_gateways,
+            idle_beside,
             ..
         }: &MemberBody,
     ) -> Result<Vec<Effect>, Refused> {
@@ -163,20 +174,24 @@ impl Registrar {
         if self.throttle.is_on_probation(now.mono, asker.from) {
             return Ok(Vec::new());
         }
+
         let listening = self.listening_clock(now.mono);
         self.verified_servers.drop_expired(listening);
         let known = self.verified_servers.by_member.get(&key);
         if let Some(known) = known {
             check_sequence(now, known.sequence, body.sequence)?;
         }
-        let chain_hash = crc32fast::hash(&request.chain.concat());
-        let signed = |key: &_| is_signed(key, Domain::Join, &request.body, &request.signature);
-        // A renewed certificate may have the same key.
+
+        // A server sends its chain only once, and again when it is renewed, perhaps with the same key.
+        let chain_hash = match known {
+            Some(known) if request.chain.is_empty() => known.chain_hash,
+            _ => crc32fast::hash(&request.chain.concat()),
+        };
+        let is_same_chain = known.is_some_and(|known| known.chain_hash == chain_hash);
         let known = known
             .map(|known| known.identity.clone())
             .filter(|known| known.not_after > now.unix.as_secs() && self.authorities.has(known.authority.short()));
-        let is_same_chain =
-            self.verified_servers.by_member.get(&key).is_some_and(|known| known.chain_hash == chain_hash);
+
         let cost = u32::try_from(request.chain.len()).unwrap_or(u32::MAX).saturating_add(1);
         // Renewals by members do not use up the limit for joins and registrations.
         let admitted = match known {
@@ -186,8 +201,12 @@ impl Registrar {
         if !admitted {
             return Err(Refused::busy());
         }
+
+        let signed = |key: &_| is_signed(key, Domain::Join, &request.body, &request.signature);
         let identity = match known.filter(|known| is_same_chain && signed(&known.public_key)) {
             Some(known) => known,
+            // After a challenge, the server sends its chain.
+            None if request.chain.is_empty() && !request.signature.is_empty() => return Ok(self.challenge(now, asker)),
             None => {
                 let identity = self.authorities.verify_member(now.unix, &request.chain, *body.member.ip(), group)?;
                 if !signed(&identity.public_key) {
@@ -203,6 +222,7 @@ impl Registrar {
         if self.verified_servers.by_member.len() >= MAX_MEMBERS && !self.verified_servers.by_member.contains_key(&key) {
             return Err(Refused::busy());
         }
+
         let mut until = listening + 2 * COOKIE_WINDOW;
         // If this renewal is refused, the member still stays for as long as its last one allows.
         if !body.leaves
@@ -215,6 +235,7 @@ impl Registrar {
         self.verified_servers
             .by_member
             .insert(key, VerifiedServer { identity, chain_hash, sequence: body.sequence, until });
+
         let share = Share { weight: body.weight, backup: body.backup, direct: body.direct, silent: false };
         let (member, is_failing, leaves) = (body.member, *is_failing, body.leaves);
         Ok(vec![Effect::Join(MemberRequest {
@@ -230,6 +251,7 @@ impl Registrar {
             is_standby: *standby,
             has_moved: *moved,
             is_at_several_gateways: *at_several_gateways,
+            idle_beside: *idle_beside,
             ipv6: None,
             asker,
         })])
@@ -253,20 +275,37 @@ impl Registrar {
                     known.until = known.until.max(listening + longest_stay(lease));
                 }
 
-                let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
-                let [ipv6_high, ipv6_low] = joining.ipv6.map(twin::halves).unwrap_or_default();
-                let joined = Joined {
-                    ipv6_high,
-                    ipv6_low,
-                    lease_ms: lease.as_millis() as u32,
-                    gateway: self.gateway.0.into(),
-                    gateway_address: gateway_address.to_bits(),
-                    failed_checks_from,
-                    checks_refused,
-                };
-                reply_effects(joining.asker, Kind::Joined(joined), Proven::Yes)
+                self.grant_lease(now, joining, gateway_address, lease, failed)
             }
             Err(refusal) => self.refuse(now, joining.asker, &refusal, Proven::Yes),
         }
+    }
+
+    /// The answer with a lease. A second one to the same request replaces an idle lease.
+    #[doc(hidden)]
+    pub fn grant_lease(
+        &self,
+        now: Now,
+        joining: &MemberRequest,
+        gateway_address: Ipv4Addr,
+        lease: Duration,
+        failed: Option<FailedChecks>,
+    ) -> Vec<Effect> {
+        let (failed_checks_from, checks_refused) = FailedChecks::to_fields(failed);
+        let [ipv6_high, ipv6_low] = joining.ipv6.map(twin::halves).unwrap_or_default();
+        let cookie = u128::from_be_bytes(self.cookies.make(now.mono, &cookie_source(joining.asker.from)));
+        let joined = Joined {
+            ipv6_high,
+            ipv6_low,
+            lease_ms: lease.as_millis() as u32,
+            gateway: self.gateway.0.into(),
+            gateway_address: gateway_address.to_bits(),
+            failed_checks_from,
+            checks_refused,
+            cookie_high: (cookie >> u64::BITS) as u64,
+            cookie_low: cookie as u64,
+            is_idle: joining.idle_beside.is_some() && lease == IDLE_LEASE,
+        };
+        reply_effects(joining.asker, Kind::Joined(joined), Proven::Yes)
     }
 }

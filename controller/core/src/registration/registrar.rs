@@ -44,6 +44,9 @@ const COSTLY_REFUSALS: [RefusalCode; 12] = [
     RefusalCode::Revoked,
 ];
 
+/// A silent router stays registered for this many times `expire_after_ms` more, as the last resort of its clients.
+const SUSPECT_FOR_EXPIRIES: u32 = 2;
+
 /// The registrations of one gateway. See the [module](super).
 #[derive(Debug)]
 pub struct Registrar {
@@ -121,6 +124,12 @@ impl Registrar {
     /// cluster has removed them yet.
     pub fn silent(&self) -> &BTreeSet<RegistrationKey> {
         self.sessions.silent()
+    }
+
+    /// Whether a silent router may only be slow: it has time left before it expires.
+    #[doc(hidden)]
+    pub fn is_suspect(&self, key: &RegistrationKey) -> bool {
+        self.sessions.get(key).is_some_and(|session| session.is_suspect)
     }
 
     /// Time of the router's last message, on the clock of [`Now::mono`]; `None` without one.
@@ -277,10 +286,20 @@ impl Registrar {
         // and no replay of it may register the router again.
         let sequence = session.last_sequence;
         let lapsed = self.sessions.has_lapsed(now, &key);
+        let authority = self.notes.authority_of(&key);
+        let is_trusted = authority == 0 || self.authorities.has(authority);
+
         let mut effects = Vec::new();
         if self.sessions.mark_silent(key) {
             effects.push(Effect::Liveness { key, alive: false });
+            // Other gateways find a silent router by their own checks. Of one that answers none, only its expiry tells them.
+            if !lapsed && is_trusted && self.answers_checks(&key) {
+                let expire = Duration::from_millis(view.config().timers.expire_after_ms.into());
+                self.sessions.suspect(now, &key, expire * SUSPECT_FOR_EXPIRIES);
+                return effects;
+            }
         }
+
         if self.pending.slot_status(&key, 0) != SlotStatus::Yes {
             self.sessions.set_deadline(&key, now.mono, EXPIRE_RETRY);
             return effects;

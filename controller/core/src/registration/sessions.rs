@@ -33,6 +33,8 @@ pub(crate) struct Session {
     last_forgery_at: Option<Duration>,
     /// The outcome of a proposed deregistration or expiry is unknown: the registration may not exist any more.
     pub(crate) outcome_unknown: bool,
+    /// The router is silent, but its expiry is not due yet.
+    pub(crate) is_suspect: bool,
 }
 
 /// A postponed change of a suppressed router.
@@ -55,6 +57,7 @@ impl Session {
             deadline,
             last_forgery_at: None,
             outcome_unknown: false,
+            is_suspect: false,
         }
     }
 
@@ -129,6 +132,7 @@ impl Sessions {
         let Some(session) = self.by_key.get_mut(key) else { return false };
         session.last_sequence = session.last_sequence.max(sequence);
         session.last_message_at = Some(now.mono);
+        session.is_suspect = false;
         let certified = remaining_validity(now, session.current());
         self.set_deadline(key, now.mono, expire.min(certified));
         self.note(now.mono, *key);
@@ -258,8 +262,19 @@ impl Sessions {
         }
     }
 
+    /// Gives a router that has just fallen silent this much more time, within the validity of its certificates.
+    pub(crate) fn suspect(&mut self, now: Now, key: &RegistrationKey, time: Duration) {
+        let Some(session) = self.by_key.get_mut(key) else { return };
+        session.is_suspect = true;
+        let certified = remaining_validity(now, session.current());
+        self.set_deadline(key, now.mono, time.min(certified));
+    }
+
     /// Returns whether the router was not silent before.
     pub(crate) fn mark_silent(&mut self, key: RegistrationKey) -> bool {
+        if let Some(session) = self.by_key.get_mut(&key) {
+            session.is_suspect = false;
+        }
         self.silent.insert(key)
     }
 

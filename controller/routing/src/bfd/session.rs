@@ -1,7 +1,12 @@
 //! State machine of a session (RFC 5880 §6).
+//!
+//! Three intervals end a session, so a loss of 5 % would do that several times an hour. After late or lost packets, this end
+//! waits longer, and asks the neighbour to do so by a higher multiplier, which may change at any time (§6.8.12).
 
 use std::num::{NonZeroU8, NonZeroU32};
 use std::time::Duration;
+
+use dmux_mechanisms::ResponseTime;
 
 use super::{DETECT_MULTIPLIER, Diagnostic, MIN_INTERVAL, Packet, SLOW_INTERVAL, State};
 
@@ -28,6 +33,10 @@ pub struct Session {
     jitter: u32,
     /// End of the detection time; `None` if nothing has arrived since the last one.
     expires: Option<Duration>,
+    /// The latest time of the neighbour's next packet, while the session is up.
+    expected: Option<Duration>,
+    /// By how much packets of either side have been late.
+    lateness: ResponseTime,
 }
 
 /// The neighbour's last packet.
@@ -85,6 +94,8 @@ impl Session {
             sent: Duration::ZERO,
             jitter: 100,
             expires: None,
+            expected: None,
+            lateness: ResponseTime::default(),
         }
     }
 
@@ -121,13 +132,19 @@ impl Session {
         if packet.is_final {
             self.polling = false;
         }
-        // The neighbour sends no faster than this end accepts (§6.8.4).
-        let interval = packet.desired_min_tx.max(self.interval);
-        self.expires = Some(now + interval * u32::from(packet.detect_multiplier.get()));
         if let Some((state, reason)) = transition(self.state, packet.state) {
             self.enter(state, reason);
         }
         self.is_final_due |= packet.poll;
+
+        // The neighbour sends no faster than this end accepts (§6.8.4).
+        let interval = packet.desired_min_tx.max(self.interval);
+        let is_up = self.state == State::Up;
+        if is_up && let Some(expected) = self.expected {
+            self.lateness.add_delay(now, now.saturating_sub(expected));
+        }
+        self.expected = if is_up { Some(now + interval) } else { None };
+        self.expires = Some(now + interval * u32::from(packet.detect_multiplier.get()) + self.lateness.margin(now));
     }
 
     /// Ends the session if the neighbour was silent for the detection time, and returns a packet that is due. To be
@@ -140,15 +157,24 @@ impl Session {
         if self.is_final_due {
             self.is_final_due = false;
             // Not a periodic packet: otherwise a neighbour that always polls would prevent this end's Poll Sequence.
-            return Some(Packet { is_final: true, ..self.packet() });
+            return Some(Packet { is_final: true, ..self.packet(now) });
         }
         if !self.has_news && self.next_periodic().is_none_or(|at| at > now) {
             return None;
         }
+
+        // A process that was late once may be later still, and then the neighbour has to wait for it.
+        if self.state == State::Up
+            && !self.has_news
+            && let Some(due) = self.next_periodic()
+        {
+            self.lateness.add_delay(now, now.saturating_sub(due).min(self.interval * DETECT_MULTIPLIER.get().into()));
+        }
+
         self.has_news = false;
         self.sent = now;
         self.jitter = jitter(DETECT_MULTIPLIER, random);
-        Some(Packet { poll: self.polling, ..self.packet() })
+        Some(Packet { poll: self.polling, ..self.packet(now) })
     }
 
     /// Time of the next call of [`Session::poll`], if no packet arrives before. `None`: only a packet changes anything.
@@ -162,6 +188,7 @@ impl Session {
 
     fn expire(&mut self) {
         self.expires = None;
+        self.expected = None;
         self.remote = Remote { state: self.remote.state, ..Remote::UNKNOWN };
         if self.state != State::Down {
             self.enter(State::Down, Diagnostic::DETECTION_TIME_EXPIRED);
@@ -193,14 +220,20 @@ impl Session {
         Some(self.sent + self.desired_min_tx().max(self.remote.min_rx) * self.jitter / 100)
     }
 
-    fn packet(&self) -> Packet {
+    /// The intervals for which the neighbour is to wait. Losses come in runs, so each margin counts twice.
+    fn detect_multiplier(&self, now: Duration) -> NonZeroU8 {
+        let further = 2 * self.lateness.margin(now).as_micros() / self.desired_min_tx().as_micros();
+        DETECT_MULTIPLIER.saturating_add(u8::try_from(further).unwrap_or(u8::MAX))
+    }
+
+    fn packet(&self, now: Duration) -> Packet {
         Packet {
             diagnostic: self.diagnostic,
             state: self.state,
             poll: false,
             is_final: false,
             demand: false,
-            detect_multiplier: DETECT_MULTIPLIER,
+            detect_multiplier: self.detect_multiplier(now),
             own_discriminator: self.discriminator,
             your_discriminator: self.remote.discriminator,
             desired_min_tx: self.desired_min_tx(),

@@ -82,9 +82,8 @@ impl GatewayProbing {
 
     /// Sends due probes, and reports measurements to the cluster. Returns when to call again.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
-        // Without a switch that runs the gateway program no probe is sent, so missing answers are no fault of the
-        // peers.
-        let switch_answers = cx.frames.is_connected() && cx.frames.silent_since().is_none();
+        // Missing answers are no fault of the peers while the switch lacks the gateway program, or drops frames.
+        let switch_answers = cx.frames.is_connected() && cx.frames.silent_since().is_none() && !cx.is_switch_overloaded;
         let can_send = switch_answers && cx.reconciler.has_pipeline();
         let (probes, due) = if can_send { self.prober.tick(now) } else { Default::default() };
         for probe in probes {

@@ -46,9 +46,7 @@ impl GatewayChecking {
     /// Returns whether the reply belongs to these checks or queries.
     pub fn on_reply(&mut self, cx: &Context, remote: &mut RemoteMembers, now: Duration, reply: CheckReply<'_>) -> bool {
         match reply {
-            CheckReply::Accepted(nonce) if let Some(key) = self.checks.with_nonce(nonce) => {
-                self.checks.on_answer(now, key)
-            }
+            CheckReply::Accepted(nonce) => return self.checks.on_answer(now, nonce),
             CheckReply::Reset(nonce) if let Some(key) = self.checks.with_nonce(nonce) => {
                 self.checks.on_refusal(now, key)
             }

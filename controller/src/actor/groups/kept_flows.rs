@@ -1,26 +1,27 @@
 //! The start of a controller whose switch has restarted as well, and has kept its flows but no entries.
 //!
 //! Nobody knows the members until they renew their leases, and the switch would end the flows of each member that lacks an
-//! entry. So the groups stay out of the switch, and their clients' packets are lost, until those members are back.
+//! entry. So the groups stay out of the switch until the flows are read. The members that they name are restored as silent
+//! ones, which keep their flows for the usual time. The gateway announces its prefixes when it also knows the members at
+//! other gateways.
 //!
 //! ```text
-//!   the switch has no groups ──▶ Reading ──▶ Awaiting the members that the flows name ──▶ Over
+//!   the switch has no groups ──▶ Reading ──▶ Restored ──▶ AwaitingGateways ──▶ Ready
 //! ```
+//!
+//! A switch that cannot keep flows begins at `AwaitingGateways`, and one that still has its groups at `Ready`.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use dmux_tables::internal::MemberKey;
 use tokio::sync::oneshot;
 
 use crate::actor::context::Context;
-use crate::groups::{Cell, tunnel_number};
-use crate::internal::census::UsedCells;
-use crate::model::GroupAddress;
+use crate::internal::census::{KeptRecords, UsedCells};
 
-/// Maximum wait. A member with direct return needs several requests to join a gateway that does not know it.
-const MAX_WAIT: Duration = Duration::from_secs(6);
+/// Maximum time for reading the flows.
+const READ_WITHIN: Duration = Duration::from_secs(6);
+/// Maximum wait for other gateways. Those that have just started, too, answer later.
+const GATEWAYS_WITHIN: Duration = Duration::from_secs(2);
 /// Time in which the last entries reach the switch, and the packets that it has punted without them reach the controller.
 const SETTLES_WITHIN: Duration = Duration::from_secs(1);
 
@@ -32,24 +33,16 @@ enum State {
     /// The same, and the task that can read flows waits to hear whether it has to.
     StartingWithReader(oneshot::Sender<bool>),
     Reading {
-        until: Duration,
-    },
-    Awaiting {
-        members: BTreeSet<MemberKey>,
         /// The flows, until the switch's clock is known and shows which of them have expired.
         undated: Option<UsedCells>,
         until: Duration,
     },
-    Over,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeptWay {
-    NotReadYet,
-    /// No flow waits for the server.
-    None,
-    Direct,
-    Translated,
+    /// The members and gateways of the flows are on their way into the plan.
+    Restored,
+    AwaitingGateways {
+        until: Duration,
+    },
+    Ready,
 }
 
 #[derive(Debug, Default)]
@@ -71,47 +64,59 @@ impl KeptFlows {
 
     /// Handles the first reading of the switch's entries.
     pub fn on_entries(&mut self, cx: &mut Context, now: Duration, has_groups: bool) {
-        let State::StartingWithReader(reader) = std::mem::replace(&mut self.state, State::Over) else { return };
-        let may_have_kept_flows = !has_groups && cx.has_flows && cx.state.read(|model| model.has_groups());
+        let has_lost_groups = !has_groups && cx.state.read(|model| model.has_groups());
+        let without_flows =
+            if has_lost_groups { State::AwaitingGateways { until: now + GATEWAYS_WITHIN } } else { State::Ready };
+        let State::StartingWithReader(reader) = std::mem::replace(&mut self.state, without_flows) else { return };
+
+        let may_have_kept_flows = has_lost_groups && cx.has_flows;
         if reader.send(may_have_kept_flows).is_ok() && may_have_kept_flows {
-            self.state = State::Reading { until: now + MAX_WAIT };
+            self.state = State::Reading { undated: None, until: now + READ_WITHIN };
             cx.replan(|planner, model| planner.withhold_groups(model, true));
         }
     }
 
-    /// Handles the switch's flows, which lead to members and to other gateways.
+    /// Handles the switch's flows.
     pub fn on_flows(&mut self, flows: UsedCells) {
-        if let State::Reading { until } = self.state {
-            let members = flows.members(None);
-            if !members.is_empty() {
-                tracing::info!(members = members.len(), "the switch has kept flows, so groups wait for their members");
-            }
-            self.state = State::Awaiting { members, undated: Some(flows), until };
+        if let State::Reading { undated, .. } = &mut self.state {
+            *undated = Some(flows);
         }
     }
 
-    /// How the kept flows reach a server.
-    pub(super) fn way_to(&self, group: GroupAddress, server: SocketAddrV4) -> KeptWay {
-        let members = match &self.state {
-            State::Reading { .. } => return KeptWay::NotReadYet,
-            State::Awaiting { members, .. } => members,
-            State::Starting | State::StartingWithReader(_) | State::Over => return KeptWay::None,
+    /// Returns the members and gateways of the flows, once. The caller restores them before the next [`tick`](Self::tick).
+    pub fn take_records(&mut self, cx: &Context, now: Duration) -> Option<KeptRecords> {
+        let State::Reading { undated, until } = &self.state else { return None };
+        let is_known = undated.as_ref().is_some_and(|flows| flows.cells.is_empty() || cx.switch_clock.is_some());
+        if !is_known && now < *until {
+            return None;
+        }
+
+        let clock_us = cx.switch_clock.map(|clock| clock.now_us());
+        let records = match undated {
+            Some(flows) => cx.state.read(|model| flows.records(model, clock_us)),
+            None => KeptRecords::default(),
         };
-        let key = |dst_port| MemberKey { dst: *server.ip(), dst_port, group: Cell::group_number(group) };
-        if members.contains(&key(tunnel_number(group))) {
-            KeptWay::Direct
-        } else if members.contains(&key(server.port())) {
-            KeptWay::Translated
-        } else {
-            KeptWay::None
+        if !records.members.is_empty() {
+            tracing::info!(members = records.members.len(), "the switch has kept flows, so their members are restored");
         }
+        self.state = State::Restored;
+        Some(records)
     }
 
-    /// The end of the wait, while there is one.
+    pub fn is_reading(&self) -> bool {
+        matches!(self.state, State::Reading { .. })
+    }
+
+    /// Whether the plan has what the clients of groups need.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.state, State::Ready)
+    }
+
+    /// The time of the next [`tick`](Self::tick).
     pub fn deadline(&self) -> Option<Duration> {
         match self.state {
-            State::Reading { until } | State::Awaiting { until, .. } => Some(until),
-            State::Starting | State::StartingWithReader(_) | State::Over => None,
+            State::Reading { until, .. } | State::AwaitingGateways { until } => Some(until),
+            State::Starting | State::StartingWithReader(_) | State::Restored | State::Ready => None,
         }
     }
 
@@ -121,40 +126,21 @@ impl KeptFlows {
         cx.reconciler.is_fully_programmed() && self.complete_since.is_some_and(|since| now >= since + SETTLES_WITHIN)
     }
 
-    /// Returns whether the wait has just ended.
-    pub fn tick(&mut self, cx: &mut Context, now: Duration) -> bool {
-        let has_ended = self.end_wait_if_due(cx, now);
-        if cx.reconciler.is_fully_programmed() && self.deadline().is_none() {
+    /// `has_heard_gateways`: the plan has the members that other gateways have reported.
+    pub fn tick(&mut self, cx: &mut Context, has_heard_gateways: bool, now: Duration) {
+        match self.state {
+            State::Restored => {
+                cx.replan(|planner, model| planner.withhold_groups(model, false));
+                self.state = State::AwaitingGateways { until: now + GATEWAYS_WITHIN };
+            }
+            State::AwaitingGateways { until } if has_heard_gateways || now >= until => self.state = State::Ready,
+            _ => {}
+        }
+
+        if cx.reconciler.is_fully_programmed() && self.is_ready() {
             self.complete_since.get_or_insert(now);
         } else {
             self.complete_since = None;
         }
-        has_ended
-    }
-
-    fn end_wait_if_due(&mut self, cx: &mut Context, now: Duration) -> bool {
-        let Some(until) = self.deadline() else { return false };
-        let mut are_all_back = false;
-        if let State::Awaiting { members, undated, .. } = &mut self.state {
-            if let Some(clock) = cx.switch_clock
-                && let Some(flows) = undated.take()
-            {
-                *members = flows.members(Some(clock.now_us()));
-            }
-
-            let planned = cx.planner.plan().table_entries();
-            members.retain(|member| !planned.contains_key(&(*member).into()));
-            are_all_back = members.is_empty();
-        }
-        if !are_all_back && now < until {
-            return false;
-        }
-
-        if let State::Awaiting { members, .. } = &self.state {
-            tracing::info!(missing = members.len(), "groups take clients now, and the flows of missing members end");
-        }
-        self.state = State::Over;
-        cx.replan(|planner, model| planner.withhold_groups(model, false));
-        true
     }
 }

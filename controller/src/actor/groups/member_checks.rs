@@ -21,6 +21,8 @@ use crate::random::random_u64;
 /// The interval holds up to 2,000 members. Their answers take a fifth of the default rate of punted control messages.
 const POLICY: CheckPolicy =
     CheckPolicy { routine: Duration::from_secs(2), must_answer: true, routine_spacing: Duration::from_millis(1) };
+/// Interval of routine checks of a member with an [idle lease](super::idle_leases). Its clients' packets still start checks.
+const IDLE_ROUTINE: Duration = Duration::from_mins(1);
 /// Time after which a server is informed of a failure. Its own check names the cause better, and has failed by then.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 /// Maximum number of servers that get the reset for one segment of an unknown connection.
@@ -87,6 +89,17 @@ impl MemberChecking {
         self.first_failure(group, server).is_some()
     }
 
+    /// Sets whether a member's routine checks are rare.
+    pub fn set_idle(&mut self, now: Duration, group: GroupAddress, server: SocketAddrV4, is_idle: bool) {
+        for path in self.paths.get(&(group, server)).into_iter().flatten() {
+            self.checks.set_routine(now, *path, if is_idle { IDLE_ROUTINE } else { POLICY.routine });
+        }
+    }
+
+    pub fn is_checked(&self, group: GroupAddress, server: SocketAddrV4) -> bool {
+        self.paths.contains_key(&(group, server))
+    }
+
     /// Ends the checks of a member.
     pub fn remove(&mut self, group: GroupAddress, server: SocketAddrV4) {
         for path in self.paths.remove(&(group, server)).unwrap_or_default() {
@@ -142,14 +155,14 @@ impl MemberChecking {
     pub fn on_reply(&mut self, cx: &mut Context, now: Duration, frame: &[u8], reply: CheckReply<'_>) {
         match reply {
             CheckReply::Accepted(nonce) => {
-                self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_answer(now, path));
+                self.checks.on_answer(now, nonce);
                 self.reset(cx, frame, self.checks.owner_of(nonce));
             }
             CheckReply::Reset(nonce) => {
                 self.checks.with_nonce(nonce).into_iter().for_each(|path| self.checks.on_refusal(now, path));
             }
             CheckReply::Datagram(server) => {
-                self.checks.on_answer(now, ServerPath { server, transport: Transport::Udp, direct: None });
+                self.checks.on_unnumbered_answer(now, ServerPath { server, transport: Transport::Udp, direct: None });
             }
             CheckReply::Undeliverable { to, .. } => self.suspect(now, to, Suspicion::Error),
             CheckReply::Segment => self.reset(cx, frame, None),

@@ -11,9 +11,10 @@ use dmux_wire::control::RefusalCode;
 use dmux_wire::failed_checks::FailedChecks;
 
 use super::flow_sweep::FlowSweep;
-use super::kept_flows::{KeptFlows, KeptWay};
+use super::idle_leases::IdleLeases;
+use super::kept_flows::KeptFlows;
 use super::member_checks::MemberChecking;
-use super::membership::MemberNames;
+use super::membership::{Departures, MemberNames};
 use super::membership::{FlowTargets, JoinError, Membership, wrong_gateway_text};
 use super::membership::{NO_GRANT, ONLY_DIRECT};
 use super::peer_exchange::PeerExchange;
@@ -24,7 +25,7 @@ use crate::internal::Refused;
 use crate::internal::census::{FlowCounts, MemberFlows};
 use crate::internal::change_log::ChangeLog;
 use crate::internal::machines::MemberGrants;
-use crate::internal::members::ServerReport;
+use crate::internal::members::{IDLE_LEASE, ServerReport};
 use crate::internal::messages::MemberQuery;
 use crate::internal::model::{Change, GroupAddress, Model, Refusal};
 use crate::internal::plan::Entry;
@@ -47,6 +48,7 @@ pub(crate) struct AnycastGroups {
     members: Members,
     pub checks: MemberChecking,
     pub kept_flows: KeptFlows,
+    idle_leases: IdleLeases,
     /// The subjects of the members' certificates.
     names: Arc<MemberNames>,
     /// The log index up to which `members` has the operators' settings.
@@ -102,6 +104,13 @@ impl AnycastGroups {
             Membership::FlowClock(reply) => {
                 let _ = reply.send(cx.switch_clock.filter(|_| cx.has_flows && !self.members.groups().is_empty()));
             }
+            Membership::Departures(reply) => {
+                let is_settled = cx.has_flows && self.kept_flows.may_refuse_packets(cx, cx.clock.mono());
+                let clock = cx.switch_clock.filter(|_| is_settled);
+                let is_full = self.flows.as_ref().is_some_and(|flows| flows.tcp.is_full());
+                let _ =
+                    reply.send(clock.map(|clock| Departures { count: cx.planner.member_removals(), is_full, clock }));
+            }
             Membership::FlowsCounted(flows) => {
                 self.flows = flows;
                 self.statistics.mark_counted();
@@ -143,21 +152,19 @@ impl AnycastGroups {
     ) -> Result<(Duration, Option<FailedChecks>), Refused> {
         let &MemberRequest { group, member, leaves, .. } = request;
         let mut report = request.report();
-        let mut has_no_flows_here = false;
-        if report.has_moved {
-            // Such a server only stays for its flows, so this controller has to know those first.
-            let kept = self.kept_flows.way_to(group, member);
-            if self.restored_until.is_zero() || kept == KeptWay::NotReadYet {
-                return Err(Refused::busy());
-            }
-            // Its requests never come from the group's address.
-            report.share.direct |= kept == KeptWay::Direct;
-            has_no_flows_here = kept == KeptWay::None && !(cx.has_flows && self.is_member(group, member));
+        report.is_idle = self.idle_leases.is_entitled(cx, &self.members, &self.checks, request);
+        self.idle_leases.note(request, report.is_idle && !leaves);
+
+        // A server that has moved only stays for its flows, so this controller has to know those first.
+        if report.has_moved && (self.restored_until.is_zero() || self.kept_flows.is_reading()) {
+            return Err(Refused::busy());
         }
+        let has_no_flows_here = report.has_moved && !(cx.has_flows && self.is_member(group, member));
         if leaves || has_no_flows_here {
             self.members.leave(group, member);
             return Ok((Duration::ZERO, None));
         }
+
         let check = request.check.as_deref();
         let joined = self.join(cx, listening, (group, member), report, check);
         if joined.is_ok() && self.is_member(group, member) && self.names.get(&(group, member)) != Some(&request.name) {
@@ -175,6 +182,12 @@ impl AnycastGroups {
                 Refused::new(RefusalCode::NoSuchGroup, "this gateway's switch runs a program without anycast groups")
             }
         })
+    }
+
+    /// Gives all members the usual lease, because this controller ends.
+    pub fn end_idle_leases(&mut self, cx: &mut Context, registrar: &Registrar) {
+        self.idle_leases.end_all();
+        self.idle_leases.review(cx, registrar, &mut self.members, &mut self.checks);
     }
 
     /// Removes the moved members without flows. The first count after a move may lack their last new flows.
@@ -251,7 +264,10 @@ impl AnycastGroups {
         let is_unreachable = self.checks.on_renewal(cx, (group, member), share.direct, check);
         let was_unreachable = flags.is_unreachable && check.is_some() && listening < self.restored_until;
         self.members.set_unreachable(group, member, is_unreachable || was_unreachable);
-        Ok((self.members.lease(), self.checks.failure(cx, group, member)))
+        self.checks.set_idle(cx.clock.mono(), group, member, report.is_idle);
+
+        let lease = if report.is_idle { IDLE_LEASE.max(self.members.lease()) } else { self.members.lease() };
+        Ok((lease, self.checks.failure(cx, group, member)))
     }
 
     /// Removes silent members, plans the changes, and reports them to other gateways. Returns the time of the next
@@ -265,6 +281,9 @@ impl AnycastGroups {
     ) -> Option<Duration> {
         cx.state.read(|r| self.follow_settings(r));
         cx.state.read(|r| self.follow_grants(r));
+        self.restore_kept_flows(cx, registrar.listening_clock(now), peers, now);
+        self.idle_leases.review(cx, registrar, &mut self.members, &mut self.checks);
+
         let due = self.members.tick(registrar.listening_clock(now));
         let due = due.and_then(|end| registrar.when_listening(end));
         let checks_due = self.checks.tick(cx, &mut self.members, now);
@@ -276,11 +295,18 @@ impl AnycastGroups {
             self.statistics.update(now, &members, self.flows.as_deref());
         }
         let plan_due = self.plan_changes(cx, peers, now);
-        if self.kept_flows.tick(cx, now) {
-            peers.adopt(cx, std::iter::empty());
-        }
+        self.kept_flows.tick(cx, peers.has_heard_all(now), now);
         let reports = self.log.due().into_iter().chain(self.statistics.due());
         due.into_iter().chain(plan_due).chain(reports).chain(checks_due).chain(self.kept_flows.deadline()).min()
+    }
+
+    /// Restores the members and gateways of the flows that a restarted switch has kept, once those are known.
+    fn restore_kept_flows(&mut self, cx: &Context, listening: Duration, peers: &mut PeerExchange, now: Duration) {
+        let Some(kept) = self.kept_flows.take_records(cx, now) else { return };
+        self.adopt(listening, kept.members.iter());
+        // The members' machines may have lost their grants meanwhile.
+        cx.state.read(|r| self.follow_grants(r));
+        peers.adopt(cx, kept.gateways.iter());
     }
 
     /// Plans the changes that are due. Returns the time of the next call.
@@ -307,7 +333,8 @@ impl AnycastGroups {
     /// Sends a frame that the switch returns with its time, by which flows expire. Nothing else is punted at a single
     /// gateway whose members join by the API.
     fn request_clock(&mut self, cx: &mut Context, now: Duration) {
-        let is_needed = cx.switch_clock.is_none() && !self.members.groups().is_empty();
+        let has_use = !self.members.groups().is_empty() || self.kept_flows.is_reading();
+        let is_needed = cx.switch_clock.is_none() && has_use;
         if is_needed && now >= self.next_clock_request && cx.reconciler.is_fully_programmed() {
             self.next_clock_request = now + CLOCK_REQUEST_INTERVAL;
             cx.send_self_test(0);

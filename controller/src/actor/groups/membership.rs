@@ -40,6 +40,8 @@ pub(crate) enum Membership {
     Names(oneshot::Sender<Arc<MemberNames>>),
     /// Returns the switch's clock for a count of flows, if there are members here and the clock is known.
     FlowClock(oneshot::Sender<Option<SwitchClock>>),
+    /// Returns how many members have left the plan. `None` while the plan may lack some that have not, as after a start.
+    Departures(oneshot::Sender<Option<Departures>>),
     /// The number of flows of each member, or `None` if the switch does not show them.
     FlowsCounted(Option<Arc<FlowCounts>>),
     /// A task can read the switch's flows. The answer, once the switch's entries are known, is whether it has to.
@@ -53,6 +55,15 @@ pub(crate) enum Membership {
     Sample(MemberQuery, oneshot::Sender<(Vec<SocketAddrV4>, Vec<NodeId>)>),
     /// Returns the destinations of new flows, for each group that has members, to the operator API.
     Serving(oneshot::Sender<BTreeMap<GroupAddress, FlowTargets>>),
+}
+
+/// The members and gateways whose flows have ended, as a number that grows with each.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Departures {
+    pub count: u64,
+    /// At the last count of flows, the table of TCP was full.
+    pub is_full: bool,
+    pub clock: SwitchClock,
 }
 
 /// Destinations of the new flows of a group's clients at this gateway.

@@ -182,6 +182,11 @@ impl PeerExchange {
         self.is_dirty = true;
     }
 
+    /// Whether all other gateways have reported their members, or have failed to.
+    pub fn has_heard_all(&self, now: Duration) -> bool {
+        !self.is_enabled || !self.is_dirty && self.peers.values().all(|peer| peer.contact(now) != Contact::Awaited)
+    }
+
     /// Updates the member count of a group that other gateways receive.
     pub fn report_member_count(&mut self, now: Duration, group: GroupAddress, count: Count) {
         self.proxies.count(now, group, count);

@@ -91,7 +91,9 @@ impl RouterChecking {
             if registrar.answers_checks(&key) {
                 self.series.expect_answers(&key);
             }
-            if !has_answered {
+            if has_answered {
+                self.series.on_traffic(now, key);
+            } else {
                 self.series.suspect(now, key, Suspicion::Silence);
             }
         }
@@ -101,8 +103,10 @@ impl RouterChecking {
     /// Handles a router's answer to any check.
     pub fn on_answer(&mut self, now: Duration, key: RegistrationKey, nonce: u64) {
         self.rounds.on_answer(&key, nonce);
-        if self.with_nonce(nonce) == Some(key) {
-            self.series.on_answer(now, key);
+        if let Ok(nonce) = u32::try_from(nonce)
+            && self.series.owner_of(nonce) == Some(key)
+        {
+            self.series.on_answer(now, nonce);
         }
     }
 

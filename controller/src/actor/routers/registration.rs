@@ -126,7 +126,7 @@ impl RouterRegistration {
 
     /// Reports whether routers' messages arrive, because their silence counts only then.
     pub fn report_reception(&mut self, cx: &Context, now: Duration, is_owner: bool) {
-        let is_connected = cx.frames.is_connected() && !cx.frames.is_cut_off();
+        let is_connected = cx.frames.is_connected() && !cx.frames.is_cut_off() && !cx.is_switch_overloaded;
         self.registrar.report_reception(now, is_owner && is_connected && cx.reconciler.is_fully_programmed());
     }
 

@@ -5,12 +5,16 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
+use dmux_p4rt::client::Session;
 use dmux_wire::frame::{Datagram, udp_frame};
 use dmux_wire::internal::Ipv6Prefix;
 use dmux_wire::{DMUX_PORT, GatewayId, MacAddr, Probe, ProbeType, Shim, ShimKind, WireError};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
+use super::next_hops::NextHops;
 use crate::actor::context::Context;
+use crate::actor::inbox::Input;
 use crate::agent_hop::agent_port;
 use crate::announce::health::{Conditions, Health, State};
 use crate::announce::{Announcement, bgp};
@@ -20,13 +24,14 @@ use crate::internal::{Ipv6Announcement, Ipv6View};
 use crate::model::{Ipv4Prefix, Model};
 use crate::plan;
 use crate::random::random_u64;
-use crate::selection::LocalState;
 use crate::site::{PortRole, SiteConfig};
 use crate::speaker::Sessions;
 use crate::switch::packets;
 
 /// Reason why a healthy gateway does not announce its prefixes.
 const NO_SESSION: &str = "no BGP session is established";
+/// Interval of test frames at a gateway that announces nothing. They only have to show an overload.
+const SLOW_TEST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// State of the announcement for the operator API and the metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,13 +85,24 @@ pub(crate) struct PrefixAnnouncement {
     applied: Option<u64>,
     /// The machine shuts down.
     shuts_down: bool,
+    /// The session with the switch, and the call that shows whether a switch without test frames is frozen.
+    session: watch::Receiver<Option<Session>>,
+    call: Option<JoinHandle<()>>,
 }
 
 impl PrefixAnnouncement {
     /// `now` is the actor's monotonic time.
-    pub fn new(via: Option<AnnounceVia>, now: Duration, unix_ms: u64) -> Self {
-        // Without `[announce]` a hung switch changes nothing, so no test frames are needed.
-        let health = Health::new(now, via.map(|_| random_u64() as u32));
+    pub fn new(
+        via: Option<AnnounceVia>,
+        session: watch::Receiver<Option<Session>>,
+        now: Duration,
+        unix_ms: u64,
+    ) -> Self {
+        let mut health = Health::new(now, Some(random_u64() as u32));
+        if via.is_none() {
+            health.set_test_interval(SLOW_TEST_INTERVAL);
+        }
+
         let status = AnnouncementStatus {
             state: health.state(),
             reason: health.reason(),
@@ -106,6 +122,8 @@ impl PrefixAnnouncement {
             status: watch::channel(status).0,
             applied: None,
             shuts_down: false,
+            session,
+            call: None,
         }
     }
 
@@ -140,15 +158,44 @@ impl PrefixAnnouncement {
         self.health.on_test_frame(probe.sequence);
     }
 
+    /// Handles the switch's answer to [`Self::call_switch`].
+    pub fn on_api_answer(&mut self) {
+        self.health.on_api_answer();
+    }
+
+    fn call_switch(&mut self, cx: &Context) {
+        if self.call.as_ref().is_some_and(|call| !call.is_finished()) {
+            return;
+        }
+        let Some(session) = self.session.borrow().clone() else { return };
+
+        let inputs = cx.inputs.clone();
+        self.call = Some(tokio::spawn(async move {
+            if session.capabilities().await.is_ok() {
+                // Fails only when the controller stops.
+                let _ = inputs.send(Input::SwitchAnswers).await;
+            }
+        }));
+    }
+
     /// Updates the announcement. Returns when to call again. Has to be called while another controller owns the
     /// gateway, too, because then the prefixes are withdrawn.
-    pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
+    ///
+    /// `has_groups_ready`: the plan has what the clients of anycast groups need.
+    pub fn tick(
+        &mut self,
+        cx: &mut Context,
+        next_hops: &NextHops,
+        has_groups_ready: bool,
+        now: Duration,
+    ) -> Option<Duration> {
         let (gateway, node, applied) = (cx.gateway(), cx.config.node, self.applied);
         let (owns_gateway, is_drained, applied, prefixes) = cx.store.read(|r| {
             let prefixes = (applied != Some(r.applied())).then(|| served_prefixes(r, gateway));
             (r.is_held_by(gateway, node), cx.is_drained(r, gateway), r.applied(), prefixes)
         });
         self.applied = Some(applied);
+
         let is_programmed = cx.reconciler.is_fully_programmed();
         let (site, local) = (&cx.config.site, cx.planner.local());
         // The cable to an agent says nothing about the way to the site's routers.
@@ -157,19 +204,25 @@ impl PrefixAnnouncement {
             owns_gateway: owns_gateway && cx.store.replaced_by().is_none(),
             is_connected: cx.frames.is_connected()
                 && (is_programmed || cx.reconciler.status().state != plan::State::Disconnected),
-            is_programmed,
+            is_programmed: is_programmed && has_groups_ready,
             has_link: has_link(site, cable, &local.ports_down),
-            has_next_hop: has_next_hop(site, cable, local),
+            has_next_hop: has_next_hop(site, cable, &local.ports_down, |name| next_hops.may_be_alive(name)),
             is_drained,
             shuts_down: self.shuts_down,
         };
+
         if cx.is_switch_busy() && self.health.state() != State::Withdrawn {
             self.health.on_packet_in();
         }
         let step = self.health.tick(now, &conditions);
         if let Some(sequence) = step.test_frame {
             send_test_frame(cx, sequence);
+            if self.health.is_switch_in_doubt() {
+                self.call_switch(cx);
+            }
         }
+        cx.is_switch_overloaded = self.health.is_switch_overloaded();
+
         let has_next_hop =
             cx.planner.ipv6().is_some_and(|(_, routes)| routes.iter().any(|route| Some(route.port) != cable));
         let ipv6_step =
@@ -185,7 +238,8 @@ impl PrefixAnnouncement {
         let announcement = match prefix.filter(|_| !states.contains(&State::Withdrawn)) {
             None if states[0] != State::Starting => Ipv6Announcement::Withdrawn,
             Some(prefix) if !states.contains(&State::Starting) => {
-                Ipv6Announcement::Prefix { prefix, draining: states.contains(&State::Draining) }
+                let draining = states.contains(&State::Draining) || self.health.is_switch_suspect();
+                Ipv6Announcement::Prefix { prefix, draining }
             }
             _ => Ipv6Announcement::Undecided,
         };
@@ -222,7 +276,13 @@ impl PrefixAnnouncement {
             status.account_for(&self.sessions.borrow(), before.state);
         }
         // Before the comparison, because the announcement changes also while no session is there to show it.
-        let announcement = self.health.announcement(&status.prefixes);
+        let mut announcement = self.health.announcement(&status.prefixes);
+        // The kernel's routes have no preference, and a suspicion must not remove them.
+        if let Announcement::Prefixes { draining, .. } = &mut announcement
+            && self.via == Some(AnnounceVia::Kernel)
+        {
+            *draining = self.health.state() == State::Draining;
+        }
         if *self.announcement.borrow() != announcement {
             self.announcement.send_replace(announcement);
         }
@@ -239,7 +299,8 @@ impl PrefixAnnouncement {
     }
 
     fn report(&self, cx: &Context, before: &AnnouncementStatus, now: &AnnouncementStatus) {
-        if (before.state, &before.prefixes) == (now.state, &now.prefixes) {
+        let has_new_preference = now.state == State::Announced && before.reason != now.reason;
+        if (before.state, &before.prefixes) == (now.state, &now.prefixes) && !has_new_preference {
             return;
         }
         let prefixes = now.prefixes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -269,12 +330,17 @@ fn has_link(site: &SiteConfig, cable: Option<u16>, ports_down: &BTreeSet<u16>) -
 }
 
 /// Whether packets can leave. Next hops with a configured MAC address are not checked, apart from their links.
-fn has_next_hop(site: &SiteConfig, cable: Option<u16>, local: &LocalState) -> bool {
+fn has_next_hop(
+    site: &SiteConfig,
+    cable: Option<u16>,
+    ports_down: &BTreeSet<u16>,
+    may_be_alive: impl Fn(&str) -> bool,
+) -> bool {
     let mut hops = site.next_hops.iter().filter(|(_, hop)| Some(hop.port) != cable).peekable();
     hops.peek().is_none()
         || hops.any(|(name, hop)| {
-            let answers = hop.mac != MacAddr::ZERO || local.next_hops.get(name).is_some_and(|arp| arp.is_reachable);
-            answers && !local.ports_down.contains(&hop.port)
+            let answers = hop.mac != MacAddr::ZERO || may_be_alive(name);
+            answers && !ports_down.contains(&hop.port)
         })
 }
 
@@ -303,7 +369,6 @@ mod tests {
     use super::*;
     use crate::config::ConfigBuilder;
     use crate::model::{AnycastPrefix, Command, Gateway};
-    use crate::site::ArpEntry;
 
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
@@ -345,7 +410,8 @@ mod tests {
                 carries_ipv6: false,
             };
             let sessions = (1..).map(Ipv4Addr::from_bits).zip(sessions.iter().map(session)).collect();
-            let first = PrefixAnnouncement::new(None, Duration::ZERO, 0).status.borrow().clone();
+            let first =
+                PrefixAnnouncement::new(None, watch::channel(None).1, Duration::ZERO, 0).status.borrow().clone();
             let mut status = AnnouncementStatus { state, reason: String::new(), ..first };
             status.account_for(&sessions, before);
             (status.state, status.reason == NO_SESSION)
@@ -365,20 +431,16 @@ mod tests {
         let site = ConfigBuilder::default().port(1, "wan", MAC).port(2, "wan", MAC).access_lan("lan", [3], MAC, 0);
         let site = site.site().unwrap();
         assert!(has_link(&site, None, &[1, 3].into()) && !has_link(&site, None, &[1, 2].into()));
-        assert!(has_next_hop(&site, None, &LocalState::new(GatewayId(1))), "there is none");
+        assert!(has_next_hop(&site, None, &[].into(), |_| false), "there is none");
 
         let site = ConfigBuilder::default().neighbour(1, MAC, "a", MAC, &["0.0.0.0/0"]);
         let mut site = site.neighbour(2, MAC, "b", MAC, &["10.0.0.0/8"]).site().unwrap();
         for hop in site.next_hops.values_mut() {
             hop.mac = MacAddr::ZERO;
         }
-        let mut local = LocalState::new(GatewayId(1));
-        assert!(!has_next_hop(&site, None, &local), "none has answered yet");
-        let address = Ipv4Addr::new(10, 0, 0, 254);
-        local.next_hops.insert("a".into(), ArpEntry { address, mac: Some(MAC), is_reachable: true });
-        assert!(has_next_hop(&site, None, &local));
-        local.ports_down.insert(1);
-        assert!(!has_next_hop(&site, None, &local), "its port has no link");
+        assert!(!has_next_hop(&site, None, &[].into(), |_| false), "none has answered yet");
+        assert!(has_next_hop(&site, None, &[].into(), |name| name == "a"));
+        assert!(!has_next_hop(&site, None, &[1].into(), |name| name == "a"), "its port has no link");
     }
 
     #[test]
@@ -387,8 +449,7 @@ mod tests {
         let facts = |draft: ConfigBuilder, down| {
             let site = draft.site().unwrap();
             let cable = agent_port(&site);
-            let local = LocalState { ports_down: [down].into(), ..LocalState::new(GatewayId(1)) };
-            [has_link(&site, cable, &local.ports_down), has_next_hop(&site, cable, &local)]
+            [has_link(&site, cable, &[down].into()), has_next_hop(&site, cable, &[down].into(), |_| false)]
         };
         assert_eq!(facts(alone(), 100), [true; 2]);
         assert_eq!(facts(alone().neighbour(1, MAC, "upstream", MAC, &["0.0.0.0/0"]), 1), [false; 2]);

@@ -48,6 +48,9 @@ impl Ipv6NextHops {
         is_ready: bool,
         now: Duration,
     ) -> Option<Duration> {
+        if cx.is_switch_overloaded {
+            self.resolver.excuse_silence();
+        }
         let (frames, due) = self.resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
         frames.iter().for_each(|frame| cx.send(frame));
         self.is_reloading &= !is_ready || self.resolver.is_resolving();

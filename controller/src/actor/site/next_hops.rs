@@ -110,6 +110,9 @@ impl NextHops {
         let ports_down = &observations.ports_down;
         let mut due = self.ipv6.as_mut().and_then(|ipv6| ipv6.tick(cx, ports_down, is_ready, now));
         for resolver in self.prepared.iter_mut().chain([&mut self.resolver]) {
+            if cx.is_switch_overloaded {
+                resolver.excuse_silence();
+            }
             let (frames, next) = resolver.tick(now, |port| is_ready && !ports_down.contains(&port.get()));
             frames.iter().for_each(|frame| cx.send(frame));
             due = due.into_iter().chain(next).min();
@@ -123,6 +126,11 @@ impl NextHops {
             log(&cx.config.site, reachability, &change);
         }
         due
+    }
+
+    /// Whether a next hop with an address has answered, and is not dead.
+    pub fn may_be_alive(&self, name: &str) -> bool {
+        self.resolver.may_be_alive(name)
     }
 
     /// All next hops of the site, for the operator API.

@@ -88,7 +88,7 @@ impl FlowCensusTask {
         }
 
         let session = self.session.borrow().clone();
-        // Without a result, the actor waits for as long as any member may take.
+        // Without a result, the actor gives up after a while.
         let Some(session) = session else { return };
         let kept = match flow_cells::read_all(&session).await {
             Ok(kept) => kept,

@@ -1,5 +1,6 @@
 //! Calls about anycast groups, their members and their flows.
 
+pub(crate) mod ended_flows;
 mod filters;
 pub(crate) mod flow_census;
 pub(crate) mod flow_list;

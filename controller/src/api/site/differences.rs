@@ -19,11 +19,13 @@ use crate::switch::io;
 
 /// Maximum number of differences in an answer.
 const MAX_NAMED: usize = 1000;
-/// Deadline for one reading of a switch, and the time within which a correction begins its checks.
+/// The time within which a correction begins its checks.
 const WITHIN: Duration = Duration::from_secs(4);
+/// Deadline for one reading of a switch, whose CPUs may be starved.
+const READ_WITHIN: Duration = Duration::from_secs(12);
 /// Deadline for another gateway's answer. Its last check may begin just before [`WITHIN`], and reads the switch twice;
-/// the fourth part is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
-const PEER_DEADLINE: Duration = WITHIN.saturating_mul(4);
+/// the rest is for the way there and back. The command's `SWITCH_READ_DEADLINE` must be longer.
+const PEER_DEADLINE: Duration = WITHIN.saturating_add(READ_WITHIN).saturating_mul(2);
 /// Interval between checks of a switch that is being corrected.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -96,8 +98,10 @@ impl DmuxService {
 
     async fn compare(&self, session: &Session) -> Result<Found, Status> {
         let tables = &self.tables;
-        let read = tokio::time::timeout(WITHIN, io::read_back_where(session, |table| tables.contains(&table))).await;
-        let read = read.map_err(|_| Status::deadline_exceeded(format!("the switch was not read within {WITHIN:?}")))?;
+        let read =
+            tokio::time::timeout(READ_WITHIN, io::read_back_where(session, |table| tables.contains(&table))).await;
+        let read =
+            read.map_err(|_| Status::deadline_exceeded(format!("the switch was not read within {READ_WITHIN:?}")))?;
         let read = read.map_err(|e| Status::unavailable(format!("the switch cannot be read: {e}")))?;
         let compare = move |inside: ActorView<'_>| inside.reconciler.compare(inside.planner.plan(), read);
         backend::actor(&self.inputs, |answer| Input::Inspect(Inspection::new(compare, answer))).await

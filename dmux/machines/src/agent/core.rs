@@ -18,8 +18,9 @@ use crate::settings::Settings;
 
 /// The interval of a site's questions, by which revocations take effect. No machine asks more often by itself.
 pub(super) const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Other machines ask at least this often, and [`QUESTIONS_IN_A_LIFETIME`] times while a certificate is valid.
-pub(super) const MAX_INTERVAL: Duration = Duration::from_mins(1);
+/// Other machines ask at least this often, and [`QUESTIONS_IN_A_LIFETIME`] times while a certificate is valid. Each question
+/// costs 5 kB of a line that may be metered, and a change of the sites shows in their probes anyway.
+pub(super) const MAX_INTERVAL: Duration = Duration::from_mins(5);
 const QUESTIONS_IN_A_LIFETIME: u32 = 20;
 /// Time without any site that is logged. It is also the interval of questions then, because an answer may explain it.
 pub(super) const WITHOUT_SITE: Duration = Duration::from_secs(5);

@@ -17,7 +17,8 @@ use crate::address::{has_route, look_up, resolve};
 use crate::files::Files;
 use crate::site_addresses::SiteAddresses;
 
-const IDENTIFY_WITHIN: Duration = Duration::from_secs(2);
+/// Two round trips of a full line. An address at which nothing answers is given up sooner.
+const IDENTIFY_WITHIN: Duration = Duration::from_secs(6);
 /// Intervals at which a site is looked for: while the machine has a tunnel, and otherwise.
 const SEARCH_EVERY: Duration = Duration::from_mins(1);
 const RETRY_EVERY: Duration = Duration::from_secs(5);

@@ -13,9 +13,9 @@ use super::core::{Outcome, Question, Whom};
 use crate::files::Files;
 use crate::site_addresses::SiteAddresses;
 
-/// Time for the site that is asked first, and then for all sites.
+/// Time for the site that is asked first, and then for all sites: four round trips of a full line.
 const FIRST_WITHIN: Duration = Duration::from_secs(2);
-const ALL_WITHIN: Duration = Duration::from_secs(8);
+const ALL_WITHIN: Duration = Duration::from_secs(12);
 /// Time for the router's counts, which must not delay a revocation.
 const COUNTS_WITHIN: Duration = Duration::from_millis(500);
 

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use dmux_mechanisms::SourceLimiter;
+use dmux_mechanisms::{Liveness, Patience, SourceLimiter, Verdict as Life};
 use dmux_wire::{DMUX_PORT, Ipv4Prefix, SHIM_LEN, Udp};
 
 use self::flows::Flows;
@@ -36,11 +36,11 @@ use super::map::Map;
 use super::packet::{Content, Flow, Packet};
 use super::status::RelayStatus;
 
-/// Interval of ARP requests to the switch, and the time for which any frame shows that it forwards.
+/// Interval of ARP requests to the switch. Any frame answers them.
 const ASK_SWITCH_EVERY: Duration = Duration::from_millis(100);
-const SWITCH_PATIENCE: Duration = Duration::from_millis(350);
-/// Time without a frame from the switch that is reported.
-const REPORT_SWITCH_AFTER: Duration = Duration::from_secs(15);
+/// Silence of the switch after which machines prefer other sites, and after which it is reported.
+const SWITCH_PATIENCE: Patience =
+    Patience { suspect_after: Duration::from_millis(250), dead_after: Duration::from_secs(15) };
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 /// Time without any site after which a machine takes another port, in case a NAT has a wrong entry.
 const NEW_PORT_AFTER: Duration = Duration::from_secs(15);
@@ -109,7 +109,10 @@ pub(super) struct Core {
     low_rate: SourceLimiter<Hop>,
     clients: VecDeque<Client>,
     drops: DropLog<DropCause>,
-    switch_forwards_until: Duration,
+    switch: Liveness,
+    has_switch_answered: bool,
+    /// The [`deadline`](Self::deadline) after the last tick.
+    next_tick: Duration,
     was_map_disputed: bool,
     next_arp: Duration,
     next_upkeep: Duration,
@@ -133,7 +136,9 @@ impl Core {
             low_rate: SourceLimiter::new(LOW_RATE, LOW_RATE_OF_ALL),
             clients: VecDeque::new(),
             drops: DropLog::default(),
-            switch_forwards_until: Duration::ZERO,
+            switch: Liveness::new(SWITCH_PATIENCE),
+            has_switch_answered: false,
+            next_tick: Duration::MAX,
             was_map_disputed: false,
             next_arp: Duration::ZERO,
             next_upkeep: Duration::ZERO,
@@ -162,6 +167,9 @@ impl Core {
 
         let to = self.admit(now, from, packet)?;
         self.note_request(now, from, packet);
+        if let Hop::Tunnel(machine) = from {
+            self.sites.on_packet(now, machine);
+        }
         for hop in [from, to] {
             if let Hop::Tunnel(machine) = hop {
                 self.sites.on_traffic(machine);
@@ -282,7 +290,8 @@ impl Core {
 
     /// Notes that the switch has sent a frame of any kind.
     pub fn on_switch_frame(&mut self, now: Duration) {
-        self.switch_forwards_until = now + SWITCH_PATIENCE;
+        self.switch.heard(now);
+        self.has_switch_answered = true;
     }
 
     /// A site that can pass on a packet whose direct tunnel is not open. A packet takes one detour at most.
@@ -297,8 +306,12 @@ impl Core {
     pub fn tick(&mut self, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
 
+        self.sites.woke(now, self.next_tick);
+        self.switch.woke(now, self.next_tick);
+
         let before = self.sites.nearest;
-        self.sites.choose(now, &self.map, now < self.switch_forwards_until);
+        let forwards = self.has_switch_answered && self.switch.verdict(now) == Life::Alive;
+        self.sites.choose(now, &self.map, forwards);
         let has_moved = self.sites.nearest != before;
         if has_moved {
             self.send_keepalives(&mut actions);
@@ -311,6 +324,7 @@ impl Core {
             && now >= self.next_arp
         {
             self.next_arp = now + ASK_SWITCH_EVERY;
+            self.switch.asked(now);
             actions.push(Action::AskSwitch(own.gateway));
         }
 
@@ -329,6 +343,8 @@ impl Core {
             self.next_upkeep = now + UPKEEP_EVERY;
             actions.push(Action::Upkeep);
         }
+
+        self.next_tick = self.deadline().max(now);
         actions
     }
 
@@ -389,7 +405,7 @@ impl Core {
 
     /// Whether this machine is a site whose switch has not answered for long.
     pub fn misses_switch(&self, now: Duration) -> bool {
-        self.map.is_site(self.map.own) && now > self.switch_forwards_until + REPORT_SWITCH_AFTER
+        self.map.is_site(self.map.own) && self.switch.verdict(now) == Life::Dead
     }
 
     fn site_in_use(&self, now: Duration) -> Option<Ipv4Addr> {

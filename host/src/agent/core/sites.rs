@@ -77,6 +77,18 @@ impl Sites {
         }
     }
 
+    /// Notes a packet from a machine, which shows that it lives while its probes wait in a queue.
+    pub fn on_packet(&mut self, now: Duration, machine: Ipv4Addr) {
+        if let Some(site) = self.others.get_mut(&machine) {
+            site.probes.on_packet(now);
+        }
+    }
+
+    /// See [`Probes::woke`].
+    pub fn woke(&mut self, now: Duration, due: Duration) {
+        self.others.values_mut().for_each(|site| site.probes.woke(now, due));
+    }
+
     pub fn answers(&self, now: Duration, machine: Ipv4Addr) -> bool {
         self.others.get(&machine).is_some_and(|site| site.probes.distance(now).is_some())
     }
@@ -99,7 +111,7 @@ impl Sites {
         }
 
         if let Some(site) = self.others.get_mut(&from) {
-            site.probes.on_answer(now.saturating_sub(probe.requested_at));
+            site.probes.on_answer(now, now.saturating_sub(probe.requested_at));
             site.health = probe.health;
             // A site that has just started will soon forward.
             if !probe.health.forwards {

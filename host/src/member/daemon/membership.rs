@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::health::HealthMonitor;
 use super::status::{MembershipStatus, Status, StatusLog};
-use super::{Gateway, JoinError, Notice, RENEWALS, RETRY, Server, Share, Stop};
+use super::{Gateway, JoinError, Notice, RETRY, Server, Share, Stop};
 use crate::member::health::Condition;
 use crate::member::monitor::HealthReport;
 
@@ -32,8 +32,16 @@ pub(super) struct Membership<G> {
 struct Update {
     /// `None` if the round says nothing new about it.
     status: Option<Status>,
-    /// The time until the next renewal or attempt. `None`: until the server's health changes.
-    next_in: Option<Duration>,
+    next: Next,
+}
+
+/// What a membership waits for, besides a change of the server's health.
+#[derive(Clone, Copy)]
+enum Next {
+    /// The renewal of a lease of this duration.
+    Renewal(Duration),
+    Retry,
+    Nothing,
 }
 
 impl<G: Gateway> Membership<G> {
@@ -63,7 +71,7 @@ impl<G: Gateway> Membership<G> {
             }
 
             tokio::select! {
-                () = tokio::time::sleep(update.next_in.unwrap_or(Duration::MAX)) => {}
+                () = self.wait_for(update.next) => {}
                 () = health.changed() => {}
                 _ = stop.changed() => break,
             }
@@ -71,6 +79,14 @@ impl<G: Gateway> Membership<G> {
 
         let how = *stop.borrow();
         self.end(how).await
+    }
+
+    async fn wait_for(&mut self, next: Next) {
+        match next {
+            Next::Renewal(lease) => self.gateway.renewal_due(lease).await,
+            Next::Retry => tokio::time::sleep(RETRY).await,
+            Next::Nothing => std::future::pending().await,
+        }
     }
 
     fn report(&self, log: &mut StatusLog, status: Status) {
@@ -100,8 +116,8 @@ impl<G: Gateway> Membership<G> {
 
     async fn update(&mut self, HealthReport { condition, why }: HealthReport) -> Update {
         match condition {
-            Condition::Unchecked => Update { status: None, next_in: None },
-            Condition::Waiting => Update { status: Some(Status::Waiting(why)), next_in: None },
+            Condition::Unchecked => Update { status: None, next: Next::Nothing },
+            Condition::Waiting => Update { status: Some(Status::Waiting(why)), next: Next::Nothing },
             Condition::Healthy => self.renew(None).await,
             Condition::Draining => self.renew(Some(why)).await,
             Condition::Gone => {
@@ -109,7 +125,7 @@ impl<G: Gateway> Membership<G> {
                     // The lease expires if this message is lost.
                     let _ = self.gateway.leave().await;
                 }
-                Update { status: Some(Status::Gone(why)), next_in: None }
+                Update { status: Some(Status::Gone(why)), next: Next::Nothing }
             }
         }
     }
@@ -125,18 +141,18 @@ impl<G: Gateway> Membership<G> {
 
         let failure = failure.or(lease.ipv6_failure).or(lease.failed_checks.map(|failed| failed.to_string()));
         let status = failure.map_or(Status::Member, Status::Draining);
-        Update { status: Some(status), next_in: Some(lease.duration / RENEWALS) }
+        Update { status: Some(status), next: Next::Renewal(lease.duration) }
     }
 
     fn after_error(&mut self, error: JoinError) -> Update {
         let has_lease = self.lease_end.is_some_and(|end| Instant::now() < end);
         let status = match error {
             // The server is a member until its lease ends.
-            JoinError::Transient(_) if has_lease => return Update { status: None, next_in: Some(RETRY) },
+            JoinError::Transient(_) if has_lease => return Update { status: None, next: Next::Retry },
             JoinError::Transient(why) => Status::Unreachable(why),
             JoinError::Refused(why) => Status::Refused(why),
         };
         self.lease_end = None;
-        Update { status: Some(status), next_in: Some(RETRY) }
+        Update { status: Some(status), next: Next::Retry }
     }
 }

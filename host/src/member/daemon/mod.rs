@@ -13,6 +13,7 @@ mod health;
 mod membership;
 mod memberships;
 mod nearest;
+mod requests;
 mod status;
 
 use std::collections::BTreeSet;
@@ -38,6 +39,8 @@ use crate::status::Json;
 
 /// Lease renewals per lease duration.
 const RENEWALS: u32 = 4;
+/// The same for an idle lease.
+const IDLE_RENEWALS: u32 = 3;
 /// Interval between attempts to join while there is no lease.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -166,6 +169,11 @@ pub trait Gateway: Send + 'static {
     fn join(&mut self, share: Share) -> impl Future<Output = Result<Lease, JoinError>> + Send;
 
     fn leave(&mut self) -> impl Future<Output = Result<(), JoinError>> + Send;
+
+    /// Waits until a lease of this duration has to be renewed. Cancel safe.
+    fn renewal_due(&mut self, lease: Duration) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(lease / RENEWALS)
+    }
 }
 
 /// Keeps the server a member at all `gateways`, until `stop` completes or one membership fails.

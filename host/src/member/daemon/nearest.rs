@@ -6,26 +6,20 @@ use std::error::Error;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use dmux_wire::DMUX_PORT;
-use dmux_wire::internal::twin;
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Gateway, JoinError, Lease, MemberError, RENEWALS, RETRY, Server, Share};
+use super::requests::{GroupSource, Line, MemberRequest};
+use super::{Gateway, IDLE_RENEWALS, JoinError, Lease, MemberError, RENEWALS, RETRY, Server, Share};
 use crate::credentials::Credentials;
 use crate::dsr::{DsrInterface, Joins};
-use crate::member::direct_return::DirectReturn;
 use crate::member::mss_clamp::MssClamp;
-use crate::member::{Answer, MemberConfig, MemberCore};
-use crate::silence_reports::find_cause;
+use crate::member::{MemberConfig, MemberCore};
 
-/// Time after which an unanswered request is sent again.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Consecutive unanswered requests after which the gateway counts as unreachable.
-const ATTEMPTS: u32 = 4;
 /// Time in which this machine's own kernel refuses a connection.
 const REFUSAL_WITHIN: Duration = Duration::from_millis(100);
 /// Maximum former gateways at which the server keeps flows.
@@ -41,7 +35,7 @@ pub struct Nearest {
     core: MemberCore,
     /// Renewed credentials.
     renewed: watch::Receiver<Credentials>,
-    socket: UdpSocket,
+    line: Line,
     registration: SocketAddrV4,
     direct: Option<GroupSocket>,
     /// With `--direct` at gateways that share their addresses: what the carrier of IPv6 packets is told.
@@ -50,14 +44,10 @@ pub struct Nearest {
     former: VecDeque<(Ipv4Addr, JoinSet<()>)>,
 }
 
-/// A socket at the group's address, for `--direct`.
+/// What a membership has for `--direct`.
 struct GroupSocket {
-    /// Bound to the group's address and the port of `Nearest::socket`, which receives the answers.
-    socket: UdpSocket,
+    source: GroupSource,
     host: Arc<GroupHost>,
-    path: DirectReturn,
-    /// The group has only an IPv6 address, so all answers take the tunnel.
-    is_hidden: bool,
 }
 
 /// The group's address on this host. Memberships at several gateways share it.
@@ -112,31 +102,12 @@ fn ipv6_device(tun: &str) -> String {
     format!("{}-6", &tun[tun.ceil_char_boundary(tun.len().saturating_sub(ROOM))..])
 }
 
-impl GroupSocket {
-    async fn new(group: Ipv4Addr, other: &UdpSocket, host: Arc<GroupHost>) -> Result<Self, MemberError> {
-        let port = other.local_addr().map_err(MemberError::GroupAddress)?.port();
-        let socket = UdpSocket::bind((group, port)).await.map_err(MemberError::GroupAddress)?;
-        Ok(Self { socket, host, path: DirectReturn::default(), is_hidden: twin::HIDDEN.contains(group) })
-    }
-}
-
-/// Request to a gateway.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum MemberRequest {
-    Joins,
-    Leaves,
-}
-
 /// A socket for requests to a registration address.
 async fn connect(server: &Server, registration: SocketAddrV4) -> Result<UdpSocket, MemberError> {
     let address = server.local_address;
     let socket = UdpSocket::bind((address, 0)).await.map_err(|source| MemberError::NotLocal { address, source })?;
     socket.connect(registration).await.map_err(|source| MemberError::NoRoute { registration, source })?;
     Ok(socket)
-}
-
-fn unix_now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Gateway for Nearest {
@@ -193,6 +164,14 @@ impl Gateway for Nearest {
         self.former.clear();
         self.request(MemberRequest::Leaves).await.map(drop)
     }
+
+    async fn renewal_due(&mut self, lease: Duration) {
+        if self.core.is_idle {
+            self.line.idle(&mut self.core, lease / IDLE_RENEWALS).await;
+        } else {
+            tokio::time::sleep(lease / RENEWALS).await;
+        }
+    }
 }
 
 /// The addresses at which clients reach a server's gateways.
@@ -232,7 +211,10 @@ impl NearestGateways {
             self.host = Some(GroupHost::open(server, device)?);
         }
         let direct = match &self.host {
-            Some(host) => Some(GroupSocket::new(*server.config.group.ip(), &socket, host.clone()).await?),
+            Some(host) => {
+                let source = GroupSource::bind(*server.config.group.ip(), &socket).await;
+                Some(GroupSocket { source: source.map_err(MemberError::GroupAddress)?, host: host.clone() })
+            }
             None => None,
         };
 
@@ -240,6 +222,9 @@ impl NearestGateways {
         core.set_close_on_failure(server.close_on_failure);
         let is_anycast = self.addressing == Addressing::Anycast;
         core.set_at_several_gateways(is_anycast && registrations.len() > 1);
+        if !is_anycast {
+            core.idle_beside = u32::try_from(registrations.len().saturating_sub(1)).ok();
+        }
         let joins = if is_anycast { self.host.as_ref().map(|host| host.joins.clone()) } else { None };
         Ok(Nearest {
             joins,
@@ -247,7 +232,7 @@ impl NearestGateways {
             registrations: registrations.clone(),
             core,
             renewed: self.credentials.clone(),
-            socket,
+            line: Line::new(socket, registration),
             registration,
             direct,
             former: VecDeque::new(),
@@ -288,7 +273,7 @@ impl Nearest {
 
     /// Whether the gateway translates addresses although the server has asked for direct return.
     fn is_translated(&self) -> bool {
-        self.direct.as_ref().is_some_and(|direct| direct.path.is_dropped())
+        self.direct.as_ref().is_some_and(|direct| direct.source.is_dropped())
     }
 
     async fn keep_flows_at(&mut self, gateway: Ipv4Addr) {
@@ -309,7 +294,7 @@ impl Nearest {
             registrations: self.registrations.clone(),
             core: self.core.for_former_gateway(),
             renewed: self.renewed.clone(),
-            socket,
+            line: Line::new(socket, registration),
             registration,
             direct: None,
             joins: self.joins.clone(),
@@ -342,46 +327,7 @@ impl Nearest {
         if self.renewed.has_changed().unwrap_or(false) {
             self.core.renew(self.renewed.borrow_and_update().clone());
         }
-
-        let mut buffer = [0; 2048];
-        let mut direct = self.direct.as_mut().filter(|_| request == MemberRequest::Joins);
-        let mut unanswered = 0;
-        for _ in 0..DirectReturn::MAX_REQUESTS {
-            let (now, nonce) = (unix_now(), rand::random());
-            let message = match &direct {
-                Some(direct) => direct.path.ask(&mut self.core, now, nonce),
-                None => self.core.ask(now, nonce, request == MemberRequest::Leaves),
-            };
-            // A send error is ignored: no answer comes, and the request times out.
-            let _ = match direct.as_ref().filter(|direct| direct.path.is_from_group() && !direct.is_hidden) {
-                Some(direct) => direct.socket.send_to(&message, self.registration).await,
-                None => self.socket.send(&message).await,
-            };
-            let heard = async {
-                loop {
-                    let length = self.socket.recv(&mut buffer).await.ok()?;
-                    let answer = self.core.answer(&buffer[..length]);
-                    if answer.is_some() {
-                        return answer;
-                    }
-                }
-            };
-            let mut answer = tokio::time::timeout(ANSWER_TIMEOUT, heard).await.ok().flatten();
-            if let Some(direct) = &mut direct {
-                answer = direct.path.on_answer(answer);
-            }
-            match answer {
-                Some(Answer::Joined(lease)) => return Ok(lease),
-                Some(Answer::Refused { why, passes: true }) => return Err(JoinError::Transient(why)),
-                Some(Answer::Refused { why, passes: false }) => return Err(JoinError::Refused(why)),
-                Some(Answer::Again) => unanswered = 0,
-                None => unanswered += 1,
-            }
-            if unanswered == ATTEMPTS {
-                break;
-            }
-        }
-        let cause = find_cause(self.registration).await;
-        Err(JoinError::Transient(format!("no gateway answers at {}: {cause}", self.registration)))
+        let direct = self.direct.as_mut().filter(|_| request == MemberRequest::Joins);
+        self.line.request(&mut self.core, request, direct.map(|direct| &mut direct.source)).await
     }
 }

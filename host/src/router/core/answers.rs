@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dmux_mechanisms::Patience;
 use dmux_wire::GatewayId;
 use dmux_wire::control::{self, Accepted, KeepaliveAck, Kind, RefusalCode, Refused};
 
@@ -20,15 +21,24 @@ const KEEPALIVE_BOUNDS: (Duration, Duration) = (Duration::from_millis(50), Durat
 const MAX_SUPPRESSED_PAUSE: Duration = Duration::from_secs(60);
 
 impl RouterCore {
-    /// Handles an answer to the pending request.
-    pub(super) fn handle_answer(&mut self, now: Now, kind: Kind) -> Vec<Action> {
+    /// Handles an answer to a recent request.
+    pub(super) fn handle_answer(&mut self, now: Now, kind: Kind, round_trip: Duration) -> Vec<Action> {
+        // Each keepalive gets its own acknowledgement. All other answers outdate the requests that are still under way.
+        if !matches!(kind, Kind::KeepaliveAck(_)) {
+            self.attempts.clear();
+        }
+        // A gateway that only challenges or refuses keepalives lets the registration expire.
+        if matches!(kind, Kind::KeepaliveAck(_)) || !matches!(self.state, State::Registered(_)) {
+            self.gateway.answered(now.mono, round_trip);
+        }
+
         match kind {
             Kind::Challenge(challenge) if challenge.cookie.len() <= control::MAX_COOKIE => {
                 self.challenged(now, challenge.cookie)
             }
             Kind::Accepted(accepted) => self.accepted(now, &accepted),
             Kind::Refused(refused) => self.refused(now, &refused),
-            Kind::KeepaliveAck(ack) => self.acknowledged(now, &ack),
+            Kind::KeepaliveAck(ack) => self.acknowledged(now, &ack, round_trip),
             Kind::DeregisterAck(_) if matches!(self.state, State::Leaving { .. }) => self.left(true),
             _ => Vec::new(),
         }
@@ -71,35 +81,35 @@ impl RouterCore {
         let gateway = GatewayId(u16::try_from(accepted.gateway).unwrap_or(0));
         (self.failures, self.refusal) = (0, None);
         let next = now.mono + self.jittered(keepalive);
-        let heard = now.mono;
-        let challenged = false;
         let held = Some(Duration::from_millis(accepted.held_ms.into())).filter(|held| !held.is_zero());
         let session = Session {
             gateway,
             keepalive,
             expires_after,
             next,
-            heard,
-            challenged,
-            sent: None,
+            challenged: false,
             rtt: None,
             held: held.map(|held| now.mono + held),
             is_provisional: accepted.provisional,
         };
         self.state = State::Registered(session);
-        (self.confirmed, self.unconfirmed, self.lifetime) = (Some(heard + expires_after), None, expires_after);
+        self.confirmed = Some(now.mono + expires_after);
+        self.unconfirmed = None;
+        self.lifetime = expires_after;
+        self.gateway.patience = Patience::dead_after(expires_after);
+
         let mut actions = vec![Action::Tell(Event::Registered { gateway, keepalive, expires_after })];
         actions.extend(held.map(|remaining| Action::Tell(Event::Held { remaining })));
         actions
     }
 
-    fn acknowledged(&mut self, now: Now, ack: &KeepaliveAck) -> Vec<Action> {
+    fn acknowledged(&mut self, now: Now, ack: &KeepaliveAck, round_trip: Duration) -> Vec<Action> {
+        self.report.authority = ack.authority;
         let State::Registered(session) = &mut self.state else { return Vec::new() };
-        session.heard = now.mono;
         self.sequence.accept(now);
         let to = GatewayId(u16::try_from(ack.gateway).unwrap_or(0));
         let from = std::mem::replace(&mut session.gateway, to);
-        session.measure(now.mono, from != to);
+        session.measure(round_trip, from != to);
         self.refusal = None;
         if from != to {
             self.path.path_changed();

@@ -1,5 +1,7 @@
 //! The deadlines of a router: retransmissions, keepalives, and the end of pauses.
 
+use dmux_mechanisms::Verdict;
+
 use super::{RouterCore, State};
 use crate::router::{Action, Event, Now};
 use crate::silence_reports::Silence;
@@ -34,7 +36,8 @@ impl RouterCore {
                 self.send_first_registration(now)
             }
             State::Registered(session) => {
-                if now.mono.saturating_sub(session.heard) >= session.expires_after {
+                self.gateway.woke(now.mono, session.next);
+                if self.gateway.verdict(now.mono) == Verdict::Dead {
                     let mut actions = vec![Action::Tell(Event::Silence)];
                     actions.extend(self.send_first_registration(now));
                     self.silence = Silence::reported(now.mono);

@@ -18,6 +18,7 @@ impl RouterCore {
     fn begin_registration(&mut self, now: Now) {
         if !self.is_registering() {
             self.silence = Silence::new(now.mono);
+            self.attempts.clear();
         }
         self.path.requested(now.mono);
     }
@@ -27,7 +28,7 @@ impl RouterCore {
         let body = self.register_body(now, Vec::new()).encode();
         let until = now.mono + self.pause();
         self.state = State::Greeting { until };
-        self.send(Kind::Register(Register { body, chain: Vec::new(), signature: Vec::new() }))
+        self.send(now, Kind::Register(Register { body, chain: Vec::new(), signature: Vec::new() }))
     }
 
     pub(super) fn send_registration(&mut self, now: Now, cookie: Vec<u8>, challenges: u32) -> Vec<Action> {
@@ -35,13 +36,14 @@ impl RouterCore {
         let body = self.register_body(now, cookie).encode();
         let signature = self.sign(Domain::Register, &body);
         let chain = self.credentials.chain.clone();
-        let actions = self.send(Kind::Register(Register { body, chain, signature }));
+        let actions = self.send(now, Kind::Register(Register { body, chain, signature }));
         self.unconfirmed = Some(now.mono + self.lifetime);
         let bytes = match actions.first() {
             Some(Action::Send { bytes, .. }) => bytes.clone(),
             _ => Vec::new(),
         };
-        let until = now.mono + self.pause();
+        // The challenge has just shown how long an answer takes.
+        let until = now.mono + self.pause() + self.gateway.response_time().mean().unwrap_or_default();
         self.state = State::Registering { until, bytes, sent: 1, challenges };
         actions
     }
@@ -49,17 +51,15 @@ impl RouterCore {
     pub(super) fn send_keepalive(&mut self, now: Now, cookie: Vec<u8>) -> Vec<Action> {
         let body = [self.session_body(now, cookie), self.report.encode()].concat();
         let signature = self.sign(Domain::Keepalive, &body);
-        if let State::Registered(session) = &mut self.state {
-            session.sent = Some(now.mono);
-        }
+        self.gateway.asked(now.mono);
         self.path.probed(now.mono, &[KEEPALIVE_LENGTH]);
-        self.send(Kind::Keepalive(Keepalive { body, signature }))
+        self.send(now, Kind::Keepalive(Keepalive { body, signature }))
     }
 
     pub(super) fn send_deregistration(&mut self, now: Now, cookie: Vec<u8>) -> Vec<Action> {
         let body = self.session_body(now, cookie);
         let signature = self.sign(Domain::Deregister, &body);
-        self.send(Kind::Deregister(Deregister { body, signature }))
+        self.send(now, Kind::Deregister(Deregister { body, signature }))
     }
 
     fn register_body(&mut self, now: Now, cookie: Vec<u8>) -> RegisterBody {
@@ -95,9 +95,9 @@ impl RouterCore {
     }
 
     /// Sends a message. One that is too long is dropped; the chain's length was checked at loading.
-    fn send(&mut self, kind: Kind) -> Vec<Action> {
+    fn send(&mut self, now: Now, kind: Kind) -> Vec<Action> {
         let nonce = self.random.random();
-        self.nonce = Some(nonce);
+        self.attempts.add(now.mono, nonce, ());
         let Some(bytes) = control_datagram(nonce, kind) else { return Vec::new() };
         vec![Action::Send { to: self.config.registration, bytes }]
     }

@@ -12,12 +12,8 @@ pub(super) struct Session {
     pub(super) expires_after: Duration,
     /// Time of the next keepalive.
     pub(super) next: Duration,
-    /// Time of the last answer from a gateway.
-    pub(super) heard: Duration,
     /// The last keepalive was already answered with a cookie.
     pub(super) challenged: bool,
-    /// Time of the last keepalive.
-    pub(super) sent: Option<Duration>,
     /// Smoothed round-trip time of keepalives.
     pub(super) rtt: Option<Duration>,
     /// End of the suppression (flap dampening). Until then only the gateway that accepted the registration has it.
@@ -29,12 +25,11 @@ pub(super) struct Session {
 impl Session {
     /// Updates the round-trip time after an answer. The first answer of another gateway does not count, because it may
     /// include a query to the other controllers.
-    pub(super) fn measure(&mut self, now: Duration, moved: bool) {
-        let sample = self.sent.take().map(|sent| now.saturating_sub(sent));
-        self.rtt = match (self.rtt, sample) {
+    pub(super) fn measure(&mut self, sample: Duration, moved: bool) {
+        self.rtt = match self.rtt {
             _ if moved => None,
-            (Some(rtt), Some(sample)) => Some(smoothed_rtt(rtt, sample)),
-            (rtt, sample) => rtt.or(sample),
+            Some(rtt) => Some(smoothed_rtt(rtt, sample)),
+            None => Some(sample),
         };
     }
 }

@@ -140,7 +140,7 @@ mod tests {
 
     const ADDRESSES: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2)];
 
-    /// Two routers after 10 s, between which datagrams have passed for some seconds.
+    /// Two routers after 15 s, between which datagrams have passed for some seconds.
     fn routers(is_required: bool, passing: u64) -> [PeerSessions; 2] {
         let key = |n: usize| SigningKey::from_bytes(&[n as u8; 32]);
         let mut both = [0, 1].map(|n| {
@@ -152,8 +152,8 @@ mod tests {
             );
             router
         });
-        for (step, n) in (0..200).zip([0, 1].into_iter().cycle()) {
-            let now = Duration::from_millis(50 * step);
+        for (step, n) in (0..1_500).zip([0, 1].into_iter().cycle()) {
+            let now = Duration::from_millis(10 * step);
             for (_, mut datagram) in both[n].poll(now).into_iter().filter(|_| now.as_secs() < passing) {
                 both[1 - n].open(now, ADDRESSES[n], &mut datagram);
             }
@@ -163,8 +163,8 @@ mod tests {
 
     #[test]
     fn only_a_peer_that_has_never_offered_encryption_gets_messages_in_the_clear() {
-        let now = Duration::from_secs(10);
-        let [mut a, mut b] = routers(false, 10);
+        let now = Duration::from_secs(15);
+        let [mut a, mut b] = routers(false, 15);
         let mut sealed = a.seal(ADDRESSES[1], b"secret").unwrap();
         assert!(!sealed.windows(6).any(|part| part == b"secret"));
         assert_eq!(b.open(now, ADDRESSES[0], &mut sealed), Some(&b"secret"[..]));

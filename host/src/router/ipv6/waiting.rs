@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dmux_wire::Origin;
 
-/// Packets are dropped after this time, because the client's answer takes one round trip.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Packets are dropped after this time, because the client's answer takes one round trip, also of a full line.
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of all queued packets, bytes, and of those from one origin: one round trip of a fast stream.
 const MAX_BYTES: usize = 16 << 20;
 const MAX_BYTES_PER_ORIGIN: usize = 512 << 10;

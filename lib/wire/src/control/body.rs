@@ -275,6 +275,9 @@ pub struct MemberBody {
     pub moved: bool,
     /// The server is a member at several gateways that announce the same addresses.
     pub at_several_gateways: bool,
+    /// The server asks for an idle lease, and joins at this many other gateways.
+    #[doc(hidden)]
+    pub idle_beside: Option<u32>,
 }
 
 impl MemberBody {
@@ -292,6 +295,7 @@ impl MemberBody {
             standby: false,
             moved: false,
             at_several_gateways: false,
+            idle_beside: None,
         }
     }
 
@@ -310,6 +314,7 @@ impl MemberBody {
             standby,
             moved,
             at_several_gateways,
+            idle_beside: self.idle_beside,
             check: self.check.clone(),
             ..join
         }
@@ -320,6 +325,7 @@ impl MemberBody {
     pub fn decode(bytes: &[u8]) -> Result<Self, BodyError> {
         let mut raw = generated::JoinBody::decode(bytes).map_err(|e| BodyError::Malformed(e.to_string()))?;
         let generated::JoinBody { draining, close_on_failure, stopping, standby, moved, at_several_gateways, .. } = raw;
+        let idle_beside = raw.idle_beside;
         let check = raw.check.take();
         if check.as_ref().is_some_and(|question| question.len() > Self::MAX_QUESTION) {
             return Err(BodyError::Malformed(format!("a question has at most {} bytes", Self::MAX_QUESTION)));
@@ -333,6 +339,7 @@ impl MemberBody {
             standby,
             moved,
             at_several_gateways,
+            idle_beside,
         })
     }
 }

@@ -123,6 +123,9 @@ mod tests {
                 failed_checks_from: 7,
                 checks_refused: true,
                 gateway_address: 1,
+                cookie_high: 3,
+                cookie_low: 4,
+                is_idle: true,
             }),
         ];
         for kind in kinds {

@@ -8,6 +8,7 @@ mod lan;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use dmux_mechanisms::{Liveness, Patience, Verdict};
 use dmux_overlay::count;
 use dmux_overlay::encoding::{decode, encode, padded};
 use serde::{Deserialize, Serialize};
@@ -24,8 +25,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval of attachments, because each packet under way causes a challenge.
 const ATTACH_INTERVAL: Duration = Duration::from_millis(50);
-/// Unanswered refreshes after which the router counts as lost.
-const MAX_UNANSWERED: u8 = 8;
+/// Silence after which the router counts as lost.
+const PATIENCE: Patience = Patience::dead_after(Duration::from_millis(2_500));
 /// Interval of MTU probes while they are answered, and the number of lost ones that show a smaller path MTU.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_LOST_PROBES: u8 = 4;
@@ -39,7 +40,7 @@ const PROBLEM_LIFETIME: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// No router has answered yet, or for two seconds.
+    /// No router has answered yet, or for some seconds.
     NoRouter,
     /// The router has no room for this host.
     Refused,
@@ -78,7 +79,9 @@ pub struct Host {
     instance: Option<u32>,
     refresh_at: Duration,
     attach_at: Duration,
-    unanswered: u8,
+    router: Liveness,
+    /// The router's silence is logged.
+    is_router_lost: bool,
     mtu: u16,
     probe_at: Duration,
     lost_probes: u8,
@@ -104,7 +107,8 @@ impl Host {
             instance: None,
             refresh_at: Duration::ZERO,
             attach_at: Duration::ZERO,
-            unanswered: 0,
+            router: Liveness::new(PATIENCE),
+            is_router_lost: false,
             mtu: MTU,
             probe_at: Duration::ZERO,
             lost_probes: 0,
@@ -247,7 +251,8 @@ impl Host {
             tracing::info!(%ipv4, %ipv6, "attached to a multicast router");
         }
         self.state = state;
-        self.unanswered = 0;
+        self.router.heard(now);
+        self.is_router_lost = false;
         self.refresh_at = now + REFRESH_INTERVAL;
     }
 
@@ -266,22 +271,28 @@ impl Host {
 
     /// Sends a refresh, and an MTU probe if one is due.
     pub fn poll(&mut self, now: Duration) {
-        if self.unanswered == MAX_UNANSWERED {
+        let is_answered = self.router.silent_for(now).is_none();
+        if !is_answered {
+            self.router.woke(now, self.refresh_at);
+        }
+        if self.router.verdict(now) == Verdict::Dead && !self.is_router_lost {
+            self.is_router_lost = true;
             self.state = State::NoRouter;
             tracing::warn!("no multicast router answers; `dmux client status` names the cause");
         }
         let refresh = ToRouter { cookie: self.cookies[0], request: Request::Refresh { sequence: self.sequence } };
         self.output.to_router.push(padded(&refresh, MIN_REFRESH_LEN));
         // Only while short refreshes are answered do lost probes show a limit of the length.
-        if self.state == State::Attached && self.unanswered == 0 && now >= self.probe_at {
+        if self.state == State::Attached && is_answered && now >= self.probe_at {
             if self.lost_probes >= MAX_LOST_PROBES {
                 self.reduce_mtu(now);
             }
             self.lost_probes += 1;
             self.output.to_router.push(padded(&refresh, usize::from(self.mtu) + HEADER_LEN));
         }
-        self.unanswered = self.unanswered.saturating_add(1);
-        self.refresh_at = now + if self.unanswered > MAX_UNANSWERED { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+
+        self.router.asked(now);
+        self.refresh_at = now + if self.is_router_lost { REFRESH_INTERVAL } else { RETRY_INTERVAL };
     }
 
     fn reduce_mtu(&mut self, now: Duration) {

@@ -129,7 +129,8 @@ fn only_certified_routers_are_neighbours() {
     let mut network = network(2, &[], &[0, 1]);
     let state = |network: &Simulation| status(network, 0).neighbours.first().map(|neighbour| neighbour.state);
     network.start_router(1, key(99));
-    network.run(5 * SECOND);
+    // The session with the last neighbour outlasts ten seconds of silence.
+    network.run(15 * SECOND);
     assert_eq!((state(&network), copies(&mut network, 1, GROUP)), (Some(NeighbourState::Silent), vec![0, 0]));
     assert!(dropped(&network, 0, DropReason::NotANeighbour) > 0);
 

@@ -42,6 +42,10 @@ impl Ring {
 impl Listener for Ring {
     type Update = ();
 
+    fn can_serve_alone(&self) -> bool {
+        true
+    }
+
     fn changed(&mut self, server: Ipv4Addr, is_established: bool) {
         if is_established {
             self.servers.insert(server)

@@ -25,6 +25,8 @@ use crate::world::{Clock, World};
 const MAX_REACTION: Duration = Duration::from_millis(400);
 /// Silence after which a gateway expires its router, and a margin for the interval of the checks.
 const EXPIRY_TIMEOUT: Duration = Duration::from_millis(2_900 + 500);
+/// Further silence for which a router keeps the clients that have no other.
+const SUSPECT_FOR: Duration = Duration::from_millis(2 * 2_900);
 /// The same for a router without an answer since an outage of the gateway's switch or controller, because its pauses
 /// between retries may be this long.
 const EXPIRY_TIMEOUT_AFTER_OUTAGE: Duration = EXPIRY_TIMEOUT.saturating_add(MAX_ROUTER_PAUSE);
@@ -204,12 +206,14 @@ impl Checks {
             let may_answer = router.is_running() || world.now().saturating_sub(router.stopped()) < CHECKS_FAIL_AFTER;
             let now =
                 Reception { heard, missed: found.missed, since: world.now(), silent: EXPIRY_TIMEOUT_AFTER_OUTAGE };
+            let is_last_resort = !Destination::served_by(&own.registration).iter().all(has_other_router);
+            let suspect_for = if is_last_resort { SUSPECT_FOR } else { Duration::ZERO };
             let last = self.heard.entry((node.process(), key)).or_insert(now);
             if !is_owner || found.missed.is_none() || last.missed != found.missed {
                 *last = now;
             } else if last.heard != heard {
                 *last = Reception { silent: EXPIRY_TIMEOUT, ..now };
-            } else if planned && !may_answer && world.now().saturating_sub(last.since) > last.silent {
+            } else if planned && !may_answer && world.now().saturating_sub(last.since) > last.silent + suspect_for {
                 wrong.push((format!("{me} sends clients to {}, which is silent", key.router), MAX_REACTION));
             }
         }

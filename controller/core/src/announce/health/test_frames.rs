@@ -1,32 +1,60 @@
-//! Frames that the controller sends into the switch's pipeline, which returns them. A switch that hangs keeps its
-//! connection, so this is the only quick sign of it.
+//! Frames that the controller sends into the switch's pipeline, which returns them. They tell three switches apart that all
+//! keep their connection:
+//!
+//! | switch | test frames | P4Runtime |
+//! | --- | --- | --- |
+//! | overloaded | late, or missing for a while | answers |
+//! | frozen | missing | silent |
+//! | with a stuck pipeline | missing for good | answers |
 
 use std::time::Duration;
 
-/// Interval of test frames, and the time for which one is awaited.
+use dmux_mechanisms::{Attempts, Liveness, Patience, Verdict};
+
+/// Interval of test frames at a gateway that announces prefixes, and the time for which one is awaited.
 pub const INTERVAL: Duration = Duration::from_millis(100);
-/// Lost frames in a row after which the switch counts as hung.
-pub const MAX_LOST: u32 = 3;
-/// A call that is later than this shows that the controller itself was stalled. Then its answers are late, too, so the
-/// last frame does not count as lost.
-const MAX_DELAY: Duration = Duration::from_millis(50);
+/// Silence of the whole switch.
+const FROZEN: Patience = Patience { suspect_after: Duration::from_millis(300), dead_after: Duration::from_secs(3) };
+/// Silence of its pipeline. The input queue of a flooded BMv2 holds seconds of packets.
+const STUCK: Patience = Patience { suspect_after: Duration::from_secs(3), dead_after: Duration::from_secs(10) };
+/// A frame that takes this much longer than the quickest one has waited in a queue.
+const LATE: Duration = Duration::from_millis(100);
+/// Late frames in a row that show an overload. One may have waited for this process instead.
+const LATE_IN_OVERLOAD: u32 = 2;
+
+/// What has arrived since the last call of [`TestFrames::tick`].
+#[derive(Debug, Default)]
+struct Arrivals {
+    punt: bool,
+    api_answer: bool,
+    /// The sequence number of the last test frame.
+    test_frame: Option<u32>,
+}
 
 #[derive(Debug)]
 pub(super) struct TestFrames {
+    pub interval: Duration,
     /// Sequence number of the first frame of this session with the switch.
     first: u32,
     /// Sequence number of the next frame.
     next: u32,
     /// Time of the next frame; `None` while the switch is not programmed.
-    due: Option<Duration>,
+    next_frame: Option<Duration>,
+    next_call: Option<Duration>,
+    in_flight: Attempts,
+    arrivals: Arrivals,
     /// The last frame has not come back.
     is_awaited: bool,
-    /// The switch has punted a frame since the last test frame was sent.
-    has_punted: bool,
-    /// A frame has come back in this session. Programs of earlier releases may return none.
-    is_supported: bool,
-    /// Frames that were lost in a row, while nothing else was punted.
-    lost_in_row: u32,
+    /// The quickest round trip of this session. `None` until a frame has come back: programs of earlier releases may
+    /// return none.
+    quickest: Option<Duration>,
+    late_in_row: u32,
+    switch: Liveness,
+    pipeline: Liveness,
+    /// The worse one of their verdicts.
+    verdict: Verdict,
+    /// The time for which the pipeline has owed an answer.
+    silent_for: Duration,
     /// Frames that were lost since the start.
     lost: u64,
 }
@@ -34,13 +62,20 @@ pub(super) struct TestFrames {
 impl TestFrames {
     pub fn new(first: u32) -> Self {
         Self {
+            interval: INTERVAL,
             first,
             next: first,
-            due: None,
+            next_frame: None,
+            next_call: None,
+            in_flight: Attempts::default(),
+            arrivals: Arrivals::default(),
             is_awaited: false,
-            has_punted: false,
-            is_supported: false,
-            lost_in_row: 0,
+            quickest: None,
+            late_in_row: 0,
+            switch: Liveness::new(FROZEN),
+            pipeline: Liveness::new(STUCK),
+            verdict: Verdict::Alive,
+            silent_for: Duration::ZERO,
             lost: 0,
         }
     }
@@ -49,40 +84,92 @@ impl TestFrames {
     pub fn tick(&mut self, now: Duration, can_test: bool) -> Option<u32> {
         if !can_test {
             // The next session may be with another switch.
-            *self = Self { lost: self.lost, ..Self::new(self.next) };
+            *self = Self { lost: self.lost, interval: self.interval, ..Self::new(self.next) };
             return None;
         }
-        let due = self.due.unwrap_or(now);
+
+        let due = self.next_call.unwrap_or(now);
+        self.switch.woke(now, due);
+        self.pipeline.woke(now, due);
+        self.note_arrivals(now);
+        self.verdict = self.switch.verdict(now).max(self.pipeline.verdict(now));
+        self.silent_for = self.pipeline.silent_for(now).unwrap_or_default();
+
+        let sequence = self.frame_if_due(now);
+        let deadlines = [self.next_frame, self.switch.deadline(now), self.pipeline.deadline(now)];
+        self.next_call = deadlines.into_iter().flatten().min();
+        sequence
+    }
+
+    fn note_arrivals(&mut self, now: Duration) {
+        let Arrivals { punt, api_answer, test_frame } = std::mem::take(&mut self.arrivals);
+        if punt {
+            self.pipeline.heard(now);
+        }
+        if punt || api_answer {
+            self.switch.heard(now);
+        }
+
+        let Some(sequence) = test_frame else { return };
+        let round_trip = self.in_flight.take(sequence.into()).map_or(Duration::MAX, |frame| now - frame.sent_at);
+        let quickest = self.quickest.map_or(round_trip, |before| before.min(round_trip));
+        self.quickest = Some(quickest);
+        self.late_in_row = if round_trip - quickest > LATE { self.late_in_row.saturating_add(1) } else { 0 };
+    }
+
+    fn frame_if_due(&mut self, now: Duration) -> Option<u32> {
+        let due = *self.next_frame.get_or_insert(now);
         if now < due {
             return None;
         }
-        if self.is_awaited && self.is_supported && now - due <= MAX_DELAY {
-            self.lost += 1;
-            self.lost_in_row = self.lost_in_row.saturating_add(u32::from(!self.has_punted));
+
+        if self.quickest.is_some() {
+            // After a stall of this process the last frame may only wait to be read.
+            if self.is_awaited && now - due <= INTERVAL / 2 {
+                self.lost += 1;
+            }
+            self.switch.asked(now);
+            self.pipeline.asked(now);
         }
+
         let sequence = self.next;
-        (self.next, self.due) = (sequence.wrapping_add(1), Some(now + INTERVAL));
-        (self.is_awaited, self.has_punted) = (true, false);
+        self.next = sequence.wrapping_add(1);
+        self.next_frame = Some(now + self.interval);
+        self.is_awaited = true;
+        self.in_flight.add(now, sequence.into(), ());
         Some(sequence)
     }
 
     pub fn on_packet_in(&mut self) {
-        (self.has_punted, self.lost_in_row) = (true, 0);
+        self.arrivals.punt = true;
+    }
+
+    pub fn on_api_answer(&mut self) {
+        self.arrivals.api_answer = true;
     }
 
     pub fn on_test_frame(&mut self, sequence: u32) {
         // Others are from an earlier session.
         let is_own = sequence.wrapping_sub(self.first) < self.next.wrapping_sub(self.first);
         if is_own {
-            self.is_supported = true;
             self.is_awaited &= sequence != self.next.wrapping_sub(1);
+            self.arrivals.test_frame = Some(sequence);
             self.on_packet_in();
         }
     }
 
-    /// Whether the switch hangs.
-    pub fn are_lost(&self) -> bool {
-        self.lost_in_row >= MAX_LOST
+    pub fn verdict(&self) -> Verdict {
+        self.verdict
+    }
+
+    /// Whether a frame is overdue, and nothing else has come from the pipeline either.
+    pub fn is_in_doubt(&self) -> bool {
+        self.silent_for >= INTERVAL
+    }
+
+    /// Whether the last frames were late, or the pipeline has sent nothing at all for as long as makes a frozen switch suspect.
+    pub fn is_overloaded(&self) -> bool {
+        self.late_in_row >= LATE_IN_OVERLOAD || self.silent_for >= FROZEN.suspect_after
     }
 
     pub fn lost(&self) -> u64 {
@@ -90,6 +177,6 @@ impl TestFrames {
     }
 
     pub fn due(&self) -> Option<Duration> {
-        self.due
+        self.next_call
     }
 }

@@ -26,6 +26,8 @@ struct Gateway {
     conditions: Conditions,
     /// Whether test frames come back.
     returns_frames: bool,
+    /// Whether the switch answers by P4Runtime.
+    answers_calls: bool,
     /// Each new state with its time in ms.
     states: Vec<(u64, State)>,
 }
@@ -33,7 +35,14 @@ struct Gateway {
 impl Gateway {
     fn new() -> Self {
         let health = Health::new(ms(0), Some(FIRST));
-        Self { health, now: 0, conditions: DISCONNECTED, returns_frames: true, states: Vec::new() }
+        Self {
+            health,
+            now: 0,
+            conditions: DISCONNECTED,
+            returns_frames: true,
+            answers_calls: false,
+            states: Vec::new(),
+        }
     }
 
     /// A gateway that has announced its prefixes since 0 ms.
@@ -45,14 +54,24 @@ impl Gateway {
     }
 
     fn tick(&mut self) -> u64 {
-        let step = self.health.tick(ms(self.now), &self.conditions);
-        if let Some(sequence) = step.test_frame.filter(|_| self.returns_frames) {
-            self.health.on_test_frame(sequence);
+        let mut step = self.health.tick(ms(self.now), &self.conditions);
+        if let Some(sequence) = step.test_frame {
+            if self.returns_frames {
+                self.health.on_test_frame(sequence);
+            }
+            if self.answers_calls && self.health.is_switch_in_doubt() {
+                self.health.on_api_answer();
+            }
+            step = self.health.tick(ms(self.now), &self.conditions);
         }
         if self.states.last().map(|(_, state)| *state) != Some(self.health.state()) {
             self.states.push((self.now, self.health.state()));
         }
         step.due.map_or(u64::MAX, |due| due.as_millis() as u64)
+    }
+
+    fn has_low_preference(&self) -> bool {
+        matches!(self.health.announcement(&BTreeSet::new()), Announcement::Prefixes { draining: true, .. })
     }
 
     fn set(&mut self, conditions: Conditions) {
@@ -96,18 +115,68 @@ fn prefixes_are_withdrawn_at_once_by_each_fault_and_return_after_three_seconds()
 }
 
 #[test]
-fn a_hung_switch_is_noticed_after_three_lost_test_frames() {
+fn a_frozen_switch_loses_its_preference_after_three_lost_test_frames_and_its_prefixes_after_three_seconds() {
     let mut gateway = Gateway::announced();
     gateway.run_until(1_010);
     // The frame of 1000 ms has come back; those of 1100, 1200 and 1300 ms are lost.
     gateway.returns_frames = false;
-    gateway.run_until(2_000);
-    assert_eq!(gateway.states, [(0, State::Announced), (1_400, State::Withdrawn)]);
-    assert_eq!((gateway.health.reason(), gateway.health.lost_test_frames()), (Fault::Hangs.to_string(), 9));
-    // It continues at 2 s, and the frame of 2100 ms comes back.
+    gateway.run_until(1_399);
+    assert!(!gateway.has_low_preference());
+    gateway.run_until(1_400);
+    assert!(gateway.has_low_preference());
+
+    gateway.run_until(5_000);
+    assert_eq!(gateway.states, [(0, State::Announced), (4_100, State::Withdrawn)]);
+    assert_eq!((gateway.health.reason(), gateway.health.lost_test_frames()), (Fault::Hangs.to_string(), 39));
+    // It continues at 5 s, and the frame of 5100 ms comes back.
     gateway.returns_frames = true;
     gateway.run_until(9_000);
-    assert_eq!(gateway.states[2..], [(5_200, State::Announced)]);
+    assert_eq!(gateway.states[2..], [(8_100, State::Announced)]);
+}
+
+#[test]
+fn a_false_alarm_ends_with_the_next_test_frame_and_earns_no_hold_down() {
+    let mut gateway = Gateway::announced();
+    for second in (1_000..60_000).step_by(3_000) {
+        gateway.run_until(second);
+        gateway.returns_frames = false;
+        gateway.run_until(second + 2_000);
+        assert!(gateway.has_low_preference());
+        gateway.returns_frames = true;
+        gateway.run_until(second + 2_100);
+        assert!(!gateway.has_low_preference());
+    }
+    assert_eq!(gateway.states, [(0, State::Announced)]);
+}
+
+#[test]
+fn a_switch_that_answers_calls_is_overloaded_at_first_and_stuck_after_ten_seconds() {
+    let mut gateway = Gateway::announced();
+    gateway.run_until(1_010);
+    gateway.returns_frames = false;
+    gateway.answers_calls = true;
+    gateway.run_until(4_000);
+    assert!(gateway.health.is_switch_overloaded() && !gateway.has_low_preference());
+
+    gateway.run_until(20_000);
+    assert_eq!(gateway.states, [(0, State::Announced), (11_100, State::Withdrawn)]);
+}
+
+#[test]
+fn a_switch_is_overloaded_while_its_test_frames_are_late() {
+    let mut gateway = Gateway::announced();
+    let mut in_flight = Vec::new();
+    for (times, delay, is_overloaded) in [(1..2_000, 20, false), (2_000..4_000, 250, true), (4_000..6_000, 20, false)] {
+        for now in times {
+            for (_, sequence) in in_flight.extract_if(.., |(arrival, _)| *arrival <= now) {
+                gateway.health.on_test_frame(sequence);
+            }
+            let step = gateway.health.tick(ms(now), &HEALTHY);
+            in_flight.extend(step.test_frame.map(|sequence| (now + delay, sequence)));
+        }
+        assert_eq!(gateway.health.is_switch_overloaded(), is_overloaded, "frames take {delay} ms");
+    }
+    assert_eq!(gateway.health.state(), State::Announced);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 use dmux_tables::internal::{ForwardingMethod, GroupBucketAction, GroupBucketKey};
 
 use super::*;
+use crate::groups::{GRACE, MemberState, TCP_PATIENCE};
 
 const WEB: &str = "198.51.100.20:80/tcp";
 
@@ -148,6 +149,62 @@ fn a_member_whose_checks_fail_keeps_its_flows_and_gets_new_ones_only_without_oth
     members.tick(seconds(59) + TCP_PATIENCE);
     let ends = ["silent (before: failing)", "removed, because it was silent"].map(|text| (1, text.to_owned()));
     assert_eq!((members.groups().len(), events(&mut members)), (0, ends.to_vec()), "its host is gone");
+}
+
+fn states(members: &Members) -> Vec<MemberState> {
+    members.statuses().map(|(.., status)| status.state).collect()
+}
+
+#[test]
+fn an_idle_member_keeps_its_connections_through_a_break_of_a_minute_before_its_next_renewal() {
+    let group = WEB.parse().unwrap();
+    let idle = ServerReport { is_idle: true, ..ServerReport::healthy(Share::EQUAL) };
+    let mut members = Members::default();
+    members.renew_with(seconds(0), group, member(1), idle).unwrap();
+
+    assert_eq!(members.tick(seconds(44)), Some(IDLE_LEASE));
+    assert_eq!(members.tick(IDLE_LEASE), Some(IDLE_RENEWAL + TCP_PATIENCE));
+    assert_eq!(states(&members), [MemberState::Silent]);
+}
+
+#[test]
+fn a_server_that_misses_the_end_of_its_idle_lease_is_silent_but_not_removed() {
+    let group = "198.51.100.20:53/udp".parse().unwrap();
+    let idle = ServerReport { is_idle: true, ..ServerReport::healthy(Share::EQUAL) };
+    let mut members = Members::default();
+    members.renew_with(seconds(0), group, member(1), idle).unwrap();
+
+    members.shorten_lease(seconds(1), group, member(1));
+    assert_eq!(members.tick(seconds(1) + SHORTEST_LEASE), Some(IDLE_LEASE));
+    assert_eq!(states(&members), [MemberState::Silent]);
+}
+
+#[test]
+fn connections_wait_neither_for_the_gateway_nor_for_the_host_of_a_server_that_closes_on_failure() {
+    let group = WEB.parse().unwrap();
+    for close_on_failure in [None, Some(true)] {
+        let mut members = Members::default();
+        let report = ServerReport { close_on_failure, ..ServerReport::healthy(Share::EQUAL) };
+        members.renew_with(seconds(0), group, member(1), report).unwrap();
+        let count = members.reported_count(group, &members.groups()[&group], &members.flags(group));
+        assert_eq!(count.has_movable_flows(), close_on_failure.is_some());
+
+        members.tick(SHORTEST_LEASE);
+        assert_eq!(members.flags(group)[&member(1)].is_shedding, close_on_failure.is_some());
+    }
+}
+
+#[test]
+fn udp_flows_leave_a_silent_member_unless_it_keeps_them() {
+    let group = "198.51.100.20:53/udp".parse().unwrap();
+    for (close_on_failure, is_shedding) in [(None, true), (Some(false), false)] {
+        let mut members = Members::default();
+        let report = ServerReport { close_on_failure, ..ServerReport::healthy(Share::EQUAL) };
+        members.renew_with(seconds(0), group, member(1), report).unwrap();
+
+        members.tick(SHORTEST_LEASE);
+        assert_eq!(members.flags(group)[&member(1)].is_shedding, is_shedding);
+    }
 }
 
 #[test]

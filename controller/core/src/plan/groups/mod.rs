@@ -48,6 +48,8 @@ pub(super) struct Groups {
     has_shared_members: bool,
     /// The table `group` stays empty ([`Planner::withhold_groups`]).
     are_withheld: bool,
+    /// See [`Planner::member_removals`].
+    pub(super) member_removals: u64,
 }
 
 impl Groups {
@@ -60,6 +62,8 @@ impl Groups {
             flags: self.flags.clone(),
             has_shared_members: self.has_shared_members,
             are_withheld: self.are_withheld,
+            // The new plan may lack any member.
+            member_removals: self.member_removals + 1,
             ..Self::default()
         }
     }
@@ -114,6 +118,8 @@ struct FlowDistribution {
     proxied_mask: u16,
     /// The buckets suffice for this many copies of a packet.
     copies: u8,
+    /// If not, the buckets lead to suspects, as a last resort.
+    has_live_members: bool,
 }
 
 impl Planner {
@@ -130,6 +136,12 @@ impl Planner {
         self.groups.are_withheld = are_withheld;
         self.plan_groups(model);
         std::mem::take(&mut self.delta)
+    }
+
+    /// A number that grows whenever a member or a gateway loses its entry, and so its flows.
+    #[doc(hidden)]
+    pub fn member_removals(&self) -> u64 {
+        self.groups.member_removals
     }
 
     /// Sets the flags of a group's members, which the next [`update_members`](Self::update_members) of the group plans.
@@ -215,7 +227,12 @@ impl Planner {
         let elsewhere = self.local.elsewhere.get(&group.address).into_iter().flatten();
         let others = elsewhere.filter_map(|(&id, &count)| {
             let address = model.gateway(id)?.unicast;
-            Some(OtherGateway { gateway: id, distance: self.distances.to(id), address, count })
+            let mut other = OtherGateway { gateway: id, distance: self.distances.to(id), address, count };
+            // An operator has said that this gateway goes away, so nothing waits for its return.
+            if other.is_suspect() && model.is_gateway_drained(id) {
+                other.count = count.with_movable_flows(true);
+            }
+            Some(other)
         });
         let others: Vec<_> = others.collect();
         // Programs of older releases support only one target gateway.
@@ -305,6 +322,7 @@ impl Planner {
             was_translated.map(|(member, _)| (*member, FlowTarget { way: ForwardingMethod::Translated, weight: 1 })),
         );
         members.sort_unstable_by_key(|(end, _)| *end);
+        let has_live_members = choice::has_live_members(&policy, &shares, &others);
         let choice = GroupTargets::new(address, &policy, &shares, others.clone());
         // Only gateways with an entry keep flows.
         let with_entry: Vec<_> =
@@ -374,6 +392,7 @@ impl Planner {
             first_proxied: at(if is_split { for_clients } else { 0 }),
             proxied_mask: at(for_proxied.saturating_sub(1)),
             copies,
+            has_live_members,
         };
         planned.flow_distribution = (!buckets.is_empty()).then_some(spread);
         let scopes = if group.is_some() { self.scopes(model, address, spread) } else { Vec::new() };

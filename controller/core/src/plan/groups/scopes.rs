@@ -1,4 +1,4 @@
-//! The entries of scopes: clients that are served by the members of another group, if it has any.
+//! The entries of scopes: clients that are served by the members of another group, if it has any that can serve.
 
 use std::net::Ipv4Addr;
 
@@ -58,10 +58,11 @@ impl Planner {
     }
 
     /// The switch copies a packet before it looks for a scope. So the scope's group needs a bucket for each of the
-    /// visited group's copies.
+    /// visited group's copies. Its suspects serve only if the visited group has nobody better.
     fn able_to_serve(&self, group: GroupAddress, visited: FlowDistribution) -> Option<Serving> {
         let buckets = self.groups.planned.get(&group)?.flow_distribution?;
-        if buckets.copies < visited.copies {
+        let is_worse = visited.has_live_members && !buckets.has_live_members;
+        if is_worse || buckets.copies < visited.copies {
             return None;
         }
         Some(Serving { group, buckets })

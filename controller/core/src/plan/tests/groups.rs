@@ -291,7 +291,12 @@ fn a_scope_counts_while_its_group_has_members() {
     planner.update_members(&log.model, [(berlin, members(&["10.0.0.2:80"]))].into());
     assert_eq!(scopes(&planner), [(16, berlin.address)]);
     assert_eq!(planner.plan(), planner.from_scratch(&log.model).plan());
-    // Then clients outside the scope have no member.
+
+    let silent = Shares::from([("10.0.0.2:80".parse().unwrap(), Share { silent: true, ..Share::EQUAL })]);
+    planner.update_members(&log.model, [(berlin, silent)].into());
+    assert_eq!(scopes(&planner), [], "the group's own member is better");
+
+    // Then the silent member is the last resort, and clients outside the scope have none.
     planner.update_members(&log.model, [(web, Shares::new())].into());
     assert_eq!((scopes(&planner).len(), sizes(&planner, &log)[1]), (1, 2));
     planner.update_members(&log.model, [(berlin, Shares::new())].into());

@@ -107,7 +107,7 @@ fn forged_replayed_and_foreign_replies_are_refused() {
 #[test]
 fn outstanding_probes_are_bounded() {
     let mut p = prober();
-    for n in 0..100 {
+    for n in 0..2 * MAX_OUTSTANDING as u64 {
         p.tick(ms(1000 * n));
     }
     assert_eq!(p.outstanding(B), MAX_OUTSTANDING);

@@ -56,6 +56,7 @@ impl Server {
 
     /// Joins with a cookie.
     fn joins(&mut self, site: &mut Site) -> Kind {
+        self.body.cookie.clear();
         let first = encode(1, Kind::Join(Join { body: self.body.encode(), ..Join::default() })).unwrap();
         let [Kind::Challenge(challenge)] = &site.send(&first)[..] else { panic!("no challenge") };
         self.body.cookie = challenge.cookie.clone();
@@ -139,7 +140,6 @@ fn joining_needs_a_valid_certificate() {
     let other_authority = |server: &mut Server, _: &Ca| *server = Server::of(&Ca::authority(11), WEB);
     refused(&other_authority, RefusalCode::UnknownAuthority);
     refused(&|server, _| server.key = signing_key(121), RefusalCode::BadSignature);
-    refused(&|server, _| server.chain.clear(), RefusalCode::BadChain);
     let by_provider = |server: &mut Server, authority: &Ca| {
         let provider = authority.provider(|_| ());
         let web = uri(&group_urn(WEB.parse().unwrap()));
@@ -158,6 +158,23 @@ fn joining_needs_a_valid_certificate() {
     let mut server = Server::of(&authority, WEB);
     server.body.member = "203.0.113.9:8080".parse().unwrap();
     assert_eq!(refusal(&site.send(&server.join())[0]).0, RefusalCode::AddressMismatch);
+}
+
+#[test]
+fn only_a_known_server_with_its_own_key_may_leave_out_its_chain() {
+    let (mut site, _, authority) = setup();
+    let mut server = Server::of(&authority, WEB);
+    let chain = std::mem::take(&mut server.chain);
+    assert!(matches!(server.joins(&mut site), Kind::Challenge(_)));
+    assert_eq!(joined(&site).len(), 0);
+
+    server.chain = chain;
+    assert!(matches!(server.joins(&mut site), Kind::Joined(_)));
+    server.chain.clear();
+    assert!(matches!(server.joins(&mut site), Kind::Joined(_)));
+
+    server.key = signing_key(121);
+    assert!(matches!(server.joins(&mut site), Kind::Challenge(_)));
 }
 
 #[test]

@@ -10,11 +10,11 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dmux_cli::machine_status::{Check, State};
-use dmux_controller::machines::Network;
 use dmux_controller::machines::internal::public_group_address;
+use dmux_controller::machines::{JOIN_PORT, Network};
 use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::internal::agent::PortState;
 use dmux_host::internal::member::{MemberStatus, MembershipStatus, memberships};
@@ -25,7 +25,7 @@ use dmux_host::member::probe::Probe;
 use dmux_wire::DMUX_PORT;
 use dmux_wire::internal::twin;
 use futures_util::future::join_all;
-use tokio::net::{TcpSocket, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::{PATIENCE, Plan, not_running};
@@ -34,6 +34,9 @@ use crate::site_addresses::SiteAddresses;
 
 /// Time for a visit. TCP repeats its first segment once in it.
 const VISIT_WITHIN: Duration = Duration::from_millis(1400);
+/// Round trips at which a visit without an answer is repeated with more time.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(150);
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(3);
 /// Time in which this machine's own kernel refuses a connection.
 const REFUSAL_WITHIN: Duration = Duration::from_millis(200);
 /// Time for each of the two attempts of a question to a gateway's port.
@@ -190,18 +193,18 @@ async fn no_membership(member: &Member, status: Option<MemberStatus>) -> Check {
 }
 
 /// The default health check, which leaves no trace in a server's log.
-async fn probe(to: SocketAddrV4, transport: Transport) -> Result<(), FailureKind> {
+async fn probe(to: SocketAddrV4, transport: Transport, within: Duration) -> Result<(), FailureKind> {
     let exchange = Exchange::default();
     let check = match transport {
         Transport::Tcp => HealthCheck::Tcp { port: None, exchange },
         Transport::Udp => HealthCheck::Udp { port: None, exchange },
     };
-    let probe = Probe::new(check, to, VISIT_WITHIN).map_err(|_| FailureKind::Unhealthy)?;
+    let probe = Probe::new(check, to, within).map_err(|_| FailureKind::Unhealthy)?;
     probe.run().await.map_err(|failure| failure.kind)
 }
 
 async fn listens(address: SocketAddrV4, transport: Transport) -> bool {
-    probe(address, transport).await != Err(FailureKind::Refused)
+    probe(address, transport, VISIT_WITHIN).await != Err(FailureKind::Refused)
 }
 
 /// The result at a gateway at which nothing is known to be wrong.
@@ -226,7 +229,7 @@ async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatu
     }
 
     // The gateway's own port answers also if a firewall blocks the group's, unless it blocks both.
-    match ask(entrance, DMUX_PORT, group).await {
+    match ask(entrance, DMUX_PORT, group, ANSWER_WITHIN).await {
         Some(PortState::Taken) => {
             return Err(failing(
                 format!("another program of {name} has that port, or dmux keeps it for ssh or for itself"),
@@ -244,11 +247,13 @@ async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatu
         IpAddr::V4(address) if kernel::source_to(address).is_some() => address,
         _ => return Ok(Visit::Impossible),
     };
-    let is_answered = match group.transport {
-        Transport::Tcp => probe(SocketAddrV4::new(address, group.address.port()), Transport::Tcp).await.is_ok(),
-        // No request gets an answer from every UDP server, so the gateway answers in its place.
-        Transport::Udp => !entrance.answers_questions || ask(entrance, group.address.port(), group).await.is_some(),
-    };
+    let mut is_answered = knock(entrance, address, group, Duration::ZERO).await;
+    if !is_answered
+        && let Some(round_trip) = round_trip_to(address).await
+        && round_trip > SLOW_ROUND_TRIP
+    {
+        is_answered = knock(entrance, address, group, round_trip).await;
+    }
     if is_answered {
         return Ok(Visit::Answered);
     }
@@ -261,8 +266,31 @@ async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatu
     Err(check.waiting_for(waiting, SETTLES_WITHIN))
 }
 
-/// Asks a gateway at one of its UDP ports whether it has a group's port.
-async fn ask(entrance: &Entrance, at: u16, group: GroupAddress) -> Option<PortState> {
+/// Whether a visit to a group's port is answered, on a line that needs this much longer for a round trip.
+async fn knock(entrance: &Entrance, address: Ipv4Addr, group: GroupAddress, round_trip: Duration) -> bool {
+    let port = group.address.port();
+    match group.transport {
+        // A visit passes the line twice, and the line may get slower meanwhile.
+        Transport::Tcp => {
+            probe(SocketAddrV4::new(address, port), Transport::Tcp, VISIT_WITHIN + 4 * round_trip).await.is_ok()
+        }
+        // No request gets an answer from every UDP server, so the gateway answers in its place.
+        Transport::Udp if entrance.answers_questions => {
+            ask(entrance, port, group, ANSWER_WITHIN + round_trip).await.is_some()
+        }
+        Transport::Udp => true,
+    }
+}
+
+/// The time of a TCP handshake with a gateway's controller.
+async fn round_trip_to(address: Ipv4Addr) -> Option<Duration> {
+    let began = Instant::now();
+    timeout(MAX_ROUND_TRIP, TcpStream::connect((address, JOIN_PORT))).await.ok()?.ok()?;
+    Some(began.elapsed())
+}
+
+/// Asks a gateway at one of its UDP ports whether it has a group's port. `within` is for each of two attempts.
+async fn ask(entrance: &Entrance, at: u16, group: GroupAddress, within: Duration) -> Option<PortState> {
     if !entrance.answers_questions {
         return None;
     }
@@ -273,7 +301,7 @@ async fn ask(entrance: &Entrance, at: u16, group: GroupAddress) -> Option<PortSt
     let mut answer = [0; 32];
     for _ in 0..2 {
         socket.send(&PortState::question(group.transport.number(), group.address.port())).await.ok()?;
-        if let Ok(received) = timeout(ANSWER_WITHIN, socket.recv(&mut answer)).await {
+        if let Ok(received) = timeout(within, socket.recv(&mut answer)).await {
             return PortState::parse_answer(&answer[..received.ok()?]);
         }
     }

@@ -30,7 +30,8 @@ use crate::files::Files;
 use crate::site_addresses::SiteAddresses;
 
 /// Intervals of rounds: while all works; just after a change, for which a command may be waiting; and after a failure.
-const ROUTINE: Duration = Duration::from_secs(30);
+/// The first is long, because the line may be metered, and `dmux status` starts a round of its own.
+const ROUTINE: Duration = Duration::from_mins(5);
 const EAGER: Duration = Duration::from_millis(200);
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// Time after a change in which rounds are eager.

@@ -108,7 +108,7 @@ fn a_machine_without_sites_changes_its_port_and_a_site_does_not() {
 fn both_ends_learn_the_mtu_of_their_tunnel_and_follow_its_changes() {
     let [mut berlin, mut member] = [BERLIN, MEMBER].map(Agent::of);
     for (passes, expected) in [(1350, 1340), (1250, 1220), (1500, 1440)] {
-        run_with_mtu(&mut [&mut berlin, &mut member], Duration::from_secs(65), passes);
+        run_with_mtu(&mut [&mut berlin, &mut member], Duration::from_secs(305), passes);
         assert_eq!(member.core.mtu(Hop::Tunnel(BERLIN)), Some(expected));
         assert_eq!(berlin.core.mtu(Hop::Tunnel(MEMBER)), Some(expected));
     }

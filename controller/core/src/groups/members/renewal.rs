@@ -1,0 +1,123 @@
+//! One member at this gateway: what its server has reported last, and what follows from that for the plan.
+
+use std::time::Duration;
+
+use crate::groups::member_state::{IDLE_LEASE, ServerReport};
+use crate::groups::records::MemberFlags;
+use crate::groups::{GRACE, MemberState, SHORTEST_LEASE, Share, TCP_PATIENCE};
+use crate::model::{MemberSettings, Transport};
+
+/// Time after its lease for which a silent member keeps its TCP connections.
+pub(super) const TCP_GRACE: Duration = TCP_PATIENCE.saturating_sub(SHORTEST_LEASE);
+/// Interval of the renewals of an [`IDLE_LEASE`].
+pub(super) const IDLE_RENEWAL: Duration = Duration::from_secs(IDLE_LEASE.as_secs() / 3);
+
+/// A server's last renewal.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Renewal {
+    /// The share that the server requested.
+    pub share: Share,
+    pub flags: MemberFlags,
+    /// Its flows move to other members while checks fail, and while it is silent.
+    pub closes_on_failure: bool,
+    /// It was started with `--on-failure close`, so its flows at other gateways do not wait for this one.
+    pub never_waits: bool,
+    /// It has joined only to try DSR.
+    pub is_standby: bool,
+    /// It has DSR, and is a member at other gateways of the site as well.
+    pub is_shared: bool,
+    /// The member's state after the last change. `None` until it has joined.
+    pub state: Option<MemberState>,
+    /// The flags for the plan after the last change.
+    pub planned_flags: MemberFlags,
+    /// The end of the lease that the server was told.
+    pub lease_end: Duration,
+    /// With an idle lease, the time of its removal. That holds if the lease is shortened, because the server may miss it.
+    pub idle_removal: Option<Duration>,
+    /// Set while the member is known only from the switch: the time by which a live server must have renewed.
+    pub first_renewal_due: Option<Duration>,
+}
+
+impl Renewal {
+    pub fn new(share: Share, flags: MemberFlags) -> Self {
+        Self {
+            share,
+            flags,
+            closes_on_failure: flags.is_shedding,
+            never_waits: false,
+            is_standby: false,
+            is_shared: false,
+            state: None,
+            planned_flags: flags,
+            lease_end: Duration::MAX,
+            idle_removal: None,
+            first_renewal_due: None,
+        }
+    }
+
+    pub fn state(&self, settings: MemberSettings) -> MemberState {
+        match self.flags {
+            MemberFlags { is_stopping: true, .. } => MemberState::Stopping,
+            MemberFlags { is_silent: true, .. } => MemberState::Silent,
+            MemberFlags { has_moved: true, .. } => MemberState::Moved,
+            MemberFlags { is_failing: true, .. } => MemberState::Failing,
+            _ if settings.draining => MemberState::Drained,
+            MemberFlags { is_unreachable: true, .. } => MemberState::Unreachable,
+            _ if self.share.backup => MemberState::Backup,
+            _ => MemberState::Serving,
+        }
+    }
+
+    /// The flags for the plan.
+    pub fn flags(&self, settings: MemberSettings) -> MemberFlags {
+        let has_failed = self.flags.is_failing || self.flags.is_unreachable;
+        let has_vanished = self.flags.is_silent && !self.flags.is_stopping;
+        let is_shedding = self.closes_on_failure && (has_failed || has_vanished);
+        MemberFlags { is_shedding, is_closed: self.flags.is_closed && settings.draining, ..self.flags }
+    }
+
+    /// Follows a further report of the server.
+    pub fn update(&mut self, report: ServerReport, transport: Transport) {
+        let is_known = self.state.is_some();
+        self.flags.is_silent = false;
+        self.flags.has_moved = report.has_moved;
+        if is_known && (report.is_standby || report.has_moved) {
+            return;
+        }
+        self.flags.is_stopping = report.is_stopping;
+        // A server that stops reports failing checks, for gateways of earlier releases.
+        if is_known && report.is_stopping {
+            return;
+        }
+        self.flags.was_translated =
+            report.share.direct && (self.flags.was_translated || is_known && !self.share.direct);
+        self.flags.is_failing = report.is_failing && !report.is_stopping;
+        self.share = Share { weight: report.share.weight.max(1), silent: false, ..report.share };
+        self.closes_on_failure = report.close_on_failure.unwrap_or(transport == Transport::Udp);
+        self.never_waits = report.close_on_failure == Some(true);
+        self.is_standby = report.is_standby;
+        self.is_shared = report.is_at_several_gateways && report.share.direct;
+    }
+
+    /// The time between the end of its lease and its removal.
+    pub fn grace(&self, transport: Transport) -> Duration {
+        let is_patient = transport == Transport::Tcp && !self.flags.is_stopping && !self.closes_on_failure;
+        if is_patient { TCP_GRACE } else { GRACE }
+    }
+
+    /// The time from the renewal of an idle lease to its removal. A break may begin just before the next renewal.
+    pub fn idle_stay(&self, transport: Transport) -> Duration {
+        IDLE_LEASE.max(IDLE_RENEWAL + SHORTEST_LEASE + self.grace(transport))
+    }
+
+    /// Whether its flows at other gateways need not wait for this one.
+    pub fn has_movable_flows(&self) -> bool {
+        self.is_shared || self.never_waits
+    }
+
+    /// The share for the plan.
+    pub fn share(&self, settings: MemberSettings) -> Share {
+        let silent = !matches!(self.state(settings), MemberState::Serving | MemberState::Backup);
+        Share { weight: settings.weight.unwrap_or(self.share.weight), silent, ..self.share }
+    }
+}

@@ -1,0 +1,52 @@
+//! The live members that the gateways have gained in the last seconds. A server may join at the next gateway before the
+//! probes show that its own has died, because BGP can be faster.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use dmux_wire::GatewayId;
+
+use crate::model::GroupAddress;
+
+/// Longer than a gateway that is not watched takes to be missed.
+const WINDOW: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+struct Change {
+    at: Duration,
+    group: GroupAddress,
+    gateway: GatewayId,
+    /// Negative if members were lost.
+    gained: i64,
+}
+
+/// The changes within the [`WINDOW`], the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct RecentJoins(VecDeque<Change>);
+
+impl RecentJoins {
+    /// Notes a gateway's number of live members of a group, and its number before.
+    pub fn note(&mut self, now: Duration, group: GroupAddress, gateway: GatewayId, before: u32, live: u32) {
+        self.forget_old(now);
+        if live != before {
+            self.0.push_back(Change { at: now, group, gateway, gained: i64::from(live) - i64::from(before) });
+        }
+    }
+
+    /// The members that each group has gained at all gateways but one.
+    pub fn beside(&mut self, now: Duration, gateway: GatewayId) -> BTreeMap<GroupAddress, u32> {
+        self.forget_old(now);
+
+        let mut gained: BTreeMap<GroupAddress, i64> = BTreeMap::new();
+        for change in self.0.iter().filter(|change| change.gateway != gateway) {
+            *gained.entry(change.group).or_default() += change.gained;
+        }
+        gained.into_iter().filter_map(|(group, gained)| Some((group, u32::try_from(gained).ok()?))).collect()
+    }
+
+    fn forget_old(&mut self, now: Duration) {
+        while self.0.front().is_some_and(|change| now >= change.at + WINDOW) {
+            self.0.pop_front();
+        }
+    }
+}

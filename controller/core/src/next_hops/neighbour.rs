@@ -1,0 +1,228 @@
+//! One next hop of either address family: when it is asked, and what its answers and its silence mean.
+
+use std::time::Duration;
+
+use dmux_mechanisms::{Backoff, Liveness, Patience, Verdict};
+use dmux_tables::PortId;
+use dmux_wire::MacAddr;
+
+use super::{ANSWER_TIMEOUT, REQUEST_INTERVAL, State, is_unicast};
+
+/// Requests within the time after which a next hop is unreachable.
+const ROUND: u8 = 4;
+/// The first requests of a round go to the held MAC address only.
+const UNICAST_REQUESTS: u8 = 2;
+/// Time for which a next hop is unreachable before it counts as dead.
+const DEAD_AFTER: Duration = Duration::from_secs(4);
+
+#[derive(Debug, Clone)]
+pub(super) struct Neighbour<A> {
+    pub name: String,
+    pub address: A,
+    pub port: PortId,
+    pub port_mac: MacAddr,
+    /// The gateway's address at the port, from which requests are sent.
+    pub own: A,
+    pub mac: Option<MacAddr>,
+    pub state: State,
+    /// Start of the state.
+    pub since: Duration,
+    pub has_answered: bool,
+    /// When to call [`Self::request`]; `None` while the port is unusable.
+    pub next_call: Option<Duration>,
+    liveness: Liveness,
+    /// The verdict is kept, because a silence is forgotten while the port is unusable.
+    is_dead: bool,
+    /// Requests since the last answer.
+    unanswered: u8,
+    /// When to send the next request; `None` while the port is unusable.
+    next_request: Option<Duration>,
+    /// A different station that answered a broadcast. It replaces the held one if that stays silent.
+    candidate: Option<MacAddr>,
+    is_duplicate_reported: bool,
+}
+
+fn patience(timeout: Duration) -> Patience {
+    Patience { suspect_after: timeout, dead_after: timeout + DEAD_AFTER }
+}
+
+impl<A: Clone> Neighbour<A> {
+    pub fn new(name: String, address: A, port: PortId, port_mac: MacAddr, own: A) -> Self {
+        Self {
+            name,
+            address,
+            port,
+            port_mac,
+            own,
+            mac: None,
+            state: State::Resolving,
+            since: Duration::ZERO,
+            has_answered: false,
+            next_call: None,
+            liveness: Liveness::new(patience(ANSWER_TIMEOUT * u32::from(ROUND))),
+            is_dead: false,
+            unanswered: 0,
+            next_request: None,
+            candidate: None,
+            is_duplicate_reported: false,
+        }
+    }
+
+    /// Sets the silence after which the next hop is unreachable.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.liveness.patience = patience(timeout);
+    }
+
+    /// Takes over what an earlier configuration has learned about the same station.
+    pub fn inherit(&mut self, earlier: &Self) {
+        let patience = self.liveness.patience;
+        *self = Self { name: self.name.clone(), port_mac: self.port_mac, own: self.own.clone(), ..earlier.clone() };
+        self.liveness.patience = patience;
+    }
+
+    pub fn resolution(&self) -> (State, Option<MacAddr>) {
+        (self.state, self.mac)
+    }
+
+    /// Whether it may still answer its first requests.
+    pub fn is_resolving(&self) -> bool {
+        self.state == State::Resolving && self.next_request.is_some() && self.unanswered <= ROUND
+    }
+
+    /// Whether the last request was the first one after those.
+    pub fn has_just_missed_first_round(&self) -> bool {
+        self.state == State::Resolving && self.unanswered == ROUND + 1
+    }
+
+    pub fn may_be_alive(&self) -> bool {
+        self.state != State::Resolving && !self.is_dead
+    }
+
+    /// Takes the address that the switch has from an earlier controller, so that a restart changes no route.
+    pub fn adopt(&mut self, now: Duration, mac: MacAddr) {
+        if self.mac.is_none() && is_unicast(mac) {
+            self.mac = Some(mac);
+            self.state = State::Reachable;
+            self.since = now;
+            self.pause();
+        }
+    }
+
+    /// Stops the requests, because the port is unusable.
+    pub fn pause(&mut self) {
+        self.next_call = None;
+        self.next_request = None;
+        self.unanswered = 0;
+        self.candidate = None;
+        self.liveness.suspend();
+    }
+
+    pub fn excuse_silence(&mut self) {
+        self.liveness.suspend();
+    }
+
+    /// Judges the next hop. Returns the destination of the next request if it is due.
+    pub fn request(&mut self, now: Duration) -> Option<MacAddr> {
+        self.liveness.woke(now, self.next_call.unwrap_or(now));
+        let is_due = now >= *self.next_request.get_or_insert(now);
+
+        let mut destination = None;
+        if is_due && let Some(mac) = self.candidate.take() {
+            self.answered(now, mac);
+        } else {
+            self.judge(now);
+            if is_due {
+                destination = Some(self.ask(now));
+            }
+        }
+
+        self.next_call = self.next_request.into_iter().chain(self.liveness.deadline(now)).min();
+        destination
+    }
+
+    fn judge(&mut self, now: Duration) {
+        let verdict = self.liveness.verdict(now);
+        if verdict != Verdict::Alive && self.state == State::Reachable && self.candidate.is_none() {
+            self.state = State::Unreachable;
+            self.since = now;
+        }
+        self.is_dead |= verdict == Verdict::Dead;
+    }
+
+    fn ask(&mut self, now: Duration) -> MacAddr {
+        let is_unicast_enough = self.state == State::Reachable && self.unanswered < UNICAST_REQUESTS;
+        self.unanswered = self.unanswered.saturating_add(1);
+        self.liveness.asked(now);
+
+        let pause = if self.unanswered <= ROUND || self.may_be_alive() {
+            self.liveness.retry_interval(now, Backoff { min: self.answer_timeout(), max: REQUEST_INTERVAL })
+        } else {
+            REQUEST_INTERVAL
+        };
+        self.next_request = Some(now + pause);
+
+        match self.mac {
+            Some(held) if is_unicast_enough => held,
+            _ => MacAddr::BROADCAST,
+        }
+    }
+
+    /// The least time for an answer before a request is repeated.
+    fn answer_timeout(&self) -> Duration {
+        self.liveness.patience.suspect_after / u32::from(ROUND)
+    }
+
+    /// Handles a well-formed reply from the next hop's address to this gateway.
+    ///
+    /// # Errors
+    /// The reply was not asked for, or comes from a second station. The error has both stations the first time that they answer.
+    pub fn on_reply(&mut self, now: Duration, mac: MacAddr) -> Result<(), Option<[MacAddr; 2]>> {
+        let is_pending = self.unanswered > 0 && self.next_request.is_some();
+        let is_broadcast = self.state != State::Reachable || self.unanswered > UNICAST_REQUESTS;
+        match self.mac {
+            Some(held) if held != mac => {
+                if is_pending && is_broadcast && self.candidate.is_none_or(|candidate| candidate == mac) {
+                    // The held station may answer, too.
+                    self.candidate = Some(mac);
+                    self.next_request = self.next_request.min(Some(now + self.answer_timeout()));
+                    return Ok(());
+                }
+                Err(self.duplicate(held, mac))
+            }
+            _ if !is_pending => Err(None),
+            _ => {
+                let other = self.candidate.take();
+                self.answered(now, mac);
+                other.map_or(Ok(()), |other| Err(self.duplicate(mac, other)))
+            }
+        }
+    }
+
+    fn answered(&mut self, now: Duration, mac: MacAddr) {
+        // A station that is new here has not been slow, only absent.
+        if self.mac == Some(mac) {
+            self.liveness.answered_any(now);
+        } else {
+            self.liveness.suspend();
+        }
+
+        if self.resolution() != (State::Reachable, Some(mac)) {
+            self.state = State::Reachable;
+            self.mac = Some(mac);
+            self.since = now;
+        }
+        self.has_answered = true;
+        self.is_dead = false;
+        self.unanswered = 0;
+        self.next_request = Some(now + REQUEST_INTERVAL);
+        self.next_call = self.next_request;
+    }
+
+    fn duplicate(&mut self, mac: MacAddr, other: MacAddr) -> Option<[MacAddr; 2]> {
+        if self.is_duplicate_reported {
+            return None;
+        }
+        self.is_duplicate_reported = true;
+        Some([mac, other])
+    }
+}

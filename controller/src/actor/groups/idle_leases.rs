@@ -1,0 +1,115 @@
+//! Idle leases. A joined machine that is its group's only server renews rarely, and is rarely checked: nobody could take
+//! its clients, and its line may be metered. When that changes, the gateway shortens the lease by a second answer.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use super::member_checks::MemberChecking;
+use crate::actor::context::Context;
+use crate::groups::Members;
+use crate::model::GroupAddress;
+use crate::registration::{Effect, MemberRequest, Registrar};
+use crate::switch::packets;
+
+/// Interval at which all idle leases are compared with their groups.
+const REVIEW_EVERY: Duration = Duration::from_millis(500);
+/// Reviews at which a server is told of its shorter lease, unless it renews before. They last as long as that lease.
+const NOTICES: u8 = 6;
+
+/// A member whose idle lease was shortened, and who has not renewed since.
+#[derive(Debug)]
+struct Shortened {
+    request: MemberRequest,
+    notices_left: u8,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct IdleLeases {
+    /// The last request of each member with an idle lease.
+    requests: BTreeMap<(GroupAddress, SocketAddrV4), MemberRequest>,
+    shortened: BTreeMap<(GroupAddress, SocketAddrV4), Shortened>,
+    next_review: Duration,
+    /// The controller ends. The next one may not know the members, and has to hear of them soon.
+    is_ending: bool,
+}
+
+impl IdleLeases {
+    /// Whether the server gets an idle lease.
+    pub fn is_entitled(
+        &self,
+        cx: &Context,
+        members: &Members,
+        checks: &MemberChecking,
+        request: &MemberRequest,
+    ) -> bool {
+        let Some(own_other_gateways) = request.idle_beside else { return false };
+        let report = request.report();
+        let is_steady = !(report.is_failing || report.is_stopping || report.is_standby || report.has_moved);
+        if self.is_ending || !is_steady || !members.serves_alone(request.group, request.member) {
+            return false;
+        }
+
+        // The members at other gateways may be this server itself. They are a way around a broken tunnel, which only
+        // checks would find in time.
+        let elsewhere = cx.planner.local().elsewhere.get(&request.group).into_iter().flat_map(BTreeMap::values);
+        let members_elsewhere = elsewhere.fold(0_u32, |sum, count| sum.saturating_add(count.total()));
+        members_elsewhere == 0
+            || members_elsewhere <= own_other_gateways && checks.is_checked(request.group, request.member)
+    }
+
+    /// Notes the lease that a request has got.
+    pub fn note(&mut self, request: &MemberRequest, is_idle: bool) {
+        let key = (request.group, request.member);
+        self.shortened.remove(&key);
+        if is_idle {
+            self.requests.insert(key, request.clone());
+        } else {
+            self.requests.remove(&key);
+        }
+    }
+
+    /// Lets the next review end all idle leases, for good.
+    pub fn end_all(&mut self) {
+        self.is_ending = true;
+        self.next_review = Duration::ZERO;
+    }
+
+    /// Shortens the leases of the servers that are no longer entitled to them.
+    pub fn review(
+        &mut self,
+        cx: &mut Context,
+        registrar: &Registrar,
+        members: &mut Members,
+        checks: &mut MemberChecking,
+    ) {
+        let now = cx.clock.now();
+        if now.mono < self.next_review {
+            return;
+        }
+        self.next_review = now.mono + REVIEW_EVERY;
+
+        let ended = self.requests.values().filter(|request| !self.is_entitled(cx, members, checks, request));
+        for request in ended.cloned().collect::<Vec<_>>() {
+            self.note(&request, false);
+            if members.get(request.group, request.member).is_none() {
+                continue;
+            }
+            members.shorten_lease(registrar.listening_clock(now.mono), request.group, request.member);
+            checks.set_idle(now.mono, request.group, request.member, false);
+            self.shortened.insert((request.group, request.member), Shortened { request, notices_left: NOTICES });
+        }
+
+        for Shortened { request, notices_left } in self.shortened.values_mut() {
+            *notices_left -= 1;
+            for effect in registrar.grant_lease(now, request, cx.config.gateway.address, members.lease(), None) {
+                if let Effect::Reply { from, to, bytes } = effect
+                    && let Ok(answer) = packets::control(from, to, &bytes)
+                {
+                    cx.send(&answer);
+                }
+            }
+        }
+        self.shortened.retain(|_, shortened| shortened.notices_left > 0);
+    }
+}

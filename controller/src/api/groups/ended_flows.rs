@@ -1,0 +1,173 @@
+//! Ends the flows of members that have left and of groups that were removed, and the idlest flows of a full table.
+//!
+//! The switch ends such a flow only with its client's next packet. An idle client may never send one, and its flow would keep
+//! a port for two hours. A client that repeats a segment sends it up to two minutes late. So this task clears the cells, and
+//! makes both ends of each TCP connection send a segment now, which gets a reset.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dmux_p4rt::client::{Session, WriteError};
+use dmux_tables::internal::MemberKey;
+use dmux_wire::internal::twin;
+use thiserror::Error;
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+use crate::actor::clock::SwitchClock;
+use crate::actor::groups::membership::Membership;
+use crate::actor::inbox::Input;
+use crate::api::backend;
+use crate::api::services::GroupsService;
+use crate::groups::Cell;
+use crate::internal::census::{EndedFlow, member_key};
+use crate::switch::flow_cells::{self, ReadError};
+
+/// Interval of questions to the actor. A member that returns within it keeps its idle flows.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Time after the start in which other gateways have reported their members.
+const FIRST_AFTER: Duration = Duration::from_secs(10);
+/// Connections that are ended together, and the pause after them. Their segments may be punted, which has a rate limit.
+const BURST: usize = 25;
+const BURST_PAUSE: Duration = Duration::from_millis(50);
+/// The most connections whose ends are prodded after one reading. Further ones get their reset with their next segment.
+const MAX_PRODDED: usize = 5_000;
+
+#[derive(Debug, Error)]
+enum SweepError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error("the controller stops")]
+    Stopping,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    MemberLeft,
+    TableFull,
+}
+
+pub(crate) struct EndedFlowsTask {
+    session: watch::Receiver<Option<Session>>,
+    inputs: mpsc::Sender<Input>,
+}
+
+impl EndedFlowsTask {
+    pub(crate) fn new(service: &GroupsService) -> Self {
+        Self { session: service.session.clone(), inputs: service.inputs.clone() }
+    }
+
+    /// Runs until the controller stops. The switch is read once at the start, after members have left, and while its table is full.
+    pub(crate) async fn run(self) {
+        sleep(FIRST_AFTER).await;
+
+        // The counts of departures at the last reading, and at the last question.
+        let mut swept = None;
+        let mut seen = None;
+        loop {
+            sleep(INTERVAL).await;
+            let asked = backend::actor(&self.inputs, |reply| Input::Membership(Membership::Departures(reply))).await;
+            let Ok(departures) = asked else { return };
+            let session = self.session.borrow().clone();
+            let Some((departures, session)) = departures.zip(session) else { continue };
+
+            // By the count of the question before, so that each departed member has had one interval to return.
+            let is_due = seen != swept || departures.is_full;
+            seen = Some(departures.count);
+            if !is_due {
+                continue;
+            }
+            match self.sweep(&session, departures.clock).await {
+                Ok(()) => swept = seen,
+                // Such a switch, as BMv2, frees the cells only when they expire.
+                Err(SweepError::Read(why)) if why.is_lasting() => swept = seen,
+                Err(why) => tracing::debug!(%why, "the flows of members that have left are not ended yet"),
+            }
+        }
+    }
+
+    async fn sweep(&self, session: &Session, clock: SwitchClock) -> Result<(), SweepError> {
+        let used = flow_cells::read(session, || clock.now_us()).await?;
+
+        let orphans = self.without_member(used.open(Some(clock.now_us())).copied().collect()).await?;
+        if !orphans.is_empty() {
+            tracing::info!(flows = orphans.len(), "the flows of members that have left end");
+            return self.end(session, &orphans, Cause::MemberLeft).await;
+        }
+
+        let mut idlest = used.idlest(clock.now_us());
+        idlest.truncate(MAX_PRODDED);
+        if !idlest.is_empty() {
+            tracing::warn!(
+                flows = idlest.len(),
+                "the table of TCP flows is full, so the idlest end; add flow_addresses"
+            );
+        }
+        self.end(session, &idlest, Cause::TableFull).await
+    }
+
+    async fn end(&self, session: &Session, flows: &[(usize, Cell)], cause: Cause) -> Result<(), SweepError> {
+        let (prodded, others) = flows.split_at(flows.len().min(MAX_PRODDED));
+        flow_cells::clear(session, &indexes(others)).await?;
+
+        // A cell is cleared just before its server is prodded, so that no new client has it in between.
+        for burst in prodded.chunks(BURST) {
+            // The reading may be seconds old by now.
+            let mut burst = flow_cells::unchanged(session, burst).await?;
+            if cause == Cause::MemberLeft {
+                burst = self.without_member(burst).await?;
+            }
+
+            let connections = connections(session, &burst).await?;
+            flow_cells::clear(session, &indexes(&burst)).await?;
+            if !connections.is_empty() {
+                self.inputs.send(Input::FlowsEnded(connections)).await.map_err(|_| SweepError::Stopping)?;
+                sleep(BURST_PAUSE).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// The flows whose member is not in the plan.
+    async fn without_member(&self, mut flows: Vec<(usize, Cell)>) -> Result<Vec<(usize, Cell)>, SweepError> {
+        let gone = self.not_planned(flows.iter().map(|(_, cell)| member_key(cell)).collect()).await?;
+        flows.retain(|(_, cell)| gone.contains(&member_key(cell)));
+        Ok(flows)
+    }
+
+    async fn not_planned(&self, members: BTreeSet<MemberKey>) -> Result<BTreeSet<MemberKey>, SweepError> {
+        let keys = members.iter().map(|member| (*member).into()).collect();
+        let asked = backend::actor(&self.inputs, |reply| Input::Membership(Membership::Planned(keys, reply))).await;
+        let (planned, _) = asked.map_err(|_| SweepError::Stopping)?;
+
+        let members = members.into_iter().zip(planned);
+        Ok(members.filter(|(_, entry)| entry.is_none()).map(|(member, _)| member).collect())
+    }
+}
+
+fn indexes(cells: &[(usize, Cell)]) -> Vec<usize> {
+    cells.iter().map(|(index, _)| *index).collect()
+}
+
+/// The established TCP connections among these flows, with the real addresses of IPv6 clients.
+async fn connections(session: &Session, cells: &[(usize, Cell)]) -> Result<Vec<EndedFlow>, ReadError> {
+    let mut over_ipv4 = Vec::new();
+    let mut over_ipv6 = Vec::new();
+    let mut ipv6_cells = Vec::new();
+    for (index, cell) in cells {
+        let Some(flow) = EndedFlow::of(*index, *cell) else { continue };
+        if twin::STAND_INS.contains(*cell.flow(*index).client.ip()) {
+            over_ipv6.push(flow);
+            ipv6_cells.push(*index);
+        } else {
+            over_ipv4.push(flow);
+        }
+    }
+
+    for (flow, address) in over_ipv6.iter_mut().zip(flow_cells::ipv6_clients(session, &ipv6_cells).await?) {
+        flow.client.set_ip(address.into());
+    }
+    Ok([over_ipv4, over_ipv6].concat())
+}
