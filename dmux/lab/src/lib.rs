@@ -9,6 +9,7 @@ pub mod bgp_routers;
 #[doc(hidden)]
 pub mod cloud;
 mod error;
+pub mod hardship;
 mod icmp;
 pub mod namespace;
 pub mod network;

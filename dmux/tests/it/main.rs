@@ -30,6 +30,7 @@ mod feature_pairs;
 mod gateway;
 mod groups;
 mod hangs;
+mod hardships;
 mod held_labs;
 mod host_encryption;
 mod host_firewalls;

@@ -213,6 +213,7 @@ fn one(
                 loss: random.random_range(0.0..0.4),
                 duplicates: random.random_range(0.0..0.3),
                 jitter: Duration::from_millis(random.random_range(1..500)),
+                ..DatagramFaults::FAIR
             };
             for_a_while(Fault::Weather(weather), Fault::Weather(DatagramFaults::FAIR));
         }

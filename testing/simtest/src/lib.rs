@@ -28,6 +28,7 @@ mod group_connections;
 mod group_paths;
 mod group_restarts;
 mod groups;
+mod hardships;
 mod histories;
 mod machine_removals;
 mod machines;
@@ -62,6 +63,7 @@ pub use federation::{
 pub use group_connections::connections_survive_disturbances;
 pub use group_restarts::restarts_change_no_decision;
 pub use groups::{FailoverTimes, a_group_outlives_its_parts};
+pub use hardships::the_slow_are_not_given_up;
 pub use machine_removals::removed_machines_stay_out;
 pub use outages::outages_are_not_counted_as_flaps;
 pub use run::{Failure, Report, run};

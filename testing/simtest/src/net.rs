@@ -28,11 +28,13 @@ pub struct DatagramFaults {
     pub duplicates: f64,
     /// Maximum additional latency, which causes reordering.
     pub jitter: Duration,
+    /// Additional latency of every datagram.
+    pub delay: Duration,
 }
 
 impl DatagramFaults {
     /// Normal conditions.
-    pub const FAIR: Self = Self { loss: 0.0, duplicates: 0.0, jitter: Duration::from_millis(1) };
+    pub const FAIR: Self = Self { loss: 0.0, duplicates: 0.0, jitter: Duration::from_millis(1), delay: Duration::ZERO };
 }
 
 /// The network. It is the only source of a run's random numbers after the start.
@@ -257,7 +259,7 @@ impl Net {
         let weather = state.weather;
         let copies = 1 + usize::from(state.random.random_bool(weather.duplicates));
         let lost = state.random.random_bool(weather.loss);
-        let way = state.way(from, to);
+        let way = state.way(from, to) + weather.delay;
         let times = (0..copies).map(|_| way + weather.jitter.mul_f64(state.random.random_range(0.0..1.0)));
         let times: Vec<_> = times.collect();
         if lost { Vec::new() } else { times }

@@ -72,7 +72,7 @@ pub(crate) async fn command(run: &Run, through: Site, command: impl FnOnce(u64) 
 }
 
 /// The sites whose switches have entries for a router.
-fn holders(run: &Run, n: usize) -> Vec<Site> {
+pub(crate) fn holders(run: &Run, n: usize) -> Vec<Site> {
     let key = topology::key(n);
     let index = run.nodes.iter().find_map(|node| node.store()?.read(|r| r.registration(&key).map(|r| r.router)));
     let holds = |site: &Site| PlanDestinations::of(run.world.switch(*site).entries()).has(&key, index);

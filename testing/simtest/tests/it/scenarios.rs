@@ -11,7 +11,7 @@ use dmux_simtest::{
     a_peering_breaks, a_replaced_controller_returns, a_site_of_a_peer_dies, a_snapshot_is_interrupted,
     claims_are_exact, connections_survive_disturbances, continents_agree, imports_outlast_the_quorum, keys_are_revoked,
     leadership_is_handed_over, outages_are_not_counted_as_flaps, removed_machines_stay_out,
-    restarts_change_no_decision, the_quorum_is_lost,
+    restarts_change_no_decision, the_quorum_is_lost, the_slow_are_not_given_up,
 };
 
 const SEEDS: u64 = 10;
@@ -69,6 +69,11 @@ fn a_gateway_taken_by_the_previous_release_is_reclaimed() {
 #[ignore = "long"]
 fn outages_of_gateways_are_not_charged_to_their_routers() {
     each(outages_are_not_counted_as_flaps);
+}
+
+#[test]
+fn slow_paths_losses_and_pauses_end_no_registration_and_no_membership() {
+    each(the_slow_are_not_given_up);
 }
 
 #[test]

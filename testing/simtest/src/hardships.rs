@@ -1,0 +1,133 @@
+//! Slow is not dead: on slow or lossy paths, and through a pause of their controller, routers stay registered and servers
+//! stay members.
+
+use std::time::Duration;
+
+use dmux_controller::model::{Command, Group, GroupPolicy};
+use dmux_tables::internal::AnyEntry;
+
+use crate::faults::Fault;
+use crate::net::DatagramFaults;
+use crate::run::{Failure, Run};
+use crate::scenarios::{SITES, command, holders, settled_cluster, wait, with_log};
+use crate::server::{Server, ServerOptions};
+use crate::topology::{self, MAX_ROUTERS, Site, address};
+
+/// Longer than the expiry of a router, and than the stay of a silent member of a UDP group.
+const HARDSHIP: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_secs(5);
+/// Time after a hardship in which the full service is back.
+const RECOVERY: Duration = Duration::from_secs(2);
+/// Time in which servers join.
+const CONVERGENCE: Duration = Duration::from_secs(8);
+/// Interval at which the replicas and the switches are inspected.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// A fault that ends nobody.
+struct Hardship {
+    begin: Fault,
+    duration: Duration,
+    end: Fault,
+}
+
+impl Hardship {
+    fn of_datagrams(weather: DatagramFaults) -> Self {
+        Self { begin: Fault::Weather(weather), duration: HARDSHIP, end: Fault::Weather(DatagramFaults::FAIR) }
+    }
+
+    fn round_trip(time: Duration) -> Self {
+        Self::of_datagrams(DatagramFaults { delay: time / 2, ..DatagramFaults::FAIR })
+    }
+
+    fn pause(site: Site) -> Self {
+        Self { begin: Fault::Hang(site, true), duration: PAUSE, end: Fault::Hang(site, false) }
+    }
+}
+
+/// Puts a cluster with a router and a server at each site through all hardships, in a seeded order.
+///
+/// # Errors
+/// The first router or member that was given up.
+pub async fn the_slow_are_not_given_up(seed: u64) -> Result<(), Failure> {
+    let mut run = settled_cluster(seed).await?;
+    let outcome = endure_all(&mut run).await;
+    with_log(seed, &run, outcome).await
+}
+
+async fn endure_all(run: &mut Run) -> Result<(), String> {
+    let _servers = start_servers(run).await?;
+
+    let net = run.world.net.clone();
+    let mut hardships = vec![
+        Hardship::round_trip(Duration::from_millis(700)),
+        Hardship::round_trip(Duration::from_secs(2)),
+        Hardship::of_datagrams(DatagramFaults { loss: 0.05, ..DatagramFaults::FAIR }),
+        // A buffer that fills and empties.
+        Hardship::of_datagrams(DatagramFaults { jitter: Duration::from_millis(500), ..DatagramFaults::FAIR }),
+        Hardship::pause(net.pick(0..SITES as u64) as Site),
+    ];
+
+    while !hardships.is_empty() {
+        let hardship = hardships.swap_remove(net.pick(0..hardships.len() as u64) as usize);
+        endure(run, &hardship).await.map_err(|why| format!("under {:?}: {why}", hardship.begin))?;
+    }
+    Ok(())
+}
+
+async fn start_servers(run: &mut Run) -> Result<Vec<Server>, String> {
+    let address = topology::group(false);
+    let group = Group { address, name: "g".into(), policy: GroupPolicy::default() };
+    command(run, 0, |at| Command::PutGroup { at, group }).await?;
+
+    let options = ServerOptions { is_checked: true, ..ServerOptions::DEFAULT };
+    let mut servers = Vec::new();
+    for site in 0..SITES {
+        servers.push(Server::start_with(&run.world, MAX_ROUTERS + site, site, address, options)?);
+    }
+    wait(run, CONVERGENCE).await?;
+    Ok(servers)
+}
+
+async fn endure(run: &mut Run, hardship: &Hardship) -> Result<(), String> {
+    run.perform(hardship.begin.clone()).await?;
+    watch(run, hardship.duration).await?;
+    run.perform(hardship.end.clone()).await?;
+    watch(run, RECOVERY).await?;
+
+    for router in 0..SITES {
+        let sites = holders(run, router);
+        if sites.len() != SITES {
+            return Err(format!("{RECOVERY:?} after its end, router {router} is only in the switches of {sites:?}"));
+        }
+    }
+    Ok(())
+}
+
+async fn watch(run: &mut Run, duration: Duration) -> Result<(), String> {
+    let end = run.world.now() + duration;
+    while run.world.now() < end {
+        wait(run, LOOK).await?;
+        for site in 0..SITES {
+            check_router(run, site)?;
+            check_member(run, site)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_router(run: &Run, site: Site) -> Result<(), String> {
+    let store = run.nodes[site].store().ok_or("a controller is off")?;
+    if store.read(|model| model.registration(&topology::key(site)).is_none()) {
+        return Err(format!("the router of site {} is not registered", site + 1));
+    }
+    Ok(())
+}
+
+fn check_member(run: &Run, site: Site) -> Result<(), String> {
+    let server = *address(MAX_ROUTERS + site).ip();
+    let is_of_server = |entry: &AnyEntry| matches!(entry, AnyEntry::Member(key, _) if key.dst == server);
+    if !run.world.switch(site).entries().any(is_of_server) {
+        return Err(format!("the server of site {} is no member", site + 1));
+    }
+    Ok(())
+}
