@@ -26,7 +26,7 @@ const RELIEVED_PERCENT: u64 = 85;
 /// Flows with a packet in the last minute are never ended for others. The switch notes packets only every 15 s.
 const MIN_IDLE: Duration = Duration::from_secs(75);
 
-/// The [records] that a switch would have for the silent members and gateways of its flows.
+/// The records (`groups/records.rs`) that a switch would have for the silent members and gateways of its flows.
 #[derive(Debug, Default)]
 pub struct KeptRecords {
     pub members: Vec<AnyEntry>,

@@ -34,8 +34,9 @@ const UNCHECKED_AFTER: Duration = Duration::from_secs(10);
 /// Time in which a report reaches all rendezvous proxies, also those that have just started.
 const REPORT_TIME: Duration = Duration::from_secs(5);
 
-/// Time in which a gateway restarts. Its servers move meanwhile, but their translated flows go on when it is back.
-const RESTART_PATIENCE: Duration = Duration::from_secs(10);
+/// Time in which a busy gateway restarts, or a paused one resumes. Its servers move meanwhile, but their translated flows go
+/// on when it is back. It ends before TCP's retransmission at about 25 s, with which a direct flow continues elsewhere.
+const RESTART_PATIENCE: Duration = Duration::from_secs(20);
 
 /// The state of the calls between this controller and another gateway's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -49,7 +49,15 @@ fn segment(from: Ipv4Addr, to: SocketAddrV4, sequence: u32, flags: u8) -> Result
 
 /// A SYN with the nonce as its sequence number. With `tunnel_to` it goes there in a tunnel, as for direct server return.
 pub fn syn(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
-    let mut packet = segment(from, to, nonce, SYN)?;
+    routed(from, segment(from, to, nonce, SYN)?, tunnel_to)
+}
+
+/// The reset that ends the half-open connection of such a SYN.
+pub fn reset(from: Ipv4Addr, to: SocketAddrV4, nonce: u32, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
+    routed(from, segment(from, to, nonce.wrapping_add(1), RST)?, tunnel_to)
+}
+
+fn routed(from: Ipv4Addr, mut packet: Vec<u8>, tunnel_to: Option<Ipv4Addr>) -> Result<Outgoing, WireError> {
     if let Some(member) = tunnel_to {
         packet = Ipv4::new(from, member, TUNNEL).packet(&packet)?;
     }
@@ -67,6 +75,11 @@ impl Ipv6Tunnel {
     /// A SYN to a group's IPv6 address, with the nonce as its sequence number.
     pub fn syn(self, group: SocketAddrV6, nonce: u32) -> Result<Outgoing, WireError> {
         self.segment(group, nonce, Tcp::SYN)
+    }
+
+    /// The reset that ends the half-open connection of such a SYN.
+    pub fn reset(self, group: SocketAddrV6, nonce: u32) -> Result<Outgoing, WireError> {
+        self.segment(group, nonce.wrapping_add(1), Tcp::RST)
     }
 
     /// The reset for a punted frame, if that is a member's segment in such a tunnel, and no reset itself.
@@ -150,8 +163,8 @@ pub enum CheckReply<'a> {
     Accepted(u32),
     /// A reset, with the same.
     Reset(u32),
-    /// Another segment to [`CHECK_PORT`].
-    Segment,
+    /// Another segment to [`CHECK_PORT`], with the same. A server sends one if an earlier check is still half open.
+    Segment(u32),
     /// A datagram to [`CHECK_PORT`], with its source.
     Datagram(SocketAddrV4),
     /// A returned [`query`].
@@ -176,7 +189,7 @@ impl<'a> CheckReply<'a> {
         match header.flags & (Tcp::SYN | Tcp::RST | Tcp::ACK) {
             flags if flags == Tcp::SYN | Tcp::ACK => Self::Accepted(nonce),
             flags if flags == Tcp::RST | Tcp::ACK => Self::Reset(nonce),
-            _ => Self::Segment,
+            _ => Self::Segment(nonce),
         }
     }
 
@@ -221,6 +234,14 @@ mod tests {
 
     const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 1);
     const SERVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(203, 0, 113, 7), 80);
+
+    #[test]
+    fn a_reset_has_the_sequence_number_that_the_half_open_server_expects() {
+        let frame = reset(GATEWAY, SERVER, u32::MAX, None).unwrap().frame;
+        let packet = Ipv4::parse(Ethernet::parse(&frame).unwrap().1).unwrap();
+        let segment = Tcp::parse(packet.payload).unwrap().header;
+        assert_eq!((segment.src_port, segment.flags, segment.sequence), (CHECK_PORT, Tcp::RST, 0));
+    }
 
     #[test]
     fn refusals_of_checks_are_recognised_at_any_length() {

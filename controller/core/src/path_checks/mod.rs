@@ -261,6 +261,15 @@ impl<K: Ord + Copy> PathChecks<K> {
         self.owner_of(nonce).filter(|key| self.targets.get(key).is_some_and(|target| target.nonce == nonce))
     }
 
+    /// The nonces of a target's latest checks and of those before, if the check that was due last repeats an unanswered one.
+    pub fn repeated_nonces(&self, key: &K) -> Option<[u32; 2]> {
+        let target = self.targets.get(key)?;
+        match target.state {
+            State::Up | State::Checking { sent: 0 | 1, .. } => None,
+            _ => Some([target.nonce, target.nonce.wrapping_sub(TARGET_BITS + 1)]),
+        }
+    }
+
     /// The target of any series with this nonce.
     pub fn owner_of(&self, nonce: u32) -> Option<K> {
         self.by_nonce.get(&(nonce & TARGET_BITS)).copied()

@@ -133,6 +133,19 @@ fn an_answer_counts_once() {
 }
 
 #[test]
+fn only_a_repeated_check_names_the_nonces_that_may_be_half_open() {
+    let mut rig = Rig::new(1, true, Some(ms(2)));
+    let earlier = rig.checks.targets[&0].nonce;
+    rig.round_trip = None;
+    rig.checks.suspect(rig.now, 0, Suspicion::Silence);
+
+    rig.run(ms(1));
+    assert_eq!(rig.checks.repeated_nonces(&0), None);
+    rig.run(PATIENCE / 2);
+    assert_eq!(rig.checks.repeated_nonces(&0), Some([rig.checks.targets[&0].nonce, earlier]));
+}
+
+#[test]
 fn a_refuted_error_makes_further_ones_count_as_silence() {
     let mut rig = Rig::new(1, false, Some(ms(2)));
     rig.checks.suspect(rig.now, 0, Suspicion::Error);

@@ -148,6 +148,12 @@ impl Prober {
         };
         let changed = peer.reply(now, sequence, sample, window).ok_or(unexpected)?;
         self.version += u64::from(changed);
+
+        // Nobody watches an unreachable peer, so the further replies of its return would take seconds.
+        if !peer.is_reachable() {
+            peer.next_probe = peer.next_probe.min(now + self.timers.watch_interval);
+        }
+
         // The first reply after all peers were silent: replies from other peers may follow at once.
         let silence = heard.map_or(Duration::ZERO, |heard| now.saturating_sub(heard));
         if silence > 3 * self.timers.watch_interval + MIN_ALLOWANCE {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use dmux_p4rt::p4::v1::DigestList;
 use dmux_tables::SuspicionDigest;
+use dmux_wire::WireError;
 use dmux_wire::failed_checks::FailedChecks;
 use dmux_wire::internal::{INNER_PREFIX, twin};
 
 use crate::actor::context::Context;
-use crate::arp_icmp;
+use crate::arp_icmp::{self, Outgoing};
 use crate::groups::Members;
 use crate::internal::Ipv6View;
 use crate::internal::path_checks::frames::{self, CheckReply, Ipv6Tunnel};
@@ -35,6 +36,28 @@ struct ServerPath {
     transport: Transport,
     /// With direct server return, the group's address inside the tunnel.
     direct: Option<SocketAddr>,
+}
+
+impl ServerPath {
+    fn syn(self, cx: &Context, nonce: u32) -> Result<Outgoing, WireError> {
+        match self.direct {
+            None => frames::syn(source(cx), self.server, nonce, None),
+            Some(SocketAddr::V4(group)) => frames::syn(source(cx), group, nonce, Some(*self.server.ip())),
+            Some(SocketAddr::V6(group)) => self.ipv6_tunnel(cx).syn(group, nonce),
+        }
+    }
+
+    fn reset(self, cx: &Context, nonce: u32) -> Result<Outgoing, WireError> {
+        match self.direct {
+            None => frames::reset(source(cx), self.server, nonce, None),
+            Some(SocketAddr::V4(group)) => frames::reset(source(cx), group, nonce, Some(*self.server.ip())),
+            Some(SocketAddr::V6(group)) => self.ipv6_tunnel(cx).reset(group, nonce),
+        }
+    }
+
+    fn ipv6_tunnel(self, cx: &Context) -> Ipv6Tunnel {
+        Ipv6Tunnel { gateway: cx.config.gateway.address, member: *self.server.ip() }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -165,7 +188,13 @@ impl MemberChecking {
                 self.checks.on_unnumbered_answer(now, ServerPath { server, transport: Transport::Udp, direct: None });
             }
             CheckReply::Undeliverable { to, .. } => self.suspect(now, to, Suspicion::Error),
-            CheckReply::Segment => self.reset(cx, frame, None),
+            CheckReply::Segment(nonce) => {
+                let path = self.checks.owner_of(nonce);
+                if let Some(path) = path {
+                    self.checks.on_traffic(now, path);
+                }
+                self.reset(cx, frame, path);
+            }
             CheckReply::HasMember { .. } | CheckReply::Swept => {}
         }
     }
@@ -215,13 +244,17 @@ impl MemberChecking {
 
     fn send_check(&self, cx: &mut Context, path: ServerPath, nonce: u32) {
         let Some(checked) = self.servers.get(&path) else { return };
-        let from = source(cx);
-        let frame = match (path.transport, path.direct) {
-            (Transport::Udp, _) => frames::question(from, path.server, &checked.question),
-            (Transport::Tcp, None) => frames::syn(from, path.server, nonce, None),
-            (Transport::Tcp, Some(SocketAddr::V4(group))) => frames::syn(from, group, nonce, Some(*path.server.ip())),
-            (Transport::Tcp, Some(SocketAddr::V6(group))) => {
-                Ipv6Tunnel { gateway: cx.config.gateway.address, member: *path.server.ip() }.syn(group, nonce)
+        let frame = match path.transport {
+            Transport::Udp => frames::question(source(cx), path.server, &checked.question),
+            Transport::Tcp => {
+                // Linux answers the SYNs for a half-open connection only twice a second. So after one lost answer or
+                // reset, a whole series could stay without an answer.
+                for half_open in self.checks.repeated_nonces(&path).into_iter().flatten() {
+                    if let Ok(reset) = path.reset(cx, half_open) {
+                        cx.send(&reset);
+                    }
+                }
+                path.syn(cx, nonce)
             }
         };
         match frame {

@@ -105,6 +105,19 @@ fn forged_replayed_and_foreign_replies_are_refused() {
 }
 
 #[test]
+fn a_peer_that_is_not_watched_returns_as_quickly_as_a_watched_one() {
+    let mut p = prober();
+    let back = ms(1_000);
+    p.assume_unreachable(B);
+    assert!(!p.view()[&B].reachable);
+
+    for reply in 0..RECOVERY_REPLIES {
+        answered(&mut p, back + ProbeTimers::default().watch_interval * reply, 100);
+    }
+    assert!(p.view()[&B].reachable);
+}
+
+#[test]
 fn outstanding_probes_are_bounded() {
     let mut p = prober();
     for n in 0..2 * MAX_OUTSTANDING as u64 {
