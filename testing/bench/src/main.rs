@@ -37,6 +37,7 @@ mod flow_lifetime_tests;
 mod gateway;
 mod generator;
 mod groups;
+mod hardships;
 mod health;
 mod hosts;
 mod ipv6;
@@ -85,7 +86,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::gateway::Pipeline;
-use crate::page::Run;
+use crate::page::{Chapter, Run};
 use crate::table::Section;
 use crate::veth::{Subject, capacity};
 
@@ -108,7 +109,8 @@ pub struct Options {
     /// Measure only these sections; docs/benchmarks.md is then left alone, except with --fill
     #[arg(long, value_enum, value_name = "SECTION", value_delimiter = ',')]
     only: Vec<Name>,
-    /// With `--only leases`: write that section's tables to docs/benchmarks.md, and leave the other tables alone
+    /// With `--only leases` or `--only failover,peering,health,routing,hardships`: write their tables to docs/benchmarks.md,
+    /// and leave the other tables alone
     #[arg(long, requires = "only", conflicts_with_all = ["quick", "out"])]
     fill: bool,
     /// Short runs, one repetition, to check that everything works; docs/benchmarks.md is left alone
@@ -254,6 +256,14 @@ enum Internal {
         #[arg(long)]
         quick: bool,
     },
+    /// A trial of the section hardships, inside a network namespace.
+    Hardship {
+        trial: usize,
+        #[arg(long)]
+        dir: PathBuf,
+        #[arg(long)]
+        quick: bool,
+    },
     /// A part of the section routing, inside a network namespace.
     Routing {
         #[arg(value_enum)]
@@ -358,6 +368,8 @@ enum Name {
     Health,
     /// Routes of FRR and BIRD to a gateway that fails, restarts or is drained, and on a busy machine
     Routing,
+    /// False failovers and recovery of each service on slow lines, under floods and on busy CPUs (needs root, nft and BIRD)
+    Hardships,
     /// nginx and a DNS server in anycast groups, behind nftables, and directly
     Services,
     /// `dmux apply` and `export` with 100,000 groups, and `dmux status` with 1,000 gateways
@@ -367,6 +379,9 @@ enum Name {
 }
 
 impl Name {
+    /// The sections of the tables under "Failover".
+    const OF_FAILOVER: [Self; 5] = [Self::Failover, Self::Peering, Self::Health, Self::Routing, Self::Hardships];
+
     /// Whether a whole run has the section. The others are for work on their subject.
     fn is_on_page(self) -> bool {
         !matches!(self, Self::FlowCache | Self::Scale | Self::Meters | Self::VethRouter | Self::Dashboard)
@@ -390,6 +405,7 @@ fn main() -> Result<()> {
             leases::run(switch, &pipeline, &dir, quick)
         }
         Some(Command::Internal(Internal::Joined { dir, quick })) => joined::run(&dir, quick),
+        Some(Command::Internal(Internal::Hardship { trial, dir, quick })) => hardships::run(trial, &dir, quick),
         Some(Command::Internal(Internal::Routing { part, pipeline, busy_minutes, quick })) => {
             routing::run(part, &pipeline, quick, busy_minutes)
         }
@@ -441,8 +457,9 @@ fn last_results() -> Result<PathBuf> {
 
 fn bench(options: &Options) -> Result<()> {
     ensure!(
-        !options.fill || options.only == [Name::Leases],
-        "--fill needs `--only leases`: the other tables share the conditions of one whole run"
+        !options.fill || options.only == [Name::Leases] || options.only == Name::OF_FAILOVER,
+        "--fill needs `--only leases` or `--only failover,peering,health,routing,hardships`: the other tables share the \
+         conditions of one whole run"
     );
 
     let root = root();
@@ -498,6 +515,7 @@ fn bench(options: &Options) -> Result<()> {
             Name::Failover => ("failover, three sites", failover::measure(options, dir.path())),
             Name::Health => (health::TITLE, health::measure(options, dir.path())),
             Name::Routing => (routing::TITLE, routing::measure(options)),
+            Name::Hardships => (hardships::TITLE, Ok(hardships::measure(options, dir.path()))),
             Name::Services => (services::TITLE, services::measure(options, dir.path())),
             Name::Commands => (commands::TITLE, commands::measure(options, dir.path())),
             Name::Dashboard => (dashboard::TITLE, dashboard::measure(options, &root, dir.path())),
@@ -519,7 +537,8 @@ fn bench(options: &Options) -> Result<()> {
         run.publish(&root)?;
         println!("written to docs/benchmarks.md");
     } else if options.fill {
-        Run { conditions, sections }.publish_leases(&root)?;
+        let chapter = if options.only == [Name::Leases] { Chapter::Leases } else { Chapter::Failover };
+        Run { conditions, sections }.publish_chapter(&root, chapter)?;
         println!("written to docs/benchmarks.md");
     }
     Ok(())

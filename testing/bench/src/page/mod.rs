@@ -1,7 +1,7 @@
 //! Fills the tables of docs/benchmarks.md and of the README with the results of one run.
 //!
 //! A page marks a generated part by `<!-- NAME -->` and `<!-- end -->`. `tables.txt` has the rows of each name,
-//! except for the grids of the section leases.
+//! except for the grids of the sections leases and hardships.
 
 mod drawing;
 
@@ -10,13 +10,22 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::leases;
 use crate::table::{Cell, NOT_MEASURED, Row, Section, escape, number};
+use crate::{hardships, leases};
 
 const TABLES: &str = include_str!("tables.txt");
 const SUMMARY: &str = "summary";
 const END: &str = "<!-- end -->";
 const PAGE: &str = "docs/benchmarks.md";
+/// The tables of [`Chapter::Failover`] in `tables.txt`.
+const FAILOVER_TABLES: [&str; 3] = ["failover", "members", "routes"];
+
+/// A part of the page that states its own conditions, because it can be measured again alone.
+#[derive(Debug, Clone, Copy)]
+pub enum Chapter {
+    Leases,
+    Failover,
+}
 
 /// The results of a run.
 #[derive(Serialize, Deserialize)]
@@ -120,27 +129,45 @@ impl Run {
         for table in lines().chunk_by(|a, b| a.table == b.table) {
             page = replace_part(&page, table[0].table, &self.table(table))?;
         }
-        self.fill_leases(&page)
+        self.fill_failover(&self.fill_leases(&page)?)
     }
 
-    /// The section leases states its own conditions, because it can be measured again alone.
-    fn fill_leases(&self, page: &str) -> Result<String> {
-        let section = self.sections.iter().find(|section| section.title == leases::TITLE);
-        let rows = section.map(|section| section.rows.as_slice()).unwrap_or_default();
+    /// Empty if the run lacks the section.
+    fn rows_of(&self, title: &str) -> &[Row] {
+        let section = self.sections.iter().find(|section| section.title == title);
+        section.map(|section| section.rows.as_slice()).unwrap_or_default()
+    }
 
-        let run = format!("The run of these tables: {}.\n", self.conditions.join(",\n"));
-        let mut page = replace_part(page, "leases-run", &run)?;
-        for (name, table) in leases::tables(rows) {
+    fn conditions_of_chapter(&self) -> String {
+        format!("The run of these tables: {}.\n", self.conditions.join(",\n"))
+    }
+
+    fn fill_leases(&self, page: &str) -> Result<String> {
+        let mut page = replace_part(page, "leases-run", &self.conditions_of_chapter())?;
+        for (name, table) in leases::tables(self.rows_of(leases::TITLE)) {
             page = replace_part(&page, name, &table)?;
         }
         Ok(page)
     }
 
-    /// Writes only the tables of the section leases.
-    pub fn publish_leases(&self, root: &Path) -> Result<()> {
+    fn fill_failover(&self, page: &str) -> Result<String> {
+        let mut page = replace_part(page, "failover-run", &self.conditions_of_chapter())?;
+        for name in FAILOVER_TABLES {
+            let lines: Vec<_> = lines().into_iter().filter(|line| line.table == name).collect();
+            page = replace_part(&page, name, &self.table(&lines))?;
+        }
+        replace_part(&page, "hardships", &hardships::table(self.rows_of(hardships::TITLE)))
+    }
+
+    /// Writes only the tables of one chapter.
+    pub fn publish_chapter(&self, root: &Path, chapter: Chapter) -> Result<()> {
         let file = root.join(PAGE);
         let page = std::fs::read_to_string(&file).with_context(|| format!("{PAGE} cannot be read"))?;
-        std::fs::write(&file, self.fill_leases(&page)?).with_context(|| format!("{PAGE} cannot be written"))
+        let page = match chapter {
+            Chapter::Leases => self.fill_leases(&page)?,
+            Chapter::Failover => self.fill_failover(&page)?,
+        };
+        std::fs::write(&file, page).with_context(|| format!("{PAGE} cannot be written"))
     }
 
     /// Writes the page, its drawing, and the README's rows.
@@ -239,7 +266,7 @@ mod tests {
         assert!(page.contains(", 1/s | 2,000 (1,000–3,000) | BMv2: 5,000 | 2.5 × worse |"), "{page}");
         let missing = |text: &str| text.lines().filter(|line| line.contains(NOT_MEASURED)).count();
         let of_leases: usize = leases::tables(&[]).iter().map(|(_, table)| missing(table)).sum();
-        assert_eq!(missing(&page), lines().len() - 1 + of_leases);
+        assert_eq!(missing(&page), lines().len() - 1 + of_leases + missing(&hardships::table(&[])));
     }
 
     #[test]

@@ -32,6 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub enum Part {
     /// A switch is killed or stopped, or its machine falls silent
     Failures,
+    /// The switch of one of two gateways is stopped
+    Hang,
     /// A controller is killed and restarted
     Restarts,
     /// Gateways are drained while a router sends pings
@@ -94,6 +96,7 @@ fn in_child(options: &Options, part: Part) -> Result<PartResults> {
 pub fn run(part: Part, pipeline: &Path, quick: bool, busy_minutes: f64) -> Result<()> {
     let results = match part {
         Part::Failures => parts::failures(pipeline, quick),
+        Part::Hang => parts::hang(pipeline, quick),
         Part::Restarts => parts::restarts(pipeline, quick),
         Part::Draining => parts::draining(pipeline, quick),
         Part::Busy => parts::busy(pipeline, busy_minutes),

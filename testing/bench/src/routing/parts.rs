@@ -11,8 +11,10 @@ use anyhow::{Context, Result, ensure};
 use dmux_api::states::AnnouncementState;
 use dmux_lab::wait::until;
 
+use super::network::gateway_address;
 use super::pings::Pings;
 use super::routers::{Bfd, RouterKind, Software};
+use super::routes::PREFIX;
 use super::site::Site;
 use super::{PATIENCE, PartResults};
 use crate::machine;
@@ -53,7 +55,7 @@ impl Failure {
     fn describe(self) -> (&'static str, f64) {
         match self {
             Self::SwitchKilled => ("switch killed", 250.0),
-            Self::SwitchStopped => ("switch stopped (SIGSTOP)", 600.0),
+            Self::SwitchStopped => ("switch stopped (SIGSTOP)", 3_500.0),
             Self::Silence => ("machine silent, its links up", 450.0),
         }
     }
@@ -112,6 +114,35 @@ pub fn failures(pipeline: &Path, quick: bool) -> Result<PartResults> {
         repetitions(quick)
     ));
     Ok(results)
+}
+
+/// Times from the stop of a gateway's switch until a router's kernel sends all packets to the site's other gateway.
+pub fn hang(pipeline: &Path, quick: bool) -> Result<PartResults> {
+    const LIMIT_MS: f64 = 600.0;
+
+    let mut site = Site::start(pipeline, &[1, 2], &installed(&[(Software::Frr, Bfd::Off)]))?;
+    let mut times = Vec::new();
+    for repetition in 0..repetitions(quick) {
+        site.until_announced()?;
+        let router = site.routers.first().context("FRR is not installed")?;
+        let next_hops = || router.machine.ip(&format!("route show {PREFIX}"));
+        let hung = format!("via {} ", gateway_address(1));
+        until(PATIENCE, "FRR uses the first gateway", || next_hops().ok()?.find(&hung))?;
+
+        // Vary the failure's phase relative to the test frames.
+        thread::sleep(Duration::from_millis(u64::from(repetition * 37 % 100)));
+        let gateway = site.gateways.first_mut().context("a site without a gateway")?;
+        let event = gateway.stop_switch()?;
+        let change = until(PATIENCE, "FRR changes its route", || router.routes.since(event).first().copied())?;
+        until(PATIENCE, "FRR has a new route", || router.routes.exists().then_some(()))?;
+        ensure!(!next_hops()?.contains(&hung), "FRR's new route leads to the hung switch");
+
+        times.push((change.at - event).as_secs_f64() * 1e3);
+        gateway.restart()?;
+    }
+
+    let what = "one of two switches stopped (SIGSTOP) → FRR uses only the other";
+    Ok(PartResults { rows: vec![Row::limited(what, "ms", Cell::samples(times), LIMIT_MS)], notes: Vec::new() })
 }
 
 /// Route changes while a controller is killed and restarted.
