@@ -82,7 +82,7 @@ pub mod internal {
         pub use crate::agent::device::DEVICE;
         pub use crate::agent::drops::{DropCause, DropCount, DropLog, DropReason};
         pub use crate::agent::kept_listeners::KeptListeners;
-        pub use crate::agent::map::Directions;
+        pub use crate::agent::map::{Directions, OwnPorts, OwnServer};
         pub use crate::agent::port_question::PortState;
         pub use crate::agent::relay::run_relay;
         pub use crate::agent::status::{RelayStatus, TunnelStatus};
@@ -96,7 +96,9 @@ pub mod internal {
 
     /// dmux's rules in a host's firewall.
     pub mod firewall {
-        pub use crate::firewall::{Firewall, FirewallFault, GROUP_DEVICES, Guard, Needs, guard, remove_rules};
+        pub use crate::firewall::{
+            Firewall, FirewallFault, GROUP_DEVICES, Guard, Needs, guard, has_allow_list, remove_rules,
+        };
     }
 
     /// The daemon of `dmux member`.

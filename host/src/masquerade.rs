@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::nftables::{Expression, Hook, OwnedRule};
+use crate::nftables::{Expression, Hook, Match, OwnedRule, Rule};
 
 const SETTINGS: &str = "/proc/sys/net/ipv6/conf";
 
@@ -16,15 +16,9 @@ pub struct Masquerade {
 
 impl Masquerade {
     pub fn new(device: &str) -> io::Result<Self> {
-        let index = dmux_kernel::link::index_of(device).ok_or(io::ErrorKind::NotFound)?.to_ne_bytes();
-        let rule = [
-            Expression::Meta(libc::NFT_META_IIF),
-            Expression::Compare(libc::NFT_CMP_EQ, &index),
-            Expression::Meta(libc::NFT_META_OIF),
-            Expression::Compare(libc::NFT_CMP_NEQ, &index),
-            Expression::Masquerade,
-        ];
-        Ok(Self { _rule: OwnedRule::new(device, Hook::Ipv6SourceNat, &rule)? })
+        dmux_kernel::link::index_of(device).ok_or(io::ErrorKind::NotFound)?;
+        let rule = Rule::matching(&[Match::FromDevice(device), Match::NotToDevice(device)], Expression::Masquerade);
+        Ok(Self { _rule: OwnedRule::chain(&format!("dmux-nat-{device}"), Hook::Ipv6SourceNat, &[rule])? })
     }
 }
 

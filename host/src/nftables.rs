@@ -2,6 +2,8 @@
 //! messages of netfilter, so they are built here.
 
 pub(crate) mod foreign;
+mod matches;
+pub(crate) mod selector;
 
 use std::ffi::c_int;
 use std::io;
@@ -11,6 +13,7 @@ use netlink_packet_core::{
     DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NetlinkSerializable,
 };
 
+pub(crate) use self::matches::Match;
 use self::nf_tables::*;
 
 /// Constants of linux/netfilter/nf_tables.h that `libc` lacks.
@@ -61,17 +64,16 @@ mod nf_tables {
     pub(super) const NFTA_FIB_RESULT: u16 = 2;
     pub(super) const NFTA_FIB_FLAGS: u16 = 3;
     pub(super) const NFTA_MATCH_NAME: u16 = 1;
-    pub(super) const NFTA_MATCH_REV: u16 = 2;
     pub(super) const NFTA_MATCH_INFO: u16 = 3;
+    pub(super) const NFT_FIB_RESULT_OIF: i32 = 1;
     pub(super) const NFT_FIB_RESULT_ADDRTYPE: i32 = 3;
+    pub(super) const NFTA_FIB_F_SADDR: i32 = 1;
     pub(super) const NFTA_FIB_F_DADDR: i32 = 2;
+    pub(super) const NFTA_FIB_F_IIF: i32 = 8;
     pub(super) const NFT_EXTHDR_OP_TCPOPT: i32 = 1;
     /// The kernel removes the table when the socket that created it is closed (Linux 5.12).
     pub(super) const NFT_TABLE_F_OWNER: i32 = 2;
 }
-
-/// Of linux/netfilter/xt_physdev.h.
-const XT_PHYSDEV_OP_BRIDGED: u8 = 0x04;
 
 /// The register that the expressions of a rule use.
 const REGISTER: c_int = libc::NFT_REG_1;
@@ -83,7 +85,10 @@ pub(crate) enum Hook {
     Ipv4Output,
     /// All received IP packets.
     Prerouting,
-    /// The first packets of IPv6 connections, for a change of their source.
+    /// All received IPv4 packets.
+    Ipv4Prerouting,
+    /// The first packets of connections, for a change of their source.
+    Ipv4SourceNat,
     Ipv6SourceNat,
     /// IPv6 packets that the kernel forwards.
     Ipv6Forward,
@@ -95,6 +100,8 @@ impl Hook {
         match self {
             Self::Ipv4Output => (libc::NFPROTO_IPV4, libc::NF_INET_LOCAL_OUT, "output"),
             Self::Prerouting => (libc::NFPROTO_INET, libc::NF_INET_PRE_ROUTING, "input"),
+            Self::Ipv4Prerouting => (libc::NFPROTO_IPV4, libc::NF_INET_PRE_ROUTING, "prerouting"),
+            Self::Ipv4SourceNat => (libc::NFPROTO_IPV4, libc::NF_INET_POST_ROUTING, "postrouting"),
             Self::Ipv6SourceNat => (libc::NFPROTO_IPV6, libc::NF_INET_POST_ROUTING, "postrouting"),
             Self::Ipv6Forward => (libc::NFPROTO_IPV6, libc::NF_INET_FORWARD, "forward"),
         }
@@ -123,6 +130,8 @@ pub(crate) enum Expression<'a> {
     },
     /// Loads the type of the destination address, such as `RTN_LOCAL`, in the machine's byte order.
     DestinationType,
+    /// Loads the index of the incoming device if the route to the source leads through it, and otherwise 0.
+    ReversePath,
     /// Loads a constant.
     Immediate(&'a [u8]),
     /// Keeps only these bits.
@@ -135,8 +144,6 @@ pub(crate) enum Expression<'a> {
         offset: c_int,
         length: c_int,
     },
-    /// Ends the rule unless the packet only passes between two ports of a bridge. Requires xt_physdev.
-    IsBridged,
     Accept,
     Drop,
     Masquerade,
@@ -171,14 +178,8 @@ impl Expression<'_> {
             }
             Self::NetworkHeader { offset, length } => payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, length),
             Self::TransportHeader { offset, length } => payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length),
-            Self::DestinationType => expression(
-                "fib",
-                &[
-                    register(NFTA_FIB_DREG),
-                    number(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE),
-                    number(NFTA_FIB_FLAGS, NFTA_FIB_F_DADDR),
-                ],
-            ),
+            Self::DestinationType => route_lookup(NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_DADDR),
+            Self::ReversePath => route_lookup(NFT_FIB_RESULT_OIF, NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF),
             Self::Immediate(bytes) => {
                 expression("immediate", &[register(NFTA_IMMEDIATE_DREG), value(NFTA_IMMEDIATE_DATA, bytes)])
             }
@@ -206,7 +207,6 @@ impl Expression<'_> {
                     register(NFTA_EXTHDR_SREG),
                 ],
             ),
-            Self::IsBridged => is_bridged(),
             Self::Accept => verdict(libc::NF_ACCEPT),
             Self::Drop => verdict(libc::NF_DROP),
             Self::Masquerade => expression("masq", &[]),
@@ -214,13 +214,9 @@ impl Expression<'_> {
     }
 }
 
-/// `-m physdev --physdev-is-bridged` of iptables, for which nftables has no expression of its own.
-fn is_bridged() -> DefaultNla {
-    // `struct xt_physdev_info`: two names of interfaces with their masks, the inverted tests, and the tests.
-    let mut info = vec![0; 4 * libc::IFNAMSIZ];
-    info.extend([0, XT_PHYSDEV_OP_BRIDGED]);
-    let info = DefaultNla::new(NFTA_MATCH_INFO, info);
-    expression("match", &[text(NFTA_MATCH_NAME, "physdev"), number(NFTA_MATCH_REV, 0), info])
+fn route_lookup(result: c_int, flags: c_int) -> DefaultNla {
+    let attributes = [number(NFTA_FIB_DREG, REGISTER), number(NFTA_FIB_RESULT, result), number(NFTA_FIB_FLAGS, flags)];
+    expression("fib", &attributes)
 }
 
 /// The encoded expressions of a rule.
@@ -229,8 +225,18 @@ pub(crate) struct Rule(DefaultNla);
 
 impl Rule {
     pub(crate) fn new(expressions: &[Expression<'_>]) -> Self {
-        let expressions: Vec<_> = expressions.iter().map(|expression| expression.attribute()).collect();
-        Self(nested(NFTA_RULE_EXPRESSIONS, &expressions))
+        Self::with(&[], expressions)
+    }
+
+    /// The rule that takes one action on the packets for which all matches hold.
+    pub(crate) fn matching(matches: &[Match<'_>], action: Expression<'_>) -> Self {
+        Self::with(matches, &[action])
+    }
+
+    pub(crate) fn with(matches: &[Match<'_>], expressions: &[Expression<'_>]) -> Self {
+        let mut attributes: Vec<_> = matches.iter().flat_map(|one| one.attributes()).collect();
+        attributes.extend(expressions.iter().map(|expression| expression.attribute()));
+        Self(nested(NFTA_RULE_EXPRESSIONS, &attributes))
     }
 }
 
@@ -241,15 +247,17 @@ pub(crate) struct OwnedRule {
 }
 
 impl OwnedRule {
-    /// Adds the table `name`, which must not exist, with a rule. Requires CAP_NET_ADMIN, and Linux 5.12 with nftables.
+    /// Adds a table whose name begins with `name`, with a rule. Requires CAP_NET_ADMIN, and Linux 5.12 with nftables.
     pub(crate) fn new(name: &str, hook: Hook, expressions: &[Expression<'_>]) -> io::Result<Self> {
         Self::chain(name, hook, &[Rule::new(expressions)])
     }
 
     /// As [`new`](Self::new), with at least one rule. They apply in this order.
     pub(crate) fn chain(name: &str, hook: Hook, rules: &[Rule]) -> io::Result<Self> {
+        // A ruleset that the owner has saved earlier has this table too, and would not load while it exists under that name.
+        let name = format!("{name}-{:08x}", rand::random::<u32>());
         let socket = Netlink::open(libc::NETLINK_NETFILTER)?;
-        socket.request(&batch(&new_table(name, NFT_TABLE_F_OWNER, hook, rules)))?;
+        socket.request(&batch(&new_table(&name, NFT_TABLE_F_OWNER, hook, rules)))?;
         Ok(Self { _socket: socket })
     }
 }
@@ -282,7 +290,7 @@ fn delete_table(name: &str, hook: Hook, flags: u16) -> Vec<u8> {
 
 /// The messages that create a table with one chain.
 fn new_table(name: &str, table_flags: c_int, hook: Hook, rules: &[Rule]) -> Vec<u8> {
-    let kind = if hook == Hook::Ipv6SourceNat { "nat" } else { "filter" };
+    let kind = if matches!(hook, Hook::Ipv4SourceNat | Hook::Ipv6SourceNat) { "nat" } else { "filter" };
     let (family, hook, chain_name) = hook.parts();
     // The priority is after that of connection tracking.
     let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, libc::NF_IP_PRI_MANGLE)];

@@ -58,7 +58,7 @@ pub async fn serve(
     let adapter = Arc::new(Adapter::new(settings));
     let service = Service::new(Arc::clone(&adapter));
     tokio::select! {
-        served = serve_p4runtime(service, &adapter.controllers, listener, acceptor, shutdown) => served,
+        served = serve_p4runtime(service, &adapter.controllers, listener.into(), acceptor, shutdown) => served,
         never = adapter.stay_connected() => match never {},
     }
 }

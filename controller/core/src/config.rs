@@ -323,7 +323,10 @@ impl ControllerConfig {
     /// Parses and checks the text of a file without [`RoutingConfig`]; [`ConfigFile`] reads all files. `path` is for
     /// messages and is the base of relative paths.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
-        let ConfigFile { controller, routing, peering, issuer } = ConfigFile::parse(text, path)?;
+        let ConfigFile { controller, routing, peering, issuer, admin_group } = ConfigFile::parse(text, path)?;
+        if admin_group.is_some() {
+            return Err(ConfigError::Value { path: path.to_owned(), text: "this program has no admin_group".into() });
+        }
         if routing != RoutingConfig::default() || peering.is_some() || issuer.is_some() {
             let text =
                 "this program uses neither [announce], [peering], [issuer] nor `address` of next hops or ports".into();

@@ -7,6 +7,7 @@ use crate::model::Fingerprint;
 
 pub use crate::admission::Refused;
 pub use crate::admission::expiry::{SITE_AUTHORITY, SeenCertificate, is_of_site, warn_from};
+pub use crate::model::certified::{AuthorityRecord, Certified};
 pub use crate::model::format::{decode, encode};
 pub use crate::model::ipv6::{Ipv6View, scope_command};
 pub use crate::model::policy::{PolicyEffect, is_automatic};
@@ -31,6 +32,7 @@ pub mod change_log {
 }
 
 pub mod machines {
+    pub use crate::model::machines::hosts::MAX_SUBNETS;
     pub use crate::model::machines::invitations::TokenMaker;
     pub use crate::model::machines::member_grants::MemberGrants;
     pub use crate::model::machines::removal::RemovedMachine;

@@ -22,7 +22,7 @@ pub(super) enum TrustChange {
 pub(super) struct Trust {
     gateway: GatewayId,
     from_files: Authorities,
-    /// The CAs of revoked and removed gateways.
+    /// The CAs of revoked and removed gateways, and the revoked keys.
     ended: BTreeSet<Fingerprint>,
     /// The revoked and removed keys, only to notice their changes.
     refused_keys: Vec<Fingerprint>,

@@ -8,6 +8,7 @@
 //! ```
 
 mod descriptions;
+mod memberships;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -30,6 +31,7 @@ use tonic::metadata::MetadataValue;
 
 pub(super) use descriptions::describe;
 
+use self::memberships::RecentMemberships;
 use super::backend;
 use super::refusals::status_with_name;
 use crate::actor::clock::WallClock;
@@ -78,10 +80,11 @@ const DRY_RUN_CALLS: [&str; 30] = [
     "WithdrawGroup",
     "WithdrawInvitation",
 ];
-/// Calls that are not logged: routers, members and pings make them all the time, and they are not changes by an
-/// operator.
+/// Calls that are no changes by an operator: routers, members and pings make them all the time.
 const UNLOGGED_CALLS: [&str; 9] =
     ["AwaitMetalink", "Backup", "Deregister", "Join", "Keepalive", "Leave", "Probe", "Register", "Serve"];
+/// Those of them that are logged unless they repeat the last call about their member.
+const MEMBER_CALLS: [&str; 2] = ["Join", "Leave"];
 /// Maximum number of entries in the answer to a dry run.
 const MAX_NAMED: usize = 16;
 /// Maximum size of a log file, in bytes. There are two.
@@ -199,7 +202,7 @@ impl DryRun {
 }
 
 /// A line of the audit log.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct LogEntry {
     pub at_ms: u64,
     #[serde(default)]
@@ -219,6 +222,7 @@ pub(crate) struct AuditLayer {
     wall: WallClock,
     /// Locked while a line is written.
     file: Arc<Mutex<PathBuf>>,
+    memberships: Arc<Mutex<RecentMemberships>>,
 }
 
 impl AuditLayer {
@@ -229,7 +233,13 @@ impl AuditLayer {
         inputs: mpsc::Sender<Input>,
     ) -> Self {
         let file = Arc::new(Mutex::new(config.borrow().data.join(FILE)));
-        Self { trial: DryRun { config: config.clone(), inputs }, store, wall: wall.clone(), file }
+        Self {
+            trial: DryRun { config: config.clone(), inputs },
+            store,
+            wall: wall.clone(),
+            file,
+            memberships: Arc::default(),
+        }
     }
 
     pub(crate) fn around<S>(&self, services: S) -> AuditService<S> {
@@ -304,7 +314,8 @@ where
         }
         let by = request.extensions().get::<Operator>().map(|operator| operator.name.clone()).unwrap_or_default();
         let answer = self.services.call(request);
-        if !is_change(&path) {
+        let is_about_member = MEMBER_CALLS.contains(&call.as_str());
+        if !is_change(&path) && !is_about_member {
             let store = self.changing.store.clone();
             return Box::pin(async move {
                 let mut response = answer.await?;
@@ -324,15 +335,12 @@ where
                 let what = std::mem::take(&mut *asked.what.lock());
                 let line =
                     LogEntry { at_ms: changing.wall.unix_ms(), by, call, what, refused: refused.unwrap_or_default() };
-                tracing::info!(
-                    by = line.by,
-                    call = line.call,
-                    what = line.what,
-                    refused = line.refused,
-                    "an operator's change"
-                );
-                // Blocks, but the write is too short to need `spawn_blocking`.
-                changing.record(&line);
+                if !is_about_member || changing.memberships.lock().is_news(&line) {
+                    let LogEntry { by, call, what, refused, .. } = &line;
+                    tracing::info!(by, call, what, refused, "an operator's change");
+                    // Blocks, but the write is too short to need `spawn_blocking`.
+                    changing.record(&line);
+                }
             }
             Ok(response)
         });

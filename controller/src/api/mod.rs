@@ -9,6 +9,7 @@ mod backend;
 pub(crate) mod cluster;
 pub(crate) mod groups;
 mod ipv6_entries;
+mod local_users;
 mod machines;
 pub(crate) mod metrics;
 mod names;

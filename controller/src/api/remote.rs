@@ -28,7 +28,7 @@ use tower_layer::layer_fn;
 use super::audit::AuditLayer;
 use super::status_memory::{MAX_CERTIFICATES, StatusMemory};
 use crate::certificates::{Operator, Role};
-use crate::machines::check_operator;
+use crate::machines::{Authority, check_operator};
 use crate::replicated::Replicated;
 
 /// Maximum number of concurrent calls of one connection.
@@ -86,11 +86,14 @@ impl Remote {
         });
         let refusals = Refusals::default();
         let gateway = self.gateway;
+        let authorities: Arc<[Authority]> =
+            Authority::all_in(shown.client_ca_pem.as_deref().unwrap_or_default()).into();
         let mut server = Server::builder()
             .concurrency_limit_per_connection(MAX_CONCURRENT_CALLS)
             .layer(layer_fn(move |services| PermissionCheck {
                 services,
                 gateway,
+                authorities: authorities.clone(),
                 store: store.clone(),
                 refusals: refusals.clone(),
             }))
@@ -130,12 +133,18 @@ fn remember_expiry(status: &StatusMemory, stream: &dmux_tls::TlsStream<TcpStream
 struct PermissionCheck<S> {
     services: S,
     gateway: GatewayId,
+    authorities: Arc<[Authority]>,
     store: Store<Replicated>,
     refusals: Refusals,
 }
 
 /// Returns the calling operator, if the call is permitted.
-fn authorize(store: &Store<Replicated>, gateway: GatewayId, request: &Request<Body>) -> Result<Operator, Status> {
+fn authorize(
+    store: &Store<Replicated>,
+    gateway: GatewayId,
+    authorities: &[Authority],
+    request: &Request<Body>,
+) -> Result<Operator, Status> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
     let chain = connection.and_then(TlsConnectInfo::peer_certs).unwrap_or_default();
     let shown = chain.first().and_then(|der| Operator::read(der));
@@ -147,7 +156,7 @@ fn authorize(store: &Store<Replicated>, gateway: GatewayId, request: &Request<Bo
             format!("the certificate of {:?} has no role; `dmux ca operator` issues one that has", operator.name);
         return Err(Status::permission_denied(text));
     };
-    if let Err(why) = store.read(|r| check_operator(r, gateway, &operator, &chain)) {
+    if let Err(why) = store.read(|r| check_operator(r, gateway, authorities, &operator, &chain)) {
         return Err(Status::unauthenticated(format!("the key of {:?} {why}", operator.name)));
     }
     let needed = Role::needed_for(request.uri().path());
@@ -172,7 +181,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match authorize(&self.store, self.gateway, &request) {
+        match authorize(&self.store, self.gateway, &self.authorities, &request) {
             Ok(operator) => {
                 request.extensions_mut().insert(operator);
                 Box::pin(self.services.call(request))

@@ -25,6 +25,7 @@ use super::cluster::nodes::NodesService;
 use super::cluster::settings::{MAX_FILES, SettingsService};
 use super::groups::ended_flows::EndedFlowsTask;
 use super::groups::flow_census::FlowCensusTask;
+use super::local_users::LocalUserCheck;
 use super::machines::service::MachinesService;
 use super::peering::PeersService;
 use super::remote::Remote;
@@ -45,6 +46,7 @@ impl DmuxService {
         groups: GroupsService,
     ) {
         let store = self.store.clone();
+        let config = self.current.clone();
         let changing = AuditLayer::new(&self.current, store.clone(), &self.wall, self.inputs.clone());
         let metanets = MetanetApi::new(self.store.clone(), self.config.gateway_id(), self.inputs.clone());
         let within = Duration::from_millis(self.config.timers.propose_ms);
@@ -100,6 +102,7 @@ impl DmuxService {
         };
         let layer = changing.clone();
         let server = tonic::transport::Server::builder()
+            .layer(layer_fn(move |services| LocalUserCheck { services, config: config.clone() }))
             .layer(layer_fn(move |services| layer.around(services)))
             .add_routes(services.clone());
         let here = async {

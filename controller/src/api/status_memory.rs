@@ -17,7 +17,7 @@ use crate::actor::inbox::Input;
 use crate::certificates::Expiry;
 use crate::kernel_rules::MissingRule;
 use crate::machines::Report;
-use crate::machines::internal::AgentFinding;
+use crate::machines::internal::Additions;
 use crate::model::Fingerprint;
 use crate::model::{Destination, Model};
 use crate::replicated::Replicated;
@@ -48,8 +48,8 @@ pub(crate) struct StatusMemory {
     pub(crate) certificates: Mutex<Vec<Expiry>>,
     /// The last report of this site's agent.
     pub(super) agent: Mutex<Option<(Instant, Report)>>,
-    /// The results of that agent's checks, which have come with the report.
-    pub(super) agent_findings: Mutex<Vec<AgentFinding>>,
+    /// What has come with that report, such as the results of the agent's checks.
+    pub(super) agent_additions: Mutex<Additions>,
 }
 
 impl StatusMemory {

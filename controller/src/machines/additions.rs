@@ -1,17 +1,24 @@
 //! What requests have gained since 0.1.1. [`Request`] is released, so it cannot gain fields. The additions share its JSON
 //! object, and a controller of that release ignores them.
 
+use std::net::Ipv6Addr;
+
+use dmux_wire::internal::PortRange;
 use serde::{Deserialize, Serialize};
 
 use super::Request;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Additions {
     /// The machine asks for its own removal. A success is answered like any request of a removed machine.
     pub leaves: bool,
     /// From an agent to the controller of its site: the results of its checks that an operator should see.
     pub findings: Vec<AgentFinding>,
+    /// Likewise: sentences about what is no fault, such as what the machine's owner has opened.
+    pub notes: Vec<String>,
+    /// Likewise: the IPv6 address at which it takes visitors, and the ports that it has opened there.
+    pub ipv6_ports: Option<(Ipv6Addr, Vec<PortRange>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

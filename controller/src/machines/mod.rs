@@ -14,15 +14,13 @@ mod operators;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::io;
 use std::path::Path;
 
 pub(crate) use authority_files::pem_blocks;
 pub use caller::Caller;
 pub use dmux_controller_core::model::machines::*;
-pub(crate) use ended_authorities::EndedAuthorities;
+pub(crate) use ended_authorities::{Authority, EndedAuthorities};
 pub use issuer::{SiteIssuer, create_key};
 pub use messages::*;
 pub(crate) use operators::check_operator;
@@ -68,25 +66,7 @@ pub(crate) fn site_authorities(model: &Model) -> [String; 2] {
 
 /// Writes a file whole or not at all, unless it has this text. It gets the owner of its folder.
 pub fn replace_file(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(());
-    }
-    let beside = path.with_extension(format!("{:x}", crate::random::random_u64()));
-    let write = || {
-        let folder = File::open(path.parent().unwrap_or(Path::new(".")))?;
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
-        let owner = folder.metadata()?;
-        if file.metadata()?.uid() == 0 {
-            fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
-        }
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&beside, path)?;
-        folder.sync_all()
-    };
-    let written = write().inspect_err(|_| drop(fs::remove_file(&beside)));
-    written.map_err(|error| io::Error::new(error.kind(), format!("{}: cannot be written: {error}", path.display())))
+    dmux_kernel::file::replace(path, text.as_bytes(), mode)
 }
 
 fn tls(certificate: rustls_pki_types::CertificateDer<'static>, key: &rcgen::KeyPair) -> io::Result<Tls> {

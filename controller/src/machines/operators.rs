@@ -5,7 +5,7 @@ use rustls_pki_types::CertificateDer;
 use thiserror::Error;
 use x509_parser::parse_x509_certificate;
 
-use super::{EndedAuthorities, Grant};
+use super::{Authority, EndedAuthorities, Grant};
 use crate::certificates::{Operator, Role};
 use crate::internal::is_of_site;
 use crate::internal::machines::{MachinesView, Standing};
@@ -18,14 +18,17 @@ pub(crate) enum OperatorRefusal {
     Revoked,
     #[error("is revoked for good, because its machine was removed")]
     Removed,
+    #[error("has a certificate of a CA that is revoked or removed; get a new certificate")]
+    AuthorityEnded,
     #[error("has not joined with the role in its certificate; ask for a token of `dmux invite operator`")]
     NotGranted,
 }
 
-/// Checks an operator whose certificate chain the listener of gateway `own` has verified against its file of CAs.
+/// Checks an operator whose certificate chain the listener of gateway `own` has verified against its `authorities`.
 pub(crate) fn check_operator(
     model: &Model,
     own: GatewayId,
+    authorities: &[Authority],
     operator: &Operator,
     chain: &[CertificateDer<'_>],
 ) -> Result<(), OperatorRefusal> {
@@ -35,17 +38,18 @@ pub(crate) fn check_operator(
         Standing::Trusted(machine) => machine.grants.iter().filter_map(role_of).max(),
         Standing::Unknown => None,
     };
-    if granted.is_some() && granted >= operator.role {
-        return Ok(());
+
+    // The file may still have the CA of a stolen gateway.
+    let ended = EndedAuthorities::with_revoked(model, own, authorities);
+    if chain.iter().any(|der| ended.have_issued(der)) {
+        return Err(OperatorRefusal::AuthorityEnded);
     }
 
-    // Only a hand-made CA can give a role that the state lacks. The file may still have the CA of a stolen gateway.
-    let ended = EndedAuthorities::of(model, own);
-    for der in chain {
-        let is_from_gateway = parse_x509_certificate(der).is_ok_and(|(_, certificate)| is_of_site(&certificate));
-        if is_from_gateway || ended.have_issued(der) {
-            return Err(OperatorRefusal::NotGranted);
-        }
+    // Only a hand-made CA can give a role that the state lacks.
+    let is_granted = granted.is_some() && granted >= operator.role;
+    let is_from_gateway = |der: &CertificateDer<'_>| parse_x509_certificate(der).is_ok_and(|(_, one)| is_of_site(&one));
+    if !is_granted && chain.iter().any(is_from_gateway) {
+        return Err(OperatorRefusal::NotGranted);
     }
     Ok(())
 }

@@ -105,7 +105,7 @@ impl Cluster {
 
     fn admit_operator(&self, certificate: CertificateDer<'_>) -> Result<(), OperatorRefusal> {
         let operator = Operator::read(&certificate).unwrap();
-        check_operator(&self.model, GatewayId(BERLIN.into()), &operator, &[certificate])
+        check_operator(&self.model, GatewayId(BERLIN.into()), &[], &operator, &[certificate])
     }
 }
 

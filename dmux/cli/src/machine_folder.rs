@@ -10,6 +10,7 @@ use anyhow::Context;
 use dmux_controller::machines::internal::merge_authorities;
 use dmux_controller::machines::{Answer, Caller, Join, Machine, Refused, Request, create_key, replace_file};
 use dmux_controller::peering::Token;
+use dmux_wire::internal::RouterNotice;
 use parking_lot::Mutex;
 
 use crate::input::unix_now;
@@ -21,7 +22,7 @@ const NETWORK: &str = "network.json";
 /// The files with the CAs of controllers, and with those of all other machines.
 const AUTHORITIES: [&str; 2] = ["ca.crt", "operators.crt"];
 /// The only files that a site's answer may write.
-const FROM_SITES: [&str; 4] = [CERTIFICATE, "controller.crt", AUTHORITIES[0], AUTHORITIES[1]];
+const FROM_SITES: [&str; 5] = [CERTIFICATE, "controller.crt", AUTHORITIES[0], AUTHORITIES[1], RouterNotice::FILE];
 /// The names by which the commands with `--credentials` find the machine's key and certificate.
 const ALIASES: [&str; 4] = ["router", "member", "endpoint", "operator"];
 
@@ -100,9 +101,9 @@ impl MachineFolder {
         answer
     }
 
-    /// Keeps the agent and a command from writing at once.
+    /// Keeps the agent and a command from writing at once. The lock is on the key, which no other user can open.
     fn lock(&self) -> std::io::Result<File> {
-        let lock = File::open(&self.0)?;
+        let lock = File::open(self.0.join(KEY))?;
         lock.lock()?;
         Ok(lock)
     }

@@ -116,6 +116,9 @@ pub struct ClientArgs {
     /// routers of this CA are accepted; otherwise any router is.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
+    /// For the agent: the file from which the IPv6 addresses follow, in place of /etc/machine-id, if it exists.
+    #[arg(long, hide = true, value_name = "FILE")]
+    identity: Option<PathBuf>,
     /// Name of the TUN device. With --multicast the default is dmux-multicast.
     #[arg(long, value_name = "NAME", default_value = "dmux0", default_value_if("multicast", "true", "dmux-multicast"))]
     tun: String,
@@ -245,7 +248,9 @@ pub(crate) async fn run(mut args: ClientArgs) -> anyhow::Result<()> {
         let (tunnel, pipe) = Tunnel::piped(&config, !args.no_offload).await?;
         (tunnel, Some(args.multicast(pipe)?))
     } else {
-        (Tunnel::open(&config).await.map_err(|error| explain(&config.programs, error))?, None)
+        let identity = args.identity.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+        let tunnel = Tunnel::open_as(&config, identity.as_deref()).await;
+        (tunnel.map_err(|error| explain(&config.programs, error))?, None)
     };
     tunnel = tunnel.with_services(args.service.0.clone()).await?;
     let service = tunnel.service();

@@ -23,7 +23,7 @@ use dmux_cli::output::{print_line, print_warning};
 use dmux_cli::signals::{self, Termination};
 use dmux_cli::systemd::notify_ready;
 use dmux_controller::certificates::Holder;
-use dmux_controller::model::GroupAddress;
+use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::credentials::{MEMBER_CERTIFICATE_FILE, MEMBER_KEY_FILE};
 use dmux_host::internal::member::{self as daemon, Addressing, NearestGateways, Notice, Server, Stop};
 use dmux_host::member::MemberConfig;
@@ -201,7 +201,9 @@ async fn serve(
     api: &ApiArgs,
     notify: &mpsc::UnboundedSender<Notice>,
 ) -> anyhow::Result<()> {
-    if args.direct && args.serve().port() != args.group().address.port() {
+    // An agent translates the ports of TCP.
+    let is_translated = args.at_own_gateways && args.group().transport == Transport::Tcp;
+    if args.direct && !is_translated && args.serve().port() != args.group().address.port() {
         let (port, serve) = (args.group().address.port(), args.serve());
         bail!("--direct: the server must listen on the group's port {port}, not at {serve}");
     }

@@ -114,6 +114,9 @@ pub struct RouterArgs {
     /// Let clients reach this IPv6 prefix in spite of --internet-only. Repeat for more.
     #[arg(long, value_name = "PREFIX", requires = "internet_only")]
     allow_prefix: Vec<Ipv6Prefix>,
+    /// For the agent: the directory of the joined machine on which the router runs.
+    #[arg(long, hide = true, value_name = "DIR", requires = "tun")]
+    machine_dir: Option<PathBuf>,
     /// MTU of the --tun device. The default fits into Ethernet frames with the tunnel's headers.
     #[arg(long, value_name = "BYTES", default_value_t = DEFAULT_MTU, value_parser = clap::value_parser!(u16).range(1280..), requires = "tun")]
     mtu: u16,
@@ -312,6 +315,9 @@ async fn serve(args: &RouterArgs, own: RouterState, transport: impl Transport) -
                 .context("--internet-only: the kernel's routes cannot be read; this requires netlink sockets")?;
         } else {
             tracing::info!("clients also reach this machine and its private networks; --internet-only prevents that");
+        }
+        if let Some(directory) = &args.machine_dir {
+            sink.run_on_joined_machine(directory).context("--machine-dir")?;
         }
         if !args.peer.is_empty() {
             let fixed =

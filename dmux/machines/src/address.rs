@@ -52,12 +52,17 @@ pub(crate) async fn resolve(host: &str) -> Vec<Ipv4Addr> {
     addresses
 }
 
-/// Whether a tunnel could lead to an address. The IPv6 that dmux itself provides does not count, because it needs the tunnel.
+/// Whether a tunnel could lead to an address.
 pub(crate) fn has_route(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => kernel::source_to(address).is_some(),
-        IpAddr::V6(_) => Ipv6Uplink::find().is_some_and(|uplink| !uplink.interface.starts_with("dmux")),
+        IpAddr::V6(_) => has_ipv6_uplink(),
     }
+}
+
+/// The IPv6 that dmux itself provides does not count, because it needs the tunnel.
+pub(crate) fn has_ipv6_uplink() -> bool {
+    Ipv6Uplink::find().is_some_and(|uplink| !uplink.interface.starts_with("dmux"))
 }
 
 /// The address under which the cluster knows this gateway's controller. It is never a name, because a name may come to list

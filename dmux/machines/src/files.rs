@@ -2,9 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 use dmux_cli::input::read_text;
 use dmux_cli::machine_folder::MachineFolder;
@@ -13,10 +14,13 @@ use dmux_cli::set_up::site_cmd::STATE;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::replace_file;
 
+use crate::read_only;
 use crate::settings::Settings;
 
 /// The file with the [`Settings`], in the machine's directory.
 pub(crate) const SETTINGS: &str = "options.toml";
+/// Only root can open it, so that no other user can hold up a command.
+const COMMAND_LOCK: &str = "command.lock";
 
 #[derive(Debug, Clone, Args)]
 pub struct Files {
@@ -30,8 +34,48 @@ impl Files {
         self.dir == Path::new(ETC)
     }
 
+    /// The machine's directory, or the copy on which the agent works if that is read-only.
     pub(super) fn machine(&self) -> MachineFolder {
-        MachineFolder(self.dir.join("machine"))
+        let copy = self.machine_copy();
+        MachineFolder(if copy.exists() { copy } else { self.stored_machine() })
+    }
+
+    /// The machine's directory that outlasts a boot.
+    pub(super) fn stored_machine(&self) -> PathBuf {
+        self.dir.join("machine")
+    }
+
+    pub(super) fn machine_copy(&self) -> PathBuf {
+        read_only::copy_of(&self.stored_machine())
+    }
+
+    /// Whether changes of the machine's directory would fail, or be lost at the next boot.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.machine_copy().exists() || read_only::is_read_only(&self.stored_machine())
+    }
+
+    /// Whether the agent cannot write, and has no copy yet.
+    pub(super) fn needs_copy(&self) -> bool {
+        self.is_read_only() && !self.machine_copy().exists()
+    }
+
+    pub(super) fn copy_if_needed(&self) -> anyhow::Result<()> {
+        if !self.needs_copy() {
+            return Ok(());
+        }
+        let stored = self.stored_machine();
+        let copy = self.machine_copy();
+        read_only::copy(&stored, &copy)
+            .with_context(|| format!("{} is read-only, and cannot be copied to {}", stored.display(), copy.display()))
+    }
+
+    pub(super) fn require_writable(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.is_read_only(),
+            "{} is read-only, or was so while the agent ran; make it writable, run `dmux down`, and repeat the command",
+            self.stored_machine().display()
+        );
+        Ok(())
     }
 
     pub(super) fn configuration(&self) -> PathBuf {
@@ -66,8 +110,13 @@ impl Files {
         self.machine().0.join("forwarding.json")
     }
 
+    /// The file from which a client's IPv6 addresses follow. A client of an earlier release has none, and uses /etc/machine-id.
+    pub(super) fn client_identity(&self) -> PathBuf {
+        self.machine().0.join("client-identity")
+    }
+
     pub(super) fn settings(&self) -> anyhow::Result<Settings> {
-        let file = self.machine().0.join(SETTINGS);
+        let file = self.stored_machine().join(SETTINGS);
         let text = match read_text(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Settings::default()),
             read => read.with_context(|| file.display().to_string())?,
@@ -80,15 +129,21 @@ impl Files {
         let mut settings = before.clone();
         change(&mut settings);
         if settings != before {
-            replace_file(&self.machine().0.join(SETTINGS), &toml::to_string(&settings)?, 0o644)?;
+            self.require_writable()?;
+            replace_file(&self.stored_machine().join(SETTINGS), &toml::to_string(&settings)?, 0o644)?;
         }
         Ok(())
     }
 
     /// Creates the folders, and keeps other runs of `up`, `join` and `leave` out while the result exists.
     pub(super) fn begin(&self) -> anyhow::Result<File> {
-        fs::create_dir_all(self.machine().0).with_context(|| format!("{}: cannot be created", self.dir.display()))?;
-        let lock = File::open(&self.dir)?;
+        self.require_writable()?;
+        let directory = self.stored_machine();
+        fs::create_dir_all(&directory).with_context(|| format!("{}: cannot be created", self.dir.display()))?;
+
+        let path = directory.join(COMMAND_LOCK);
+        let lock = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
+        let lock = lock.with_context(|| format!("{}: cannot be written", path.display()))?;
         lock.try_lock().ok().context("another `dmux up`, `join` or `leave` is at work on this machine; wait for it")?;
         Ok(lock)
     }

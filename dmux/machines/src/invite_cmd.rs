@@ -1,6 +1,6 @@
 //! `dmux invite`: tokens with which machines join.
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::{Args, Subcommand};
 use dmux_api::v1::{Group, InvitationId, InviteMachineRequest};
 use dmux_controller::certificates::Role;
@@ -85,7 +85,15 @@ pub(crate) fn parse_token(text: &str) -> anyhow::Result<Token> {
 async fn member(api: &ApiArgs, GroupWithPorts { group, last_port }: GroupWithPorts) -> anyhow::Result<Grant> {
     let group = group.address(api).await?;
     let address = revealed(group);
-    if names::groups(api).await?.iter().all(|known| known.address != address) {
+    let groups = names::groups(api).await?;
+    if let Some(known) = groups.iter().find(|known| known.address == address) {
+        let present = known.last_port.unwrap_or(0).max(group.address.port().into());
+        ensure!(
+            last_port.is_none_or(|wanted| u32::from(wanted) == present),
+            "--group: the group {group} exists, and its last port is {present}; omit the range, or change it with \
+             `dmux group set`"
+        );
+    } else {
         let name = format!("{:?}-{}", group.transport, group.address.port()).to_lowercase();
         let new = Group { address, name: name.clone(), last_port: last_port.map(u32::from), ..Group::default() };
         api.groups().await?.put_group(new).await.map_err(status_error)?;
@@ -102,7 +110,12 @@ pub(crate) async fn run(InviteArgs { command, valid_for, uses, api }: InviteArgs
             protocols.into_iter().map(|protocol| Grant::Router { protocol, provider }).collect()
         }
         InviteCommand::Member { groups } => {
-            futures_util::future::try_join_all(groups.into_iter().map(|group| member(&api, group))).await?
+            // One after the other, because each group leaves fewer ports for the next.
+            let mut grants = Vec::new();
+            for group in groups {
+                grants.push(member(&api, group).await?);
+            }
+            grants
         }
         InviteCommand::Client => vec![Grant::Client],
         InviteCommand::Endpoint { mac } => vec![Grant::Endpoint { mac }],

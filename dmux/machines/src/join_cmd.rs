@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use dmux_controller::machines::internal::is_removal;
-use dmux_controller::machines::{Answer, Grant, Grants, Refused};
+use dmux_controller::machines::{Answer, Grant, Grants, Refused, replace_file};
 use dmux_controller::peering::Token;
 use dmux_wire::{GatewayId, text};
 
 use crate::address::{self, Destination};
+use crate::admin_group;
+use crate::files::Files;
 use crate::invite_cmd::parse_token;
 use crate::options::Options;
 use crate::settings::Subject;
@@ -23,6 +25,8 @@ use dmux_cli::output::{print_line, print_warning};
 
 /// Maximum size of a file with a token, in bytes.
 const MAX_INPUT: u64 = 64 << 10;
+/// Each read gives another one.
+const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
 /// Join a network with a token of `dmux invite`.
 ///
@@ -42,7 +46,7 @@ pub struct JoinArgs {
     /// A further IPv4 or IPv6 address or name of a gateway, which is tried before those in the token. Repeat for more.
     #[arg(long = "gateway", value_name = "HOST")]
     gateways: Vec<String>,
-    /// For a member: the server's port, if it is not the group's. The server then sees gateways as its clients.
+    /// For a member: the server's port, if it is not the group's. A UDP server then sees gateways as its clients.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
     #[command(flatten)]
@@ -108,6 +112,10 @@ impl JoinArgs {
             "this machine has a site already; `dmux up` gives it an agent"
         );
 
+        if let Some(known) = &known {
+            self.check_further_join(known, grants)?;
+        }
+
         let is_site = grants.iter().any(|grant| grant.gateway().is_some());
         let is_member = grants.iter().any(|grant| grant.group().is_some());
         for (option, is_given, fits) in
@@ -135,6 +143,28 @@ impl JoinArgs {
         Ok(())
     }
 
+    /// Refuses what a machine that has joined would not do.
+    fn check_further_join(&self, known: &Answer, grants: &Grants) -> anyhow::Result<()> {
+        let own = &known.network.own;
+        self.start.check_name_is(&own.name)?;
+        ensure!(
+            own.gateway().is_none() || self.address.as_ref().is_none_or(|host| *host == known.issue.host),
+            "--address: this machine is a gateway at {} already; `dmux up --address` changes that",
+            known.issue.host
+        );
+
+        for held in &own.grants {
+            let Grant::Router { protocol, provider } = *held else { continue };
+            let is_rival = |grant: &Grant| grant != held && Subject::of(grant) == Some(Subject::Router(protocol));
+            ensure!(
+                grants.contains(held) || !grants.iter().any(is_rival),
+                "this machine routes protocol {protocol} for provider {provider}, and can have only one router of it; to \
+                 change the provider, run `dmux leave` first"
+            );
+        }
+        Ok(())
+    }
+
     async fn check_new_site(&self) -> anyhow::Result<()> {
         let files = &self.start.files;
         let draft = NewSite {
@@ -144,6 +174,7 @@ impl JoinArgs {
             cluster_address: Ipv4Addr::LOCALHOST,
             prefix: dmux_controller::model::Config::default().dmux_prefix,
             certificate_lifetime_s: 60,
+            admin_group: admin_group::DEFAULT.to_owned(),
             others: Vec::new(),
         };
         draft.text(files)?;
@@ -203,20 +234,27 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
     let files = &args.start.files;
     let lock = files.begin()?;
     let held = files.machine().answer()?.map(|known| known.network.own.grants).unwrap_or_default();
+    if grants.contains(&Grant::Client) && !held.contains(&Grant::Client) {
+        create_client_identity(files)?;
+    }
     let answer = args.join(&token, &name).await?;
     args.note_gateways(&token, &answer).await?;
 
     let options = Options::from(args.arguments.clone());
     files.change_settings(|settings| {
-        settings.serves_anybody |= args.start.serve_anybody;
+        args.start.apply_to(settings);
         for grant in &grants {
             settings.on_join(grant, !held.contains(grant), args.port, &options);
+        }
+        for group in grants.iter().filter_map(Grant::group) {
+            settings.grant_ports(group, &answer.network);
         }
     })?;
     if !files.configuration().exists()
         && let Some(new) = NewSite::of(&answer.network, &answer.issue.host).await?
     {
         new.write(files)?;
+        admin_group::add_caller(files, &new.admin_group);
         // The other gateways must reach this one before it can enter the cluster.
         site::print_firewall_commands()?;
     }
@@ -239,7 +277,15 @@ pub(crate) async fn run(args: JoinArgs) -> anyhow::Result<()> {
         }
         Ok(())
     };
-    args.start.start(lock, rest).await
+    args.start.start(Some(lock), rest).await
+}
+
+/// Machines from one disk image share /etc/machine-id, so a new client's addresses follow from a random number instead.
+fn create_client_identity(files: &Files) -> anyhow::Result<()> {
+    let random = std::fs::read_to_string(RANDOM_UUID).with_context(|| format!("{RANDOM_UUID}: cannot be read"))?;
+    let file = files.client_identity();
+    replace_file(&file, &random.replace('-', ""), 0o600)
+        .with_context(|| format!("{}: cannot be written", file.display()))
 }
 
 /// An operator's key belongs to a user, and needs no daemon.

@@ -6,13 +6,16 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod address;
+mod admin_group;
 mod agent;
 mod agent_cmd;
 mod files;
 mod invite_cmd;
 mod join_cmd;
 mod leave_cmd;
+mod local_address;
 mod options;
+mod read_only;
 mod restore;
 mod settings;
 mod site;

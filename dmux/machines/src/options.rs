@@ -10,6 +10,16 @@ struct OneOption {
     words: Vec<String>,
 }
 
+impl OneOption {
+    fn value(&self) -> Option<&str> {
+        match self.words.as_slice() {
+            [joined] => joined.split_once('=').map(|(_, value)| value),
+            [_, value, ..] => Some(value),
+            [] => None,
+        }
+    }
+}
+
 /// Options of a command line. The daemon itself checks them, so that `dmux join` takes all that the daemon has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
@@ -21,13 +31,17 @@ impl Options {
     }
 
     /// The value of the first option with this name.
-    pub fn value(&self, name: &str) -> Option<&str> {
-        let option = self.0.iter().find(|option| option.name == name)?;
-        match option.words.as_slice() {
-            [joined] => joined.split_once('=').map(|(_, value)| value),
-            [_, value, ..] => Some(value),
-            [] => None,
-        }
+    pub fn value<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.values(name).next()
+    }
+
+    /// The values of an option that may be repeated.
+    pub fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.0.iter().filter(move |option| option.name == name).filter_map(OneOption::value)
+    }
+
+    pub fn remove(&mut self, name: &str) {
+        self.0.retain(|option| option.name != name);
     }
 
     pub fn add(&mut self, name: &str, value: impl ToString) {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use dmux_controller::machines::Grant;
+use dmux_controller::machines::{Grant, Network};
 use dmux_controller::model::{GroupAddress, Transport};
 use dmux_host::tunnel::IPV6;
 use dmux_wire::ProtocolId;
@@ -159,7 +159,7 @@ impl ClientSettings {
 pub(crate) struct Settings {
     /// Its routers also serve clients that have not joined.
     pub serves_anybody: bool,
-    /// The server's port for each group where it is not the group's own.
+    /// By GROUP: the server's port, where it is not the group's own. By last-GROUP: the group's last port when it was granted.
     ports: BTreeMap<String, u16>,
     /// The agent runs a switch and a controller only if these have an entry. A hand-configured site has its own.
     pub arguments: BTreeMap<Subject, Options>,
@@ -199,9 +199,35 @@ impl Settings {
             Some(own) => own.clone(),
             None => self.options(&Subject::OtherMembers),
         };
-        // Most UDP servers would not answer from the group's address, so their owners must ask for it.
-        let wants_direct = group.transport == Transport::Tcp || options.has("--direct");
-        MemberSettings { is_direct: wants_direct && self.server_port(group) == group.address.port(), options }
+
+        let is_tcp = group.transport == Transport::Tcp;
+        let is_direct = if self.server_port(group) == group.address.port() {
+            // Most UDP servers would not answer from the group's address, so their owners must ask for it.
+            is_tcp || options.has("--direct")
+        } else {
+            // A server that has joined with an earlier release keeps seeing the gateways as its clients.
+            is_tcp && options.has("--direct")
+        };
+        MemberSettings { is_direct, options }
+    }
+
+    /// The last port of a group that this machine has granted. `None` after a join with an earlier release.
+    pub fn granted_last_port(&self, group: GroupAddress) -> Option<u16> {
+        self.ports.get(&last_port_key(group)).copied()
+    }
+
+    /// Grants the ports that a group has now. Whoever widens the group later opens no further port here.
+    pub fn grant_ports(&mut self, group: GroupAddress, network: &Network) {
+        self.ports.insert(last_port_key(group), network.last_port(group));
+    }
+
+    /// The same for the groups that were joined with an earlier release.
+    pub fn grant_ports_of_earlier_joins(&mut self, network: &Network) {
+        for group in network.own.grants.iter().filter_map(Grant::group) {
+            if self.granted_last_port(group).is_none() {
+                self.grant_ports(group, network);
+            }
+        }
     }
 
     pub fn client(&self) -> ClientSettings {
@@ -212,17 +238,42 @@ impl Settings {
     /// Keeps what `dmux join` was given for a grant. Without options, a grant that the machine has had keeps its own.
     pub fn on_join(&mut self, grant: &Grant, is_new: bool, port: Option<u16>, options: &Options) {
         let Some(subject) = Subject::of(grant) else { return };
-        if let Subject::Member(group) = subject {
-            if let Some(port) = port {
-                self.ports.insert(group.to_string(), port);
-            }
-            // The health check of an earlier group would fail for this one.
-            if is_new && self.arguments.contains_key(&Subject::OtherMembers) {
-                self.arguments.entry(subject.clone()).or_default();
-            }
+        let Subject::Member(group) = subject else {
+            self.replace_options(subject, options);
+            return;
+        };
+
+        let was_translated = self.server_port(group) != group.address.port() && self.member(group).is_direct;
+        if let Some(port) = port {
+            self.ports.insert(group.to_string(), port);
         }
+        // The health check of an earlier group would fail for this one.
+        if is_new && self.arguments.contains_key(&Subject::OtherMembers) {
+            self.arguments.entry(subject.clone()).or_default();
+        }
+        self.replace_options(subject, options);
+        if port.is_some() || was_translated {
+            self.keep_visitors_addresses(group);
+        }
+    }
+
+    fn replace_options(&mut self, subject: Subject, options: &Options) {
         if !options.is_empty() {
             self.arguments.insert(subject, options.clone());
         }
     }
+
+    /// Makes a TCP server at another port a direct member, unless its owner's options rule that out.
+    fn keep_visitors_addresses(&mut self, group: GroupAddress) {
+        let MemberSettings { is_direct, mut options } = self.member(group);
+        let is_ruled_out = options.has("--local-address") || options.has("--registration");
+        if group.transport == Transport::Tcp && !is_direct && !is_ruled_out {
+            options.add_flag("--direct");
+            self.arguments.insert(Subject::Member(group), options);
+        }
+    }
+}
+
+fn last_port_key(group: GroupAddress) -> String {
+    format!("last-{group}")
 }

@@ -14,6 +14,7 @@ use dmux_host::kernel::Ipv6Uplink;
 use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
 use dmux_wire::{DMUX_PORT, GatewayId, Ipv4Prefix, MacAddr};
 
+use crate::admin_group;
 use crate::files::Files;
 use crate::options::Options;
 use crate::settings::Subject;
@@ -31,6 +32,9 @@ const SWITCH_MAC: MacAddr = MacAddr([2, 0x64, 0, 0, 0, 1]);
 /// As that of the agent's device.
 const MTU: i64 = 9000;
 
+/// The option that closes a switch to the machine's other users, and its value: the group of the controller's user.
+pub(crate) const SWITCH_USERS: (&str, &str) = ("--local-group", "dmux");
+
 /// A site with one address.
 pub(crate) struct NewSite {
     pub gateway: GatewayId,
@@ -40,6 +44,7 @@ pub(crate) struct NewSite {
     pub cluster_address: Ipv4Addr,
     pub prefix: Ipv4Prefix,
     pub certificate_lifetime_s: u32,
+    pub admin_group: String,
     /// The hosts of the running sites.
     pub others: Vec<String>,
 }
@@ -113,6 +118,15 @@ fn with_agent(draft: ConfigBuilder, host: &str, lifetime_s: u32, routed: &[Strin
         .set(&format!("site.next_hops.{AGENT_HOP}.mtu"), MTU)
 }
 
+fn with_ipv6(draft: ConfigBuilder) -> ConfigBuilder {
+    draft.ipv6_next_hop(SWITCH_PORT, AGENT_HOP, ("mac", AGENT_MAC.to_string()), MTU)
+}
+
+/// Whether this machine has got IPv6 since its configuration was written.
+pub(crate) fn lacks_ipv6(site: &ConfigFile) -> bool {
+    site.routing.ipv6.is_none() && crate::address::has_ipv6_uplink()
+}
+
 fn with_tls(draft: ConfigBuilder, section: &str, authority: &str) -> ConfigBuilder {
     let files = [("cert", "controller.crt"), ("key", KEY), ("ca", authority)];
     files.iter().fold(draft, |draft, (key, file)| draft.set(&format!("{section}.{key}"), format!("machine/{file}")))
@@ -133,6 +147,7 @@ impl NewSite {
             host: host.to_owned(),
             prefix: network.prefix,
             certificate_lifetime_s: network.certificate_lifetime_s,
+            admin_group: admin_group::DEFAULT.to_owned(),
             others: network.sites.iter().map(|site| site.host.clone()).collect(),
         }))
     }
@@ -145,6 +160,7 @@ impl NewSite {
             .listen((Ipv4Addr::UNSPECIFIED, CLUSTER_PORT).into(), here(API_PORT), here(P4RUNTIME_PORT))
             .without("switch.pipeline")
             .set("data", if files.is_default() { STATE } else { "data" })
+            .set("admin_group", self.admin_group.as_str())
             .set("dmux.prefix", self.prefix.to_string())
             .set("dmux.services.1", in_prefix(1))
             .set("dmux.registration", in_prefix(2))
@@ -152,7 +168,7 @@ impl NewSite {
             .set("cluster.tls.name", CONTROLLERS);
         let mut draft = with_remote_api(with_tls(draft, "cluster.tls", "ca.crt"));
         if Ipv6Uplink::find().is_some() {
-            draft = draft.ipv6_next_hop(SWITCH_PORT, AGENT_HOP, ("mac", AGENT_MAC.to_string()), MTU);
+            draft = with_ipv6(draft);
         }
         let routed = [INNER_PREFIX.to_string(), "0.0.0.0/0".to_owned()];
         let text =
@@ -165,6 +181,7 @@ impl NewSite {
         let mut switch = Options::default();
         switch.add("--device-id", 1);
         switch.add("--port", switch_port());
+        switch.add(SWITCH_USERS.0, SWITCH_USERS.1);
 
         let mut controller = Options::default();
         if self.others.is_empty() {
@@ -198,40 +215,83 @@ pub(crate) fn cluster_address(site: &ConfigFile) -> Option<Ipv4Addr> {
     Some(*own.ip())
 }
 
-/// The configuration of a site with another host. Comments and all other lines stay. `cluster_address` is `None` for a site
-/// that was made by hand, whose controller has an address of its own.
-pub(crate) fn moved(
-    files: &Files,
-    site: &ConfigFile,
-    host: &str,
-    cluster_address: Option<Ipv4Addr>,
-) -> anyhow::Result<String> {
-    let mut text = with_value(&read_text(&files.configuration())?, "issuer", "host", host);
-    if let Some(address) = cluster_address {
-        text = with_value(&text, "cluster.members", &site.node.to_string(), &format!("{address}:{CLUSTER_PORT}"));
-    }
-
-    let changed = ConfigFile::parse(&text, &files.configuration())?;
-    anyhow::ensure!(
-        changed.issuer.is_some_and(|issuer| issuer.host == host),
-        "{} has been rearranged, so set its issuer.host by hand, and repeat the command",
-        files.configuration().display()
-    );
-    Ok(text)
+/// What `dmux up` changes in the configuration of a site that exists.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Changes {
+    pub host: Option<String>,
+    /// A site that was made by hand keeps the address that its operator gave to the controller.
+    pub cluster_address: Option<Ipv4Addr>,
+    pub certificate_lifetime_s: Option<u32>,
+    pub admin_group: Option<String>,
+    pub adds_ipv6: bool,
 }
 
-/// Replaces the line of a key in one table of a TOML file.
-fn with_value(text: &str, table: &str, key: &str, value: &str) -> String {
-    let mut is_in_table = false;
-    let mut result = String::new();
-    for line in text.lines() {
+impl Changes {
+    /// The checked text of the changed configuration. Comments and all other lines stay.
+    pub fn applied_to(&self, files: &Files, site: &ConfigFile) -> anyhow::Result<String> {
+        let mut text = read_text(&files.configuration())?;
+        if let Some(host) = &self.host {
+            text = with_value(&text, "issuer", "host", host.as_str());
+        }
+        if let Some(address) = self.cluster_address {
+            text = with_value(&text, "cluster.members", &site.node.to_string(), format!("{address}:{CLUSTER_PORT}"));
+        }
+        if let Some(lifetime_s) = self.certificate_lifetime_s {
+            text = with_value(&text, "issuer", "certificate_lifetime_s", lifetime_s);
+        }
+        if let Some(group) = &self.admin_group {
+            text = with_value(&text, TOP_TABLE, "admin_group", group.as_str());
+        }
+        if self.adds_ipv6 {
+            text = format!("{text}\n{}", with_ipv6(ConfigBuilder::default()));
+        }
+
+        let changed = ConfigFile::parse(&text, &files.configuration())?;
+        anyhow::ensure!(
+            self.are_in(&changed),
+            "{} has been rearranged, so change its [issuer] by hand, and repeat the command",
+            files.configuration().display()
+        );
+        Ok(text)
+    }
+
+    fn are_in(&self, site: &ConfigFile) -> bool {
+        let Some(issuer) = &site.issuer else { return false };
+        self.host.as_ref().is_none_or(|host| *host == issuer.host)
+            && self.certificate_lifetime_s.is_none_or(|lifetime_s| lifetime_s == issuer.certificate_lifetime_s)
+    }
+}
+
+/// The name of the keys before a TOML file's first header.
+const TOP_TABLE: &str = "";
+
+/// Replaces the line of a key in one table of a TOML file. A missing key becomes the table's first line.
+fn with_value(text: &str, table: &str, key: &str, value: impl Into<toml::Value>) -> String {
+    let new_line = format!("{key} = {}", value.into());
+    let mut lines: Vec<&str> = text.lines().collect();
+
+    let mut current_table = TOP_TABLE;
+    let mut table_start = if table == TOP_TABLE { Some(0) } else { None };
+    let mut old_line = None;
+    for (n, line) in lines.iter().enumerate() {
         if let Some(header) = line.trim().strip_prefix('[') {
-            is_in_table = header.split(']').next() == Some(table);
+            current_table = header.split(']').next().unwrap_or(header);
+            if current_table == table {
+                table_start = Some(n + 1);
+            }
         }
         let has_key = line.split_once('=').is_some_and(|(name, _)| name.trim().trim_matches('"') == key);
-        result += &if is_in_table && has_key { format!("{key} = {value:?}\n") } else { format!("{line}\n") };
+        if current_table == table && has_key {
+            old_line = Some(n);
+        }
     }
-    result
+
+    match (old_line, table_start) {
+        (Some(n), _) => lines[n] = &new_line,
+        (None, Some(n)) => lines.insert(n, &new_line),
+        (None, None) => {}
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Writes the authorities, the first certificates, and last the configuration, which thus shows that all is there.
@@ -274,5 +334,12 @@ mod tests {
     fn only_the_key_of_one_table_is_replaced() {
         let before = "[a]\nhost = 'x'\n# host = 'y'\n[issuer] # mine\n\"host\" = 'x'\nghost = 'x'\n[b]\nhost = 'x'\n";
         assert_eq!(with_value(before, "issuer", "host", "z"), before.replace("\"host\" = 'x'", "host = \"z\""));
+    }
+
+    #[test]
+    fn a_missing_key_is_added_to_its_table() {
+        let before = "node = 1\n[issuer]\nhost = 'x'\n";
+        assert_eq!(with_value(before, TOP_TABLE, "a", 1), "a = 1\nnode = 1\n[issuer]\nhost = 'x'\n");
+        assert_eq!(with_value(before, "issuer", "a", 1), "node = 1\n[issuer]\na = 1\nhost = 'x'\n");
     }
 }

@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::agent::connection::PATIENCE;
 use crate::agent::control::{AgentStatus, Request, RunningAgent};
-use crate::files::Files;
+use crate::files::{Files, delete};
+use crate::settings::Settings;
 use crate::waiting::{Step, Waiting};
 use crate::{agent, site, units};
 
@@ -33,7 +34,10 @@ pub(crate) struct StartArgs {
     pub foreground: bool,
     /// Let this machine's routers also serve clients that have not joined.
     #[arg(long)]
-    pub serve_anybody: bool,
+    serve_anybody: bool,
+    /// Undo --serve-anybody.
+    #[arg(long, conflicts_with = "serve_anybody")]
+    only_joined: bool,
     /// Succeed once this machine is connected, although its services may not work yet, as before a server is installed.
     #[arg(long)]
     no_check: bool,
@@ -99,6 +103,27 @@ impl StartArgs {
         Ok(name.to_owned())
     }
 
+    /// Refuses another name for a machine that has one. The network adds a number to a name that was taken.
+    pub fn check_name_is(&self, present: &str) -> anyhow::Result<()> {
+        let Some(given) = &self.name else { return Ok(()) };
+        let number = present.strip_prefix(given).and_then(|rest| rest.strip_prefix('+'));
+        ensure!(
+            present == given || number.is_some_and(|number| number.parse::<u32>().is_ok()),
+            "--name: this machine is {present}, and keeps its name until `dmux leave`; omit the option"
+        );
+        Ok(())
+    }
+
+    /// Stores the options that `dmux up` and `dmux join` have in common.
+    pub fn apply_to(&self, settings: &mut Settings) {
+        if self.serve_anybody {
+            settings.serves_anybody = true;
+        }
+        if self.only_joined {
+            settings.serves_anybody = false;
+        }
+    }
+
     /// Checks that the daemons can start, before anything is changed.
     pub fn check(&self) -> anyhow::Result<()> {
         require_root()?;
@@ -129,7 +154,11 @@ impl StartArgs {
     }
 
     /// Starts the daemons that do not run, and meanwhile does the `rest`. `lock` is that of [`Files::begin`].
-    pub(crate) async fn start(&self, lock: File, rest: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    pub(crate) async fn start(
+        &self,
+        lock: Option<File>,
+        rest: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
         let rest = async move {
             // A running agent has to start the controller of a new site, which the rest may wait for.
             self.reload_agent().await?;
@@ -293,5 +322,6 @@ pub(crate) async fn stop(files: &Files) -> anyhow::Result<()> {
 
     // An agent that has crashed has left them.
     forwarding::restore(&files.forwarding_record()).context("the kernel's IPv6 settings cannot be restored")?;
-    firewall::remove_rules().context("dmux's rules cannot be removed from the firewall")
+    firewall::remove_rules().context("dmux's rules cannot be removed from the firewall")?;
+    delete(&files.machine_copy())
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use dmux_cli::output::print_warning;
 use dmux_cli::set_up::site_cmd::package;
 use dmux_controller::machines::replace_file;
 use dmux_kernel::process::run;
@@ -11,7 +12,7 @@ use dmux_wire::checksum::crc32c;
 
 use crate::files::{Files, delete};
 use crate::settings::Subject;
-use crate::site;
+use crate::{read_only, site};
 
 pub(crate) const SYSTEMD: &str = "/run/systemd/system";
 const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/dmux-agent.service";
@@ -99,12 +100,23 @@ fn install() -> anyhow::Result<()> {
 
 /// The options of the switch and of the controller that differ from the package's defaults.
 fn site_options(files: &Files) -> anyhow::Result<Option<(String, String)>> {
-    let start = files.settings()?.arguments.remove(&Subject::Controller);
-    Ok(start.map(|start| (format!("--port {}", site::switch_port()), start.words().join(" "))))
+    let settings = files.settings()?;
+    let Some(controller) = settings.arguments.get(&Subject::Controller) else { return Ok(None) };
+
+    let mut switch = format!("--port {}", site::switch_port());
+    let (users_option, _) = site::SWITCH_USERS;
+    if let Some(group) = settings.options(&Subject::Switch).value(users_option) {
+        switch += &format!(" {users_option} {group}");
+    }
+    Ok(Some((switch, controller.words().join(" "))))
 }
 
 /// Starts the units that do not run, also at each boot.
 pub(crate) fn start(files: &Files) -> anyhow::Result<()> {
+    if read_only::is_read_only(&files.dir) {
+        return systemctl(["start".to_owned()].into_iter().chain(names(files)));
+    }
+
     if !Path::new(PACKAGED_UNIT).exists() {
         install()?;
     }
@@ -113,6 +125,24 @@ pub(crate) fn start(files: &Files) -> anyhow::Result<()> {
     }
     share_keys(files)?;
     systemctl(["enable".to_owned(), "--now".to_owned()].into_iter().chain(names(files)))
+}
+
+/// Closes the switch of a gateway that an earlier release has made to the machine's other users. That restarts it.
+pub(crate) fn close_switch(files: &Files) -> anyhow::Result<()> {
+    let (option, group) = site::SWITCH_USERS;
+    let Some((open, _)) = site_options(files)? else { return Ok(()) };
+    if files.settings()?.options(&Subject::Switch).has(option) {
+        return Ok(());
+    }
+
+    // options.toml is the last to change, so that the same command completes an interrupted one.
+    if exist(files) {
+        package::extend_switch_option(&open, &format!("{option} {group}"))?;
+    }
+    if is_active(files, "dmux-switch") {
+        systemctl(["restart", "dmux-switch"])?;
+    }
+    files.change_settings(|settings| settings.arguments.entry(Subject::Switch).or_default().add(option, group))
 }
 
 /// Stops a running controller for a change, and starts it again. So it never runs on with an outdated address, even if the
@@ -143,6 +173,10 @@ fn exist(files: &Files) -> bool {
 pub(crate) fn stop(files: &Files) -> anyhow::Result<()> {
     if !exist(files) {
         return Ok(());
+    }
+    if read_only::is_read_only(&files.dir) {
+        print_warning("warning: /etc is read-only, so the units start again at the next boot");
+        return systemctl(["stop".to_owned()].into_iter().chain(names(files)));
     }
     systemctl(["disable".to_owned(), "--now".to_owned()].into_iter().chain(names(files)))
 }

@@ -1,12 +1,13 @@
 //! `dmux up`: a gateway on a machine with one address.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use dmux_api::v1::InviteMachineRequest;
 use dmux_cli::api_client::{ApiArgs, status_error};
-use dmux_cli::output::{print_line, print_warning};
+use dmux_cli::output::print_line;
 use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Answer, Grant, Grants, Refused, Site, replace_file};
 use dmux_host::router::ipv6::RouterPrefix;
@@ -19,13 +20,14 @@ use crate::address::{self, Destination};
 use crate::files::Files;
 use crate::invite_cmd::{PROVIDER, parse_token};
 use crate::options::Options;
-use crate::settings::Subject;
-use crate::site::{self, NewSite};
+use crate::settings::{Settings, Subject};
+use crate::site::{self, Changes, NewSite};
 use crate::site_addresses::note_site_at;
 use crate::start::{StartArgs, patiently};
-use crate::{restore, units};
+use crate::{admin_group, restore, units};
 
-const DEFAULT_PREFIX: &str = "198.51.100.0/24";
+const DEFAULT_PREFIX: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(198, 51, 100, 0), 24);
+const DEFAULT_LIFETIME_S: u32 = 720 * 3600;
 /// The validity of the token with which this machine joins its own site.
 const OWN_TOKEN_MS: u32 = 60_000;
 
@@ -47,12 +49,20 @@ pub struct UpArgs {
     /// an earlier one. By default, clients reach only the internet.
     #[arg(long, value_name = "PREFIX", requires = "ipv6")]
     allow_prefix: Vec<Ipv6Prefix>,
-    /// The anycast prefix of a new network. It stays inside until a gateway announces it.
-    #[arg(long, default_value = DEFAULT_PREFIX)]
-    prefix: Ipv4Prefix,
-    /// Lifetime of a new gateway's certificates, at least a minute. They renew themselves after two thirds.
-    #[arg(long, value_name = "TIME", default_value = "720h", value_parser = parse_seconds)]
-    certificate_lifetime: u32,
+    /// Undo --allow-prefix.
+    #[arg(long, conflicts_with = "allow_prefix")]
+    internet_only: bool,
+    /// The anycast prefix of a new network. It stays inside until a gateway announces it [default: 198.51.100.0/24].
+    #[arg(long)]
+    prefix: Option<Ipv4Prefix>,
+    /// Lifetime of the certificates that this gateway issues, at least a minute. They renew themselves after two thirds
+    /// [default: 720h].
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    certificate_lifetime: Option<u32>,
+    /// Let only root and this group make changes from this gateway's machine, and add the user who has called sudo to it.
+    /// A new gateway does that anyway, with the group dmux-admin.
+    #[arg(long, value_name = "GROUP", num_args = 0..=1, default_missing_value = admin_group::DEFAULT, value_parser = admin_group::parse)]
+    admin_group: Option<String>,
     /// Become the gateway in this file of `dmux backup --with-keys`, after all gateways of its network are lost.
     #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
     restore: Option<PathBuf>,
@@ -70,8 +80,8 @@ enum Plan {
     New(NewSite),
     /// The new text of a site's configuration.
     Extend(String),
-    /// The same with another address.
-    Move(String),
+    /// The same after [`Changes`].
+    Change(String),
     Start,
 }
 
@@ -101,30 +111,71 @@ impl UpArgs {
         options
     }
 
+    /// Stores the options that are for this machine's routers.
+    fn apply_to(&self, settings: &mut Settings) {
+        self.start.apply_to(settings);
+
+        let subject = Subject::Router(IPV6);
+        let router = self.router_options();
+        if !router.is_empty() {
+            settings.arguments.entry(subject.clone()).or_default().override_with(&router);
+        }
+        if self.internet_only
+            && let Some(options) = settings.arguments.get_mut(&subject)
+        {
+            options.remove("--allow-prefix");
+        }
+    }
+
     async fn plan(&self) -> anyhow::Result<Plan> {
         let files = &self.start.files;
         let known = files.machine().answer()?;
         if let Some(known) = &known {
             self.check_data(known)?;
+            self.check_prefix(known.network.prefix)?;
         }
         if files.configuration().exists() {
             return self.plan_for(&ConfigFile::read(&files.configuration())?, known.as_ref()).await;
         }
 
         let new = match known {
-            Some(known) => NewSite::of(&known.network, &known.issue.host).await?,
+            Some(known) => {
+                self.start.check_name_is(&known.network.own.name)?;
+                NewSite::of(&known.network, &known.issue.host).await?
+            }
             None => Some(self.first_site().await?),
         };
-        let Some(new) = new else {
-            ensure!(self.ipv6.is_none(), "--ipv6: this machine is no site; join with a token of `dmux invite router`");
-            ensure!(
-                self.address.is_none(),
-                "--address: this machine is no gateway; for a gateway's new address, use --gateway"
-            );
+        let Some(mut new) = new else {
+            self.refuse_options_of_gateways()?;
             return Ok(Plan::Start);
         };
+
+        new.certificate_lifetime_s = self.certificate_lifetime.unwrap_or(new.certificate_lifetime_s);
+        new.admin_group = self.admin_group.clone().unwrap_or(new.admin_group);
         new.text(files)?;
         site::check_ports().map(|()| Plan::New(new))
+    }
+
+    fn check_prefix(&self, present: Ipv4Prefix) -> anyhow::Result<()> {
+        ensure!(
+            self.prefix.is_none_or(|given| given == present),
+            "--prefix is only for a new network, and this one has {present}; omit the option"
+        );
+        Ok(())
+    }
+
+    fn refuse_options_of_gateways(&self) -> anyhow::Result<()> {
+        ensure!(self.ipv6.is_none(), "--ipv6: this machine is no site; join with a token of `dmux invite router`");
+        ensure!(
+            self.address.is_none(),
+            "--address: this machine is no gateway; for a gateway's new address, use --gateway"
+        );
+        ensure!(
+            self.certificate_lifetime.is_none(),
+            "--certificate-lifetime: this machine is no gateway; run it on one"
+        );
+        ensure!(self.admin_group.is_none(), "--admin-group: this machine is no gateway; run it on one");
+        Ok(())
     }
 
     async fn first_site(&self) -> anyhow::Result<NewSite> {
@@ -137,8 +188,9 @@ impl UpArgs {
             name: self.start.name()?,
             host,
             cluster_address,
-            prefix: self.prefix,
-            certificate_lifetime_s: self.certificate_lifetime,
+            prefix: self.prefix.unwrap_or(DEFAULT_PREFIX),
+            certificate_lifetime_s: DEFAULT_LIFETIME_S,
+            admin_group: admin_group::DEFAULT.to_owned(),
             others: Vec::new(),
         })
     }
@@ -146,20 +198,37 @@ impl UpArgs {
     /// The plan for a site that has a configuration.
     async fn plan_for(&self, site: &ConfigFile, known: Option<&Answer>) -> anyhow::Result<Plan> {
         let files = &self.start.files;
-        if let Some(known) = known {
-            self.warn_of_unused_options(site, known);
-        }
+        self.start.check_name_is(&site.gateway.name)?;
         let Some(issuer) = &site.issuer else {
-            return site::extended(files, site, &self.host()?, self.certificate_lifetime).map(Plan::Extend);
+            let lifetime_s = self.certificate_lifetime.unwrap_or(DEFAULT_LIFETIME_S);
+            ensure!(self.admin_group.is_none(), "--admin-group: this gateway has no agent yet; first omit the option");
+            return site::extended(files, site, &self.host()?, lifetime_s).map(Plan::Extend);
         };
-        let Some(host) = &self.address else { return Ok(Plan::Start) };
 
+        let mut changes = match &self.address {
+            Some(host) => self.move_to(host, site, known).await?,
+            None => Changes::default(),
+        };
+        if self.certificate_lifetime != Some(issuer.certificate_lifetime_s) {
+            changes.certificate_lifetime_s = self.certificate_lifetime;
+        }
+        if self.admin_group != site.admin_group {
+            changes.admin_group.clone_from(&self.admin_group);
+        }
+        changes.adds_ipv6 = files.settings()?.has_own_site() && site::lacks_ipv6(site) && !files.is_read_only();
+
+        if changes == Changes::default() { Ok(Plan::Start) } else { changes.applied_to(files, site).map(Plan::Change) }
+    }
+
+    /// The changes for a site's new address. There are none if it has that address.
+    async fn move_to(&self, host: &str, site: &ConfigFile, known: Option<&Answer>) -> anyhow::Result<Changes> {
+        let files = &self.start.files;
         let present = site::cluster_address(site);
         let address = address::for_cluster(host, present).await?;
-        // A gateway that was configured by hand keeps the address that its operator gave to the controller.
         let cluster_address = if files.settings()?.has_own_site() { Some(address) } else { None };
-        if *host == issuer.host && cluster_address.is_none_or(|address| Some(address) == present) {
-            return Ok(Plan::Start);
+        let has_host = site.issuer.as_ref().is_some_and(|issuer| issuer.host == host);
+        if has_host && cluster_address.is_none_or(|address| Some(address) == present) {
+            return Ok(Changes::default());
         }
 
         // A wrong address would be handed to all machines, so it is tested first.
@@ -170,19 +239,7 @@ impl UpArgs {
             destination = Some(Destination::of_running(host, &files.machine().caller()?, own.issuer).await);
         }
         require_here(host, destination)?;
-        site::moved(files, site, host, cluster_address).map(Plan::Move)
-    }
-
-    /// Says which options have no effect, because they are for a new gateway.
-    fn warn_of_unused_options(&self, site: &ConfigFile, known: &Answer) {
-        let prefix = known.network.prefix;
-        if self.prefix != prefix && self.prefix.to_string() != DEFAULT_PREFIX {
-            print_warning(format_args!("warning: --prefix is only for a new network, so this one keeps {prefix}"));
-        }
-        let name = &site.gateway.name;
-        if self.start.name.as_ref().is_some_and(|given| given != name) {
-            print_warning(format_args!("warning: --name is only for a new machine, so this one stays {name}"));
-        }
+        Ok(Changes { host: Some(host.to_owned()), cluster_address, ..Changes::default() })
     }
 
     /// Fails if a gateway has lost its data. Its controller would found an empty network, or be refused by the others.
@@ -228,7 +285,7 @@ impl UpArgs {
         let files = &self.start.files;
         let text = match plan {
             Plan::New(new) => Some(new.text(files)?),
-            Plan::Extend(text) | Plan::Move(text) => Some(text.clone()),
+            Plan::Extend(text) | Plan::Change(text) => Some(text.clone()),
             Plan::Start => None,
         };
         if let Some(text) = text {
@@ -370,14 +427,17 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
     }
     let plan = args.plan().await?;
 
-    let lock = files.begin()?;
-    let router = args.router_options();
-    files.change_settings(|settings| {
-        settings.serves_anybody |= args.start.serve_anybody;
-        if !router.is_empty() {
-            settings.arguments.entry(Subject::Router(IPV6)).or_default().override_with(&router);
-        }
-    })?;
+    // With a read-only /etc, the command can still start what is there.
+    let changes_nothing = matches!(plan, Plan::Start) && args.admin_group.is_none();
+    let lock = if changes_nothing && files.is_read_only() { None } else { Some(files.begin()?) };
+    files.change_settings(|settings| args.apply_to(settings))?;
+    if lock.is_some()
+        && let Some(known) = files.machine().answer()?
+    {
+        files.change_settings(|settings| settings.grant_ports_of_earlier_joins(&known.network))?;
+    }
+
+    let names_admins = matches!(plan, Plan::New(_)) || args.restore.is_some() || args.admin_group.is_some();
     match plan {
         Plan::New(new) => new.write(files)?,
         Plan::Extend(text) => {
@@ -390,11 +450,16 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
                 site::switch_port()
             ));
         }
-        Plan::Move(text) => {
+        Plan::Change(text) => {
             units::without_controller(files, || Ok(replace_file(&files.configuration(), &text, 0o644)?))?
         }
         Plan::Start if has_unpublished_address(files)? => units::restart_controller(files)?,
         Plan::Start => {}
+    }
+
+    if names_admins && let Some(group) = &ConfigFile::read(&files.configuration())?.admin_group {
+        admin_group::add_caller(files, group);
+        units::close_switch(files)?;
     }
     args.start.start(lock, args.finish()).await
 }

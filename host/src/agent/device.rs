@@ -6,32 +6,29 @@ use std::net::Ipv4Addr;
 use dmux_kernel::netlink::Netlink;
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::internal::AnyPrefix;
-use dmux_wire::internal::{AGENT_PORT, INNER_PREFIX};
+use dmux_wire::internal::INNER_PREFIX;
 use dmux_wire::ipv4::TCP;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::RouteHeader;
 
 use super::map::{Map, Ports};
-use super::packet::{IPV4_IN_IPV4, Packet};
+use super::packet::{IPV4_IN_IPV4, Packet, SPARE_ADDRESS};
 use crate::device::{Device, DeviceConfig, Settings, Sysctl};
 use crate::kernel;
-use crate::source_rule::{self, marked_rule, rule};
+use crate::source_rule::{self, AGENT_TABLE, Rules, destination_rule, marked_rule, rule};
 
 /// The name of the device.
 pub const DEVICE: &str = "dmux-agent";
 /// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
 pub(super) const MTU: u16 = 9000;
-/// The routing table for packets from the inner address and from those of groups.
-const TABLE: u32 = AGENT_PORT as u32;
 const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 pub(super) struct InnerDevice {
     pub device: Device,
     index: u32,
     netlink: Netlink,
-    /// The sources that have a rule.
-    sources: Vec<Ipv4Addr>,
+    rules: Rules,
     /// The destinations that have a route in the main table.
     routed: Vec<Ipv4Prefix>,
     /// This machine's TCP groups whose address the kernel has, which `dmux member --direct` gives it.
@@ -51,7 +48,7 @@ impl InnerDevice {
             device,
             index,
             netlink,
-            sources: Vec::new(),
+            rules: Rules::open(AddressFamily::Inet)?,
             routed: Vec::new(),
             direct_groups: Vec::new(),
             uplink: None,
@@ -62,8 +59,6 @@ impl InnerDevice {
     /// routes of an earlier map.
     pub fn restore(&mut self, map: &Map) -> io::Result<()> {
         let own = map.peers.get(&map.own).cloned().unwrap_or_default();
-        self.sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]).collect();
-
         self.direct_groups = own.groups.clone();
         self.direct_groups.retain(|group| group.protocol == TCP && kernel::has(*group.first.ip()));
         self.uplink =
@@ -75,24 +70,26 @@ impl InnerDevice {
             let _ = Sysctl::ACCEPT_LOCAL.set(DEVICE);
         }
 
-        // Packets from these addresses always enter the device, whatever their destination.
-        let mut wanted = Vec::new();
-        for source in &self.sources {
-            wanted.push(RouteNetlinkMessage::NewRule(rule((*source).into(), TABLE)));
-        }
-        if !own.groups.is_empty() {
-            wanted.push(RouteNetlinkMessage::NewRule(marked_rule(AddressFamily::Inet, TABLE)));
-        }
-        wanted.push(self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), TABLE));
-
         let routed = map.routed_prefixes();
         for stale in self.routed.iter().filter(|prefix| !routed.contains(prefix)) {
             source_rule::remove_route(&self.netlink, AnyPrefix::V4(*stale), self.index, MAIN_TABLE);
         }
-        wanted.extend(routed.iter().map(|prefix| self.route(*prefix, MAIN_TABLE)));
         self.routed = routed;
+        let mut routes = vec![self.route(Ipv4Prefix::containing(Ipv4Addr::UNSPECIFIED, 0), AGENT_TABLE)];
+        routes.extend(self.routed.iter().map(|prefix| self.route(*prefix, MAIN_TABLE)));
 
-        source_rule::add_missing(&self.netlink, wanted)
+        // Packets from this machine's addresses in the network always enter the device, whatever their destination.
+        let sources = own.groups.iter().map(|group| *group.first.ip()).chain([map.own]);
+        let mut rules: Vec<_> = sources.map(|source| rule(source.into(), AGENT_TABLE)).collect();
+        if !own.groups.is_empty() {
+            rules.push(marked_rule(AddressFamily::Inet, AGENT_TABLE));
+        }
+        // So do packets to the network, also if a VPN or the LAN's DHCP server has a route of its own for them.
+        let destinations = self.routed.iter().copied().chain([Ipv4Prefix::host(SPARE_ADDRESS)]);
+        rules.extend(destinations.map(|to| destination_rule(AnyPrefix::V4(to), AGENT_TABLE)));
+
+        self.rules.set(rules)?;
+        source_rule::add_routes(&self.netlink, routes)
     }
 
     /// Whether the kernel can take the visitor's segment out of this tunnel at once. That saves the way through
@@ -107,14 +104,5 @@ impl InnerDevice {
 
     fn route(&self, to: Ipv4Prefix, table: u32) -> RouteNetlinkMessage {
         source_rule::route(AnyPrefix::V4(to), self.index, table)
-    }
-}
-
-impl Drop for InnerDevice {
-    fn drop(&mut self) {
-        for source in &self.sources {
-            source_rule::remove(&self.netlink, rule((*source).into(), TABLE));
-        }
-        source_rule::remove(&self.netlink, marked_rule(AddressFamily::Inet, TABLE));
     }
 }

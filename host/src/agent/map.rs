@@ -1,7 +1,7 @@
 //! The network, as an agent knows it.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 use dmux_wire::ipv4::UDP;
 use dmux_wire::{Ipv4Prefix, MacAddr};
@@ -83,17 +83,56 @@ pub struct Map {
     pub ipv6: Option<(Ipv6Addr, dmux_wire::internal::Ipv6Prefix)>,
 }
 
+/// A server of this machine, with the ports of its group that were granted here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnServer {
+    pub group: Ports,
+    /// The port at which it takes the visitors of the group's first port.
+    pub first_port: u16,
+    /// It has the group's address, and gets its visitors' packets in tunnels.
+    pub is_direct: bool,
+}
+
+impl OwnServer {
+    /// Whether this may be the group's address. The agent does not know that of IPv6.
+    pub(super) fn may_have(self, address: IpAddr) -> bool {
+        address.is_ipv6() || address == *self.group.first.ip()
+    }
+
+    /// `None` for a port outside the group.
+    pub(super) fn server_port(self, group_port: u16) -> Option<u16> {
+        let offset = group_port.checked_sub(self.group.first.port())?;
+        if group_port <= self.group.last { self.first_port.checked_add(offset) } else { None }
+    }
+
+    /// The inverse of [`server_port`](Self::server_port).
+    pub(super) fn group_port(self, server_port: u16) -> Option<u16> {
+        let offset = server_port.checked_sub(self.first_port)?;
+        self.group.first.port().checked_add(offset).filter(|port| *port <= self.group.last)
+    }
+}
+
+/// The ports at which this machine's daemons and servers take packets from the switches.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OwnPorts {
+    pub servers: Vec<OwnServer>,
+    /// UDP.
+    pub routers: Vec<u16>,
+}
+
 /// A map with the facts for which that released type has no field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directions {
     pub map: Map,
     /// The sites that this machine reaches over IPv6: their public addresses, by their inner ones.
     pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    /// `None` for a program that gives only a map: the switches then reach all ports of a member.
+    pub own_ports: Option<OwnPorts>,
 }
 
 impl From<Map> for Directions {
     fn from(map: Map) -> Self {
-        Self { map, over_ipv6: BTreeMap::new() }
+        Self { map, over_ipv6: BTreeMap::new(), own_ports: None }
     }
 }
 

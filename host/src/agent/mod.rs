@@ -19,6 +19,8 @@
 //! | `parts`, `holder` | packets that exceed a tunnel's MTU; two machines with one key (pure) |
 //! | `kernel_forwarding` | whether the kernel forwards a site's segments to visitors (pure) |
 //! | `device`, `cable`, `public_ports` | this machine's kernel; its switch; the ports at its address |
+//! | `guard` | keeps the machine's other interfaces and users from speaking as the network |
+//! | `port_translation` | servers at another port than their group's (pure) |
 //! | `kept_listeners` | lets the listeners of those ports outlast the agent |
 //! | `port_question` | the question by which a member tests those ports (pure) |
 //! | `sockets` | what the sockets of tunnels and public ports share |
@@ -31,6 +33,7 @@ mod compat;
 mod core;
 pub(crate) mod device;
 pub(crate) mod drops;
+mod guard;
 mod holder;
 pub(crate) mod kept_listeners;
 mod kernel_forwarding;
@@ -39,6 +42,7 @@ mod outbox;
 mod packet;
 mod parts;
 pub(crate) mod port_question;
+mod port_translation;
 mod public_ports;
 pub(crate) mod relay;
 mod sockets;

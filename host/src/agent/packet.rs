@@ -19,7 +19,7 @@ pub(super) const MSS: u16 = 1340;
 /// The headers of a segment in the tunnel to a direct member: IPv4 twice, and TCP.
 const SEGMENT_HEADERS: u16 = 60;
 /// The place of the checksum in a TCP header.
-const TCP_CHECKSUM_AT: usize = 16;
+pub(super) const TCP_CHECKSUM_AT: usize = 16;
 /// An inner address that no machine and no gateway has.
 pub(super) const SPARE_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 0);
 
@@ -28,7 +28,7 @@ const IPV6_FRAGMENT: u8 = 44;
 const IPV6_FRAGMENT_LEN: usize = 8;
 /// The place of the payload length in an IPv6 header.
 const IPV6_PAYLOAD_LENGTH: Range<usize> = 4..6;
-const ICMP_LEN: usize = 8;
+pub(super) const ICMP_LEN: usize = 8;
 /// Destination unreachable, time exceeded and parameter problem. ICMPv6 also has packet too big.
 const ICMP_ERRORS: [u8; 3] = [3, 11, 12];
 const ICMPV6_ERRORS: [u8; 4] = [1, 2, 3, 4];

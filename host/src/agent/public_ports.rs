@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
-use std::net::{IpAddr, SocketAddr};
-use std::ops::{Bound, RangeInclusive};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::ops::Bound;
 use std::task::{Context, Poll, ready};
 
-use dmux_wire::internal::{Tcp, TcpSegment, twin};
+use dmux_wire::internal::{MAX_PUBLIC_PORTS, PortRange, RESERVED_PORTS, Tcp, TcpSegment, twin};
 use dmux_wire::ipv4::{TCP, UDP};
 use dmux_wire::offload::PartialChecksum;
 use dmux_wire::{DMUX_PORT, Ipv4, Shim, ShimKind, Udp};
@@ -23,16 +23,12 @@ use tokio::net::UdpSocket;
 use super::batch::{Batch, IpHeader};
 use super::drops::DropReason;
 use super::kept_listeners::KeptListeners;
-use super::map::Map;
+use super::map::{Map, Ports};
 use super::packet::Packet;
 use super::port_question::PortState;
 use super::sockets::{bind, send, tune};
 use crate::nearest::PROBE;
 
-/// Maximum ports, well below the usual limit of a process's descriptors.
-const MAX_PORTS: usize = 500;
-/// The ports of ssh and of dmux, which are free while those restart.
-const RESERVED: [RangeInclusive<u16>; 3] = [22..=22, 9559..=9559, 51_701..=51_780];
 /// The port of clients and routers that have not joined.
 const SERVICE_PORT: PortId = PortId { protocol: UDP, number: DMUX_PORT };
 /// Offset of the destination port in a TCP header.
@@ -97,6 +93,35 @@ impl InnerAddresses {
     }
 }
 
+/// The ports to open, within the limit.
+#[derive(Debug, PartialEq, Eq)]
+struct Selection {
+    wanted: Vec<PortId>,
+    left_out: Vec<PortId>,
+}
+
+impl Selection {
+    /// A group that does not fit stays closed as a whole. The open groups come first, and then the small ones, so that a
+    /// new range closes no other port.
+    fn of(groups: &[Ports], is_open: impl Fn(PortId) -> bool) -> Self {
+        let id_of = |group: &Ports, number| PortId { protocol: group.protocol, number };
+        let numbers_of = |group: &Ports| group.first.port()..=group.last;
+        let mut groups = groups.to_vec();
+        groups.sort_by_key(|group| (!is_open(id_of(group, group.last)), numbers_of(group).len()));
+
+        let mut selection = Self { wanted: Vec::new(), left_out: Vec::new() };
+        for group in &groups {
+            if selection.wanted.len() + numbers_of(group).len() <= MAX_PUBLIC_PORTS {
+                selection.wanted.extend(numbers_of(group).map(|number| id_of(group, number)));
+            } else {
+                selection.left_out.push(id_of(group, group.first.port()));
+            }
+        }
+        selection.wanted.push(SERVICE_PORT);
+        selection
+    }
+}
+
 /// The ports of one address family.
 pub(super) struct PublicPorts {
     pub local: IpAddr,
@@ -105,8 +130,8 @@ pub(super) struct PublicPorts {
     ports: BTreeMap<PortId, Port>,
     /// The UDP port that has had the last turn.
     last_read: PortId,
-    /// The groups have more than [`MAX_PORTS`].
-    is_incomplete: bool,
+    /// The first ports of the groups that exceed [`MAX_PUBLIC_PORTS`].
+    left_out: Vec<PortId>,
     scratch: Vec<u8>,
 }
 
@@ -128,7 +153,7 @@ fn filter(local: IpAddr, ports: &[u16]) -> Vec<SockFilter> {
 }
 
 fn open_port(local: IpAddr, id: PortId, kept: &mut KeptListeners) -> io::Result<Port> {
-    if RESERVED.iter().any(|ports| ports.contains(&id.number)) {
+    if RESERVED_PORTS.iter().any(|ports| ports.contains(&id.number)) {
         return Err(io::Error::other("it is kept for ssh or dmux itself"));
     }
     let address = SocketAddr::new(local, id.number);
@@ -177,7 +202,7 @@ impl PublicPorts {
             raw,
             ports: BTreeMap::new(),
             last_read: SERVICE_PORT,
-            is_incomplete: false,
+            left_out: Vec::new(),
             scratch: Vec::new(),
         })
     }
@@ -186,12 +211,8 @@ impl PublicPorts {
     pub fn set_map(&mut self, map: &Map, kept: &mut KeptListeners) -> io::Result<()> {
         self.inner = InnerAddresses::of(map, self.local);
 
-        let mut wanted = vec![SERVICE_PORT];
-        for group in &map.public_groups {
-            wanted.extend((group.first.port()..=group.last).map(|number| PortId { protocol: group.protocol, number }));
-        }
-        self.is_incomplete = wanted.len() > MAX_PORTS;
-        wanted.truncate(MAX_PORTS);
+        let Selection { wanted, left_out } = Selection::of(&map.public_groups, |id| self.ports.contains_key(&id));
+        self.left_out = left_out;
 
         // The former ports stay bound until the filter has lost them.
         let mut former = std::mem::take(&mut self.ports);
@@ -217,6 +238,23 @@ impl PublicPorts {
         open.map(|(id, _)| SocketAddr::new(self.local, id.number))
     }
 
+    /// The address with the open ports of groups, if it is one of IPv6.
+    pub fn ipv6_ports(&self) -> Option<(Ipv6Addr, Vec<PortRange>)> {
+        let IpAddr::V6(local) = self.local else { return None };
+        let mut ranges: Vec<PortRange> = Vec::new();
+        for &PortId { protocol, number } in self.ports.keys() {
+            let id = PortId { protocol, number };
+            if id == SERVICE_PORT || self.state_of(id) != PortState::Open {
+                continue;
+            }
+            match ranges.last_mut() {
+                Some(range) if range.protocol == protocol && range.last + 1 == number => range.last = number,
+                _ => ranges.push(PortRange { protocol, first: number, last: number }),
+            }
+        }
+        Some((local, ranges))
+    }
+
     /// Sentences for `dmux status`.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
@@ -225,8 +263,10 @@ impl PublicPorts {
                 problems.push(format!("port {id} of its machine cannot be opened: {error}"));
             }
         }
-        if self.is_incomplete {
-            problems.push(format!("only the first {MAX_PORTS} ports of groups are open on its machine"));
+        for id in &self.left_out {
+            problems.push(format!(
+                "the group at {id} is not open, because a gateway opens at most {MAX_PUBLIC_PORTS} ports"
+            ));
         }
         problems
     }
@@ -346,6 +386,25 @@ impl PublicPorts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn udp_group(first: u16, last: u16) -> Ports {
+        Ports { first: std::net::SocketAddrV4::new([198, 51, 100, 3].into(), first), last, protocol: UDP }
+    }
+
+    #[test]
+    fn a_range_beyond_the_limit_closes_no_other_group() {
+        let game = PortId { protocol: UDP, number: 25_565 };
+        let selection = Selection::of(&[udp_group(10_000, 11_000), udp_group(25_565, 25_565)], |_| false);
+        let left_out = vec![PortId { protocol: UDP, number: 10_000 }];
+        assert_eq!(selection, Selection { wanted: vec![game, SERVICE_PORT], left_out });
+    }
+
+    #[test]
+    fn an_open_range_does_not_yield_to_a_smaller_one() {
+        let groups = [udp_group(1000, 1199), udp_group(2000, 2399)];
+        let selection = Selection::of(&groups, |id| id.number >= 2000);
+        assert_eq!(selection.left_out, [PortId { protocol: UDP, number: 1000 }]);
+    }
 
     #[test]
     fn a_damaged_segment_is_dropped() {

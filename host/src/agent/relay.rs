@@ -20,10 +20,12 @@ use super::cable::{AGENT_MAC, CABLE, Cable};
 use super::core::{Action, Core, Hop, Probe, Verdict};
 use super::device::InnerDevice;
 use super::drops::DropReason;
+use super::guard::Guard;
 use super::kept_listeners::KeptListeners;
 use super::kernel_forwarding::KernelForwarding;
 use super::map::{Directions, Map};
 use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
+use super::port_translation::PortTranslation;
 use super::public_ports::PublicPorts;
 use super::sockets::BUFFER;
 use super::status::RelayStatus;
@@ -41,9 +43,8 @@ pub async fn run_relay(
     maps: watch::Receiver<Directions>,
     report: impl FnMut(RelayStatus),
 ) -> io::Result<()> {
-    let Directions { map, over_ipv6 } = maps.borrow().clone();
-    let mut relay = Relay::open_with(key, map, kept)?;
-    relay.core.over_ipv6 = over_ipv6;
+    let first = maps.borrow().clone();
+    let mut relay = Relay::open_with(key, first, kept)?;
     relay.core.flow_addresses = flow_addresses;
     relay.serve(maps, report).await
 }
@@ -52,6 +53,8 @@ pub async fn run_relay(
 pub struct Relay {
     core: Core,
     kernel: InnerDevice,
+    guard: Guard,
+    translation: PortTranslation,
     tunnels: Tunnels,
     /// Only at a site.
     cable: Option<Cable>,
@@ -66,14 +69,16 @@ pub struct Relay {
 impl Relay {
     /// Creates the devices. Requires CAP_NET_ADMIN and CAP_NET_RAW, and a tokio runtime.
     pub fn open(key: &SigningKey, map: Map) -> io::Result<Self> {
-        Self::open_with(key, map, KeptListeners::default())
+        Self::open_with(key, map.into(), KeptListeners::default())
     }
 
-    fn open_with(key: &SigningKey, map: Map, kept: KeptListeners) -> io::Result<Self> {
+    fn open_with(key: &SigningKey, directions: Directions, kept: KeptListeners) -> io::Result<Self> {
         let mut relay = Self {
-            kernel: InnerDevice::create(map.own)?,
+            kernel: InnerDevice::create(directions.map.own)?,
+            guard: Guard::default(),
+            translation: PortTranslation::default(),
             tunnels: Tunnels::open(key)?,
-            core: Core::new(map),
+            core: Core::new(directions.map.clone()),
             cable: None,
             public: Vec::new(),
             kept,
@@ -82,11 +87,18 @@ impl Relay {
             started: Instant::now(),
         };
         relay.core.instance = rand::random();
-        relay.follow_map()?;
+        relay.follow(directions)?;
         Ok(relay)
     }
 
-    fn follow_map(&mut self) -> io::Result<()> {
+    fn follow(&mut self, Directions { map, over_ipv6, own_ports }: Directions) -> io::Result<()> {
+        self.translation.set_servers(own_ports.as_ref().map_or(&[], |ports| &ports.servers));
+        self.core.set_map(map);
+        self.core.over_ipv6 = over_ipv6;
+        self.core.own_ports = own_ports;
+        // The next upkeep tries again, and reports the failure.
+        let _ = self.keep_guard();
+
         let map = self.core.map();
         self.tunnels.set_map(map);
         if map.is_site(map.own) && self.cable.is_none() {
@@ -107,6 +119,11 @@ impl Relay {
         self.kept.keep_only(&self.public.iter().flat_map(PublicPorts::listeners).collect());
 
         self.kernel.restore(map)
+    }
+
+    fn keep_guard(&mut self) -> io::Result<()> {
+        let router_ports = self.core.own_ports.as_ref().map_or(&[][..], |ports| &ports.routers);
+        self.guard.follow(self.core.map(), router_ports)
     }
 
     pub(super) async fn serve(
@@ -156,10 +173,8 @@ impl Relay {
                 () = &mut timer => {}
                 changed = maps.changed() => {
                     let Ok(()) = changed else { return Ok(()) };
-                    let Directions { map, over_ipv6 } = maps.borrow().clone().into();
-                    self.core.set_map(map);
-                    self.core.over_ipv6 = over_ipv6;
-                    self.follow_map()?;
+                    let directions = maps.borrow().clone().into();
+                    self.follow(directions)?;
                 }
             }
         }
@@ -223,6 +238,9 @@ impl Relay {
     }
 
     fn forward(&mut self, now: Duration, from: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
+        if from == Hop::Kernel {
+            self.translation.translate_outbound(bytes);
+        }
         let mut packet = Packet::parse(bytes)?;
         if from == Hop::Kernel && packet.flow.destination.ip() == SPARE_ADDRESS {
             if self.forwarding.takes(now, &packet) {
@@ -249,8 +267,15 @@ impl Relay {
         }
 
         match to {
-            Hop::Kernel if self.kernel.takes_unwrapped(&packet) => self.unwrap_for_kernel(bytes)?,
-            Hop::Kernel => self.kernel.device.send(bytes),
+            Hop::Kernel => {
+                let is_unwrapped = self.kernel.takes_unwrapped(&packet);
+                self.translation.translate_inbound(bytes);
+                if is_unwrapped {
+                    self.unwrap_for_kernel(bytes)?;
+                } else {
+                    self.kernel.device.send(bytes);
+                }
+            }
             Hop::Switch => {
                 let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
                 cable.send_packet(self.core.map().switch_mac, packet.flow, bytes);
@@ -344,7 +369,9 @@ impl Relay {
                 self.test_forwarding(now);
                 let problems = self.repair(now);
                 let tunnels = self.tunnels.status(now, |machine| self.core.mtu(Hop::Tunnel(machine)));
-                report(RelayStatus { problems, tunnels, ..self.core.status(now) });
+                let guard_error = self.keep_guard().err().map(|error| error.to_string());
+                let ipv6_ports = self.public.iter().find_map(PublicPorts::ipv6_ports);
+                report(RelayStatus { problems, guard_error, ipv6_ports, tunnels, ..self.core.status(now) });
             }
         }
     }

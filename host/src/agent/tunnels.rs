@@ -322,10 +322,11 @@ impl Tunnels {
     pub fn status(&self, now: Duration, mtu: impl Fn(Ipv4Addr) -> Option<u16>) -> Vec<TunnelStatus> {
         let mut used = Vec::new();
         for (&machine, tunnel) in self.all.iter().filter(|(_, tunnel)| tunnel.bytes_from > 0) {
-            let outer = tunnel.session.as_ref().and_then(|session| session.outer).map(|path| path.remote);
+            let path = tunnel.session.as_ref().and_then(|session| session.outer);
             used.push(TunnelStatus {
                 machine,
-                outer,
+                outer: path.map(|path| path.remote),
+                local: path.and_then(|path| path.local),
                 rival: tunnel.holder.rival(now),
                 mtu: mtu(machine),
                 bytes_from: tunnel.bytes_from,

@@ -12,8 +12,7 @@ use dmux_wire::internal::{AnyPrefix, Ipv6Prefix, twin};
 use dmux_wire::ipv6::{ICMPV6, UDP};
 use dmux_wire::offload::PartialChecksum;
 use dmux_wire::{Ipv4, Ipv6};
-use netlink_packet_route::rule::RuleMessage;
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use netlink_packet_route::AddressFamily;
 use socket2::Socket;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -21,13 +20,11 @@ use tokio::sync::watch;
 
 use super::{MAX_PACKET, tunnel_socket};
 use crate::device::{Device, DeviceConfig, MIN_MTU, Settings, Sysctl};
-use crate::source_rule;
+use crate::source_rule::{self, MEMBER_TABLES, Rules};
 
 const FRAGMENT: u8 = 44;
 /// Clients in one generation of return paths. Each packet of a client renews its entry.
 const GENERATION: usize = 100_000;
-/// A device's routing table has its index after this number.
-const TABLES: u32 = 51_700 << 16;
 const RESTORE_EVERY: Duration = Duration::from_secs(1);
 
 /// What a server has learnt from the answers to its joins.
@@ -48,20 +45,6 @@ pub(super) struct Ipv6Interface {
     pub transport: u8,
     pub ports: RangeInclusive<u16>,
     pub joins: watch::Receiver<Joins>,
-}
-
-/// The rules that send answers into the device: those from the group's address, and those of containers.
-struct Rules {
-    netlink: Netlink,
-    all: [RuleMessage; 2],
-}
-
-impl Drop for Rules {
-    fn drop(&mut self) {
-        for rule in &self.all {
-            source_rule::remove(&self.netlink, rule.clone());
-        }
-    }
 }
 
 /// The transport protocol, and the source and destination ports unless it is a later fragment or ICMPv6.
@@ -103,14 +86,19 @@ impl Ipv6Interface {
         let sysctls = vec![Sysctl::IPV6_ON, Sysctl::NO_ADVERTISEMENTS];
         device.up(Settings { sysctls, address: Some((address.into(), 128)), routes: Vec::new() })?;
         let index = dmux_kernel::link::index_of(&self.name).ok_or(io::ErrorKind::NotFound)?.cast_unsigned();
-        let table = TABLES.wrapping_add(index);
-        let rules = Rules {
-            netlink: Netlink::open(libc::NETLINK_ROUTE)?,
-            all: [source_rule::rule(address.into(), table), source_rule::marked_rule(AddressFamily::Inet6, table)],
+
+        // Answers enter the device: those from the group's address, and those of containers.
+        let table = MEMBER_TABLES.wrapping_add(index);
+        let netlink = Netlink::open(libc::NETLINK_ROUTE)?;
+        let mut rules = Rules::open(AddressFamily::Inet6)?;
+        let mut restore_routing = || {
+            source_rule::add_routes(&netlink, [source_rule::route(AnyPrefix::V6(Ipv6Prefix::ALL), index, table)])?;
+            rules.set(vec![
+                source_rule::rule(address.into(), table),
+                source_rule::marked_rule(AddressFamily::Inet6, table),
+            ])
         };
-        let mut routing = vec![source_rule::route(AnyPrefix::V6(Ipv6Prefix::ALL), index, table)];
-        routing.extend(rules.all.clone().map(RouteNetlinkMessage::NewRule));
-        source_rule::add_missing(&rules.netlink, routing.clone())?;
+        restore_routing()?;
 
         let mut return_paths = ReturnPaths::default();
         let mut substitutes = BTreeMap::new();
@@ -133,7 +121,7 @@ impl Ipv6Interface {
                 _ = restore.tick() => {
                     substitutes = return_paths.substitutes(&self.joins.borrow());
                     // Fails while an administrator keeps the device down, which is logged already.
-                    let _ = source_rule::add_missing(&rules.netlink, routing.clone());
+                    let _ = restore_routing();
                 }
             }
         }

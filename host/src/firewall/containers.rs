@@ -3,12 +3,19 @@
 //! A routing rule for the group's address does that for ordinary servers. A container's answer gets that address only after
 //! the kernel has chosen its route. So these rules mark the answers to all connections that have come from dmux's devices,
 //! and another routing rule selects the mark.
+//!
+//! A visitor may have an address in the container's own network, as a container on the gateway does. The container would
+//! look for it on its bridge, so that visitor gets the bridge's address instead.
 
+use std::net::IpAddr;
 use std::{fs, io};
+
+use dmux_wire::Ipv4Prefix;
+use dmux_wire::internal::INNER_PREFIX;
 
 use super::openings::GROUP_DEVICES;
 use crate::agent::device::DEVICE;
-use crate::nftables::{Expression, Hook, OwnedRule, Rule};
+use crate::nftables::{Expression, Hook, Match, OwnedRule, Rule};
 use crate::source_rule::ANSWER_MARK;
 
 const TABLE: &str = "dmux-containers";
@@ -25,18 +32,54 @@ pub(crate) fn may_have_containers() -> bool {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ContainerAnswers(Option<OwnedRule>);
+pub(super) struct ContainerAnswers {
+    marks: Option<OwnedRule>,
+    /// The NAT, with the networks for which it was made.
+    nat: Option<(Vec<Ipv4Prefix>, OwnedRule)>,
+}
 
 impl ContainerAnswers {
     pub fn follow(&mut self, is_member: bool) -> io::Result<()> {
         // The rules turn connection tracking on, which a host without containers should be spared.
         if !is_member || !may_have_containers() {
-            self.0 = None;
-        } else if self.0.is_none() {
-            self.0 = Some(OwnedRule::chain(TABLE, Hook::Prerouting, &rules())?);
+            *self = Self::default();
+            return Ok(());
+        }
+        if self.marks.is_none() {
+            self.marks = Some(OwnedRule::chain(TABLE, Hook::Prerouting, &rules())?);
+        }
+
+        let networks = local_networks()?;
+        if networks.is_empty() {
+            self.nat = None;
+        } else if self.nat.as_ref().is_none_or(|(known, _)| *known != networks) {
+            let rules: Vec<_> = networks.iter().copied().map(translate_visitors_from).collect();
+            self.nat = Some((networks, OwnedRule::chain(TABLE, Hook::Ipv4SourceNat, &rules)?));
         }
         Ok(())
     }
+}
+
+/// The IPv4 networks on this machine's links.
+fn local_networks() -> io::Result<Vec<Ipv4Prefix>> {
+    let mut networks = Vec::new();
+    for own in dmux_kernel::address::all()? {
+        let IpAddr::V4(address) = own.address else { continue };
+        let network = Ipv4Prefix::containing(address, own.prefix_length);
+        if !address.is_loopback() && network != INNER_PREFIX && network != Ipv4Prefix::host(address) {
+            networks.push(network);
+        }
+    }
+    Ok(networks)
+}
+
+fn translate_visitors_from(network: Ipv4Prefix) -> Rule {
+    let if_visitor = [
+        Expression::Conntrack(libc::NFT_CT_MARK),
+        Expression::Compare(libc::NFT_CMP_EQ, &CONNECTION_MARK.to_ne_bytes()),
+        Expression::Masquerade,
+    ];
+    Rule::with(&[Match::Source(network), Match::Destination(network)], &if_visitor)
 }
 
 fn rules() -> [Rule; 3] {

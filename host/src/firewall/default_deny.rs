@@ -78,7 +78,7 @@ fn treatment(chains: &Chains, rule: &ForeignRule, depth: usize) -> Treatment {
     let inner = match &rule.effect {
         Effect::Deny => return Treatment::Denies,
         Effect::Log | Effect::DenySome => return Treatment::Prepares,
-        Effect::Return | Effect::Other => return Treatment::Nothing,
+        Effect::Accept | Effect::Return | Effect::Other => return Treatment::Nothing,
         Effect::Enter(chain) => walk(chains, chain, depth + 1),
     };
 

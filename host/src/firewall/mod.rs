@@ -10,6 +10,7 @@
 //!
 //! The rules name only devices of dmux. The ports at the machine's public address stay the owner's business.
 
+mod allow_lists;
 mod containers;
 mod default_deny;
 mod openings;
@@ -79,6 +80,20 @@ pub fn guard() -> Option<Guard> {
         }
     }
     None
+}
+
+/// Whether a firewall that denies by default opens a port only for some sources. dmux's rules let the others pass, too.
+pub fn has_allow_list(protocol: u8, port: u16) -> io::Result<bool> {
+    for chain in foreign_chains()?.into_iter().filter(|chain| chain.hook == libc::NF_INET_LOCAL_IN) {
+        let mut chains = Chains::new();
+        read_chains(&chain, &mut chains)?;
+        if find_default_deny(&chain, &chains).is_some()
+            && allow_lists::has_allow_list(&chain.rules_of_table()?, protocol, port)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Why dmux's packets may not pass.

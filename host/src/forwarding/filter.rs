@@ -3,11 +3,13 @@
 //! Two tables have the same rules, because each kind of table can be lost: one that a process owns ends in a crash, and
 //! any other ends with `nft flush ruleset`, which reloading a firewall runs.
 
-use std::ffi::c_int;
 use std::io;
 use std::path::Path;
 
-use crate::nftables::{self, Expression, Hook, OwnedRule, Rule};
+use dmux_kernel::link::Link;
+use dmux_kernel::netlink::Netlink;
+
+use crate::nftables::{self, Expression, Hook, Match, OwnedRule, Rule};
 
 const OWNED_TABLE: &str = "dmux-forwarding-owned";
 const LASTING_TABLE: &str = "dmux-forwarding";
@@ -17,38 +19,60 @@ const BRIDGE_FILTER_SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tabl
 /// The filter. It stays in effect until this is dropped and [`remove`] is called.
 #[derive(Debug)]
 pub(super) struct Filter {
-    _owned: OwnedRule,
+    device: String,
+    forced: Vec<String>,
+    bridges: Vec<String>,
+    owned: OwnedRule,
 }
 
 impl Filter {
-    /// Passes the packets from and to `device`, and those from the `forced` interfaces.
+    /// Passes the packets from and to `device`, those from the `forced` interfaces, and those within a bridge.
     pub(super) fn add(device: &str, forced: &[&str]) -> io::Result<Self> {
-        let mut rules = vec![accept(libc::NFT_META_IIFNAME, device), accept(libc::NFT_META_OIFNAME, device)];
-        for interface in forced {
-            rules.push(accept(libc::NFT_META_IIFNAME, interface));
-        }
-        // Only then, because this rule would load br_netfilter.
-        if Path::new(BRIDGE_FILTER_SETTING).exists() {
-            rules.push(Rule::new(&[Expression::IsBridged, Expression::Accept]));
-        }
-        rules.push(Rule::new(&[Expression::Drop]));
-
-        let owned = OwnedRule::chain(OWNED_TABLE, Hook::Ipv6Forward, &rules).map_err(explain)?;
-        nftables::replace_table(LASTING_TABLE, Hook::Ipv6Forward, &rules).map_err(explain)?;
-        Ok(Self { _owned: owned })
+        let forced: Vec<_> = forced.iter().map(ToString::to_string).collect();
+        let bridges = filtered_bridges()?;
+        let owned = write(device, &forced, &bridges)?;
+        Ok(Self { device: device.to_owned(), forced, bridges, owned })
     }
+
+    /// Follows the bridges that have come or gone, as when Docker starts later.
+    pub(super) fn refresh(&mut self) -> io::Result<()> {
+        let bridges = filtered_bridges()?;
+        if bridges != self.bridges {
+            self.owned = write(&self.device, &self.forced, &bridges)?;
+            self.bridges = bridges;
+        }
+        Ok(())
+    }
+}
+
+fn filtered_bridges() -> io::Result<Vec<String>> {
+    if !Path::new(BRIDGE_FILTER_SETTING).exists() {
+        return Ok(Vec::new());
+    }
+    let links = Link::all(&Netlink::open(libc::NETLINK_ROUTE)?)?;
+    Ok(links.into_iter().filter(|link| link.kind.as_deref() == Some("bridge")).map(|link| link.name).collect())
+}
+
+fn write(device: &str, forced: &[String], bridges: &[String]) -> io::Result<OwnedRule> {
+    let accept = |matches: &[Match<'_>]| Rule::matching(matches, Expression::Accept);
+    let mut rules = vec![accept(&[Match::FromDevice(device)]), accept(&[Match::ToDevice(device)])];
+    for interface in forced {
+        rules.push(accept(&[Match::FromDevice(interface)]));
+    }
+    // One rule of iptables' `physdev` would do for all bridges, but nft cannot load a saved ruleset that has it.
+    for bridge in bridges {
+        rules.push(accept(&[Match::FromDevice(bridge), Match::ToDevice(bridge)]));
+    }
+    rules.push(Rule::new(&[Expression::Drop]));
+
+    let owned = OwnedRule::chain(OWNED_TABLE, Hook::Ipv6Forward, &rules).map_err(explain)?;
+    nftables::replace_table(LASTING_TABLE, Hook::Ipv6Forward, &rules).map_err(explain)?;
+    Ok(owned)
 }
 
 /// Removes the table that outlasts a process.
 pub(super) fn remove() -> io::Result<()> {
     nftables::remove_table(LASTING_TABLE, Hook::Ipv6Forward).map_err(explain)
-}
-
-/// By name, because a router that restarts creates its device with another index.
-fn accept(key: c_int, interface: &str) -> Rule {
-    // Without its terminator, the name would also match longer ones.
-    let name = [interface.as_bytes(), &[0]].concat();
-    Rule::new(&[Expression::Meta(key), Expression::Compare(libc::NFT_CMP_EQ, &name), Expression::Accept])
 }
 
 fn explain(error: io::Error) -> io::Error {

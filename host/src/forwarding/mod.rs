@@ -33,7 +33,7 @@ pub struct ClientForwarding {
 struct Change {
     former: Settings,
     record: PathBuf,
-    _filter: Filter,
+    filter: Filter,
 }
 
 impl ClientForwarding {
@@ -46,18 +46,24 @@ impl ClientForwarding {
             None => Settings::read()?,
         };
         if former.forwards() {
-            // A record of an earlier boot may be left.
+            // A record of an earlier boot may be left, and the owner's saved ruleset may have the filter.
             restore(record)?;
+            filter::remove()?;
             return Ok(Self { change: None });
         }
 
         record::write(record, &former)?;
         let filter = Filter::add(device, &former.forced_interfaces())?;
-        let change = Change { former: former.clone(), record: record.to_owned(), _filter: filter };
+        let change = Change { former: former.clone(), record: record.to_owned(), filter };
         // Made first, so that its drop undoes a partial change.
         let forwarding = Self { change: Some(change) };
         former.turn_forwarding_on()?;
         Ok(forwarding)
+    }
+
+    /// To be called every second, so that the filter spares new bridges.
+    pub fn refresh(&mut self) -> io::Result<()> {
+        self.change.as_mut().map_or(Ok(()), |change| change.filter.refresh())
     }
 }
 

@@ -167,12 +167,13 @@ fn nothing_is_forwarded_if_the_record_cannot_be_written() {
 #[test]
 fn the_hosts_of_a_bridge_still_reach_each_other() {
     on_machine(|record| {
-        let _forwarding = ClientForwarding::enable(DEVICE, record).unwrap();
+        let mut forwarding = ClientForwarding::enable(DEVICE, record).unwrap();
         let first = Host::new("port1", "2001:db8:3::1");
         let second = Host::new("port2", "2001:db8:3::2");
         ip("link add containers up type bridge");
         ip("link set port1 master containers");
         ip("link set port2 master containers");
+        forwarding.refresh().unwrap();
         first.assert_reaches(&second);
     });
 }

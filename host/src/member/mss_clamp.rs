@@ -24,8 +24,8 @@ pub struct MssClamp {
 }
 
 impl MssClamp {
-    /// Limits the segments of clients that connect to `group`. `name` is the name of the nftables table, which must not
-    /// exist. Requires CAP_NET_ADMIN and Linux 5.12.
+    /// Limits the segments of clients that connect to `group`. The name of the nftables table begins with
+    /// `name`. Requires CAP_NET_ADMIN and Linux 5.12.
     pub fn new(name: &str, group: Ipv4Addr) -> io::Result<Self> {
         // `ip saddr GROUP tcp option maxseg size set 1440`. The kernel only ever reduces an MSS.
         let rule = [

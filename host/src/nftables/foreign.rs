@@ -3,6 +3,7 @@
 
 use std::ffi::c_int;
 use std::io::{self, Read, Write};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use dmux_kernel::netlink::{self, Netlink};
@@ -12,6 +13,7 @@ use netlink_packet_core::{
 };
 
 use super::nf_tables::*;
+use super::selector::{self, Selector};
 use super::{Rule, batch, command, text};
 
 /// Further constants of linux/netfilter/nf_tables.h.
@@ -21,6 +23,11 @@ const NFTA_RULE_HANDLE: u16 = 3;
 const NFTA_RULE_POSITION: u16 = 6;
 const NFTA_RULE_USERDATA: u16 = 7;
 const NFTA_VERDICT_CHAIN: u16 = 2;
+const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
+const NFTA_SET_ELEM_LIST_SET: u16 = 2;
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_FLAGS: u16 = 3;
 /// The type of a comment among a rule's user data, by the convention of nft and iptables.
 const COMMENT: u8 = 0;
 /// Length of `struct nfgenmsg`, which starts with the address family.
@@ -46,6 +53,7 @@ pub(crate) struct Chain {
 /// What a rule does with the packets that it matches.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Effect {
+    Accept,
     /// Drops or rejects.
     Deny,
     /// The same, but only for one protocol or kind of packets, or up to a rate.
@@ -65,15 +73,16 @@ pub(crate) struct ForeignRule {
     pub comment: Option<String>,
     /// It matches only certain addresses, ports, interfaces or states of connections.
     pub is_specific: bool,
+    pub selector: Selector,
     pub effect: Effect,
 }
 
 /// The attributes of a message, or those inside another attribute.
 #[derive(Clone, Copy, Default)]
-struct Attributes<'a>(&'a [u8]);
+pub(super) struct Attributes<'a>(pub &'a [u8]);
 
 impl<'a> Attributes<'a> {
-    fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
+    pub fn all(self) -> impl Iterator<Item = (u16, &'a [u8])> {
         NlasIterator::new(self.0).map_while(Result::ok).map(|attribute| {
             let kind = attribute.kind();
             let length = usize::from(attribute.length());
@@ -81,19 +90,19 @@ impl<'a> Attributes<'a> {
         })
     }
 
-    fn bytes(self, kind: u16) -> &'a [u8] {
+    pub fn bytes(self, kind: u16) -> &'a [u8] {
         self.all().find(|(found, _)| *found == kind).map_or(&[], |(_, value)| value)
     }
 
-    fn nested(self, kind: u16) -> Self {
+    pub fn nested(self, kind: u16) -> Self {
         Self(self.bytes(kind))
     }
 
-    fn number(self, kind: u16) -> Option<c_int> {
+    pub fn number(self, kind: u16) -> Option<c_int> {
         Some(c_int::from_be_bytes(*self.bytes(kind).first_chunk()?))
     }
 
-    fn text(self, kind: u16) -> String {
+    pub fn text(self, kind: u16) -> String {
         until_terminator(self.bytes(kind))
     }
 }
@@ -167,6 +176,43 @@ impl Chain {
         Ok(rules)
     }
 
+    /// The rules of all chains in this chain's table, with the ports of their sets.
+    pub(crate) fn rules_of_table(&self) -> io::Result<Vec<ForeignRule>> {
+        let table = [text(NFTA_RULE_TABLE, &self.table)];
+        let mut rules = Vec::new();
+        query(&command(libc::NFT_MSG_GETRULE, self.family, NLM_F_DUMP, &table), |_, rule| {
+            rules.push(parse_rule(rule))
+        })?;
+
+        for ForeignRule { selector, .. } in &mut rules {
+            if let Some(set) = selector.port_set.take() {
+                selector.ports.extend(self.ports_in(&set)?);
+            }
+        }
+        Ok(rules)
+    }
+
+    /// A set with ranges has an element for the first port of each, and a marked one for the port after its last.
+    fn ports_in(&self, set: &str) -> io::Result<Vec<RangeInclusive<u16>>> {
+        let name = [text(NFTA_SET_ELEM_LIST_TABLE, &self.table), text(NFTA_SET_ELEM_LIST_SET, set)];
+        let mut firsts = Vec::new();
+        let mut ends = Vec::new();
+        query(&command(libc::NFT_MSG_GETSETELEM, self.family, NLM_F_DUMP, &name), |_, answer| {
+            for (_, element) in answer.nested(NFTA_SET_ELEM_LIST_ELEMENTS).all() {
+                let element = Attributes(element);
+                let flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or_default();
+                let list = if flags & libc::NFT_SET_ELEM_INTERVAL_END == 0 { &mut firsts } else { &mut ends };
+                list.extend(selector::port(element, NFTA_SET_ELEM_KEY));
+            }
+        })?;
+
+        if ends.is_empty() {
+            return Ok(firsts.into_iter().map(|port| port..=port).collect());
+        }
+        let last_after = |first| ends.iter().filter(|end| **end > first).min().map_or(u16::MAX, |end| end - 1);
+        Ok(firsts.into_iter().map(|first| first..=last_after(first)).collect())
+    }
+
     /// Whether any rule in this chain's table has this text, such as the name of an interface.
     pub(crate) fn table_mentions(&self, word: &str) -> io::Result<bool> {
         let table = [text(NFTA_RULE_TABLE, &self.table)];
@@ -220,7 +266,8 @@ impl Chain {
 
 fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
     let handle = attributes.bytes(NFTA_RULE_HANDLE).first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-    let mut rule = ForeignRule { handle, ..ForeignRule::default() };
+    let selector = Selector::parse(attributes.nested(NFTA_RULE_EXPRESSIONS));
+    let mut rule = ForeignRule { handle, selector, ..ForeignRule::default() };
     if let [COMMENT, _length, comment @ ..] = attributes.bytes(NFTA_RULE_USERDATA) {
         rule.comment = Some(until_terminator(comment));
     }
@@ -256,6 +303,7 @@ fn parse_rule(attributes: Attributes<'_>) -> ForeignRule {
 
 fn effect_of(verdict: Attributes<'_>) -> Effect {
     match verdict.number(NFTA_VERDICT_CODE) {
+        Some(libc::NF_ACCEPT) => Effect::Accept,
         Some(libc::NF_DROP) => Effect::Deny,
         Some(libc::NFT_RETURN) => Effect::Return,
         Some(libc::NFT_JUMP | libc::NFT_GOTO) => Effect::Enter(verdict.text(NFTA_VERDICT_CHAIN)),

@@ -64,7 +64,7 @@ impl<S: Sink> Sink for EncryptedSink<S> {
         };
 
         let origin = session.map_or(delivery.origin, |(id, _)| session_origin(id));
-        let answer = self.sink.packet_with_ecn(&Delivery { packet, origin, ..*delivery }, outer);
+        let answer = self.sink.packet_of_session(&Delivery { packet, origin, ..*delivery }, outer, delivery.origin);
 
         let mut answers = encryption.answers(now, &delivery.origin, session, answer).into_iter();
         let first = answers.next();

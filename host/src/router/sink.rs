@@ -25,6 +25,13 @@ pub trait Sink: Send {
         self.packet(&Delivery { packet: &packet, ..*delivery })
     }
 
+    /// As [`packet_with_ecn`](Self::packet_with_ecn), for a decrypted packet. The origin of the delivery names its session,
+    /// and `client` is the origin that the gateway has named.
+    #[doc(hidden)]
+    fn packet_of_session(&mut self, delivery: &Delivery<'_>, outer: Ecn, _client: Origin) -> Option<Vec<u8>> {
+        self.packet_with_ecn(delivery, outer)
+    }
+
     /// Called after all packets that arrived together: buffered packets must go out now.
     fn flush(&mut self) {}
 

@@ -19,6 +19,7 @@ pub enum Denial {
     SpecialAddress,
     NoRoute,
     ForeignSource,
+    Gateway,
     /// A reason of a later release.
     #[serde(other)]
     Other,
@@ -34,6 +35,7 @@ impl fmt::Display for Denial {
             Self::SpecialAddress => "a client sent them to a link-local, multicast or other special address",
             Self::NoRoute => "the router's machine has no IPv6 route to their destination",
             Self::ForeignSource => "a client sent them from an address that is not its own",
+            Self::Gateway => "a client sent them to the machine of a gateway",
             Self::Other => "the router does not allow them",
         })
     }

@@ -10,7 +10,7 @@ use std::net::Ipv6Addr;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use crate::nftables::{Expression, Hook, OwnedRule, Rule};
+use crate::nftables::{Expression, Hook, Match, OwnedRule, Rule};
 
 /// Bits of `ct state`: `NF_CT_STATE_BIT` of linux/netfilter/nf_conntrack_common.h.
 const STATE_ESTABLISHED: u32 = 2;
@@ -57,7 +57,7 @@ impl OpenPorts {
     }
 
     /// `ct state new meta l4proto PROTOCOL th dport PORTS`, the destination, and `accept`.
-    fn rule(&self, index: u32) -> Rule {
+    fn rule(&self, device: &str) -> Rule {
         let protocol = [self.protocol.name_and_number().1 as u8];
         let first = self.ports.start().to_be_bytes();
         let last = self.ports.end().to_be_bytes();
@@ -76,7 +76,7 @@ impl OpenPorts {
             destination,
             Expression::Compare(libc::NFT_CMP_EQ, expected),
         ];
-        rule(index, &[&in_state(STATE_NEW)[..], &matches].concat(), Expression::Accept)
+        rule(device, &[&in_state(STATE_NEW)[..], &matches].concat(), Expression::Accept)
     }
 }
 
@@ -125,20 +125,18 @@ pub(super) struct InboundFilter {
 
 impl InboundFilter {
     /// Filters the packets that arrive by a device. Requires CAP_NET_ADMIN, and Linux 5.12 with nftables.
-    pub(super) fn new(device: &str, index: u32, open: &[OpenPorts]) -> io::Result<Self> {
-        let mut rules = vec![rule(index, &in_state(STATE_ESTABLISHED | STATE_RELATED), Expression::Accept)];
-        rules.extend(open.iter().map(|ports| ports.rule(index)));
+    pub(super) fn new(device: &str, open: &[OpenPorts]) -> io::Result<Self> {
+        let mut rules = vec![rule(device, &in_state(STATE_ESTABLISHED | STATE_RELATED), Expression::Accept)];
+        rules.extend(open.iter().map(|ports| ports.rule(device)));
         // Also invalid and untracked packets, because the host's answers to them would show that it exists.
-        rules.push(rule(index, &[], Expression::Drop));
+        rules.push(rule(device, &[], Expression::Drop));
         Ok(Self { _rules: OwnedRule::chain(&format!("dmux-client-{device}"), Hook::Prerouting, &rules)? })
     }
 }
 
-/// `iif INDEX MATCHES VERDICT`.
-fn rule(index: u32, matches: &[Expression<'_>], verdict: Expression<'_>) -> Rule {
-    let index = index.to_ne_bytes();
-    let device = [Expression::Meta(libc::NFT_META_IIF), Expression::Compare(libc::NFT_CMP_EQ, &index)];
-    Rule::new(&[&device[..], matches, &[verdict]].concat())
+/// `iifname DEVICE MATCHES VERDICT`.
+fn rule(device: &str, matches: &[Expression<'_>], verdict: Expression<'_>) -> Rule {
+    Rule::with(&[Match::FromDevice(device)], &[matches, &[verdict]].concat())
 }
 
 /// `ct state STATES`.

@@ -51,8 +51,9 @@ impl Ipv6Client {
         config: &DeviceConfig,
         address: Option<(IpAddr, u8)>,
         prefixes: Vec<(Ipv6Addr, u8)>,
+        identity: Option<&str>,
     ) -> io::Result<Self> {
-        let secret = device_secret(&config.name);
+        let secret = device_secret(&config.name, identity);
         kernel_config::prepare(&config.name, secret)?;
         // Advertisements are the client's, not the kernel's.
         device.up(Settings {

@@ -35,7 +35,11 @@ pub(super) enum Local {
 
 impl Local {
     /// With IPv6, also returns the configuration of the device. Must be called within a tokio runtime.
-    pub(super) async fn open(programs: &Programs, protocol: ProtocolId) -> io::Result<(Self, Option<Ipv6Client>)> {
+    pub(super) async fn open(
+        programs: &Programs,
+        protocol: ProtocolId,
+        identity: Option<&str>,
+    ) -> io::Result<(Self, Option<Ipv6Client>)> {
         let (config, address, routes) = match programs {
             Programs::Kernel { device, address, routes } => (device, address, routes),
             Programs::Socket(at) => {
@@ -50,7 +54,7 @@ impl Local {
         let address = address.map(|own| (own.address, own.length));
         let routes = routes.iter().map(ipv6_prefix).collect::<io::Result<_>>()?;
         if protocol == IPV6 {
-            let ipv6 = Ipv6Client::start(&mut device, config, address, routes)?;
+            let ipv6 = Ipv6Client::start(&mut device, config, address, routes, identity)?;
             return Ok((Self::Device(device), Some(ipv6)));
         }
 

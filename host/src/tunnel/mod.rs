@@ -143,7 +143,13 @@ pub struct Tunnel {
 impl Tunnel {
     /// Creates the device or binds the socket. Must be called within a tokio runtime.
     pub async fn open(config: &TunnelConfig) -> io::Result<Self> {
-        let (programs, ipv6) = Local::open(&config.programs, config.protocol).await?;
+        Self::open_as(config, None).await
+    }
+
+    /// As [`open`](Self::open). The IPv6 addresses follow from `identity`, 32 hexadecimal digits, in place of the machine id.
+    #[doc(hidden)]
+    pub async fn open_as(config: &TunnelConfig, identity: Option<&str>) -> io::Result<Self> {
+        let (programs, ipv6) = Local::open(&config.programs, config.protocol, identity).await?;
         Self::with_local(config, programs, ipv6).await
     }
 
@@ -220,8 +226,8 @@ impl Tunnel {
     /// As [`without_inbound_connections`](Self::without_inbound_connections), but accepts connections to these ports.
     #[doc(hidden)]
     pub fn with_open_ports(mut self, device: &str, open: &[OpenPorts]) -> io::Result<Self> {
-        let index = index_of(device).and_then(|index| u32::try_from(index).ok()).ok_or(io::ErrorKind::NotFound)?;
-        self._inbound = Some(InboundFilter::new(device, index, open)?);
+        index_of(device).ok_or(io::ErrorKind::NotFound)?;
+        self._inbound = Some(InboundFilter::new(device, open)?);
         self.monitor.filters_inbound(open.iter().map(OpenPorts::to_string).collect());
         Ok(self)
     }

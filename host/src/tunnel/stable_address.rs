@@ -18,9 +18,14 @@ const INITIAL: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0
 /// Secret of a device: the machine id, combined with the device's name and the namespace, because two devices of one
 /// machine are two clients. Addresses do not reveal it, because it is hashed; the machine id is confidential, too.
 /// Without a machine id, the secret is random, and addresses change at every start.
-pub(super) fn device_secret(device: &str) -> Ipv6Addr {
-    let machine_id = fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    secret(device, &machine_id, own_network()).unwrap_or_else(|| Ipv6Addr::from_bits(rand::random()))
+///
+/// A joined machine has an `identity` in the same form, which copies of its disk image do not share.
+pub(super) fn device_secret(device: &str, identity: Option<&str>) -> Ipv6Addr {
+    let secret = match identity {
+        Some(identity) => secret(device, identity, 0),
+        None => secret(device, &fs::read_to_string("/etc/machine-id").unwrap_or_default(), own_network()),
+    };
+    secret.unwrap_or_else(|| Ipv6Addr::from_bits(rand::random()))
 }
 
 /// Inode of this process's network namespace, or 0 in the machine's initial one.

@@ -2,8 +2,11 @@
 //!
 //! This crate is not for direct use: its items may change in any release.
 
+pub mod address;
 pub mod bpf;
+pub mod file;
 pub mod link;
+pub mod local_user;
 pub mod netlink;
 pub mod process;
 pub mod qdisc;

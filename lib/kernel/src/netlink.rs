@@ -41,7 +41,7 @@ impl Netlink {
     }
 
     /// Sends a query for one object, and returns the payload of the answer.
-    pub fn get(&self, query: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
+    pub fn get(&self, query: &impl NetlinkSerializable) -> io::Result<Vec<u8>> {
         let answer = self.exchange(&encode(query, 0))?;
         let message = messages(&answer).next().ok_or_else(invalid_answer)?;
         if message.message_type() == NLMSG_ERROR {

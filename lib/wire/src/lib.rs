@@ -16,6 +16,7 @@ pub mod ethernet;
 #[doc(hidden)]
 pub mod failed_checks;
 pub mod frame;
+mod gateway_host;
 pub mod icmpv4;
 mod ids;
 pub mod ipv4;
@@ -58,6 +59,7 @@ pub use udp::Udp;
 
 /// For the crates of dmux: any release may change it.
 pub mod internal {
+    pub use crate::gateway_host::{GatewayHost, PortRange, RouterNotice};
     pub use crate::ipv6_prefix::{AnyPrefix, Ipv6Prefix};
     pub use crate::metalink::routed_mtu::{encode_offer, routed_mtu};
     pub use crate::reason::DropReason;
@@ -75,6 +77,11 @@ pub mod internal {
     pub const MAX_RATES: usize = 48;
     /// Bytes of padding for each of them, which make the request as long as any answer.
     pub const RATE_PADDING: usize = 20;
+
+    /// Maximum ports of groups at a gateway with one address. Each needs a descriptor in each address family.
+    pub const MAX_PUBLIC_PORTS: usize = 500;
+    /// The ports that no group gets there: those of ssh and of dmux, which are free while these restart.
+    pub const RESERVED_PORTS: [std::ops::RangeInclusive<u16>; 3] = [22..=22, 9559..=9559, 51_701..=51_780];
 
     /// UDP port of the tunnels between agents.
     pub const AGENT_PORT: u16 = 51_705;

@@ -19,14 +19,37 @@ pub const MAX_CONNECTIONS: usize = 256;
 /// The server's certificate and key, and the CA for client certificates.
 pub use dmux_tls::TlsIdentity as Tls;
 
+/// A socket for controllers.
+#[derive(Debug)]
+pub struct Listener {
+    pub socket: TcpListener,
+    /// If set, it admits only users of this machine: root, the switch's own user, and the members of this group.
+    pub group: Option<String>,
+}
+
+impl From<TcpListener> for Listener {
+    fn from(socket: TcpListener) -> Self {
+        Self { socket, group: None }
+    }
+}
+
+fn is_admitted(stream: &TcpStream, group: &str) -> bool {
+    let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
+    dmux_kernel::local_user::is_admitted(client, server, group)
+}
+
 /// The connections of a listener, at most [`MAX_CONNECTIONS`] at once.
-pub(crate) fn connections(listener: TcpListener) -> impl Stream<Item = io::Result<Connection>> {
+pub(crate) fn connections(Listener { socket, group }: Listener) -> impl Stream<Item = io::Result<Connection>> {
     let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    TcpListenerStream::new(listener).filter_map(move |accepted| {
+    TcpListenerStream::new(socket).filter_map(move |accepted| {
         let stream = match accepted {
             Ok(stream) => stream,
             Err(error) => return Some(Err(error)),
         };
+        if group.as_ref().is_some_and(|group| !is_admitted(&stream, group)) {
+            tracing::debug!("the connection of a user outside the group was closed");
+            return None;
+        }
         let Ok(permit) = Arc::clone(&room).try_acquire_owned() else {
             tracing::warn!("{MAX_CONNECTIONS} connections are open, which is the maximum: a further one was closed");
             return None;

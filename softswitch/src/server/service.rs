@@ -11,13 +11,13 @@ use dmux_p4rt::p4::v1::p4_runtime_server::P4Runtime;
 use dmux_p4rt::p4::v1::set_forwarding_pipeline_config_request::Action;
 use dmux_p4rt::p4::v1::write_request::Atomicity;
 use dmux_tls::Acceptor;
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::answer::{Answer, MAX_READS, answer};
 use super::control::Control;
 use super::idle;
+use super::listener::Listener;
 use super::transport::{ServeError, serve_p4runtime};
 use crate::entities::error::{Refused, batch_status};
 use crate::pipeline::internal::share_registers;
@@ -37,7 +37,7 @@ struct Service(Arc<Control>);
 /// Serves until `shutdown` completes, then ends the streams and waits for running RPCs.
 pub(crate) async fn serve(
     control: Arc<Control>,
-    listener: TcpListener,
+    listener: Listener,
     acceptor: Option<Acceptor>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {

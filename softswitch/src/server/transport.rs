@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use dmux_p4rt::p4::v1::p4_runtime_server::{P4Runtime, P4RuntimeServer};
 use dmux_tls::Acceptor;
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::controllers::Controllers;
-use super::listener::{Connection, connections};
+use super::listener::{Connection, Listener, connections};
 
 /// Maximum length of a received message, enough for the JSON and P4Info of a large program.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
@@ -42,7 +41,7 @@ pub enum ServeError {
 pub async fn serve_p4runtime(
     service: impl P4Runtime,
     controllers: &Controllers,
-    listener: TcpListener,
+    listener: Listener,
     acceptor: Option<Acceptor>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {

@@ -282,7 +282,7 @@ impl Switch {
     /// # Errors
     /// The server has failed.
     pub async fn serve(&self, listener: TcpListener, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
-        server::serve(Arc::clone(&self.control), listener, None, shutdown).await
+        self.serve_at(listener.into(), None, shutdown).await
     }
 
     /// As [`Switch::serve`], with TLS.
@@ -309,7 +309,18 @@ impl Switch {
         listener: TcpListener,
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), ServeError> {
-        server::serve(Arc::clone(&self.control), listener, Some(acceptor), shutdown).await
+        self.serve_at(listener.into(), Some(acceptor), shutdown).await
+    }
+
+    /// As [`Switch::serve`] and [`Switch::serve_by`], at a listener that may admit only some users.
+    #[doc(hidden)]
+    pub async fn serve_at(
+        &self,
+        listener: crate::internal::Listener,
+        acceptor: Option<Acceptor>,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<(), ServeError> {
+        server::serve(Arc::clone(&self.control), listener, acceptor, shutdown).await
     }
 }
 

@@ -86,6 +86,11 @@ impl AttachedEndpoints {
         Some(&self.members.get(endpoint)?.proof.as_ref()?.name)
     }
 
+    /// The key of the CA of that certificate.
+    pub(super) fn authority(&self, endpoint: &Endpoint) -> Option<Fingerprint> {
+        Some(self.members.get(endpoint)?.proof.as_ref()?.authority)
+    }
+
     /// The keys of the certificates with which the endpoint attached.
     pub(super) fn keys(&self, endpoint: &Endpoint) -> &[Fingerprint] {
         let proof = self.members.get(endpoint).and_then(|member| member.proof.as_ref());

@@ -44,6 +44,7 @@
 mod answers;
 mod approvals;
 mod attached;
+mod authorities;
 mod connect;
 mod discovery;
 mod frames;

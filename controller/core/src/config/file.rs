@@ -67,11 +67,13 @@ pub struct ConfigFile {
     pub peering: Option<PeeringConfig>,
     /// `None`: machines cannot join at this controller.
     pub issuer: Option<IssuerConfig>,
+    /// The group of this machine's users who may change something by the local API, besides root. `None`: all users.
+    pub admin_group: Option<String>,
 }
 
 impl From<ControllerConfig> for ConfigFile {
     fn from(controller: ControllerConfig) -> Self {
-        Self { controller, routing: RoutingConfig::default(), peering: None, issuer: None }
+        Self { controller, routing: RoutingConfig::default(), peering: None, issuer: None, admin_group: None }
     }
 }
 
@@ -208,6 +210,8 @@ struct Keys {
     node: u64,
     data: PathBuf,
     authority: PathBuf,
+    #[serde(default)]
+    admin_group: Option<String>,
     gateway: GatewaySection,
     switch: SwitchSection,
     cluster: ClusterConfig,
@@ -349,7 +353,13 @@ impl Keys {
         let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };
-        Ok(ConfigFile { controller, routing, peering: self.peering, issuer: self.issuer })
+        Ok(ConfigFile {
+            controller,
+            routing,
+            peering: self.peering,
+            issuer: self.issuer,
+            admin_group: self.admin_group,
+        })
     }
 }
 

@@ -33,6 +33,7 @@ impl Reload {
         if peering_listener(running) == peering_listener(new) {
             file.peering.clone_from(&new.peering);
         }
+        file.admin_group.clone_from(&new.admin_group);
         file.routing.clone_from(&new.routing);
         if running.routing.ipv6.is_some() != new.routing.ipv6.is_some() {
             file.routing.ipv6.clone_from(&running.routing.ipv6);

@@ -69,6 +69,8 @@ impl Model {
             Command::RemoveMachine { at, key } => self.remove_machine(*at, *key),
             Command::WithdrawGroup { key, group, .. } => self.withdraw_group(key, *group),
             Command::SetUplinkCapacity { gateway, capacity, .. } => self.set_uplink_capacity(*gateway, *capacity),
+            Command::Certified { at, authority, change } => self.apply_certified(*at, *authority, change),
+            Command::PutGatewayHost { gateway, host, .. } => self.put_gateway_host(*gateway, host),
         };
         outcome.unwrap_or_else(Reply::Refused)
     }
@@ -153,6 +155,7 @@ impl Model {
             self.index.move_gateway(id, Some(removed.unicast), None);
             self.remove_listener(at, id);
             self.remove_site(id);
+            self.end_certified(at);
             // Keep the switch's owner: if epochs restarted, a deposed controller could write again.
             self.state.latencies.retain(|&(from, to), _| from != id && to != id);
             self.state.coordinates.remove(&id);

@@ -3,9 +3,10 @@
 use std::net::SocketAddrV4;
 
 use dmux_wire::GatewayId;
-use dmux_wire::internal::{AnyPrefix, Ipv6Prefix};
+use dmux_wire::internal::{AnyPrefix, GatewayHost, Ipv6Prefix};
 use serde::{Deserialize, Serialize};
 
+use super::certified::Certified;
 use super::filters::Service;
 use super::format::encode;
 use super::machines::invitations::TokenMaker;
@@ -273,6 +274,12 @@ pub enum Command {
     /// controller. Existing metalinks do not change.
     #[doc(hidden)]
     SetUplinkCapacity { at: u64, gateway: GatewayId, capacity: Option<u64> },
+    /// Registers a router or claims a metalink, and records the key of the CA that has certified it.
+    #[doc(hidden)]
+    Certified { at: u64, authority: Fingerprint, change: Box<Certified> },
+    /// Records the IPv6 addresses of a gateway's machine. Proposed by the gateway's own controller.
+    #[doc(hidden)]
+    PutGatewayHost { at: u64, gateway: GatewayId, host: GatewayHost },
 }
 
 impl PeeringChange {

@@ -414,6 +414,7 @@ impl Model {
         if let Some(old) = self.state.access.metalinks.remove(&id) {
             self.books.remove(&old);
             self.set_automatic(id, false);
+            self.state.certifiers.metalinks.remove(&id);
             let numbers = self.state.access.numbers.entry(id.gateway).or_default();
             numbers.quarantine(at, id.mli, old.owner(), old.request, why);
             self.note(Change::Metalink(id));

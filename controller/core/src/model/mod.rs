@@ -13,6 +13,7 @@ mod access;
 mod anycast_prefix;
 mod apply;
 mod capacity;
+pub(crate) mod certified;
 mod command;
 mod config;
 mod dampening;

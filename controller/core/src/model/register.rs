@@ -118,6 +118,7 @@ impl Model {
             None => self.allocate_router()?,
         };
         self.replace(key, Some(Registered { router, registration: new.clone() }));
+        self.state.certifiers.routers.remove(&key);
         self.outdate_signature(&key, has_same_chain);
         self.state.tombstones.forget(&key);
         if moved {
@@ -260,6 +261,7 @@ impl Model {
     /// `sequence`: the registration's highest known number.
     pub(super) fn remove_registration(&mut self, at: u64, key: RegistrationKey, sequence: u64) {
         let is_own = self.own_registration(&key).is_some();
+        self.state.certifiers.routers.remove(&key);
         self.replace_by_offer(at, key);
         if is_own {
             self.state.tombstones.record(at, key, sequence);

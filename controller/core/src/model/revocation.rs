@@ -71,7 +71,10 @@ impl Model {
             self.remove_registration(at, key, sequence);
         }
         let metalinks = self.revoke_metalinks(at, &fingerprint);
-        Ok(Reply::revoked(gone.len(), metalinks))
+
+        // The key may be that of a CA, or of a gateway's machine.
+        let certified = self.end_certified(at);
+        Ok(Reply::revoked(gone.len() + certified.registrations, metalinks + certified.metalinks))
     }
 
     /// The registrations whose certificate chains have a key, each with its sequence number.

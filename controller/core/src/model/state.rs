@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::Access;
 use super::capacity::CapacityTotals;
+use super::certified::Certifiers;
 use super::dampening::Flaps;
 use super::filters::Filters;
 use super::index::Index;
@@ -137,6 +138,8 @@ pub(super) struct State {
     pub(super) last_ports: BTreeMap<GroupAddress, u16>,
     #[serde(default)]
     pub(super) ipv6: super::ipv6::Ipv6State,
+    #[serde(default)]
+    pub(super) certifiers: Certifiers,
 }
 
 /// The replicated state, its indexes, the capacity totals of its access links, and a journal of recent changes. Models

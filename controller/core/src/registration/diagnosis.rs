@@ -1,6 +1,6 @@
 //! The registrar's knowledge for `dmux status`: why routers and members were refused, and what routers report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::admission::Refused;
 use crate::admission::chain::Identity;
 use crate::admission::expiry::{SeenCertificate, WARN_BEFORE_S};
 use crate::model::Registration;
-use crate::model::{GroupAddress, RegistrationKey};
+use crate::model::{Fingerprint, GroupAddress, RegistrationKey};
 
 /// Time for which a refusal is kept, or the report of a router without a session. Routers and members retry sooner.
 const KEPT_FOR: Duration = Duration::from_mins(2);
@@ -44,6 +44,10 @@ pub(super) struct Notes {
     reports: BTreeMap<RegistrationKey, (Duration, RouterReport)>,
     /// The expiry of each chain that this gateway has verified, and the start of its warnings.
     expiries: BTreeMap<RegistrationKey, (u64, u64)>,
+    /// The CAs of those chains, except those of peers.
+    authorities: BTreeMap<RegistrationKey, Fingerprint>,
+    /// The routers that were asked to show their chains. Their keepalives do not count until they have.
+    doubted: BTreeSet<RegistrationKey>,
     next_cleanup: Duration,
 }
 
@@ -62,16 +66,36 @@ impl Notes {
             report.authority = if is_guest { 0 } else { identity.authority.short() };
             self.expiries.insert(key, (identity.not_after, identity.warn_from));
             self.reports.insert(key, (now, report));
+
+            self.doubted.remove(&key);
+            if is_guest {
+                self.authorities.remove(&key);
+            } else {
+                self.authorities.insert(key, identity.authority);
+            }
         }
     }
 
-    /// Returns the router's authority. This gateway's own verification counts more than the router's word.
-    pub(crate) fn on_keepalive(&mut self, now: Duration, key: RegistrationKey, body: &[u8]) -> u64 {
+    pub(crate) fn verified_authority(&self, key: &RegistrationKey) -> Option<Fingerprint> {
+        self.authorities.get(key).copied()
+    }
+
+    /// Has no effect on a router whose chain this gateway has verified.
+    pub(crate) fn doubt(&mut self, key: RegistrationKey) {
+        if !self.authorities.contains_key(&key) {
+            self.doubted.insert(key);
+        }
+    }
+
+    pub(crate) fn is_doubted(&self, key: &RegistrationKey) -> bool {
+        self.doubted.contains(key)
+    }
+
+    /// Keeps the router's report. About its CA, this gateway's own verification counts more than the router's word.
+    pub(crate) fn on_keepalive(&mut self, now: Duration, key: RegistrationKey, body: &[u8]) {
         let mut report = RouterReport::decode(body).unwrap_or_default();
-        let authority = self.reports.get(&key).map_or(report.authority, |(_, known)| known.authority);
-        report.authority = authority;
+        report.authority = self.reports.get(&key).map_or(report.authority, |(_, known)| known.authority);
         self.reports.insert(key, (now, report));
-        authority
     }
 
     pub(crate) fn authority_of(&self, key: &RegistrationKey) -> u64 {
@@ -86,6 +110,8 @@ impl Notes {
             self.refused.retain(|_, (at, _)| now < *at + KEPT_FOR);
             self.reports.retain(|key, (at, _)| now < *at + KEPT_FOR || sessions.get(key).is_some());
             self.expiries.retain(|key, _| self.reports.contains_key(key));
+            self.authorities.retain(|key, _| self.reports.contains_key(key));
+            self.doubted.retain(|key| self.reports.contains_key(key));
         }
     }
 }

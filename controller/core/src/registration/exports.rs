@@ -42,16 +42,25 @@ impl Registrar {
         Err(own_error)
     }
 
-    /// The answer to a keepalive that makes the router register again, if its export needs that. Its registration stays.
+    /// The answer to a keepalive that makes the router register again, if its export or the record of its CA needs that. Its
+    /// registration stays.
     pub(super) fn renewal_request(
         &mut self,
         now: Now,
         view: &dyn RegistrationView,
         key: &RegistrationKey,
     ) -> Option<Kind> {
-        let is_due = view.lacks_signature(key) && view.suppressed_until(key, now.unix_ms()).is_none();
-        (is_due && self.renewals.admit(now.mono, *key, 1))
-            .then(|| Refused::new(RefusalCode::NotRegistered, "register again for an export").to_router())
+        let lacks_authority = self.lacks_authority(view, key);
+        let is_due =
+            (view.lacks_signature(key) || lacks_authority) && view.suppressed_until(key, now.unix_ms()).is_none();
+        if !is_due || !self.renewals.admit(now.mono, *key, 1) {
+            return None;
+        }
+
+        if lacks_authority {
+            self.notes.doubt(*key);
+        }
+        Some(Refused::new(RefusalCode::NotRegistered, "register again").to_router())
     }
 }
 

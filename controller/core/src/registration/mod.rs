@@ -52,6 +52,7 @@
 //! | anycast moves the router to a peer with the same prefix | refused there as not registered; it registers as a guest, and the peer's export replaces the registration here (see `exports`) |
 //! | the controllers lose their state (wiped) | keepalives are refused as not registered; the router registers again by itself |
 
+mod authorities;
 mod changes;
 pub(crate) mod diagnosis;
 mod exports;

@@ -65,6 +65,7 @@ pub struct Registrar {
     pub(super) is_isolated: bool,
     pub(super) gateway_drains: GatewayDrains,
     pub(super) has_provisional: bool,
+    pub(super) records_authorities: bool,
     pub(super) peer_lists: PeerLists,
     pub(super) meters: Meters,
     pub(super) notes: Notes,
@@ -90,6 +91,7 @@ impl Registrar {
             is_isolated: false,
             gateway_drains: GatewayDrains::default(),
             has_provisional: false,
+            records_authorities: false,
             peer_lists: PeerLists::default(),
             meters: Meters::default(),
             notes: Notes::default(),
@@ -286,7 +288,7 @@ impl Registrar {
         // and no replay of it may register the router again.
         let sequence = session.last_sequence;
         let lapsed = self.sessions.has_lapsed(now, &key);
-        let authority = self.notes.authority_of(&key);
+        let authority = self.authority_of(view, &key);
         let is_trusted = authority == 0 || self.authorities.has(authority);
 
         let mut effects = Vec::new();

@@ -162,8 +162,9 @@ impl Registrar {
         // a higher sequence number overrides it, so propose again.
         let doubtful =
             self.sessions.get(&key).is_some_and(|session| session.outcome_unknown || session.last_message_at.is_none());
-        let is_signature_due = view.lacks_signature(&key) && view.suppressed_until(&key, at).is_none();
-        if (same || unchanged) && !doubtful && !is_signature_due && !self.sessions.silent().contains(&key) {
+        let lacks_record = view.lacks_signature(&key) || self.is_authority_news(view, &key, identity.authority);
+        let is_record_due = lacks_record && view.suppressed_until(&key, at).is_none();
+        if (same || unchanged) && !doubtful && !is_record_due && !self.sessions.silent().contains(&key) {
             // The router restarted with the same attributes: nothing to replicate.
             if unchanged {
                 self.sessions.postpone(&key, None);
@@ -225,7 +226,11 @@ impl Registrar {
         };
         let timers = view.config().timers;
         let key = known.key;
-        let authority = self.notes.on_keepalive(now.mono, key, &request.body);
+        self.notes.on_keepalive(now.mono, key, &request.body);
+        let authority = self.authority_of(view, &key);
+        if self.notes.is_doubted(&key) && self.lacks_authority(view, &key) {
+            return self.refuse(now, asker, &Refused::new(RefusalCode::NotRegistered, "register again"), Proven::No);
+        }
         if authority != 0 && !self.authorities.has(authority) {
             // The router registers again, which succeeds if it has a new certificate. Otherwise it expires.
             return self.refuse(

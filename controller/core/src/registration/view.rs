@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use dmux_wire::{GatewayId, ProtocolId};
 
+use crate::model::certified::AuthorityRecord;
 use crate::model::peering::ClusterId;
 use crate::model::{Change, Config, Destination, Fingerprint, Level, MetalinkId, Model, Registration, RegistrationKey};
 
@@ -84,6 +85,12 @@ pub trait RegistrationView {
     #[doc(hidden)]
     fn lacks_signature(&self, _: &RegistrationKey) -> bool {
         false
+    }
+
+    /// The CA that has certified a router.
+    #[doc(hidden)]
+    fn authority(&self, _: &RegistrationKey) -> AuthorityRecord {
+        AuthorityRecord::NotKept
     }
 
     /// The sequence number of a router's registration at a peer.
@@ -185,6 +192,10 @@ impl RegistrationView for Model {
 
     fn lacks_signature(&self, key: &RegistrationKey) -> bool {
         Model::lacks_signature(self, key)
+    }
+
+    fn authority(&self, key: &RegistrationKey) -> AuthorityRecord {
+        self.authority_of_router(key)
     }
 
     fn imported_sequence(&self, key: &RegistrationKey) -> Option<u64> {

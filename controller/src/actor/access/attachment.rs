@@ -18,6 +18,9 @@ use crate::lending::Loans;
 use crate::plan::SiteConfig;
 use crate::registration::{Now, ProposalFailed};
 
+/// Time between two comparisons of the metalinks' CAs with the cluster's record and the files.
+const AUTHORITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Executes requests of endpoints and metanet owners.
 pub(crate) struct EndpointAttachment {
     /// Endpoints of the access links, and their requests.
@@ -28,6 +31,7 @@ pub(crate) struct EndpointAttachment {
     renewals: LeaseRenewals,
     /// Claims and replies that wait for the switch.
     pub provisioning: Provisioning,
+    next_authority_check: Duration,
 }
 
 impl EndpointAttachment {
@@ -37,6 +41,7 @@ impl EndpointAttachment {
             owners: MetanetOwners::default(),
             renewals,
             provisioning: Provisioning::default(),
+            next_authority_check: Duration::ZERO,
         }
     }
 
@@ -111,7 +116,19 @@ impl EndpointAttachment {
         if !changes.is_empty() {
             cx.replan(|planner, _| planner.update_attached(changes));
         }
+        self.follow_authorities(cx, now);
         due
+    }
+
+    /// Has the cluster record the CAs of this gateway's metalinks, and release those of CAs that have left the files.
+    fn follow_authorities(&mut self, cx: &Context, now: Now) {
+        if now.mono < self.next_authority_check || !cx.store.has_quorum() {
+            return;
+        }
+        self.next_authority_check = now.mono + AUTHORITY_CHECK_INTERVAL;
+        for command in cx.store.read(|r| self.endpoints.authority_commands(r, now.unix_ms())) {
+            cx.propose_detached(command, "the CA of a metalink was not followed; that is proposed again");
+        }
     }
 
     /// Answers endpoints and callers whose entries the switch has, and rolls back claims that cannot be programmed.
@@ -155,6 +172,7 @@ impl EndpointAttachment {
                     self.provisioning.queue_attach_reply(cx.clock.mono(), endpoint, frame);
                 }
                 Effect::Propose { token, command } => {
+                    let command = cx.store.read(|r| self.endpoints.with_authority(r, command));
                     cx.propose(command, move |outcome| Input::Claimed(token, outcome));
                 }
                 Effect::Renew { token, metalink } => {

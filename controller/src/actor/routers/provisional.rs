@@ -89,6 +89,7 @@ impl ProvisionalRegistrations {
         }
         if is_proposing {
             for command in cx.store.read(|replica| self.waiting.due(replica, now, at)) {
+                let command = registrar.with_authority(cx.store.read(|replica| replica.level()), command);
                 cx.propose_detached(command, "a provisional registration was not recorded; it is proposed again");
             }
         }

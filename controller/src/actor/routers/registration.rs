@@ -35,8 +35,10 @@ pub(crate) struct RouterRegistration {
 
 impl RouterRegistration {
     pub fn new(config: RegistrarConfig) -> Self {
+        let mut registrar = Registrar::new(config);
+        registrar.record_authorities();
         Self {
-            registrar: Registrar::new(config),
+            registrar,
             provisional: ProvisionalRegistrations::default(),
             smallest_tables: TableSizes::UNLIMITED,
             calls: BTreeMap::new(),
@@ -117,6 +119,7 @@ impl RouterRegistration {
         }
         if cx.store.has_quorum() {
             let proposed = Box::new(command.clone());
+            let command = self.registrar.with_authority(cx.store.read(|r| r.level()), command);
             cx.propose(command, move |outcome| Input::Proposed(token, proposed, outcome.map(|(_, reply)| reply)));
         } else {
             let failed = ProposalFailed("this controller has no quorum".to_owned());

@@ -8,4 +8,5 @@ pub(crate) mod flows;
 mod ipv6;
 pub(crate) mod members;
 pub(crate) mod messages;
+mod public_ports;
 pub(crate) mod service;

@@ -10,11 +10,12 @@ use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
 use dmux_wire::control::MemberBody;
 use dmux_wire::failed_checks::FailedChecks;
-use dmux_wire::internal::{AnyPrefix, twin};
+use dmux_wire::internal::{AnyPrefix, INNER_PREFIX, twin};
 use tonic::{Request, Response, Status};
 
 use super::members::{READ_WITHIN, to_parts};
 use super::messages::{group, member, prefix};
+use super::public_ports;
 use crate::actor::groups::membership::{JoinError, Membership, wrong_gateway_text};
 use crate::actor::groups::membership::{NO_GRANT, ONLY_DIRECT};
 use crate::api::names::check_name;
@@ -29,6 +30,7 @@ use crate::internal::members::ServerReport;
 use crate::internal::messages::{MemberQuery, PeerRequest, decode_drawn};
 use crate::internal::model::{AnycastPrefix, Command, Group, GroupAddress, GroupPolicy, Ipv4Prefix, Refusal};
 use crate::internal::{Ipv6View, scope_command};
+use crate::machines::Machine;
 
 /// Maximum number of known members that a client may exclude from a search.
 const MAX_EXCLUDED: usize = 1024;
@@ -36,6 +38,24 @@ const MAX_EXCLUDED: usize = 1024;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 impl GroupsService {
+    /// Names a member for the audit log, and refuses a joined machine. Its owner alone decides which of its ports are served,
+    /// and its agent joins with a certificate.
+    fn check_member_by_api(&self, group: GroupAddress, member: SocketAddrV4) -> Result<(), Status> {
+        audit::describe_change(&format!("member {member} of {}", self.store.read(|r| Ipv6View(r).revealed(group))));
+        if !INNER_PREFIX.contains(*member.ip()) {
+            return Ok(());
+        }
+
+        let name_of = |machine: &Machine| (machine.address() == *member.ip()).then(|| machine.name.clone());
+        match self.store.read(|r| r.machines().values().find_map(name_of)) {
+            Some(name) => Err(Status::permission_denied(format!(
+                "{} is the joined machine {name}, whose servers join only by `dmux join` on that machine",
+                member.ip()
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Refuses a new anycast prefix that contains a registered router or a member of a group, because gateways drop
     /// packets from anycast prefixes. An existing prefix can still be changed.
     pub(crate) async fn check_unused(&self, prefix: Ipv4Prefix) -> Result<(), Status> {
@@ -109,6 +129,8 @@ impl Groups for GroupsService {
             backend::require_format(&self.store, crate::model::Level::V23).await?;
             self.store.read(|r| r.check_last_port(address, last_port)).map_err(|refusal| status_of(&refusal))?;
         }
+        let can_be_opened = self.store.read(|r| public_ports::check(r, address, last_port));
+        can_be_opened.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
 
         let at = self.wall.unix_ms();
         let mut commands = vec![Command::PutGroup { at, group: Group { address, name, policy } }];
@@ -218,6 +240,7 @@ impl Groups for GroupsService {
             stopping: is_stopping,
         } = request.into_inner();
         let (group, member) = (group(&address)?, member(&host)?);
+        self.check_member_by_api(group, member)?;
         let weight = u16::try_from(weight)
             .map_err(|_| Status::invalid_argument(format!("a weight of {weight} is more than {}", u16::MAX)))?;
         if check.as_ref().is_some_and(|question| question.len() > MemberBody::MAX_QUESTION) {
@@ -250,6 +273,7 @@ impl Groups for GroupsService {
     async fn leave(&self, request: Request<v1::MemberName>) -> Result<Response<v1::LeaveReply>, Status> {
         let request = request.into_inner();
         let (group, member) = (group(&request.group)?, member(&request.member)?);
+        self.check_member_by_api(group, member)?;
         if self.request_members(|reply| Membership::Leave { group, member, reply }).await? {
             Ok(Response::new(v1::LeaveReply {}))
         } else {

@@ -9,6 +9,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use dmux_wire::internal::RouterNotice;
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use super::removal;
+use super::{host, removal};
 use crate::api::audit::{AuditLayer, LogEntry};
 use crate::api::backend;
 use crate::api::names::invitation_name;
@@ -79,7 +80,12 @@ pub(crate) async fn serve(
     let listener = Arc::new(Listener { service, cluster, audit, issuer, published: OnceLock::new() });
     let (accepted, connections) = mpsc::channel(1);
     let handshakes = listener.issuer.tls.clone().listen(socket, accepted);
-    tokio::join!(handshakes, listener.keep_published(), listener.answer_all(connections));
+    tokio::join!(
+        handshakes,
+        listener.keep_published(),
+        host::keep_published(&listener.service),
+        listener.answer_all(connections)
+    );
 }
 
 impl Listener {
@@ -148,11 +154,12 @@ impl Listener {
         };
         let received = received?;
         let mut request: Request = serde_json::from_slice(&received)?;
-        let Additions { leaves, findings } = serde_json::from_slice(&received)?;
+        let additions: Additions = serde_json::from_slice(&received)?;
+        let leaves = additions.leaves;
 
         if is_own_agent && let Some(report) = request.report.take() {
+            *self.service.status.agent_additions.lock() = additions;
             *self.service.status.agent.lock() = Some((Instant::now(), report));
-            *self.service.status.agent_findings.lock() = findings;
         }
 
         let answer = if leaves { Err(self.remove(&applicant).await) } else { self.answer(&applicant, &request).await };
@@ -193,6 +200,11 @@ impl Listener {
         let [of_machines, of_controllers] = authorities;
         files.push(("ca.crt".to_owned(), self.with_hand_made_authorities(of_controllers)));
         files.push(("operators.crt".to_owned(), of_machines));
+        if network.own.grants.iter().any(|grant| matches!(grant, Grant::Router { .. }))
+            && let Ok(notice) = serde_json::to_string(&store.read(|r| MachinesView(r).router_notice()))
+        {
+            files.push((RouterNotice::FILE.to_owned(), notice));
+        }
         Ok(Answer { network, issue, files, applied, has_quorum: store.has_quorum() })
     }
 

@@ -5,6 +5,7 @@
 //!  machine ───TLS───▶ listener ───────────────────┴──▶ the replicated state
 //! ```
 
+mod host;
 mod list;
 pub(super) mod listener;
 mod removal;

@@ -84,6 +84,7 @@ impl DmuxService {
             routers: model.registrations().len() as u64,
             groups: if local { 0 } else { model.groups_from(Bound::Unbounded).count() as u64 },
             findings: Vec::new(),
+            notes: self.own_notes(),
         });
         for (node, answer) in peers {
             let gateway = gateways.get(&node).copied();
@@ -96,6 +97,18 @@ impl DmuxService {
             });
         }
         StatusReport { findings: findings.into_list(), ..report }
+    }
+
+    /// What this gateway's owner has left open, or has opened.
+    fn own_notes(&self) -> Vec<String> {
+        let mut notes = self.status.agent_additions.lock().notes.clone();
+        let file = self.current.borrow();
+        if file.issuer.is_some() && file.admin_group.is_none() {
+            notes.push(
+                "every user of its machine can change the network; `sudo dmux up --admin-group` there ends that".into(),
+            );
+        }
+        notes.into_iter().map(|note| format!("{}: {note}", self.config.gateway.name)).collect()
     }
 
     /// The findings without other controllers, and whether this gateway may get clients. `answers`: the operator has
@@ -241,6 +254,7 @@ impl DmuxService {
             Ok(theirs) => {
                 report.answering += 1;
                 report.announcing += theirs.announcing;
+                report.notes.extend(theirs.notes);
                 is_unreachable &= theirs.findings.iter().all(|finding| finding.kind() != Kind::SwitchDown);
                 all.extend(theirs.findings);
             }

@@ -365,7 +365,7 @@ impl OwnChecks<'_> {
                     }
                 }
 
-                let findings = self.service.status.agent_findings.lock().clone();
+                let findings = self.service.status.agent_additions.lock().findings.clone();
                 for finding in findings {
                     let severity = if finding.is_outage { outage } else { Severity::Warning };
                     self.add(severity, Kind::Agent, &finding.cause, &finding.remedy);

@@ -114,11 +114,13 @@ fn summary(report: &StatusReport) -> Vec<String> {
         return Vec::new();
     }
     let leader = if leader.is_empty() { "no quorum".to_owned() } else { format!("leader: {leader}") };
-    vec![
+    let mut lines = vec![
         format!("controllers  {answering} of {nodes} answer; {leader}; asked: {reported_by}"),
         format!("gateways     {announcing} of {gateways} take clients"),
         format!("services     {}, {}", counted(routers, "router"), counted(groups, "group")),
-    ]
+    ];
+    lines.extend(report.notes.iter().map(|note| format!("note         {note}")));
+    lines
 }
 
 fn text(report: &StatusReport, summary: Vec<String>) -> String {

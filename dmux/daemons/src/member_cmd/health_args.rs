@@ -103,7 +103,8 @@ impl HealthArgs {
                 | Check::Udp { port: Some(_), .. }
                 | Check::Http(HttpRequest { port: Some(_), .. })
         );
-        let asked = if is_direct && !has_own_port { group.address } else { server };
+        let asked =
+            if is_direct && !has_own_port { SocketAddrV4::new(*group.address.ip(), server.port()) } else { server };
         let mut probe = Probe::new(check, asked, self.timeout).map_err(|why| anyhow!("--check: {why}"))?;
         if let Some(text) = &self.expect_body {
             probe = probe.expect_body(text)?;

@@ -59,6 +59,7 @@ impl BuiltInRouter {
             if is_free { DMUX_PORT } else { R::OWN_PORT }
         });
         let args = RouterArgs {
+            machine_dir: None,
             address: options.address,
             port: options.metalinks.port(port),
             protocols: vec![ProtocolId(R::PROTOCOL)],

@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use dmux_host::agent::CABLE;
+use dmux_softswitch::internal::Listener;
 use dmux_softswitch::pipeline::{DEFAULT_DROP_PORT, FlowCaching, MAX_PRIORITIES};
 use dmux_softswitch::ports::{Device, Observe, PortSpec};
 use dmux_softswitch::switch::Switch;
@@ -51,6 +52,10 @@ pub struct SwitchArgs {
     program: ProgramArgs,
     #[command(flatten)]
     server: ServerArgs,
+    /// Admit only these users of this machine to the P4Runtime server: root, the switch's own user, and the members of
+    /// this group.
+    #[arg(long, value_name = "GROUP")]
+    local_group: Option<String>,
     /// CPU port: the port number of packet-in and packet-out.
     #[arg(long, value_name = "NUMBER", default_value_t = 510)]
     cpu_port: u16,
@@ -233,12 +238,13 @@ pub(crate) async fn run(args: SwitchArgs) -> anyhow::Result<()> {
         "switch started"
     );
     dmux_cli::systemd::notify_ready();
+    let served = switch.serve_at(Listener { socket: listener, group: args.local_group }, tls.clone(), stop);
     match tls {
         Some(acceptor) => tokio::select! {
-            served = switch.serve_by(acceptor.clone(), listener, stop) => served?,
+            served = served => served?,
             () = args.server.tls.follow(acceptor, certificates) => {}
         },
-        None => switch.serve(listener, stop).await?,
+        None => served.await?,
     }
     for (number, port) in switch.port_statistics() {
         tracing::info!(

@@ -4,7 +4,7 @@
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use crate::files::Files;
 
 pub(super) const LOCK: &str = "agent.lock";
 const SOCKET: &str = "agent.sock";
+/// The mode of both.
+const PRIVATE: u32 = 0o600;
 /// An agent of 0.1.1 has no socket. It writes its site after the process id, and pads the lock file to this length.
 const EARLIER_LOCK_LEN: usize = 96;
 /// Room for the drops of all machines.
@@ -73,15 +75,21 @@ impl Control {
         ensure!(RunningAgent::find(files).is_none(), "an agent runs already; `dmux down` stops it");
         let directory = files.machine().0;
         let path = directory.join(LOCK);
-        let lock = File::options().write(true).create(true).truncate(false).open(&path);
-        let lock = lock
+        let writer = File::options().write(true).create(true).truncate(false).mode(PRIVATE).open(&path);
+        let writer = writer
             .with_context(|| format!("{}: cannot be written; begin with `dmux up` or `dmux join`", path.display()))?;
+        // Any user who can open the file can lock it. An earlier release may have left it open to all.
+        if let Err(error) = writer.set_permissions(Permissions::from_mode(PRIVATE)) {
+            tracing::debug!(%error, "the lock file keeps its permissions");
+        }
+        // A file that stays open for writing would keep /etc from becoming read-only.
+        let lock = File::open(&path)?;
         lock.lock()?;
 
         // A full disk must not stop the packets, so these failures only hinder commands.
         let (sender, calls) = mpsc::channel(1);
         let mut server = JoinSet::new();
-        match write_pid(&lock).and_then(|()| listen(files)) {
+        match write_pid(&writer).and_then(|()| listen(files)) {
             Ok(listener) => drop(server.spawn(serve(listener, sender))),
             Err(error) => tracing::warn!("commands cannot reach this agent: {}: {error}", directory.display()),
         }
@@ -121,7 +129,7 @@ fn listen(files: &Files) -> io::Result<UnixListener> {
     // If a former socket cannot be removed, `bind` reports that.
     let _ = fs::remove_file(&path);
     let listener = UnixListener::bind(&path)?;
-    fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+    fs::set_permissions(&path, Permissions::from_mode(PRIVATE))?;
     Ok(listener)
 }
 
@@ -162,7 +170,11 @@ pub(crate) struct RunningAgent {
 impl RunningAgent {
     /// `None` if no process holds the lock.
     pub fn find(files: &Files) -> Option<Self> {
-        let directory = files.machine().0;
+        // An agent keeps its lock and its socket where they were when /etc became read-only.
+        Self::find_in(files.stored_machine()).or_else(|| Self::find_in(files.machine_copy()))
+    }
+
+    fn find_in(directory: PathBuf) -> Option<Self> {
         let mut lock = File::open(directory.join(LOCK)).ok()?;
         if lock.try_lock_shared().is_ok() {
             return None;

@@ -4,16 +4,17 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, MachineStatus, State};
-use dmux_controller::machines::internal::{AgentFinding, PERSISTENT_DROPS, is_removal};
+use dmux_controller::machines::internal::{Additions, AgentFinding, PERSISTENT_DROPS, is_removal};
 use dmux_controller::machines::{Answer, Grant, Machine, Network, Refused, Report, Site, TunnelReport};
-use dmux_host::internal::agent::{DropCount, DropLog, RelayStatus};
+use dmux_host::internal::agent::{DropCount, DropLog, OwnPorts, RelayStatus};
 use dmux_wire::internal::AGENT_PORT;
 use dmux_wire::units::counted;
 
 use super::checks::{Plan, Round};
 use super::connection::Connection;
 use super::control::AgentStatus;
-use super::daemons::{self, Daemon};
+use super::daemons::{self, ControllerSettings, Daemon};
+use crate::local_address;
 use crate::settings::Settings;
 
 /// The interval of a site's questions, by which revocations take effect. No machine asks more often by itself.
@@ -35,8 +36,7 @@ pub(super) struct Stored {
     pub answer: Option<Answer>,
     /// The gateway's host in controller.toml, which `up` and `join` write last.
     pub configured_host: Option<String>,
-    /// The address of its controller there.
-    pub cluster_address: Option<Ipv4Addr>,
+    pub controller: ControllerSettings,
 }
 
 /// A request to the sites for changes and for certificates.
@@ -54,7 +54,7 @@ pub(super) enum Whom {
     /// A site asks its own controller, and reports to it.
     OwnController {
         report: Report,
-        findings: Vec<AgentFinding>,
+        additions: Additions,
     },
     Nearest(Site),
     /// No site is in use, or the sites disagree.
@@ -77,6 +77,9 @@ pub(super) struct View {
     pub network: Network,
     pub has_controller: bool,
     pub has_tunnel: bool,
+    pub own_ports: OwnPorts,
+    /// At a site behind a NAT: the addresses at which the tunnels of joined machines arrive.
+    pub arrivals: Vec<Ipv4Addr>,
 }
 
 #[derive(Debug)]
@@ -200,7 +203,7 @@ impl Core {
     fn on_loaded(&mut self, now: Duration, stored: Stored, actions: &mut Vec<Action>) {
         self.stored.settings = stored.settings;
         self.stored.configured_host = stored.configured_host;
-        self.stored.cluster_address = stored.cluster_address;
+        self.stored.controller = stored.controller;
         self.reloads += 1;
         // A question that is under way may be older than a join.
         self.asking = Asking::AtOnce;
@@ -212,12 +215,21 @@ impl Core {
             Some(_) => {}
             None => self.warn_at = Some(now + WITHOUT_SITE),
         }
-        actions.push(Action::SetView(View {
-            network: answer.network.clone(),
-            has_controller: false,
-            has_tunnel: false,
-        }));
+        actions.push(Action::SetView(View { has_controller: false, has_tunnel: false, ..self.view(&answer.network) }));
         self.stored.answer = Some(answer);
+    }
+
+    fn view(&self, network: &Network) -> View {
+        // A site may have begun its tunnel to another site itself, from any of its addresses.
+        let is_site = |machine| network.sites.iter().any(|site| site.machine.address() == machine);
+        let of_machines = self.relay.tunnels.iter().filter(|tunnel| !is_site(tunnel.machine));
+        View {
+            network: network.clone(),
+            has_controller: self.has_controller,
+            has_tunnel: self.site_in_use().is_some(),
+            own_ports: daemons::own_ports(&daemons::of_grants(network, &self.stored.settings, &self.host_daemons)),
+            arrivals: of_machines.filter_map(local_address::behind_nat).collect(),
+        }
     }
 
     fn on_relay(&mut self, now: Duration, status: RelayStatus, actions: &mut Vec<Action>) {
@@ -267,12 +279,7 @@ impl Core {
 
         // Also after a refusal, because the map has addresses of this machine and from the DNS, which may have changed.
         if let Some(network) = self.network() {
-            let has_tunnel = self.site_in_use().is_some();
-            actions.push(Action::SetView(View {
-                network: network.clone(),
-                has_controller: self.has_controller,
-                has_tunnel,
-            }));
+            actions.push(Action::SetView(self.view(network)));
         }
     }
 
@@ -280,7 +287,7 @@ impl Core {
         if self.runs_site
             && let Some(host) = &self.stored.configured_host
         {
-            let wanted = daemons::of_site(&self.stored.settings, host, self.stored.cluster_address);
+            let wanted = daemons::of_site(&self.stored.settings, host, &self.stored.controller);
             if wanted != self.site_daemons {
                 self.site_daemons = wanted.clone();
                 actions.push(Action::RunSite(wanted));
@@ -328,7 +335,7 @@ impl Core {
         }
 
         let whom = if known.network.own.gateway().is_some() {
-            Whom::OwnController { report: self.report(now), findings: self.findings() }
+            Whom::OwnController { report: self.report(now), additions: self.additions() }
         } else if self.relay.is_map_disputed {
             // The site in use may be the one that the others have revoked.
             Whom::All
@@ -410,13 +417,32 @@ impl Core {
         if checks.iter().all(|check| check.state != State::Failing) {
             checks.extend(self.round.iter().flat_map(|round| round.checks.clone()));
         }
+        checks.extend(self.missing_guard());
         checks
+    }
+
+    fn missing_guard(&self) -> Option<Check> {
+        let error = self.relay.guard_error.as_ref()?;
+        let cause = format!("neighbours and containers of this machine can pose as its gateways: {error}");
+        Some(Check::new(State::Warning, cause, "this needs Linux 5.12 with nftables"))
+    }
+
+    fn additions(&self) -> Additions {
+        // The notes about one service are for the command that adds it.
+        let checks = self.round.iter().flat_map(|round| &round.checks);
+        let notes = checks.filter(|check| check.state == State::Note && check.grant.is_none());
+        Additions {
+            leaves: false,
+            findings: self.findings(),
+            notes: notes.map(Check::sentence).collect(),
+            ipv6_ports: self.relay.ipv6_ports.clone(),
+        }
     }
 
     /// What a site's controller cannot find by itself.
     fn findings(&self) -> Vec<AgentFinding> {
         let mut findings = Vec::new();
-        for check in self.round.iter().flat_map(|round| &round.checks) {
+        for check in self.round.iter().flat_map(|round| &round.checks).chain(&self.missing_guard()) {
             // The controller sees the routers and members that are missing.
             if check.state >= State::Warning && check.wait.is_none() {
                 let is_outage = check.state == State::Failing;

@@ -5,8 +5,11 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dmux_cli::names::GroupPorts;
 use dmux_cli::set_up::site_cmd::P4RUNTIME_PORT;
+use dmux_controller::config::ConfigFile;
 use dmux_controller::machines::{Grant, Network};
 use dmux_controller::model::GroupAddress;
+use dmux_host::agent::Ports;
+use dmux_host::internal::agent::{OwnPorts, OwnServer};
 use dmux_host::internal::firewall::GROUP_DEVICES;
 use dmux_wire::checksum::crc32c;
 use dmux_wire::{MacAddr, ProtocolId, ProviderId};
@@ -29,11 +32,11 @@ const APPLICATION: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 6000);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Daemon {
     Switch(Options),
-    /// A controller reads its addresses only at its start, so they are here to restart it.
+    /// It reads the host and the settings in its own file. They are here to restart it.
     Controller {
         options: Options,
         host: String,
-        cluster_address: Option<Ipv4Addr>,
+        settings: ControllerSettings,
     },
     Router(Router),
     Member(Member),
@@ -45,6 +48,26 @@ pub(super) enum Daemon {
         mac: MacAddr,
         options: Options,
     },
+}
+
+/// The settings in controller.toml that `dmux up` changes, besides the host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct ControllerSettings {
+    cluster_address: Option<Ipv4Addr>,
+    admin_group: Option<String>,
+    certificate_lifetime_s: Option<u32>,
+    has_ipv6: bool,
+}
+
+impl ControllerSettings {
+    pub fn of(site: &ConfigFile) -> Self {
+        Self {
+            cluster_address: crate::site::cluster_address(site),
+            admin_group: site.admin_group.clone(),
+            certificate_lifetime_s: site.issuer.as_ref().map(|issuer| issuer.certificate_lifetime_s),
+            has_ipv6: site.routing.ipv6.is_some(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +83,9 @@ pub(super) struct Router {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
     pub group: GroupAddress,
-    last_port: u16,
+    pub last_port: u16,
+    /// The agent passes no visitors of higher ports.
+    pub granted_last_port: u16,
     pub server: SocketAddrV4,
     pub settings: MemberSettings,
 }
@@ -70,11 +95,19 @@ pub(super) struct Member {
 pub(super) struct MissingInterface(MacAddr);
 
 /// The switch and the controller, unless an operator has made the site by hand.
-pub(super) fn of_site(settings: &Settings, host: &str, cluster_address: Option<Ipv4Addr>) -> Vec<Daemon> {
-    let switch = settings.arguments.get(&Subject::Switch).cloned().map(Daemon::Switch);
-    let controller = settings.arguments.get(&Subject::Controller).cloned();
-    let controller = controller.map(|options| Daemon::Controller { options, host: host.to_owned(), cluster_address });
-    switch.into_iter().chain(controller).collect()
+pub(super) fn of_site(settings: &Settings, host: &str, controller: &ControllerSettings) -> Vec<Daemon> {
+    let mut daemons = Vec::new();
+    if let Some(options) = settings.arguments.get(&Subject::Switch) {
+        daemons.push(Daemon::Switch(options.clone()));
+    }
+    if let Some(options) = settings.arguments.get(&Subject::Controller) {
+        daemons.push(Daemon::Controller {
+            options: options.clone(),
+            host: host.to_owned(),
+            settings: controller.clone(),
+        });
+    }
+    daemons
 }
 
 /// The routers, members, client and endpoints. The `running` routers keep their ports.
@@ -119,12 +152,27 @@ pub(super) fn of_grants(network: &Network, settings: &Settings, running: &[Daemo
 }
 
 fn member(group: GroupAddress, network: &Network, settings: &Settings) -> Member {
+    let last_port = network.last_port(group);
     Member {
         group,
-        last_port: network.last_port(group),
+        last_port,
+        granted_last_port: settings.granted_last_port(group).unwrap_or(last_port).min(last_port),
         server: SocketAddrV4::new(network.own.address(), settings.server_port(group)),
         settings: settings.member(group),
     }
+}
+
+/// The only ports of this machine that the switches reach.
+pub(super) fn own_ports(daemons: &[Daemon]) -> OwnPorts {
+    let mut ports = OwnPorts::default();
+    for daemon in daemons {
+        match daemon {
+            Daemon::Router(router) => ports.routers.push(router.port()),
+            Daemon::Member(member) => ports.servers.push(member.own_server()),
+            _ => {}
+        }
+    }
+    ports
 }
 
 impl Daemon {
@@ -161,13 +209,14 @@ impl Daemon {
                 line.add("--state-dir", files.machine().0.join("switch-state").display());
             }
             Self::Controller { .. } => line.add("--config", files.configuration().display()),
-            Self::Router(router) => router.add_options(&mut line),
+            Self::Router(router) => router.add_options(files, &mut line),
             Self::Member(member) => member.add_options(&mut line),
             Self::Client { service, settings } => {
                 line.add("--service", service);
                 if settings.carries_ipv6 {
                     line.add("--mtu", MTU);
                     line.add("--inbound", "no");
+                    line.add("--identity", files.client_identity().display());
                 }
             }
             Self::Endpoint { mac, .. } => {
@@ -195,7 +244,12 @@ impl Daemon {
 }
 
 impl Router {
-    fn add_options(&self, line: &mut Options) {
+    /// Its port, which its owner's options may have replaced.
+    fn port(&self) -> u16 {
+        self.settings.options.value("--port").and_then(|port| port.parse().ok()).unwrap_or(self.address.port())
+    }
+
+    fn add_options(&self, files: &Files, line: &mut Options) {
         if self.settings.delivery != Delivery::BuiltIn {
             line.add("--protocol", self.protocol);
         }
@@ -212,6 +266,7 @@ impl Router {
                 line.add("--tun", device);
                 line.add("--mtu", MTU);
                 line.add_flag("--internet-only");
+                line.add("--machine-dir", files.machine().0.display());
                 if *has_routed_prefix {
                     line.add("--peer", "auto");
                 } else {
@@ -229,6 +284,16 @@ impl Router {
 }
 
 impl Member {
+    fn own_server(&self) -> OwnServer {
+        let of_owner = self.settings.options.value("--server").and_then(|server| server.parse().ok());
+        let protocol = self.group.transport.number();
+        OwnServer {
+            group: Ports { first: self.group.address, last: self.granted_last_port, protocol },
+            first_port: of_owner.unwrap_or(self.server).port(),
+            is_direct: self.settings.is_direct,
+        }
+    }
+
     fn add_options(&self, line: &mut Options) {
         line.add("--group", GroupPorts { group: self.group, last: self.last_port });
         line.add("--server", self.server);

@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep_until};
 use self::checks::{Plan, Round};
 use self::control::{AgentStatus, Call, Control, Request};
 use self::core::{Action, Core, Event, Outcome, Question, Stored, View};
-use self::daemons::Daemon;
+use self::daemons::{ControllerSettings, Daemon};
 use self::edits::Edits;
 use self::supervisor::supervise;
 use crate::files::Files;
@@ -58,16 +58,18 @@ enum End {
 pub(crate) async fn run(files: &Files, runs_site: bool, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     // Read at the start, because an upgrade replaces the file.
     let program = std::env::current_exe()?;
+    files.copy_if_needed()?;
     let mut inputs = Inputs {
         control: Control::open(files)?,
-        edits: Edits::watch(&files.machine().0),
+        edits: Edits::watch(&files.stored_machine()),
         status: MachineStatus::listen(),
         stop: pin!(stop),
     };
     dmux_cli::systemd::notify_ready();
 
     while run_with_one_key(&program, files, runs_site, &mut inputs).await? == End::StartOver {
-        tracing::info!("this machine has another key or network, so the agent starts over");
+        tracing::info!("this machine has another key or network, or a read-only /etc, so the agent starts over");
+        files.copy_if_needed()?;
     }
     Ok(())
 }
@@ -138,7 +140,7 @@ fn load(files: &Files) -> anyhow::Result<Stored> {
     if files.configuration().exists() {
         // A controller reports an invalid file itself, when it starts.
         let site = ConfigFile::read(&files.configuration()).ok();
-        stored.cluster_address = site.as_ref().and_then(crate::site::cluster_address);
+        stored.controller = site.as_ref().map(ControllerSettings::of).unwrap_or_default();
         stored.configured_host = Some(site.and_then(|site| site.issuer).map(|issuer| issuer.host).unwrap_or_default());
     }
     Ok(stored)
@@ -256,7 +258,11 @@ impl Agent<'_> {
             match action {
                 Action::Ask(question) => self.ask(question)?,
                 Action::Store { asked_as, answer } => {
-                    is_overtaken = self.store(&asked_as, &answer) == Some(Renewal::Overtaken)
+                    let renewal = self.store(&asked_as, &answer);
+                    if renewal.is_none() && self.files.needs_copy() {
+                        return Ok(Some(End::StartOver));
+                    }
+                    is_overtaken = renewal == Some(Renewal::Overtaken);
                 }
                 Action::SetView(view) => drop(self.view.send_replace(Some(view))),
                 Action::RunSite(daemons) => drop(self.site.send_replace(daemons)),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dmux_cli::machine_folder::authorities;
 use dmux_cli::site_answers::{ask_all, ask_site, confirms};
-use dmux_controller::machines::internal::{Additions, AgentFinding, ask_with};
+use dmux_controller::machines::internal::{Additions, ask_with};
 use dmux_controller::machines::{Answer, Caller, JOIN_PORT, Refused, Report, Request};
 use dmux_host::internal::denied_client_packets;
 use tokio::time::timeout;
@@ -32,8 +32,8 @@ pub(super) async fn ask(caller: Caller, files: Files, question: Question) -> Out
     let located = addresses.applied_to(&known);
     let mut has_controller = false;
     let answer = match whom {
-        Whom::OwnController { report, findings } => {
-            let own = ask_own_controller(&caller, &known, &request, report, findings).await;
+        Whom::OwnController { report, additions } => {
+            let own = ask_own_controller(&caller, &known, &request, report, &additions).await;
             has_controller = own.is_ok();
             match own {
                 Ok(answer) if answer.has_quorum => Ok(answer),
@@ -64,11 +64,10 @@ async fn ask_own_controller(
     known: &Answer,
     request: &Request,
     report: Report,
-    findings: Vec<AgentFinding>,
+    additions: &Additions,
 ) -> Result<Answer, Refused> {
     let request = Request { held: request.held.clone(), report: Some(report), ..Request::default() };
-    let additions = Additions { findings, ..Additions::default() };
-    match timeout(FIRST_WITHIN, ask_with(caller, "127.0.0.1", &authorities(known), &request, &additions)).await {
+    match timeout(FIRST_WITHIN, ask_with(caller, "127.0.0.1", &authorities(known), &request, additions)).await {
         Ok(answer) => answer,
         Err(_) => Err(Refused::Unreachable(format!("127.0.0.1:{JOIN_PORT}: no answer"))),
     }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::core::View;
 use super::locator::Locator;
 use crate::files::Files;
+use crate::local_address;
 
 /// Passes packets from the first view on. When the sender of the views is dropped, it removes its devices and returns.
 pub(super) async fn relay(
@@ -65,6 +66,7 @@ impl Mapper<'_> {
         let view = views.borrow_and_update().clone()?;
 
         let mut directions = Directions::from(map_of(&view));
+        directions.own_ports = Some(view.own_ports.clone());
         let addresses = self.locator.locate(&view.network, view.has_tunnel).await;
         for (site, address) in directions.map.sites.iter_mut().zip(addresses) {
             match address {
@@ -73,14 +75,15 @@ impl Mapper<'_> {
                 None => {}
             }
         }
-        self.add_own_site(&mut directions.map, &view.network);
+        self.add_own_site(&mut directions.map, &view);
         Some(directions)
     }
 
-    fn add_own_site(&mut self, map: &mut Map, network: &Network) {
-        let Some(own) = map.sites.iter().find(|site| site.machine == map.own) else { return };
-        // Behind a 1:1 NAT, the kernel does not have the public address.
-        map.local = own.outer.filter(|outer| kernel::has(*outer)).or_else(kernel::default_source);
+    fn add_own_site(&mut self, map: &mut Map, View { network, arrivals, .. }: &View) {
+        let Some(own) = network.sites.iter().find(|site| site.machine.address() == map.own) else { return };
+        let public = map.sites.iter().find(|site| site.machine == map.own).and_then(|site| site.outer);
+        local_address::learn(self.files, &own.host, arrivals);
+        map.local = local_address::of_gateway(self.files, &own.host, public);
 
         if let Ok(file) = ConfigFile::read(&self.files.configuration()) {
             self.configuration = Some(file);

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::daemons::Daemon;
 use crate::files::Files;
@@ -21,6 +21,8 @@ use crate::files::Files;
 const PAUSE: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(15) };
 /// Time after SIGTERM at which a daemon is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
+/// Time after which the filter of an IPv6 router knows a new bridge.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the wanted daemons, and stops them when the sender is dropped.
 ///
@@ -37,11 +39,14 @@ pub(super) async fn supervise(
         reconcile(&mut processes, daemons).await;
         for process in &mut processes {
             process.start_if_due(program, files);
+            process.refresh_forwarding();
         }
 
         let waiting = processes.iter().filter(|process| process.child.is_none());
         let next_start = waiting.map(|process| process.next_start).min();
+        let forwards = processes.iter().any(|process| process.forwarding.is_some());
         tokio::select! {
+            () = sleep(REFRESH_INTERVAL), if forwards => {}
             _ = exits.recv() => {}
             () = sleep_until(next_start.unwrap_or_else(Instant::now)), if next_start.is_some() => {}
             changed = wanted.changed() => {
@@ -110,6 +115,12 @@ impl Process {
         match ClientForwarding::enable(device, &files.forwarding_record()) {
             Ok(forwarding) => self.forwarding = Some(forwarding),
             Err(error) => tracing::warn!("the kernel cannot be set to forward the clients' packets: {error}"),
+        }
+    }
+
+    fn refresh_forwarding(&mut self) {
+        if let Some(Err(error)) = self.forwarding.as_mut().map(ClientForwarding::refresh) {
+            tracing::debug!(%error, "the filter of forwarded packets is not up to date; that is tried again");
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dmux_cli::machine_status::{Check, State};
 use dmux_controller::machines::{Grant, Issue, Machine, Network, Refused, Site};
 use dmux_controller::model::Fingerprint;
-use dmux_host::internal::agent::{DropCause, DropCount, DropReason};
+use dmux_host::internal::agent::{DropCause, DropCount, DropReason, OwnServer};
 
 use super::core::{MAX_INTERVAL, MIN_INTERVAL, WITHOUT_SITE, Whom};
 use super::*;
@@ -260,7 +260,10 @@ fn an_option_of_the_owner_replaces_that_of_the_agent() {
     join(&mut settings, "client", "--mtu=1300 --open 22/tcp --open 80/tcp");
     assert_eq!(
         command_lines(&["client"], &settings),
-        ["client --service 198.51.100.1 --inbound no --mtu=1300 --open 22/tcp --open 80/tcp"]
+        [
+            "client --service 198.51.100.1 --inbound no --identity /etc/dmux/machine/client-identity --mtu=1300 --open 22/tcp \
+          --open 80/tcp"
+        ]
     );
 }
 
@@ -274,4 +277,44 @@ fn an_ipv6_router_is_closed_with_and_without_a_routed_prefix() {
         assert!(line.contains("--only-joined") && line.contains("--internet-only"), "{line}");
         assert_eq!(line.contains("--masquerade"), options.is_empty());
     }
+}
+
+fn own_server(settings: &Settings, network: &Network) -> OwnServer {
+    daemons::own_ports(&daemons::of_grants(network, settings, &[])).servers[0]
+}
+
+#[test]
+fn a_group_that_is_widened_later_opens_no_further_port() {
+    let mut network = answer(machine("server", 3, &[WEB])).network;
+    let group = WEB.parse::<Grant>().unwrap().group().unwrap();
+    network.last_ports = vec![(group, 81)];
+    let mut settings = Settings::default();
+    settings.grant_ports_of_earlier_joins(&network);
+
+    network.last_ports = vec![(group, 5432)];
+    settings.grant_ports_of_earlier_joins(&network);
+    assert_eq!(own_server(&settings, &network).group.last, 81);
+
+    settings.grant_ports(group, &network);
+    assert_eq!(own_server(&settings, &network).group.last, 5432);
+}
+
+#[test]
+fn only_a_tcp_server_at_another_port_sees_its_visitors_also_after_new_options() {
+    for (grant, is_direct) in [(WEB, true), (VPN, false)] {
+        let mut settings = Settings::default();
+        settings.on_join(&grant.parse().unwrap(), true, Some(8080), &Options::default());
+        join(&mut settings, grant, "--weight 2");
+
+        let server = own_server(&settings, &answer(machine("server", 3, &[grant])).network);
+        assert_eq!((server.first_port, server.is_direct), (8080, is_direct), "{grant}");
+    }
+}
+
+#[test]
+fn the_switches_reach_a_router_at_the_port_that_its_owner_has_chosen() {
+    let mut settings = Settings::default();
+    join(&mut settings, "router 41:2", "--port 7000");
+    let daemons = daemons::of_grants(&answer(machine("server", 3, &["router 41:2"])).network, &settings, &[]);
+    assert_eq!(daemons::own_ports(&daemons).routers, [7000]);
 }

@@ -13,7 +13,7 @@ mod probe;
 mod routes;
 mod sites;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -32,7 +32,7 @@ use self::routes::Route;
 use self::sites::Sites;
 use super::batch::emit_datagram;
 use super::drops::{DropCause, DropLog, DropReason};
-use super::map::Map;
+use super::map::{Map, OwnPorts};
 use super::packet::{Content, Flow, Packet};
 use super::status::RelayStatus;
 
@@ -96,6 +96,7 @@ pub(super) struct Core {
     map: Map,
     /// As in [`Directions`](super::map::Directions).
     pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    pub own_ports: Option<OwnPorts>,
     /// The further addresses from which this site's switch sends to members.
     pub flow_addresses: Option<Ipv4Prefix>,
     /// The number by which others tell this agent from one with the same key.
@@ -127,6 +128,7 @@ impl Core {
         Self {
             map,
             over_ipv6: BTreeMap::new(),
+            own_ports: None,
             flow_addresses: None,
             instance: 0,
             sites,
@@ -221,7 +223,10 @@ impl Core {
         // A machine does not judge its own packets. Its site must do that anyway, and can tell the operator.
         if from != Hop::Kernel || map.is_site(map.own) {
             let is_answer = entrance.is_some();
-            let permit = Crossing { map, flow_addresses: self.flow_addresses, from, to, packet, is_answer }.decide()?;
+            let own_ports = self.own_ports.as_ref();
+            let crossing =
+                Crossing { map, flow_addresses: self.flow_addresses, own_ports, from, to, packet, is_answer };
+            let permit = crossing.decide()?;
             if permit == Permit::AtLowRate && !self.low_rate.admit(now, from, 1) {
                 return Err(DropReason::TooManyUnknownConnections);
             }
@@ -241,6 +246,11 @@ impl Core {
             Hop::Kernel if packet.flow.source.ip() == own => {
                 self.own_flows.on_request(now, packet, own);
                 self.note_client(packet);
+            }
+            // A direct member joins from its group's address, and the answer goes to the same port of its inner address.
+            Hop::Kernel if packet.content == Content::Udp && packet.flow.destination.port() == DMUX_PORT => {
+                let source = SocketAddr::from((own, packet.flow.source.port()));
+                self.own_flows.on_request(now, &Packet { flow: Flow { source, ..packet.flow }, ..*packet }, own);
             }
             Hop::Kernel => {}
             Hop::Switch | Hop::Tunnel(_) => self.note_tunnelled_visit(now, packet),

@@ -12,8 +12,8 @@ use dmux_wire::{DMUX_PORT, Ipv4Prefix};
 
 use super::routes::Hop;
 use crate::agent::drops::DropReason;
-use crate::agent::map::{Map, Peer};
-use crate::agent::packet::{Content, IPV6_IN_IPV4, Packet};
+use crate::agent::map::{Map, OwnPorts, Peer};
+use crate::agent::packet::{Content, IPV4_IN_IPV4, IPV6_IN_IPV4, Packet};
 
 /// The UDP ports between routers: those of IPv6, multicast and i3, and a range for the applications of other protocols.
 /// The ports at which routers take packets from gateways are not among them, because a router could pose as a client there.
@@ -68,6 +68,7 @@ pub(super) struct Crossing<'a> {
     pub map: &'a Map,
     /// The further addresses from which this site's switch sends to members.
     pub flow_addresses: Option<Ipv4Prefix>,
+    pub own_ports: Option<&'a OwnPorts>,
     pub from: Hop,
     pub to: Hop,
     pub packet: &'a Packet<'a>,
@@ -101,8 +102,9 @@ impl Crossing<'_> {
             (Service, Machine(_) | Outside | Service) => self.only_as_answer(packet),
 
             // Switches reach members, routers and each other. They only answer other machines.
-            (Gateway, Machine(receiver)) if receiver.member => Ok(Permit::Always),
-            (Gateway, Machine(receiver)) if receiver.router && protocol == UDP => Ok(Permit::Always),
+            (Gateway, Machine(receiver)) if receiver.member && self.may_reach_server() => Ok(Permit::Always),
+            (Gateway, Machine(receiver)) if receiver.router && self.may_reach_router() => Ok(Permit::Always),
+            (Gateway, Machine(receiver)) if receiver.member || receiver.router => self.only_as_known_answer(),
             (Gateway, Machine(_)) => self.only_as_answer(packet),
             (Gateway, Gateway | Service | Outside) => Ok(Permit::Always),
 
@@ -132,11 +134,17 @@ impl Crossing<'_> {
             Hop::Public if party != Party::Outside || source.is_loopback() || source.is_unspecified() => {
                 Err(DropReason::Stranger)
             }
-            Hop::Public | Hop::Kernel | Hop::Switch => Ok(party),
+            Hop::Public | Hop::Switch => Ok(party),
+            // The kernel may forward what a container or a neighbour has sent, and reports errors from any address.
+            Hop::Kernel if source == self.map.own || (party == Party::Outside && self.packet.is_icmp_error()) => {
+                Ok(party)
+            }
+            Hop::Kernel if self.is_from_group_of(self.map.peers.get(&self.map.own)) => Ok(Party::Service),
+            Hop::Kernel => Err(DropReason::ForgedSource),
             // A site forwards the packets of others.
             Hop::Tunnel(machine) if self.map.is_site(machine) => Ok(party),
             Hop::Tunnel(machine) if source == machine => Ok(party),
-            Hop::Tunnel(_) if self.is_from_own_group() => Ok(Party::Service),
+            Hop::Tunnel(_) if self.is_from_group_of(self.untrusted_sender()) => Ok(Party::Service),
             Hop::Tunnel(_) => Err(DropReason::ForgedSource),
         }
     }
@@ -149,8 +157,8 @@ impl Crossing<'_> {
         }
     }
 
-    fn is_from_own_group(&self) -> bool {
-        let Some(member) = self.untrusted_sender() else { return false };
+    fn is_from_group_of(&self, member: Option<&Peer>) -> bool {
+        let Some(member) = member else { return false };
         let flow = self.packet.flow;
         let mut groups = member.groups.iter().filter(|group| flow.source.ip() == *group.first.ip());
 
@@ -201,6 +209,57 @@ impl Crossing<'_> {
             // packets of routers, so the sender must be one. That role opens only the routers' dmux ports.
             None => Roles { router: true, ..Roles::default() },
         }
+    }
+
+    /// The ports that were granted, if this machine is the receiver. A site cannot know those of other machines.
+    fn granted_ports(&self) -> Option<&OwnPorts> {
+        self.own_ports.filter(|_| self.to == Hop::Kernel)
+    }
+
+    /// Whether a switch's packet to a member may be for one of its servers.
+    fn may_reach_server(&self) -> bool {
+        let Some(OwnPorts { servers, .. }) = self.granted_ports() else { return true };
+        let flow = self.packet.flow;
+        match self.packet.content {
+            Content::Tcp(_) | Content::Udp => servers
+                .iter()
+                .any(|own| own.group.protocol == flow.protocol && own.group_port(flow.destination.port()).is_some()),
+            Content::Tunnel => {
+                self.packet.tunnelled().map_or(self.packet.is_fragment, |visit| self.is_to_own_group(&visit))
+            }
+            // The kernel discards it unless the first fragment has passed. One of TCP could change that fragment's port.
+            Content::LaterFragment => matches!(flow.protocol, UDP | IPV4_IN_IPV4 | IPV6_IN_IPV4),
+            Content::IcmpError(_) | Content::Other => flow.protocol == ICMP,
+        }
+    }
+
+    /// Whether a packet in a switch's tunnel may be for a direct server.
+    fn is_to_own_group(&self, visit: &Packet<'_>) -> bool {
+        let to = visit.flow.destination;
+        let servers = self.own_ports.iter().flat_map(|ports| &ports.servers);
+        let mut at_address = servers.filter(|own| own.is_direct && own.may_have(to.ip()));
+        match visit.content {
+            Content::Tcp(_) | Content::Udp => {
+                at_address.any(|own| own.group.protocol == visit.flow.protocol && own.server_port(to.port()).is_some())
+            }
+            // These have no port. The member daemon decides about them.
+            Content::LaterFragment | Content::IcmpError(_) | Content::Other => at_address.next().is_some(),
+            Content::Tunnel => false,
+        }
+    }
+
+    /// Whether a switch's packet to a router's machine may be for that router.
+    fn may_reach_router(&self) -> bool {
+        let flow = self.packet.flow;
+        match (self.granted_ports(), self.packet.content) {
+            (Some(OwnPorts { routers, .. }), Content::Udp) => routers.contains(&flow.destination.port()),
+            _ => flow.protocol == UDP,
+        }
+    }
+
+    /// As [`only_as_answer`](Self::only_as_answer), but the receiver's other ports get no segment of an unknown connection.
+    fn only_as_known_answer(&self) -> Result<Permit, DropReason> {
+        if self.is_answer || self.to != Hop::Kernel { Ok(Permit::Always) } else { Err(DropReason::NotGranted) }
     }
 
     fn only_as_answer(&self, packet: &Packet<'_>) -> Result<Permit, DropReason> {

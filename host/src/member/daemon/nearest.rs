@@ -62,9 +62,12 @@ impl GroupHost {
     /// Gives the group's address to a new device of this name.
     fn open(server: &Arc<Server>, device: &str) -> Result<Arc<Self>, MemberError> {
         let MemberConfig { group, transport, member, .. } = server.config;
-        let direct = DsrInterface::open(device, group, transport, *member.ip())
+        // The ports differ only behind an agent, which translates them.
+        let at_server = SocketAddrV4::new(*group.ip(), member.port());
+        let last_port = member.port().saturating_add(server.last_port.saturating_sub(group.port()));
+        let direct = DsrInterface::open(device, at_server, transport, *member.ip())
             .map_err(|source| MemberError::Device { name: device.to_owned(), source })?
-            .with_last_port(server.last_port);
+            .with_last_port(last_port);
         let clamp = mss_clamp(server, device);
 
         let joins = watch::Sender::default();
@@ -262,7 +265,7 @@ impl Nearest {
         // This fails until the device has the address. So the connection never leaves this machine.
         let socket = TcpSocket::new_v6().ok()?;
         socket.bind((address, 0).into()).ok()?;
-        let server = SocketAddr::from((address, self.server.config.group.port()));
+        let server = SocketAddr::from((address, self.server.config.member.port()));
         match tokio::time::timeout(REFUSAL_WITHIN, socket.connect(server)).await {
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Some(format!(
                 "nothing listens on {server}, where IPv6 clients arrive; let the server listen on [::] as well"

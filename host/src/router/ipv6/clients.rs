@@ -6,6 +6,7 @@ use std::time::Duration;
 use dmux_wire::Origin;
 use dmux_wire::splitmix;
 
+use super::reservations::{Owner, Reservations, Sender};
 use crate::router::ReturnPath;
 
 /// A client is removed after this much silence. Client daemons send a keepalive every 20 s.
@@ -110,8 +111,10 @@ pub(super) struct Clients {
     /// Number of subnets.
     subnets: u64,
     by_subnet: HashMap<u64, Client>,
+    /// Without the reserved subnets, because two machines may have one identifier.
     by_identifier: HashMap<u64, u64>,
     by_origin: HashMap<Origin, u64>,
+    pub(super) reservations: Reservations,
 }
 
 /// A hash that is the same after a restart and at all routers.
@@ -122,7 +125,13 @@ fn hash(identifier: u64) -> u64 {
 impl Clients {
     /// For a prefix with this number of subnets, at least 2.
     pub(super) fn new(subnets: u64) -> Self {
-        Self { subnets, by_subnet: HashMap::new(), by_identifier: HashMap::new(), by_origin: HashMap::new() }
+        Self {
+            subnets,
+            by_subnet: HashMap::new(),
+            by_identifier: HashMap::new(),
+            by_origin: HashMap::new(),
+            reservations: Reservations::default(),
+        }
     }
 
     pub(super) fn get(&self, subnet: u64) -> Option<&Client> {
@@ -143,19 +152,32 @@ impl Clients {
         self.at(origin).is_some_and(|subnet| self.by_subnet[&subnet].identifier.is_some())
     }
 
-    /// Subnet, identifier and return path of each identified client that sends to this router.
-    pub(super) fn identified_here(&self) -> impl Iterator<Item = (u64, u64, ReturnPath)> + '_ {
-        let known = |(subnet, client): (&u64, &Client)| Some((*subnet, client.identifier?, client.way));
-        self.by_subnet.iter().filter(|(_, client)| client.here).filter_map(known)
+    /// The subnets of the clients that send to this router.
+    pub(super) fn subnets_here(&self) -> impl Iterator<Item = u64> {
+        self.by_subnet.iter().filter(|(_, client)| client.here).map(|(subnet, _)| *subnet)
     }
 
     /// Records a client of another router with the same prefix.
-    pub(super) fn learn(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath) {
-        self.place(now, subnet, identifier, way, false);
+    pub(super) fn learn(&mut self, now: Duration, subnet: u64, sender: Sender, identifier: u64, way: ReturnPath) {
+        if self.reservations.permits(subnet, sender, Some(identifier)) {
+            self.place(now, subnet, identifier, way, false);
+        }
+    }
+
+    /// Takes over a reservation of another router, or of an earlier run. Any other client loses the subnet.
+    pub(super) fn learn_owner(&mut self, subnet: u64, owner: Owner) {
+        let before = self.reservations.owner(subnet);
+        self.reservations.reserve(subnet, owner);
+        if self.reservations.owner(subnet) != before {
+            self.remove(subnet);
+        }
     }
 
     fn place(&mut self, now: Duration, subnet: u64, identifier: u64, way: ReturnPath, here: bool) {
-        if let Some(other) = self.of(identifier).filter(|other| *other != subnet) {
+        if let Some(other) = self.of(identifier)
+            && other != subnet
+            && !self.is_reserved(subnet)
+        {
             self.remove(other);
         }
         let was = self.remove(subnet).filter(|was| was.identifier == Some(identifier));
@@ -163,27 +185,63 @@ impl Clients {
         self.put(subnet, was.map_or(new, |was| was.moved(now, way, here)));
     }
 
-    /// The subnet of an identified client.
+    /// The subnet of an identified client, unless it is reserved.
     pub(super) fn of(&self, identifier: u64) -> Option<u64> {
         self.by_identifier.get(&identifier).copied()
     }
 
-    /// Assigns a subnet to an identified client: the one it reports (`had`), its current one, or a free one. Its
-    /// packets return by `way` from now on. `None`: all subnets are in use.
-    pub(super) fn assign(&mut self, now: Duration, identifier: u64, way: ReturnPath, had: Option<u64>) -> Option<u64> {
-        // After a restart of this router, the subnet's user is not identified yet. It is this client if the hash would
-        // have given it that subnet.
-        let may_be_its = |subnet: &u64| {
-            let clients = self.subnets - 1;
-            let step = (subnet.wrapping_sub(1) + clients - hash(identifier) % clients) % clients;
-            step < MAX_PROBES && self.by_subnet.get(subnet).is_some_and(|client| client.identifier.is_none())
-        };
-        // `had` comes first, because a client that has moved before its identification has got a second subnet.
-        let subnet = had.filter(may_be_its).or_else(|| self.of(identifier));
-        let subnet = subnet.or_else(|| self.at(&way.origin).filter(may_be_its));
-        let subnet = subnet.or_else(|| self.free(now, hash(identifier)))?;
+    fn is_reserved(&self, subnet: u64) -> bool {
+        self.reservations.owner(subnet).is_some()
+    }
+
+    /// Assigns a subnet to an identified client, whose packets return by `way` from now on. `had` is the subnet that it
+    /// reports. `None`: all subnets are in use.
+    pub(super) fn assign(
+        &mut self,
+        now: Duration,
+        sender: Sender,
+        identifier: u64,
+        way: ReturnPath,
+        had: Option<u64>,
+    ) -> Option<u64> {
+        let subnet = self
+            .reservations
+            .subnet_of(sender, identifier)
+            .or_else(|| self.in_use_by(identifier, &way.origin, had))
+            .or_else(|| self.free(now, hash(identifier)))
+            .or_else(|| self.unused_of(now, sender))?;
+
+        if let Sender::Machine(machine) = sender {
+            self.reservations.reserve(subnet, Owner { machine, identifier });
+        }
         self.place(now, subnet, identifier, way, true);
         Some(subnet)
+    }
+
+    /// The unreserved subnet that a client has.
+    fn in_use_by(&self, identifier: u64, origin: &Origin, had: Option<u64>) -> Option<u64> {
+        let may_be_its = |subnet: &u64| self.may_have_had(identifier, *subnet);
+        // `had` comes first, because a client that has moved before its identification has got a second subnet.
+        had.filter(may_be_its).or_else(|| self.of(identifier)).or_else(|| self.at(origin).filter(may_be_its))
+    }
+
+    /// After a restart of this router, a subnet's user is not identified yet. It is this client if the hash would have
+    /// given it that subnet.
+    fn may_have_had(&self, identifier: u64, subnet: u64) -> bool {
+        let clients = self.subnets - 1;
+        let step = (subnet.wrapping_sub(1) + clients - hash(identifier) % clients) % clients;
+        let is_unidentified = self.by_subnet.get(&subnet).is_some_and(|client| client.identifier.is_none());
+        step < MAX_PROBES && is_unidentified && !self.is_reserved(subnet)
+    }
+
+    /// A subnet that a machine has reserved for an earlier client of its own.
+    fn unused_of(&self, now: Duration, sender: Sender) -> Option<u64> {
+        let Sender::Machine(machine) = sender else { return None };
+        self.reservations.subnets_of(machine).find(|subnet| self.is_unused(now, *subnet))
+    }
+
+    fn is_unused(&self, now: Duration, subnet: u64) -> bool {
+        self.by_subnet.get(&subnet).is_none_or(|client| now.saturating_sub(client.heard) >= CLIENT_TIMEOUT)
     }
 
     /// Assigns an unassigned subnet to the client that uses it, because the client may have got it before this router
@@ -195,9 +253,7 @@ impl Clients {
 
     fn free(&self, now: Duration, start: u64) -> Option<u64> {
         let clients = self.subnets - 1;
-        let is_free = |subnet: &u64| {
-            self.by_subnet.get(subnet).is_none_or(|client| now.saturating_sub(client.heard) >= CLIENT_TIMEOUT)
-        };
+        let is_free = |subnet: &u64| self.is_unused(now, *subnet) && !self.is_reserved(*subnet);
         (0..MAX_PROBES.min(clients)).map(|step| 1 + (start % clients + step) % clients).find(is_free)
     }
 
@@ -207,7 +263,9 @@ impl Clients {
             self.remove(before);
         }
         self.by_origin.insert(client.way.origin, subnet);
-        if let Some(identifier) = client.identifier {
+        if let Some(identifier) = client.identifier
+            && !self.is_reserved(subnet)
+        {
             self.by_identifier.insert(identifier, subnet);
         }
         self.by_subnet.insert(subnet, client);
@@ -216,7 +274,9 @@ impl Clients {
     fn remove(&mut self, subnet: u64) -> Option<Client> {
         let client = self.by_subnet.remove(&subnet)?;
         self.by_origin.remove(&client.way.origin);
-        if let Some(identifier) = client.identifier {
+        if let Some(identifier) = client.identifier
+            && self.of(identifier) == Some(subnet)
+        {
             self.by_identifier.remove(&identifier);
         }
         Some(client)

@@ -5,68 +5,89 @@
 //!  router ◀── echo reply, link-local address of the client ▶ fe80::1: the same data ───────────────────── client
 //! ```
 //!
+//! Each request has a cookie, by which its answer validates the return path (`validation.rs`).
+//!
 //! The client program answers. With earlier releases its kernel does, but kernels may ignore echo requests. So some
-//! requests have an unknown destination option instead: kernels answer it with a parameter problem in any case (RFC 8200
-//! §4.2, RFC 4443 §2.4 e.3).
+//! requests have an unknown hop-by-hop option instead: kernels answer it with a parameter problem in any case (RFC 8200
+//! §4.2, RFC 4443 §2.4 e.3), and Linux does so before its firewall sees the request.
 
 use std::net::Ipv6Addr;
 
 use dmux_wire::Ipv6;
 use dmux_wire::checksum::Sum;
-use dmux_wire::ipv6::{Echo, ICMPV6};
+use dmux_wire::ipv6::{Echo, ICMPV6, IPV6_LEN};
 
 /// The router's link-local address on each client's link.
 pub(super) const ROUTER: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 pub(super) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// Next header of destination options.
-const DESTINATION_OPTIONS: u8 = 60;
+/// A cookie fills the identifier and the sequence number of an echo request.
+pub(super) const COOKIE_LEN: usize = 4;
+pub(super) type Cookie = [u8; COOKIE_LEN];
+/// The length of a request with data, of either kind.
+pub(super) const MAX_REQUEST_LEN: usize = IPV6_LEN + 16;
+
+const HOP_BY_HOP: u8 = 0;
 const NO_NEXT_HEADER: u8 = 59;
 /// Experimental option (RFC 4727). Its upper two bits, 10, request a parameter problem also for multicast packets.
 const EXPERIMENTAL_OPTION: u8 = 0x9e;
-/// Padding that completes an option of 8 bytes to a multiple of 8 (PadN).
-const PADDING: [u8; 4] = [1, 2, 0, 0];
+/// The start of a header of 16 bytes with one option of 12: the data and the cookie.
+const OPTION_START: [u8; 4] = [NO_NEXT_HEADER, 1, EXPERIMENTAL_OPTION, 12];
 /// Type and code of "unrecognized IPv6 option".
 const UNKNOWN_OPTION: [u8; 2] = [4, 2];
 const ICMP_ERROR_LEN: usize = 8;
 
+/// What a client's answer repeats of the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Answer<'a> {
+    pub data: &'a [u8],
+    pub cookie: Cookie,
+}
+
 /// A request for the identity of a client.
-pub(super) fn request(data: &[u8]) -> Option<Vec<u8>> {
-    Echo { reply: false, identifier: 0, sequence: 0, data }.packet(ROUTER, ALL_NODES).ok()
+pub(super) fn request(data: &[u8], cookie: Cookie) -> Option<Vec<u8>> {
+    let number = u32::from_be_bytes(cookie);
+    let echo = Echo { reply: false, identifier: (number >> u16::BITS) as u16, sequence: number as u16, data };
+    echo.packet(ROUTER, ALL_NODES).ok()
 }
 
 /// As [`request`], for kernels that ignore echo requests.
-pub(super) fn request_by_option(data: [u8; 8]) -> Option<Vec<u8>> {
-    let options = [&[NO_NEXT_HEADER, 1, EXPERIMENTAL_OPTION, 8][..], &data, &PADDING].concat();
+pub(super) fn request_by_option(data: [u8; 8], cookie: Cookie) -> Option<Vec<u8>> {
+    let options = [&OPTION_START[..], &data, &cookie].concat();
     let mut packet = Vec::new();
-    Ipv6::new(ROUTER, ALL_NODES, DESTINATION_OPTIONS).emit(options.len(), &mut packet).ok()?;
+    Ipv6::new(ROUTER, ALL_NODES, HOP_BY_HOP).emit(options.len(), &mut packet).ok()?;
     packet.extend(options);
     Some(packet)
 }
 
-/// The data of the request that a client's packet answers; `None` if it answers none.
-pub(super) fn answered_data<'a>(header: &Ipv6, payload: &'a [u8]) -> Option<&'a [u8]> {
-    if (header.next_header, header.dst) != (ICMPV6, ROUTER) {
+/// Parses a client's packet. `None` if it answers no request.
+pub(super) fn parse_answer<'a>(header: &Ipv6, payload: &'a [u8]) -> Option<Answer<'a>> {
+    if header.next_header != ICMPV6 || header.dst != ROUTER {
         return None;
     }
-    if let Ok(echo) = Echo::parse(payload, header.src, header.dst) {
-        return echo.reply.then_some(echo.data);
-    }
-    let (error, packet) = payload.split_at_checked(ICMP_ERROR_LEN)?;
-    let length = payload.len() as u32;
-    let sum = Sum::default().pseudo_v6(header.src, header.dst, ICMPV6, length).bytes(payload).finish();
-    if sum != 0 || error[..2] != UNKNOWN_OPTION {
-        return None;
-    }
-    let (request, options) = Ipv6::parse(packet).ok()?;
-    match options {
-        [NO_NEXT_HEADER, 1, EXPERIMENTAL_OPTION, 8, data @ ..]
-            if (request.src, request.next_header) == (ROUTER, DESTINATION_OPTIONS) =>
-        {
-            data.get(..8)
+    match Echo::parse(payload, header.src, header.dst) {
+        Ok(Echo { reply: true, identifier, sequence, data }) => {
+            let number = u32::from(identifier) << u16::BITS | u32::from(sequence);
+            Some(Answer { data, cookie: number.to_be_bytes() })
         }
-        _ => None,
+        Ok(_) => None,
+        Err(_) => parse_parameter_problem(header, payload),
     }
+}
+
+fn parse_parameter_problem<'a>(header: &Ipv6, payload: &'a [u8]) -> Option<Answer<'a>> {
+    let (error, quoted) = payload.split_at_checked(ICMP_ERROR_LEN)?;
+    let sum = Sum::default().pseudo_v6(header.src, header.dst, ICMPV6, payload.len() as u32).bytes(payload).finish();
+    if sum != 0 || !error.starts_with(&UNKNOWN_OPTION) {
+        return None;
+    }
+
+    let (request, options) = Ipv6::parse(quoted).ok()?;
+    if request.src != ROUTER || request.next_header != HOP_BY_HOP {
+        return None;
+    }
+    let (data, cookie) = options.strip_prefix(&OPTION_START)?.split_last_chunk()?;
+    Some(Answer { data, cookie: *cookie })
 }
 
 /// The parameter problem that a client's kernel sends for an unknown option.
@@ -89,30 +110,33 @@ mod tests {
     use super::*;
 
     const CLIENT: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0xb0b);
+    const COOKIE: Cookie = [1, 2, 3, 4];
     const DATA: [u8; 8] = [0x20, 1, 0x0d, 0xb8, 0, 7, 0, 9];
 
     fn data_in(answer: &[u8]) -> Option<Vec<u8>> {
         let (header, payload) = Ipv6::parse(answer).unwrap();
         assert_eq!(header.src, CLIENT);
-        answered_data(&header, payload).map(<[u8]>::to_vec)
+        let answer = parse_answer(&header, payload)?;
+        assert_eq!(answer.cookie, COOKIE);
+        Some(answer.data.to_vec())
     }
 
     #[test]
     fn answers_repeat_the_data_of_the_request() {
         for data in [&DATA[..], &[]] {
-            let answer = echo_answer(&request(data).unwrap(), Some(CLIENT)).unwrap();
+            let answer = echo_answer(&request(data, COOKIE).unwrap(), Some(CLIENT)).unwrap();
             assert_eq!(data_in(&answer).as_deref(), Some(data));
         }
-        let request = request_by_option(DATA).unwrap();
+        let request = request_by_option(DATA, COOKIE).unwrap();
         assert_eq!(request.len() % 8, 0, "extension headers are multiples of 8 bytes");
         assert_eq!(data_in(&parameter_problem(&request, CLIENT)), Some(DATA.to_vec()));
     }
 
     #[test]
     fn damaged_parameter_problems_and_those_for_other_packets_are_ignored() {
-        let mut damaged = parameter_problem(&request_by_option(DATA).unwrap(), CLIENT);
+        let mut damaged = parameter_problem(&request_by_option(DATA, COOKIE).unwrap(), CLIENT);
         damaged[60] ^= 1;
         assert_eq!(data_in(&damaged), None);
-        assert_eq!(data_in(&parameter_problem(&request(&DATA).unwrap(), CLIENT)), None);
+        assert_eq!(data_in(&parameter_problem(&request(&DATA, COOKIE).unwrap(), CLIENT)), None);
     }
 }

@@ -7,38 +7,45 @@
 //! ```
 //!
 //! The link-local address of a client identifies it (`identification.rs`). The kernel of a client can do all of this, so
-//! clients need no IPv6-specific program.
+//! clients need no IPv6-specific program. A joined machine's subnet belongs to its key (`reservations.rs`), and a return
+//! path gets little until it is validated (`validation.rs`).
 
 mod clients;
 mod duplicates;
 mod identification;
 mod internet_only;
+mod machine_files;
 mod peer_sessions;
 mod peers;
 mod prefix;
+mod reservations;
+mod return_paths;
 mod tun;
+mod validation;
 mod waiting;
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use dmux_mechanisms::RateLimiter;
-use dmux_wire::Ipv6;
 use dmux_wire::ipv6::{IPV6_LEN, echo_answer};
 use dmux_wire::ndp::{self, Advertisement, Prefix};
+use dmux_wire::{Ipv6, Origin};
 
 use super::metalink::METALINK;
-use super::{Delivery, ReturnPath};
+use super::{Delivery, ReturnPath, relay};
 use crate::device::MIN_PROBE;
 use crate::ecn::{ECN_OPTION, Ecn};
 use crate::status::router_address_option;
 use clients::{CLIENT_TIMEOUT, Clients};
 use duplicates::DuplicateReports;
 pub use duplicates::{DUPLICATE_OPTION, DuplicateClient};
-use identification::{ALL_NODES, ROUTER};
+use identification::{ALL_NODES, Cookie, ROUTER};
 pub use peers::{ClientLocation, PEER_PORT, Peers};
 pub use prefix::{ParsePrefixError, RouterPrefix};
+use reservations::{Owner, Reservation, Sender};
 pub use tun::TunSink;
+use validation::Validation;
 use waiting::UnidentifiedPackets;
 
 #[doc(hidden)]
@@ -83,6 +90,18 @@ pub struct Verdict {
     pub answer: Option<Vec<u8>>,
 }
 
+impl Verdict {
+    /// The verdict for a packet that does not pass.
+    fn answering(answer: Option<Vec<u8>>) -> Self {
+        Self { answer, ..Self::default() }
+    }
+}
+
+/// Whether one host of a network can have this address.
+fn is_of_host(address: Ipv6Addr) -> bool {
+    !(address.is_multicast() || address.is_loopback() || address.is_unspecified())
+}
+
 /// Relation between a packet's origin and the subnet of its source address.
 enum SourceOwner {
     /// The origin is the current one of the subnet's client.
@@ -108,6 +127,10 @@ pub struct FirstHop {
     duplicates: DuplicateReports,
     /// The limit of answers that are longer than the request.
     longer: RateLimiter,
+    /// `None` for a program that makes its own first hop: it cannot ask whether a packet may be sent.
+    validation: Option<Validation>,
+    /// Whether inner addresses name joined machines. In a network without agents, any host may have one.
+    has_joined_clients: bool,
 }
 
 impl FirstHop {
@@ -123,6 +146,8 @@ impl FirstHop {
             dropped: Dropped::default(),
             duplicates: DuplicateReports::default(),
             longer: RateLimiter::default(),
+            validation: None,
+            has_joined_clients: false,
         }
     }
 
@@ -138,68 +163,92 @@ impl FirstHop {
 
     /// Handles a packet from a client.
     pub fn delivered(&mut self, now: Duration, delivery: &Delivery<'_>) -> Verdict {
-        let (way, packet) = (delivery.way(), delivery.packet);
-        let answer = |answer| Verdict { answer, ..Verdict::default() };
+        self.delivered_from(now, delivery, delivery.origin)
+    }
+
+    /// `client` is the origin that the gateway has named. That of the delivery differs if it names an encrypted session.
+    fn delivered_from(&mut self, now: Duration, delivery: &Delivery<'_>, client: Origin) -> Verdict {
+        let way = delivery.way();
+        let packet = delivery.packet;
+        let sender = self.sender(client);
+
         // Zeros are a keepalive or an MTU probe; Ethernet pads short ones.
         if packet.iter().all(|byte| *byte == 0) {
-            return answer(self.handle_zeros(now, way, packet));
+            return Verdict::answering(self.handle_zeros(now, way, packet));
         }
         let Ok((header, payload)) = Ipv6::parse(packet) else {
             self.dropped.malformed += 1;
             return Verdict::default();
         };
         if header.src.is_unicast_link_local() {
-            let answer = self.handle_link_local(now, way, &header, payload);
+            let answer = self.handle_link_local(now, way, sender, &header, payload);
             return Verdict { pass: false, released: self.release(&way), answer };
         }
-        let dst = header.dst;
+
         // `dmux ping` requests echoes from all routers. Its source address is not from this router.
-        if dst.is_multicast()
+        if header.dst.is_multicast()
             && let Some(reply) = echo_answer(packet, Some(self.prefix.own()))
         {
-            return answer(Some(reply));
+            return Verdict::answering(Some(reply));
         }
-        if dst.is_multicast() || dst.is_loopback() || dst.is_unspecified() || dst.is_unicast_link_local() {
+        if !is_of_host(header.dst) || header.dst.is_unicast_link_local() {
             self.dropped.unroutable += 1;
             return Verdict::default();
         }
-        let Some(subnet) = self.prefix.subnet(header.src).filter(|subnet| *subnet != 0) else {
-            self.dropped.foreign += 1;
+
+        match self.prefix.subnet(header.src) {
+            Some(subnet) if subnet != 0 => self.handle_data(now, way, sender, subnet, packet),
             // The client uses an address of another router's prefix. Once identified, it gets a prefix here.
-            let is_address = !(header.src.is_multicast() || header.src.is_loopback() || header.src.is_unspecified());
-            let is_address = is_address && self.prefix.subnet(header.src).is_none();
-            let attempt = self.dropped.foreign;
-            return answer(if is_address { self.identify_sender(now, packet, header.src, attempt) } else { None });
-        };
-        let owner = self.clients.get(subnet);
-        let whose = match owner.filter(|client| client.way.origin == way.origin || !client.is_gone(now)) {
-            Some(client) if client.way.origin == way.origin => SourceOwner::Its,
-            Some(client) if client.has_just_left(&way.origin, now) => SourceOwner::Late,
-            Some(_) => SourceOwner::Unclear,
-            // The identified client at this origin has another subnet, so the packet is another client's.
-            None if self.clients.is_identified(&way.origin) => SourceOwner::Unclear,
-            None => SourceOwner::NoClient,
-        };
-        let answer = match whose {
+            None if is_of_host(header.src) => {
+                self.dropped.foreign += 1;
+                Verdict::answering(self.identify_sender(now, way, packet, header.src, self.dropped.foreign))
+            }
+            _ => {
+                self.dropped.foreign += 1;
+                Verdict::default()
+            }
+        }
+    }
+
+    fn sender(&self, origin: Origin) -> Sender {
+        if self.has_joined_clients { Sender::of(origin) } else { Sender::Stranger }
+    }
+
+    /// Handles a packet from an address in a client's subnet.
+    fn handle_data(&mut self, now: Duration, way: ReturnPath, sender: Sender, subnet: u64, packet: &[u8]) -> Verdict {
+        let answer = match self.source_owner(now, &way.origin, sender, subnet) {
             SourceOwner::Its => self.refresh(now, subnet, way),
             SourceOwner::Late => None,
             SourceOwner::NoClient => {
                 self.clients.adopt(now, subnet, way);
-                self.identify(now, packet)
+                self.identify(now, way, packet)
             }
             SourceOwner::Unclear => {
                 self.dropped.foreign += self.waiting.keep(now, way.origin, packet);
                 let attempt = self.waiting.count(&way.origin);
-                return answer(self.identify_sender(now, packet, header.src, attempt));
+                let source = self.prefix.address(subnet, 0);
+                return Verdict::answering(self.identify_sender(now, way, packet, source, attempt));
             }
         };
         Verdict { pass: true, answer, ..Verdict::default() }
     }
 
+    fn source_owner(&self, now: Duration, origin: &Origin, sender: Sender, subnet: u64) -> SourceOwner {
+        match self.clients.get(subnet) {
+            Some(client) if client.way.origin == *origin => SourceOwner::Its,
+            Some(client) if client.has_just_left(origin, now) => SourceOwner::Late,
+            Some(client) if !client.is_gone(now) => SourceOwner::Unclear,
+            // The identified client at this origin has another subnet, so the packet is another client's.
+            _ if self.clients.is_identified(origin) => SourceOwner::Unclear,
+            _ if !self.clients.reservations.permits(subnet, sender, None) => SourceOwner::Unclear,
+            _ => SourceOwner::NoClient,
+        }
+    }
+
     /// The answer to a keepalive or an MTU probe.
     fn handle_zeros(&mut self, now: Duration, way: ReturnPath, packet: &[u8]) -> Option<Vec<u8>> {
         // A client takes any answer for a sign that it is served. So after a restart, this router first has to learn of it.
-        let Some(subnet) = self.clients.at(&way.origin) else { return self.identify(now, packet) };
+        let Some(subnet) = self.clients.at(&way.origin) else { return self.identify(now, way, packet) };
 
         if packet.len() >= MIN_PROBE.into() {
             // The echo of a probe shows that this length passes in both directions.
@@ -259,25 +308,50 @@ impl FirstHop {
             return Vec::new();
         }
         let news = std::mem::take(&mut self.news);
-        let known = news.iter().filter_map(|subnet| Some((*subnet, self.clients.get(*subnet)?)));
-        known.filter_map(|(subnet, client)| Some(self.known(subnet, client.identifier?, client.way))).collect()
+        news.into_iter().filter_map(|subnet| self.location(subnet)).collect()
     }
 
     /// All identified clients that send to this router.
     pub fn everybody(&self) -> Vec<ClientLocation> {
-        self.clients.identified_here().map(|(subnet, identifier, way)| self.known(subnet, identifier, way)).collect()
+        self.clients.subnets_here().filter_map(|subnet| self.location(subnet)).collect()
     }
 
-    fn known(&self, subnet: u64, identifier: u64, way: ReturnPath) -> ClientLocation {
-        ClientLocation { upper: (self.prefix.address(subnet, 0).to_bits() >> 64) as u64, identifier, way }
+    /// Peers send to a client without a limit, so they learn only validated paths.
+    fn location(&self, subnet: u64) -> Option<ClientLocation> {
+        let client = self.clients.get(subnet)?;
+        if self.is_limited(subnet) {
+            return None;
+        }
+        Some(ClientLocation { upper: self.prefix.upper(subnet), identifier: client.identifier?, way: client.way })
     }
 
     /// Records a client of another router with the same prefix, so that packets to it take the same path.
     pub fn learn(&mut self, now: Duration, known: &ClientLocation) {
-        let address = Ipv6Addr::from_bits(u128::from(known.upper) << 64);
-        if let Some(subnet) = self.prefix.subnet(address).filter(|subnet| *subnet != 0) {
-            self.clients.learn(now, subnet, known.identifier, known.way);
+        let Some(subnet) = self.prefix.client_subnet(known.upper) else { return };
+        let ClientLocation { identifier, way, .. } = *known;
+        let is_relayed = relay::is_relayed(way.gateway, &way.origin);
+        let sender = if is_relayed { Sender::Unnamed } else { self.sender(way.origin) };
+        self.clients.learn(now, subnet, sender, identifier, way);
+    }
+
+    /// Takes over the reservations of a peer, or of an earlier run.
+    fn learn_reservations(&mut self, reservations: &[Reservation]) {
+        if !self.has_joined_clients {
+            return;
         }
+        for &Reservation { upper, machine, identifier } in reservations {
+            if let Some(subnet) = self.prefix.client_subnet(upper) {
+                self.clients.learn_owner(subnet, Owner { machine, identifier });
+            }
+        }
+    }
+
+    fn reservations(&self) -> Vec<Reservation> {
+        self.clients.reservations.all().map(|(subnet, owner)| self.reservation(subnet, owner)).collect()
+    }
+
+    fn reservation(&self, subnet: u64, Owner { machine, identifier }: Owner) -> Reservation {
+        Reservation { upper: self.prefix.upper(subnet), machine, identifier }
     }
 
     /// Updates an active client and its return path. Returns an advertisement if one is due.
@@ -299,23 +373,34 @@ impl FirstHop {
 
     /// Handles link-local packets: router solicitations, and answers to identification requests. Returns an
     /// advertisement if the client needs one.
-    fn handle_link_local(&mut self, now: Duration, way: ReturnPath, header: &Ipv6, payload: &[u8]) -> Option<Vec<u8>> {
+    fn handle_link_local(
+        &mut self,
+        now: Duration,
+        way: ReturnPath,
+        sender: Sender,
+        header: &Ipv6,
+        payload: &[u8],
+    ) -> Option<Vec<u8>> {
         let solicits = ndp::solicitation(header, payload).is_ok();
-        let answered = identification::answered_data(header, payload);
+        let answered = identification::parse_answer(header, payload);
         if !solicits && answered.is_none() {
             return None;
         }
-        let before = answered.and_then(|data| <[u8; 8]>::try_from(data).ok());
+
+        let before = answered.and_then(|answer| <[u8; 8]>::try_from(answer.data).ok());
         let before = before.map(|upper| Ipv6Addr::from(u128::from(u64::from_be_bytes(upper)) << 64));
         let had = before.and_then(|address| self.prefix.subnet(address));
-        let [.., a, b, c, d, e, f, g, h] = header.src.octets();
-        let identifier = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
+        let identifier = header.src.to_bits() as u64;
         let assigned = self.clients.of(identifier);
-        let Some(subnet) = self.clients.assign(now, identifier, way, had) else {
+        let Some(subnet) = self.clients.assign(now, sender, identifier, way, had) else {
             self.dropped.no_room += 1;
             return None;
         };
+
         self.news.push(subnet);
+        if let (Some(validation), Some(answer)) = (&mut self.validation, answered) {
+            validation.on_answer(now, subnet, way, answer.cookie);
+        }
         if let Some(client) = self.clients.get_mut(subnet) {
             if solicits {
                 client.takes_ecn = payload.ends_with(&ECN_OPTION);
@@ -324,6 +409,7 @@ impl FirstHop {
             }
         }
         self.report_duplicate(now, subnet);
+
         if !solicits && before.is_none() {
             return self.refresh(now, subnet, way);
         }
@@ -347,18 +433,40 @@ impl FirstHop {
     }
 
     /// Requests the identity of the client at a packet's origin.
-    fn identify(&mut self, now: Duration, packet: &[u8]) -> Option<Vec<u8>> {
-        let request = identification::request(&[])?;
-        (request.len() <= packet.len() || self.longer.admits_one(now, MAX_LONGER_ANSWERS)).then_some(request)
+    fn identify(&mut self, now: Duration, way: ReturnPath, packet: &[u8]) -> Option<Vec<u8>> {
+        let request = identification::request(&[], self.cookie(now, &way))?;
+        self.unless_amplifying(now, packet, request)
     }
 
-    /// As [`identify`](Self::identify), for a packet with the address `src`, which the answer repeats. Every second
-    /// attempt is for kernels that ignore echo requests.
-    fn identify_sender(&mut self, now: Duration, packet: &[u8], src: Ipv6Addr, attempt: u64) -> Option<Vec<u8>> {
-        let [data @ .., _, _, _, _, _, _, _, _] = src.octets();
-        let by_option = attempt > 0 && attempt.is_multiple_of(2);
-        let request = if by_option { identification::request_by_option(data) } else { identification::request(&data) }?;
-        (request.len() <= packet.len() || self.longer.admits_one(now, MAX_LONGER_ANSWERS)).then_some(request)
+    /// As [`identify`](Self::identify), for a packet from `source`, whose subnet the answer repeats.
+    fn identify_sender(
+        &mut self,
+        now: Duration,
+        way: ReturnPath,
+        packet: &[u8],
+        source: Ipv6Addr,
+        attempt: u64,
+    ) -> Option<Vec<u8>> {
+        let upper = ((source.to_bits() >> 64) as u64).to_be_bytes();
+        let cookie = self.cookie(now, &way);
+        let request = if is_by_option(attempt) {
+            identification::request_by_option(upper, cookie)?
+        } else {
+            identification::request(&upper, cookie)?
+        };
+        self.unless_amplifying(now, packet, request)
+    }
+
+    fn cookie(&self, now: Duration, way: &ReturnPath) -> Cookie {
+        self.validation.as_ref().map(|validation| validation.cookie(now, way)).unwrap_or_default()
+    }
+
+    fn unless_amplifying(&mut self, now: Duration, packet: &[u8], answer: Vec<u8>) -> Option<Vec<u8>> {
+        if answer.len() <= packet.len() || self.longer.admits_one(now, MAX_LONGER_ANSWERS) {
+            Some(answer)
+        } else {
+            None
+        }
     }
 
     /// Requests the identity of a client to determine whether it answers at all.
@@ -368,7 +476,8 @@ impl FirstHop {
             return None;
         }
         client.test_requests += 1;
-        self.identify(now, packet)
+        let way = client.way;
+        self.identify(now, way, packet)
     }
 
     /// A router advertisement. `before`: the client's address from another prefix, which is deprecated unless it is in
@@ -394,6 +503,11 @@ impl FirstHop {
         let advertisement = Advertisement { lifetime_s: ROUTER_LIFETIME_S, mtu: self.mtu, prefixes: &prefixes };
         advertisement.packet_with(ROUTER, to, &options).ok()
     }
+}
+
+/// Every second attempt at an identification is for kernels that ignore echo requests.
+fn is_by_option(attempt: u64) -> bool {
+    attempt > 0 && attempt.is_multiple_of(2)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! ```text
 //!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ gateway │ shim │ origin )
 //!  version, kind │ upper half of the client's addresses │ path MTU
+//!  version, kind │ n × ( upper half of the client's addresses │ its identifier │ the inner address of its machine )
 //!  shim │ origin │ packet for an encrypted client, from the port of the peer's router (`relay.rs`)
 //! ```
 //!
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::peer_sessions::PeerSessions;
+use super::reservations::Reservation;
 use crate::credentials::Credentials;
 use crate::link::MAX_FRAME;
 use crate::router::Outgoing;
@@ -40,6 +42,9 @@ const HELLO: u8 = 0;
 const CLIENTS: u8 = 1;
 /// Contains the path MTU of a client. Earlier releases ignore it.
 const PATH_MTU: u8 = 2;
+/// Contains reservations. Earlier releases ignore it.
+const RESERVATIONS: u8 = 3;
+const RESERVATION_LEN: usize = 8 + 8 + 4;
 const CLIENT_LEN: usize = 8 + 8 + WAY_LEN;
 /// Fits a datagram that no path fragments.
 const MAX_CLIENTS: usize = 1200 / CLIENT_LEN;
@@ -79,6 +84,24 @@ impl ClientLocation {
     }
 }
 
+impl Reservation {
+    fn emit(&self, out: &mut Vec<u8>) {
+        out.extend(self.upper.to_be_bytes());
+        out.extend(self.identifier.to_be_bytes());
+        out.extend(self.machine.octets());
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let (upper, rest) = bytes.split_first_chunk()?;
+        let (identifier, machine) = rest.split_first_chunk()?;
+        Some(Self {
+            upper: u64::from_be_bytes(*upper),
+            identifier: u64::from_be_bytes(*identifier),
+            machine: <[u8; 4]>::try_from(machine).ok()?.into(),
+        })
+    }
+}
+
 /// A message from a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PeerMessage {
@@ -86,6 +109,8 @@ pub(super) enum PeerMessage {
     Hello,
     /// Clients that send to the peer.
     Clients(Vec<ClientLocation>),
+    /// Subnets that belong to joined machines.
+    Reservations(Vec<Reservation>),
     /// The path MTU of a client that sends to the peer.
     PathMtu {
         /// The upper half of the client's addresses.
@@ -101,6 +126,9 @@ fn parse(datagram: &[u8]) -> Option<PeerMessage> {
         [VERSION, HELLO] => Some(PeerMessage::Hello),
         [VERSION, CLIENTS, clients @ ..] => {
             clients.chunks(CLIENT_LEN).map(ClientLocation::parse).collect::<Option<_>>().map(PeerMessage::Clients)
+        }
+        [VERSION, RESERVATIONS, all @ ..] => {
+            all.chunks(RESERVATION_LEN).map(Reservation::parse).collect::<Option<_>>().map(PeerMessage::Reservations)
         }
         [VERSION, PATH_MTU, upper @ .., high, low] => {
             let upper = u64::from_be_bytes(upper.try_into().ok()?);
@@ -310,6 +338,11 @@ impl Peers {
         datagrams(self.own, clients).for_each(|datagram| self.send(&datagram));
     }
 
+    /// Sends new reservations to all peers.
+    pub(super) fn send_reservations(&self, reservations: &[Reservation]) {
+        reservation_datagrams(reservations).for_each(|datagram| self.send(&datagram));
+    }
+
     /// Sends the path MTU of a client to all peers.
     pub(super) fn send_path_mtu(&self, upper: u64, mtu: u16) {
         self.send(&path_mtu(upper, mtu));
@@ -325,11 +358,11 @@ impl Peers {
         }
     }
 
-    /// Sends clients to a peer that has started, in a separate task.
-    pub(super) fn answer(&self, peer: SocketAddr, clients: &[ClientLocation]) {
+    /// Sends reservations and clients to a peer that has started, in a separate task.
+    pub(super) fn answer(&self, peer: SocketAddr, reservations: &[Reservation], clients: &[ClientLocation]) {
         let socket = self.socket.clone();
         let encryption = self.encryption.clone();
-        let datagrams: Vec<_> = datagrams(self.own, clients).collect();
+        let datagrams: Vec<_> = reservation_datagrams(reservations).chain(datagrams(self.own, clients)).collect();
         tokio::spawn(async move {
             for piece in datagrams.chunks(DATAGRAMS_PER_BURST) {
                 for message in piece {
@@ -345,6 +378,14 @@ impl Peers {
 
 fn path_mtu(upper: u64, mtu: u16) -> Vec<u8> {
     [&[VERSION, PATH_MTU][..], &upper.to_be_bytes(), &mtu.to_be_bytes()].concat()
+}
+
+fn reservation_datagrams(reservations: &[Reservation]) -> impl Iterator<Item = Vec<u8>> {
+    reservations.chunks(MAX_CLIENTS).map(|reservations| {
+        let mut datagram = vec![VERSION, RESERVATIONS];
+        reservations.iter().for_each(|reservation| reservation.emit(&mut datagram));
+        datagram
+    })
 }
 
 fn datagrams(own: SocketAddrV4, clients: &[ClientLocation]) -> impl Iterator<Item = Vec<u8>> + '_ {
@@ -365,7 +406,7 @@ mod tests {
     use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim};
 
     use super::*;
-    use crate::router::ipv6::FirstHop;
+    use crate::router::ipv6::{FirstHop, Sender};
     use crate::secure::session_origin;
 
     fn known(n: u16) -> ClientLocation {
@@ -384,12 +425,12 @@ mod tests {
         let (from, said) = tokio::time::timeout(patience, first.receive()).await.unwrap();
         assert_eq!(said, PeerMessage::Hello);
         let all: Vec<_> = (0..10_000).map(known).collect();
-        first.answer(from, &all);
+        first.answer(from, &[], &all);
         let mut heard = Vec::new();
         while heard.len() < all.len() {
-            match tokio::time::timeout(patience, second.receive()).await.unwrap().1 {
-                PeerMessage::Clients(clients) => heard.extend(clients),
-                PeerMessage::Hello | PeerMessage::PathMtu { .. } | PeerMessage::Relayed(_) => {}
+            if let (_, PeerMessage::Clients(clients)) = tokio::time::timeout(patience, second.receive()).await.unwrap()
+            {
+                heard.extend(clients);
             }
         }
         assert!(heard == all);
@@ -413,7 +454,7 @@ mod tests {
         let mut far_peers = Peers::open(addresses[1], &[addresses[0]]).await.unwrap();
         let [mut near, mut far] = [(); 2].map(|()| FirstHop::new("2001:db8:7::/48".parse().unwrap(), 1456));
         let way = ReturnPath { origin: session_origin(0xab_cdef), ..known(1).way };
-        let subnet = near.clients.assign(now, 0xa1, way, None).unwrap();
+        let subnet = near.clients.assign(now, Sender::Stranger, 0xa1, way, None).unwrap();
         near_peers.send_to_all(&near.everybody());
         let PeerMessage::Clients(clients) = next(&mut far_peers).await else { panic!("the client") };
         far.learn(now, &clients[0]);
@@ -438,6 +479,9 @@ mod tests {
         all.iter().for_each(|client| client.emit(&mut datagram));
         assert_eq!(datagram.len(), 2 + 3 * CLIENT_LEN);
         assert_eq!(parse(&datagram), Some(PeerMessage::Clients(all)));
+        let reserved = vec![Reservation { upper: 9, machine: Ipv4Addr::new(198, 19, 0, 7), identifier: 5 }; 2];
+        let reservations = reservation_datagrams(&reserved).next().unwrap();
+        assert_eq!(parse(&reservations), Some(PeerMessage::Reservations(reserved)));
         assert_eq!(parse(&[VERSION, HELLO]), Some(PeerMessage::Hello));
         let report = path_mtu(0x2001_0db8_0007_0009, 1420);
         assert_eq!(parse(&report), Some(PeerMessage::PathMtu { upper: 0x2001_0db8_0007_0009, mtu: 1420 }));
@@ -447,7 +491,8 @@ mod tests {
             &[],
             &[VERSION],
             &[VERSION, PATH_MTU],
-            &[VERSION, 3],
+            &[VERSION, RESERVATIONS, 0],
+            &[VERSION, 4],
             &[2, HELLO],
         ] {
             assert_eq!(parse(wrong), None);

@@ -29,6 +29,16 @@ impl RouterPrefix {
         (within < self.subnets()).then_some(within)
     }
 
+    /// The upper half of a subnet's addresses.
+    pub(super) fn upper(self, subnet: u64) -> u64 {
+        self.upper | subnet
+    }
+
+    /// The inverse of [`upper`](Self::upper), for the subnets of clients.
+    pub(super) fn client_subnet(self, upper: u64) -> Option<u64> {
+        self.subnet(Ipv6Addr::from_bits(u128::from(upper) << 64)).filter(|subnet| *subnet != 0)
+    }
+
     /// An address in a subnet.
     pub(super) fn address(self, subnet: u64, identifier: u64) -> Ipv6Addr {
         Ipv6Addr::from_bits(u128::from(self.upper | subnet) << 64 | u128::from(identifier))

@@ -5,17 +5,22 @@ mod path_mtus;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV4};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dmux_wire::internal::Ipv6Prefix;
-use dmux_wire::{Ipv6, ORIGIN_LEN, SHIM_LEN};
+use dmux_wire::{Ipv6, ORIGIN_LEN, Origin, SHIM_LEN};
 
 use super::internet_only::{Decision, InternetOnly};
+use super::machine_files::MachineFiles;
 use super::peers::PeerMessage;
+use super::reservations::Reservation;
+use super::validation::Validation;
+use super::waiting::UnidentifiedPackets;
 use super::{FirstHop, Peers, RouterPrefix};
 use crate::device::fragment;
 use crate::device::{Device, DeviceConfig, MIN_MTU, Settings, Sysctl, packet_too_big};
-use crate::ecn::Ecn;
+use crate::ecn::{Ecn, decapsulate};
 use crate::router::{Delivery, Outgoing, ReturnPath, Sink};
 use crate::status::denials::Denials;
 use path_mtus::PathMtus;
@@ -34,8 +39,12 @@ pub struct TunSink {
     path_mtus: PathMtus,
     /// The gateway of the last outgoing packets.
     last_gateway: Option<SocketAddrV4>,
-    /// Packets for a path below the minimum MTU of IPv6, whose hops may not fragment them.
-    fragments: VecDeque<Outgoing>,
+    /// Packets that leave before the next ones from the kernel.
+    ready: VecDeque<Outgoing>,
+    /// Payloads that wait for the validation of their return path.
+    held: UnidentifiedPackets,
+    /// Only on a joined machine.
+    files: Option<MachineFiles>,
     started: Instant,
 }
 
@@ -46,14 +55,17 @@ impl TunSink {
         let mut device = Device::create(config)?;
         let address = Some((prefix.own().into(), prefix.length()));
         device.up(Settings { sysctls: vec![Sysctl::IPV6_ON], address, routes: Vec::new() })?;
+        let validation = Some(Validation::new(&rand::random()));
         Ok(Self {
             device,
-            first_hop: FirstHop::new(prefix, config.mtu),
+            first_hop: FirstHop { validation, ..FirstHop::new(prefix, config.mtu) },
             filter: None,
             peers: None,
             path_mtus: PathMtus::default(),
             last_gateway: None,
-            fragments: VecDeque::new(),
+            ready: VecDeque::new(),
+            held: UnidentifiedPackets::default(),
+            files: None,
             started: Instant::now(),
         })
     }
@@ -71,6 +83,123 @@ impl TunSink {
     pub fn limit_to_internet(&mut self, allowed: &[Ipv6Prefix]) -> io::Result<()> {
         self.filter = Some(InternetOnly::open(self.device.index()?, self.first_hop.prefix, allowed)?);
         Ok(())
+    }
+
+    /// Makes this the router of the joined machine with this directory: it reserves the subnets of joined machines, and
+    /// its filter closes the addresses of all gateways.
+    #[doc(hidden)]
+    pub fn run_on_joined_machine(&mut self, directory: &Path) -> io::Result<()> {
+        let (files, reservations) = MachineFiles::open(directory)?;
+        self.first_hop.has_joined_clients = true;
+        self.first_hop.learn_reservations(&reservations);
+        self.files = Some(files);
+        Ok(())
+    }
+
+    fn follow_notice(&mut self) {
+        let Some(notice) = self.files.as_mut().and_then(MachineFiles::changed_notice) else { return };
+        self.first_hop.clients.reservations.set_removed(&notice.removed);
+        if let Some(filter) = &mut self.filter {
+            filter.set_gateways(notice.gateways);
+        }
+    }
+
+    /// Stores the reservations if they have changed. Returns the new ones.
+    fn save_reservations(&mut self) -> Vec<Reservation> {
+        let changed = self.first_hop.clients.reservations.take_changes();
+        let first_hop = &self.first_hop;
+        if let Some(files) = &self.files
+            && !changed.is_empty()
+        {
+            files.save(first_hop.reservations());
+        }
+
+        let reserved = |subnet| Some(first_hop.reservation(subnet, first_hop.clients.reservations.owner(subnet)?));
+        changed.into_iter().filter_map(reserved).collect()
+    }
+
+    /// Handles a packet from the `client` that the gateway has named. Returns the answer.
+    fn receive(&mut self, delivery: &Delivery<'_>, client: Origin) -> Option<Vec<u8>> {
+        let now = self.started.elapsed();
+        self.follow_notice();
+        if let Some((source, mtu)) = packet_too_big::parse_report(delivery.packet) {
+            self.on_mtu_report(now, delivery, source, mtu);
+            return None;
+        }
+
+        let verdict = self.first_hop.delivered_from(now, delivery, client);
+        let mut filter_answer = None;
+        for packet in &verdict.released {
+            filter_answer = self.pass(now, packet).or(filter_answer);
+        }
+        if verdict.pass {
+            filter_answer = self.pass(now, delivery.packet);
+        }
+
+        // A packet gets one answer. The first hop's is rare, and the client's retransmission then gets the filter's.
+        let answer = verdict.answer.or(filter_answer);
+        let Some(subnet) = self.first_hop.count_received(delivery) else { return answer };
+        if !self.first_hop.is_limited(subnet) {
+            self.release_held(delivery.way());
+            return answer;
+        }
+        let answer = answer.filter(|answer| self.first_hop.admits_message(subnet, answer.len()));
+        self.request_validation(now, subnet);
+        answer
+    }
+
+    /// An unidentified client is ignored here, and repeats its report.
+    fn on_mtu_report(&mut self, now: Duration, delivery: &Delivery<'_>, source: Ipv6Addr, mtu: u16) {
+        let Some(subnet) = subnet_of(&self.first_hop, delivery, source) else { return };
+        self.path_mtus.client(now, subnet, mtu);
+        if let Some(peers) = &self.peers {
+            peers.send_path_mtu(self.first_hop.prefix.upper(subnet), mtu);
+        }
+    }
+
+    fn request_validation(&mut self, now: Duration, subnet: u64) {
+        if let Some((way, request)) = self.first_hop.validation_request(now, subnet) {
+            self.ready.push_back(single(way.gateway, way.answer(&request)));
+        }
+    }
+
+    fn release_held(&mut self, way: ReturnPath) {
+        if !self.held.is_empty() {
+            self.ready.extend(self.held.take(&way.origin).into_iter().map(|payload| single(way.gateway, payload)));
+        }
+    }
+
+    /// Queues packets for the client of a subnet, or holds them until its return path is validated.
+    fn enqueue(&mut self, subnet: u64, outgoing: Outgoing) {
+        let packets = outgoing.payloads.len().div_ceil(outgoing.length);
+        if self.first_hop.admits_data(subnet, packets, outgoing.payloads.len() - packets * HEADERS) {
+            self.ready.push_back(outgoing);
+            return;
+        }
+
+        let now = self.started.elapsed();
+        if let Some(client) = self.first_hop.clients.get(subnet) {
+            for payload in outgoing.payloads.chunks(outgoing.length) {
+                self.held.keep(now, client.way.origin, payload);
+            }
+        }
+        self.request_validation(now, subnet);
+    }
+
+    /// Passes the packets for a client on: to the peer that has its keys, or in fragments if its path needs them.
+    fn dispatch(&mut self, outgoing: Outgoing, mtu: u16) {
+        let Some(subnet) = destination(&self.first_hop, &outgoing.payloads[HEADERS..outgoing.length]) else { return };
+        if self.peers.as_ref().is_some_and(|peers| peers.relay(&outgoing)) {
+            return;
+        }
+
+        if outgoing.length <= HEADERS + usize::from(mtu) {
+            return self.enqueue(subnet, outgoing);
+        }
+        // The path is below the minimum MTU of IPv6, and its hops may not fragment.
+        for payload in outgoing.payloads.chunks(outgoing.length) {
+            self.enqueue(subnet, fragmented(outgoing.gateway, payload, mtu));
+        }
     }
 
     /// The only way of a client's packet to the kernel. Returns the filter's answer to the client.
@@ -91,12 +220,17 @@ impl TunSink {
         match said {
             PeerMessage::Hello => {
                 if let Some(peers) = &self.peers {
-                    peers.answer(from, &self.first_hop.everybody());
+                    peers.answer(from, &self.first_hop.reservations(), &self.first_hop.everybody());
                 }
             }
             PeerMessage::Clients(clients) => {
                 let now = self.started.elapsed();
                 clients.iter().for_each(|known| self.first_hop.learn(now, known));
+            }
+            PeerMessage::Reservations(reservations) => {
+                self.follow_notice();
+                self.first_hop.learn_reservations(&reservations);
+                self.save_reservations();
             }
             PeerMessage::PathMtu { upper, mtu } => {
                 let client = Ipv6Addr::from_bits(u128::from(upper) << 64);
@@ -112,28 +246,12 @@ impl TunSink {
 
 impl Sink for TunSink {
     fn packet(&mut self, delivery: &Delivery<'_>) -> Option<Vec<u8>> {
-        let now = self.started.elapsed();
-        if let Some((source, mtu)) = packet_too_big::parse_report(delivery.packet) {
-            // Unidentified clients repeat their report.
-            if let Some(subnet) = subnet_of(&self.first_hop, delivery, source) {
-                self.path_mtus.client(now, subnet, mtu);
-                if let Some(peers) = &self.peers {
-                    let upper = (self.first_hop.prefix.address(subnet, 0).to_bits() >> 64) as u64;
-                    peers.send_path_mtu(upper, mtu);
-                }
-            }
-            return None;
-        }
-        let verdict = self.first_hop.delivered(now, delivery);
-        let mut filter_answer = None;
-        for packet in &verdict.released {
-            filter_answer = self.pass(now, packet).or(filter_answer);
-        }
-        if verdict.pass {
-            filter_answer = self.pass(now, delivery.packet);
-        }
-        // A packet gets one answer. The first hop's is rare, and the client's retransmission then gets the filter's.
-        verdict.answer.or(filter_answer)
+        self.receive(delivery, delivery.origin)
+    }
+
+    fn packet_of_session(&mut self, delivery: &Delivery<'_>, outer: Ecn, client: Origin) -> Option<Vec<u8>> {
+        let packet = decapsulate(delivery.packet, outer)?;
+        self.receive(&Delivery { packet: &packet, ..*delivery }, client)
     }
 
     fn flush(&mut self) {
@@ -144,17 +262,21 @@ impl Sink for TunSink {
         for duplicate in self.first_hop.take_duplicates() {
             tracing::warn!("{duplicate}");
         }
+        let reservations = self.save_reservations();
         let news = self.first_hop.news();
         if let Some(peers) = &self.peers {
+            peers.send_reservations(&reservations);
             peers.send_to_all(&news);
         }
     }
 
     async fn outgoing(&mut self) -> io::Result<Outgoing> {
         loop {
-            if let Some(fragments) = self.fragments.pop_front() {
-                return Ok(fragments);
+            if let Some(ready) = self.ready.pop_front() {
+                self.last_gateway = Some(ready.gateway);
+                return Ok(ready);
             }
+
             let (mut outgoing, mut too_big) = (None, None);
             let mut mtu = u16::MAX;
             let (first_hop, path_mtus, started) = (&mut self.first_hop, &self.path_mtus, self.started);
@@ -184,16 +306,8 @@ impl Sink for TunSink {
                 self.device.send(&error);
                 self.device.flush();
             }
-            if let Some(outgoing) = outgoing
-                && !self.peers.as_ref().is_some_and(|peers| peers.relay(&outgoing))
-            {
-                self.last_gateway = Some(outgoing.gateway);
-                if outgoing.length <= HEADERS + usize::from(mtu) {
-                    return Ok(outgoing);
-                }
-                self.fragments.extend(
-                    outgoing.payloads.chunks(outgoing.length).map(|payload| fragmented(outgoing.gateway, payload, mtu)),
-                );
+            if let Some(outgoing) = outgoing {
+                self.dispatch(outgoing, mtu);
             }
         }
     }
@@ -255,7 +369,7 @@ fn fragmented(gateway: SocketAddrV4, payload: &[u8], mtu: u16) -> Outgoing {
         [first, second] => {
             Outgoing { gateway, payloads: [headers, first, headers, second].concat(), length: HEADERS + first.len() }
         }
-        _ => Outgoing { gateway, payloads: payload.to_vec(), length: payload.len() },
+        _ => single(gateway, payload.to_vec()),
     }
 }
 
@@ -270,17 +384,21 @@ fn fitting(way: &ReturnPath, packet: &[u8], mtu: u16, too_big: &mut Option<Vec<u
         }
         return None;
     }
-    let payloads = way.answer(packet);
-    Some(Outgoing { gateway: way.gateway, length: payloads.len(), payloads })
+    Some(single(way.gateway, way.answer(packet)))
+}
+
+fn single(gateway: SocketAddrV4, payload: Vec<u8>) -> Outgoing {
+    Outgoing { gateway, length: payload.len(), payloads: payload }
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
 
-    use dmux_wire::{Origin, ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
+    use dmux_wire::{ProtocolId, ProviderId, ServiceIndex, Shim, ShimKind};
 
     use super::*;
+    use crate::router::ipv6::Sender;
 
     #[test]
     fn only_the_client_itself_reports_its_path_mtu() {
@@ -290,7 +408,7 @@ mod tests {
         let delivery = Delivery { gateway: "192.0.2.1:51700".parse().unwrap(), shim, origin, packet: &[] };
         let link_local = |identifier: u128| Ipv6Addr::from_bits(0xfe80 << 112 | identifier);
         assert_eq!(subnet_of(&first_hop, &delivery, link_local(0xa1)), None);
-        let subnet = first_hop.clients.assign(Duration::ZERO, 0xa1, delivery.way(), None);
+        let subnet = first_hop.clients.assign(Duration::ZERO, Sender::Stranger, 0xa1, delivery.way(), None);
         assert!(subnet.is_some());
         assert_eq!(subnet_of(&first_hop, &delivery, link_local(0xa1)), subnet);
         assert_eq!(subnet_of(&first_hop, &delivery, link_local(0xa2)), None);

@@ -1,4 +1,4 @@
-//! Packets from clients that are not identified yet.
+//! Packets that wait for a client's identification: those from the client, and those to a path that it has to validate.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -53,6 +53,10 @@ impl UnidentifiedPackets {
         packets.bytes += bytes;
         self.bytes += bytes;
         lost
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_origin.is_empty()
     }
 
     /// Number of packets from an origin.

@@ -271,6 +271,26 @@ fn an_endpoint_that_lost_its_authority_during_a_restart_cannot_renew() {
 }
 
 #[test]
+fn the_metalink_of_an_absent_endpoint_ends_with_its_authority() {
+    let mut bench = setup_with(|link| link.authenticate = true);
+    bench.does(Command::RaiseLevel { level: crate::model::Level::NEWEST });
+    let authority = Ca::authority(10);
+    CertifiedEndpoint::connect(&mut bench, &authority, 1);
+    let mut restarted = Bench { model: bench.model, now: bench.now, ..setup() };
+    assert_eq!(restarted.attachments.authority_commands(&restarted.model, 0), []);
+
+    // The CA leaves the files.
+    trust_only(&mut restarted, &[&Ca::authority(11)]);
+    let commands = restarted.attachments.authority_commands(&restarted.model, 0);
+    assert!(matches!(commands[..], [Command::ReleaseMetalink { .. }]), "{commands:?}");
+
+    // Or its key is revoked.
+    let (fingerprint, note) = crate::registration::chain::certificate_fingerprint(&authority.der).unwrap();
+    let reply = restarted.apply(&Command::Revoke { at: 0, fingerprint, note });
+    assert_eq!(reply, Reply::Revoked { registrations: 0, metalinks: 1 });
+}
+
+#[test]
 fn a_later_certificate_requirement_applies_to_attached_endpoints() {
     let mut bench = setup();
     let mut station = bench.attached(3, 1);

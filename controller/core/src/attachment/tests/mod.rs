@@ -210,7 +210,7 @@ impl Bench {
                     continue;
                 }
                 Effect::Propose { token, command } if !self.is_stuck => {
-                    let reply = self.apply(command);
+                    let reply = self.apply(&self.attachments.with_authority(&self.model, command.clone()));
                     queue.extend(self.attachments.replicated_changed(self.now, &self.model));
                     queue.extend(self.attachments.on_committed(self.now, &self.model, *token, Ok(reply)));
                 }

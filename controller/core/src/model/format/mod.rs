@@ -69,10 +69,12 @@ impl Level {
     pub const V26: Self = Self(26);
     /// Adds the capacities of uplinks. A metanet's policy applies to the renewals of the metalinks that it has admitted.
     pub const V27: Self = Self(27);
+    /// Adds the CAs of routers and metalinks, which end with their CA, and the IPv6 addresses of the gateways' machines.
+    pub const V28: Self = Self(28);
 
     /// The oldest version that this program supports.
     pub const FIRST: Self = Self::V15;
-    pub const NEWEST: Self = Self::V27;
+    pub const NEWEST: Self = Self::V28;
 
     /// Whether this program supports the version.
     pub fn is_known(self) -> bool {

@@ -40,7 +40,18 @@ impl Model {
         revoked_machines.filter_map(Machine::gateway).collect()
     }
 
-    pub(super) fn put_issuer(&mut self, gateway: GatewayId, issuer: &Issuer) -> Result<(), Refusal> {
+    /// The keys of the CAs for machines of removed and revoked gateways, unless a trusted gateway publishes the same CA.
+    pub(in crate::model) fn ended_issuer_keys(&self) -> BTreeSet<Fingerprint> {
+        let state = &self.state.machines;
+        let all = state.retired_issuers.iter().chain(state.issuers.values());
+        let mut ended: BTreeSet<_> = all.map(|issuer| issuer.fingerprint).collect();
+        for (_, trusted) in self.issuers() {
+            ended.remove(&trusted.fingerprint);
+        }
+        ended
+    }
+
+    pub(super) fn put_issuer(&mut self, at: u64, gateway: GatewayId, issuer: &Issuer) -> Result<(), Refusal> {
         self.known_gateway(gateway)?;
         let others = self.issuers().filter(|(other, _)| *other != gateway).count();
         if others >= MAX_ISSUERS {
@@ -52,6 +63,7 @@ impl Model {
             && !has_same_authorities(&replaced, issuer)
         {
             self.retire_issuer(replaced);
+            self.end_certified(at);
         }
         // The plan for IPv6 depends on `has_one_address`.
         self.note(Change::Ipv6);

@@ -8,6 +8,7 @@
 //! ```
 
 mod grant;
+pub(crate) mod hosts;
 pub(crate) mod invitations;
 mod issuers;
 mod join;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use dmux_wire::GatewayId;
-use dmux_wire::internal::INNER_PREFIX;
+use dmux_wire::internal::{GatewayHost, INNER_PREFIX};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -138,6 +139,8 @@ pub(super) struct MachinesState {
     /// The issuers of removed gateways, and replaced issuers. The oldest is the first.
     #[serde(default)]
     retired_issuers: Vec<Issuer>,
+    #[serde(default)]
+    hosts: BTreeMap<GatewayId, GatewayHost>,
 }
 
 impl MachinesState {
@@ -170,7 +173,7 @@ impl Model {
 
     pub(super) fn change_machines(&mut self, at: u64, change: &MachineChange) -> Result<Reply, Refusal> {
         match change {
-            MachineChange::PutIssuer { gateway, issuer } => self.put_issuer(*gateway, issuer)?,
+            MachineChange::PutIssuer { gateway, issuer } => self.put_issuer(at, *gateway, issuer)?,
             MachineChange::Invite { id, invitation } => self.state.machines.add_invitation(at, *id, invitation)?,
             MachineChange::Withdraw { id } => self.state.machines.withdraw(id),
             MachineChange::Join { id, key, public_key, name } => self.join(at, *id, *key, *public_key, name)?,

@@ -96,6 +96,10 @@ impl Model {
             // Each step removes what would make the next one refuse.
             registrations += self.remove_registrations_at(at, gateway);
             metalinks += self.remove_access_links_of(at, gateway)?;
+            self.remove_site(gateway);
+            let certified = self.end_certified(at);
+            registrations += certified.registrations;
+            metalinks += certified.metalinks;
             self.remove_gateway(at, gateway)?;
             // The plan for IPv6 depends on the issuers.
             self.note(Change::Ipv6);
@@ -131,6 +135,7 @@ impl Model {
         if let Some(issuer) = self.state.machines.issuers.remove(&gateway) {
             self.retire_issuer(issuer);
         }
+        self.state.machines.hosts.remove(&gateway);
         self.state.machines.take_gateway_grant(gateway);
         self.state.machines.withdraw_made_at(gateway);
     }

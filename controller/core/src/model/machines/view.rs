@@ -98,12 +98,14 @@ impl<'a> MachinesView<'a> {
         ended
     }
 
-    /// The keys of those issuers' CAs for machines, unless a trusted gateway publishes the same CA.
+    /// The keys of those issuers' CAs for machines, unless a trusted gateway publishes the same CA. Each revoked key counts
+    /// too, because it may be that of a CA.
     pub fn ended_authorities(self, own: GatewayId) -> BTreeSet<Fingerprint> {
         let mut ended: BTreeSet<_> = self.ended_issuers(own).iter().map(|issuer| issuer.fingerprint).collect();
         for (_, issuer) in self.0.issuers() {
             ended.remove(&issuer.fingerprint);
         }
+        ended.extend(self.0.state.revocations.keys());
         ended
     }
 }

@@ -3,6 +3,7 @@
 use dmux_wire::MacAddr;
 
 use super::*;
+use crate::model::certified::Certified;
 use crate::model::machines::invitations::TokenMaker;
 use crate::model::machines::member_grants::MemberGrants;
 use crate::model::machines::removal::MAX_REMOVED;
@@ -449,4 +450,21 @@ fn a_joined_machine_may_serve_only_the_groups_of_its_grants() {
 
     let never_joined = std::net::Ipv4Addr::new(203, 0, 113, 7);
     assert!(grants.permits(never_joined, group_of(WEB)));
+}
+
+#[test]
+fn the_routers_that_a_gateway_has_certified_end_with_it() {
+    let [of_berlin, of_paris] = [1, 2].map(|n| {
+        Certified::Router { registration: registration(n, 7, G1, 10), signed: None }.by(numbered(n.into()), NOW)
+    });
+    for shut_out in SHUT_OUT {
+        let mut net = Network::new();
+        net.must(of_berlin.clone());
+        net.must(of_paris.clone());
+
+        net.must(shut_out(PARIS));
+        assert_eq!(net.0.model.registrations().len(), 1);
+        assert!(net.0.model.registration(&registration(1, 7, G1, 10).key).is_some());
+        assert_eq!(net.refusal(of_paris.clone()), Refusal::Revoked(numbered(2)), "from a gateway that lags");
+    }
 }

@@ -160,7 +160,7 @@ impl Site {
                     replies.push(decode(&bytes).unwrap().1);
                 }
                 Effect::Propose { token, command } => {
-                    let reply = self.apply(&command);
+                    let reply = self.apply(&self.registrar.with_authority(self.model.level(), command));
                     queue.extend(self.registrar.on_committed(self.now, token, Ok(reply)));
                 }
                 Effect::Answer { kind, .. } => replies.push(*kind),

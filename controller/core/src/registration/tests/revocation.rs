@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::internal::is_authority_removed;
+use crate::model::Level;
 use crate::registration::chain::certificate_fingerprint;
 
 fn revoke(site: &mut Site, certificate: &[u8]) -> Reply {
@@ -129,4 +130,38 @@ fn only_a_missing_authority_counts_as_removed() {
     assert!(!is_authority_removed(&only_old, &both));
     assert!(is_authority_removed(&both, &only_new));
     assert!(is_authority_removed(&only_old, &only_new));
+}
+
+fn raise_level(site: &mut Site) {
+    site.registrar.record_authorities();
+    assert_eq!(site.apply(&Command::RaiseLevel { level: Level::NEWEST }), Reply::Done);
+}
+
+#[test]
+fn a_router_ends_with_its_authority_without_the_registrar_that_has_verified_it() {
+    let (mut site, mut router, authority) = setup();
+    raise_level(&mut site);
+    site.register(&mut router);
+
+    assert_eq!(revoke(&mut site, &authority.der), Reply::Revoked { registrations: 1, metalinks: 0 });
+    assert_eq!(site.registered(), None);
+}
+
+#[test]
+fn a_router_from_before_the_upgrade_has_to_show_its_chain_again() {
+    let (mut site, mut router, authority) = setup();
+    site.register(&mut router);
+    site.registrar = registrar(HERE, &authority);
+    raise_level(&mut site);
+    site.tick();
+
+    site.prove(&mut router);
+    for _ in 0..2 {
+        assert_eq!(refusal(&site.send(&router.keepalive())[0]).0, RefusalCode::NotRegistered);
+        assert!(site.registered().is_some());
+    }
+
+    router.body.sequence += 1;
+    assert!(matches!(site.register(&mut router), Kind::Accepted(_)));
+    assert_eq!(revoke(&mut site, &authority.der), Reply::Revoked { registrations: 1, metalinks: 0 });
 }

@@ -6,11 +6,12 @@ const INTRODUCTION: &str = "\
 ";
 
 /// The start of a line, and the comment above it.
-const COMMENTS: [(&str, &str); 19] = [
+const COMMENTS: [(&str, &str); 20] = [
+    ("admin_group =", "Besides root, the members of this group may make changes from this machine."),
     ("authority =", "The CA that certifies router providers, the same at all sites."),
     ("data =", "The Raft log and state of this node. Never copy it to another machine."),
     ("node =", "The id of this controller in the cluster. A lost node returns under a new one."),
-    ("[api]", "The API of `dmux status` and `dmux get`, without authentication, so on loopback only."),
+    ("[api]", "The API of `dmux status` and `dmux get`, without TLS, so on loopback only."),
     ("[cluster]", "The address at which the other controllers reach this one."),
     ("[cluster.members]", "The first nodes of the cluster. Only --bootstrap reads the others."),
     ("[cluster.tls]", "The certificate with which controllers authenticate each other."),

@@ -57,6 +57,17 @@ pub fn replace_defaults(port: &str, start: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Puts a further option of the switch behind one that [`replace_defaults`] has written.
+pub fn extend_switch_option(present: &str, further: &str) -> anyhow::Result<()> {
+    let text = fs::read_to_string(SWITCH_OPTIONS).with_context(|| format!("{SWITCH_OPTIONS}: cannot be read"))?;
+    let options = options_of(&text);
+    if options.contains(further) || !options.contains(present) {
+        return Ok(());
+    }
+    let extended = text.replace(options, &options.replace(present, &format!("{present} {further}")));
+    fs::write(SWITCH_OPTIONS, extended).with_context(|| format!("{SWITCH_OPTIONS}: cannot be written"))
+}
+
 /// Undoes [`replace_defaults`], unless the owner has edited the options since.
 pub fn restore_defaults(port: &str, start: &str) -> anyhow::Result<()> {
     for (file, default, option) in [(SWITCH_OPTIONS, DEFAULT_PORT, port), (CONTROLLER_OPTIONS, DEFAULT_START, start)] {

@@ -30,6 +30,8 @@ use tokio::time::timeout;
 
 use super::{PATIENCE, Plan, not_running};
 use crate::agent::daemons::Member;
+use crate::files::Files;
+use crate::local_address;
 use crate::site_addresses::SiteAddresses;
 
 /// Time for a visit. TCP repeats its first segment once in it.
@@ -59,14 +61,14 @@ pub(super) struct Entrance {
 }
 
 impl Entrance {
-    pub fn all(plan: &Plan, addresses: &SiteAddresses) -> Vec<Self> {
+    pub fn all(files: &Files, plan: &Plan, addresses: &SiteAddresses) -> Vec<Self> {
         let mut all = Vec::new();
         for site in plan.network.sites.iter().filter(|site| site.has_one_address) {
             let is_own = site.machine == plan.network.own;
             let mut address = addresses.of(site).or(site.host.parse().ok());
-            // Behind a 1:1 NAT, a gateway's ports are at its private address.
-            if is_own && !matches!(address, Some(IpAddr::V4(public)) if kernel::has(public)) {
-                address = kernel::default_source().map(IpAddr::V4);
+            if is_own {
+                let public = addresses.ipv4_of(site).or(site.host.parse().ok());
+                address = local_address::of_gateway(files, &site.host, public).map(IpAddr::V4);
             }
 
             let Some(address) = address else { continue };
@@ -79,7 +81,7 @@ impl Entrance {
 }
 
 /// The group's port as people write it, such as `80/tcp`.
-fn port_of(group: GroupAddress) -> String {
+pub(super) fn port_of(group: GroupAddress) -> String {
     format!("{}/{}", group.address.port(), if group.transport == Transport::Tcp { "tcp" } else { "udp" })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   core ── Plan ──▶ `firewall`: keeps dmux's rules, every second
-//!                └─▶ a round: `gateway`, `client`, `router` and `member`, all at once ── Round ──▶ core
+//!                └─▶ a round: `gateway`, `client`, `router`, `member` and `notes` ── Round ──▶ core
 //! ```
 //!
 //! The core judges the tunnels itself (`connection`), because it has their state.
@@ -11,6 +11,7 @@ mod client;
 mod firewall;
 mod gateway;
 mod member;
+mod notes;
 mod router;
 
 use std::net::IpAddr;
@@ -123,12 +124,13 @@ async fn repeat(
 
 async fn round(files: &Files, plan: &Plan) -> Vec<Check> {
     let addresses = SiteAddresses::read(files);
-    let entrances = Entrance::all(plan, &addresses);
+    let entrances = Entrance::all(files, plan, &addresses);
     let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, &plan.network, &entrances)));
     let (of_gateway, of_daemons) = tokio::join!(gateway::check(files, plan), of_daemons);
 
     let mut checks: Vec<_> = of_gateway.into_iter().chain(of_daemons.into_iter().flatten()).collect();
     checks.extend(missing_ipv6_addresses(&plan.network, &addresses));
+    checks.extend(notes::all(files, plan));
     checks
 }
 

@@ -89,7 +89,7 @@ fn udp(from: &str, to: &str) -> Vec<u8> {
     packet
 }
 
-fn tcp(from: &str, to: &str, flags: u16) -> Vec<u8> {
+pub fn tcp(from: &str, to: &str, flags: u16) -> Vec<u8> {
     let from: SocketAddr = from.parse().unwrap();
     let to: SocketAddr = to.parse().unwrap();
     let header = Tcp { src_port: from.port(), dst_port: to.port(), flags, ..Tcp::default() };
@@ -106,7 +106,7 @@ fn openings(from: &str, to: &str) -> [Vec<u8>; 2] {
     [udp(from, to), tcp(from, to, Tcp::SYN)]
 }
 
-fn tunnel(from: Ipv4Addr, to: Ipv4Addr, packet: &[u8]) -> Vec<u8> {
+pub fn tunnel(from: Ipv4Addr, to: Ipv4Addr, packet: &[u8]) -> Vec<u8> {
     let protocol = if is_ipv6(packet) { IPV6_IN_IPV4 } else { IPV4_IN_IPV4 };
     Ipv4::new(from, to, protocol).packet(packet).unwrap()
 }

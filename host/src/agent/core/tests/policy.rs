@@ -4,6 +4,7 @@ use dmux_wire::icmpv4::{self, Icmpv4Error};
 use proptest::prelude::*;
 
 use super::*;
+use crate::agent::map::OwnServer;
 
 /// The machines that can send a datagram through berlin to this address.
 fn senders_that_reach(destination: &str) -> Vec<Ipv4Addr> {
@@ -105,6 +106,64 @@ fn a_router_checks_the_port_itself() {
     let neighbour = at(OTHER_ROUTER, 51701);
     assert_eq!(router.pass(Hop::Tunnel(BERLIN), &udp(&neighbour, &at(ROUTER, 51701))), Ok(Hop::Kernel));
     assert_eq!(router.pass(Hop::Tunnel(BERLIN), &udp(&neighbour, &at(ROUTER, 53))), Err(DropReason::NotGranted));
+}
+
+/// The agent of a member whose TCP group at ports 80 and 81 has a direct server at 8080 and 8081.
+fn member_with_server() -> Agent {
+    let group = Ports { first: GROUP.parse().unwrap(), last: 81, protocol: TCP };
+    let mut member = Agent::of(MEMBER);
+    let servers = vec![OwnServer { group, first_port: 8080, is_direct: true }];
+    member.core.own_ports = Some(OwnPorts { servers, routers: Vec::new() });
+    member
+}
+
+#[test]
+fn a_switch_reaches_only_the_granted_ports_of_a_member() {
+    let mut member = member_with_server();
+    let switch = at(BERLIN_SWITCH, 2000);
+    let mut passes = |packet: Vec<u8>| member.pass(Hop::Tunnel(BERLIN), &packet).is_ok();
+
+    assert!(passes(tcp(&switch, &at(MEMBER, 8081), Tcp::SYN)));
+    assert!(!passes(udp(&switch, &at(MEMBER, 8081))));
+    for port in [22, 80, 8082] {
+        assert!(!passes(tcp(&switch, &at(MEMBER, port), Tcp::SYN)), "{port}");
+        assert!(!passes(tcp(&switch, &at(MEMBER, port), Tcp::ACK)), "{port}");
+    }
+
+    let in_tunnel = |from, to| tunnel(BERLIN_SWITCH, MEMBER, &tcp(from, to, Tcp::SYN));
+    assert!(passes(in_tunnel(VISITOR, GROUP)));
+    assert!(passes(in_tunnel(VISITOR_V6, GROUP_V6)));
+    assert!(!passes(in_tunnel(VISITOR, "198.51.100.3:22")));
+    assert!(!passes(in_tunnel(VISITOR_V6, "[fd64::3]:22")));
+    assert!(!passes(in_tunnel(VISITOR, "10.0.0.2:80")));
+}
+
+#[test]
+fn a_direct_member_gets_the_answer_to_its_join() {
+    let mut member = member_with_server();
+    let registration = at(BERLIN_SWITCH, DMUX_PORT);
+    let answer = udp(&registration, &at(MEMBER, 40_000));
+    assert_eq!(member.pass(Hop::Tunnel(BERLIN), &answer), Err(DropReason::NotGranted));
+
+    member.pass(Hop::Kernel, &udp("198.51.100.3:40000", &registration)).unwrap();
+    assert_eq!(member.pass(Hop::Tunnel(BERLIN), &answer), Ok(Hop::Kernel));
+}
+
+#[test]
+fn a_switch_reaches_only_the_routers_of_a_routers_machine() {
+    let mut router = Agent::of(ROUTER);
+    router.core.own_ports = Some(OwnPorts { servers: Vec::new(), routers: vec![51_740] });
+    let switch = at(BERLIN_SWITCH, DMUX_PORT);
+    assert_eq!(router.pass(Hop::Tunnel(BERLIN), &udp(&switch, &at(ROUTER, 51_740))), Ok(Hop::Kernel));
+    assert_eq!(router.pass(Hop::Tunnel(BERLIN), &udp(&switch, &at(ROUTER, 53))), Err(DropReason::NotGranted));
+}
+
+#[test]
+fn the_kernel_of_a_site_speaks_only_as_that_machine() {
+    for source in [&at(LAPTOP, 9), &at(PARIS_SWITCH, DMUX_PORT), GROUP, "172.17.0.2:9"] {
+        let verdict = Agent::of(BERLIN).pass(Hop::Kernel, &udp(source, SERVICE));
+        assert_eq!(verdict, Err(DropReason::ForgedSource), "{source}");
+    }
 }
 
 #[test]

@@ -5,11 +5,10 @@
 use std::collections::HashMap;
 use std::ffi::c_int;
 use std::io;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use dmux_kernel::netlink::{self, Netlink};
-use dmux_wire::internal::Ipv6Prefix;
-use netlink_packet_route::address::{AddressMessage, AddressMessageBuffer};
+use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
 use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteMessageBuffer, RouteType};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -22,8 +21,6 @@ const GROUPS: c_int = libc::RTMGRP_LINK | libc::RTMGRP_IPV6_IFADDR | libc::RTMGR
 const MAX_CACHED: usize = 1 << 16;
 /// Routes up to the length of 2000::/3 lead to the internet also without a next hop, as they do over PPP or a tunnel.
 const LONGEST_DEFAULT_ROUTE: u8 = 3;
-/// The subnet of an address is at least this large, although DHCPv6 assigns addresses as /128.
-const SUBNET_LENGTH: u8 = 64;
 
 /// The addresses of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -128,23 +125,11 @@ impl Locator {
 }
 
 fn own_subnets() -> io::Result<Vec<Ipv6Prefix>> {
-    let mut query = AddressMessage::default();
-    query.header.family = AddressFamily::Inet6;
     let mut subnets = Vec::new();
-    // A socket of its own, because the rest of a failed dump would be read as the answers to later queries.
-    let socket = Netlink::open(libc::NETLINK_ROUTE)?;
-    socket.dump(&RouteNetlinkMessage::GetAddress(query), |payload| subnets.push(parse_subnet(payload)))?;
-    subnets.into_iter().collect()
-}
-
-fn parse_subnet(payload: &[u8]) -> io::Result<Ipv6Prefix> {
-    let message = AddressMessageBuffer::new_checked(payload).map_err(|_| io::ErrorKind::InvalidData)?;
-    for attribute in message.attributes().map_while(Result::ok) {
-        if attribute.kind() == libc::IFA_ADDRESS
-            && let Ok(octets) = <[u8; 16]>::try_from(attribute.value())
-        {
-            return Ok(Ipv6Prefix::containing(octets.into(), message.prefix_len().min(SUBNET_LENGTH)));
+    for own in dmux_kernel::address::all()? {
+        if let IpAddr::V6(address) = own.address {
+            subnets.push(GatewayHost::subnet(address, own.prefix_length));
         }
     }
-    Err(io::ErrorKind::InvalidData.into())
+    Ok(subnets)
 }

@@ -15,12 +15,13 @@ use std::io;
 use std::time::Duration;
 
 use dmux_mechanisms::SourceLimiter;
-use dmux_wire::Ipv6;
-use dmux_wire::internal::Ipv6Prefix;
+use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
+use dmux_wire::ipv4::{TCP, UDP};
 use dmux_wire::ipv6::{ICMPV6, echo_answer};
+use dmux_wire::{Ipv6, Udp};
 
 use self::locator::{Flow, Locator};
-use self::policy::Policy;
+use self::policy::{Policy, Port};
 use super::{Dropped, RouterPrefix};
 use crate::device::icmpv6_error::{self, Icmpv6Error};
 use crate::status::denials::{Denial, Denials};
@@ -51,18 +52,25 @@ impl InternetOnly {
     /// `device` is the index of the router's device. Must be called within a tokio runtime.
     pub(super) fn open(device: u32, clients: RouterPrefix, allowed: &[Ipv6Prefix]) -> io::Result<Self> {
         Ok(Self {
-            policy: Policy { clients, allowed: allowed.to_vec() },
+            policy: Policy { clients, allowed: allowed.to_vec(), gateways: Vec::new() },
             locator: Locator::open(device)?,
             errors: SourceLimiter::new(MAX_ERRORS_PER_CLIENT, MAX_ERRORS),
             denials: Denials::new(),
         })
     }
 
+    pub(super) fn set_gateways(&mut self, gateways: Vec<GatewayHost>) {
+        self.policy.gateways = gateways;
+    }
+
     /// Decides about a packet that the first hop has parsed, and whose source it has checked.
     pub(super) fn decide(&mut self, now: Duration, packet: &[u8]) -> Decision {
         let Ok((header, payload)) = Ipv6::parse(packet) else { return Decision::Drop };
         let flow = Flow { from: header.src, to: header.dst };
-        let Err(denial) = self.policy.check(flow.to, || self.locator.locate(flow)) else { return Decision::Pass };
+        let Err(denial) = self.policy.check(flow.to, destination_port(&header, payload), || self.locator.locate(flow))
+        else {
+            return Decision::Pass;
+        };
 
         // Users ping their router to test the tunnel.
         let own = self.policy.clients.own();
@@ -97,11 +105,20 @@ impl InternetOnly {
     }
 }
 
+/// `None` also behind an extension header, so that no fragment can change the port after this check.
+fn destination_port(header: &Ipv6, payload: &[u8]) -> Option<Port> {
+    if !matches!(header.next_header, TCP | UDP) {
+        return None;
+    }
+    // TCP has its ports where UDP has them.
+    let (ports, _) = Udp::parse_header(payload).ok()?;
+    Some(Port { protocol: header.next_header, number: ports.dst_port })
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::Ipv6Addr;
 
-    use dmux_wire::Udp;
     use dmux_wire::ipv6::{Echo, udp_packet};
 
     use super::*;

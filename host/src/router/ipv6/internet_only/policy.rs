@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use dmux_wire::internal::Ipv6Prefix;
+use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
 
 use crate::router::ipv6::RouterPrefix;
 use crate::status::denials::Denial;
@@ -37,11 +37,25 @@ pub(super) struct Policy {
     pub clients: RouterPrefix,
     /// The values of `--allow-prefix`.
     pub allowed: Vec<Ipv6Prefix>,
+    /// The machines of the network's gateways. Their firewalls may trust this machine's address, which clients can share.
+    pub gateways: Vec<GatewayHost>,
+}
+
+/// The part of a TCP or UDP packet that names a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Port {
+    pub protocol: u8,
+    pub number: u16,
 }
 
 impl Policy {
     /// Whether a client may send to an address. `locate` is called only if the address alone does not decide.
-    pub(super) fn check(&self, to: Ipv6Addr, locate: impl FnOnce() -> Location) -> Result<(), Denial> {
+    pub(super) fn check(
+        &self,
+        to: Ipv6Addr,
+        port: Option<Port>,
+        locate: impl FnOnce() -> Location,
+    ) -> Result<(), Denial> {
         if self.allowed.iter().any(|prefix| prefix.contains(to)) {
             return Ok(());
         }
@@ -60,22 +74,64 @@ impl Policy {
             return Err(Denial::SpecialAddress);
         }
 
+        if port.is_some_and(|port| self.is_public_group(to, port)) {
+            return Ok(());
+        }
         match locate() {
+            Location::Remote if self.is_of_gateway(to) => Err(Denial::Gateway),
             Location::Remote => Ok(()),
             Location::OwnMachine => Err(Denial::OwnMachine),
             Location::LocalNetwork => Err(Denial::LocalNetwork),
             Location::Unknown => Err(Denial::NoRoute),
         }
     }
+
+    /// Whether a gateway's agent has this port, so that it leads to a group and not to an application of the gateway.
+    fn is_public_group(&self, to: Ipv6Addr, port: Port) -> bool {
+        let at_address = self.gateways.iter().filter(|gateway| gateway.public_address == Some(to));
+        at_address.flat_map(|gateway| &gateway.open_ports).any(|open| open.contains(port.protocol, port.number))
+    }
+
+    fn is_of_gateway(&self, to: Ipv6Addr) -> bool {
+        self.gateways.iter().flat_map(|gateway| &gateway.subnets).any(|subnet| subnet.contains(to))
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use dmux_wire::internal::PortRange;
+    use dmux_wire::ipv4::{TCP, UDP};
+
     use super::*;
 
+    const PARIS: &str = "2001:db8:2::2";
+
+    fn check_port(to: &str, port: Option<Port>, location: Location) -> Result<(), Denial> {
+        let paris = GatewayHost {
+            subnets: vec!["2001:db8:2::/64".parse().unwrap()],
+            public_address: PARIS.parse().ok(),
+            open_ports: vec![PortRange { protocol: TCP, first: 80, last: 81 }],
+        };
+        let policy = Policy { clients: "2001:db8:7::/48".parse().unwrap(), allowed: Vec::new(), gateways: vec![paris] };
+        policy.check(to.parse().unwrap(), port, || location)
+    }
+
     fn check(to: &str, location: Location) -> Result<(), Denial> {
-        let policy = Policy { clients: "2001:db8:7::/48".parse().unwrap(), allowed: Vec::new() };
-        policy.check(to.parse().unwrap(), || location)
+        check_port(to, None, location)
+    }
+
+    #[test]
+    fn only_the_ports_of_groups_are_open_at_a_gateway() {
+        let web = Some(Port { protocol: TCP, number: 80 });
+        assert_eq!(check_port(PARIS, web, Location::Remote), Ok(()));
+        assert_eq!(check_port(PARIS, web, Location::OwnMachine), Ok(()));
+
+        let database = Some(Port { protocol: TCP, number: 5432 });
+        let other_protocol = Some(Port { protocol: UDP, number: 80 });
+        for port in [database, other_protocol, None] {
+            assert_eq!(check_port(PARIS, port, Location::Remote), Err(Denial::Gateway), "{port:?}");
+        }
+        assert_eq!(check_port("2001:db8:2::3", web, Location::Remote), Err(Denial::Gateway), "its neighbour");
     }
 
     #[test]

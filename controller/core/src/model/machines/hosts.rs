@@ -1,0 +1,44 @@
+//! The IPv6 addresses of the gateways' machines. Each gateway publishes its own, so that all IPv6 routers can close them.
+
+use dmux_wire::GatewayId;
+use dmux_wire::internal::{GatewayHost, MAX_PUBLIC_PORTS, RouterNotice};
+
+use super::view::MachinesView;
+use crate::model::{Model, Refusal, Reply};
+
+/// Maximum IPv6 subnets of one gateway's machine.
+pub const MAX_SUBNETS: usize = 64;
+
+impl Model {
+    pub(in crate::model) fn put_gateway_host(
+        &mut self,
+        gateway: GatewayId,
+        host: &GatewayHost,
+    ) -> Result<Reply, Refusal> {
+        self.known_gateway(gateway)?;
+        if host.subnets.len() > MAX_SUBNETS || host.open_ports.len() > MAX_PUBLIC_PORTS {
+            let why = format!("its machine has more than {MAX_SUBNETS} IPv6 subnets, or {MAX_PUBLIC_PORTS} open ports");
+            return Err(Refusal::BadGateway { gateway, why });
+        }
+        self.state.machines.hosts.insert(gateway, host.clone());
+        Ok(Reply::Done)
+    }
+}
+
+impl<'a> MachinesView<'a> {
+    /// What a gateway has published about its machine.
+    pub fn host(self, gateway: GatewayId) -> Option<&'a GatewayHost> {
+        self.0.state.machines.hosts.get(&gateway)
+    }
+
+    /// What the IPv6 router of a joined machine has to know.
+    pub fn router_notice(self) -> RouterNotice {
+        let mut removed: std::collections::BTreeSet<_> = self.removed().values().map(|gone| gone.address()).collect();
+        // An inner address is used again in the end.
+        for machine in self.0.machines().values() {
+            removed.remove(&machine.address());
+        }
+        let gateways = self.0.state.machines.hosts.values().cloned().collect();
+        RouterNotice { gateways, removed: removed.into_iter().collect() }
+    }
+}

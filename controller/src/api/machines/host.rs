@@ -1,0 +1,86 @@
+//! Keeps the IPv6 addresses of this gateway's machine in the replicated state, with the ports that its agent has opened.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use dmux_kernel::address::InterfaceAddress;
+use dmux_wire::internal::{GatewayHost, Ipv6Prefix};
+use tokio::time::{Instant, sleep};
+
+use crate::api::proposal::propose;
+use crate::api::services::DmuxService;
+use crate::internal::Ipv6View;
+use crate::internal::machines::{MAX_SUBNETS, MachinesView};
+use crate::model::{Command, Level};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Time for which an agent's report of open ports holds. Another application may take the ports of an agent that is gone.
+const REPORT_HOLDS_FOR: Duration = Duration::from_secs(10);
+/// Routers close all other addresses anyway.
+const GLOBAL_UNICAST: Ipv6Prefix = Ipv6Prefix::containing(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3);
+
+/// Runs until it is dropped.
+pub(super) async fn keep_published(service: &DmuxService) {
+    let started = Instant::now();
+    loop {
+        if let Some(command) = correction(service, started) {
+            let within = Duration::from_millis(service.config.timers.propose_ms);
+            if let Err(status) = propose(&service.store, command, within).await {
+                tracing::debug!(why = status.message(), "the addresses of this machine are not published yet");
+            }
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+/// The command that brings the record up to date, if one is due.
+fn correction(service: &DmuxService, started: Instant) -> Option<Command> {
+    let DmuxService { store, config, status, wall, .. } = service;
+    let gateway = config.gateway_id();
+    if !store.read(|r| r.level() >= Level::V28 && r.is_held_by(gateway, config.node)) {
+        return None;
+    }
+    let published = store.read(|r| MachinesView(r).host(gateway).cloned()).unwrap_or_default();
+
+    let anycast = store.read(|r| Ipv6View(r).prefix());
+    let mut host = GatewayHost { subnets: subnets(&dmux_kernel::address::all().ok()?, anycast), ..published.clone() };
+    // After a restart, the published ports stay until the agent has had the time to report.
+    let reported_at = status.agent.lock().as_ref().map(|(at, _)| *at);
+    let is_outdated = reported_at.unwrap_or(started).elapsed() > REPORT_HOLDS_FOR;
+    if is_outdated || reported_at.is_some() {
+        let reported = status.agent_additions.lock().ipv6_ports.clone().filter(|_| !is_outdated);
+        host.public_address = reported.as_ref().map(|(address, _)| *address);
+        host.open_ports = reported.map(|(_, ports)| ports).unwrap_or_default();
+    }
+
+    if host == published {
+        return None;
+    }
+    Some(Command::PutGatewayHost { at: wall.unix_ms(), gateway, host })
+}
+
+/// The global subnets among a machine's addresses. A direct member also has addresses in the `anycast` prefix.
+fn subnets(addresses: &[InterfaceAddress], anycast: Option<Ipv6Prefix>) -> Vec<Ipv6Prefix> {
+    let mut subnets = std::collections::BTreeSet::new();
+    for own in addresses {
+        if let IpAddr::V6(address) = own.address
+            && GLOBAL_UNICAST.contains(address)
+            && anycast.is_none_or(|prefix| !prefix.contains(address))
+        {
+            subnets.insert(GatewayHost::subnet(address, own.prefix_length));
+        }
+    }
+    subnets.into_iter().take(MAX_SUBNETS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_global_subnet_is_published_once_and_the_anycast_prefix_is_not() {
+        let addresses = ["2001:db8:1::2", "2001:db8:1::3", "2001:db8:a::3", "fe80::1", "fd00::1", "203.0.113.1"];
+        let addresses = addresses.map(|text| InterfaceAddress { address: text.parse().unwrap(), prefix_length: 128 });
+        assert_eq!(subnets(&addresses, "2001:db8:a::/48".parse().ok()), ["2001:db8:1::/64".parse().unwrap()]);
+    }
+}

@@ -1,0 +1,185 @@
+//! The subnets that belong to joined machines, however long they are silent. Pure.
+//!
+//! A client's link-local address says nothing about its key: copies of one disk image have the same. But the agents pass a
+//! packet with a machine's inner address only from the tunnel of that machine's key. So that address names the owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use dmux_wire::Origin;
+use dmux_wire::internal::INNER_PREFIX;
+use serde::{Deserialize, Serialize};
+
+/// Maximum subnets of one machine, so that it cannot reserve the whole prefix. Its further clients keep their subnets only
+/// while they are active.
+const MAX_PER_MACHINE: usize = 8;
+
+/// Who has sent a packet, as far as its path proves that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sender {
+    /// The joined machine with this inner address.
+    Machine(Ipv4Addr),
+    Stranger,
+    /// A metalink names no machine, and neither does a peer's encrypted session. So the link-local address decides.
+    Unnamed,
+}
+
+impl Sender {
+    pub fn of(origin: Origin) -> Self {
+        match origin {
+            Origin::Client { address, .. } if INNER_PREFIX.contains(address) => Self::Machine(address),
+            Origin::Client { .. } => Self::Stranger,
+            Origin::Metalink { .. } => Self::Unnamed,
+        }
+    }
+}
+
+/// A subnet with its owner, as routers store it and send it to each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Reservation {
+    /// The upper half of the subnet's addresses.
+    pub upper: u64,
+    pub machine: Ipv4Addr,
+    /// The lower half of the client's link-local address, because one machine may run several clients.
+    pub identifier: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Owner {
+    pub machine: Ipv4Addr,
+    pub identifier: u64,
+}
+
+/// The owners by the numbers of their subnets.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    by_subnet: BTreeMap<u64, Owner>,
+    by_machine: BTreeSet<(Ipv4Addr, u64)>,
+    removed_machines: BTreeSet<Ipv4Addr>,
+    /// The subnets whose owners have changed since [`take_changes`](Self::take_changes).
+    changes: Vec<u64>,
+}
+
+impl Reservations {
+    pub fn owner(&self, subnet: u64) -> Option<Owner> {
+        self.by_subnet.get(&subnet).copied()
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = (u64, Owner)> {
+        self.by_subnet.iter().map(|(subnet, owner)| (*subnet, *owner))
+    }
+
+    pub fn subnets_of(&self, machine: Ipv4Addr) -> impl Iterator<Item = u64> {
+        self.by_machine.range((machine, 0)..=(machine, u64::MAX)).map(|(_, subnet)| *subnet)
+    }
+
+    /// The subnet that is reserved for a client.
+    pub fn subnet_of(&self, sender: Sender, identifier: u64) -> Option<u64> {
+        let has_identifier = |subnet: &u64| self.by_subnet[subnet].identifier == identifier;
+        match sender {
+            Sender::Machine(machine) => self.subnets_of(machine).find(has_identifier),
+            Sender::Unnamed => self.by_subnet.keys().copied().find(has_identifier),
+            Sender::Stranger => None,
+        }
+    }
+
+    /// Whether a sender may use a subnet. `identifier` is `None` before the sender is identified.
+    pub fn permits(&self, subnet: u64, sender: Sender, identifier: Option<u64>) -> bool {
+        let Some(owner) = self.owner(subnet) else { return true };
+        match sender {
+            Sender::Machine(machine) => machine == owner.machine,
+            Sender::Unnamed => identifier == Some(owner.identifier),
+            Sender::Stranger => false,
+        }
+    }
+
+    /// Reserves a subnet, unless its owner has too many or is removed. Of two machines that different routers have given
+    /// one subnet, the earlier one keeps it, so that all routers agree.
+    pub fn reserve(&mut self, subnet: u64, owner: Owner) {
+        let is_refused = match self.owner(subnet) {
+            Some(present) => present == owner || present.machine < owner.machine,
+            None => self.subnets_of(owner.machine).count() >= MAX_PER_MACHINE,
+        };
+        if is_refused || self.removed_machines.contains(&owner.machine) {
+            return;
+        }
+
+        self.release(subnet);
+        self.by_subnet.insert(subnet, owner);
+        self.by_machine.insert((owner.machine, subnet));
+        self.changes.push(subnet);
+    }
+
+    /// Frees the subnets of these machines.
+    pub fn set_removed(&mut self, machines: &[Ipv4Addr]) {
+        self.removed_machines = machines.iter().copied().collect();
+        for machine in machines {
+            let subnets: Vec<_> = self.subnets_of(*machine).collect();
+            for subnet in subnets {
+                self.release(subnet);
+                self.changes.push(subnet);
+            }
+        }
+    }
+
+    pub fn take_changes(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.changes)
+    }
+
+    fn release(&mut self, subnet: u64) {
+        if let Some(owner) = self.by_subnet.remove(&subnet) {
+            self.by_machine.remove(&(owner.machine, subnet));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SUBNET: u64 = 7;
+    /// Two machines from one disk image.
+    const ORIGINAL: Owner = Owner { machine: Ipv4Addr::new(198, 19, 0, 2), identifier: 5 };
+    const COPY: Owner = Owner { machine: Ipv4Addr::new(198, 19, 0, 3), identifier: 5 };
+
+    fn reserved_for(owners: &[Owner]) -> Reservations {
+        let mut reservations = Reservations::default();
+        for owner in owners {
+            reservations.reserve(SUBNET, *owner);
+        }
+        reservations
+    }
+
+    #[test]
+    fn the_link_local_address_of_its_owner_opens_a_subnet_to_no_other_sender() {
+        let reservations = reserved_for(&[ORIGINAL]);
+        assert_eq!(reservations.subnet_of(Sender::Machine(ORIGINAL.machine), ORIGINAL.identifier), Some(SUBNET));
+        for sender in [Sender::Machine(COPY.machine), Sender::Stranger] {
+            assert_eq!(reservations.subnet_of(sender, ORIGINAL.identifier), None);
+            assert!(!reservations.permits(SUBNET, sender, Some(ORIGINAL.identifier)));
+        }
+    }
+
+    #[test]
+    fn routers_agree_on_an_owner_in_whichever_order_they_hear_of_two() {
+        assert_eq!(reserved_for(&[ORIGINAL, COPY]).owner(SUBNET), Some(ORIGINAL));
+        assert_eq!(reserved_for(&[COPY, ORIGINAL]).owner(SUBNET), Some(ORIGINAL));
+    }
+
+    #[test]
+    fn the_subnet_of_a_removed_machine_is_free_although_a_peer_still_reports_it() {
+        let mut reservations = reserved_for(&[ORIGINAL]);
+        reservations.set_removed(&[ORIGINAL.machine]);
+        reservations.reserve(SUBNET, ORIGINAL);
+        assert_eq!(reservations.owner(SUBNET), None);
+    }
+
+    #[test]
+    fn one_machine_cannot_reserve_the_whole_prefix() {
+        let mut reservations = Reservations::default();
+        for subnet in 0..100 {
+            reservations.reserve(subnet, Owner { identifier: subnet, ..ORIGINAL });
+        }
+        assert_eq!(reservations.all().count(), MAX_PER_MACHINE);
+    }
+}
