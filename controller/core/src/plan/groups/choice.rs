@@ -63,6 +63,25 @@ pub(super) fn local_target(
     (share.end(group, member), FlowTarget { way, weight: share.weight })
 }
 
+/// The targets of members that come in the order of [`Shares`].
+///
+/// The direct members of one host are one target, because a tunnel names no port. A host has two while its server moves to
+/// another port.
+fn local_targets<'a>(group: GroupAddress, members: impl Iterator<Item = (&'a SocketAddrV4, &'a Share)>) -> FlowTargets {
+    let mut targets = FlowTargets::new();
+    let mut last_direct_host = None;
+    for (member, share) in members {
+        if share.direct {
+            if last_direct_host == Some(member.ip()) {
+                continue;
+            }
+            last_direct_host = Some(member.ip());
+        }
+        targets.push(local_target(group, (member, share)));
+    }
+    targets
+}
+
 fn is_near(distance: Distance, within_ms: Option<u32>) -> bool {
     let Some(within) = within_ms else { return true };
     matches!(distance, Distance::Measured(us) if us <= u64::from(within) * 1000)
@@ -102,7 +121,7 @@ impl GroupTargets {
         let silent_serve = others.iter().all(is_silent) && shares.values().all(|share| share.silent);
         let class = |with_silent: bool, backups: bool| -> FlowTargets {
             let members = shares.iter().filter(|(_, share)| share.backup == backups && (with_silent || !share.silent));
-            members.map(|member| local_target(group, member)).collect()
+            local_targets(group, members)
         };
         let only_backups =
             |with_silent: bool| shares.values().all(|share| share.backup || (share.silent && !with_silent));

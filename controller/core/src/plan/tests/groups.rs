@@ -29,6 +29,28 @@ fn sizes(planner: &Planner, log: &Log) -> [usize; 4] {
 }
 
 #[test]
+fn a_direct_server_that_moves_to_another_port_and_back_keeps_its_bucket() {
+    let mut log = Log::new([1]);
+    log.must(Command::RaiseLevel { level: Level::NEWEST });
+    let web: GroupAddress = "198.51.100.20:80/tcp".parse().unwrap();
+    log.must(Command::PutGroup {
+        at: 0,
+        group: Group { address: web, name: "g".into(), policy: GroupPolicy::default() },
+    });
+    let mut planner = Planner::new(site(), &log.model, LocalState::new(OWN), &Selection::default());
+
+    let serving = Share { direct: true, ..Share::EQUAL };
+    let stopping = Share { silent: true, ..serving };
+    for (at_80, at_8080) in [(stopping, serving), (stopping, stopping), (serving, stopping)] {
+        let shares = [("10.0.0.1:80", at_80), ("10.0.0.1:8080", at_8080)];
+        let shares = shares.into_iter().map(|(member, share)| (member.parse().unwrap(), share)).collect();
+        planner.update_members(&log.model, [(web, shares)].into());
+        let [_, groups, buckets, _] = sizes(&planner, &log);
+        assert_eq!((groups, buckets), (1, 1), "{at_80:?}, {at_8080:?}");
+    }
+}
+
+#[test]
 fn groups_share_common_entries() {
     let mut log = Log::new([1]);
     log.must(Command::RaiseLevel { level: Level::NEWEST });
