@@ -96,9 +96,8 @@ pub mod internal {
 
     /// dmux's rules in a host's firewall.
     pub mod firewall {
-        pub use crate::firewall::{
-            Firewall, FirewallFault, GROUP_DEVICES, Guard, Needs, guard, has_allow_list, remove_rules,
-        };
+        pub use crate::agent::device::GROUP_DEVICES;
+        pub use crate::firewall::{Firewall, FirewallFault, Guard, Needs, guard, has_allow_list, remove_rules};
     }
 
     /// The daemon of `dmux member`.

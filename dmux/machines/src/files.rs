@@ -1,4 +1,6 @@
 //! The files of this machine.
+//!
+//! The machine's directory is /etc/dmux/machine. Only if that is read-only, there is also a copy below /run (`read_only.rs`).
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

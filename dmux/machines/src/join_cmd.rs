@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
@@ -17,14 +18,16 @@ use crate::invite_cmd::parse_token;
 use crate::options::Options;
 use crate::settings::Subject;
 use crate::site::{self, NewSite};
-use crate::site_addresses::note_site_at;
+use crate::site_addresses::{SiteAddresses, note_site_at};
 use crate::start::StartArgs;
 use dmux_cli::contexts::{self, Context, Contexts};
-use dmux_cli::machine_folder::{MachineFolder, authorities, hosts};
+use dmux_cli::machine_folder::{KEY, MachineFolder, authorities, hosts};
 use dmux_cli::output::{print_line, print_warning};
+use dmux_cli::site_answers::ask_all;
 
 /// Maximum size of a file with a token, in bytes.
 const MAX_INPUT: u64 = 64 << 10;
+const ASK_WITHIN: Duration = Duration::from_secs(5);
 /// Each read gives another one.
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
@@ -101,6 +104,10 @@ impl JoinArgs {
         if !self.arguments.is_empty() {
             self.start.check_agent_is_current()?;
         }
+        ensure!(
+            self.port.is_none() || !self.start.is_amid_upgrade().await,
+            "the agent still runs an earlier release; restart it (`systemctl restart dmux-agent`), and repeat the command"
+        );
 
         let known = files.machine().answer()?;
         ensure!(
@@ -112,8 +119,11 @@ impl JoinArgs {
             "this machine has a site already; `dmux up` gives it an agent"
         );
 
-        if let Some(known) = &known {
-            self.check_further_join(known, grants)?;
+        if let Some(known) = &known
+            && let Err(refusal) = self.check_further_join(known, grants)
+            && !self.needs_new_key(known).await
+        {
+            return Err(refusal);
         }
 
         let is_site = grants.iter().any(|grant| grant.gateway().is_some());
@@ -141,6 +151,18 @@ impl JoinArgs {
             self.check_arguments(grant)?;
         }
         Ok(())
+    }
+
+    /// Whether this machine has lost its key or was removed, so that it will join as a new one.
+    async fn needs_new_key(&self, known: &Answer) -> bool {
+        let files = &self.start.files;
+        if !files.machine().0.join(KEY).exists() {
+            return true;
+        }
+        let Ok(caller) = files.machine().caller() else { return false };
+        let located = SiteAddresses::read(files).applied_to(known);
+        let answer = ask_all(&caller, &located, &files.machine().request(), None, ASK_WITHIN).await;
+        answer.is_err_and(|refusal| is_removal(&refusal))
     }
 
     /// Refuses what a machine that has joined would not do.

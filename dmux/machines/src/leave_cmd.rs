@@ -76,7 +76,9 @@ pub(crate) async fn run(args: LeaveArgs) -> anyhow::Result<()> {
             delete(&files.dir.join(name))?;
         }
     }
-    delete(&files.machine().0)?;
+    // The directory may be a link out of a read-only /etc.
+    delete(&files.stored_machine().canonicalize()?)?;
+    delete(&files.stored_machine())?;
     if args.only_here {
         return print_line(
             "dmux is stopped on this machine, and its keys and data are deleted. No gateway has been told",

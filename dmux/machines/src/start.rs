@@ -153,6 +153,12 @@ impl StartArgs {
         Ok(())
     }
 
+    /// Whether the agent of 0.1.2 or earlier still runs, as between the installation of a release and the restart.
+    pub async fn is_amid_upgrade(&self) -> bool {
+        let Some(agent) = RunningAgent::find(&self.files) else { return false };
+        agent.call(Request::Status).await.is_ok_and(|status| !status.translates_ports)
+    }
+
     /// Starts the daemons that do not run, and meanwhile does the `rest`. `lock` is that of [`Files::begin`].
     pub(crate) async fn start(
         &self,
@@ -295,6 +301,7 @@ and for an IPv6 client or router:
 /// Runs `dmux down`.
 pub(crate) async fn down(files: &Files) -> anyhow::Result<()> {
     require_machine(files)?;
+    require_root()?;
     stop(files).await?;
     print_line("dmux is stopped on this machine. Its keys and data stay, and `dmux up` starts it again")
 }

@@ -75,6 +75,8 @@ pub(crate) fn share_keys(files: &Files) -> anyhow::Result<()> {
         return Ok(());
     }
     let folders = ["machine", "issuer", "authority"].map(|folder| files.dir.join(folder));
+    // `chown` would not enter a folder that is a link.
+    let folders = folders.map(|folder| folder.canonicalize().unwrap_or(folder));
     run(Command::new("chown").args(["-hR", "dmux:"]).args(folders[..2].iter().filter(|folder| folder.exists())))?;
     // A strict umask has closed new folders.
     run(Command::new("chmod").arg("a+x").arg(&files.dir).args(folders.iter().filter(|folder| folder.exists())))?;
@@ -130,7 +132,10 @@ pub(crate) fn start(files: &Files) -> anyhow::Result<()> {
 /// Closes the switch of a gateway that an earlier release has made to the machine's other users. That restarts it.
 pub(crate) fn close_switch(files: &Files) -> anyhow::Result<()> {
     let (option, group) = site::SWITCH_USERS;
-    let Some((open, _)) = site_options(files)? else { return Ok(()) };
+    let Some((open, _)) = site_options(files)? else {
+        print_warning(format_args!("warning: this gateway's switch is yours to close: give it `{option} {group}`"));
+        return Ok(());
+    };
     if files.settings()?.options(&Subject::Switch).has(option) {
         return Ok(());
     }

@@ -24,7 +24,7 @@ use crate::settings::{Settings, Subject};
 use crate::site::{self, Changes, NewSite};
 use crate::site_addresses::note_site_at;
 use crate::start::{StartArgs, patiently};
-use crate::{admin_group, restore, units};
+use crate::{admin_group, read_only, restore, units};
 
 const DEFAULT_PREFIX: Ipv4Prefix = Ipv4Prefix::containing(Ipv4Addr::new(198, 51, 100, 0), 24);
 const DEFAULT_LIFETIME_S: u32 = 720 * 3600;
@@ -33,7 +33,7 @@ const OWN_TOKEN_MS: u32 = 60_000;
 
 /// Make this machine the first gateway of a new network. One IPv4 address is enough.
 ///
-/// A second run changes nothing, and starts what `dmux down` has stopped, also on machines that have joined. The command
+/// A second run applies the options that it is given, and starts what `dmux down` has stopped, also on machines that have joined. The command
 /// succeeds only when the machine's services work. A gateway of `dmux site new` gets an agent, so
 /// that machines can join it.
 #[derive(Debug, Args)]
@@ -215,7 +215,12 @@ impl UpArgs {
         if self.admin_group != site.admin_group {
             changes.admin_group.clone_from(&self.admin_group);
         }
-        changes.adds_ipv6 = files.settings()?.has_own_site() && site::lacks_ipv6(site) && !files.is_read_only();
+
+        // Nobody has asked for this change, so it must neither fail nor restart the controller before its upgrade is due.
+        if files.settings()?.has_own_site() && site::lacks_ipv6(site) {
+            let is_writable = !files.is_read_only() && !read_only::is_read_only(&files.dir);
+            changes.adds_ipv6 = is_writable && !self.start.is_amid_upgrade().await;
+        }
 
         if changes == Changes::default() { Ok(Plan::Start) } else { changes.applied_to(files, site).map(Plan::Change) }
     }
@@ -437,7 +442,9 @@ pub(crate) async fn run(args: UpArgs) -> anyhow::Result<()> {
         files.change_settings(|settings| settings.grant_ports_of_earlier_joins(&known.network))?;
     }
 
-    let names_admins = matches!(plan, Plan::New(_)) || args.restore.is_some() || args.admin_group.is_some();
+    // An interrupted first run has written the configuration, and has not joined yet.
+    let is_new = matches!(plan, Plan::New(_)) || files.machine().answer()?.is_none();
+    let names_admins = is_new || args.restore.is_some() || args.admin_group.is_some();
     match plan {
         Plan::New(new) => new.write(files)?,
         Plan::Extend(text) => {

@@ -116,11 +116,14 @@ fn the_route_of_a_former_prefix_is_removed() {
     });
 }
 
-/// Builds a network with the program `dmux-0.1.1` on PATH, and restarts its machines with this build in an order.
-fn upgrade_in_order(order: [&str; 5]) {
+const GATEWAYS_FIRST: [&str; 5] = ["berlin", "paris", "oslo", "server", "laptop"];
+const GATEWAYS_LAST: [&str; 5] = ["laptop", "server", "oslo", "paris", "berlin"];
+
+/// Builds a network with the program `dmux-RELEASE` on PATH, and restarts its machines with this build in an order.
+fn upgrade_in_order(release: &str, order: [&str; 5]) {
     let directory = tempfile::tempdir().unwrap();
     let installed = directory.path().join("dmux");
-    symlink(dmux_lab::on_path("dmux-0.1.1").unwrap(), &installed).unwrap();
+    symlink(dmux_lab::on_path(&format!("dmux-{release}")).unwrap(), &installed).unwrap();
 
     let mut net = Network::of_program(&installed, "berlin paris oslo", "server laptop visitor");
     net.start("berlin", UP);
@@ -129,6 +132,12 @@ fn upgrade_in_order(order: [&str; 5]) {
     net.join("laptop", "client");
     net.join_with("server", "member --group 7/udp", "--direct --weight 5");
     net.serve("server", "198.51.100.3:7");
+    net.serve_tcp("server", "[::]:80");
+    net.serve_tcp("server", "[::]:8080");
+    net.join("server", "member --group 80/tcp");
+    net.run("server", &format!("join {} --port 8080", net.run("berlin", "invite member --group 81/tcp")));
+    let address = || net.sh("laptop", "ip -6 -brief address show dev dmux0 scope global");
+    let earlier_address = wait("the laptop's address", || Some(address()).filter(|list| list.contains("fd64")));
     let earlier_token = net.run("berlin", "invite client");
 
     // Requests go on during the restarts.
@@ -143,7 +152,9 @@ fn upgrade_in_order(order: [&str; 5]) {
     std::fs::remove_file(&installed).unwrap();
     symlink(DMUX, &installed).unwrap();
     for name in order {
-        net.shows(name, "agent status", "still runs 0.1.1");
+        if release == "0.1.1" {
+            net.shows(name, "agent status", "still runs 0.1.1");
+        }
         net.run(name, "down");
         assert!(net.process(name).succeeds().unwrap());
         net.start(name, "up");
@@ -153,9 +164,13 @@ fn upgrade_in_order(order: [&str; 5]) {
         for gateway in ["203.0.113.1:7", "203.0.113.2:7", "203.0.113.3:7"] {
             wait("the server sees its visitor", || (net.reaches("visitor", gateway) == "203.0.113.6").then_some(()));
         }
+        net.visits("visitor", "203.0.113.1:80");
+        net.visits("visitor", "203.0.113.2:81");
         net.shows("paris", "status", "all is well");
     }
 
+    assert_eq!(net.sh("laptop", "ip -6 -brief address show dev dmux0 scope global"), earlier_address);
+    net.run("berlin", "up --admin-group");
     assert!(net.process("server").log().contains("--weight 5"));
     net.start("visitor", &format!("join {earlier_token}"));
     net.has_ipv6("visitor");
@@ -164,13 +179,19 @@ fn upgrade_in_order(order: [&str; 5]) {
 }
 
 #[test]
-#[ignore = "long, alone, needs nft and dmux-0.1.1"]
+#[ignore = "long, alone, needs nft and dmux-0.1.2"]
 fn a_network_of_the_last_release_upgrades_its_gateways_first() {
-    inside(|| upgrade_in_order(["berlin", "paris", "oslo", "server", "laptop"]));
+    inside(|| upgrade_in_order("0.1.2", GATEWAYS_FIRST));
+}
+
+#[test]
+#[ignore = "long, alone, needs nft and dmux-0.1.2"]
+fn a_network_of_the_last_release_upgrades_its_gateways_last() {
+    inside(|| upgrade_in_order("0.1.2", GATEWAYS_LAST));
 }
 
 #[test]
 #[ignore = "long, alone, needs nft and dmux-0.1.1"]
-fn a_network_of_the_last_release_upgrades_its_gateways_last() {
-    inside(|| upgrade_in_order(["laptop", "server", "oslo", "paris", "berlin"]));
+fn the_agents_of_0_1_1_work_with_these() {
+    inside(|| upgrade_in_order("0.1.1", GATEWAYS_LAST));
 }

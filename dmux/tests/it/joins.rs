@@ -40,9 +40,9 @@ fn up_changes_only_what_down_undoes() {
             ""
         );
 
-        net.run("berlin", "invite member --group 80/tcp --group 22/tcp");
+        net.run("berlin", "invite member --group 80/tcp");
         net.shows("berlin", "status", "port 80/tcp of its machine cannot be opened");
-        net.shows("berlin", "status", "kept for ssh");
+        net.refuses("berlin", "invite member --group 22/tcp", "for their own ssh");
         let _visitor = TcpStream::connect("203.0.113.1:80").unwrap();
         own.accept().unwrap();
 

@@ -20,6 +20,8 @@ use crate::source_rule::{self, AGENT_TABLE, Rules, destination_rule, marked_rule
 
 /// The name of the device.
 pub const DEVICE: &str = "dmux-agent";
+/// The start of the names of the devices that a joined member has for its groups.
+pub const GROUP_DEVICES: &str = "dmux-g";
 /// Above any datagram of a group, because the tunnel's own datagrams may be fragmented.
 pub(super) const MTU: u16 = 9000;
 const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;

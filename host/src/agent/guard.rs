@@ -10,10 +10,9 @@ use dmux_wire::Ipv4Prefix;
 use dmux_wire::internal::INNER_PREFIX;
 use dmux_wire::ipv4::UDP;
 
-use super::device::DEVICE;
+use super::device::{DEVICE, GROUP_DEVICES};
 use super::map::Map;
 use super::packet::{IPV4_IN_IPV4, IPV6_IN_IPV4};
-use crate::firewall::GROUP_DEVICES;
 use crate::nftables::{Expression, Hook, Match, OwnedRule, Rule};
 
 const TABLE: &str = "dmux-guard";
@@ -33,6 +32,7 @@ pub(super) struct Guard(Option<(Protected, OwnedRule)>);
 impl Guard {
     /// Brings the rules up to date. After a failure, the former ones stay.
     pub fn follow(&mut self, map: &Map, router_ports: &[u16]) -> io::Result<()> {
+        // The routed prefixes add the addresses of gateways that were configured by hand.
         let mut sources = vec![INNER_PREFIX, map.prefix];
         let others = map.routed_prefixes().into_iter().filter(|routed| *routed != map.prefix);
         sources.extend(others.filter(|routed| !INNER_PREFIX.contains(routed.address())));

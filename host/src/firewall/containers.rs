@@ -13,8 +13,7 @@ use std::{fs, io};
 use dmux_wire::Ipv4Prefix;
 use dmux_wire::internal::INNER_PREFIX;
 
-use super::openings::GROUP_DEVICES;
-use crate::agent::device::DEVICE;
+use crate::agent::device::{DEVICE, GROUP_DEVICES};
 use crate::nftables::{Expression, Hook, Match, OwnedRule, Rule};
 use crate::source_rule::ANSWER_MARK;
 

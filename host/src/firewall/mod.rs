@@ -22,7 +22,7 @@ use std::io;
 use self::containers::ContainerAnswers;
 pub(crate) use self::containers::may_have_containers;
 use self::default_deny::{Chains, Place, default_deny};
-pub use self::openings::{GROUP_DEVICES, Needs};
+pub use self::openings::Needs;
 use self::openings::{Opening, is_comment_of_dmux};
 use crate::nftables::foreign::{self, Chain, Effect, ForeignRule};
 

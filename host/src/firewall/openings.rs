@@ -8,12 +8,10 @@ use std::ffi::c_int;
 use dmux_wire::ipv6::ICMPV6;
 use libc::{NF_INET_FORWARD, NF_INET_LOCAL_IN, NF_INET_LOCAL_OUT};
 
-use crate::agent::device::DEVICE;
+use crate::agent::device::{DEVICE, GROUP_DEVICES};
 use crate::nftables::foreign::Chain;
 use crate::nftables::{Expression, Rule};
 
-/// The start of the names of the devices that a joined member has for its groups.
-pub const GROUP_DEVICES: &str = "dmux-g";
 /// The end of a name that stands for all devices with its start, as in iptables.
 const WILDCARD: char = '+';
 const COMMENT: &str = "dmux: ";

@@ -51,6 +51,8 @@ pub(crate) struct AgentStatus {
     pub drops: Vec<String>,
     /// False for an agent of an earlier release.
     pub runs_checks: bool,
+    /// False up to 0.1.2.
+    pub translates_ports: bool,
     /// `None` while the checks after a reload are under way.
     pub checks: Option<Vec<Check>>,
 }

@@ -497,6 +497,7 @@ impl Core {
             site: self.site_in_use().map(|site| site.machine.name.clone()),
             problems,
             runs_checks: true,
+            translates_ports: true,
             checks: self.current_checks(),
             drops: self.drops(now).into_iter().map(|drops| drops.sentence).collect(),
         }

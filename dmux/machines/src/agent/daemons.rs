@@ -84,7 +84,7 @@ pub(super) struct Router {
 pub(super) struct Member {
     pub group: GroupAddress,
     pub last_port: u16,
-    /// The agent passes no visitors of higher ports.
+    /// Neither the agent nor the daemon passes visitors of higher ports.
     pub granted_last_port: u16,
     pub server: SocketAddrV4,
     pub settings: MemberSettings,
@@ -295,7 +295,7 @@ impl Member {
     }
 
     fn add_options(&self, line: &mut Options) {
-        line.add("--group", GroupPorts { group: self.group, last: self.last_port });
+        line.add("--group", GroupPorts { group: self.group, last: self.granted_last_port });
         line.add("--server", self.server);
         if !self.settings.options.has("--registration") {
             line.add_flag("--at-own-gateways");

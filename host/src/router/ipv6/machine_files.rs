@@ -22,7 +22,7 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// The router's end of the thread, which exits when this is dropped.
 #[derive(Debug)]
 pub(super) struct MachineFiles {
-    notices: parking_lot::Mutex<mpsc::Receiver<RouterNotice>>,
+    notices: parking_lot::Mutex<mpsc::Receiver<Notice>>,
     reservations: mpsc::Sender<Vec<Reservation>>,
 }
 
@@ -42,7 +42,7 @@ impl MachineFiles {
     }
 
     /// The notice, if it has changed since the last call.
-    pub fn changed_notice(&mut self) -> Option<RouterNotice> {
+    pub fn changed_notice(&mut self) -> Option<Notice> {
         self.notices.get_mut().try_iter().last()
     }
 
@@ -52,10 +52,17 @@ impl MachineFiles {
     }
 }
 
+/// The gateways' notice, with a fact in which a stolen gateway must have no say.
+#[derive(Debug)]
+pub(super) struct Notice {
+    pub of_gateways: RouterNotice,
+    pub is_on_gateway: bool,
+}
+
 struct Worker {
     directory: PathBuf,
     notice: Option<RouterNotice>,
-    notices: mpsc::Sender<RouterNotice>,
+    notices: mpsc::Sender<Notice>,
     unsaved: Option<Vec<Reservation>>,
     has_warned: bool,
 }
@@ -78,8 +85,9 @@ impl Worker {
         let Some(notice) = read::<RouterNotice>(&self.directory.join(RouterNotice::FILE)) else { return };
         if self.notice.as_ref() != Some(&notice) {
             self.notice = Some(notice.clone());
+            let is_on_gateway = self.directory.with_file_name("controller.toml").exists();
             // The router may be stopping.
-            let _ = self.notices.send(notice);
+            let _ = self.notices.send(Notice { of_gateways: notice, is_on_gateway });
         }
     }
 

@@ -94,7 +94,7 @@ impl Reservations {
     }
 
     /// Reserves a subnet, unless its owner has too many or is removed. Of two machines that different routers have given
-    /// one subnet, the earlier one keeps it, so that all routers agree.
+    /// one subnet, that with the lower address keeps it, so that all routers agree.
     pub fn reserve(&mut self, subnet: u64, owner: Owner) {
         let is_refused = match self.owner(subnet) {
             Some(present) => present == owner || present.machine < owner.machine,

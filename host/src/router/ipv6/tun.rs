@@ -98,9 +98,9 @@ impl TunSink {
 
     fn follow_notice(&mut self) {
         let Some(notice) = self.files.as_mut().and_then(MachineFiles::changed_notice) else { return };
-        self.first_hop.clients.reservations.set_removed(&notice.removed);
+        self.first_hop.clients.reservations.set_removed(&notice.of_gateways.removed);
         if let Some(filter) = &mut self.filter {
-            filter.set_gateways(notice.gateways);
+            filter.set_gateways(notice.of_gateways.gateways, notice.is_on_gateway);
         }
     }
 

@@ -41,7 +41,7 @@ fn of_router(router: &Router) -> Vec<Check> {
     notes
 }
 
-/// The rules of `firewall` report a firewall that cannot be read.
+/// `None` also if the firewall cannot be read, which is a warning of its own.
 fn void_allow_list(member: &Member) -> Option<Check> {
     if !has_allow_list(member.group.transport.number(), member.server.port()).ok()? {
         return None;
@@ -53,7 +53,7 @@ fn void_allow_list(member: &Member) -> Option<Check> {
             member.server.port(),
             port_of(member.group)
         ),
-        "add a rule that denies the port to all others, or admit only those sources with `dmux filter` on a gateway",
+        "admit only those sources, and this machine's public address for its own test, with `dmux filter` on a gateway",
     ))
 }
 
@@ -89,6 +89,6 @@ fn read_only_gateway(files: &Files) -> Option<Check> {
     Some(Check::new(
         State::Warning,
         format!("{} is read-only, so the controller's certificate cannot be renewed", files.stored_machine().display()),
-        "run `dmux down`, move that directory to a writable place, leave a link to it, and run `dmux up`",
+        "run `dmux down`, move that directory to /var/lib/dmux-machine, leave a link to it, and run `dmux up`",
     ))
 }

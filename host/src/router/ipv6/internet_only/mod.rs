@@ -52,14 +52,15 @@ impl InternetOnly {
     /// `device` is the index of the router's device. Must be called within a tokio runtime.
     pub(super) fn open(device: u32, clients: RouterPrefix, allowed: &[Ipv6Prefix]) -> io::Result<Self> {
         Ok(Self {
-            policy: Policy { clients, allowed: allowed.to_vec(), gateways: Vec::new() },
+            policy: Policy { clients, allowed: allowed.to_vec(), gateways: Vec::new(), is_on_gateway: false },
             locator: Locator::open(device)?,
             errors: SourceLimiter::new(MAX_ERRORS_PER_CLIENT, MAX_ERRORS),
             denials: Denials::new(),
         })
     }
 
-    pub(super) fn set_gateways(&mut self, gateways: Vec<GatewayHost>) {
+    pub(super) fn set_gateways(&mut self, gateways: Vec<GatewayHost>, is_on_gateway: bool) {
+        self.policy.is_on_gateway = is_on_gateway;
         self.policy.gateways = gateways;
     }
 

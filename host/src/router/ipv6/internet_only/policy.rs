@@ -39,6 +39,8 @@ pub(super) struct Policy {
     pub allowed: Vec<Ipv6Prefix>,
     /// The machines of the network's gateways. Their firewalls may trust this machine's address, which clients can share.
     pub gateways: Vec<GatewayHost>,
+    /// On other machines, no word of a gateway opens the machine itself or its networks.
+    pub is_on_gateway: bool,
 }
 
 /// The part of a TCP or UDP packet that names a service.
@@ -74,10 +76,10 @@ impl Policy {
             return Err(Denial::SpecialAddress);
         }
 
-        if port.is_some_and(|port| self.is_public_group(to, port)) {
-            return Ok(());
-        }
+        let is_group = port.is_some_and(|port| self.is_public_group(to, port));
         match locate() {
+            Location::Remote if is_group => Ok(()),
+            Location::OwnMachine | Location::LocalNetwork if is_group && self.is_on_gateway => Ok(()),
             Location::Remote if self.is_of_gateway(to) => Err(Denial::Gateway),
             Location::Remote => Ok(()),
             Location::OwnMachine => Err(Denial::OwnMachine),
@@ -88,8 +90,11 @@ impl Policy {
 
     /// Whether a gateway's agent has this port, so that it leads to a group and not to an application of the gateway.
     fn is_public_group(&self, to: Ipv6Addr, port: Port) -> bool {
-        let at_address = self.gateways.iter().filter(|gateway| gateway.public_address == Some(to));
-        at_address.flat_map(|gateway| &gateway.open_ports).any(|open| open.contains(port.protocol, port.number))
+        // One gateway cannot open the ports of another by claiming its address.
+        let mut claims = self.gateways.iter().filter(|gateway| gateway.public_address == Some(to)).peekable();
+        let has_port =
+            |gateway: &GatewayHost| gateway.open_ports.iter().any(|open| open.contains(port.protocol, port.number));
+        claims.peek().is_some() && claims.all(has_port)
     }
 
     fn is_of_gateway(&self, to: Ipv6Addr) -> bool {
@@ -106,14 +111,36 @@ mod tests {
 
     const PARIS: &str = "2001:db8:2::2";
 
-    fn check_port(to: &str, port: Option<Port>, location: Location) -> Result<(), Denial> {
+    fn policy(is_on_gateway: bool) -> Policy {
         let paris = GatewayHost {
             subnets: vec!["2001:db8:2::/64".parse().unwrap()],
             public_address: PARIS.parse().ok(),
             open_ports: vec![PortRange { protocol: TCP, first: 80, last: 81 }],
         };
-        let policy = Policy { clients: "2001:db8:7::/48".parse().unwrap(), allowed: Vec::new(), gateways: vec![paris] };
-        policy.check(to.parse().unwrap(), port, || location)
+        Policy {
+            clients: "2001:db8:7::/48".parse().unwrap(),
+            allowed: Vec::new(),
+            gateways: vec![paris],
+            is_on_gateway,
+        }
+    }
+
+    fn check_port(to: &str, port: Option<Port>, location: Location) -> Result<(), Denial> {
+        policy(true).check(to.parse().unwrap(), port, || location)
+    }
+
+    #[test]
+    fn a_gateway_cannot_open_another_machine_by_claiming_its_address() {
+        let claimed = PARIS.parse().unwrap();
+        let port = |number| Some(Port { protocol: TCP, number });
+        for location in [Location::OwnMachine, Location::LocalNetwork] {
+            assert!(policy(false).check(claimed, port(80), || location).is_err(), "{location:?}");
+        }
+
+        let mut policy = policy(true);
+        let all_ports = vec![PortRange { protocol: TCP, first: 1, last: u16::MAX }];
+        policy.gateways.push(GatewayHost { open_ports: all_ports, ..policy.gateways[0].clone() });
+        assert_eq!(policy.check(claimed, port(22), || Location::OwnMachine), Err(Denial::OwnMachine));
     }
 
     fn check(to: &str, location: Location) -> Result<(), Denial> {
