@@ -234,3 +234,22 @@ fn a_server_with_a_read_only_etc_starts_and_renews_its_certificate() {
         net.visits("visitor", "203.0.113.1:80");
     });
 }
+
+#[test]
+#[ignore = "needs nft"]
+fn the_directory_of_a_gateway_may_be_a_link_and_leaves_no_key_behind() {
+    inside(|| {
+        let mut net = Network::new("berlin", "laptop");
+        net.start("berlin", UP);
+        net.run("berlin", "down");
+        net.process("berlin").succeeds().unwrap();
+
+        net.sh("berlin", "mv dmux/machine writable; ln -s $PWD/writable dmux/machine");
+        net.start("berlin", "up");
+        net.join("laptop", "client");
+
+        net.run("berlin", "leave --force");
+        net.process("berlin").succeeds().unwrap();
+        assert_eq!(net.sh("berlin", "find . -name '*.key'"), "");
+    });
+}
