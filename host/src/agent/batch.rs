@@ -3,13 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
-use dmux_wire::internal::{Tcp, TcpSegment};
+use dmux_wire::internal::TcpSegment;
 use dmux_wire::ipv4::{TCP, UDP};
 use dmux_wire::udp::UDP_LEN;
 use dmux_wire::{Ipv4, Ipv6, Udp};
 
 use super::drops::DropReason;
-use super::packet::MSS;
+use super::large_segments::{self, PARTS};
 
 /// Packets that are read from one source before the others get their turn.
 pub(super) const BATCH: usize = 64;
@@ -70,8 +70,10 @@ pub(super) fn emit_datagram(
 pub(super) struct Batch {
     bytes: Vec<u8>,
     packets: Vec<Range<usize>>,
-    /// That of the last TCP segment. Only segments with consecutive numbers can be coalesced again.
+    /// That of the next TCP segment. Only segments with consecutive numbers can be coalesced again.
     identification: u16,
+    /// Whether it makes [large segments](large_segments), which the relay cuts later.
+    pub keeps_large_segments: bool,
     /// A reason for each received packet that could not be added.
     pub dropped: Vec<DropReason>,
 }
@@ -87,31 +89,31 @@ impl Batch {
         self.packets.push(start..self.bytes.len());
     }
 
-    /// Adds a packet with a UDP datagram.
-    pub fn push_datagram(&mut self, from: SocketAddr, to: SocketAddr, payload: &[u8]) -> Result<(), DropReason> {
+    /// Adds the packet that a function appends to a buffer.
+    pub fn push_with(&mut self, emit: impl FnOnce(&mut Vec<u8>) -> Result<(), DropReason>) -> Result<(), DropReason> {
         let start = self.bytes.len();
-        emit_datagram(from, to, payload, &mut self.bytes)?;
+        emit(&mut self.bytes)?;
         self.packets.push(start..self.bytes.len());
         Ok(())
     }
 
-    /// Adds a TCP segment, which the kernel may have coalesced, as packets that fit the tunnels.
-    pub fn push_segment(&mut self, ip: IpHeader, whole: TcpSegment<'_>) -> Result<(), DropReason> {
-        let room = usize::from(MSS) - whole.options.len();
-        // A segment without data is one packet, too.
-        for offset in (0..whole.payload.len().max(1)).step_by(room) {
-            let end = whole.payload.len().min(offset + room);
-            let mut part = TcpSegment { payload: &whole.payload[offset..end], ..whole };
-            part.header.sequence = whole.header.sequence.wrapping_add(offset as u32);
-            if end < whole.payload.len() {
-                part.header.flags &= !(Tcp::FIN | Tcp::PSH);
-            }
+    /// Adds a packet with a UDP datagram.
+    pub fn push_datagram(&mut self, from: SocketAddr, to: SocketAddr, payload: &[u8]) -> Result<(), DropReason> {
+        self.push_with(|out| emit_datagram(from, to, payload, out))
+    }
 
-            let start = self.bytes.len();
-            self.identification = self.identification.wrapping_add(1);
-            ip.emit_numbered(self.identification, TCP, part.wire_len(), &mut self.bytes)?;
-            part.emit(ip.source, ip.destination, &mut self.bytes)?;
-            self.packets.push(start..self.bytes.len());
+    /// Adds a TCP segment, which the kernel may have coalesced, as large segments or as packets that fit the tunnels.
+    pub fn push_segment(&mut self, ip: IpHeader, whole: TcpSegment<'_>) -> Result<(), DropReason> {
+        let room = large_segments::room(whole.options);
+        let longest = if self.keeps_large_segments { PARTS * room } else { room };
+        for large in large_segments::parts(whole, longest) {
+            let identification = self.identification;
+            let later_parts = large.payload.len().div_ceil(room).max(1);
+            self.identification = identification.wrapping_add(later_parts as u16);
+            self.push_with(|out| {
+                ip.emit_numbered(identification, TCP, large.wire_len(), out)?;
+                Ok(large.emit(ip.source, ip.destination, out)?)
+            })?;
         }
         Ok(())
     }
@@ -127,6 +129,8 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use dmux_wire::internal::Tcp;
+
     use super::*;
 
     #[test]

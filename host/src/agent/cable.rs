@@ -2,14 +2,13 @@
 
 use std::io;
 
-use dmux_wire::ipv4::UDP;
 use dmux_wire::offload::{Coalescer, Layer, MAX_GSO_SIZE, OFFLOAD_LEN, Offload};
 use dmux_wire::{Ethernet, MacAddr, WireError, ethernet};
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
 use super::batch::{BATCH, Batch};
 use super::device::MTU;
-use super::packet::Flow;
+use super::packet::is_ipv6;
 use crate::device::Sysctl;
 
 /// The interface's name, and the agent's Ethernet address on it.
@@ -65,15 +64,13 @@ impl Cable {
         Ok(frames)
     }
 
-    /// Sends an IP packet of this flow at the next [`flush`](Self::flush).
-    pub fn send_packet(&mut self, switch: MacAddr, flow: Flow, packet: &[u8]) {
-        let ether_type = if flow.source.is_ipv4() { ethernet::IPV4 } else { ethernet::IPV6 };
+    /// Sends an IP packet at the next [`flush`](Self::flush).
+    pub fn send_packet(&mut self, switch: MacAddr, packet: &[u8]) {
+        let ether_type = if is_ipv6(packet) { ethernet::IPV6 } else { ethernet::IPV4 };
         self.frame.clear();
         Ethernet { dst: switch, src: AGENT_MAC, vlan: None, ether_type }.emit(&mut self.frame);
         self.frame.extend_from_slice(packet);
-
-        // The kernel path takes no batches of UDP, and neither does a TAP interface before Linux 6.2.
-        if flow.protocol == UDP { self.unsent.push_alone(&self.frame) } else { self.unsent.push(&self.frame) }
+        self.unsent.push(&self.frame);
     }
 
     /// Sends a frame at the next [`flush`](Self::flush).
@@ -83,8 +80,11 @@ impl Cable {
 
     pub fn flush(&mut self) {
         for piece in self.unsent.pieces() {
-            if let Err(error) = self.device.try_send(piece.bytes) {
-                tracing::debug!(%error, "a packet could not be sent to the switch");
+            match self.device.try_send(piece.bytes) {
+                Ok(_) => {}
+                // Before Linux 6.2, a TAP interface takes no batches of UDP. Single frames may be lost as on any link.
+                Err(_) if piece.frames > 1 => piece.split().iter().for_each(|frame| drop(self.device.try_send(frame))),
+                Err(error) => tracing::debug!(%error, "a packet could not be sent to the switch"),
             }
         }
         self.unsent.clear();

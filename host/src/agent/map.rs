@@ -128,11 +128,13 @@ pub struct Directions {
     pub over_ipv6: BTreeMap<Ipv4Addr, Ipv6Addr>,
     /// `None` for a program that gives only a map: the switches then reach all ports of a member.
     pub own_ports: Option<OwnPorts>,
+    /// At a site whose switch has no port but the cable, so that all its packets return to the agent.
+    pub is_only_port: bool,
 }
 
 impl From<Map> for Directions {
     fn from(map: Map) -> Self {
-        Self { map, over_ipv6: BTreeMap::new(), own_ports: None }
+        Self { map, over_ipv6: BTreeMap::new(), own_ports: None, is_only_port: false }
     }
 }
 

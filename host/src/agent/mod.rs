@@ -14,6 +14,7 @@
 //! | `core` | all decisions: where a packet goes, whether it may, and which site is the nearest (pure) |
 //! | `map` | the machines and their grants |
 //! | `packet`, `batch` | parsing and building of packets (pure) |
+//! | `large_segments` | visitors' streams pass the switch in few frames (pure) |
 //! | `drops` | the reasons for which packets are dropped, and their counts (pure) |
 //! | `tunnels`, `outbox` | the WireGuard sessions with other agents; their datagrams, which leave in batches |
 //! | `parts`, `holder` | packets that exceed a tunnel's MTU; two machines with one key (pure) |
@@ -37,6 +38,7 @@ mod guard;
 mod holder;
 pub(crate) mod kept_listeners;
 mod kernel_forwarding;
+mod large_segments;
 pub(crate) mod map;
 mod outbox;
 mod packet;

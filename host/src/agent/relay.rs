@@ -23,6 +23,7 @@ use super::drops::DropReason;
 use super::guard::Guard;
 use super::kept_listeners::KeptListeners;
 use super::kernel_forwarding::KernelForwarding;
+use super::large_segments;
 use super::map::{Directions, Map};
 use super::packet::{Packet, SPARE_ADDRESS, clamp_mss, rewrite_segment};
 use super::port_translation::PortTranslation;
@@ -62,6 +63,9 @@ pub struct Relay {
     public: Vec<PublicPorts>,
     kept: KeptListeners,
     forwarding: KernelForwarding,
+    is_only_port: bool,
+    /// The parts of one large segment.
+    parts: Batch,
     scratch: Vec<u8>,
     started: Instant,
 }
@@ -83,6 +87,8 @@ impl Relay {
             public: Vec::new(),
             kept,
             forwarding: KernelForwarding::default(),
+            is_only_port: false,
+            parts: Batch::default(),
             scratch: Vec::new(),
             started: Instant::now(),
         };
@@ -91,7 +97,8 @@ impl Relay {
         Ok(relay)
     }
 
-    fn follow(&mut self, Directions { map, over_ipv6, own_ports }: Directions) -> io::Result<()> {
+    fn follow(&mut self, Directions { map, over_ipv6, own_ports, is_only_port }: Directions) -> io::Result<()> {
+        self.is_only_port = is_only_port;
         self.translation.set_servers(own_ports.as_ref().map_or(&[], |ports| &ports.servers));
         self.core.set_map(map);
         self.core.over_ipv6 = over_ipv6;
@@ -153,6 +160,9 @@ impl Relay {
             if due != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(due);
             }
+
+            // Another port of the switch could not carry large segments.
+            from_public.keeps_large_segments = self.is_only_port;
 
             // Sockets that are always ready would keep the runtime from looking at the others.
             tokio::task::coop::consume_budget().await;
@@ -266,9 +276,26 @@ impl Relay {
             packet = Packet::parse(bytes)?;
         }
 
+        let may_be_large = self.is_only_port && matches!(from, Hop::Public | Hop::Switch);
+        if may_be_large && matches!(to, Hop::Tunnel(_) | Hop::Kernel) && large_segments::is_large(&packet) {
+            return self.deliver_in_parts(now, from, to, bytes);
+        }
+        self.deliver(now, from, to, bytes)
+    }
+
+    fn deliver_in_parts(&mut self, now: Duration, from: Hop, to: Hop, large: &[u8]) -> Result<(), DropReason> {
+        let mut parts = std::mem::take(&mut self.parts);
+        let mut result = large_segments::cut(large, &mut parts);
+        parts.drain(|part| result = result.and_then(|()| self.deliver(now, from, to, part)));
+        self.parts = parts;
+        result
+    }
+
+    /// Sends a packet that may pass.
+    fn deliver(&mut self, now: Duration, from: Hop, to: Hop, bytes: &mut [u8]) -> Result<(), DropReason> {
         match to {
             Hop::Kernel => {
-                let is_unwrapped = self.kernel.takes_unwrapped(&packet);
+                let is_unwrapped = self.kernel.takes_unwrapped(&Packet::parse(bytes)?);
                 self.translation.translate_inbound(bytes);
                 if is_unwrapped {
                     self.unwrap_for_kernel(bytes)?;
@@ -278,9 +305,10 @@ impl Relay {
             }
             Hop::Switch => {
                 let cable = self.cable.as_mut().ok_or(DropReason::NoRoute)?;
-                cable.send_packet(self.core.map().switch_mac, packet.flow, bytes);
+                cable.send_packet(self.core.map().switch_mac, bytes);
             }
             Hop::Public => {
+                let packet = Packet::parse(bytes)?;
                 let is_ipv4 = packet.flow.destination.is_ipv4();
                 let ports = self.public.iter_mut().find(|ports| ports.local.is_ipv4() == is_ipv4);
                 let ports = ports.ok_or(DropReason::NoPublicPort)?;

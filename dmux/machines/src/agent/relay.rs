@@ -76,6 +76,7 @@ impl Mapper<'_> {
             }
         }
         self.add_own_site(&mut directions.map, &view);
+        directions.is_only_port = self.configuration.as_ref().is_some_and(|file| file.controller.site.ports.len() == 1);
         Some(directions)
     }
 

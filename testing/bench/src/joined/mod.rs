@@ -46,6 +46,7 @@ pub fn run(dir: &Path, quick: bool) -> Result<()> {
         compare("one TCP stream from the server", "Mbit/s", turns, |via| {
             receive_stream(TcpStream::connect((via.gateway(), STREAM_PORT))?)
         })?,
+        compare("one TCP stream to the server", "Mbit/s", turns, |via| world.upload(via))?,
         compare("downloads of 1 MB", "1/s", turns, |via| requests(via, &["-n", "100", "-c", "10"], DOWNLOAD))?,
         compare("short connections", "1/s", turns, |via| requests(via, &["-n", "1500", "-c", "20"], "/"))?,
         compare("requests in turn", "1/s", turns, |via| requests(via, &["-k", "-n", "1500", "-c", "1"], "/"))?,

@@ -9,6 +9,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};
 use std::path::Path;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -19,16 +20,17 @@ use dmux_lab::{Process, run};
 
 use crate::process::dmux_binary;
 use crate::services::ensure_installed;
-use crate::services::web::{STREAM_PORT, send_streams, write_site};
+use crate::services::web::{STREAM_PORT, receive_streams, send_stream, send_streams, write_site};
 
 const PATIENCE: Duration = Duration::from_secs(30);
+const UPLOAD_PORT: u16 = 5202;
 /// The IPv6 servers. They are outside the gateways' own network, which dmux closes to clients. The laptop routes the second
 /// one to WireGuard.
 const SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xfffe, 0, 0, 0, 0, 1);
 const PEER_SERVER: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xfffe, 0, 0, 0, 0, 2);
 
 const PEER_RULES: &str = "table inet peer {
-    chain in { type nat hook prerouting priority -100; iifname eth0 tcp dport { 80, 5201 } dnat ip to 10.9.0.2; }
+    chain in { type nat hook prerouting priority -100; iifname eth0 tcp dport { 80, 5201, 5202 } dnat ip to 10.9.0.2; }
     chain out { type nat hook postrouting priority 100; masquerade; }
 }";
 
@@ -58,6 +60,8 @@ impl Via {
 /// All processes end when this is dropped.
 pub struct World {
     cloud: Cloud,
+    /// The rates at which the server has received uploads.
+    uploads: mpsc::Receiver<f64>,
 }
 
 impl World {
@@ -66,12 +70,15 @@ impl World {
         ensure_installed(&["nft", "nginx", "ab", "wg", "wireguard-go"])?;
         fs::create_dir_all(dir)?;
         ip("link set lo up")?;
-        let mut world = Self { cloud: Cloud::new(dir, &dmux_binary()?)? };
+        let mut cloud = Cloud::new(dir, &dmux_binary()?)?;
         for (name, place) in
             [("berlin", Place::Open), ("vpn", Place::Open), ("server", Place::Home), ("laptop", Place::Home)]
         {
-            world.cloud.add(name, place)?;
+            cloud.add(name, place)?;
         }
+        let uploads = receive_streams(cloud.on("server").run(|| TcpListener::bind(("0.0.0.0", UPLOAD_PORT)))??);
+        let mut world = Self { cloud, uploads };
+
         for server in [SERVER, PEER_SERVER] {
             ip(&format!("address add {server}/128 dev lo"))?;
         }
@@ -91,7 +98,7 @@ impl World {
         send_streams(TcpListener::bind(("::", STREAM_PORT))?);
 
         world.dmux("berlin", "up")?;
-        world.join("server", &format!("member --group 80/tcp --group {STREAM_PORT}/tcp"))?;
+        world.join("server", &format!("member --group 80/tcp --group {STREAM_PORT}/tcp --group {UPLOAD_PORT}/tcp"))?;
         world.start_wireguard()?;
         Ok(world)
     }
@@ -100,6 +107,12 @@ impl World {
     pub fn add_client(&mut self) -> Result<()> {
         run(&mut self.cloud.dmux("berlin", "up --ipv6"))?;
         self.join("laptop", "client")
+    }
+
+    /// The rate of a visitor's upload to the server, in Mbit/s.
+    pub fn upload(&self, via: Via) -> Result<f64> {
+        send_stream(TcpStream::connect((via.gateway(), UPLOAD_PORT))?)?;
+        self.uploads.recv_timeout(PATIENCE).context("the server has received no upload")
     }
 
     pub fn laptop(&self) -> &NetNamespace {

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -146,6 +147,30 @@ pub(crate) fn receive_stream(mut connection: TcpStream) -> Result<f64> {
         bytes += connection.read(&mut block)?;
     }
     Ok(bytes as f64 * 8e-6 / began.elapsed().as_secs_f64())
+}
+
+/// Measures what each connection of [`send_stream`] sends, and passes on its rate in Mbit/s.
+pub(crate) fn receive_streams(listener: TcpListener) -> mpsc::Receiver<f64> {
+    let (rates, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        for mut connection in listener.incoming().flatten() {
+            let rates = rates.clone();
+            std::thread::spawn(move || -> Result<()> {
+                // Health checks send nothing.
+                connection.read_exact(&mut [0])?;
+                Ok(rates.send(receive_stream(connection)?)?)
+            });
+        }
+    });
+    receiver
+}
+
+/// Sends from memory until the server ends the connection.
+pub(crate) fn send_stream(mut connection: TcpStream) -> Result<()> {
+    connection.set_write_timeout(Some(STREAM_TIME))?;
+    let block = vec![1; STREAM_BLOCK];
+    while connection.write_all(&block).is_ok() {}
+    Ok(())
 }
 
 fn request_repeatedly(network: &Network, server: Server, via: Via, seconds: u64) -> Result<[f64; 4]> {
