@@ -377,6 +377,11 @@ class SwitchTest(BaseTest):
         return packets.ethernet(dst, "02:00:00:00:00:fe", FENCE_TYPE, self._fences.to_bytes(46, "big"))
 
     def _pass_controller_fence(self, port) -> list:
+        # The embedded switch reads ARP and dmux's own messages from rings of their own, just before the ring of the
+        # fence. A frame that misses that turn is overtaken by the first fence, and has the next turn.
+        return self._pass_one_controller_fence(port) + self._pass_one_controller_fence(port)
+
+    def _pass_one_controller_fence(self, port) -> list:
         fence = self._fence(self.port_macs[port])
         self.send(port, fence)
         punted = []

@@ -102,6 +102,8 @@ fn firewalld_passes_dmux_and_keeps_the_owners_bans() {
 
     inside_as_root(|| {
         let mut net = network();
+        // Of several firewalld that make this directory at the same time, all but one fail.
+        std::fs::create_dir_all("/run/firewalld").unwrap();
         let mut daemons = Vec::new();
         for name in GUARDED {
             net.sh(name, &format!("echo '{BUS}' >bus.conf; cp -r /etc/firewalld firewalld"));

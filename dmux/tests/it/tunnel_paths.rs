@@ -77,7 +77,7 @@ fn the_copy_of_a_machine_is_reported_and_kept_out() {
         net.join("server", "member --group 80/tcp");
 
         net.sh("copy", "mkdir dmux; tar -C ../server/dmux --exclude 'agent.*' -c . | tar -C dmux -x");
-        net.cloud.start("copy", "up").unwrap();
+        let mut copy = net.spawn("copy", "up --foreground");
         net.shows("berlin", "status", "two machines have the key of server");
         net.shows("berlin", "status", "the one at 203.0.113.2:");
         net.visits("visitor", "203.0.113.1:80");
@@ -88,7 +88,7 @@ fn the_copy_of_a_machine_is_reported_and_kept_out() {
         }
 
         // Its `dmux up` may still be waiting for the tunnel.
-        net.process("copy").kill();
+        copy.kill();
         net.run("copy", "leave --only-here");
         net.visits("visitor", "203.0.113.1:80");
     });
