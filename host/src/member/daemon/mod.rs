@@ -216,6 +216,9 @@ pub async fn serve_at_changing_gateways(
     stop: impl Future<Output = Stop>,
 ) -> Result<(), MemberError> {
     let mut requests = status::listen(&gateways.server);
+    // A direct member checks the group's address. Before it has that, the first check would be lost, and delay the join.
+    // A failure is repeated by the first membership, which can tell whether the server's address is the cause.
+    let _ = gateways.open_host();
     let mut memberships = Memberships::new(gateways.server.clone(), HealthMonitor::start(probe));
     registrations.mark_changed();
 

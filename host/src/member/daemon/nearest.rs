@@ -200,6 +200,14 @@ impl NearestGateways {
         Self { server, credentials, addressing, host: None }
     }
 
+    /// With `--direct`, gives the group's address to this host, unless it has it.
+    pub(super) fn open_host(&mut self) -> Result<(), MemberError> {
+        if let (Some(device), None) = (&self.server.direct_device, &self.host) {
+            self.host = Some(GroupHost::open(&self.server, device)?);
+        }
+        Ok(())
+    }
+
     /// The gateway at one of the server's `registrations`. They are a set, because two memberships at one gateway would
     /// replace each other.
     pub async fn open(
@@ -207,12 +215,11 @@ impl NearestGateways {
         registration: SocketAddrV4,
         registrations: &BTreeSet<SocketAddrV4>,
     ) -> Result<Nearest, MemberError> {
-        let server = &self.server;
         // Before the device, so that a wrong --server is reported first.
-        let socket = connect(server, registration).await?;
-        if let (Some(device), None) = (&server.direct_device, &self.host) {
-            self.host = Some(GroupHost::open(server, device)?);
-        }
+        let socket = connect(&self.server, registration).await?;
+        self.open_host()?;
+
+        let server = &self.server;
         let direct = match &self.host {
             Some(host) => {
                 let source = GroupSource::bind(*server.config.group.ip(), &socket).await;
