@@ -12,3 +12,8 @@ pub(crate) fn agent_port(site: &SiteConfig) -> Option<u16> {
     let has_machines = site.routes.iter().any(|route| route.prefix == INNER_PREFIX);
     site.next_hops.get(AGENT_HOP).filter(|_| has_machines).map(|hop| hop.port)
 }
+
+/// Whether the switch's default route leads to the agent, so that the switch has no uplink of its own.
+pub fn has_one_address(site: &SiteConfig) -> bool {
+    site.routes.iter().any(|route| route.prefix.length() == 0 && route.next_hops == [AGENT_HOP])
+}

@@ -1,10 +1,12 @@
-//! Free space of the data directory's file system, and whether the directory can be written again after a failure.
+//! Free space of the data directory's file system, and test writes: for `dmux status`, and for the return after a failure.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dmux_mechanisms::Backoff;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::problem::Problem;
@@ -19,7 +21,10 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const WRITE_TEST_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause between two restarts of the store. A disk may pass the test write and fail the store's.
 const RESTART_PAUSE: Backoff = Backoff { min: Duration::from_secs(5), max: Duration::from_secs(600) };
-const TEST_FILE: &str = "write-test.tmp";
+/// Pause between the test writes for `dmux status`. An idle store writes nothing, and would not notice a fault.
+const ROUTINE_TEST_PAUSE: Duration = Duration::from_secs(10);
+/// Duration of a test write from which the disk may be why a controller has no quorum.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
 
 /// Bytes that an unprivileged process may write to the file system of a directory, which need not exist yet.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
@@ -42,11 +47,68 @@ pub(crate) fn unwritable_warning(error: &impl std::fmt::Display) -> String {
     format!("{error}; the controller serves from its copy of the state, and returns to the cluster once it can write")
 }
 
+/// The file has no name, so a crash leaves nothing behind.
 fn test_write(dir: &Path) -> io::Result<()> {
-    let path = dir.join(TEST_FILE);
-    let mut file = std::fs::File::create(&path)?;
-    let written = file.write_all(TEST_FILE.as_bytes()).and_then(|()| file.sync_all());
-    written.and(std::fs::remove_file(path))
+    let mut file = tempfile::tempfile_in(dir)?;
+    file.write_all(b"test")?;
+    file.sync_all()
+}
+
+/// What the routine test writes have shown.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct WriteTest {
+    /// `None` between two tests.
+    pub running_for: Option<Duration>,
+    pub succeeded_ago: Option<Duration>,
+    /// Why the last one has failed.
+    pub error: Option<String>,
+}
+
+impl WriteTest {
+    pub fn is_slow(&self) -> bool {
+        self.running_for.is_some_and(|time| time >= SLOW_WRITE)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WriteTests(Mutex<WriteTimes>);
+
+#[derive(Debug, Default)]
+struct WriteTimes {
+    running_since: Option<Instant>,
+    succeeded_at: Option<Instant>,
+    error: Option<String>,
+}
+
+impl WriteTests {
+    /// Runs until it is dropped.
+    pub async fn run(&self, dir: &Path) {
+        loop {
+            self.0.lock().running_since = Some(Instant::now());
+            // A thread of its own, because the runtime would wait for a blocking task at its end, also on a disk that hangs.
+            let (done, result) = oneshot::channel();
+            let dir = dir.to_owned();
+            let spawned = std::thread::Builder::new().spawn(move || done.send(test_write(&dir)));
+            let result = match spawned {
+                Ok(_) => result.await.unwrap_or_else(|error| Err(io::Error::other(error))),
+                Err(error) => Err(error),
+            };
+
+            let succeeded_at = if result.is_ok() { Some(Instant::now()) } else { None };
+            let error = result.err().map(|error| error.to_string());
+            *self.0.lock() = WriteTimes { running_since: None, succeeded_at, error };
+            tokio::time::sleep(ROUTINE_TEST_PAUSE).await;
+        }
+    }
+
+    pub fn latest(&self) -> WriteTest {
+        let times = self.0.lock();
+        WriteTest {
+            running_for: times.running_since.map(|since| since.elapsed()),
+            succeeded_ago: times.succeeded_at.map(|at| at.elapsed()),
+            error: times.error.clone(),
+        }
+    }
 }
 
 /// Watches the data directory of a running controller, across restarts of its store.

@@ -235,6 +235,7 @@ impl Controller {
         let checks_over_ipv6 = pipeline.punts_ipv6_check_answers();
         let meter_overhead = pipeline.meter_overhead();
         let red_counters = RedCounters::of(pipeline.p4info());
+        let is_tofino = pipeline.is_for_tofino();
         let suspicions = pipeline.has_suspicions();
         let switch = SwitchTask {
             target,
@@ -338,6 +339,7 @@ impl Controller {
             probes,
             wall: wall.clone(),
             tables,
+            is_tofino,
             endings: endings.clone(),
             clocks: clocks.clone(),
             announcement: announcement.clone(),
@@ -360,7 +362,9 @@ impl Controller {
                     + &metrics::findings(&status)
                     + &metrics::peers::peers(&store, &peering)
             };
-            tasks.spawn(named("metrics", dmux_metrics::serve(listener, render)));
+            let file = current.subscribe();
+            let is_allowed = move |client| file.borrow().may_scrape(client);
+            tasks.spawn(named("metrics", dmux_metrics::serve_to(listener, is_allowed, render)));
         }
         tasks.spawn(named("renewal of certificates", renewal.follow(certificates, current.subscribe())));
         let (clock, endings) = (wall.clone(), move || endings.read().clone());

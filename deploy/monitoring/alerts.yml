@@ -160,6 +160,14 @@ groups:
           summary: "{{ $value }} protocols, metanets or groups have the problem {{ $labels.kind }}."
           action: "`dmux status` names them."
 
+      - alert: DmuxPromiseFails
+        expr: dmux_promises{state="failing", kind=~"cpu-port|tunnel|lan|disk"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: A promise of the kind {{ $labels.kind }} fails at the gateway of {{ $labels.instance }}.
+          action: "`dmux status` shows the cause."
+
       - alert: DmuxMisconfigured
         expr: dmux_findings{kind=~"next-hop|access-link-missing|port|kernel-forwards|no-priority|group-unserved|reload|agent|old-cluster"} > 0
         for: 5m

@@ -90,6 +90,8 @@ tests:
       - {series: 'dmux_gateway_drained{instance="berlin"}', values: "0x59 1x1540"}
       - {series: 'dmux_findings{instance="berlin", kind="drained"}', values: "0x59 1x1540"}
       - {series: 'dmux_findings{instance="berlin", kind="no-member"}', values: "0x59 2x1540"}
+      - {series: 'dmux_promises{instance="berlin", kind="tunnel", state="failing"}', values: "0x59 1x1540"}
+      - {series: 'dmux_promises{instance="berlin", kind="tunnel", state="working"}', values: "2x59 1x1540"}
       - {series: 'dmux_findings{instance="berlin", kind="next-hop"}', values: "0x59 1x1540"}
       - {series: 'dmux_findings{instance="berlin", kind="member-failing"}', values: "0x59 1x1540"}
     promql_expr_test:
@@ -98,12 +100,13 @@ tests:
         exp_samples: [{value: 0}]
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 2h
-        exp_samples: [{value: 4}]
+        exp_samples: [{value: 5}]
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 26h
         exp_samples:
           - {labels: '{alertname="DmuxNoGateway"}', value: 1}
           - {labels: '{alertname="DmuxNotServed"}', value: 1}
+          - {labels: '{alertname="DmuxPromiseFails"}', value: 1}
           - {labels: '{alertname="DmuxMisconfigured"}', value: 1}
           - {labels: '{alertname="DmuxOutOfService"}', value: 1}
           - {labels: '{alertname="DmuxStillDrained"}', value: 1}

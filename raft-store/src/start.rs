@@ -84,9 +84,11 @@ pub(crate) async fn bootstrap(members: BTreeMap<u64, String>, raft: &Raft, remot
         exchange_incarnations(remote, id, addr, false).await?;
     }
     remote.peers.set_ready(true);
-    if members.keys().next() != Some(&me) {
+    if let Some((first, addr)) = members.first_key_value().filter(|(first, _)| **first != me) {
+        *remote.peers.awaited.lock() = Some(format!("node {first} at {addr}: it has not founded the cluster"));
         return Ok(());
     }
+
     // Wait until all members are ready. An earlier election would fail and only cost a timeout.
     for (&id, addr) in members.iter().filter(|(id, _)| **id != me) {
         exchange_incarnations(remote, id, addr, true).await?;
@@ -126,6 +128,7 @@ async fn exchange_incarnations(remote: &Remote, id: u64, addr: &str, ready: bool
             }
             Err(why) => why,
         };
+        *remote.peers.awaited.lock() = Some(format!("node {id} at {addr}: {last}"));
         if attempts.elapsed() >= LOG_WAIT_AFTER && attempts.should_log(addr, &last) {
             tracing::info!(peer = id, addr, %last, "the first start of a cluster waits for every member");
         }
@@ -183,6 +186,7 @@ pub(crate) async fn join(
             Ok(Some(membership_reply::Outcome::Ask(_))) | Ok(None) => "it does not have a leader".to_owned(),
             Ok(Some(membership_reply::Outcome::Retry(why))) | Err(why) => why,
         };
+        *peers.awaited.lock() = Some(format!("the member at {addr}: {last}"));
         if attempts.should_log(&addr, &last) {
             tracing::info!(addr, %last, "not joined yet; trying again");
         }

@@ -143,6 +143,14 @@ states! {
     MetalinkChange { RolledBack = "given back", Violation = "violation" }
     /// The weight of a finding, in ascending order.
     Severity { Unknown = "unknown", Warning = "warning", Critical = "critical" }
+    /// A kind of promise, with a row of this name in docs/reference/status.md.
+    PromiseKind {
+        CpuPort = "cpu-port", Queues = "queues", Uplink = "uplink", Announcement = "announcement", Path = "path",
+        Tunnel = "tunnel", Protocol = "protocol", Group = "group", Servers = "servers", Lan = "lan", Agent = "agent",
+        Entrance = "entrance", Disk = "disk",
+    }
+    /// What a gateway has seen of a promise, from the worst to the best.
+    PromiseState { Failing = "failing", NotSeen = "not seen", Unchecked = "unchecked", Working = "working" }
     /// A kind of problem, with a section of this name in docs/guide/troubleshooting.md. Causes come before their effects.
     FindingKind {
         NoQuorum = "no-quorum", ControllerSilent = "controller-silent", ControllerBehind = "controller-behind",
@@ -154,6 +162,7 @@ states! {
         Unchecked = "unchecked", PeerLost = "peer-lost", PeerRefused = "peer-refused", Port = "port",
         KernelForwards = "kernel-forwards", NoPriority = "no-priority", GroupUnserved = "group-unserved",
         Reload = "reload", Agent = "agent", RouterProblem = "router-problem", OldCluster = "old-cluster",
+        Tunnel = "tunnel",
     }
 }
 
@@ -206,6 +215,7 @@ fields! {
     MemberEvent { before: MemberState, now: MemberState }
     MetalinkEvent { kind: MetalinkChange }
     Finding { kind: FindingKind, severity: Severity }
+    Promise { kind: PromiseKind, state: PromiseState }
 }
 
 #[cfg(test)]

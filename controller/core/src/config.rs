@@ -151,7 +151,7 @@ pub struct RemoteApiConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MetricsConfig {
-    /// Address for `GET /metrics`. Loopback only, because there is no authentication.
+    /// Address for `GET /metrics`. There is no authentication, so any but a loopback address needs the key `allow`.
     pub listen: SocketAddr,
 }
 
@@ -323,7 +323,10 @@ impl ControllerConfig {
     /// Parses and checks the text of a file without [`RoutingConfig`]; [`ConfigFile`] reads all files. `path` is for
     /// messages and is the base of relative paths.
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
-        let ConfigFile { controller, routing, peering, issuer, admin_group } = ConfigFile::parse(text, path)?;
+        let ConfigFile { controller, routing, peering, issuer, admin_group, scrapers } = ConfigFile::parse(text, path)?;
+        if !scrapers.is_empty() {
+            return Err(ConfigError::Value { path: path.to_owned(), text: "this program has no metrics.allow".into() });
+        }
         if admin_group.is_some() {
             return Err(ConfigError::Value { path: path.to_owned(), text: "this program has no admin_group".into() });
         }

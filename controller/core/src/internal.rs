@@ -13,6 +13,7 @@ pub use crate::model::ipv6::{Ipv6View, scope_command};
 pub use crate::model::policy::{PolicyEffect, is_automatic};
 pub use crate::model::uplink::UplinkUse;
 pub use crate::next_hops::ipv6::Ipv6Resolver;
+pub use crate::next_hops::neighbour::Contact as NextHopContact;
 pub use crate::observed::NOT_EXPIRED;
 pub use crate::probing::stamps::ClockUnit;
 pub use crate::provisional::Provisional;

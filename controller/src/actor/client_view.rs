@@ -30,28 +30,43 @@ pub(crate) struct ClientView {
     pub diagnosis: Diagnosis,
 }
 
-/// `fails_at`: whether checks of a group's members at a gateway fail, this one included.
+/// `fails_at`: whether checks of a group's members at a gateway fail, this one included. `is_delivered_to`: whether the tunnel
+/// to a gateway has just been seen to work.
 pub(super) fn group_faults(
     planner: &Planner,
     model: &Model,
     fails_at: impl Fn(GroupAddress, GatewayId) -> bool,
+    is_delivered_to: impl Fn(GatewayId) -> bool,
 ) -> BTreeMap<GroupAddress, GroupFault> {
     let local = planner.local();
-    let fault = |group: &GroupAddress| {
-        let elsewhere = local.elsewhere.get(group).into_iter().flatten();
-        let live =
-            elsewhere.filter(|(at, count)| count.silent() == 0 && !local.unreachable.contains(at)).map(|(at, _)| at);
-        let is_served_here = local.members.get(group).is_some_and(|shares| shares.values().any(|share| !share.silent));
-        if is_served_here || model.group(*group)?.policy.within_ms.is_none() && live.clone().next().is_some() {
-            return None;
+    // A firewall may drop the probes and pass the tunnel, which then serves as a last resort.
+    let is_lost = |gateway: GatewayId| local.unreachable.contains(&gateway) && !is_delivered_to(gateway);
+
+    let mut faults = BTreeMap::new();
+    for &address in local.members.keys().chain(local.elsewhere.keys()) {
+        let Some(group) = model.group(address) else { continue };
+        let elsewhere = local.elsewhere.get(&address).into_iter().flatten();
+        let live: Vec<_> =
+            elsewhere.filter(|(at, count)| count.silent() == 0 && !is_lost(**at)).map(|(at, _)| *at).collect();
+        let is_served_here =
+            local.members.get(&address).is_some_and(|shares| shares.values().any(|share| !share.silent));
+        if is_served_here || group.policy.within_ms.is_none() && !live.is_empty() {
+            continue;
         }
 
-        let at = |gateway: GatewayId| match fails_at(*group, gateway) || local.unreachable.contains(&gateway) {
-            true if gateway == local.gateway => Some(GroupFault::Failing),
-            true => Some(GroupFault::Through(gateway)),
-            false => live.clone().all(|live| *live != gateway).then_some(GroupFault::LastResort),
-        };
-        planner.serving(model, *group).into_iter().map(at).max().unwrap_or(Some(GroupFault::NoneUsable))
-    };
-    local.members.keys().chain(local.elsewhere.keys()).filter_map(|group| Some((*group, fault(group)?))).collect()
+        let serving = planner.serving(model, address);
+        let mut worst = if serving.is_empty() { Some(GroupFault::NoneUsable) } else { None };
+        for gateway in serving {
+            let fails = fails_at(address, gateway) || is_lost(gateway);
+            if fails && gateway == local.gateway {
+                worst = worst.max(Some(GroupFault::Failing));
+            } else if fails {
+                worst = worst.max(Some(GroupFault::Through(gateway)));
+            } else if !live.contains(&gateway) {
+                worst = worst.max(Some(GroupFault::LastResort));
+            }
+        }
+        faults.extend(worst.map(|fault| (address, fault)));
+    }
+    faults
 }

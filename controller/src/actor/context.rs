@@ -1,5 +1,6 @@
 //! State that the subsystems of the actor share: the plan, the replicated state, the clock, and the outputs.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,8 @@ pub(crate) struct Context {
     pub checks_over_ipv6: bool,
     /// Bytes that a metalink's meter counts for each packet from a router, in addition to its frame on the LAN.
     pub meter_overhead: u32,
+    /// The gateways that are known to answer the checks of tunnels. Tofinos and earlier releases do not.
+    pub answer_tunnel_checks: BTreeSet<GatewayId>,
     /// The switch's clock, as read from the last packet-in of this session.
     pub switch_clock: Option<SwitchClock>,
     /// Frames wait or get lost in the switch, so missing answers say nothing about others.

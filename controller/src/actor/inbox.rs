@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::access::metanet_owners::{MetanetOwnerId, OwnerMessage};
 use super::client_view::ClientView;
 use super::clock::SwitchClock;
+use super::evidence::Evidence;
 use super::groups::membership::Membership;
 use super::inspection::Inspection;
 use super::routers::explain::PathQuestion;
@@ -62,6 +63,8 @@ pub(crate) enum Input {
     Local(oneshot::Sender<LocalState>),
     /// The operator API requests how this gateway's clients fare.
     Clients(oneshot::Sender<ClientView>),
+    /// The operator API requests what has been seen to pass the switch.
+    Evidence(oneshot::Sender<Evidence>),
     /// A request for the certificates of the routers, members and endpoints here.
     Certificates(oneshot::Sender<Vec<dmux_controller_core::internal::SeenCertificate>>),
     /// Announcement: this machine shuts down, and its switch with it.
@@ -72,8 +75,8 @@ pub(crate) enum Input {
     Ends,
     /// Groups: the cells of these connections are cleared, and their ends have to learn that.
     FlowsEnded(Vec<dmux_controller_core::internal::census::EndedFlow>),
-    /// Registration: the smallest tables among the cluster's switches.
-    SmallestTables(TableSizes),
+    /// The smallest tables among the cluster's switches, and the gateways that answer the checks of tunnels.
+    SwitchTables { smallest: TableSizes, answering: BTreeSet<GatewayId> },
     /// Next hops: the operator API requests their states.
     NextHops(oneshot::Sender<Vec<v1::NextHop>>),
     /// Lending: the operator API requests the current loans.

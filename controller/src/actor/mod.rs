@@ -10,6 +10,7 @@ pub(crate) mod clock;
 pub(crate) mod cluster;
 mod context;
 pub(crate) mod event_bus;
+pub(crate) mod evidence;
 pub(crate) mod groups;
 pub(crate) mod inbox;
 pub(crate) mod inspection;
@@ -20,7 +21,9 @@ pub(crate) mod site;
 mod status;
 mod switch_events;
 mod trust;
+mod witness;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +63,7 @@ use self::site::reconciliation::Reconciliation;
 use self::site::reload::{SiteReload, SiteUsers};
 use self::status::StatusPublisher;
 use self::trust::{Trust, TrustChange};
+use self::witness::Witness;
 use crate::announce::Announcement;
 use crate::attachment::AttachmentsConfig;
 use crate::calls::PeerServices;
@@ -141,6 +145,7 @@ pub(crate) struct Actor {
     reconciliation: Reconciliation,
     reload: SiteReload,
     status: StatusPublisher,
+    witness: Witness,
 }
 
 impl Actor {
@@ -215,6 +220,7 @@ impl Actor {
             reconciliation: Reconciliation::new(actions),
             reload: SiteReload::default(),
             status: StatusPublisher::new(reconciler.status()),
+            witness: Witness::default(),
             cx: Context {
                 config,
                 state: KnownState::new(store.clone()),
@@ -229,6 +235,7 @@ impl Actor {
                 has_flows: channels.has_flows,
                 checks_over_ipv6: channels.checks_over_ipv6,
                 meter_overhead: channels.meter_overhead,
+                answer_tunnel_checks: BTreeSet::new(),
                 switch_clock: None,
                 is_switch_overloaded: false,
                 frames,
@@ -336,6 +343,7 @@ impl Actor {
         }
         wake.add(reload.tick(cx, SiteUsers { next_hops, observations, mac_learning, attachment }, now.mono));
         wake.add(announcement.tick(cx, next_hops, groups.kept_flows.is_ready(), now.mono));
+        self.witness.follow_switch(now.mono, is_owner && cx.reconciler.is_fully_programmed());
         status.provisional = registration.provisional.len();
         status.groups = groups.statistics();
         status.publish(cx, attachment, &probing.prober, now.mono);
@@ -409,6 +417,9 @@ impl Actor {
             Input::Clients(reply) => {
                 let _ = reply.send(self.client_view(now.mono));
             }
+            Input::Evidence(reply) => {
+                let _ = reply.send(self.evidence(now.mono));
+            }
             Input::Certificates(reply) => {
                 let _ = reply.send(
                     self.registration
@@ -422,7 +433,10 @@ impl Actor {
             Input::Ends => self.groups.end_idle_leases(cx, &self.registration.registrar),
             Input::FlowsEnded(flows) => groups::prod_ends(cx, &flows),
             Input::ShutDown => self.announcement.shut_down(),
-            Input::SmallestTables(sizes) => self.registration.smallest_tables = sizes,
+            Input::SwitchTables { smallest, answering } => {
+                self.registration.smallest_tables = smallest;
+                cx.answer_tunnel_checks = answering;
+            }
             Input::NextHops(reply) => {
                 let _ = reply.send(self.next_hops.list(cx, &self.observations, now.mono));
             }
@@ -442,9 +456,11 @@ impl Actor {
             true => self.groups.has_failing(group),
             false => self.peers.through_gateways.checks.failed().contains(&(group, gateway)),
         };
+        let is_delivered_to = |gateway| self.peers.through_gateways.tunnels.delivers_to(now, gateway);
+        let planner = &self.cx.planner;
         ClientView {
-            local: self.cx.planner.local().clone(),
-            groups: self.cx.state.read(|model| client_view::group_faults(&self.cx.planner, model, fails_at)),
+            local: planner.local().clone(),
+            groups: self.cx.state.read(|model| client_view::group_faults(planner, model, fails_at, is_delivered_to)),
             unrouted: self.punts.unrouted(now),
             diagnosis: self.registration.registrar.diagnosis(),
         }

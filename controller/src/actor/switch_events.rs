@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::Actor;
 use super::clock::SwitchClock;
+use super::groups::tunnel_checks;
 use super::routers::checks::CheckMessage;
 use crate::internal::path_checks::frames::CheckReply;
 use crate::registration::Now;
@@ -74,6 +75,9 @@ impl Actor {
             Packet::Control { from, to, message } => match CheckMessage::decode(cx, from, message) {
                 Some(CheckMessage::Answer(router, nonce)) => {
                     self.router_checks.on_answer(now.mono, router, nonce);
+                    if let Ok(nonce) = u32::try_from(nonce) {
+                        self.peers.through_gateways.tunnels.on_answer(now.mono, nonce);
+                    }
                 }
                 Some(CheckMessage::SelfTest(nonce)) => {
                     self.router_checks.series.on_self_test(now.mono, nonce);
@@ -90,9 +94,13 @@ impl Actor {
             Packet::CheckReply { frame, reply } => self.groups.checks.on_reply(cx, now.mono, frame, reply),
             Packet::ProbeReply { from, probe, .. } if from == cx.config.gateway.address => {
                 self.announcement.on_test_frame(&probe);
+                self.witness.on_test_frame(now.mono);
             }
             Packet::ProbeReply { from, probe, stamps } => self.probing.on_reply(cx, now.mono, from, &probe, &stamps),
-            Packet::Endpoint { reason, frame } => self.attachment.on_frame(cx, now, reason, ingress_port, frame),
+            Packet::Endpoint { reason, frame } => {
+                self.attachment.on_frame(cx, now, reason, ingress_port, frame);
+                self.witness.on_endpoint(now.mono, ingress_port);
+            }
             Packet::Returned { router, ttl, client, packet } => {
                 self.punts.on_returned(cx, client, router, ttl, packet);
             }
@@ -106,6 +114,7 @@ impl Actor {
             }
             Packet::Unreachable { .. } if !self.groups.kept_flows.may_refuse_packets(cx, now.mono) => {}
             Packet::Unreachable { frame } => self.punts.on_unreachable(cx, ingress_port, frame),
+            Packet::Icmp { frame, .. } if tunnel_checks::acknowledge(cx, frame) => {}
             Packet::Icmp { frame, error } => {
                 if !self.observations.path_mtus.record(now.mono, frame, cx.config.gateway.address) {
                     self.punts.on_icmp(cx, ingress_port, frame, error);

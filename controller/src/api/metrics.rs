@@ -6,7 +6,7 @@ pub(crate) mod peers;
 
 use std::collections::BTreeMap;
 
-use dmux_api::states::{FindingKind, NodeRole, SwitchState};
+use dmux_api::states::{FindingKind, NodeRole, PromiseKind, PromiseState, SwitchState};
 use dmux_metrics::Text;
 use dmux_raft_store::{Status, Store};
 use dmux_wire::{GatewayId, ProviderId};
@@ -49,13 +49,21 @@ pub(crate) fn scrape(
     text
 }
 
-/// The findings of `dmux status` that need no other controller.
+/// The findings of `dmux status` that need no other controller, and its promises.
 pub(crate) fn findings(status: &StatusMemory) -> String {
     let counts = status.counts.lock().clone();
     let mut text = Text::default();
     let mut family = text.family("dmux_findings", "Findings of `dmux status` that need no other controller.");
     for kind in FindingKind::ALL {
         family.sample(&[("kind", kind)], counts.get(kind).copied().unwrap_or(0));
+    }
+
+    let counts = status.promise_counts.lock().clone();
+    let mut family = text.family("dmux_promises", "Promises of this gateway, as in `dmux status --all`.");
+    for &kind in PromiseKind::ALL {
+        for &state in PromiseState::ALL {
+            family.sample(&[("kind", &kind), ("state", &state)], counts.get(&(kind, state)).copied().unwrap_or(0));
+        }
     }
     text.finish()
 }

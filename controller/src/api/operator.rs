@@ -76,7 +76,7 @@ impl Dmux for DmuxService {
     }
 
     async fn get_status(&self, request: Request<GetRequest>) -> Result<Response<v1::StatusReport>, Status> {
-        Ok(Response::new(self.status_report(request.into_inner().local).await))
+        Ok(Response::new(self.status_report(request.into_inner()).await))
     }
 
     async fn get_gateways(&self, request: Request<GetRequest>) -> Result<Response<v1::Gateways>, Status> {

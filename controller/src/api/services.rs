@@ -48,6 +48,7 @@ pub(crate) struct DmuxService {
     pub wall: WallClock,
     /// The tables and digests of the switch's program, by id.
     pub tables: BTreeSet<u32>,
+    pub is_tofino: bool,
     pub endings: Endings,
     pub clocks: watch::Receiver<Comparison>,
     pub announcement: OwnAnnouncement,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use dmux_api::states::FindingKind;
+use dmux_api::states::{FindingKind, PromiseKind, PromiseState};
 use dmux_controller_core::internal::SeenCertificate;
 use dmux_raft_store::Store;
 use dmux_wire::{ProtocolId, ProviderId};
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::actor::inbox::Input;
 use crate::certificates::Expiry;
+use crate::disk::WriteTests;
 use crate::kernel_rules::MissingRule;
 use crate::machines::Report;
 use crate::machines::internal::Additions;
@@ -29,6 +30,8 @@ const MISSED_FOR_MS: u64 = 3_600_000;
 const FILE: &str = "protocols";
 /// Maximum listed certificates of others.
 pub(super) const MAX_CERTIFICATES: usize = 1000;
+/// Time for which the version of an agent is remembered. An agent asks its gateway at least every five minutes.
+const VERSION_KEPT_FOR: Duration = Duration::from_mins(11);
 /// Deadline for the actor, after which the last list is used.
 const ACTOR_DEADLINE: Duration = Duration::from_millis(300);
 
@@ -37,6 +40,10 @@ pub(crate) struct StatusMemory {
     pub(super) protocols: Mutex<RecentProtocols>,
     /// The number of findings of each kind that need no other controller.
     pub(super) counts: Mutex<BTreeMap<FindingKind, u64>>,
+    /// The number of this gateway's promises of each kind and state.
+    pub(super) promise_counts: Mutex<BTreeMap<(PromiseKind, PromiseState), u64>>,
+    pub(super) write_tests: WriteTests,
+    pub(super) agent_versions: AgentVersions,
     pub(crate) missing_rule: watch::Sender<Option<MissingRule>>,
     /// The errors of the last reloads of the configuration and of the certificates.
     pub(crate) failed_reload: Mutex<Option<String>>,
@@ -83,6 +90,25 @@ impl StatusMemory {
         let text = std::fs::read_to_string(data.join(FILE)).unwrap_or_default();
         let protocols = text.lines().flat_map(str::parse).map(|number| (Destination::any(ProtocolId(number)), now_ms));
         Self { protocols: Mutex::new(RecentProtocols(protocols.collect())), ..Self::default() }
+    }
+}
+
+/// The versions that the agents of trusted machines have named here, by their keys. Earlier releases name an empty one.
+#[derive(Debug, Default)]
+pub(super) struct AgentVersions(Mutex<BTreeMap<Fingerprint, (String, Instant)>>);
+
+impl AgentVersions {
+    /// The version is a machine's own word, so it is cut to this many characters.
+    const MAX_LENGTH: usize = 32;
+
+    pub fn note(&self, key: Fingerprint, version: &str) {
+        self.0.lock().insert(key, (version.chars().take(Self::MAX_LENGTH).collect(), Instant::now()));
+    }
+
+    pub fn recent(&self) -> Vec<(Fingerprint, String)> {
+        let mut versions = self.0.lock();
+        versions.retain(|_, (_, at)| at.elapsed() < VERSION_KEPT_FOR);
+        versions.iter().map(|(key, (version, _))| (*key, version.clone())).collect()
     }
 }
 

@@ -11,10 +11,14 @@ use super::Request;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Additions {
+    /// The version of the asking program.
+    pub version: String,
     /// The machine asks for its own removal. A success is answered like any request of a removed machine.
     pub leaves: bool,
     /// From an agent to the controller of its site: the results of its checks that an operator should see.
     pub findings: Vec<AgentFinding>,
+    /// Likewise: it has not finished its first checks, so the lack of findings means nothing.
+    pub is_checking: bool,
     /// Likewise: sentences about what is no fault, such as what the machine's owner has opened.
     pub notes: Vec<String>,
     /// Likewise: the IPv6 address at which it takes visitors, and the ports that it has opened there.

@@ -113,6 +113,7 @@ pub async fn ask_with(
 ) -> Result<Answer, Refused> {
     let mut connection = caller.connect(host, authorities).await?;
 
+    let additions = &Additions { version: dmux_metrics::build_info::VERSION.to_owned(), ..additions.clone() };
     let exchange = async {
         connection.send_bytes(&serde_json::to_vec(&FullRequest { request, additions }).unwrap_or_default()).await?;
         connection.receive_bytes(MAX_MESSAGE).await

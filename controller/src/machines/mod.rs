@@ -8,6 +8,7 @@ mod authority_files;
 mod caller;
 mod decision;
 mod ended_authorities;
+mod filtered_groups;
 mod issuer;
 mod messages;
 mod operators;
@@ -38,6 +39,8 @@ pub mod internal {
     pub use super::decision::{
         Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_family, check_new_gateway, decide_join,
     };
+    pub use super::filtered_groups::FilteredGroups;
+    pub use crate::agent_hop::has_one_address;
 
     /// As `Model::public_group_address`, for a machine, which has only the network's prefix.
     pub fn public_group_address(prefix: dmux_wire::Ipv4Prefix) -> std::net::Ipv4Addr {

@@ -196,7 +196,7 @@ impl Pipeline {
     }
 
     /// The controller has to give the Tofino program its CPU port.
-    pub(super) fn is_for_tofino(&self) -> bool {
+    pub(crate) fn is_for_tofino(&self) -> bool {
         matches!(self.target, Target::Tofino)
     }
 

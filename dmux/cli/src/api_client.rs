@@ -88,7 +88,8 @@ impl Deref for ChangeArgs {
 }
 
 /// Request for a linearizable read, before the object is changed and written back.
-pub const LINEARIZABLE_READ: GetRequest = GetRequest { local: false, gateway: 0, up_to_date: true };
+pub const LINEARIZABLE_READ: GetRequest =
+    GetRequest { local: false, gateway: 0, up_to_date: true, with_promises: false };
 
 /// Result of a dry run. Not a failure: `main` prints it and exits with success.
 #[derive(Debug, Error)]

@@ -30,6 +30,7 @@ pub mod set_up;
 pub mod signals;
 pub mod site_answers;
 pub mod systemd;
+mod unserved;
 
 use std::pin::Pin;
 

@@ -22,7 +22,7 @@ use crate::api_client::{ApiArgs, status_error};
 use crate::output::note_group;
 
 /// A request that waits for no other controller.
-const LOCAL: GetRequest = GetRequest { local: true, gateway: 0, up_to_date: false };
+const LOCAL: GetRequest = GetRequest { local: true, gateway: 0, up_to_date: false, with_promises: false };
 
 /// An object by its number or address, or by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ interface Requests {
   about: [object, About];
   events: [{ after: number | null }, Feed];
   map: [{ outline: boolean; freshness: Freshness }, MapData];
-  status: [object, { findings: Finding[] }];
+  status: [object, StatusReport];
   list: [ListRequest, Page];
   chart: [{ name: string; filter: string; span_s: number }, Chart];
   trace: [Record<string, string>, Trace];
@@ -46,6 +46,22 @@ interface Feed {
   version: number;
   events: { at_ms: number; text: string }[];
   error: string | null;
+}
+
+interface StatusReport {
+  findings: Finding[];
+  working: number;
+  unchecked: string[];
+  promises: GatewayPromise[];
+}
+
+interface GatewayPromise {
+  gateway: string;
+  kind: string;
+  subject: string;
+  state: string;
+  evidence: string;
+  age_ms: number | null;
 }
 
 interface Finding {

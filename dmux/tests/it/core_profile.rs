@@ -61,6 +61,19 @@ fn the_controller_says_what_the_program_lacks() {
 }
 
 #[test]
+fn a_command_fails_if_the_program_cannot_do_what_it_asks() {
+    let gateway = gateway(SwitchKind::of_tests());
+    let api = gateway.api.address().to_string();
+    let refuses = |line: &str, cause| refused(&line.split(' ').chain(["--api", &api]).collect::<Vec<_>>(), &[cause]);
+
+    refuses("filter deny 192.0.2.0/24 --protocol 41", "ignores the filters of protocol 41");
+    refuses("group create 198.51.100.20:5000-5009/udp --name calls", "drops the clients of group calls");
+
+    gateway.run("filter remove 192.0.2.0/24 --protocol 41");
+    gateway.api.finds_no("group-unserved", "protocol 41");
+}
+
+#[test]
 #[ignore = "needs simple_switch_grpc"]
 fn bmv2_takes_little_memory() {
     let gateway = gateway(SwitchKind::CabledBmv2);

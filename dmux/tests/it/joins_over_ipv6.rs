@@ -28,7 +28,7 @@ fn a_server_without_ipv4_serves_visitors_of_both_families_at_each_gateway() {
         let mut net = network("server");
         net.serve_tcp("server", "[::]:80");
         net.join("server", "member --group 80/tcp");
-        net.shows("server", "status", "has not visited 80/tcp");
+        net.shows("server", "status", "80/tcp is not tested at");
         net.shows("server", "status", "knows no IPv6 address of paris");
         net.visits("visitor", "203.0.113.1:80");
         net.visits("paris", "[2001:db8:1::2]:80");

@@ -78,6 +78,7 @@ mod registry;
 mod rejoin;
 mod reload;
 mod remote;
+mod sabotage;
 mod service_checks;
 mod settings;
 mod site_new;

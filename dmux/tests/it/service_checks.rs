@@ -89,6 +89,25 @@ fn status_shows_what_a_joined_machine_has_and_its_later_faults() {
 }
 
 #[test]
+fn a_server_whose_group_denies_strangers_is_well() {
+    inside(|| {
+        let mut net = Network::new("berlin", "server");
+        net.serve_tcp("server", "0.0.0.0:80");
+        net.start("berlin", "up --address 203.0.113.1");
+        let line = join(&net, "member --group 80/tcp");
+        net.run("berlin", "filter deny 0.0.0.0/0 --group tcp-80");
+
+        net.start("server", &line);
+        assert!(net.run("server", "status").contains("80/tcp is not tested at berlin: the group denies some clients"));
+
+        net.run("berlin", "filter remove 0.0.0.0/0 --group tcp-80");
+        net.shows("server", "status", "visitors reach the server");
+        let programs = net.output("berlin", "status --all");
+        assert!(programs.lines().any(|line| line.split_whitespace().take(2).eq(["server", "agent"])), "{programs}");
+    });
+}
+
+#[test]
 #[ignore = "needs nft"]
 fn a_join_says_what_it_waits_for() {
     inside(|| {

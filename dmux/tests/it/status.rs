@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use dmux_api::states::FindingKind;
+use dmux_api::states::{FindingKind, PromiseKind};
 use dmux_lab::{Cluster, far_end, free_link};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -47,7 +47,7 @@ fn faults_of_controllers_and_switches_come_and_go() {
     let api = Api::new(cluster.gateway(1).api);
     let is_well = || {
         let (code, text) = status(&at_berlin, &["--wait", "2min"]);
-        assert!(code == Some(0) && text.starts_with("all is well") && text.lines().count() == 4, "{text}");
+        assert!(code == Some(0) && text.starts_with("all is well") && text.lines().count() == 6, "{text}");
     };
     is_well();
     let watch = testbed.start("watch", &["watch", "--api", &at_berlin]).unwrap();
@@ -223,6 +223,43 @@ fn a_bundle_has_all_lists_and_no_key() {
     assert_eq!(bundle["parts"]["switches"]["objects"][0]["gateway"], 1, "{text}");
     assert!(bundle["parts"].as_object().unwrap().values().all(|part| part.get("error").is_none()), "{text}");
     assert!(bundle["parts"].get("flows").is_none() && !text.contains("PRIVATE"), "{text}");
+}
+
+#[test]
+fn a_member_that_is_drained_and_then_leaves_is_no_finding() {
+    let gateway = Gateway::start(1);
+    gateway.run(&format!("group create {WEB} --name web"));
+    let server = member(&gateway.api, gateway.dir.path(), WEB);
+    gateway.api.finds_no("no-member", "");
+    gateway.run("member drain web 203.0.113.1:80");
+    gateway.api.finds("drained", "member 203.0.113.1:80");
+
+    server.interrupt().unwrap();
+    gateway.api.finds_no("drained", "");
+}
+
+#[test]
+fn all_lists_the_evidence_and_the_versions() {
+    let mut gateway = Gateway::start(1);
+    let _router = gateway.named_router(1, "r1", 7);
+    let rows = wait("the router is seen", || {
+        let (_, text) = status(&gateway.api.address().to_string(), &["--all"]);
+        let rows: Vec<_> = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+        rows.iter().any(|row| row.starts_with("g1 protocol 41 working")).then_some(rows)
+    });
+
+    let switch = format!("g1 switch {}", env!("CARGO_PKG_VERSION"));
+    for start in ["g1 cpu-port working", "g1 disk working", "g1 entrance unchecked", &switch] {
+        assert!(rows.iter().any(|row| row.starts_with(start)), "{start}: {rows:#?}");
+    }
+}
+
+#[test]
+fn each_kind_of_promise_has_a_row_in_the_reference() {
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/status.md")).unwrap();
+    for kind in PromiseKind::ALL {
+        assert!(page.contains(&format!("\n| `{kind}` |")), "{kind}");
+    }
 }
 
 #[test]

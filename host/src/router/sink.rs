@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV4};
+use std::sync::LazyLock;
 
 use dmux_kit::router::Problem;
 use dmux_wire::{Origin, ipv6};
@@ -156,5 +157,11 @@ pub struct Count;
 impl Sink for Count {
     fn packet(&mut self, _: &Delivery<'_>) -> Option<Vec<u8>> {
         None
+    }
+
+    fn problem(&self) -> Option<&Problem> {
+        static DROPS_ALL: LazyLock<Problem> =
+            LazyLock::new(|| Problem::new("it drops all packets, because it has neither --tun nor --socket", true));
+        Some(&DROPS_ALL)
     }
 }

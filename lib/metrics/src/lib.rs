@@ -1,12 +1,12 @@
 //! A Prometheus endpoint: `GET /metrics` in the text exposition format 0.0.4. The caller provides the metrics.
 //!
-//! There is no authentication: use a loopback address, or a proxy in front.
+//! There is no authentication: use a loopback address, a list of clients, or a proxy in front.
 
 pub mod build_info;
 mod text;
 
 use std::convert::Infallible;
-use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,16 +34,38 @@ pub async fn serve(listener: TcpListener, render: impl Fn() -> String + Send + S
     serve_async(listener, move || std::future::ready(render())).await
 }
 
+/// As [`serve`], and closes the connections of clients that are not allowed.
+#[doc(hidden)]
+pub async fn serve_to(
+    listener: TcpListener,
+    is_allowed: impl Fn(IpAddr) -> bool,
+    render: impl Fn() -> String + Send + Sync + 'static,
+) {
+    accept_all(listener, is_allowed, move || std::future::ready(render())).await
+}
+
 /// As [`serve`], for metrics that must be fetched.
 pub async fn serve_async<F: Future<Output = String> + Send>(
     listener: TcpListener,
     render: impl Fn() -> F + Send + Sync + 'static,
 ) {
-    let (permits, render) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(render));
+    accept_all(listener, |_| true, render).await
+}
+
+async fn accept_all<F: Future<Output = String> + Send>(
+    listener: TcpListener,
+    is_allowed: impl Fn(IpAddr) -> bool,
+    render: impl Fn() -> F + Send + Sync + 'static,
+) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let render = Arc::new(render);
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
-        match accept(&listener).await {
-            Ok(connection) => {
+        match listener.accept().await {
+            Ok((_, client)) if !is_allowed(client.ip().to_canonical()) => {
+                tracing::debug!(%client, "a client may not read the metrics");
+            }
+            Ok((connection, _)) => {
                 let render = Arc::clone(&render);
                 tokio::spawn(async move {
                     let _permit = permit;
@@ -56,10 +78,6 @@ pub async fn serve_async<F: Future<Output = String> + Send>(
             }
         }
     }
-}
-
-async fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
-    listener.accept().await.map(|(connection, _)| connection)
 }
 
 async fn answer<F: Future<Output = String>>(connection: TcpStream, render: &(impl Fn() -> F + Sync)) {
@@ -91,6 +109,26 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[tokio::test]
+    async fn only_an_allowed_client_gets_the_metrics() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let allowed = IpAddr::from([127, 0, 0, 2]);
+        let server = tokio::spawn(serve_to(listener, move |client| client == allowed, || "dmux_up 1\n".to_owned()));
+
+        for client in [allowed, IpAddr::from([127, 0, 0, 3])] {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind((client, 0).into()).unwrap();
+            let mut connection = socket.connect(address).await.unwrap();
+            let mut answer = String::new();
+            // A refused client may get a TCP reset.
+            let _ = connection.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await;
+            let _ = connection.read_to_string(&mut answer).await;
+            assert_eq!(answer.contains("dmux_up"), client == allowed, "{client}");
+        }
+        server.abort();
+    }
 
     #[tokio::test]
     async fn only_get_metrics_is_answered() {

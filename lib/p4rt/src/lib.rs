@@ -73,6 +73,8 @@ pub mod port_shaping;
 pub mod port_state;
 #[doc(hidden)]
 pub mod register_cells;
+#[doc(hidden)]
+pub mod release;
 pub mod role;
 pub mod status;
 pub mod tofino;

@@ -126,6 +126,15 @@ impl<A: Application> Store<A> {
         self.inner.remote.peers.replaced_by.get().copied()
     }
 
+    /// While this node belongs to no cluster yet: the member that its first start waits for, and why.
+    #[doc(hidden)]
+    pub fn awaited_member(&self) -> Option<String> {
+        if !self.status().voters.is_empty() {
+            return None;
+        }
+        self.inner.remote.peers.awaited.lock().clone()
+    }
+
     /// The nodes of a cluster that this one has replaced, as far as they still run and call this node.
     pub fn retired_nodes(&self) -> Vec<u64> {
         let calls = self.inner.remote.peers.retired_calls.lock();

@@ -49,6 +49,8 @@ pub(crate) struct Peers {
     contacts: PeerActivity,
     /// False until a bootstrapping node has the incarnation of every other member. Until then it must not vote.
     ready: AtomicBool,
+    /// What this node last waited for at its first start, as text for the operator.
+    pub(crate) awaited: Mutex<Option<String>>,
     /// A node of the new cluster that has replaced this node's.
     pub(crate) replaced_by: OnceLock<u64>,
     /// The last call of each node of a cluster that this one has replaced.
@@ -77,6 +79,7 @@ impl Peers {
             application_links: Mutex::default(),
             contacts: PeerActivity::new(),
             ready: AtomicBool::new(true),
+            awaited: Mutex::default(),
             replaced_by: OnceLock::new(),
             retired_calls: Mutex::default(),
         }

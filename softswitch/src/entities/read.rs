@@ -7,6 +7,7 @@ use dmux_p4rt::port_faults::{self, PORT_FAULTS};
 use dmux_p4rt::port_shaping::{self, PORT_SHAPING};
 use dmux_p4rt::port_state::{self, PORT_STATE};
 use dmux_p4rt::register_cells::REGISTER_CELLS;
+use dmux_p4rt::release::{self, RELEASE};
 
 use super::binding::{ArrayBinding, TableBinding};
 use super::config::ForwardingPipeline;
@@ -88,6 +89,7 @@ pub(crate) fn read(
                 }
             }
         }
+        Entity::ExternEntry(filter) if filter.extern_type_id == RELEASE => add(Entity::ExternEntry(release::own())),
         Entity::ExternEntry(filter) if filter.extern_type_id == REGISTER_CELLS => {
             read_used_cells(pipeline, filter, &mut |e| add(Entity::ExternEntry(e)))?;
         }

@@ -9,6 +9,7 @@ use dmux_p4rt::p4::v1::{self, entity::Entity};
 use dmux_p4rt::port_counts::{self, PORT_COUNTS};
 use dmux_p4rt::port_shaping::{self, PORT_SHAPING};
 use dmux_p4rt::port_state::{self, PORT_STATE};
+use dmux_p4rt::release::{self, RELEASE};
 use dmux_softswitch::server::error::Refused;
 use tonic::Code;
 
@@ -217,6 +218,9 @@ impl Chip {
         let kind = wanted.extern_type_id;
         if kind == DEVICE {
             return Ok(vec![Entity::ExternEntry(device::encode(&Device { cpu_port: self.layout.cpu_port }))]);
+        }
+        if kind == RELEASE {
+            return Ok(vec![Entity::ExternEntry(release::own())]);
         }
         if ![PORT_STATE, PORT_COUNTS, PORT_SHAPING].contains(&kind) {
             return Err(Refused::unimplemented(format!("this switch has no extern of type {kind:#x}")));

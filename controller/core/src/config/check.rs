@@ -42,14 +42,12 @@ impl ControllerConfig {
         self.members()?;
         self.dmux.to_cluster()?;
         self.site.check_with(next_hop_addresses).map_err(|e| format!("site.{e}"))?;
-        let metrics = self.metrics.iter().map(|metrics| ("metrics.listen", metrics.listen));
-        for (key, listen) in metrics.chain([("api.listen", self.api.listen)]) {
-            if !listen.ip().is_loopback() {
-                return Err(format!(
-                    "{key}: {listen} is not a loopback address, and there is no authentication; listen on 127.0.0.1 and \
-                     forward it through a proxy that authenticates"
-                ));
-            }
+        if !self.api.listen.ip().is_loopback() {
+            return Err(format!(
+                "api.listen: {} is not a loopback address, and there is no authentication; listen on 127.0.0.1, and give \
+                 remote operators [api.remote]",
+                self.api.listen
+            ));
         }
         self.check_listeners()?;
         let t = &self.timers;

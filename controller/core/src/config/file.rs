@@ -2,12 +2,13 @@
 //! do not construct.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dmux_tables::Dscp;
+use dmux_wire::internal::AnyPrefix;
 use dmux_wire::{MacAddr, PuntReason, Rate};
 use serde::Deserialize;
 
@@ -69,11 +70,20 @@ pub struct ConfigFile {
     pub issuer: Option<IssuerConfig>,
     /// The group of this machine's users who may change something by the local API, besides root. `None`: all users.
     pub admin_group: Option<String>,
+    /// The other machines that may read the metrics.
+    pub(super) scrapers: Vec<AnyPrefix>,
 }
 
 impl From<ControllerConfig> for ConfigFile {
     fn from(controller: ControllerConfig) -> Self {
-        Self { controller, routing: RoutingConfig::default(), peering: None, issuer: None, admin_group: None }
+        Self {
+            controller,
+            routing: RoutingConfig::default(),
+            peering: None,
+            issuer: None,
+            admin_group: None,
+            scrapers: Vec::new(),
+        }
     }
 }
 
@@ -124,7 +134,23 @@ impl ConfigFile {
         self.peering.as_ref().and_then(|peering| peering.tls.clone()).or_else(|| PeeringTls::of_cluster(self))
     }
 
+    /// Whether a client may read the metrics.
+    #[doc(hidden)]
+    pub fn may_scrape(&self, client: IpAddr) -> bool {
+        client.is_loopback()
+            || self.scrapers.iter().any(|prefix| *prefix == AnyPrefix::containing(client, prefix.length()))
+    }
+
     pub(super) fn check(&self) -> Result<(), String> {
+        if let Some(MetricsConfig { listen }) = &self.metrics
+            && !listen.ip().is_loopback()
+            && self.scrapers.is_empty()
+        {
+            return Err(format!(
+                "metrics.listen: {listen} is not a loopback address, and there is no authentication; name the machines that \
+                 may read the metrics, as in allow = [\"192.0.2.9\"]"
+            ));
+        }
         if let Some(peering) = &self.peering {
             peering.check(self).map_err(|why| format!("peering.{why}"))?;
         }
@@ -217,7 +243,7 @@ struct Keys {
     cluster: ClusterConfig,
     api: ApiSection,
     #[serde(default)]
-    metrics: Option<MetricsConfig>,
+    metrics: Option<MetricsKeys>,
     dmux: DmuxConfig,
     #[serde(default)]
     timers: TimerConfig,
@@ -228,6 +254,25 @@ struct Keys {
     peering: Option<PeeringConfig>,
     #[serde(default)]
     issuer: Option<IssuerConfig>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MetricsKeys {
+    listen: SocketAddr,
+    /// Addresses and prefixes.
+    #[serde(default)]
+    allow: Vec<String>,
+}
+
+impl MetricsKeys {
+    fn scrapers(&self) -> Result<Vec<AnyPrefix>, String> {
+        let parse = |text: &String| match text.parse() {
+            Ok(address) => Ok(AnyPrefix::containing(address, u8::MAX)),
+            Err(_) => text.parse().map_err(|why| format!("metrics.allow: {text:?}: {why}")),
+        };
+        self.allow.iter().map(parse).collect()
+    }
 }
 
 #[derive(Deserialize)]
@@ -351,6 +396,8 @@ impl Keys {
             next_hops.insert(name, NextHop { port, mac, mtu });
         }
         let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
+        let scrapers = metrics.as_ref().map(MetricsKeys::scrapers).transpose()?.unwrap_or_default();
+        let metrics = metrics.map(|keys| MetricsConfig { listen: keys.listen });
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };
         Ok(ConfigFile {
@@ -359,6 +406,7 @@ impl Keys {
             peering: self.peering,
             issuer: self.issuer,
             admin_group: self.admin_group,
+            scrapers,
         })
     }
 }
@@ -391,6 +439,19 @@ pub(super) mod tests {
     pub(in crate::config) fn edited(edits: &[(&str, &str)]) -> Result<ConfigFile, ConfigError> {
         let text = edits.iter().fold(FILE.to_owned(), |text, (old, new)| text.replace(old, new));
         ConfigFile::parse(&text, Path::new("c.toml"))
+    }
+
+    #[test]
+    fn metrics_on_the_network_are_only_for_the_named_machines() {
+        let with =
+            |keys: &str| edited(&[("[site]", &format!("metrics = {{ listen = '0.0.0.0:9464'{keys} }}\n[site]"))]);
+        assert!(with("").unwrap_err().to_string().contains("allow = "));
+        assert!(with(", allow = ['prometheus']").unwrap_err().to_string().contains("metrics.allow"));
+
+        let file = with(", allow = ['192.0.2.9', '2001:db8::/64']").unwrap();
+        let may_scrape = |client: &str| file.may_scrape(client.parse().unwrap());
+        assert!(may_scrape("192.0.2.9") && may_scrape("2001:db8::7") && may_scrape("127.0.0.1"));
+        assert!(!may_scrape("192.0.2.10") && !may_scrape("2001:db8:1::7"));
     }
 
     #[test]

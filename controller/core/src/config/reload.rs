@@ -34,6 +34,10 @@ impl Reload {
             file.peering.clone_from(&new.peering);
         }
         file.admin_group.clone_from(&new.admin_group);
+        // The listener stays until a restart, and with it the list that guards it.
+        if metrics_listener(running) == metrics_listener(new) {
+            file.scrapers.clone_from(&new.scrapers);
+        }
         file.routing.clone_from(&new.routing);
         if running.routing.ipv6.is_some() != new.routing.ipv6.is_some() {
             file.routing.ipv6.clone_from(&running.routing.ipv6);
@@ -51,6 +55,10 @@ fn tls_name(tls: &Option<TlsConfig>) -> Option<&str> {
     tls.as_ref().map(|tls| tls.name.as_str())
 }
 
+fn metrics_listener(file: &ConfigFile) -> Option<std::net::SocketAddr> {
+    file.metrics.as_ref().map(|metrics| metrics.listen)
+}
+
 fn peering_listener(file: &ConfigFile) -> Option<std::net::SocketAddr> {
     file.peering.as_ref().map(|peering| peering.listen)
 }
@@ -61,7 +69,6 @@ fn via(file: &ConfigFile) -> Option<super::AnnounceVia> {
 
 fn restart_keys(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
     let remote = |file: &ConfigFile| file.api.remote.as_ref().map(|remote| remote.listen);
-    let metrics = |file: &ConfigFile| file.metrics.as_ref().map(|metrics| metrics.listen);
     let keys = [
         ("node", old.node != new.node),
         ("data", old.data != new.data),
@@ -79,7 +86,7 @@ fn restart_keys(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
         ("cluster.tls.name", tls_name(&old.cluster.tls) != tls_name(&new.cluster.tls)),
         ("api.listen", old.api.listen != new.api.listen),
         ("api.remote.listen", remote(old) != remote(new)),
-        ("metrics.listen", metrics(old) != metrics(new)),
+        ("metrics.listen", metrics_listener(old) != metrics_listener(new)),
         ("peering.listen", peering_listener(old) != peering_listener(new)),
         ("issuer", old.issuer != new.issuer),
         ("site.arp_gateways", old.routing.arp_gateways != new.routing.arp_gateways),

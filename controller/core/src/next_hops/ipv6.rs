@@ -8,7 +8,7 @@ use dmux_tables::internal::{AnyEntry, Ipv6RouteAction, PortId};
 use dmux_wire::MacAddr;
 use dmux_wire::internal::Ipv6Prefix;
 
-use super::neighbour::Neighbour;
+use super::neighbour::{Contact, Neighbour};
 use super::{State, is_unicast};
 use crate::arp_icmp::{Egress, Outgoing, icmpv6};
 use crate::site::SiteConfig;
@@ -88,6 +88,11 @@ impl Ipv6Resolver {
     /// Forgets all silences, because the switch may have dropped the answers.
     pub fn excuse_silence(&mut self) {
         self.neighbours.iter_mut().for_each(Neighbour::excuse_silence);
+    }
+
+    /// The next hops with an address, by name.
+    pub fn contacts(&self) -> impl Iterator<Item = (&str, Contact)> {
+        self.neighbours.iter().map(|neighbour| (neighbour.name.as_str(), neighbour.contact()))
     }
 
     /// The state of a next hop that has an address, its start, and the MAC address.

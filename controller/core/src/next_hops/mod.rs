@@ -17,7 +17,7 @@
 //! entry stays as it is.
 
 pub(crate) mod ipv6;
-mod neighbour;
+pub(crate) mod neighbour;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ use dmux_wire::arp::ArpOperation;
 use dmux_wire::{Arp, Ethernet, MacAddr, WireError, ethernet};
 use thiserror::Error;
 
-use self::neighbour::Neighbour;
+use self::neighbour::{Contact, Neighbour};
 use crate::arp_icmp::{Egress, Outgoing};
 use crate::config::RoutingConfig;
 use crate::site::{ArpEntry, SiteConfig};
@@ -253,6 +253,12 @@ impl Resolver {
         self.neighbours.iter().map(Neighbour::status)
     }
 
+    /// The next hops with an address, by name.
+    #[doc(hidden)]
+    pub fn contacts(&self) -> impl Iterator<Item = (&str, Contact)> {
+        self.neighbours.iter().map(|neighbour| (neighbour.name.as_str(), neighbour.contact()))
+    }
+
     /// The ARP entries for the plan, by name.
     pub fn entries(&self) -> BTreeMap<String, ArpEntry> {
         let entry = |neighbour: &Neighbour<Ipv4Addr>| ArpEntry {
@@ -266,7 +272,8 @@ impl Resolver {
     /// Whether a next hop has answered this process and still does. `None` if all next hops have a configured MAC
     /// address.
     pub fn is_any_answering(&self) -> Option<bool> {
-        let answers = |neighbour: &Neighbour<Ipv4Addr>| neighbour.has_answered && neighbour.state == State::Reachable;
+        let answers =
+            |neighbour: &Neighbour<Ipv4Addr>| neighbour.answered_at.is_some() && neighbour.state == State::Reachable;
         (!self.neighbours.is_empty()).then(|| self.neighbours.iter().any(answers))
     }
 }

@@ -12,8 +12,20 @@ use super::{ANSWER_TIMEOUT, REQUEST_INTERVAL, State, is_unicast};
 const ROUND: u8 = 4;
 /// The first requests of a round go to the held MAC address only.
 const UNICAST_REQUESTS: u8 = 2;
+/// Requests after which a next hop that has never answered is absent. Those after the first round are a second apart.
+const ABSENT_AFTER: u8 = ROUND + 4;
 /// Time for which a next hop is unreachable before it counts as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(4);
+
+/// What the requests of this process have shown of a next hop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    /// The time of its last answer.
+    AnsweredAt(Duration),
+    Awaited,
+    /// It has been asked for seconds, and has never answered.
+    Absent,
+}
 
 #[derive(Debug, Clone)]
 pub(super) struct Neighbour<A> {
@@ -27,7 +39,8 @@ pub(super) struct Neighbour<A> {
     pub state: State,
     /// Start of the state.
     pub since: Duration,
-    pub has_answered: bool,
+    /// Time of its last answer to this process.
+    pub answered_at: Option<Duration>,
     /// When to call [`Self::request`]; `None` while the port is unusable.
     pub next_call: Option<Duration>,
     liveness: Liveness,
@@ -57,7 +70,7 @@ impl<A: Clone> Neighbour<A> {
             mac: None,
             state: State::Resolving,
             since: Duration::ZERO,
-            has_answered: false,
+            answered_at: None,
             next_call: None,
             liveness: Liveness::new(patience(ANSWER_TIMEOUT * u32::from(ROUND))),
             is_dead: false,
@@ -92,6 +105,14 @@ impl<A: Clone> Neighbour<A> {
     /// Whether the last request was the first one after those.
     pub fn has_just_missed_first_round(&self) -> bool {
         self.state == State::Resolving && self.unanswered == ROUND + 1
+    }
+
+    pub fn contact(&self) -> Contact {
+        match self.answered_at {
+            Some(at) => Contact::AnsweredAt(at),
+            None if self.unanswered > ABSENT_AFTER => Contact::Absent,
+            None => Contact::Awaited,
+        }
     }
 
     pub fn may_be_alive(&self) -> bool {
@@ -211,7 +232,7 @@ impl<A: Clone> Neighbour<A> {
             self.mac = Some(mac);
             self.since = now;
         }
-        self.has_answered = true;
+        self.answered_at = Some(now);
         self.is_dead = false;
         self.unanswered = 0;
         self.next_request = Some(now + REQUEST_INTERVAL);

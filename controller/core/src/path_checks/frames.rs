@@ -17,6 +17,8 @@ use crate::model::{GroupAddress, Transport};
 pub const CHECK_PORT: u16 = DMUX_PORT + 1;
 /// Source of the checks over IPv6 (`CHECK_NETWORK` of p4src/arch/v1model/ipv6/types.p4).
 pub(crate) const IPV6_CHECK_SOURCE: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
+/// The checks of a tunnel to another gateway come from this network (RFC 9780), with the sender's IPv4 address at the end.
+const TUNNEL_CHECK_NETWORK: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 1, 0, 0, 0, 0);
 /// IP protocol number of IP in IP.
 const TUNNEL: u8 = 4;
 const TCP_LEN: usize = 20;
@@ -96,14 +98,57 @@ impl Ipv6Tunnel {
     }
 
     fn segment(self, to: SocketAddrV6, sequence: u32, flags: u16) -> Result<Outgoing, WireError> {
-        let header =
-            Tcp { src_port: CHECK_PORT, dst_port: to.port(), sequence, flags, window: WINDOW, ..Tcp::default() };
-        let segment = TcpSegment { header, options: &[], payload: &[] };
-
-        let mut packet = Vec::new();
-        Ipv6::new(IPV6_CHECK_SOURCE, *to.ip(), TCP).emit(segment.wire_len(), &mut packet)?;
-        segment.emit(IPV6_CHECK_SOURCE.into(), (*to.ip()).into(), &mut packet)?;
+        let packet = ipv6_segment(Ipv6::new(IPV6_CHECK_SOURCE, *to.ip(), TCP), to.port(), sequence, flags)?;
         Ok(Outgoing::routed(&Ipv4::new(self.gateway, self.member, twin::TUNNEL).packet(&packet)?))
+    }
+}
+
+fn ipv6_segment(ip: Ipv6, dst_port: u16, sequence: u32, flags: u16) -> Result<Vec<u8>, WireError> {
+    let header = Tcp { src_port: CHECK_PORT, dst_port, sequence, flags, window: WINDOW, ..Tcp::default() };
+    let segment = TcpSegment { header, options: &[], payload: &[] };
+
+    let mut packet = Vec::new();
+    ip.emit(segment.wire_len(), &mut packet)?;
+    segment.emit(ip.src.into(), ip.dst.into(), &mut packet)?;
+    Ok(packet)
+}
+
+/// A check of the tunnel that carries IPv6 to another gateway: a client's SYN, whose hop limit ends in that gateway's switch.
+/// So it goes to the controller there, and to no member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExpiringSyn {
+    /// The address of the gateway that sends it.
+    pub from: Ipv4Addr,
+    pub nonce: u32,
+}
+
+impl ExpiringSyn {
+    /// The SYN, and the reset that ends its flow.
+    pub fn frames(self, gateway: Ipv4Addr, group: SocketAddrV6) -> Result<[Outgoing; 2], WireError> {
+        let source = Ipv6Addr::from_bits(TUNNEL_CHECK_NETWORK.to_bits() | u128::from(self.from.to_bits()));
+        let ip = Ipv6 { hop_limit: 1, ..Ipv6::new(source, *group.ip(), TCP) };
+        let syn = ipv6_segment(ip, group.port(), self.nonce, Tcp::SYN)?;
+        let reset = ipv6_segment(ip, group.port(), self.nonce.wrapping_add(1), Tcp::RST)?;
+
+        let outer = Ipv4::new(self.from, gateway, twin::TUNNEL);
+        Ok([Outgoing::routed(&outer.packet(&syn)?), Outgoing::routed(&outer.packet(&reset)?)])
+    }
+
+    /// Whether an IPv6 packet is the SYN of such a check, or its reset.
+    pub fn is_part(packet: &[u8]) -> bool {
+        Ipv6::parse(packet)
+            .is_ok_and(|(ip, _)| ip.src.to_bits() >> u32::BITS == TUNNEL_CHECK_NETWORK.to_bits() >> u32::BITS)
+    }
+
+    /// `None` unless the IPv6 packet is such a SYN.
+    pub fn parse(packet: &[u8]) -> Option<Self> {
+        let (ip, segment) = Ipv6::parse(packet).ok()?;
+        let tcp = Tcp::parse(segment).ok()?.header;
+        if !Self::is_part(packet) || !tcp.has(Tcp::SYN) {
+            return None;
+        }
+        // The lowest bits of the source.
+        Some(Self { from: Ipv4Addr::from_bits(ip.src.to_bits() as u32), nonce: tcp.sequence })
     }
 }
 
@@ -241,6 +286,19 @@ mod tests {
         let packet = Ipv4::parse(Ethernet::parse(&frame).unwrap().1).unwrap();
         let segment = Tcp::parse(packet.payload).unwrap().header;
         assert_eq!((segment.src_port, segment.flags, segment.sequence), (CHECK_PORT, Tcp::RST, 0));
+    }
+
+    #[test]
+    fn only_the_syn_of_a_tunnel_check_is_acknowledged() {
+        let check = ExpiringSyn { from: GATEWAY, nonce: 7 };
+        let [syn, reset] = check
+            .frames(*SERVER.ip(), "[2001:db8::20]:80".parse().unwrap())
+            .unwrap()
+            .map(|outgoing| Ipv4::parse(Ethernet::parse(&outgoing.frame).unwrap().1).unwrap().payload.to_vec());
+
+        assert_eq!(ExpiringSyn::parse(&syn), Some(check));
+        assert_eq!(ExpiringSyn::parse(&reset), None);
+        assert!(ExpiringSyn::is_part(&reset));
     }
 
     #[test]

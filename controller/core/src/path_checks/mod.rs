@@ -20,12 +20,14 @@
 //! | `frames` | checks of members and ICMP errors, as bytes |
 //! | `rounds` | periodic checks of routers that send no keepalives to this gateway |
 //! | `traffic` | suspicions about routers, from the switch's counters |
+//! | `tunnels` | whether the tunnels to other gateways deliver, for `dmux status` |
 
 pub mod frames;
 pub mod rounds;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
+pub mod tunnels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -132,6 +134,8 @@ struct Target {
     began: Duration,
     response_time: ResponseTime,
     has_answered: bool,
+    /// Time of its last answer to a check or to a client.
+    seen_at: Option<Duration>,
     routine: Duration,
     next_series: Duration,
     doubts_errors_until: Duration,
@@ -204,6 +208,7 @@ impl<K: Ord + Copy> PathChecks<K> {
             began: now,
             response_time: ResponseTime::default(),
             has_answered: false,
+            seen_at: None,
             routine: self.policy.routine,
             next_series: Duration::ZERO,
             doubts_errors_until: Duration::ZERO,
@@ -250,6 +255,11 @@ impl<K: Ord + Copy> PathChecks<K> {
     pub fn failure(&self, key: &K) -> Option<(Failure, Duration)> {
         let State::Down { failure, since } = self.targets.get(key)?.state else { return None };
         Some((failure, since))
+    }
+
+    /// When the target last answered a check or a client.
+    pub fn seen_at(&self, key: &K) -> Option<Duration> {
+        self.targets.get(key)?.seen_at
     }
 
     pub fn take_changes(&mut self) -> BTreeSet<K> {
@@ -317,20 +327,25 @@ impl<K: Ord + Copy> PathChecks<K> {
 
     /// Notes that a target answers its clients. That refutes silence, but no error, which may be newer.
     pub fn on_traffic(&mut self, now: Duration, key: K) {
-        let Some(target) = self.targets.get(&key) else { return };
+        let Some(target) = self.targets.get_mut(&key) else { return };
+        target.seen_at = Some(now);
+
         let is_thought_silent = match target.state {
             State::Up | State::Checking { sent: 0, .. } => false,
             State::Checking { cause, .. } | State::SelfTest { cause, .. } => cause == Suspicion::Silence,
             State::Down { failure, .. } => failure == Failure::Silent,
         };
         if is_thought_silent {
-            self.set(key, State::Up, now + target.routine);
+            let next_check = now + target.routine;
+            self.set(key, State::Up, next_check);
         }
     }
 
     fn answered(&mut self, now: Duration, key: K, is_settled: bool) {
         let Some(target) = self.targets.get_mut(&key) else { return };
         target.has_answered = true;
+        target.seen_at = Some(now);
+
         match target.state {
             // The answer is older than the suspicion.
             State::Checking { sent: 0, .. } => return,

@@ -27,7 +27,16 @@ struct Target {
     /// The check of this round has no answer yet.
     is_pending: bool,
     misses: u32,
-    has_ever_answered: bool,
+    /// Time of its last answer.
+    answered_at: Option<Duration>,
+    /// It has never answered, and its gateway has [vouched](Rounds::vouch) for it.
+    is_vouched: bool,
+}
+
+impl Target {
+    fn has_ever_answered(&self) -> bool {
+        self.answered_at.is_some()
+    }
 }
 
 /// The checked routers.
@@ -55,7 +64,7 @@ impl Rounds {
 
     /// The routers that have missed a check and have never answered one. Their gateways may [vouch](Self::vouch).
     pub fn in_doubt(&self) -> impl Iterator<Item = RegistrationKey> {
-        self.targets.iter().filter(|(_, target)| target.misses > 0 && !target.has_ever_answered).map(|(key, _)| *key)
+        self.targets.iter().filter(|(_, target)| target.misses > 0 && !target.has_ever_answered()).map(|(key, _)| *key)
     }
 
     /// Whether it is time for [`begin_round`](Self::begin_round).
@@ -74,9 +83,9 @@ impl Rounds {
             self.targets.iter().filter(|(_, target)| is(target)).map(|(key, _)| *key).collect()
         };
         self.failed = keys_where(|target| target.misses >= MAX_MISSES);
-        self.answering = keys_where(|target| target.has_ever_answered && target.misses < MAX_MISSES);
+        self.answering = keys_where(|target| target.has_ever_answered() && target.misses < MAX_MISSES);
         for key in routers {
-            let new = || Target { nonce: random(), is_pending: false, misses: 0, has_ever_answered: false };
+            let new = || Target { nonce: random(), is_pending: false, misses: 0, answered_at: None, is_vouched: false };
             self.targets.entry(*key).or_insert_with(new);
         }
         self.unsent = routers.iter().copied().collect();
@@ -104,17 +113,27 @@ impl Rounds {
     }
 
     /// Handles a router's answer.
-    pub fn on_answer(&mut self, key: &RegistrationKey, nonce: u64) {
+    pub fn on_answer(&mut self, now: Duration, key: &RegistrationKey, nonce: u64) {
         if let Some(target) = self.targets.get_mut(key).filter(|target| target.nonce == nonce) {
-            *target = Target { nonce, is_pending: false, misses: 0, has_ever_answered: true };
+            *target = Target { nonce, is_pending: false, misses: 0, answered_at: Some(now), is_vouched: false };
         }
     }
 
     /// The router's gateway would have reported its failure. This counts for routers that have never answered.
     pub fn vouch(&mut self, key: &RegistrationKey) {
-        if let Some(target) = self.targets.get_mut(key).filter(|target| !target.has_ever_answered) {
+        if let Some(target) = self.targets.get_mut(key).filter(|target| !target.has_ever_answered()) {
             target.misses = 0;
+            target.is_vouched = true;
         }
+    }
+
+    pub fn answered_at(&self, key: &RegistrationKey) -> Option<Duration> {
+        self.targets.get(key)?.answered_at
+    }
+
+    /// Whether only its gateway speaks for a router.
+    pub fn is_vouched(&self, key: &RegistrationKey) -> bool {
+        self.targets.get(key).is_some_and(|target| target.is_vouched)
     }
 }
 
@@ -152,7 +171,7 @@ mod tests {
                 assert!(sent.len() <= BURST);
                 for (key, nonce) in sent {
                     // The others get an answer with a wrong nonce.
-                    self.checks.on_answer(&key, if answers(key.router.port()) { nonce } else { !nonce });
+                    self.checks.on_answer(self.now, &key, if answers(key.router.port()) { nonce } else { !nonce });
                 }
                 self.now = due;
                 if self.checks.is_round_over(self.now) {

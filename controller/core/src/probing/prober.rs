@@ -167,6 +167,12 @@ impl Prober {
         self.peers.iter().map(|(&id, peer)| (id, peer.view())).collect()
     }
 
+    /// The probed gateways, each with the time of its last reply.
+    #[doc(hidden)]
+    pub fn last_replies(&self) -> impl Iterator<Item = (GatewayId, Option<Duration>)> {
+        self.peers.iter().map(|(&id, peer)| (id, peer.heard))
+    }
+
     /// Changes with every change of a distance or reachability in [`view`](Self::view).
     pub fn version(&self) -> u64 {
         self.version

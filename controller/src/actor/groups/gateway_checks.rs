@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use dmux_controller_core::internal::members::RemoteMembers;
 use dmux_controller_core::internal::path_checks::frames::{self, CheckReply};
+use dmux_controller_core::internal::path_checks::tunnels::{Encapsulation, Tunnel, TunnelChecks};
 use dmux_controller_core::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion};
 use dmux_wire::GatewayId;
 
+use super::tunnel_checks;
 use crate::actor::context::Context;
 use crate::internal::model::{GroupAddress, Transport};
 use crate::random::random_u64;
@@ -27,6 +29,7 @@ const MAX_QUERIES: usize = 200;
 #[derive(Debug)]
 pub(crate) struct GatewayChecking {
     pub checks: PathChecks<(GroupAddress, GatewayId)>,
+    pub tunnels: TunnelChecks,
     next_round: Duration,
     /// The number of the next query among all, and the secret that answers repeat.
     next_query: usize,
@@ -35,8 +38,10 @@ pub(crate) struct GatewayChecking {
 
 impl GatewayChecking {
     pub fn new() -> Self {
+        let seed = random_u64();
         Self {
-            checks: PathChecks::new(POLICY, random_u64()),
+            checks: PathChecks::new(POLICY, seed),
+            tunnels: TunnelChecks::new(!seed),
             next_round: Duration::ZERO,
             next_query: 0,
             nonce: random_u64() as u32,
@@ -46,7 +51,13 @@ impl GatewayChecking {
     /// Returns whether the reply belongs to these checks or queries.
     pub fn on_reply(&mut self, cx: &Context, remote: &mut RemoteMembers, now: Duration, reply: CheckReply<'_>) -> bool {
         match reply {
-            CheckReply::Accepted(nonce) => return self.checks.on_answer(now, nonce),
+            CheckReply::Accepted(nonce) => {
+                let is_answer = self.checks.on_answer(now, nonce);
+                if is_answer && let Some((_, to)) = self.checks.owner_of(nonce) {
+                    self.tunnels.on_delivered(now, Tunnel { to, carries: Encapsulation::Ipv4 });
+                }
+                return is_answer;
+            }
             CheckReply::Reset(nonce) if let Some(key) = self.checks.with_nonce(nonce) => {
                 self.checks.on_refusal(now, key)
             }
@@ -56,13 +67,20 @@ impl GatewayChecking {
                     .read(|model| model.gateways().find(|known| known.unicast == gateway).map(|known| known.id));
                 at.into_iter().for_each(|at| remote.on_member_found(group, at));
             }
+            CheckReply::HasMember { nonce, .. } => return self.tunnels.on_answer(now, nonce),
             _ => return false,
         }
         true
     }
 
     /// Sends the checks and queries that are due. Returns when to call again.
-    pub fn tick(&mut self, cx: &mut Context, remote: &RemoteMembers, now: Duration) -> Option<Duration> {
+    pub fn tick(
+        &mut self,
+        cx: &mut Context,
+        remote: &RemoteMembers,
+        has_controller: impl Fn(GatewayId) -> bool,
+        now: Duration,
+    ) -> Option<Duration> {
         // Answers need the plan's entries.
         if !cx.reconciler.is_fully_programmed() {
             return None;
@@ -71,6 +89,7 @@ impl GatewayChecking {
             self.next_round = now + ROUND;
             self.select_targets(cx, remote, now);
             self.send_queries(cx, remote);
+            self.check_tunnels(cx, has_controller, now);
         }
 
         let (due, next) = self.checks.tick(now);
@@ -105,6 +124,16 @@ impl GatewayChecking {
             if remote.is_in_doubt(now, gateway) {
                 self.checks.suspect(now, key, Suspicion::Silence);
             }
+        }
+    }
+
+    fn check_tunnels(&mut self, cx: &mut Context, has_controller: impl Fn(GatewayId) -> bool, now: Duration) {
+        let is_excused = |Tunnel { to, carries }| {
+            let lacks_controller = carries == Encapsulation::Ipv6 && !has_controller(to);
+            lacks_controller || cx.is_switch_overloaded || cx.planner.local().unreachable.contains(&to)
+        };
+        for check in self.tunnels.round(now, &tunnel_checks::checkable(cx), is_excused) {
+            tunnel_checks::send(cx, check);
         }
     }
 

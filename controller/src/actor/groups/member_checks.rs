@@ -123,6 +123,11 @@ impl MemberChecking {
         self.paths.contains_key(&(group, server))
     }
 
+    /// When a member last answered on the one of its paths that has been silent longest. `None` until it has on all.
+    pub fn seen_at(&self, group: GroupAddress, server: SocketAddrV4) -> Option<Duration> {
+        self.paths.get(&(group, server))?.iter().map(|path| self.checks.seen_at(path)).min()?
+    }
+
     /// Ends the checks of a member.
     pub fn remove(&mut self, group: GroupAddress, server: SocketAddrV4) {
         for path in self.paths.remove(&(group, server)).unwrap_or_default() {

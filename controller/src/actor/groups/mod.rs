@@ -8,6 +8,7 @@ pub(crate) mod member_checks;
 pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod peer_exchange;
+pub(crate) mod tunnel_checks;
 
 use super::context::Context;
 use crate::internal::census::EndedFlow;

@@ -287,7 +287,8 @@ impl PeerExchange {
     /// Sends due requests and answers, and plans the changes. Returns the time of the next call.
     pub fn tick(&mut self, cx: &mut Context, now: Duration) -> Option<Duration> {
         self.has_own_counts = self.is_restored;
-        let checks_due = self.through_gateways.tick(cx, &self.remote, now);
+        let has_controller = |gateway| self.peers.get(&gateway).is_some_and(|peer| now < peer.answer_due);
+        let checks_due = self.through_gateways.tick(cx, &self.remote, has_controller, now);
         self.is_dirty |= !self.through_gateways.checks.take_changes().is_empty();
         if self.is_dirty || now >= self.next_run {
             self.exchange(cx, now);

@@ -20,7 +20,7 @@ use crate::internal::path_checks::{CheckPolicy, Outbound, PathChecks, Suspicion}
 use crate::model::{NodeId, RegistrationKey};
 use crate::random::random_u64;
 use crate::registration::Registrar;
-use crate::selection::Side;
+use crate::selection::{SelectionState, Side};
 use crate::switch::router_counters;
 
 /// Maximum length of an answer to a check. Longer messages need not be decoded here.
@@ -102,7 +102,7 @@ impl RouterChecking {
 
     /// Handles a router's answer to any check.
     pub fn on_answer(&mut self, now: Duration, key: RegistrationKey, nonce: u64) {
-        self.rounds.on_answer(&key, nonce);
+        self.rounds.on_answer(now, &key, nonce);
         if let Ok(nonce) = u32::try_from(nonce)
             && self.series.owner_of(nonce) == Some(key)
         {
@@ -266,11 +266,14 @@ pub(crate) fn answer_unheard(
 }
 
 fn routers_in_use(cx: &Context) -> BTreeSet<RegistrationKey> {
+    cx.planner.selection().iter().flat_map(|(_, chosen)| routers_of(chosen)).collect()
+}
+
+/// The routers that have the clients of a destination, or would after a failure.
+pub(crate) fn routers_of(chosen: &SelectionState) -> BTreeSet<RegistrationKey> {
     let mut routers = BTreeSet::new();
-    for (_, chosen) in cx.planner.selection().iter() {
-        let sides = Side::ALL.into_iter().filter(|side| chosen.at(*side).is_some());
-        routers.extend(sides.flat_map(|side| chosen.owners[side.number()].buckets()).flatten());
-        routers.extend(chosen.leaving.values());
-    }
+    let sides = Side::ALL.into_iter().filter(|side| chosen.at(*side).is_some());
+    routers.extend(sides.flat_map(|side| chosen.owners[side.number()].buckets()).flatten());
+    routers.extend(chosen.leaving.values());
     routers
 }

@@ -8,6 +8,7 @@ use dmux_api::v1;
 use dmux_tables::internal::{AnyEntry, PortId};
 
 use crate::actor::context::Context;
+use crate::internal::NextHopContact;
 use crate::internal::{Ipv6Resolver, Ipv6Site};
 use crate::next_hops::State;
 use crate::site::SiteConfig;
@@ -68,6 +69,11 @@ impl Ipv6NextHops {
             tracing::info!(?usable, "IPv6 next hops");
             cx.replan(|planner, model| planner.set_ipv6(model, addresses.clone(), routes));
         }
+    }
+
+    /// The next hops with an address, by name.
+    pub fn contacts(&self) -> impl Iterator<Item = (&str, NextHopContact)> {
+        self.resolver.contacts()
     }
 
     /// For the operator API.

@@ -14,7 +14,7 @@ use crate::actor::context::Context;
 use crate::actor::observations::Observations;
 use crate::config::{ConfigFile, ControllerConfig, RoutingConfig};
 use crate::internal::plan::Entry;
-use crate::internal::{Reachability, own_cells};
+use crate::internal::{NextHopContact, Reachability, own_cells};
 use crate::next_hops::{Ignored, Resolver, State, Status};
 use crate::site::SiteConfig;
 use crate::switch::links::silent_next_hop;
@@ -131,6 +131,11 @@ impl NextHops {
     /// Whether a next hop with an address has answered, and is not dead.
     pub fn may_be_alive(&self, name: &str) -> bool {
         self.resolver.may_be_alive(name)
+    }
+
+    /// The IPv4 next hops with an address, by name.
+    pub fn contacts(&self) -> impl Iterator<Item = (&str, NextHopContact)> {
+        self.resolver.contacts()
     }
 
     /// All next hops of the site, for the operator API.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{host, removal};
+use crate::agent_hop::has_one_address;
 use crate::api::audit::{AuditLayer, LogEntry};
 use crate::api::backend;
 use crate::api::names::invitation_name;
@@ -26,12 +27,12 @@ use crate::api::services::{DmuxService, GroupsService};
 use crate::internal::is_of_site;
 use crate::internal::machines::{MachinesView, Standing};
 use crate::machines::internal::{
-    Additions, Applicant, Certificates, Decision, Denial, JoinStep, Responder, check_family, check_new_gateway,
-    decide_join,
+    Additions, Applicant, Certificates, Decision, Denial, FilteredGroups, JoinStep, Responder, check_family,
+    check_new_gateway, decide_join,
 };
 use crate::machines::{
-    AGENT_HOP, Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, MachineRefusal, Refused,
-    Request, SiteIssuer, pem_blocks, site_authorities,
+    Answer, EndedAuthorities, Grant, Issuer, Join, MAX_MESSAGE, MachineChange, MachineRefusal, Refused, Request,
+    SiteIssuer, pem_blocks, site_authorities,
 };
 use crate::model::peering::PeeringRefusal;
 use crate::model::{Level, Model};
@@ -107,7 +108,8 @@ impl Listener {
     async fn publish(&self) -> Result<(), Status> {
         let DmuxService { store, config, wall, .. } = &*self.service;
         let gateway = config.gateway_id();
-        let issuer = Issuer { has_one_address: self.has_one_address(), ..self.issuer.public.clone() };
+        let has_one_address = has_one_address(&self.service.current.borrow().site);
+        let issuer = Issuer { has_one_address, ..self.issuer.public.clone() };
 
         let is_published = store.read(|r| r.issuers().any(|known| known == (gateway, &issuer)));
         if is_published {
@@ -120,12 +122,6 @@ impl Listener {
             propose(store, MachineChange::PutIssuer { gateway, issuer }.at(wall.unix_ms()), self.within()).await?;
         }
         Ok(())
-    }
-
-    /// Whether the switch's default route leads to the agent, so that the switch has no uplink of its own.
-    fn has_one_address(&self) -> bool {
-        let file = self.service.current.borrow();
-        file.site.routes.iter().any(|route| route.prefix.length() == 0 && route.next_hops == [AGENT_HOP])
     }
 
     async fn answer_all(self: &Arc<Self>, mut connections: mpsc::Receiver<Connection>) {
@@ -157,6 +153,9 @@ impl Listener {
         let additions: Additions = serde_json::from_slice(&received)?;
         let leaves = additions.leaves;
 
+        if request.held.is_some() && self.service.store.read(|r| has_agent(r, &applicant)) {
+            self.service.status.agent_versions.note(applicant.key, &additions.version);
+        }
         if is_own_agent && let Some(report) = request.report.take() {
             *self.service.status.agent_additions.lock() = additions;
             *self.service.status.agent.lock() = Some((Instant::now(), report));
@@ -205,6 +204,7 @@ impl Listener {
         {
             files.push((RouterNotice::FILE.to_owned(), notice));
         }
+        files.extend(store.read(|r| FilteredGroups::of_member(r, &network.own)).into_file());
         Ok(Answer { network, issue, files, applied, has_quorum: store.has_quorum() })
     }
 
@@ -292,6 +292,12 @@ impl Listener {
         }
         authorities
     }
+}
+
+/// Whether the applicant is a trusted machine that runs an agent. One that is only an operator asks by its commands.
+fn has_agent(model: &Model, applicant: &Applicant) -> bool {
+    let Standing::Trusted(machine) = MachinesView(model).standing(&applicant.key) else { return false };
+    machine.grants.iter().any(|grant| !matches!(grant, Grant::Operator { .. }))
 }
 
 /// The other side of a connection; `None` if its certificate has no Ed25519 key.

@@ -7,6 +7,7 @@ use dmux_api::v1::{self, GetRequest};
 use dmux_wire::GatewayId;
 use tonic::{Code, Status};
 
+use crate::agent_hop::has_one_address;
 use crate::api::audit;
 use crate::api::backend::require_format;
 use crate::api::names::gateway_name;
@@ -29,7 +30,8 @@ impl DmuxService {
             let ask = move |peer| async move { DmuxClient::new(peer).get_announcements(request).await };
             self.peer_answers(PEER_DEADLINE, ask).await
         };
-        let own = self.announcement.to_message(self.config.gateway_id(), &self.wall);
+        let mut own = self.announcement.to_message(self.config.gateway_id(), &self.wall);
+        own.has_one_address = has_one_address(&self.current.borrow().site);
         let others = others.into_iter().flat_map(|answer: v1::Announcements| answer.announcements);
         let mut announcements: Vec<_> = others.chain([own]).collect();
         announcements.sort_by_key(|announcement| announcement.gateway);

@@ -52,6 +52,7 @@ impl OwnAnnouncement {
             via: via.into(),
             sessions: sessions.collect(),
             drained: is_drained,
+            has_one_address: false,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use dmux_api::states::SwitchState;
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{self, GetRequest};
+use dmux_tables::internal::{SecondChanceTable, Table};
 use dmux_wire::GatewayId;
 use tokio::task::JoinSet;
 use tonic::{Response, Status};
@@ -148,6 +149,7 @@ impl DmuxService {
             resyncs: status.resyncs,
             resync_us: status.last_resync.map_or(0, |d| d.as_micros() as u64),
             tables: snapshot.tables,
+            answers_tunnel_checks: self.tables.contains(&SecondChanceTable::TABLE_ID),
             drops_read: drops.is_some(),
             drops: drops.unwrap_or_default(),
             packet_ins: snapshot.packet_ins,

@@ -16,10 +16,32 @@ use crate::api::names::GatewayNames;
 use crate::api::status_memory::RecentProtocols;
 use crate::internal::Ipv6View;
 use crate::internal::{NOT_EXPIRED, Server};
-use crate::model::{Destination, Group, Model, Registration, RegistrationKey};
+use crate::model::{Destination, Group, GroupAddress, Model, Registration, RegistrationKey};
 use crate::problem::Problem;
 
 pub(super) const AFTER_REFUSAL: &str = "do as the refusal says; the daemon retries by itself";
+
+/// The services that clients may ask this gateway for.
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    pub protocols: Vec<Offer<Destination>>,
+    pub groups: Vec<Offer<GroupAddress>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Offer<T> {
+    pub service: T,
+    pub state: Supply<T>,
+}
+
+/// Who serves the clients of an offer, according to the plan.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Supply<T> {
+    /// The routers or members of this service. It is another one if a scope takes all clients.
+    By(T),
+    /// It has a finding.
+    Failing,
+}
 
 pub(super) struct Clients<'a> {
     pub model: &'a Model,
@@ -30,10 +52,9 @@ pub(super) struct Clients<'a> {
 }
 
 impl Clients<'_> {
-    pub fn check(&self, findings: &mut Findings, recent: &RecentProtocols) {
-        self.routers(findings, recent);
-        self.groups(findings);
+    pub fn check(&self, findings: &mut Findings, recent: &RecentProtocols) -> Offers {
         self.reports(findings);
+        Offers { protocols: self.routers(findings, recent), groups: self.groups(findings) }
     }
 
     fn own_name(&self) -> String {
@@ -51,7 +72,7 @@ impl Clients<'_> {
             .any(|router| self.view.local.dead.get(&router.key).is_none_or(|died_at| router.sequence > *died_at))
     }
 
-    fn routers(&self, findings: &mut Findings, recent: &RecentProtocols) {
+    fn routers(&self, findings: &mut Findings, recent: &RecentProtocols) -> Vec<Offer<Destination>> {
         let Self { model, view, .. } = self;
         let configured = model.config().protocols.keys().map(|protocol| Destination::any(*protocol));
         let metanets = model.metanets().map(|metanet| metanet.id);
@@ -61,7 +82,14 @@ impl Clients<'_> {
             .filter(|of| self.is_served(Destination::any(of.protocol)));
         let wanted: BTreeSet<_> = configured.chain(metanets).chain(recent.0.keys().copied()).chain(providers).collect();
 
-        for destination in wanted.into_iter().filter(|destination| !self.is_served(*destination)) {
+        let mut offers = Vec::new();
+        for destination in wanted {
+            if self.is_served(destination) {
+                offers.push(Offer { service: destination, state: Supply::By(destination) });
+                continue;
+            }
+            offers.push(Offer { service: destination, state: Supply::Failing });
+
             let failed = self.routers_of(destination).next();
             let has_clients = failed.is_some()
                 || recent.0.contains_key(&destination)
@@ -75,6 +103,7 @@ impl Clients<'_> {
                 self.no_router(destination, failed)
             });
         }
+        offers
     }
 
     fn no_router(&self, Destination { protocol, provider }: Destination, failed: Option<&Registration>) -> Problem {
@@ -118,18 +147,25 @@ impl Clients<'_> {
         }
     }
 
-    fn groups(&self, findings: &mut Findings) {
+    fn groups(&self, findings: &mut Findings) -> Vec<Offer<GroupAddress>> {
         let Self { model, view, .. } = self;
         let of_scopes: BTreeSet<_> = Ipv6View(model).all_scopes().map(|(.., to)| to).collect();
         let has_members = |group| view.local.members.contains_key(group) || view.local.elsewhere.contains_key(group);
 
+        let mut offers = Vec::new();
         for group @ Group { address, .. } in
             model.groups_from(Bound::Unbounded).filter(|group| model.serves(view.local.gateway, group.address))
         {
             let fault = view.groups.get(address).copied();
-            let is_served_by_scope =
-                model.scopes(*address).iter().any(|(clients, to)| clients.length() == 0 && has_members(to));
-            if is_served_by_scope || fault.is_none() && has_members(address) {
+            let scope_of_all =
+                model.scopes(*address).iter().find(|(clients, to)| clients.length() == 0 && has_members(to));
+            let state = match scope_of_all {
+                Some((_, to)) => Supply::By(*to),
+                None if fault.is_none() && has_members(address) => Supply::By(*address),
+                None => Supply::Failing,
+            };
+            offers.push(Offer { service: *address, state });
+            if matches!(state, Supply::By(_)) {
                 continue;
             }
 
@@ -141,6 +177,7 @@ impl Clients<'_> {
             };
             findings.add(severity, Kind::NoMember, None, || self.no_member(group, fault));
         }
+        offers
     }
 
     fn no_member(&self, Group { address, name, .. }: &Group, fault: Option<GroupFault>) -> Problem {

@@ -6,6 +6,7 @@ use dmux_api::states::{FindingKind, Severity};
 use dmux_api::v1::Finding;
 use dmux_wire::GatewayId;
 
+use crate::internal::model::filters::Service;
 use crate::problem::Problem;
 
 /// Maximum number of listed findings of one kind and severity. Further ones are counted.
@@ -25,11 +26,31 @@ impl Findings {
         at: Option<GatewayId>,
         problem: impl FnOnce() -> Problem,
     ) {
-        self.insert((severity, kind), 0, || {
-            let Problem { cause, remedy } = problem();
-            let gateway = at.map_or(0, |gateway| gateway.0.into());
-            Finding { kind: kind.into(), severity: severity.into(), gateway, cause, remedy, more: 0 }
+        self.insert((severity, kind), 0, || finding(severity, kind, at, problem()));
+    }
+
+    /// Adds the finding that a gateway's switch cannot do what the settings of a service ask for.
+    pub fn add_unserved(
+        &mut self,
+        severity: Severity,
+        at: GatewayId,
+        service: Service,
+        problem: impl FnOnce() -> Problem,
+    ) {
+        let kind = FindingKind::GroupUnserved;
+        self.insert((severity, kind), 0, || Finding {
+            service: service.to_string(),
+            ..finding(severity, kind, Some(at), problem())
         });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_kind.values().all(Vec::is_empty)
+    }
+
+    /// Whether a listed finding of this kind concerns a gateway, given by its id.
+    pub fn has(&self, kind: FindingKind, gateway: u32) -> bool {
+        self.by_kind.values().flatten().any(|finding| finding.kind() == kind && finding.gateway == gateway)
     }
 
     /// Adds another controller's findings. One that both have is listed once, with the worse severity and the fuller cause.
@@ -67,6 +88,7 @@ impl Findings {
         for finding in self.by_kind.values_mut().flatten() {
             finding.cause = change(&finding.cause);
             finding.remedy = change(&finding.remedy);
+            finding.service = change(&finding.service);
         }
     }
 
@@ -85,6 +107,16 @@ impl Findings {
         all.sort_by_key(|finding| std::cmp::Reverse(finding.severity()));
         all
     }
+}
+
+fn finding(
+    severity: Severity,
+    kind: FindingKind,
+    at: Option<GatewayId>,
+    Problem { cause, remedy }: Problem,
+) -> Finding {
+    let gateway = at.map_or(0, |gateway| gateway.0.into());
+    Finding { kind: kind.into(), severity: severity.into(), gateway, cause, remedy, ..Finding::default() }
 }
 
 #[cfg(test)]

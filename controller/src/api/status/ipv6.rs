@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dmux_api::states::{FindingKind as Kind, NextHopState, Severity};
-use dmux_api::v1;
+use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_tables::internal::{Ipv6AddressTable, Table};
 
 use super::own::OwnChecks;
@@ -11,7 +10,7 @@ use crate::internal::Ipv6View;
 use crate::internal::statistics::ListedMember;
 
 impl OwnChecks<'_> {
-    pub fn ipv6(&mut self, hops: &[v1::NextHop], members: &[ListedMember]) {
+    pub fn ipv6(&mut self, members: &[ListedMember]) {
         let service = self.service;
         if let Some((prefix, Some(fault))) = service.announcement.status.borrow().ipv6 {
             self.warn(
@@ -19,16 +18,6 @@ impl OwnChecks<'_> {
                 &format!("{prefix} is not announced: {fault}"),
                 "remove this cause; see docs/guide/ipv6.md",
             );
-        }
-
-        let is_dead = |hop: &v1::NextHop| matches!(hop.state(), NextHopState::Unreachable | NextHopState::NoLink);
-        let has_prefix = service.store.read(|r| Ipv6View(r).announced_prefix().is_some());
-        // Without [announce], the site's routers go on sending clients here.
-        let fails_clients = has_prefix && service.announcement.via.is_none() && hops.iter().all(is_dead);
-        for v1::NextHop { name, address, .. } in hops.iter().filter(|hop| is_dead(hop)) {
-            let severity = if fails_clients { Severity::Critical } else { Severity::Warning };
-            let cause = format!("IPv6 next hop {name} ({address}) does not answer");
-            self.add(severity, Kind::NextHop, &cause, "check that router, and its address in [site.ipv6.next_hops]");
         }
 
         let remedy = match service.current.borrow().routing.ipv6 {

@@ -2,20 +2,28 @@
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `own` | a controller, its switch, announcement, next hops and members |
+//! | `gateway` | gathers the facts about this gateway, and runs the checks below |
+//! | `promises` | what a gateway has to do, and whether it has been seen to |
+//! | `own` | the causes that a controller can name: in itself, its switch, its announcement and its members |
 //! | `clients` | the routers and members that this gateway's clients get |
-//! | `priorities` | ports that cannot keep the promises of metalinks |
+//! | `features`, `ipv6` | settings that this gateway cannot carry out |
+//! | `priorities` | ports that cannot keep the rates of metalinks |
 //! | `kernel_queues` | for `priorities`: the queues of `dmux site queues` |
 //! | `services` | routers, groups and peers of the whole cluster |
+//! | `versions` | programs that an upgrade has not reached |
 //! | `findings` | the list |
 
 mod clients;
+mod features;
 mod findings;
+mod gateway;
 mod ipv6;
 mod kernel_queues;
 mod own;
 mod priorities;
+mod promises;
 mod services;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -25,78 +33,116 @@ use std::time::Duration;
 use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_api::v1::dmux_client::DmuxClient;
 use dmux_api::v1::{Finding, GetRequest, StatusReport};
-use dmux_p4rt::port_faults::PortFaults;
 use dmux_wire::{GatewayId, ProtocolId};
-use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use self::clients::Clients;
 use self::findings::Findings;
-use self::own::OwnChecks;
-use super::backend;
+use self::gateway::GatewayStatus;
 use super::names::GatewayNames;
 use super::services::DmuxService;
 use super::status_memory::RecentProtocols;
 use crate::actor::client_view::ClientView;
-use crate::actor::groups::membership::Membership;
-use crate::actor::inbox::Input;
 use crate::calls::PeerChannel;
-use crate::internal::Ipv6View;
 use crate::model::{Model, NodeId};
 use crate::problem::Problem;
 
-/// Deadline for the other controllers, and for this one's actor. `dmux status` ends within 2 s.
+/// Deadline for the other controllers. `dmux status` ends within 2 s.
 const PEER_DEADLINE: Duration = Duration::from_millis(1100);
-const ACTOR_DEADLINE: Duration = Duration::from_millis(700);
-/// Deadline for the switch. It is short, so that a hung one does not make its controller count as silent.
-const SWITCH_DEADLINE: Duration = Duration::from_millis(300);
+/// Time in which a controller tries to catch up with the log, on request.
+const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
 /// Interval at which protocols are remembered, and findings are counted for the metrics.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the controller stops.
 pub(super) async fn refresh(service: Arc<DmuxService>) {
+    tokio::join!(service.status.write_tests.run(&service.config.data), count(&service));
+}
+
+async fn count(service: &DmuxService) {
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;
         service.remember_protocols(&BTreeSet::new());
         if service.config.metrics.is_some() {
             let names = service.store.read(|r| GatewayNames::of(r));
-            let (findings, _) = service.own_findings(&names, true).await;
+            let GatewayStatus { findings, ledger, .. } = service.gateway_status(&names, true).await;
             *service.status.counts.lock() = findings.counts();
+            *service.status.promise_counts.lock() = ledger.counts;
         }
     }
 }
 
 impl DmuxService {
-    pub(super) async fn status_report(&self, local: bool) -> StatusReport {
+    pub(super) async fn status_report(&self, request: GetRequest) -> StatusReport {
         let names = self.store.read(|r| GatewayNames::of(r));
-        let ((mut findings, is_announcing), peers) =
-            tokio::join!(self.own_findings(&names, !local), self.ask_peers(local));
-        let raft = self.store.status();
+        let own = async {
+            if request.up_to_date {
+                // Without a quorum, the own copy is the best there is.
+                let _ = self.store.linearizable(CATCH_UP_WITHIN).await;
+            }
+            self.gateway_status(&names, !request.local).await
+        };
+        let (own, peers) = tokio::join!(own, self.ask_peers(request));
+        let mut report = self.own_report(&names, own, request);
+        if request.local {
+            return report;
+        }
+
         let gateways: BTreeMap<_, _> = self.store.read(|r| r.gateways().map(|g| (g.node, g.id)).collect());
-        let mut report = self.state.read(|model| StatusReport {
-            reported_by: self.config.gateway.name.clone(),
-            leader: raft.leader.map_or_else(String::new, |node| node_name(&names, node, gateways.get(&node).copied())),
-            nodes: (raft.voters.len() + raft.learners.len()) as u32,
-            answering: 1,
-            gateways: model.gateways().count() as u32,
-            announcing: is_announcing.into(),
-            routers: model.registrations().len() as u64,
-            groups: if local { 0 } else { model.groups_from(Bound::Unbounded).count() as u64 },
-            findings: Vec::new(),
-            notes: self.own_notes(),
-        });
+        let mut findings = Findings::default();
         for (node, answer) in peers {
             let gateway = gateways.get(&node).copied();
             let peer = Peer { node, gateway, name: node_name(&names, node, gateway) };
-            self.add_peer(&peer, answer, &mut findings, &mut report);
+            match answer {
+                Ok(theirs) => add_report(&mut report, &peer, theirs),
+                Err(status) => self.add_silent_peer(&peer, status.code(), &mut findings, &mut report),
+            }
         }
-        if !local && report.announcing == 0 {
+        if report.announcing == 0 {
             findings.add(Severity::Critical, Kind::NoGateway, None, || {
                 Problem::new("no gateway announces the anycast prefixes".into(), "mend or undrain one gateway".into())
             });
         }
-        StatusReport { findings: findings.into_list(), ..report }
+
+        report.findings = merged(findings, report.findings);
+        report.promises.sort_by_key(|promise| promise.state());
+        for sentences in [&mut report.unchecked, &mut report.notes] {
+            sentences.sort_unstable();
+            sentences.dedup();
+        }
+        report.programs = versions::merged(report.programs);
+        report.notes.extend(versions::note(&report.programs));
+        report
+    }
+
+    /// The report about this gateway alone.
+    fn own_report(&self, names: &GatewayNames, own: GatewayStatus, request: GetRequest) -> StatusReport {
+        let GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing } = own;
+        let raft = self.store.status();
+        let mut notes = self.own_notes();
+        for protocol in unknown_protocols {
+            notes.push(format!("clients ask for protocol {protocol}, for which no router has registered"));
+        }
+        self.state.read(|model| {
+            let gateway_of = |node| model.gateways().find(|gateway| gateway.node == node).map(|gateway| gateway.id);
+            StatusReport {
+                reported_by: self.config.gateway.name.clone(),
+                leader: raft.leader.map_or_else(String::new, |node| node_name(names, node, gateway_of(node))),
+                nodes: (raft.voters.len() + raft.learners.len()) as u32,
+                answering: 1,
+                gateways: model.gateways().count() as u32,
+                announcing: is_announcing.into(),
+                routers: model.registrations().len() as u64,
+                groups: if request.local { 0 } else { model.groups_from(Bound::Unbounded).count() as u64 },
+                findings: findings.into_list(),
+                notes,
+                working: ledger.working(),
+                unchecked: ledger.unchecked.iter().map(ToString::to_string).collect(),
+                promises: if request.with_promises { ledger.listed } else { Vec::new() },
+                programs,
+            }
+        })
     }
 
     /// What this gateway's owner has left open, or has opened.
@@ -111,77 +157,6 @@ impl DmuxService {
         notes.into_iter().map(|note| format!("{}: {note}", self.config.gateway.name)).collect()
     }
 
-    /// The findings without other controllers, and whether this gateway may get clients. `answers`: the operator has
-    /// asked this controller, so it also checks the services.
-    async fn own_findings(&self, names: &GatewayNames, answers: bool) -> (Findings, bool) {
-        let mut findings = Findings::default();
-        let name = names.name(self.config.gateway_id());
-        let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
-        own.controller();
-        own.access_links();
-        own.kernel_rules();
-        let is_announcing = own.announcement();
-        let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
-        own.replacement(outage);
-        let is_switch_down = own.switch(outage);
-        own.groups(outage);
-        own.filters(outage);
-        own.agent(outage);
-        let observed = async {
-            tokio::try_join!(
-                backend::actor(&self.inputs, Input::NextHops),
-                backend::actor(&self.inputs, |reply| Input::Membership(Membership::ListMembers(reply))),
-                backend::actor(&self.inputs, Input::Clients),
-            )
-        };
-        let (certificates, is_left_out, observed, ports, queues) = tokio::join!(
-            self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
-            self.is_left_out(),
-            tokio::time::timeout(ACTOR_DEADLINE, observed),
-            tokio::time::timeout(SWITCH_DEADLINE, self.port_faults()),
-            tokio::time::timeout(SWITCH_DEADLINE, priorities::problems(self))
-        );
-        for problem in queues.unwrap_or_default() {
-            own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
-        }
-        for cause in certificates.iter().filter_map(|certificate| certificate.cause(self.wall.now())) {
-            own.warn(Kind::Certificate, &cause, "`dmux ca renew --ca DIR --cert FILE` for it or its provider; on a machine that has joined, see `journalctl -u dmux-agent`");
-        }
-        own.quorum(is_left_out);
-        let is_switch_silent = ports.is_err();
-        own.ports(&ports.ok().flatten().unwrap_or_default());
-        let Ok(Ok((hops, members, view))) = observed else {
-            own.unanswered(ACTOR_DEADLINE);
-            return (findings, is_announcing);
-        };
-        // A switch that is down passes neither ARP nor checks, so it is the only cause.
-        if !is_switch_down {
-            // An agent has findings of its own, and is no substitute for a router.
-            let cable = crate::agent_hop::agent_port(&self.current.borrow().site).map(u32::from);
-            let routers = hops.into_iter().filter(|hop| Some(hop.port) != cable);
-            let (of_ipv6, hops): (Vec<_>, Vec<_>) = routers.partition(|hop| hop.ipv6);
-            own.next_hops(&hops, is_switch_silent, outage);
-            own.ipv6(&of_ipv6, &members);
-        }
-        own.members(&members, &view.diagnosis);
-
-        self.remember_protocols(&view.unrouted);
-        self.state.read(|model| {
-            if !is_switch_down {
-                Clients { model, view: &view, names, outage }.check(&mut findings, &self.status.protocols.lock());
-            }
-            services::groups_at_peers(&mut findings, model);
-            if answers {
-                let now_ms = self.wall.unix_ms();
-                services::routers(&mut findings, model, now_ms);
-                services::drained_members(&mut findings, model);
-                services::peers(&mut findings, model, now_ms);
-            }
-            findings.rewrite(|text| Ipv6View(model).revealed(text));
-        });
-        (findings, is_announcing)
-    }
-
     fn remember_protocols(&self, unrouted: &BTreeSet<ProtocolId>) {
         let changed =
             self.state.read(|model| self.status.protocols.lock().update(model, unrouted, self.wall.unix_ms()));
@@ -190,21 +165,9 @@ impl DmuxService {
         }
     }
 
-    /// Whether other voters have a quorum, and this node has none.
-    async fn is_left_out(&self) -> bool {
-        let voters =
-            self.store.status().voters.into_keys().filter(|node| *node != self.config.node && !self.store.has_quorum());
-        join_all(voters.map(|node| self.store.member_has_quorum(node, ACTOR_DEADLINE))).await.contains(&true)
-    }
-
-    /// `None` if the switch does not report them.
-    async fn port_faults(&self) -> Option<BTreeMap<u32, PortFaults>> {
-        self.session()?.read_port_faults().await.ok()?
-    }
-
     /// The reports of all other nodes, and of the gateways' nodes that have left the cluster.
-    async fn ask_peers(&self, local: bool) -> BTreeMap<NodeId, Result<StatusReport, Status>> {
-        if local {
+    async fn ask_peers(&self, request: GetRequest) -> BTreeMap<NodeId, Result<StatusReport, Status>> {
+        if request.local {
             return BTreeMap::new();
         }
         let raft = self.store.status();
@@ -215,7 +178,7 @@ impl DmuxService {
             .map(|&node| {
                 let mut peer = DmuxClient::new(PeerChannel::at(&self.store, node, PEER_DEADLINE));
                 async move {
-                    let call = peer.get_status(GetRequest { local: true, ..GetRequest::default() });
+                    let call = peer.get_status(GetRequest { local: true, ..request });
                     let answer = tokio::time::timeout_at(deadline, call).await;
                     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("")));
                     (node, answer.map(tonic::Response::into_inner))
@@ -238,82 +201,79 @@ impl DmuxService {
         }
     }
 
-    fn add_peer(
-        &self,
-        peer: &Peer,
-        answer: Result<StatusReport, Status>,
-        all: &mut Findings,
-        report: &mut StatusReport,
-    ) {
+    /// `code` is that of the failed call.
+    fn add_silent_peer(&self, peer: &Peer, code: Code, findings: &mut Findings, report: &mut StatusReport) {
         let Peer { node, gateway, name } = peer;
-        let snapshot = self.snapshot.borrow();
+        let snapshot = self.snapshot.borrow().clone();
         let can_probe = self.session.borrow().is_some() && snapshot.silent_since.is_none();
-        let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway)).filter(|_| can_probe);
-        let mut is_unreachable = probed.is_some_and(|probed| !probed.reachable);
-        match answer {
-            Ok(theirs) => {
-                report.answering += 1;
-                report.announcing += theirs.announcing;
-                report.notes.extend(theirs.notes);
-                is_unreachable &= theirs.findings.iter().all(|finding| finding.kind() != Kind::SwitchDown);
-                all.extend(theirs.findings);
-            }
-            Err(status) => {
-                report.answering += u32::from(status.code() == Code::Unimplemented);
-                report.announcing += u32::from(gateway.is_some() && !is_unreachable);
-                let machine = self.store.read(|r| machine_of_up(r, *gateway));
-                let (severity, kind, cause, remedy) = match status.code() {
-                    Code::Unimplemented => (
-                        Severity::Unknown,
-                        Kind::Unchecked,
-                        "its controller runs an earlier release, which reports no status".to_owned(),
-                        "upgrade it; until then `dmux get switches` and the other lists show its state".to_owned(),
-                    ),
-                    Code::NotFound if let Some(machine) = &machine => (
-                        Severity::Warning,
-                        Kind::ControllerSilent,
-                        format!("its node {node} has left the cluster"),
-                        format!("`dmux machine remove {machine}`; a new gateway can then join with a token"),
-                    ),
-                    _ if let Some(machine) = &machine => (
-                        Severity::Warning,
-                        Kind::ControllerSilent,
-                        "its controller does not answer".to_owned(),
-                        format!(
-                            "run `dmux up` there, and open its cluster port; if it is lost for good, `dmux machine remove {machine}`"
-                        ),
-                    ),
-                    Code::NotFound => (
-                        Severity::Warning,
-                        Kind::ControllerSilent,
-                        format!("its node {node} has left the cluster"),
-                        format!(
-                            "let a new machine join with `--replaces {node}`, `dmux gateway hand-over {name} --to NODE`, or `dmux gateway remove {name}`"
-                        ),
-                    ),
-                    _ => (
-                        Severity::Warning,
-                        Kind::ControllerSilent,
-                        "its controller does not answer".to_owned(),
-                        format!(
-                            "{}; if it is lost for good, let a new machine join with `dmux controller --join … --replaces {node}`",
-                            self.silence_remedy(*node)
-                        ),
-                    ),
-                };
-                all.add(severity, kind, *gateway, || Problem::new(format!("{name}: {cause}"), remedy));
-            }
+        let probed = gateway.and_then(|gateway| snapshot.peers.get(&gateway));
+        let is_unreachable = can_probe && probed.is_some_and(|probed| !probed.reachable);
+        report.announcing += u32::from(gateway.is_some() && !is_unreachable);
+
+        if code == Code::Unimplemented {
+            report.answering += 1;
+            report.programs.push(versions::program(name, "controller", ""));
+            let cause = format!("{name}: its controller runs an earlier release, which reports no status");
+            let remedy = "upgrade it; until then `dmux get switches` and the other lists show its state";
+            return findings.add(Severity::Unknown, Kind::Unchecked, *gateway, || Problem::new(cause, remedy.into()));
         }
-        if is_unreachable {
-            all.add(Severity::Warning, Kind::GatewayUnreachable, *gateway, || {
-                let cause = format!("{name}: its switch does not answer the probes of {}", report.reported_by);
-                Problem::new(
-                    cause,
-                    "check that its switch runs, and the routes between the gateways' addresses".to_owned(),
-                )
-            });
+
+        let has_left = code == Code::NotFound;
+        let cause = if has_left {
+            format!("{name}: its node {node} has left the cluster")
+        } else {
+            format!("{name}: its controller does not answer")
+        };
+        let remedy = match self.store.read(|r| machine_of_up(r, *gateway)) {
+            Some(machine) if has_left => {
+                format!("`dmux machine remove {machine}`; a new gateway can then join with a token")
+            }
+            Some(machine) => format!(
+                "run `dmux up` there, and open its cluster port; if it is lost for good, `dmux machine remove {machine}`"
+            ),
+            None if has_left => format!(
+                "let a new machine join with `--replaces {node}`, `dmux gateway hand-over {name} --to NODE`, or `dmux gateway remove {name}`"
+            ),
+            None => format!(
+                "{}; if it is lost for good, let a new machine join with `dmux controller --join … --replaces {node}`",
+                self.silence_remedy(*node)
+            ),
+        };
+        findings.add(Severity::Warning, Kind::ControllerSilent, *gateway, || Problem::new(cause, remedy));
+    }
+}
+
+/// Adds the report of another controller about its gateway.
+fn add_report(all: &mut StatusReport, peer: &Peer, theirs: StatusReport) {
+    // A controller that knows promises lists at least itself.
+    if theirs.programs.is_empty() {
+        all.programs.push(versions::program(&peer.name, "controller", ""));
+        all.unchecked.push("the promises of gateways with an earlier release".to_owned());
+    }
+
+    all.answering += 1;
+    all.announcing += theirs.announcing;
+    all.working += theirs.working;
+    all.findings.extend(theirs.findings);
+    all.notes.extend(theirs.notes);
+    all.unchecked.extend(theirs.unchecked);
+    all.promises.extend(theirs.promises);
+    all.programs.extend(theirs.programs);
+}
+
+/// One list of the cluster's findings and those of all gateways.
+fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
+    let (unreachable, others): (Vec<_>, Vec<_>) =
+        of_gateways.into_iter().partition(|finding| finding.kind() == Kind::GatewayUnreachable);
+    all.extend(others);
+
+    // Each gateway misses one that is down. One of them is enough, and none if the cause is known.
+    for finding in unreachable {
+        if !all.has(Kind::SwitchDown, finding.gateway) && !all.has(Kind::GatewayUnreachable, finding.gateway) {
+            all.extend(vec![finding]);
         }
     }
+    all.into_list()
 }
 
 /// The critical findings about the clients of a gateway that announces, for simulated clusters.

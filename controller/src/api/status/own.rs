@@ -1,28 +1,27 @@
 //! The findings that only a gateway's own controller can make.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::time::Duration;
 
-use dmux_api::states::{AnnouncementState, BfdState, BgpState, FindingKind as Kind, NextHopState, Severity};
+use dmux_api::states::{AnnouncementState, BfdState, BgpState, FindingKind as Kind, Severity};
 use dmux_api::v1;
 use dmux_p4rt::port_faults::PortFaults;
-use dmux_tables::{GroupScopeTable, GroupTable, Table};
 use dmux_wire::internal::INNER_PREFIX;
 use dmux_wire::units::counted;
 
 use super::clients::AFTER_REFUSAL;
 use super::findings::Findings;
 use super::has_gateways_of_up;
+use super::promises::AgentState;
 use crate::actor::inbox::Snapshot;
 use crate::announce::health::Fault;
 use crate::api::services::DmuxService;
-use crate::disk;
+use crate::disk::{self, WriteTest};
 use crate::groups::MemberState;
 use crate::internal::statistics::ListedMember;
 use crate::internal::{Diagnosis, Server};
 use crate::kernel_rules::MissingRule;
-use crate::machines::internal::PERSISTENT_DROPS;
+use crate::machines::internal::{Additions, PERSISTENT_DROPS};
 use crate::plan::State;
 use crate::problem::Problem;
 
@@ -41,6 +40,10 @@ const BFD_WITHIN_MS: u64 = 5000;
 const AGENT_SILENCE: Duration = Duration::from_secs(10);
 const ASK_THE_SERVER: &str = "check that the server's machine runs; `dmux status` there has the reason";
 const WAIT_FOR_SWITCH: &str = "wait; if it lasts, read the controller's log";
+const START_SWITCH: &str = "start the switch (`systemctl restart dmux-switch`); if it runs, compare `switch.p4runtime` and \
+                            `switch.device_id` with its options";
+const COMPARE_SWITCH: &str =
+    "compare `switch.device_id` with the switch's, and `switch.pipeline` with its kind; its log may say more";
 const RESTART_SWITCH: &str = "restart the switch (`systemctl restart dmux-switch`); its controller then programs it";
 
 /// Whether a BGP session is established without the BFD that is configured for it.
@@ -74,13 +77,22 @@ impl OwnChecks<'_> {
     }
 
     /// `is_left_out`: other voters have a quorum.
-    pub fn quorum(&mut self, is_left_out: bool) {
+    pub fn quorum(&mut self, is_left_out: bool, disk: &WriteTest) {
         let DmuxService { store, config, .. } = self.service;
         if store.has_quorum() || store.replaced_by().is_some() {
             return;
         }
+        if let Some(member) = store.awaited_member() {
+            let cause = format!("its controller belongs to no cluster yet, and waits for {member}");
+            return self.warn(Kind::NoQuorum, &cause, "see `dmux status` and the controller's log at that address");
+        }
+
         let (cause, remedy) = match (store.failure(), is_left_out) {
             (Some(_), _) => ("its controller has left the quorum after a failed write", "mend its disk".to_owned()),
+            (None, _) if disk.is_slow() => (
+                "its controller has no quorum, and its disk has not finished a test write",
+                "check its disk".to_owned(),
+            ),
             (None, true) => (
                 "the other controllers have a quorum, but this one and their leader cannot call each other",
                 format!("open TCP port {} between them in both directions", config.cluster.listen.port()),
@@ -118,9 +130,20 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// Reloads, disk, clock and certificates.
+    /// Returns whether the disk has a finding.
+    pub fn disk(&mut self) -> bool {
+        if let Some(failure) = self.service.store.failure() {
+            self.warn(Kind::Disk, &failure.to_string(), "free space or repair the disk; the controller then returns");
+            return true;
+        }
+        let Some(problem) = disk::low_space(&self.service.config.data) else { return false };
+        self.warn(Kind::Disk, &problem.cause, &problem.remedy);
+        true
+    }
+
+    /// Reloads, clock and certificates.
     pub fn controller(&mut self) {
-        let DmuxService { store, config, clocks, endings, wall, status, .. } = self.service;
+        let DmuxService { store, clocks, endings, wall, status, .. } = self.service;
         for (what, failed, remedy) in [
             ("configuration", &status.failed_reload, "correct the file, and `systemctl reload dmux-controller`"),
             ("certificate", &status.failed_renewal, "correct the file; the controller then loads it"),
@@ -138,11 +161,6 @@ impl OwnChecks<'_> {
                 let cause = format!("node {node} lacks {behind} entries of this leader's log");
                 self.warn(Kind::ControllerBehind, &cause, "wait; if it lasts, check its disk and its connection");
             }
-        }
-        if let Some(failure) = store.failure() {
-            self.warn(Kind::Disk, &failure.to_string(), "free space or repair the disk; the controller then returns");
-        } else if let Some(problem) = disk::low_space(&config.data) {
-            self.warn(Kind::Disk, &problem.cause, &problem.remedy);
         }
         let offset = clocks.borrow().own;
         if let Some(offset) = offset.filter(|offset| offset.is_wrong) {
@@ -195,11 +213,12 @@ impl OwnChecks<'_> {
             _ if hangs => self.hung_switch(outage),
             State::Disconnected => {
                 let cause = format!("its switch at {at} is disconnected{detail}");
-                self.add(outage, Kind::SwitchDown, &cause, RESTART_SWITCH);
+                self.add(outage, Kind::SwitchDown, &cause, START_SWITCH);
             }
             State::Pipeline => {
                 let cause = format!("its switch at {at} has not loaded the P4 program yet{detail}");
-                self.add(outage, Kind::SwitchDown, &cause, WAIT_FOR_SWITCH);
+                let remedy = if detail.is_empty() { WAIT_FOR_SWITCH } else { COMPARE_SWITCH };
+                self.add(outage, Kind::SwitchDown, &cause, remedy);
             }
             State::Reading => {
                 let cause = format!("its switch at {at} is being programmed{detail}");
@@ -231,7 +250,7 @@ impl OwnChecks<'_> {
         hangs || matches!(switch.state, State::Disconnected | State::Pipeline)
     }
 
-    fn hung_switch(&mut self, outage: Severity) {
+    pub fn hung_switch(&mut self, outage: Severity) {
         self.add(
             outage,
             Kind::SwitchDown,
@@ -275,25 +294,6 @@ impl OwnChecks<'_> {
         }
     }
 
-    pub fn next_hops(&mut self, hops: &[v1::NextHop], is_switch_silent: bool, outage: Severity) {
-        let is_dead = |hop: &&v1::NextHop| matches!(hop.state(), NextHopState::Unreachable | NextHopState::NoLink);
-        if is_switch_silent && hops.iter().any(|hop| is_dead(&hop)) {
-            return self.hung_switch(outage);
-        }
-        let severity = if hops.iter().all(|hop| is_dead(&hop)) { outage } else { Severity::Warning };
-        for hop in hops.iter().filter(is_dead) {
-            let v1::NextHop { name, address, port, .. } = hop;
-            let (cause, remedy) = match hop.state() {
-                NextHopState::NoLink => (format!("port {port} of next hop {name} has no link"), "check its cable"),
-                _ => (
-                    format!("next hop {name} ({address}) does not answer ARP"),
-                    "check that router, and its address in [site.next_hops]",
-                ),
-            };
-            self.add(severity, Kind::NextHop, &cause, remedy);
-        }
-    }
-
     pub fn members(&mut self, members: &[ListedMember], diagnosis: &Diagnosis) {
         let gateway = Some(self.service.config.gateway_id());
         for ListedMember { group, member, status, .. } in members {
@@ -315,69 +315,37 @@ impl OwnChecks<'_> {
         }
     }
 
-    /// Groups that need more than the switch's program has.
-    pub fn groups(&mut self, outage: Severity) {
-        let DmuxService { store, config, tables, .. } = self.service;
-        if tables.contains(&GroupScopeTable::TABLE_ID) {
-            return;
-        }
-
-        let has_groups = tables.contains(&GroupTable::TABLE_ID);
-        let fault = if has_groups { "ignores the scopes and copies" } else { "drops the clients" };
-        let remedy = "load the full program, or give the group an anycast prefix without this gateway (`dmux prefix`)";
-        store.read(|r| {
-            for group in r.groups_from(Bound::Unbounded).filter(|group| r.serves(config.gateway_id(), group.address)) {
-                if !has_groups || group.policy.copies > 1 || !r.scopes(group.address).is_empty() {
-                    let cause = format!("its switch's program {fault} of group {} ({})", group.name, group.address);
-                    self.add(outage, Kind::GroupUnserved, &cause, remedy);
-                }
-            }
-        });
-    }
-
-    pub fn filters(&mut self, outage: Severity) {
-        let DmuxService { store, tables, .. } = self.service;
-        let (has_filters, has_ranges) = store.read(|r| (!r.filters().is_empty(), !r.last_ports().is_empty()));
-        if (has_filters || has_ranges) && !tables.contains(&dmux_tables::internal::GroupFilterTable::TABLE_ID) {
-            let severity = if has_ranges { outage } else { Severity::Warning };
-            self.add(
-                severity,
-                Kind::GroupUnserved,
-                "its switch's program ignores filters and ranges of ports",
-                "load the full program, or drain the gateway",
-            );
-        }
-    }
-
-    pub fn agent(&mut self, outage: Severity) {
-        if self.service.current.borrow().issuer.is_none() {
-            return;
-        }
+    /// `None` if the gateway has no agent.
+    pub fn agent(&mut self, outage: Severity) -> Option<AgentState> {
+        self.service.current.borrow().issuer.as_ref()?;
         let last =
             self.service.status.agent.lock().as_ref().map(|(at, report)| (at.elapsed(), report.problems.clone()));
-        match last {
-            Some((age, problems)) if age < AGENT_SILENCE => {
-                for problem in &problems {
-                    if problem.starts_with(PERSISTENT_DROPS) {
-                        self.warn(Kind::Agent, problem, "check the sender; `dmux machine remove` shuts a machine out");
-                    } else {
-                        self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`");
-                    }
-                }
+        let Some((age, problems)) = last.filter(|(age, _)| *age < AGENT_SILENCE) else {
+            let remedy = "`dmux up` there starts it; see `journalctl -u dmux-agent`";
+            self.add(outage, Kind::Agent, "its agent does not report", remedy);
+            return Some(AgentState::Failing);
+        };
 
-                let findings = self.service.status.agent_additions.lock().findings.clone();
-                for finding in findings {
-                    let severity = if finding.is_outage { outage } else { Severity::Warning };
-                    self.add(severity, Kind::Agent, &finding.cause, &finding.remedy);
-                }
+        for problem in &problems {
+            if problem.starts_with(PERSISTENT_DROPS) {
+                self.warn(Kind::Agent, problem, "check the sender; `dmux machine remove` shuts a machine out");
+            } else {
+                self.add(outage, Kind::Agent, problem, "mend that, and `systemctl restart dmux-agent`");
             }
-            _ => self.add(
-                outage,
-                Kind::Agent,
-                "its agent does not report",
-                "`dmux up` there starts it; see `journalctl -u dmux-agent`",
-            ),
         }
+        let Additions { findings, is_checking, .. } = self.service.status.agent_additions.lock().clone();
+        for finding in &findings {
+            let severity = if finding.is_outage { outage } else { Severity::Warning };
+            self.add(severity, Kind::Agent, &finding.cause, &finding.remedy);
+        }
+
+        Some(if !problems.is_empty() || !findings.is_empty() {
+            AgentState::Failing
+        } else if is_checking {
+            AgentState::Checking
+        } else {
+            AgentState::Reporting(age)
+        })
     }
 
     pub fn access_links(&mut self) {

@@ -19,6 +19,12 @@ const PROMISE_LESS: &str = "promise less: `dmux access-link create NAME --capaci
 const LOWER_RATES: &str = "lower their rates with `dmux metalink adjust`";
 const RELOAD: &str = "then `systemctl reload dmux-controller`";
 
+/// Whether a port of this gateway has to give metalinks priority.
+pub(super) fn are_promised(service: &DmuxService) -> bool {
+    let file = service.current.borrow().clone();
+    service.store.read(|r| own_lines(&file, r)).values().any(|line| line.promised > 0)
+}
+
 pub(super) async fn problems(service: &DmuxService) -> Vec<Problem> {
     let file = service.current.borrow().clone();
     let mut lines = service.store.read(|r| own_lines(&file, r));

@@ -6,6 +6,7 @@ use dmux_api::states::{FindingKind as Kind, Severity};
 use dmux_wire::units::date;
 
 use super::findings::Findings;
+use crate::internal::statistics::ListedMember;
 use crate::model::peering::{Lost, PeerCluster, RefusalCount};
 use crate::model::{Group, Model, Registered, RegistrationKey};
 use crate::problem::Problem;
@@ -64,9 +65,10 @@ pub(super) fn peers(findings: &mut Findings, model: &Model, now_ms: u64) {
     }
 }
 
-pub(super) fn drained_members(findings: &mut Findings, model: &Model) {
-    for (group, members) in model.groups_with_member_settings() {
-        for (member, _) in members.iter().filter(|(_, settings)| settings.draining) {
+/// The members of this gateway that an operator has drained. The setting outlasts its member, and is no fault by itself.
+pub(super) fn drained_members(findings: &mut Findings, model: &Model, members: &[ListedMember]) {
+    for &ListedMember { group, member, .. } in members {
+        if model.member_settings(group).get(&member).is_some_and(|settings| settings.draining) {
             findings.add(Severity::Warning, Kind::Drained, None, || {
                 let name = model.group(group).map_or("", |group| &group.name);
                 let cause = format!("member {member} of group {name} ({group}) is drained");

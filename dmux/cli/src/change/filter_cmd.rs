@@ -7,7 +7,8 @@ use dmux_wire::internal::AnyPrefix;
 
 use crate::api_client::{ChangeArgs, status_error};
 use crate::names::GroupRef;
-use crate::output::print_line;
+use crate::output::{print_line, revealed};
+use crate::unserved::ensure_served;
 
 /// Allow or deny some clients of a group or a protocol, in all switches.
 ///
@@ -40,7 +41,7 @@ enum Action {
 /// Runs `dmux filter`.
 pub(crate) async fn run(FilterArgs { action, clients, group, protocol, api }: FilterArgs) -> anyhow::Result<()> {
     let service = match group {
-        Some(group) => group.address(&api).await?.to_string(),
+        Some(group) => revealed(group.address(&api).await?),
         None => protocol.map(|protocol| protocol.to_string()).unwrap_or_default(),
     };
     let (allowed, result) = match action {
@@ -50,5 +51,8 @@ pub(crate) async fn run(FilterArgs { action, clients, group, protocol, api }: Fi
     };
     let filter = Filter { service: service.clone(), clients: clients.to_string(), allowed, packets: 0 };
     api.filters().await?.set_filter(filter).await.map_err(status_error)?;
+    if allowed == Some(false) {
+        ensure_served(&api, &service).await?;
+    }
     print_line(format_args!("the clients of {service} in {clients} {result}"))
 }

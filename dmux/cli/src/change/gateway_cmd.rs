@@ -178,6 +178,10 @@ fn outcome(gateway: &str, own: &Announcement, draining: bool, changed: bool, aft
         return None;
     }
     let text = match (draining, own.state()) {
+        (true, _) if own.has_one_address => {
+            format!("gateway {gateway} is drained: joined machines move to other gateways, if there are any")
+        }
+        (false, _) if own.has_one_address => format!("gateway {gateway} is not drained: joined machines may use it"),
         (true, NotConfigured) => format!(
             "gateway {gateway} is drained, but its configuration has no [announce]: withdraw {prefixes} at the site's \
              router"

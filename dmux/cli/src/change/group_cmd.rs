@@ -15,6 +15,7 @@ use crate::names::GroupRef;
 use crate::names::GroupWithPorts;
 use crate::output::print_line;
 use crate::output::revealed;
+use crate::unserved::ensure_served;
 
 /// Manage anycast groups: addresses that are load-balanced over many servers.
 ///
@@ -169,6 +170,7 @@ pub(crate) async fn group(args: GroupArgs) -> anyhow::Result<()> {
             match to {
                 Some(to) => {
                     client.put_scope(scope(to.address(&api).await?.to_string())).await.map_err(status_error)?;
+                    ensure_served(&api, &revealed(group)).await?;
                     print_line(format_args!(
                         "new flows of clients in {clients} go to the members of {to}, while it has any"
                     ))
@@ -218,6 +220,10 @@ async fn set(SetArgs { group, name, ipv6, policy, api }: SetArgs, creates: bool)
         ..Group::default()
     };
     client.put_group(wanted).await.map_err(status_error)?;
+
+    if last_port.is_some() || policy.copies.is_some_and(|copies| copies > 1) {
+        ensure_served(&api, &revealed(group)).await?;
+    }
     if is_new {
         print_line(format_args!("group {group} is created; `dmux member --group {group} --server …` adds a member"))
     } else {

@@ -1,10 +1,11 @@
 //! `dmux node`: membership of the controllers' Raft cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use dmux_api::v1::{HandOverLeadershipRequest, NodeName, SetVoteRequest};
 use dmux_controller::config::ConfigFile;
+use dmux_controller::machines::internal::has_one_address;
 use dmux_controller::runtime;
 
 use crate::api_client::{ApiArgs, status_error};
@@ -84,18 +85,7 @@ pub(crate) async fn run(args: NodeArgs) -> anyhow::Result<()> {
                 false => print_line(format_args!("node {} is the leader; before, node {}", reply.to, reply.from)),
             }
         }
-        NodeCommand::ForceNewCluster { config: file } => {
-            let config = ConfigFile::read(&file)?;
-            let (address, lost) = runtime::force_new_cluster(&config).await?;
-            print_line(format_args!("node {} is the only node of a new cluster", config.node))?;
-            print_line(format_args!("start it: dmux controller --config {}", file.display()))?;
-            lost.iter().try_for_each(|node| {
-                print_line(format_args!(
-                    "replace node {node}, with a new node id and an empty data directory: dmux controller --config … \
-                     --join {address} --replaces {node}"
-                ))
-            })
-        }
+        NodeCommand::ForceNewCluster { config } => force_new_cluster(&config).await,
         NodeCommand::Promote(Name { id, api }) => {
             let id = id.node(&api).await?;
             api.nodes().await?.set_vote(SetVoteRequest { id, votes: true }).await.map_err(status_error)?;
@@ -114,4 +104,27 @@ pub(crate) async fn run(args: NodeArgs) -> anyhow::Result<()> {
             ))
         }
     }
+}
+
+async fn force_new_cluster(file: &Path) -> anyhow::Result<()> {
+    let config = ConfigFile::read(file)?;
+    let (address, lost) = runtime::force_new_cluster(&config).await?;
+    print_line(format_args!("node {} is the only node of a new cluster", config.node))?;
+
+    // The certificates and node ids of such gateways come with their tokens.
+    if has_one_address(&config.site) {
+        print_line("start it: sudo systemctl start dmux-controller")?;
+        return print_line(
+            "then remove each other gateway with `dmux machine remove`, and let new ones join with tokens",
+        );
+    }
+
+    print_line(format_args!("start it: dmux controller --config {}", file.display()))?;
+    for node in lost {
+        print_line(format_args!(
+            "replace node {node}, with a new node id and an empty data directory: dmux controller --config … \
+             --join {address} --replaces {node}"
+        ))?;
+    }
+    Ok(())
 }

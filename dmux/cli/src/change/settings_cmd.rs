@@ -12,6 +12,7 @@ use dmux_wire::units::counted;
 use crate::api_client::{ApiArgs, ChangeArgs, LINEARIZABLE_READ, status_error};
 use crate::change::access_cmd::warn_of_unconfigured_links;
 use crate::output::{print_line, print_warning};
+use crate::unserved::warn_of_unserved;
 
 /// Maximum size of all files together, in bytes. The controller has the same limit.
 const MAX_FILES: u64 = 64 << 20;
@@ -54,6 +55,9 @@ pub(crate) async fn apply(ApplyArgs { files, prune, api }: ApplyArgs) -> anyhow:
     }
     if changes.iter().any(|change| change.starts_with("access link ")) {
         warn_of_unconfigured_links(&api).await;
+    }
+    if total > 0 {
+        warn_of_unserved(&api).await;
     }
     let changes = counted(total, "change");
     print_line(match total {

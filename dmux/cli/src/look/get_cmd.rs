@@ -127,7 +127,7 @@ async fn describe_gateway(gateway: &GatewayRef, GetArgs { api, output, local, ..
     });
     // The gateways of peers have names, and no rows among the cluster's own.
     let is_named = names::gateways(api).await?.ids().any(|known| known == id);
-    let mut findings = status_cmd::read(api).await.findings;
+    let mut findings = status_cmd::read(api, GetRequest::default()).await.findings;
     findings.retain(|finding| finding.gateway == id);
     let mut document = json!({ "findings": findings });
     let mut sections: Vec<_> =

@@ -6,21 +6,25 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use dmux_api::states::{FindingKind, Severity};
-use dmux_api::v1::{Finding, GetRequest, StatusReport};
+use dmux_api::v1::{Finding, GetRequest, Program, Promise, StatusReport};
 use dmux_wire::text::escaped;
 use dmux_wire::units::{counted, date, parse_time};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 
 use crate::api_client::{ApiArgs, Format, status_error, to_json};
 use crate::input::unix_now;
 use crate::listing::{Listing, Resource};
 use crate::machine_status::MachineStatus;
-use crate::output::{ExitStatus, error_text, print_line, print_warning};
+use crate::output::{ExitStatus, error_text, fit_to_terminal, print_line, print_warning, table};
 use crate::set_up::ca_cmd::write_new;
 
 /// Time after which the state counts as unknown. With its start, the command ends within 2 s.
 const DEADLINE: Duration = Duration::from_millis(1800);
+/// Time for which a missing piece of evidence is awaited without --wait, and the pause between these queries.
+const EVIDENCE_WITHIN: Duration = Duration::from_millis(1500);
+const EVIDENCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between two queries of --wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of each part of a bundle.
@@ -44,6 +48,9 @@ pub struct StatusArgs {
     /// Wait until all is well, for this time at most [default: 1min].
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "1min", value_parser = parse_time)]
     wait: Option<Duration>,
+    /// Also list what each gateway has to do, with the evidence that it does, and the versions of all programs.
+    #[arg(long)]
+    all: bool,
     /// Also write a new file for a bug report, in JSON: the status, the settings, and all lists except the clients' flows.
     /// It has addresses and names, but no keys or passwords.
     #[arg(long, value_name = "FILE")]
@@ -53,14 +60,19 @@ pub struct StatusArgs {
 /// Runs `dmux status`.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut outcome = Outcome::read(&args.api).await;
+    let mut outcome = Outcome::read(&args.api, args.all || args.bundle.is_some()).await;
     while !outcome.report.findings.is_empty() && args.wait.is_some_and(|limit| began.elapsed() < limit) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        outcome = Outcome::read(&args.api).await;
+        outcome = Outcome::read(&args.api, args.all || args.bundle.is_some()).await;
     }
+
     let Outcome { report, summary } = outcome;
+    let mut output = if args.output == Format::Json { to_json(&report)? } else { text(&report, summary) };
+    if args.all && args.output != Format::Json && !report.promises.is_empty() {
+        output = [output, promise_table(&report), program_table(&report)].join("\n\n");
+    }
     // The exit status counts even if nothing reads the output.
-    let _ = print_line(if args.output == Format::Json { to_json(&report)? } else { text(&report, summary) });
+    let _ = print_line(output);
     if let Some(file) = &args.bundle {
         write_bundle(&args.api, &report, file).await?;
     }
@@ -79,20 +91,33 @@ struct Outcome {
 }
 
 impl Outcome {
-    async fn read(api: &ApiArgs) -> Self {
+    async fn read(api: &ApiArgs, with_promises: bool) -> Self {
         if api.is_default()
             && let Some(machine) = MachineStatus::of_this_machine().await
         {
             return Self { report: machine.report(), summary: machine.summary() };
         }
-        let report = read(api).await;
+
+        // The first evidence for something new is usually only a moment away.
+        let request = GetRequest { with_promises, ..GetRequest::default() };
+        let began = Instant::now();
+        let mut report = read(api, request).await;
+        while only_lacks_evidence(&report) && began.elapsed() < EVIDENCE_WITHIN {
+            tokio::time::sleep(EVIDENCE_POLL_INTERVAL).await;
+            let Ok(later) = timeout_at((began + DEADLINE).into(), read(api, request)).await else { break };
+            report = later;
+        }
         Self { summary: summary(&report), report }
     }
 }
 
+fn only_lacks_evidence(report: &StatusReport) -> bool {
+    report.nodes > 0 && report.findings.first().is_some_and(|worst| worst.severity() == Severity::Unknown)
+}
+
 /// The controller's report, or else one with the reason why there is none.
-pub(crate) async fn read(api: &ApiArgs) -> StatusReport {
-    let query = async { api.connect().await?.get_status(GetRequest::default()).await.map_err(status_error) };
+pub(crate) async fn read(api: &ApiArgs, request: GetRequest) -> StatusReport {
+    let query = async { api.connect().await?.get_status(request).await.map_err(status_error) };
     let cause = match tokio::time::timeout(DEADLINE, query).await {
         Ok(Ok(report)) => return report.into_inner(),
         Ok(Err(error)) => error_text(&error),
@@ -119,6 +144,12 @@ fn summary(report: &StatusReport) -> Vec<String> {
         format!("gateways     {announcing} of {gateways} take clients"),
         format!("services     {}, {}", counted(routers, "router"), counted(groups, "group")),
     ];
+    if report.working > 0 {
+        lines.push(format!("seen working {}; --all lists them", counted(report.working, "promise")));
+    }
+    if !report.unchecked.is_empty() {
+        lines.push(format!("not checked  {}", report.unchecked.join("; ")));
+    }
     lines.extend(report.notes.iter().map(|note| format!("note         {note}")));
     lines
 }
@@ -126,9 +157,11 @@ fn summary(report: &StatusReport) -> Vec<String> {
 fn text(report: &StatusReport, summary: Vec<String>) -> String {
     let findings = &report.findings;
     let problems = counted(findings.iter().map(|finding| finding.more.saturating_add(1)).sum::<u64>(), "problem");
+    let has_unknown = findings.iter().any(|finding| finding.severity() == Severity::Unknown);
     let mut lines = vec![match findings.first().map(Finding::severity) {
         None => "all is well".to_owned(),
         Some(Severity::Critical) => format!("clients are affected: {problems}"),
+        Some(Severity::Warning) if has_unknown => format!("there are warnings, and not all is known: {problems}"),
         Some(Severity::Warning) => format!("clients are served, but there are warnings: {problems}"),
         Some(_) => "the state is unknown".to_owned(),
     }];
@@ -141,6 +174,31 @@ fn text(report: &StatusReport, summary: Vec<String>) -> String {
     }
     lines.extend(summary);
     lines.iter().map(|line| escaped(line, &[])).collect::<Vec<_>>().join("\n")
+}
+
+fn promise_table(report: &StatusReport) -> String {
+    let mut rows = Vec::new();
+    for Promise { gateway, kind, subject, state, evidence, age_ms } in &report.promises {
+        let age = age_ms.map_or_else(String::new, |ms| format!("{} s", ms / 1000));
+        rows.push([gateway.clone(), format!("{kind} {subject}"), state.clone(), age, evidence.clone()]);
+    }
+    table_of(["GATEWAY", "PROMISE", "STATE", "AGE", "EVIDENCE"], rows)
+}
+
+fn program_table(report: &StatusReport) -> String {
+    let mut rows = Vec::new();
+    for Program { machine, name, version } in &report.programs {
+        let version = if version.is_empty() { "an earlier release" } else { version };
+        rows.push([machine.clone(), name.clone(), version.to_owned()]);
+    }
+    table_of(["MACHINE", "PROGRAM", "VERSION"], rows)
+}
+
+fn table_of<const COLUMNS: usize>(header: [&str; COLUMNS], rows: Vec<[String; COLUMNS]>) -> String {
+    let mut table = table(&header);
+    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| escaped(cell, &[]))));
+    fit_to_terminal(&mut table);
+    table.trim_fmt()
 }
 
 /// Writes all that the controller shows. A part that cannot be read has its error instead.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, MachineStatus, State};
-use dmux_controller::machines::internal::{Additions, AgentFinding, PERSISTENT_DROPS, is_removal};
+use dmux_controller::machines::internal::{Additions, AgentFinding, FilteredGroups, PERSISTENT_DROPS, is_removal};
 use dmux_controller::machines::{Answer, Grant, Machine, Network, Refused, Report, Site, TunnelReport};
 use dmux_host::internal::agent::{DropCount, DropLog, OwnPorts, RelayStatus};
 use dmux_wire::internal::AGENT_PORT;
@@ -382,7 +382,9 @@ impl Core {
             ..*network
         };
         let has_tunnels = self.relay.tunnels.iter().any(|tunnel| tunnel.outer.is_some());
-        Some(Plan { reloads: self.reloads, network, daemons: self.host_daemons.clone(), has_tunnels, answering_sites })
+        let filtered = FilteredGroups::in_answer(self.stored.answer.as_ref()?);
+        let daemons = self.host_daemons.clone();
+        Some(Plan { reloads: self.reloads, network, daemons, has_tunnels, answering_sites, filtered })
     }
 
     fn connection_problem(&self) -> Option<Check> {
@@ -432,10 +434,11 @@ impl Core {
         let checks = self.round.iter().flat_map(|round| &round.checks);
         let notes = checks.filter(|check| check.state == State::Note && check.grant.is_none());
         Additions {
-            leaves: false,
             findings: self.findings(),
+            is_checking: self.round.is_none(),
             notes: notes.map(Check::sentence).collect(),
             ipv6_ports: self.relay.ipv6_ports.clone(),
+            ..Additions::default()
         }
     }
 

@@ -25,7 +25,7 @@ pub const CONTROLLER: &str = "controller --config dmux/controller.toml --bootstr
 const PREFIX: &str = "198.51.100.0/24";
 
 /// Answers each datagram and each byte of a connection with its argument.
-const SERVER: &str = "import asyncio, sys
+pub const SERVER: &str = "import asyncio, sys
 class Server(asyncio.Protocol):
     def connection_made(self, transport): self.transport = transport
     def data_received(self, data): self.transport.write(sys.argv[1].encode() * len(data))
@@ -71,6 +71,16 @@ impl Sites {
 
     /// With IPv6, the client is 2001:db8:c::2, and gateway N 2001:db8:N::1. The routes to the IPv6 prefix are static.
     pub fn with(has_ipv6: bool) -> Self {
+        let sites = Self::without_bgp_router(has_ipv6);
+        if has_ipv6 {
+            ip("route add 2001:db8::/48 via 2001:db8:1::1");
+        }
+        start_router(([0, 0, 0, 0], 179).into(), &ALL.map(|n| [10, 0, n as u8, 10].into()), route);
+        sites
+    }
+
+    /// The caller starts a BGP daemon, which fills the main routing table, and table N for the server of site N.
+    pub fn without_bgp_router(has_ipv6: bool) -> Self {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
         rustix::process::setrlimit(
             rustix::process::Resource::Nofile,
@@ -112,9 +122,7 @@ impl Sites {
                 machine.ip(&format!("address add 2001:db8:{net:x}::2/64 dev eth0 nodad")).unwrap();
                 machine.ip("route add default via fe80::1 dev eth0").unwrap();
             }
-            ip("route add 2001:db8::/48 via 2001:db8:1::1");
         }
-        start_router(([0, 0, 0, 0], 179).into(), &[1, 2, 3].map(|n| [10, 0, n, 10].into()), route);
 
         ALL.iter().for_each(|n| fs::create_dir_all(sites.path(*n, "dmux/authority")).unwrap());
         sites.run(1, "ca init --out ../controllers --name controllers");

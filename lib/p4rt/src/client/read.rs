@@ -17,6 +17,7 @@ use crate::port_counts::{self, PortCounts};
 use crate::port_faults::{self, PortFaults};
 use crate::port_shaping::{self, PortShaping};
 use crate::port_state;
+use crate::release;
 use crate::status::{self, UpdateResult};
 
 /// Maximum number of entities that [`Session::read`] collects, more than the tables of a switch should contain.
@@ -148,6 +149,13 @@ impl Session {
     pub async fn read_device(&self) -> Result<Option<Device>, SessionError> {
         let devices = self.read_ports(device::DEVICE, device::decode).await?;
         Ok(devices.and_then(|devices| devices.into_values().next()))
+    }
+
+    /// The version of dmux that the switch runs ([`release`]). `None` if it reports none.
+    #[doc(hidden)]
+    pub async fn read_release(&self) -> Result<Option<String>, SessionError> {
+        let releases = self.read_ports(release::RELEASE, release::decode).await?;
+        Ok(releases.and_then(|releases| releases.into_values().next()))
     }
 
     async fn read_ports<T>(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use clap::ValueEnum;
+use dmux_api::v1::GetRequest;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -78,7 +79,9 @@ impl Dashboard {
             "about" => self.about()?,
             "events" => self.events.after(serde_json::from_slice::<EventsRequest>(body)?.after).await,
             "map" => map::answer(&self.cache, serde_json::from_slice(body)?).await?,
-            "status" => json!(status_cmd::read(&self.api).await),
+            "status" => {
+                json!(status_cmd::read(&self.api, GetRequest { with_promises: true, ..GetRequest::default() }).await)
+            }
             "list" => self.list(serde_json::from_slice(body)?).await?,
             "chart" => self.charts.answer(serde_json::from_slice(body)?).await?,
             "trace" => trace::answer(&self.api, serde_json::from_slice(body)?).await?,

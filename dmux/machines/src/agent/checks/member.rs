@@ -85,7 +85,8 @@ pub(super) fn port_of(group: GroupAddress) -> String {
     format!("{}/{}", group.address.port(), if group.transport == Transport::Tcp { "tcp" } else { "udp" })
 }
 
-pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entrance]) -> Vec<Check> {
+pub(super) async fn check(member: &Member, plan: &Plan, entrances: &[Entrance]) -> Vec<Check> {
+    let network = &plan.network;
     let group = member.group;
     let Ok(statuses) = memberships(&group.to_string(), member.server).await else {
         return vec![not_running(&format!("the member of {}", port_of(group)))];
@@ -112,7 +113,19 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
                 reached.push(format!("{}:{}", entrance.host, port_of(group)));
                 notes.extend(untested_part(entrance, group));
             }
-            Ok(Visit::Impossible) => unvisited.push(entrance.name.as_str()),
+            Ok(Visit::Impossible) => {
+                unvisited.push(entrance.name.as_str());
+                notes.push(not_visited(entrance, group, "this machine does not reach it over IPv4"));
+            }
+            Ok(Visit::Unanswered) if plan.filtered.contains(group) => {
+                unvisited.push(entrance.name.as_str());
+                notes.push(not_visited(
+                    entrance,
+                    group,
+                    "the group denies some clients, and this machine gets no answer",
+                ));
+            }
+            Ok(Visit::Unanswered) => checks.push(unanswered(entrance, group)),
             Err(check) => checks.push(check),
         }
     }
@@ -131,8 +144,6 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
         let port = port_of(group);
         let names = unvisited.join(", ");
         checks.insert(0, Check::works(format!("the server of {port} is a member at {names}")));
-        let text = format!("this machine does not reach {names} over IPv4, so it has not visited {port} there");
-        notes.push(Check::new(State::Note, text, "try the port from another host"));
     }
     if !reached.is_empty() {
         checks.insert(0, Check::works(format!("visitors reach the server at {}", reached.join(", "))));
@@ -140,6 +151,22 @@ pub(super) async fn check(member: &Member, network: &Network, entrances: &[Entra
     checks.extend(notes);
     checks.extend(lacks_ipv6(member, network).await);
     checks
+}
+
+fn not_visited(entrance: &Entrance, group: GroupAddress, why: &str) -> Check {
+    let text = format!("{} is not tested at {}: {why}", port_of(group), entrance.name);
+    Check::new(State::Note, text, "try the port from another host")
+}
+
+/// This machine cannot tell where its visit was lost.
+fn unanswered(Entrance { name, host, .. }: &Entrance, group: GroupAddress) -> Check {
+    let port = port_of(group);
+    let remedy = format!(
+        "open it in the provider's firewall and on {name} (with ufw: `ufw allow {port}`); if other hosts reach it, a firewall or VPN \
+         at this machine has stopped the test"
+    );
+    Check::failing(format!("visitors may not reach {host}:{port}: a test from this machine gets no answer"), remedy)
+        .waiting_for(format!("an answer at {host}:{port}"), SETTLES_WITHIN)
 }
 
 /// What a successful visit has not shown.
@@ -209,9 +236,10 @@ async fn listens(address: SocketAddrV4, transport: Transport) -> bool {
     probe(address, transport, VISIT_WITHIN).await != Err(FailureKind::Refused)
 }
 
-/// The result at a gateway at which nothing is known to be wrong.
+/// The result at a gateway that has the member and the port.
 enum Visit {
     Answered,
+    Unanswered,
     /// This machine does not reach it over IPv4. Over IPv6, its server would answer its own address directly.
     Impossible,
 }
@@ -256,16 +284,7 @@ async fn visit(member: &Member, entrance: &Entrance, statuses: &[MembershipStatu
     {
         is_answered = knock(entrance, address, group, round_trip).await;
     }
-    if is_answered {
-        return Ok(Visit::Answered);
-    }
-    let check = failing(
-        "the port is closed on the way".to_owned(),
-        format!(
-            "open it in the provider's firewall and on {name} (with ufw: `ufw allow {port}`), and see `dmux get filters`"
-        ),
-    );
-    Err(check.waiting_for(waiting, SETTLES_WITHIN))
+    Ok(if is_answered { Visit::Answered } else { Visit::Unanswered })
 }
 
 /// Whether a visit to a group's port is answered, on a line that needs this much longer for a round trip.

@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use dmux_cli::machine_status::{Check, State};
+use dmux_controller::machines::internal::FilteredGroups;
 use dmux_controller::machines::{Grant, Network};
 use dmux_host::internal::firewall::{FirewallFault, Needs};
 use futures_util::future::join_all;
@@ -52,6 +53,7 @@ pub(super) struct Plan {
     pub has_tunnels: bool,
     /// The names of the sites that answer a question about their ports, which those of 0.1.1 do not.
     pub answering_sites: Vec<String>,
+    pub filtered: FilteredGroups,
 }
 
 impl Plan {
@@ -103,6 +105,10 @@ async fn repeat(
         let mut interval = ROUTINE;
         if let Some(plan) = plan {
             let mut checks = round(files, &plan).await;
+            // `dmux status` asks the gateway while the round runs, and may learn why a visit has failed.
+            if plans.borrow().as_ref().is_some_and(|latest| latest.filtered != plan.filtered) {
+                continue;
+            }
             checks.extend(firewall::check(&faults.borrow_and_update()));
             if checks.iter().any(|check| check.state >= State::Warning) {
                 interval = if changed_at.elapsed() < EAGER_FOR { EAGER } else { AFTER_FAILURE };
@@ -125,7 +131,7 @@ async fn repeat(
 async fn round(files: &Files, plan: &Plan) -> Vec<Check> {
     let addresses = SiteAddresses::read(files);
     let entrances = Entrance::all(files, plan, &addresses);
-    let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, &plan.network, &entrances)));
+    let of_daemons = join_all(plan.daemons.iter().map(|daemon| check_daemon(daemon, plan, &entrances)));
     let (of_gateway, of_daemons) = tokio::join!(gateway::check(files, plan), of_daemons);
 
     let mut checks: Vec<_> = of_gateway.into_iter().chain(of_daemons.into_iter().flatten()).collect();
@@ -153,15 +159,15 @@ fn missing_ipv6_addresses(network: &Network, addresses: &SiteAddresses) -> Optio
     Some(Check::new(State::Note, text, "give each address with `dmux up --gateway ADDRESS`"))
 }
 
-async fn check_daemon(daemon: &Daemon, network: &Network, entrances: &[Entrance]) -> Vec<Check> {
+async fn check_daemon(daemon: &Daemon, plan: &Plan, entrances: &[Entrance]) -> Vec<Check> {
     let (grant, mut checks) = match daemon {
         Daemon::Client { settings, .. } => {
-            (Grant::Client, client::check(settings, network).await.into_iter().collect())
+            (Grant::Client, client::check(settings, &plan.network).await.into_iter().collect())
         }
         Daemon::Router(own) => {
             (Grant::Router { protocol: own.protocol, provider: own.provider }, router::check(own).await)
         }
-        Daemon::Member(own) => (Grant::Member { group: own.group }, member::check(own, network, entrances).await),
+        Daemon::Member(own) => (Grant::Member { group: own.group }, member::check(own, plan, entrances).await),
         Daemon::Switch(_) | Daemon::Controller { .. } | Daemon::Endpoint { .. } => return Vec::new(),
     };
     for check in &mut checks {

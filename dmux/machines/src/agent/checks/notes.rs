@@ -53,7 +53,7 @@ fn void_allow_list(member: &Member) -> Option<Check> {
             member.server.port(),
             port_of(member.group)
         ),
-        "admit only those sources, and this machine's public address for its own test, with `dmux filter` on a gateway",
+        "admit only those sources with `dmux filter` on a gateway",
     ))
 }
 

@@ -1,0 +1,77 @@
+//! The settings of groups and protocols that this gateway's P4 program cannot carry out.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use dmux_api::states::Severity;
+use dmux_tables::internal::GroupFilterTable;
+use dmux_tables::{GroupScopeTable, GroupTable, Table};
+
+use super::own::OwnChecks;
+use crate::internal::Ipv6View;
+use crate::internal::model::filters::Service;
+use crate::model::{Group, Model};
+use crate::problem::Problem;
+
+impl OwnChecks<'_> {
+    pub fn features(&mut self, model: &Model, outage: Severity) {
+        let tables = &self.service.tables;
+        let has_groups = tables.contains(&GroupTable::TABLE_ID);
+        let has_scopes = tables.contains(&GroupScopeTable::TABLE_ID);
+        let has_filters = tables.contains(&GroupFilterTable::TABLE_ID);
+        if has_groups && has_scopes && has_filters {
+            return;
+        }
+
+        let filtered: BTreeSet<_> = model.filters().keys().map(|(service, _)| *service).collect();
+        let scoped: BTreeSet<_> = Ipv6View(model).all_scopes().map(|(group, ..)| group).collect();
+        let gateway = self.service.config.gateway_id();
+        for Group { address, name, policy, .. } in model.groups_from(Bound::Unbounded) {
+            if !model.serves(gateway, *address) {
+                continue;
+            }
+            let (severity, fault) = if !has_groups {
+                (outage, "drops the clients")
+            } else if !has_scopes && (policy.copies > 1 || scoped.contains(address)) {
+                (outage, "ignores the scopes and copies")
+            } else if !has_filters && model.last_ports().contains_key(address) {
+                (outage, "serves only the first port")
+            } else if !has_filters && filtered.contains(&Service::Group(*address)) {
+                (Severity::Warning, "ignores the filters")
+            } else {
+                continue;
+            };
+            let other_way = "give the group an anycast prefix without this gateway (`dmux prefix`)";
+            self.unserved(
+                severity,
+                Service::Group(*address),
+                &format!("{fault} of group {name} ({address})"),
+                other_way,
+            );
+        }
+
+        for service in filtered {
+            if !has_filters && matches!(service, Service::Protocol(_)) {
+                let fault = format!("ignores the filters of protocol {service}");
+                self.unserved(
+                    Severity::Warning,
+                    service,
+                    &fault,
+                    "filter at its upstream router, or drain the gateway",
+                );
+            }
+        }
+    }
+
+    fn unserved(&mut self, severity: Severity, service: Service, fault: &str, other_way: &str) {
+        // A Tofino has only one program.
+        let remedy = if self.service.is_tofino {
+            other_way.to_owned()
+        } else {
+            format!("load the full program, or {other_way}")
+        };
+        self.findings.add_unserved(severity, self.service.config.gateway_id(), service, || {
+            Problem::new(format!("{}: its switch's program {fault}", self.name), remedy)
+        });
+    }
+}

@@ -1,0 +1,234 @@
+//! The status of this controller's own gateway: gathers the facts, runs all checks, and has the promises judged.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dmux_api::states::{FindingKind as Kind, NextHopState, Severity};
+use dmux_api::v1;
+use dmux_metrics::build_info::VERSION;
+use dmux_p4rt::port_faults::PortFaults;
+use dmux_wire::ProtocolId;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::clients::Clients;
+use super::findings::Findings;
+use super::own::OwnChecks;
+use super::promises::{Facts, Ledger, Queues, is_cut_off};
+use super::{priorities, services, versions};
+use crate::actor::client_view::ClientView;
+use crate::actor::evidence::Evidence;
+use crate::actor::groups::membership::Membership;
+use crate::actor::inbox::Input;
+use crate::agent_hop::agent_port;
+use crate::api::backend;
+use crate::api::names::GatewayNames;
+use crate::api::services::DmuxService;
+use crate::internal::Ipv6View;
+use crate::internal::machines::{MachinesView, Standing};
+use crate::internal::statistics::ListedMember;
+use crate::model::Destination;
+use crate::problem::Problem;
+
+/// Deadline for the actor.
+const ACTOR_DEADLINE: Duration = Duration::from_millis(700);
+/// Deadline for the switch. It is short, so that a hung one does not make its controller count as silent.
+const SWITCH_DEADLINE: Duration = Duration::from_millis(300);
+const MAX_UNKNOWN_PROTOCOLS: usize = 3;
+const RENEW_CERTIFICATE: &str = "`dmux ca renew --ca DIR --cert FILE` for it or its provider; on a machine that has joined, see \
+                                 `journalctl -u dmux-agent`";
+
+#[derive(Debug, Default)]
+pub(super) struct GatewayStatus {
+    pub findings: Findings,
+    pub ledger: Ledger,
+    pub programs: Vec<v1::Program>,
+    /// The protocols that clients ask for, and that no router has ever served. Strangers can ask for any, so that is no fault.
+    pub unknown_protocols: Vec<ProtocolId>,
+    /// The gateway may get clients.
+    pub is_announcing: bool,
+}
+
+/// The actor's answers.
+struct Observed {
+    /// Without the cable to an agent, which has a promise of its own, and is no substitute for a router.
+    next_hops: Vec<v1::NextHop>,
+    members: Vec<ListedMember>,
+    view: ClientView,
+    evidence: Evidence,
+}
+
+/// The answers of the switch. Only a switch of dmux gives them.
+#[derive(Debug, Default)]
+struct SwitchReport {
+    port_faults: Option<BTreeMap<u32, PortFaults>>,
+    release: Option<String>,
+}
+
+impl DmuxService {
+    /// `answers`: the operator has asked this controller, so it also checks what concerns the whole cluster.
+    pub(super) async fn gateway_status(&self, names: &GatewayNames, answers: bool) -> GatewayStatus {
+        let (certificates, is_left_out, observed, switch, queue_problems) = tokio::join!(
+            self.status.seen_certificates(&self.inputs, &self.store, self.wall.now()),
+            self.is_left_out(),
+            timeout(ACTOR_DEADLINE, self.ask_actor()),
+            timeout(SWITCH_DEADLINE, self.ask_switch()),
+            timeout(SWITCH_DEADLINE, priorities::problems(self))
+        );
+        let is_switch_silent = switch.is_err();
+        let switch = switch.unwrap_or_default();
+        let queue_problems = queue_problems.ok();
+        let disk = self.status.write_tests.latest();
+
+        let mut findings = Findings::default();
+        let name = names.name(self.config.gateway_id());
+        let programs = self.programs(&name, &switch);
+        let mut own = OwnChecks { service: self, name: &name, findings: &mut findings };
+        own.controller();
+        own.access_links();
+        own.kernel_rules();
+        own.quorum(is_left_out, &disk);
+        own.ports(&switch.port_faults.unwrap_or_default());
+        for problem in queue_problems.iter().flatten() {
+            own.warn(Kind::NoPriority, &problem.cause, &problem.remedy);
+        }
+        for cause in certificates.iter().filter_map(|certificate| certificate.cause(self.wall.now())) {
+            own.warn(Kind::Certificate, &cause, RENEW_CERTIFICATE);
+        }
+
+        let is_announcing = own.announcement();
+        let outage = if is_announcing { Severity::Critical } else { Severity::Warning };
+        own.replacement(outage);
+        self.store.read(|model| own.features(model, outage));
+        let is_disk_failing = own.disk();
+        let agent = own.agent(outage);
+        let mut is_switch_down = own.switch(outage);
+
+        let Ok(Ok(Observed { next_hops, members, view, evidence })) = observed else {
+            own.unanswered(ACTOR_DEADLINE);
+            return GatewayStatus { findings, programs, is_announcing, ..GatewayStatus::default() };
+        };
+        // A switch that has just frozen loses its next hops before it counts as hanging.
+        if !is_switch_down && is_switch_silent && next_hops.iter().any(|hop| hop.state() == NextHopState::Unreachable) {
+            own.hung_switch(outage);
+            is_switch_down = true;
+        }
+        own.members(&members, &view.diagnosis);
+        if !is_switch_down {
+            own.ipv6(&members);
+        }
+
+        self.remember_protocols(&view.unrouted);
+        let file = self.current.borrow().clone();
+        let gateway = self.config.gateway_id();
+        let queues = self.queues(queue_problems.as_deref());
+        let ledger = self.state.read(|model| {
+            let mut of_clients = Findings::default();
+            let clients = Clients { model, view: &view, names, outage };
+            let offers = clients.check(&mut of_clients, &self.status.protocols.lock());
+            if !is_cut_off(is_switch_down, &evidence) {
+                findings.extend(of_clients.into_list());
+            }
+
+            services::groups_at_peers(&mut findings, model);
+            services::drained_members(&mut findings, model, &members);
+            if answers {
+                services::routers(&mut findings, model, self.wall.unix_ms());
+                services::peers(&mut findings, model, self.wall.unix_ms());
+            }
+
+            let facts = Facts {
+                name: &name,
+                names,
+                site: &file.site,
+                outage,
+                evidence: &evidence,
+                is_switch_down,
+                ports_down: view.local.ports_down.iter().copied().collect(),
+                next_hops,
+                // Without [announce], the site's routers go on sending clients here.
+                keeps_ipv6_clients: Ipv6View(model).announced_prefix().is_some() && self.announcement.via.is_none(),
+                probed: evidence.paths.keys().copied().filter(|id| model.foreign_gateway(*id).is_none()).collect(),
+                unreachable: view.local.unreachable.iter().copied().collect(),
+                offers,
+                keepalive: Duration::from_millis(model.config().timers.keepalive_ms.into()),
+                routers: model.registrations().len(),
+                members: members.len(),
+                has_metalinks: model.metalinks_of(gateway).next().is_some(),
+                queues,
+                announcement: self.announcement.to_message(gateway, &self.wall).state(),
+                agent,
+                disk,
+                is_disk_failing,
+            };
+            let mut ledger = Ledger::of(&facts, gateway, &mut findings);
+
+            findings.rewrite(|text| Ipv6View(model).revealed(text));
+            for promise in &mut ledger.listed {
+                promise.subject = Ipv6View(model).revealed(&promise.subject);
+                promise.evidence = Ipv6View(model).revealed(&promise.evidence);
+            }
+            ledger
+        });
+
+        let recent = self.status.protocols.lock();
+        let is_unknown = |protocol: &ProtocolId| !recent.0.contains_key(&Destination::any(*protocol));
+        let unknown_protocols = view.unrouted.into_iter().filter(is_unknown).take(MAX_UNKNOWN_PROTOCOLS).collect();
+        GatewayStatus { findings, ledger, programs, unknown_protocols, is_announcing }
+    }
+
+    async fn ask_actor(&self) -> Result<Observed, Status> {
+        let (mut next_hops, members, view, evidence) = tokio::try_join!(
+            backend::actor(&self.inputs, Input::NextHops),
+            backend::actor(&self.inputs, |reply| Input::Membership(Membership::ListMembers(reply))),
+            backend::actor(&self.inputs, Input::Clients),
+            backend::actor(&self.inputs, Input::Evidence),
+        )?;
+        let cable = agent_port(&self.current.borrow().site).map(u32::from);
+        next_hops.retain(|hop| Some(hop.port) != cable);
+        Ok(Observed { next_hops, members, view, evidence })
+    }
+
+    async fn ask_switch(&self) -> SwitchReport {
+        let Some(session) = self.session() else { return SwitchReport::default() };
+        let (port_faults, release) = tokio::join!(session.read_port_faults(), session.read_release());
+        SwitchReport { port_faults: port_faults.ok().flatten(), release: release.ok().flatten() }
+    }
+
+    /// Whether other voters have a quorum, and this node has none.
+    async fn is_left_out(&self) -> bool {
+        let voters =
+            self.store.status().voters.into_keys().filter(|node| *node != self.config.node && !self.store.has_quorum());
+        join_all(voters.map(|node| self.store.member_has_quorum(node, ACTOR_DEADLINE))).await.contains(&true)
+    }
+
+    /// `problems` is `None` if the switch has not answered.
+    fn queues(&self, problems: Option<&[Problem]>) -> Queues {
+        match problems {
+            Some([_, ..]) => Queues::Faulty,
+            _ if !priorities::are_promised(self) => Queues::Unused,
+            _ if self.current.borrow().routing.has_priority_queues => Queues::Hidden,
+            Some([]) => Queues::InOrder,
+            None => Queues::Unread,
+        }
+    }
+
+    fn programs(&self, gateway: &str, switch: &SwitchReport) -> Vec<v1::Program> {
+        let mut programs = vec![versions::program(gateway, "controller", VERSION)];
+        match switch {
+            SwitchReport { release: Some(version), .. } => programs.push(versions::program(gateway, "switch", version)),
+            SwitchReport { port_faults: Some(_), .. } => programs.push(versions::program(gateway, "switch", "")),
+            SwitchReport { .. } => {}
+        }
+
+        for (key, version) in self.status.agent_versions.recent() {
+            let name = self.store.read(|r| match MachinesView(r).standing(&key) {
+                Standing::Trusted(machine) => Some(machine.name.clone()),
+                _ => None,
+            });
+            programs.extend(name.map(|name| versions::program(&name, "agent", &version)));
+        }
+        programs
+    }
+}

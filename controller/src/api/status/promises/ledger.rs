@@ -1,0 +1,89 @@
+//! The verdicts about all promises of a gateway, as findings, counts and a list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dmux_api::states::{FindingKind, PromiseKind, PromiseState, Severity};
+use dmux_api::v1;
+use dmux_wire::GatewayId;
+
+use super::{Facts, Failure, Promise, Verdict};
+use crate::api::status::findings::Findings;
+use crate::problem::Problem;
+
+/// Maximum number of a gateway's promises in a report.
+const MAX_LISTED: usize = 1000;
+
+#[derive(Debug, Default)]
+pub(in crate::api::status) struct Ledger {
+    pub counts: BTreeMap<(PromiseKind, PromiseState), u64>,
+    /// What cannot be checked.
+    pub unchecked: BTreeSet<&'static str>,
+    /// The worst first.
+    pub listed: Vec<v1::Promise>,
+}
+
+impl Ledger {
+    /// Judges all promises of a gateway, and adds their findings.
+    pub fn of(facts: &Facts<'_>, gateway: GatewayId, findings: &mut Findings) -> Self {
+        let mut verdicts: Vec<_> =
+            Promise::all(facts).into_iter().map(|promise| (promise, facts.judge(promise))).collect();
+        verdicts.sort_by_key(|(_, verdict)| verdict.state());
+
+        let mut ledger = Self::default();
+        for (promise, verdict) in verdicts {
+            *ledger.counts.entry((promise.kind(), verdict.state())).or_default() += 1;
+            if ledger.listed.len() < MAX_LISTED {
+                ledger.listed.push(row(facts, promise, &verdict));
+            }
+
+            match verdict {
+                Verdict::Working { .. } => {}
+                Verdict::Unchecked(what) => _ = ledger.unchecked.insert(what),
+                Verdict::Failing(Some(Failure { severity, kind, of, problem })) => {
+                    let name = of.map_or_else(|| facts.name.to_owned(), |other| facts.names.name(other));
+                    let problem = Problem { cause: format!("{name}: {}", problem.cause), ..problem };
+                    findings.add(severity, kind, of.or(Some(gateway)), || problem);
+                }
+                // Another check has made their finding.
+                Verdict::Failing(None) | Verdict::Hidden if !findings.is_empty() => {}
+                // If that check has missed one, the gateway must still not be called well.
+                Verdict::Failing(None) | Verdict::Hidden | Verdict::NotSeen(_) => {
+                    findings.add(Severity::Unknown, FindingKind::Unchecked, Some(gateway), || not_seen(facts, promise));
+                }
+            }
+        }
+        ledger
+    }
+
+    pub fn working(&self) -> u64 {
+        self.counts.iter().filter(|((_, state), _)| *state == PromiseState::Working).map(|(_, count)| count).sum()
+    }
+}
+
+fn not_seen(facts: &Facts<'_>, promise: Promise<'_>) -> Problem {
+    let what = format!("{} {}", promise.kind(), promise.subject(facts.names));
+    Problem::new(
+        format!("{}: nothing recent shows that this works: {}", facts.name, what.trim_end()),
+        "just after a start or a change, `dmux status --wait`; `dmux status --all` shows what has been seen".to_owned(),
+    )
+}
+
+fn row(facts: &Facts<'_>, promise: Promise<'_>, verdict: &Verdict) -> v1::Promise {
+    let (evidence, age) = match verdict {
+        Verdict::Working { evidence, age } => ((*evidence).to_owned(), *age),
+        Verdict::Failing(Some(failure)) => (failure.problem.cause.clone(), None),
+        Verdict::Failing(None) => ("see its finding".to_owned(), None),
+        Verdict::NotSeen(None) => ("none yet".to_owned(), None),
+        Verdict::NotSeen(age) => ("the last is too old".to_owned(), *age),
+        Verdict::Hidden => ("nothing passes the switch".to_owned(), None),
+        Verdict::Unchecked(what) => (format!("a gateway cannot check {what}"), None),
+    };
+    v1::Promise {
+        gateway: facts.name.to_owned(),
+        kind: promise.kind().into(),
+        subject: promise.subject(facts.names),
+        state: verdict.state().into(),
+        evidence,
+        age_ms: age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+    }
+}

@@ -1,0 +1,229 @@
+//! What a gateway has to do for its clients, and whether it has been seen to. Pure.
+//!
+//! ```text
+//!   configuration, replicated state ──▶ `Promise::all` ──▶ `judge`, with the evidence ──▶ `Verdict`
+//!                                                                                           │
+//!                                             `Ledger`: findings, counts, the list ◀────────┘
+//! ```
+//!
+//! "All is well" means that there is no finding, and each promise without fresh evidence has one. So a fault that nobody has
+//! thought of shows as a promise that is not seen.
+
+mod judge;
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use dmux_api::states::{AnnouncementState, FindingKind, PromiseKind, PromiseState, Severity};
+use dmux_api::v1;
+use dmux_wire::GatewayId;
+
+pub(super) use self::ledger::Ledger;
+use super::clients::{Offer, Offers};
+use crate::actor::evidence::{Evidence, Sign};
+use crate::api::names::GatewayNames;
+use crate::disk::WriteTest;
+use crate::internal::path_checks::tunnels::Tunnel;
+use crate::model::{Destination, GroupAddress};
+use crate::problem::Problem;
+use crate::site::{AccessLan, SiteConfig};
+
+/// What is known about one gateway at one moment.
+pub(super) struct Facts<'a> {
+    /// The gateway as commands name it.
+    pub name: &'a str,
+    pub names: &'a GatewayNames,
+    pub site: &'a SiteConfig,
+    /// The severity of a failure: a warning while the gateway gets no clients.
+    pub outage: Severity,
+    pub evidence: &'a Evidence,
+    /// The switch has a finding that explains why nothing passes it.
+    pub is_switch_down: bool,
+    pub ports_down: Vec<u16>,
+    /// Without the cable to an agent.
+    pub next_hops: Vec<v1::NextHop>,
+    /// Whether IPv6 clients go on arriving when no IPv6 next hop answers.
+    pub keeps_ipv6_clients: bool,
+    /// The probed gateways of the own cluster, and those of them that count as unreachable.
+    pub probed: Vec<GatewayId>,
+    pub unreachable: Vec<GatewayId>,
+    pub offers: Offers,
+    /// Interval of the routers' keepalives.
+    pub keepalive: Duration,
+    /// The numbers of all routers, and of the members here.
+    pub routers: usize,
+    pub members: usize,
+    pub has_metalinks: bool,
+    pub queues: Queues,
+    pub announcement: AnnouncementState,
+    /// `None` if the gateway has none.
+    pub agent: Option<AgentState>,
+    pub disk: WriteTest,
+    /// The disk has a finding.
+    pub is_disk_failing: bool,
+}
+
+/// Whether nothing passes between the controller and its switch. That is then the only cause of all else.
+pub(super) fn is_cut_off(is_switch_down: bool, evidence: &Evidence) -> bool {
+    is_switch_down || evidence.cpu_port == Sign::Missing
+}
+
+/// The queues that give metalinks their priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Queues {
+    /// No metalink has been promised anything.
+    Unused,
+    /// The operator has set them up where the controller cannot see it.
+    Hidden,
+    /// The switch has not answered in time.
+    Unread,
+    /// They have a finding.
+    Faulty,
+    InOrder,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AgentState {
+    /// It has a finding.
+    Failing,
+    /// It has not finished its first checks.
+    Checking,
+    /// The age of its last report.
+    Reporting(Duration),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Promise<'a> {
+    /// Frames pass between the controller and the switch.
+    CpuPort,
+    Queues,
+    Uplink(&'a v1::NextHop),
+    Announcement(AnnouncementState),
+    /// The packets of clients arrive.
+    Entrance,
+    /// UDP passes between this switch and another gateway's.
+    Path(GatewayId),
+    Tunnel(Tunnel),
+    Protocol(Offer<Destination>),
+    Group(Offer<GroupAddress>),
+    /// The programs behind the members here answer. A kernel accepts connections for one that hangs.
+    Servers,
+    Lan(&'a AccessLan),
+    Agent(AgentState),
+    Disk,
+}
+
+impl<'a> Promise<'a> {
+    pub fn all(facts: &'a Facts<'_>) -> Vec<Self> {
+        let mut all = vec![Self::CpuPort, Self::Disk, Self::Entrance];
+        if facts.queues != Queues::Unused {
+            all.push(Self::Queues);
+        }
+        if facts.announcement != AnnouncementState::NotConfigured {
+            all.push(Self::Announcement(facts.announcement));
+        }
+        all.extend(facts.agent.map(Self::Agent));
+        all.extend(facts.next_hops.iter().map(Self::Uplink));
+        all.extend(facts.site.access_links.iter().map(Self::Lan));
+        all.extend(facts.probed.iter().copied().map(Self::Path));
+        all.extend(facts.evidence.tunnels.keys().copied().map(Self::Tunnel));
+        all.extend(facts.offers.protocols.iter().copied().map(Self::Protocol));
+        all.extend(facts.offers.groups.iter().copied().map(Self::Group));
+        if facts.members > 0 {
+            all.push(Self::Servers);
+        }
+        all
+    }
+
+    fn kind(self) -> PromiseKind {
+        match self {
+            Self::CpuPort => PromiseKind::CpuPort,
+            Self::Queues => PromiseKind::Queues,
+            Self::Uplink(_) => PromiseKind::Uplink,
+            Self::Announcement(_) => PromiseKind::Announcement,
+            Self::Entrance => PromiseKind::Entrance,
+            Self::Path(_) => PromiseKind::Path,
+            Self::Tunnel(_) => PromiseKind::Tunnel,
+            Self::Protocol(_) => PromiseKind::Protocol,
+            Self::Group(_) => PromiseKind::Group,
+            Self::Servers => PromiseKind::Servers,
+            Self::Lan(_) => PromiseKind::Lan,
+            Self::Agent(_) => PromiseKind::Agent,
+            Self::Disk => PromiseKind::Disk,
+        }
+    }
+
+    /// Which one of its kind it is.
+    fn subject(self, names: &GatewayNames) -> String {
+        match self {
+            Self::CpuPort
+            | Self::Queues
+            | Self::Announcement(_)
+            | Self::Entrance
+            | Self::Servers
+            | Self::Agent(_)
+            | Self::Disk => String::new(),
+            Self::Uplink(hop) if hop.ipv6 => format!("{} (IPv6)", hop.name),
+            Self::Uplink(hop) => hop.name.clone(),
+            Self::Path(to) => format!("to {}", names.name(to)),
+            Self::Tunnel(Tunnel { to, carries }) => format!("to {} ({carries})", names.name(to)),
+            Self::Protocol(Offer { service, .. }) if service == Destination::any(service.protocol) => {
+                service.protocol.to_string()
+            }
+            Self::Protocol(Offer { service, .. }) => format!("{} of provider {}", service.protocol, service.provider),
+            Self::Group(offer) => offer.service.to_string(),
+            Self::Lan(lan) => lan.name.clone(),
+        }
+    }
+
+    /// Whether its evidence has to come through the switch.
+    fn needs_switch(self) -> bool {
+        match self {
+            Self::Queues | Self::Uplink(_) | Self::Path(_) | Self::Tunnel(_) => true,
+            Self::Protocol(_) | Self::Group(_) | Self::Lan(_) => true,
+            Self::CpuPort | Self::Announcement(_) | Self::Entrance | Self::Servers | Self::Agent(_) | Self::Disk => {
+                false
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Verdict {
+    Working {
+        evidence: &'static str,
+        /// `None` for a state that holds at present.
+        age: Option<Duration>,
+    },
+    /// With its finding, unless another check has made one that knows more.
+    Failing(Option<Failure>),
+    /// With the age of the last evidence, which is too old.
+    NotSeen(Option<Duration>),
+    /// Nothing can be seen, because nothing passes the switch. That has a finding.
+    Hidden,
+    /// The text completes "not checked:".
+    Unchecked(&'static str),
+}
+
+impl Verdict {
+    fn state(&self) -> PromiseState {
+        match self {
+            Self::Working { .. } => PromiseState::Working,
+            Self::Failing(_) => PromiseState::Failing,
+            Self::NotSeen(_) | Self::Hidden => PromiseState::NotSeen,
+            Self::Unchecked(_) => PromiseState::Unchecked,
+        }
+    }
+}
+
+/// The finding of a promise.
+#[derive(Debug)]
+struct Failure {
+    severity: Severity,
+    kind: FindingKind,
+    /// The gateway whose name begins the cause, if that is not the own one.
+    of: Option<GatewayId>,
+    problem: Problem,
+}

@@ -1,0 +1,339 @@
+//! The things that can be broken, and the words by which a status names each.
+
+use std::fmt;
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+use toml::{Table, Value};
+
+use super::network::{GUIDE, Machine, Network};
+
+/// The site whose file is spoilt.
+const SPOILT_SITE: usize = 1;
+/// A wrong `data` is no fault that a repair of the file undoes: the node begins again without its votes.
+const IRREPARABLE_KEYS: [&str; 1] = ["data"];
+
+#[derive(Debug, Clone)]
+pub enum Fault {
+    /// The upstream router drops some packets.
+    Blocked(Block),
+    /// An interface of the upstream router is down.
+    LinkDown {
+        interface: &'static str,
+        machine: Machine,
+    },
+    Stopped(DaemonRef),
+    Frozen(DaemonRef),
+    /// A daemon runs with other arguments.
+    Options {
+        daemon: DaemonRef,
+        what: String,
+        right: Vec<String>,
+        wrong: Vec<String>,
+    },
+    /// A controller runs with another file.
+    Key {
+        what: String,
+        right: String,
+        wrong: String,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub struct DaemonRef {
+    index: usize,
+    name: String,
+    machine: Machine,
+}
+
+/// Packets of one row of the guide's table.
+#[derive(Debug, Clone)]
+pub struct Block {
+    from: &'static str,
+    to: &'static str,
+    protocol: &'static str,
+    ports: &'static str,
+    /// The responses are blocked, and not the row's own packets.
+    is_response: bool,
+}
+
+impl Block {
+    fn rule(&self) -> String {
+        let family = if self.to == "IPv6 prefix" || self.protocol == "ICMPv6" { "ip6" } else { "ip" };
+        let (source, destination, port) =
+            if self.is_response { ("daddr", "saddr", "sport") } else { ("saddr", "daddr", "dport") };
+        let number = match self.protocol {
+            "ICMP" => "1",
+            "ICMPv6" => "58",
+            "TCP" => "6",
+            "UDP" => "17",
+            other => other.strip_prefix("IP protocol ").expect("a known protocol"),
+        };
+
+        let mut rule = format!("meta l4proto {number}");
+        for (side, party) in [(source, self.from), (destination, self.to)] {
+            if party != "any" {
+                rule += &format!(" {family} {side} {}", addresses(party));
+            }
+        }
+        match self.ports {
+            "" => {}
+            "the group's" | "the server's" => rule += &format!(" th {port} 7"),
+            ports => rule += &format!(" th {port} {}", ports.replace('–', "-")),
+        }
+        rule + " drop"
+    }
+
+    fn names(&self) -> Vec<String> {
+        let words: &[&str] = match (self.from, self.to) {
+            // The protocol router has the members' address.
+            ("members", _) | (_, "members") => &["member 10.1.2.2", "(10.1.2.2:51700)"],
+            ("IPvN routers", _) | (_, "IPvN routers") => &["has no live router"],
+            ("site's router", _) | (_, "site's router") => &["BGP", "BFD"],
+            ("any", "anycast prefix") => &["has no live router", "has no members", "get no answer"],
+            ("any", "any") => &["next hop"],
+            _ if self.ports.is_empty() => return vec![format!("{} ", self.protocol)],
+            _ => return vec![self.ports.to_owned(), "cluster port".to_owned()],
+        };
+        words.iter().map(ToString::to_string).collect()
+    }
+}
+
+fn addresses(party: &str) -> &'static str {
+    match party {
+        "anycast prefix" => "198.51.100.0/24",
+        "IPv6 prefix" => "2001:db8::/64",
+        "gateways" => "{ 10.0.1.1, 10.0.2.1, 10.0.3.1 }",
+        "controllers" => "{ 10.0.1.10, 10.0.2.10, 10.0.3.10 }",
+        "site's router" => "{ 10.0.1.254, 10.0.2.254, 10.0.3.254 }",
+        "members" | "IPvN routers" => "10.1.2.2",
+        other => panic!("the guide's table has a new party: {other}"),
+    }
+}
+
+/// Each protocol and source of each row, in both directions.
+pub fn blocks() -> Vec<Fault> {
+    let table = GUIDE.lines().skip_while(|line| !line.starts_with("| to | from |")).skip(2);
+    let mut faults = Vec::new();
+    for row in table.take_while(|line| line.starts_with('|')) {
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        let ["", to, sources, protocols, ports, ..] = cells[..] else { panic!("{row}") };
+        for from in sources.split(", ") {
+            for protocol in protocols.split(", ") {
+                let block = Block { from, to, protocol, ports, is_response: false };
+                faults.push(Fault::Blocked(block.clone()));
+                // The table lists the responses of tunnels by themselves.
+                if !ports.is_empty() {
+                    faults.push(Fault::Blocked(Block { is_response: true, ..block }));
+                }
+            }
+        }
+    }
+    faults
+}
+
+fn daemons(network: &Network) -> Vec<DaemonRef> {
+    let touchable = network.daemons.iter().enumerate().filter(|(_, daemon)| daemon.may_be_touched());
+    touchable.map(|(index, daemon)| DaemonRef { index, name: daemon.name.clone(), machine: daemon.machine }).collect()
+}
+
+pub fn links_and_processes(network: &Network) -> Vec<Fault> {
+    let links = [("g1", Machine::Gateway(1)), ("g2", Machine::Gateway(2)), ("s2", Machine::Server)];
+    let mut faults: Vec<_> = links.map(|(interface, machine)| Fault::LinkDown { interface, machine }).into();
+    for daemon in daemons(network) {
+        faults.extend([Fault::Stopped(daemon.clone()), Fault::Frozen(daemon)]);
+    }
+    faults
+}
+
+/// Each option of each kind of daemon: missing, and with another value.
+pub fn wrong_options(network: &Network) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for daemon in daemons(network).into_iter().filter(|daemon| daemon.machine != Machine::Gateway(2)) {
+        let right = &network.daemons[daemon.index].arguments;
+        for (at, option) in right.iter().enumerate().filter(|(_, argument)| argument.starts_with("--")) {
+            let value = right.get(at + 1).filter(|next| !next.starts_with("--"));
+            let mut add = |what, wrong| {
+                faults.push(Fault::Options { daemon: daemon.clone(), what, right: right.clone(), wrong });
+            };
+
+            let mut without = right.clone();
+            without.drain(at..=at + usize::from(value.is_some()));
+            add(format!("lacks {option}"), without);
+
+            if let Some(value) = value {
+                let mut mistyped = right.clone();
+                mistyped[at + 1] = mistype(value);
+                add(format!("has {option} {}", mistyped[at + 1]), mistyped);
+            }
+        }
+    }
+    faults
+}
+
+/// The text with another last digit, or with a further letter if it has no digit.
+fn mistype(text: &str) -> String {
+    let Some(at) = text.rfind(|letter: char| letter.is_ascii_digit()) else { return format!("{text}x") };
+    let other = if &text[at..=at] == "5" { "6" } else { "5" };
+    [&text[..at], other, &text[at + 1..]].concat()
+}
+
+/// Each key of a controller's file with another value.
+pub fn wrong_keys(network: &Network) -> Vec<Fault> {
+    let right = fs::read_to_string(network.sites.path(SPOILT_SITE, "dmux/controller.toml")).unwrap();
+    let file = Value::Table(right.parse::<Table>().unwrap());
+    let mut faults = Vec::new();
+    for (key, value, spoilt) in spoilt_values(&file) {
+        let key = key.trim_start_matches('.');
+        if !IRREPARABLE_KEYS.contains(&key) {
+            let wrong = toml::to_string(&spoilt).unwrap();
+            faults.push(Fault::Key { what: format!("{key} is {value}"), right: right.clone(), wrong });
+        }
+    }
+    faults
+}
+
+/// For each plain value inside: its key, another value, and a copy of the whole that has that.
+fn spoilt_values(whole: &Value) -> Vec<(String, Value, Value)> {
+    let other = match whole {
+        Value::Table(table) => {
+            let mut all = Vec::new();
+            for (name, part) in table {
+                for (key, value, spoilt) in spoilt_values(part) {
+                    let mut copy = table.clone();
+                    copy.insert(name.clone(), spoilt);
+                    all.push((format!(".{name}{key}"), value, Value::Table(copy)));
+                }
+            }
+            return all;
+        }
+        Value::Array(array) => {
+            let mut all = Vec::new();
+            for (index, part) in array.iter().enumerate() {
+                for (key, value, spoilt) in spoilt_values(part) {
+                    let mut copy = array.clone();
+                    copy[index] = spoilt;
+                    all.push((format!("[{index}]{key}"), value, Value::Array(copy)));
+                }
+            }
+            return all;
+        }
+        Value::String(text) => Value::from(mistype(text)),
+        Value::Integer(number) => Value::from(number + 4),
+        Value::Boolean(is_set) => Value::from(!is_set),
+        other => panic!("no key has had a value like {other}"),
+    };
+    vec![(String::new(), other.clone(), other)]
+}
+
+fn names_of(machine: Machine) -> Vec<String> {
+    match machine {
+        // A gateway that has never joined the cluster is known only by its address.
+        Machine::Gateway(n) => vec![format!("g{n}:"), format!("of g{n}"), format!("10.0.{n}.10")],
+        Machine::Server => ["10.1.2.2", "has no live router", "has no members"].map(str::to_owned).into(),
+    }
+}
+
+fn nft(script: &str) {
+    dmux_lab::run(Command::new("nft").arg(script)).unwrap();
+}
+
+impl Fault {
+    /// A status names the fault if its findings have one of these texts.
+    pub fn names(&self) -> Vec<String> {
+        match self {
+            Self::Blocked(block) => block.names(),
+            Self::LinkDown { machine, .. } => names_of(*machine),
+            Self::Stopped(daemon) | Self::Frozen(daemon) | Self::Options { daemon, .. } => names_of(daemon.machine),
+            Self::Key { what, .. } if what.starts_with("site.next_hops.upstream.address") => {
+                vec!["next hop upstream".into()]
+            }
+            Self::Key { .. } => names_of(Machine::Gateway(SPOILT_SITE)),
+        }
+    }
+
+    /// If no gateway can see it: the words by which a status says that it has not checked this, or hints at it.
+    pub fn blind_spot(&self) -> Option<&'static str> {
+        match self {
+            Self::Blocked(Block { from: "any", to: "anycast prefix" | "IPv6 prefix", .. }) => {
+                Some("the routes and firewalls between clients and gateways")
+            }
+            // The default check of a UDP member has no question that a gateway could repeat.
+            Self::Blocked(Block { to: "members", protocol: "UDP", .. }) => Some("members that take no checks"),
+            // Nothing tells a gateway that a protocol should have a router, until it has had one.
+            Self::Stopped(daemon) | Self::Frozen(daemon) | Self::Options { daemon, .. }
+                if daemon.name == "the router" =>
+            {
+                Some("clients ask for protocol 41")
+            }
+            Self::Blocked(Block { from: "IPvN routers", .. } | Block { to: "IPvN routers", .. }) => {
+                Some("clients ask for protocol 41")
+            }
+            Self::Frozen(daemon) if daemon.name == "the server" => Some("the servers' programs"),
+            _ => None,
+        }
+    }
+
+    /// The daemons that it ends are left to [`Network::start`].
+    pub fn cause(&self, network: &mut Network) {
+        match self {
+            Self::Blocked(block) => {
+                let chain = |hook| format!("chain {hook} {{ type filter hook {hook} priority 0; {}; }};", block.rule());
+                nft(&format!("table inet sabotage {{ {} }}", ["forward", "input", "output"].map(chain).join(" ")));
+            }
+            Self::LinkDown { interface, .. } => network.set_link(interface, "down"),
+            Self::Stopped(daemon) => {
+                network.daemons[daemon.index].is_stopped = true;
+                network.daemons[daemon.index].process = None;
+            }
+            Self::Frozen(daemon) => {
+                network.start();
+                network.daemons[daemon.index].process.as_ref().unwrap().signal(Signal::STOP).unwrap();
+            }
+            Self::Options { daemon, wrong, .. } => set_arguments(network, daemon, wrong),
+            Self::Key { wrong, .. } => set_file(network, wrong),
+        }
+    }
+
+    pub fn repair(&self, network: &mut Network) {
+        match self {
+            Self::Blocked(_) => nft("delete table inet sabotage"),
+            Self::LinkDown { interface, .. } => network.set_link(interface, "up"),
+            Self::Stopped(daemon) => network.daemons[daemon.index].is_stopped = false,
+            Self::Frozen(daemon) => {
+                network.daemons[daemon.index].process.as_ref().unwrap().signal(Signal::CONT).unwrap();
+            }
+            Self::Options { daemon, right, .. } => set_arguments(network, daemon, right),
+            Self::Key { right, .. } => set_file(network, right),
+        }
+    }
+}
+
+fn set_arguments(network: &mut Network, daemon: &DaemonRef, arguments: &[String]) {
+    network.daemons[daemon.index].arguments = arguments.to_vec();
+    network.daemons[daemon.index].process = None;
+}
+
+fn set_file(network: &mut Network, text: &str) {
+    network.sites.edit(SPOILT_SITE, |_| text.to_owned());
+    let name = format!("the controller of g{SPOILT_SITE}");
+    network.daemons.iter_mut().find(|daemon| daemon.name == name).unwrap().process = None;
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Blocked(Block { from, to, protocol, ports, is_response }) => {
+                let ports = if ports.is_empty() { String::new() } else { format!(" ({ports})") };
+                let what = if *is_response { "gets no response" } else { "is blocked" };
+                write!(f, "{protocol}{ports} from {from} to {to} {what}")
+            }
+            Self::LinkDown { interface, .. } => write!(f, "the link to {interface} is down"),
+            Self::Stopped(daemon) => write!(f, "{} is stopped", daemon.name),
+            Self::Frozen(daemon) => write!(f, "{} is frozen", daemon.name),
+            Self::Options { daemon, what, .. } => write!(f, "{} {what}", daemon.name),
+            Self::Key { what, .. } => f.write_str(what),
+        }
+    }
+}
