@@ -11,8 +11,9 @@ use super::network::{GUIDE, Machine, Network};
 
 /// The site whose file is spoilt.
 const SPOILT_SITE: usize = 1;
-/// A wrong `data` is no fault that a repair of the file undoes: the node begins again without its votes.
-const IRREPARABLE_KEYS: [&str; 1] = ["data"];
+/// Keys and tables whose faults a repair of the file does not undo. With another `data`, the node begins again without its
+/// votes. A new cluster takes its addresses from `dmux`, so other values make another network.
+const IRREPARABLE_KEYS: [&str; 2] = ["data", "dmux"];
 
 #[derive(Debug, Clone)]
 pub enum Fault {
@@ -186,7 +187,7 @@ pub fn wrong_keys(network: &Network) -> Vec<Fault> {
     let mut faults = Vec::new();
     for (key, value, spoilt) in spoilt_values(&file) {
         let key = key.trim_start_matches('.');
-        if !IRREPARABLE_KEYS.contains(&key) {
+        if !IRREPARABLE_KEYS.contains(&key.split('.').next().unwrap()) {
             let wrong = toml::to_string(&spoilt).unwrap();
             faults.push(Fault::Key { what: format!("{key} is {value}"), right: right.clone(), wrong });
         }
