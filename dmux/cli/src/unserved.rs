@@ -39,9 +39,8 @@ fn sentence(finding: &Finding) -> String {
 /// Fails if a switch cannot carry out the settings of a group or protocol.
 pub(crate) async fn ensure_served(api: &ApiArgs, service: &str) -> anyhow::Result<()> {
     let Unserved { findings, is_incomplete } = ask(api).await;
-    let sentences: Vec<_> = findings.iter().filter(|finding| finding.service == service).map(sentence).collect();
-    if !sentences.is_empty() {
-        bail!("the change is stored, but it does not hold at every gateway:\n{}", sentences.join("\n"));
+    if let Some(finding) = findings.iter().find(|finding| finding.service == service) {
+        bail!("the change is stored, but it does not hold at every gateway: {}", sentence(finding));
     }
     if is_incomplete {
         print_warning("it is not confirmed that every gateway's switch can do this; see `dmux status`");
