@@ -1,5 +1,5 @@
 //! The release of dmux that a switch runs. Like the [port state](crate::port_state), it is a read-only extern: `extern_id`
-//! is 0, `entry` a [`Release`]. `dmux switch` provides it.
+//! is 0, `entry` a message with the version. `dmux switch` provides it.
 
 use prost::Message;
 
