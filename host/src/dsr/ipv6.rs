@@ -36,6 +36,8 @@ pub struct Joins {
     pub gateways: BTreeSet<Ipv4Addr>,
     /// Those of the gateways that grant no lease now, if the others can send from the group's address in their place.
     pub unresponsive: BTreeSet<Ipv4Addr>,
+    /// There are several gateways, each with an address of its own. A client resets its connection if the wrong one answers.
+    pub(crate) has_distinct_gateways: bool,
 }
 
 #[derive(Debug)]
@@ -106,7 +108,8 @@ impl Ipv6Interface {
         let mut restore = tokio::time::interval(RESTORE_EVERY);
         loop {
             let answer = |packet: &[u8]| {
-                let Some(own) = return_paths.of_answer(packet) else { return };
+                let may_guess = !self.joins.borrow().has_distinct_gateways;
+                let Some(own) = return_paths.of_answer(packet, may_guess) else { return };
                 // The gateway's controller may only be restarting, so its switch gets the answer in any case.
                 for gateway in [own].into_iter().chain(substitutes.get(&own).copied()) {
                     // A full buffer loses the packet, as a network would.
@@ -171,17 +174,40 @@ impl ReturnPaths {
         joins.unresponsive.difference(&heard).map(|dead| (*dead, substitute)).collect()
     }
 
-    /// For a forgotten client, the gateway of the last packet.
-    fn of_answer(&self, packet: &[u8]) -> Option<Ipv4Addr> {
+    /// For an unknown client, the guess is the gateway of the last packet. Without one, its answers wait for its next packet.
+    fn of_answer(&self, packet: &[u8], may_guess: bool) -> Option<Ipv4Addr> {
         let (header, payload) = Ipv6::parse(packet).ok().filter(|(header, _)| !header.dst.is_multicast())?;
-        let keys = [(header.dst, transport(&header, payload).1.map(|[_, port]| port)), (Ipv6Addr::UNSPECIFIED, None)];
-        keys.iter().find_map(|key| self.generations.iter().find_map(|paths| paths.get(key)).copied())
+        let client_port = transport(&header, payload).1.map(|[_, port]| port);
+        match self.get((header.dst, client_port)) {
+            None if may_guess => self.get((Ipv6Addr::UNSPECIFIED, None)),
+            known => known,
+        }
+    }
+
+    fn get(&self, key: (Ipv6Addr, Option<u16>)) -> Option<Ipv4Addr> {
+        self.generations.iter().find_map(|paths| paths.get(&key)).copied()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_gateway_of_an_unknown_client_is_guessed_only_if_that_is_harmless() {
+        let gateway = Ipv4Addr::new(10, 0, 1, 1);
+        let client: Ipv6Addr = "2001:db8::9".parse().unwrap();
+        let mut answer = Vec::new();
+        Ipv6::new(Ipv6Addr::LOCALHOST, client, ICMPV6).emit(0, &mut answer).unwrap();
+        let mut paths = ReturnPaths::default();
+
+        paths.learn("2001:db8::8".parse().unwrap(), None, gateway);
+        assert_eq!(paths.of_answer(&answer, true), Some(gateway));
+        assert_eq!(paths.of_answer(&answer, false), None);
+
+        paths.learn(client, None, gateway);
+        assert_eq!(paths.of_answer(&answer, false), Some(gateway));
+    }
 
     #[test]
     fn only_a_gateway_that_is_unresponsive_and_sends_nothing_gets_a_substitute() {

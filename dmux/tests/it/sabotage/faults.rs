@@ -120,7 +120,8 @@ pub fn blocks() -> Vec<Fault> {
     for row in table.take_while(|line| line.starts_with('|')) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         let ["", to, sources, protocols, ports, ..] = cells[..] else { panic!("{row}") };
-        for from in sources.split(", ") {
+        // A gateway cannot tell whether only the answers to its checks are blocked, or those to clients, and assumes the worse.
+        for from in sources.split(", ").filter(|from| *from != "anycast prefix") {
             for protocol in protocols.split(", ") {
                 let block = Block { from, to, protocol, ports, is_response: false };
                 faults.push(Fault::Blocked(block.clone()));

@@ -144,8 +144,9 @@ fn routers_and_groups_work_with_the_listed_ports_and_behind_gro() {
 
         let errors = run(server.command("nstat"), dir, &words("-asz TcpInCsumErrors"));
         assert_eq!(errors.split_whitespace().nth(2), Some("0"), "{errors}");
-        let status = sites.read(0, &["status"]);
-        assert!(!status.contains("[port]") && !status.contains("[member-failing]"), "{status}");
+        // It waits until the checks of the new member have passed the firewall, too.
+        let status = sites.read(0, &["status", "--wait"]);
+        assert!(status.starts_with("all is well"), "{status}");
     });
 }
 

@@ -235,6 +235,9 @@ impl NearestGateways {
         if !is_anycast {
             core.idle_beside = u32::try_from(registrations.len().saturating_sub(1)).ok();
         }
+        if let Some(host) = &self.host {
+            host.joins.send_modify(|joins| joins.has_distinct_gateways = !is_anycast && registrations.len() > 1);
+        }
         let joins = if is_anycast { self.host.as_ref().map(|host| host.joins.clone()) } else { None };
         Ok(Nearest {
             joins,
