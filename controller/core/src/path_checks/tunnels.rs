@@ -82,6 +82,15 @@ struct Checked {
     liveness: Liveness,
 }
 
+impl Checked {
+    fn delivery(&self, now: Duration) -> Delivery {
+        if self.liveness.verdict(now) == Verdict::Dead {
+            return Delivery::Failing;
+        }
+        self.answered_at.map_or(Delivery::Awaited, Delivery::AnsweredAt)
+    }
+}
+
 #[derive(Debug)]
 pub struct TunnelChecks {
     tunnels: BTreeMap<Tunnel, Checked>,
@@ -146,14 +155,7 @@ impl TunnelChecks {
     }
 
     pub fn deliveries(&self, now: Duration) -> impl Iterator<Item = (Tunnel, Delivery)> {
-        self.tunnels.iter().map(move |(tunnel, checked)| {
-            let delivery = match checked.answered_at {
-                _ if checked.liveness.verdict(now) == Verdict::Dead => Delivery::Failing,
-                Some(at) => Delivery::AnsweredAt(at),
-                None => Delivery::Awaited,
-            };
-            (*tunnel, delivery)
-        })
+        self.tunnels.iter().map(move |(tunnel, checked)| (*tunnel, checked.delivery(now)))
     }
 }
 

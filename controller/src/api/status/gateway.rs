@@ -205,13 +205,16 @@ impl DmuxService {
 
     /// `problems` is `None` if the switch has not answered.
     fn queues(&self, problems: Option<&[Problem]>) -> Queues {
-        match problems {
-            Some([_, ..]) => Queues::Faulty,
-            _ if !priorities::are_promised(self) => Queues::Unused,
-            _ if self.current.borrow().routing.has_priority_queues => Queues::Hidden,
-            Some([]) => Queues::InOrder,
-            None => Queues::Unread,
+        if problems.is_some_and(|problems| !problems.is_empty()) {
+            return Queues::Faulty;
         }
+        if !priorities::are_promised(self) {
+            return Queues::Unused;
+        }
+        if self.current.borrow().routing.has_priority_queues {
+            return Queues::Hidden;
+        }
+        if problems.is_some() { Queues::InOrder } else { Queues::Unread }
     }
 
     fn programs(&self, gateway: &str, switch: &SwitchReport) -> Vec<v1::Program> {
