@@ -1,15 +1,14 @@
 //! Breaks one thing at a time in a network with real clients, and compares `dmux status` with what the clients get.
 //!
-//! The faults are generated (`faults`): from the table of firewall rules in docs/guide/sites.md, from the keys of a
-//! controller's file, and from the daemons' options. So they include some that no check was written for.
+//! Each kind of gateway has a module with its [`Setup`] and its faults. The faults are generated from the guides, the files
+//! and the daemons' options, so they include some that no check was written for.
 
-mod faults;
-mod network;
+mod by_hand;
+mod mistakes;
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use self::faults::Fault;
-use self::network::{Network, Status};
 use crate::support::PATIENCE;
 use crate::support::namespace::inside;
 
@@ -20,6 +19,68 @@ const HARMLESS_AFTER: Duration = Duration::from_secs(20);
 /// Time in which the findings of a start end. They name gateways, too.
 const SETTLES_WITHIN: Duration = Duration::from_secs(12);
 const PAUSE: Duration = Duration::from_secs(2);
+
+/// A network that is set up by its guide, with real clients.
+trait Setup {
+    type Fault: Breakage<Self>;
+
+    /// Starts the daemons that have no process, or whose process has ended, as their units would.
+    fn start(&mut self);
+
+    /// Ends all daemons, and deletes what they have stored.
+    fn wipe(&mut self);
+
+    /// Repeats the guide's steps that a fault may have stopped, such as the creation of groups.
+    fn complete(&self);
+
+    /// Lifts the penalties that a series of faults causes.
+    fn forgive(&self) {}
+
+    /// The kinds of client of which at least one gets no answer.
+    fn failing_clients(&self) -> Vec<&'static str>;
+
+    fn status(&self) -> Status;
+}
+
+/// One broken thing.
+trait Breakage<S: ?Sized>: Display {
+    /// The daemons that it ends are left to [`Setup::start`].
+    fn cause(&self, setup: &mut S);
+
+    fn repair(&self, setup: &mut S);
+
+    /// A status names the fault if its findings have one of these texts.
+    fn names(&self) -> Vec<String>;
+
+    /// If no gateway can see it: the words by which a status says that it has not checked this.
+    fn blind_spot(&self) -> Option<&'static str>;
+}
+
+#[derive(Debug)]
+struct Status {
+    code: Option<i32>,
+    text: String,
+}
+
+impl Status {
+    fn is_well(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    fn is_critical(&self) -> bool {
+        self.code == Some(2)
+    }
+
+    /// Without the summary, which names gateways, too.
+    fn findings(&self) -> &str {
+        self.text.split("\ncontrollers  ").next().unwrap()
+    }
+
+    /// The verdict and the worst finding.
+    fn brief(&self) -> String {
+        self.findings().lines().filter(|line| !line.is_empty()).take(2).collect::<Vec<_>>().join("; ")
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Moment {
@@ -35,12 +96,12 @@ struct Observation {
 }
 
 impl Observation {
-    fn of(network: &Network) -> Self {
+    fn of(network: &impl Setup) -> Self {
         Self { failing_clients: network.failing_clients(), status: network.status() }
     }
 
     /// `elapsed`: the age of the fault.
-    fn is_right_about(&self, fault: &Fault, elapsed: Duration) -> bool {
+    fn is_right_about<S>(&self, fault: &impl Breakage<S>, elapsed: Duration) -> bool {
         if self.failing_clients.is_empty() {
             return elapsed >= HARMLESS_AFTER && !self.status.is_critical();
         }
@@ -53,10 +114,10 @@ impl Observation {
 }
 
 /// Returns the last observation, and whether it is right.
-fn watch(network: &Network, fault: &Fault) -> (Observation, bool) {
+fn watch<S: Setup>(network: &S, fault: &S::Fault) -> (Observation, bool) {
     let began = Instant::now();
     loop {
-        network.create_services();
+        network.complete();
         let elapsed = began.elapsed();
         if elapsed < SETTLES_WITHIN {
             std::thread::sleep(PAUSE);
@@ -73,11 +134,11 @@ fn watch(network: &Network, fault: &Fault) -> (Observation, bool) {
 }
 
 /// Waits until all clients are served, and all is well. A gateway that has failed often holds its prefixes back for a minute.
-fn recover(network: &Network) -> Result<(), Observation> {
+fn recover(network: &impl Setup) -> Result<(), Observation> {
     let began = Instant::now();
     loop {
-        network.create_services();
-        network.forgive_router();
+        network.complete();
+        network.forgive();
         let observation = Observation::of(network);
         if observation.failing_clients.is_empty() && observation.status.is_well() {
             return Ok(());
@@ -89,9 +150,9 @@ fn recover(network: &Network) -> Result<(), Observation> {
     }
 }
 
-fn sabotage(moment: Moment, faults_of: impl FnOnce(&Network) -> Vec<Fault>) {
+fn sabotage<S: Setup>(set_up: fn() -> S, moment: Moment, faults_of: impl FnOnce(&S) -> Vec<S::Fault>) {
     inside(|| {
-        let mut network = Network::new();
+        let mut network = set_up();
         let faults = faults_of(&network);
         assert!(!faults.is_empty());
         if moment == Moment::Later {
@@ -130,49 +191,24 @@ fn sabotage(moment: Moment, faults_of: impl FnOnce(&Network) -> Vec<Fault>) {
     });
 }
 
-#[test]
-#[ignore = "needs nft and bird"]
-fn a_blocked_tunnel_for_ipv6_is_named() {
-    sabotage(Moment::Later, |_| {
-        let mut blocks = faults::blocks();
-        blocks.retain(|fault| fault.to_string() == "IP protocol 41 from gateways to gateways is blocked");
-        blocks
-    });
-}
-
-#[test]
-#[ignore = "needs nft and bird"]
-fn an_upstream_router_that_has_never_answered_is_named() {
-    sabotage(Moment::BeforeTheFirstStart, |network| {
-        let mut keys = faults::wrong_keys(network);
-        keys.retain(|fault| fault.to_string().starts_with("site.next_hops.upstream.address is"));
-        keys
-    });
-}
-
+/// Two tests for each list of faults. `$needs` is the text of their `ignore`.
 macro_rules! at_both_moments {
-    ($($name:ident: $faults:expr,)+) => {$(
+    ($set_up:expr, $needs:literal, $($name:ident: $faults:expr,)+) => {$(
         mod $name {
             use super::*;
 
             #[test]
-            #[ignore = "long, needs nft and bird"]
+            #[ignore = $needs]
             fn before_the_first_start() {
-                sabotage(Moment::BeforeTheFirstStart, $faults);
+                sabotage($set_up, Moment::BeforeTheFirstStart, $faults);
             }
 
             #[test]
-            #[ignore = "long, needs nft and bird"]
+            #[ignore = $needs]
             fn later() {
-                sabotage(Moment::Later, $faults);
+                sabotage($set_up, Moment::Later, $faults);
             }
         }
     )+};
 }
-
-at_both_moments! {
-    blocked_packets: |_| faults::blocks(),
-    links_and_processes: faults::links_and_processes,
-    wrong_options: faults::wrong_options,
-    wrong_keys: faults::wrong_keys,
-}
+use at_both_moments;

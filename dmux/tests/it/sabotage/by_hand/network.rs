@@ -7,12 +7,14 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
+use super::faults::Fault;
+use crate::sabotage::{Setup, Status};
 use crate::support::bgp::{ROUTER_AS, SITE_AS};
 use crate::support::namespace::ip;
 use crate::support::sites::{ALL, CONTROLLER, GROUP, SERVER, Sites};
 use crate::support::{DMUX, Process};
 
-pub const GUIDE: &str = include_str!("../../../../docs/guide/sites.md");
+pub const GUIDE: &str = include_str!("../../../../../docs/guide/sites.md");
 const GROUP_OVER_IPV6: &str = "[2001:db8::20]:7";
 const SERVICES: [&str; 3] = [
     "prefix create 2001:db8::/48",
@@ -45,32 +47,6 @@ pub struct Daemon {
 impl Daemon {
     pub fn may_be_touched(&self) -> bool {
         self.machine != Machine::Gateway(UNTOUCHED_SITE)
-    }
-}
-
-#[derive(Debug)]
-pub struct Status {
-    code: Option<i32>,
-    pub text: String,
-}
-
-impl Status {
-    pub fn is_well(&self) -> bool {
-        self.code == Some(0)
-    }
-
-    pub fn is_critical(&self) -> bool {
-        self.code == Some(2)
-    }
-
-    /// Without the summary, which names gateways, too.
-    pub fn findings(&self) -> &str {
-        self.text.split("\ncontrollers  ").next().unwrap()
-    }
-
-    /// The verdict and the worst finding.
-    pub fn brief(&self) -> String {
-        self.findings().lines().filter(|line| !line.is_empty()).take(2).collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -120,8 +96,19 @@ impl Network {
         Self { daemons, _bird, sites }
     }
 
-    /// Starts the daemons that have no process, or whose process has ended, as their units would.
-    pub fn start(&mut self) {
+    pub fn set_link(&self, interface: &str, state: &str) {
+        ip(&format!("link set {interface} {state}"));
+        if state == "up" {
+            // The kernel has dropped it.
+            ip(&format!("address replace fe80::1/64 dev {interface} nodad"));
+        }
+    }
+}
+
+impl Setup for Network {
+    type Fault = Fault;
+
+    fn start(&mut self) {
         for daemon in &mut self.daemons {
             let is_running = daemon.process.as_mut().is_some_and(|process| process.check().is_ok());
             if is_running || daemon.is_stopped {
@@ -137,8 +124,7 @@ impl Network {
         }
     }
 
-    /// Ends all daemons, and deletes the cluster.
-    pub fn wipe(&mut self) {
+    fn wipe(&mut self) {
         for daemon in &mut self.daemons {
             daemon.process = None;
         }
@@ -149,7 +135,7 @@ impl Network {
     }
 
     /// Fails without a quorum, which the status then has to report.
-    pub fn create_services(&self) {
+    fn complete(&self) {
         if self.sites.output(UNTOUCHED_SITE, "get groups").1.contains("udp") {
             return;
         }
@@ -161,25 +147,16 @@ impl Network {
     }
 
     /// One fault after the other makes the router count as flapping. The command fails if it has no penalty.
-    pub fn forgive_router(&self) {
+    fn forgive(&self) {
         self.sites.output(UNTOUCHED_SITE, "router clear-penalty 10.1.2.2:51700");
     }
 
-    pub fn set_link(&self, interface: &str, state: &str) {
-        ip(&format!("link set {interface} {state}"));
-        if state == "up" {
-            // The kernel has dropped it.
-            ip(&format!("address replace fe80::1/64 dev {interface} nodad"));
-        }
-    }
-
-    pub fn status(&self) -> Status {
+    fn status(&self) -> Status {
         let (code, text) = self.sites.output(UNTOUCHED_SITE, "status");
         Status { code, text }
     }
 
-    /// The kinds of client of which at least one gets no answer.
-    pub fn failing_clients(&self) -> Vec<&'static str> {
+    fn failing_clients(&self) -> Vec<&'static str> {
         let flows = |visit: fn(SocketAddr) -> std::io::Result<()>, to: &str| {
             let to = to.parse().unwrap();
             let all = move || (0..FLOWS).all(|_| visit(to).is_ok());

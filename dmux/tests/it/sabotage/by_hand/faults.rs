@@ -8,6 +8,8 @@ use rustix::process::Signal;
 use toml::{Table, Value};
 
 use super::network::{GUIDE, Machine, Network};
+use crate::sabotage::mistakes::{mistype, spoilt_values};
+use crate::sabotage::{Breakage, Setup};
 
 /// The site whose file is spoilt.
 const SPOILT_SITE: usize = 1;
@@ -174,13 +176,6 @@ pub fn wrong_options(network: &Network) -> Vec<Fault> {
     faults
 }
 
-/// The text with another last digit, or with a further letter if it has no digit.
-fn mistype(text: &str) -> String {
-    let Some(at) = text.rfind(|letter: char| letter.is_ascii_digit()) else { return format!("{text}x") };
-    let other = if &text[at..=at] == "5" { "6" } else { "5" };
-    [&text[..at], other, &text[at + 1..]].concat()
-}
-
 /// Each key of a controller's file with another value.
 pub fn wrong_keys(network: &Network) -> Vec<Fault> {
     let right = fs::read_to_string(network.sites.path(SPOILT_SITE, "dmux/controller.toml")).unwrap();
@@ -196,39 +191,6 @@ pub fn wrong_keys(network: &Network) -> Vec<Fault> {
     faults
 }
 
-/// For each plain value inside: its key, another value, and a copy of the whole that has that.
-fn spoilt_values(whole: &Value) -> Vec<(String, Value, Value)> {
-    let other = match whole {
-        Value::Table(table) => {
-            let mut all = Vec::new();
-            for (name, part) in table {
-                for (key, value, spoilt) in spoilt_values(part) {
-                    let mut copy = table.clone();
-                    copy.insert(name.clone(), spoilt);
-                    all.push((format!(".{name}{key}"), value, Value::Table(copy)));
-                }
-            }
-            return all;
-        }
-        Value::Array(array) => {
-            let mut all = Vec::new();
-            for (index, part) in array.iter().enumerate() {
-                for (key, value, spoilt) in spoilt_values(part) {
-                    let mut copy = array.clone();
-                    copy[index] = spoilt;
-                    all.push((format!("[{index}]{key}"), value, Value::Array(copy)));
-                }
-            }
-            return all;
-        }
-        Value::String(text) => Value::from(mistype(text)),
-        Value::Integer(number) => Value::from(number + 4),
-        Value::Boolean(is_set) => Value::from(!is_set),
-        other => panic!("no key has had a value like {other}"),
-    };
-    vec![(String::new(), other.clone(), other)]
-}
-
 fn names_of(machine: Machine) -> Vec<String> {
     match machine {
         // A gateway that has never joined the cluster is known only by its address.
@@ -241,9 +203,8 @@ fn nft(script: &str) {
     dmux_lab::run(Command::new("nft").arg(script)).unwrap();
 }
 
-impl Fault {
-    /// A status names the fault if its findings have one of these texts.
-    pub fn names(&self) -> Vec<String> {
+impl Breakage<Network> for Fault {
+    fn names(&self) -> Vec<String> {
         match self {
             Self::Blocked(block) => block.names(),
             Self::LinkDown { machine, .. } => names_of(*machine),
@@ -255,8 +216,7 @@ impl Fault {
         }
     }
 
-    /// If no gateway can see it: the words by which a status says that it has not checked this, or hints at it.
-    pub fn blind_spot(&self) -> Option<&'static str> {
+    fn blind_spot(&self) -> Option<&'static str> {
         match self {
             Self::Blocked(Block { from: "any", to: "anycast prefix" | "IPv6 prefix", .. }) => {
                 Some("the routes and firewalls between clients and gateways")
@@ -277,8 +237,7 @@ impl Fault {
         }
     }
 
-    /// The daemons that it ends are left to [`Network::start`].
-    pub fn cause(&self, network: &mut Network) {
+    fn cause(&self, network: &mut Network) {
         match self {
             Self::Blocked(block) => {
                 let chain = |hook| format!("chain {hook} {{ type filter hook {hook} priority 0; {}; }};", block.rule());
@@ -298,7 +257,7 @@ impl Fault {
         }
     }
 
-    pub fn repair(&self, network: &mut Network) {
+    fn repair(&self, network: &mut Network) {
         match self {
             Self::Blocked(_) => nft("delete table inet sabotage"),
             Self::LinkDown { interface, .. } => network.set_link(interface, "up"),

@@ -1,0 +1,35 @@
+//! Gateways that are set up by hand.
+
+mod faults;
+mod network;
+
+use self::network::Network;
+use super::{Moment, at_both_moments, sabotage};
+
+#[test]
+#[ignore = "needs nft and bird"]
+fn a_blocked_tunnel_for_ipv6_is_named() {
+    sabotage(Network::new, Moment::Later, |_| {
+        let mut blocks = faults::blocks();
+        blocks.retain(|fault| fault.to_string() == "IP protocol 41 from gateways to gateways is blocked");
+        blocks
+    });
+}
+
+#[test]
+#[ignore = "needs nft and bird"]
+fn an_upstream_router_that_has_never_answered_is_named() {
+    sabotage(Network::new, Moment::BeforeTheFirstStart, |network| {
+        let mut keys = faults::wrong_keys(network);
+        keys.retain(|fault| fault.to_string().starts_with("site.next_hops.upstream.address is"));
+        keys
+    });
+}
+
+at_both_moments! {
+    Network::new, "long, needs nft and bird",
+    blocked_packets: |_| faults::blocks(),
+    links_and_processes: faults::links_and_processes,
+    wrong_options: faults::wrong_options,
+    wrong_keys: faults::wrong_keys,
+}
