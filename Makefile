@@ -1,6 +1,6 @@
 # Shortcuts for developers. CONTRIBUTING.md says what each target needs.
 
-.PHONY: help lab test check test-long test-bmv2 test-machines run-tests bench deb commands p4 fuzz conformance compat clean
+.PHONY: help lab test check test-long test-bmv2 test-machines run-tests bench book deb commands p4 fuzz conformance compat clean
 
 help:
 	@echo 'make lab    three gateways, three routers and two clients on this machine'
@@ -11,6 +11,7 @@ help:
 	@echo 'make test-machines  the package and the guides in Debian guests, with two kernels (needs root, QEMU 8 and cargo-deb)'
 	@echo 'make bench  benchmarks, beside the peers that docs/benchmarks.md lists; fills that page'
 	@echo '            MAPS=DIR: also evaluate path lengths, anycast groups and network coordinates on the Rocketfuel maps in DIR'
+	@echo 'make book   the manual as a site in target/book/ (needs mdBook 0.5, or micromamba to install it)'
 	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
@@ -40,6 +41,9 @@ bench:
 	cargo build --release --workspace --bin dmux --bin dmux-bench
 	$(BENCH) $(ARGS)
 	if [ -n "$(MAPS)" ]; then for what in stretch anycast rocketfuel; do $(BENCH) $$what "$(MAPS)" || exit 1; done; fi
+
+book:
+	@python3 deploy/book $(ARGS)
 
 deb:
 	cargo build --release --bin dmux

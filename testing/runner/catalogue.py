@@ -13,6 +13,11 @@ from tools import BMV2, PYTHON, ROOT
 CORE_PROFILE = ["--pipeline", "bmv2-configs/gateway-core"]
 
 
+def mdbook_or_installer() -> str:
+    """The program that `make book` needs. It installs mdBook with micromamba if mdBook is missing."""
+    return "micromamba" if tools.missing(["mdbook"]) else "mdbook"
+
+
 def ptf(name: str, dmux: Path, options: Sequence[str], needs: Sequence[str] = ()) -> Step:
     command: list[str | Path] = [PYTHON, "ptf-tests/run.py", "--dmux", dmux, *options]
     return Step(name, command, plain, needs=needs, prepare=tools.install_ptf)
@@ -111,6 +116,8 @@ def lints() -> list[Step]:
         Step("rustdoc", rustdoc, environment={"RUSTDOCFLAGS": "-D warnings", **rust.clippy_environment()}),
         Step("dependencies", ["cargo", "deny", "--locked", "check", "licenses", "bans"], needs=["cargo-deny"]),
         Step("workflows", ["actionlint", *sorted(ROOT.glob(".github/workflows/*.yml"))], needs=["actionlint"]),
+        Step("book, its script", [sys.executable, "deploy/book/test_book.py"]),
+        Step("book", [sys.executable, "deploy/book"], needs=[mdbook_or_installer()]),
     ]
     return [replace(step, is_computing=True) for step in steps]
 
