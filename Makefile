@@ -12,7 +12,7 @@ help:
 	@echo 'make bench  benchmarks, beside the peers that docs/benchmarks.md lists; fills that page'
 	@echo '            MAPS=DIR: also evaluate path lengths, anycast groups and network coordinates on the Rocketfuel maps in DIR'
 	@echo 'make book   the manual as a site in target/book/ (needs mdBook 0.5, or micromamba to install it)'
-	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb: cargo install cargo-deb)'
+	@echo 'make deb    a Debian package in target/debian/ (needs cargo-deb, and what make book needs)'
 	@echo 'make conformance  compare the embedded switch with BMv2 (needs simple_switch_grpc on PATH)'
 	@echo 'make compat  check that programs for all releases still compile (needs Python 3.11 and the git history)'
 	@echo 'make fuzz   ten minutes of each fuzzer: of the embedded switch, of the encryption, of multicast and of i3'
@@ -46,6 +46,7 @@ book:
 	@python3 deploy/book $(ARGS)
 
 deb:
+	python3 deploy/book --out "$${CARGO_TARGET_DIR:-target}/release/book"
 	cargo build --release --bin dmux
 	rm -rf "$${CARGO_TARGET_DIR:-target}/release/manual"
 	cargo run --quiet --release --bin dmux -- manual --out "$${CARGO_TARGET_DIR:-target}/release/manual"

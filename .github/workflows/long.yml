@@ -21,6 +21,7 @@ jobs:
         with:
           # `make compat` reads the releases from the history.
           fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
       - name: Tools of a developer's machine
         run: |
           git config --global --add safe.directory "$PWD"

@@ -138,6 +138,7 @@ CHECKS = [
     ("the switch's unit starts while an interface is missing", LATE, r"\A\Z"),
     ("systemd has nothing to say against the units", "systemd-analyze verify /usr/lib/systemd/system/dmux-*", r"\A\Z"),
     ("there is a manual page", "man dmux-site-new", "--interface"),
+    ("the manual is there as a site", "cat /usr/share/doc/dmux/html/docs/guide/start.html", "dmux join"),
     ("bash completes options", COMPLETION, "^--interface$"),
     ("the user has no shell", "getent passwd dmux", "nologin$"),
     ("only root writes the configuration", "stat --format '%U %a' /etc/dmux", "^root 755$"),
@@ -155,6 +156,7 @@ def package(dmux, folder):
     release.mkdir()
     (release / "dmux").symlink_to(dmux)
     subprocess.run([dmux, "manual", "--out", release / "manual"], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([sys.executable, ROOT / "deploy" / "book", "--out", release / "book"], check=True)
     # The fastest compression, with the system's xz, because an unoptimised cargo-deb compresses slowly.
     command = ["cargo", "deb", "--no-build", "--strip", "-p", "dmux", "--fast", "--compress-system", "--output", folder]
     subprocess.run(command, cwd=ROOT, env={**os.environ, "CARGO_TARGET_DIR": str(folder)}, check=True)

@@ -51,11 +51,11 @@ def with_root_or_programs(dmux: Path) -> list[Step]:
 def long_steps(dmux: Path) -> list[Step]:
     """The steps of `make test-long`, without those on BMv2."""
     package: list[str | Path] = [sys.executable, "deploy/packaging/test.py", "--dmux", dmux]
-    guests_need = ["root", "cargo-deb", "debootstrap", "qemu-system-x86_64"]
+    needs = ["root", "cargo-deb", mdbook_or_installer(), "debootstrap"]
     return [
-        Step("package", package, plain, needs=["root", "cargo-deb", "debootstrap", "systemd-nspawn"]),
+        Step("package", package, plain, needs=[*needs, "systemd-nspawn"]),
         Step("compatibility", [sys.executable, "testing/compat/check.py"]),
-        Step("guests", [sys.executable, "testing/machines"], plain, needs=guests_need),
+        Step("guests", [sys.executable, "testing/machines"], plain, needs=[*needs, "qemu-system-x86_64"]),
     ]
 
 
