@@ -236,7 +236,7 @@ fn echo(program: &UdpSocket) -> Duration {
     sent.elapsed()
 }
 
-/// Sends echoes beside a flood of twice the line's rate. Prints the figures of docs/evaluation.md.
+/// Sends echoes beside a flood of twice the line's rate, and prints their round-trip times.
 fn echoes_beside(name: &str, program: &UdpSocket, flooder: &UdpSocket, sink: &UdpSocket) {
     let is_over = AtomicBool::new(false);
     let began = Instant::now();
