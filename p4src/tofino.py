@@ -24,6 +24,36 @@ DESCRIBED = re.compile(OBJECT.pattern + r"\n(?:    (?!doc ).*\n)*(    doc \{\n(?
 # Resources per stage of Tofino 1.
 STAGE = {"logical tables": 16, "SRAM blocks": 80, "TCAM blocks": 24, "hash bits": 416}
 
+# The text before each of the two tables of resources.md.
+BEFORE_STAGES = """\
+# Tofino 1 resources of the gateway
+
+This page shows how much of the chip dmux's P4 program uses, so that you can tell where a larger table or a further
+feature still fits. `make p4` writes it from p4c's report; do not edit it.
+[Fitting the chip](../p4src/README.md#fitting-the-chip) says what to try when a change does not fit.
+
+A packet passes the chip's 12 stages in order. Each stage has its own resources, which ingress and egress share:
+
+- **Logical tables** are the stage's places for tables. Conditions and assignments between the program's tables take such
+  places, too.
+- **SRAM blocks** hold exact-match entries, the parameters of actions, counters, meters and registers.
+- **TCAM blocks** hold ternary and longest-prefix entries.
+- **Hash bits** are the output of the stage's hash units, by which exact-match tables find their entries.
+
+## By stage
+
+The last row is what each stage has. A stage that uses all of one resource takes no further table that needs it.
+
+"""
+BEFORE_TABLES = """
+## By table
+
+The rows are the tables, counters, meters and registers of the P4Info, with the stages that they occupy. The largest users
+of SRAM come first. The row "between tables" has everything that the P4Info does not name, such as conditions and
+assignments. `p4src/arch/tna/sizes.p4` sets the sizes of the tables.
+
+"""
+
 
 def same_ids(text: str, model: str) -> str:
     """Replaces the objects' ids by those of the same kind and name in `model`, because the Tofino backend ignores `@id` on
@@ -67,9 +97,9 @@ def resources(stages: list, tables: set[str]) -> str:
             where[owner(name, tables)].add(number)
     head = "| {} | " + " | ".join(STAGE) + " |\n| --- |" + " ---: |" * len(STAGE) + "\n"
     row = lambda name, used: f"| {name} | " + " | ".join(str(used[kind]) for kind in STAGE) + " |\n"
-    lines = ["# Tofino 1 resources of the gateway\n\nWritten by `make p4`.\n\n", head.format("stage")]
+    lines = [BEFORE_STAGES, head.format("stage")]
     lines += [row(number, by_stage[number]) for number in sorted(by_stage)]
-    lines += [row("available", STAGE), "\n", head.format("table (stages)")]
+    lines += [row("available", STAGE), BEFORE_TABLES, head.format("table (stages)")]
     for name in sorted(by_table, key=lambda name: -by_table[name]["SRAM blocks"]):
         stages_of = sorted(where[name])
         span = f"{stages_of[0]}–{stages_of[-1]}" if len(stages_of) > 1 else str(stages_of[0])
