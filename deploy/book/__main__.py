@@ -44,8 +44,9 @@ def find_or_install_mdbook() -> Path:
 
 
 def build(site: Path) -> None:
-    # mdBook empties the directory.
-    if site.exists() and any(site.iterdir()) and not (site / ".nojekyll").exists():
+    # mdBook empties the directory. It writes .nojekyll into each site.
+    is_ours = (site.name == "book" and site.is_relative_to(TARGET.resolve())) or (site / ".nojekyll").exists()
+    if not is_ours and site.exists() and any(site.iterdir()):
         raise BookError(f"{site} has other files than an earlier site; name an empty directory")
 
     mdbook = find_or_install_mdbook()
