@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::health::{Condition, Health, HealthPolicy};
-use super::probe::Probe;
+use super::probe::{Failure, Probe};
+use super::stall::{READING_INTERVAL, STALLED_AFTER, Stall};
 
 /// A server's condition, and the reason for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,12 +55,18 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
     let began = Instant::now();
     let mut health = Health::new(policy, Duration::ZERO);
     let mut reason = Reason::default();
+    let mut stall = Stall::default();
     loop {
         let next = Instant::now() + health.next_check(rand::random());
-        let result = tokio::select! {
+        let mut result = tokio::select! {
             result = probe.run() => result,
             () = reports.closed() => return,
         };
+        if result.is_ok() && stall.is_stalled() {
+            let why = format!("its program has taken none of its waiting clients for {STALLED_AFTER:?}");
+            result = Err(Failure::unhealthy(why));
+        }
+
         let change = health.record(began.elapsed(), result.as_ref().map(drop).map_err(|failure| failure.kind));
         let why = result.err().map(|failure| failure.why).unwrap_or_default();
         if let Some(condition) = change {
@@ -68,16 +75,57 @@ pub async fn monitor_health(probe: Probe, policy: HealthPolicy, reports: watch::
         } else if health.condition() != Condition::Healthy && !why.is_empty() && reason.is_new(&why, policy.fall) {
             reports.send_modify(|report| report.why = why);
         }
+
         tokio::select! {
-            () = sleep_until(next) => {}
+            () = watch_backlog(&probe, &mut stall, next) => {}
             () = reports.closed() => return,
         }
     }
 }
 
+/// Reads the server's backlog once, and goes on while clients wait. Returns at `end`, or after the first reading if that is later.
+async fn watch_backlog(probe: &Probe, stall: &mut Stall, end: Instant) {
+    stall.on_reading(probe.backlog().unwrap_or_default());
+    while stall.has_waiting_clients() {
+        // Also if checks are more frequent, because the readings measure the time.
+        sleep(READING_INTERVAL).await;
+        if Instant::now() >= end {
+            return;
+        }
+        stall.on_reading(probe.backlog().unwrap_or_default());
+    }
+    sleep_until(end).await;
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::{SocketAddr, UdpSocket};
+
     use super::*;
+    use crate::member::check::Check;
+
+    #[tokio::test]
+    async fn a_server_that_reads_nothing_fails_the_default_check_until_it_reads() {
+        const PATIENCE: Duration = Duration::from_secs(60);
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let SocketAddr::V4(server) = socket.local_addr().unwrap() else { panic!("no IPv4") };
+        let probe = Probe::new(Check::parse("udp", None, None).unwrap(), server, PATIENCE).unwrap();
+        let policy =
+            HealthPolicy { interval: READING_INTERVAL, fall: 1, rise: 1, refusal_ends_flows: true, is_local: true };
+        let (sender, mut reports) = watch::channel(HealthReport::UNCHECKED);
+        tokio::spawn(monitor_health(probe, policy, sender));
+        let mut until = async |condition| {
+            let report = reports.wait_for(|report| report.condition == condition);
+            tokio::time::timeout(PATIENCE, report).await.unwrap().unwrap().why.clone()
+        };
+        until(Condition::Healthy).await;
+
+        socket.send_to(b"question", server).unwrap();
+        assert!(until(Condition::Draining).await.contains("none of its waiting clients"));
+
+        socket.recv(&mut [0]).unwrap();
+        until(Condition::Healthy).await;
+    }
 
     #[test]
     fn a_new_reason_is_reported_when_it_persists() {

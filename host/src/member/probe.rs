@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
+use dmux_kernel::sock_diag::{self, Backlog};
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
@@ -88,6 +89,20 @@ impl Probe {
             }
             Check::Script(file) => script::run(file, self.server, self.timeout).await,
         }
+    }
+
+    /// What waits in the server's sockets, if the check asks the program nothing. `None` also if the server is on another
+    /// host, or the kernel does not tell.
+    pub(super) fn backlog(&self) -> Option<Backlog> {
+        let read = match &self.check {
+            Check::Tcp { port: None, exchange } if *exchange == Exchange::default() => sock_diag::tcp_backlog,
+            Check::Udp { port: None, exchange } if *exchange == Exchange::default() => sock_diag::udp_backlog,
+            _ => return None,
+        };
+        if !self.server.ip().is_loopback() && !kernel::has(*self.server.ip()) {
+            return None;
+        }
+        read(self.server).ok()
     }
 
     fn late(&self, what: &str) -> Failure {

@@ -10,4 +10,5 @@ pub mod local_user;
 pub mod netlink;
 pub mod process;
 pub mod qdisc;
+pub mod sock_diag;
 pub mod socket;

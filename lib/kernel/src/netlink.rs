@@ -12,7 +12,6 @@ use netlink_packet_core::{
     Emitable, ErrorBuffer, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
     NetlinkHeader, NetlinkSerializable, Parseable,
 };
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{LinkHeader, LinkMessageBuffer};
 use netlink_packet_route::route::{RouteHeader, RouteMessageBuffer};
 use rustix::net::netlink::SocketAddrNetlink;
@@ -52,7 +51,7 @@ impl Netlink {
 
     /// Sends a query for all objects of a kind, and passes the payload of each to `each`. The memory in use is one
     /// datagram, however many objects there are.
-    pub fn dump(&self, query: &RouteNetlinkMessage, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    pub fn dump(&self, query: &impl NetlinkSerializable, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         (&self.0).write_all(&encode(query, NLM_F_DUMP))?;
         let mut datagram = vec![0; MAX_DATAGRAM];
         loop {
@@ -140,6 +139,7 @@ fn invalid_answer() -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use netlink_packet_route::RouteNetlinkMessage;
     use netlink_packet_route::link::{LinkFlags, LinkMessage};
 
     use super::*;
