@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_damaged_segment_gets_no_new_checksums() {
         let mut packet = from_visitor([192, 0, 2, 1].into(), true).remove(0);
-        packet[5000] ^= 1;
+        *packet.last_mut().unwrap() ^= 1;
         assert_eq!(cut(&packet, &mut Batch::default()), Err(DropReason::Malformed));
     }
 }

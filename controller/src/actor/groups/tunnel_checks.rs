@@ -2,7 +2,7 @@
 //! acknowledges theirs.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddrV4, SocketAddrV6};
+use std::net::{Ipv4Addr, SocketAddrV4, SocketAddrV6};
 
 use dmux_wire::DMUX_PORT;
 use dmux_wire::control::{self, CheckAck, Kind};
@@ -71,17 +71,47 @@ fn frames_of(cx: &Context, TunnelCheck { tunnel, group, nonce }: TunnelCheck) ->
 /// Handles a frame whose hop limit has ended. Returns whether it belongs to another gateway's check.
 pub(crate) fn acknowledge(cx: &mut Context, frame: &[u8]) -> bool {
     let Some(packet) = icmpv6::packet(frame).filter(|packet| ExpiringSyn::is_part(packet)) else { return false };
-    let Some(ExpiringSyn { from, nonce }) = ExpiringSyn::parse(packet) else { return true };
 
-    // Anybody can send such a packet, and must not make this gateway send to a third party.
-    if cx.state.read(|model| model.gateways().all(|gateway| gateway.unicast != from)) {
-        return true;
-    }
-    let own = SocketAddrV4::new(cx.config.gateway.address, DMUX_PORT);
-    if let Ok(message) = control::encode(nonce.into(), Kind::CheckAck(CheckAck::default()))
-        && let Ok(answer) = packets::control(own, SocketAddrV4::new(from, DMUX_PORT), &message)
-    {
+    let own = cx.config.gateway.address;
+    let is_gateway = |address| cx.state.read(|model| model.gateways().any(|gateway| gateway.unicast == address));
+    if let Some(answer) = acknowledgement(packet, own, is_gateway) {
         cx.send(&answer);
     }
     true
+}
+
+/// `None` unless the IPv6 packet is the SYN of a gateway's check. Anybody can send such a packet, and must not make this
+/// gateway send to a third party.
+fn acknowledgement(packet: &[u8], own: Ipv4Addr, is_gateway: impl Fn(Ipv4Addr) -> bool) -> Option<Outgoing> {
+    let ExpiringSyn { from, nonce } = ExpiringSyn::parse(packet)?;
+    if !is_gateway(from) {
+        return None;
+    }
+    let message = control::encode(nonce.into(), Kind::CheckAck(CheckAck::default())).ok()?;
+    packets::control(SocketAddrV4::new(own, DMUX_PORT), SocketAddrV4::new(from, DMUX_PORT), &message).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use dmux_wire::frame::UdpFrame;
+    use dmux_wire::{Ethernet, Ipv4};
+
+    use super::*;
+
+    const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 1);
+    const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 1);
+    const STRANGER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 7);
+
+    fn answer_to(from: Ipv4Addr) -> Option<Outgoing> {
+        let [syn, _] = ExpiringSyn { from, nonce: 7 }.frames(OWN, "[2001:db8::20]:80".parse().unwrap()).unwrap();
+        let tunnel = Ipv4::parse(Ethernet::parse(&syn.frame).unwrap().1).unwrap();
+        acknowledgement(tunnel.payload, OWN, |address| address == GATEWAY)
+    }
+
+    #[test]
+    fn only_a_gateway_gets_an_answer_to_its_check() {
+        let answer = answer_to(GATEWAY).unwrap();
+        assert_eq!(*UdpFrame::parse(&answer.frame).unwrap().to.ip(), GATEWAY);
+        assert!(answer_to(STRANGER).is_none());
+    }
 }
