@@ -46,6 +46,7 @@ mod calls;
 pub mod certificates;
 mod compat;
 mod disk;
+mod entrance;
 mod kernel_rules;
 mod known_state;
 mod local_drain;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dmux_controller_core::internal::Diagnosis;
 use dmux_wire::{GatewayId, ProtocolId};
 
-use crate::internal::model::{GroupAddress, Model};
+use crate::internal::model::{GroupAddress, Model, Transport};
 use crate::internal::plan::Planner;
 use crate::selection::LocalState;
 
@@ -28,6 +28,15 @@ pub(crate) struct ClientView {
     /// The protocols whose clients have found no router lately.
     pub unrouted: BTreeSet<ProtocolId>,
     pub diagnosis: Diagnosis,
+}
+
+/// The first TCP groups that have members at some gateway.
+pub(super) fn served_tcp_groups(local: &LocalState, most: usize) -> Vec<GroupAddress> {
+    let is_tcp = |group: &&GroupAddress| group.transport == Transport::Tcp;
+    let here = local.members.keys().filter(is_tcp).take(most);
+    let elsewhere = local.elsewhere.keys().filter(is_tcp).take(most);
+    let both: BTreeSet<_> = here.chain(elsewhere).copied().collect();
+    both.into_iter().take(most).collect()
 }
 
 /// `fails_at`: whether checks of a group's members at a gateway fail, this one included. `is_delivered_to`: whether the tunnel

@@ -18,7 +18,7 @@ use super::inspection::Inspection;
 use super::routers::explain::PathQuestion;
 use crate::config::ConfigFile;
 use crate::internal::model::table_sizes::TableSizes;
-use crate::internal::model::{Command, Endpoint, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
+use crate::internal::model::{Command, Endpoint, GroupAddress, MetalinkId, Mli, NodeId, RegistrationKey, Reply};
 use crate::internal::path_checks::traffic::RouterCounters;
 use crate::internal::statistics::GroupStatistics;
 use crate::probing::PeerView;
@@ -65,6 +65,8 @@ pub(crate) enum Input {
     Clients(oneshot::Sender<ClientView>),
     /// The operator API requests what has been seen to pass the switch.
     Evidence(oneshot::Sender<Evidence>),
+    /// The operator API requests the first TCP groups that have members at some gateway.
+    ServedTcpGroups { most: usize, reply: oneshot::Sender<Vec<GroupAddress>> },
     /// A request for the certificates of the routers, members and endpoints here.
     Certificates(oneshot::Sender<Vec<dmux_controller_core::internal::SeenCertificate>>),
     /// Announcement: this machine shuts down, and its switch with it.

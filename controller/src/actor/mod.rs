@@ -420,6 +420,9 @@ impl Actor {
             Input::Evidence(reply) => {
                 let _ = reply.send(self.evidence(now.mono));
             }
+            Input::ServedTcpGroups { most, reply } => {
+                let _ = reply.send(client_view::served_tcp_groups(cx.planner.local(), most));
+            }
             Input::Certificates(reply) => {
                 let _ = reply.send(
                     self.registration

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::actor::inbox::Input;
 use crate::certificates::Expiry;
 use crate::disk::WriteTests;
+use crate::entrance::EntranceChecks;
 use crate::kernel_rules::MissingRule;
 use crate::machines::Report;
 use crate::machines::internal::Additions;
@@ -43,6 +44,7 @@ pub(crate) struct StatusMemory {
     /// The number of this gateway's promises of each kind and state.
     pub(super) promise_counts: Mutex<BTreeMap<(PromiseKind, PromiseState), u64>>,
     pub(super) write_tests: WriteTests,
+    pub(super) entrance: EntranceChecks,
     pub(super) agent_versions: AgentVersions,
     pub(crate) missing_rule: watch::Sender<Option<MissingRule>>,
     /// The errors of the last reloads of the configuration and of the certificates.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::time::Duration;
 
 use dmux_tables::Dscp;
@@ -45,6 +46,9 @@ pub struct RoutingConfig {
     pub metalink_dscp: Option<Dscp>,
     /// The operator has given the ports' queues their priorities, where the controller cannot see it.
     pub has_priority_queues: bool,
+    /// The controller's machine does not check the anycast addresses as a client.
+    #[doc(hidden)]
+    pub skips_entrance_checks: bool,
     /// What a slow switch can forward. `None`: as much as its links carry.
     #[doc(hidden)]
     pub max_packet_rate: Option<PacketRate>,
@@ -260,18 +264,23 @@ struct Keys {
 #[serde(deny_unknown_fields)]
 struct MetricsKeys {
     listen: SocketAddr,
-    /// Addresses and prefixes.
     #[serde(default)]
-    allow: Vec<String>,
+    allow: Vec<Scraper>,
 }
 
-impl MetricsKeys {
-    fn scrapers(&self) -> Result<Vec<AnyPrefix>, String> {
-        let parse = |text: &String| match text.parse() {
-            Ok(address) => Ok(AnyPrefix::containing(address, u8::MAX)),
-            Err(_) => text.parse().map_err(|why| format!("metrics.allow: {text:?}: {why}")),
-        };
-        self.allow.iter().map(parse).collect()
+/// An address or a prefix.
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Scraper(AnyPrefix);
+
+impl TryFrom<String> for Scraper {
+    type Error = <AnyPrefix as FromStr>::Err;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        match text.parse() {
+            Ok(address) => Ok(Self(AnyPrefix::containing(address, u8::MAX))),
+            Err(_) => text.parse().map(Self),
+        }
     }
 }
 
@@ -293,6 +302,7 @@ struct SiteKeys {
     metalink_dscp: Option<u8>,
     #[serde(default)]
     has_priority_queues: bool,
+    check_entrance: Option<bool>,
     max_packet_rate: Option<PacketRate>,
     uplink_capacity: Option<LineRate>,
     #[serde(default)]
@@ -362,6 +372,7 @@ impl Keys {
         routing.port_addresses = ports.iter().filter_map(|port| Some((port.number, port.address?))).collect();
         routing.port_rates = ports.iter().filter_map(|port| Some((port.number, port.rate?.0))).collect();
         routing.has_priority_queues = site.has_priority_queues;
+        routing.skips_entrance_checks = site.check_entrance == Some(false);
         routing.max_packet_rate = site.max_packet_rate;
         routing.uplink_capacity = site.uplink_capacity.map(|rate| rate.0);
         routing.arp_gateways = site.arp_gateways;
@@ -396,7 +407,7 @@ impl Keys {
             next_hops.insert(name, NextHop { port, mac, mtu });
         }
         let site = SiteConfig { cpu_port, ports, next_hops, routes, access_links, punt_rates };
-        let scrapers = metrics.as_ref().map(MetricsKeys::scrapers).transpose()?.unwrap_or_default();
+        let scrapers = metrics.iter().flat_map(|keys| &keys.allow).map(|scraper| scraper.0).collect();
         let metrics = metrics.map(|keys| MetricsConfig { listen: keys.listen });
         let controller =
             ControllerConfig { node, data, authority, gateway, switch, cluster, api, metrics, dmux, timers, site };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dmux_api::states::{FindingKind as Kind, NextHopState, Severity};
+use dmux_api::states::{AnnouncementState, FindingKind as Kind, NextHopState, Severity};
 use dmux_api::v1;
 use dmux_metrics::build_info::VERSION;
 use dmux_p4rt::port_faults::PortFaults;
@@ -25,6 +25,7 @@ use crate::agent_hop::agent_port;
 use crate::api::backend;
 use crate::api::names::GatewayNames;
 use crate::api::services::DmuxService;
+use crate::config::AnnounceVia;
 use crate::internal::Ipv6View;
 use crate::internal::machines::{MachinesView, Standing};
 use crate::internal::statistics::ListedMember;
@@ -123,6 +124,9 @@ impl DmuxService {
         let file = self.current.borrow().clone();
         let gateway = self.config.gateway_id();
         let queues = self.queues(queue_problems.as_deref());
+        let announcement = self.announcement.to_message(gateway, &self.wall).state();
+        let speaks_bgp = self.announcement.via == Some(AnnounceVia::Bgp);
+        let entrance = self.status.entrance.passages(speaks_bgp && announcement == AnnouncementState::Announced);
         let ledger = self.state.read(|model| {
             let mut of_clients = Findings::default();
             let clients = Clients { model, view: &view, names, outage };
@@ -157,7 +161,8 @@ impl DmuxService {
                 members: members.len(),
                 has_metalinks: model.metalinks_of(gateway).next().is_some(),
                 queues,
-                announcement: self.announcement.to_message(gateway, &self.wall).state(),
+                announcement,
+                entrance,
                 agent,
                 disk,
                 is_disk_failing,

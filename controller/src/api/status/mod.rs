@@ -6,6 +6,7 @@
 //! | `promises` | what a gateway has to do, and whether it has been seen to |
 //! | `own` | the causes that a controller can name: in itself, its switch, its announcement and its members |
 //! | `clients` | the routers and members that this gateway's clients get |
+//! | `entrance` | the checks that this machine makes as a client |
 //! | `features`, `ipv6` | settings that this gateway cannot carry out |
 //! | `priorities` | ports that cannot keep the rates of metalinks |
 //! | `kernel_queues` | for `priorities`: the queues of `dmux site queues` |
@@ -14,6 +15,7 @@
 //! | `findings` | the list |
 
 mod clients;
+mod entrance;
 mod features;
 mod findings;
 mod gateway;
@@ -57,7 +59,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the controller stops.
 pub(super) async fn refresh(service: Arc<DmuxService>) {
-    tokio::join!(service.status.write_tests.run(&service.config.data), count(&service));
+    tokio::join!(service.status.write_tests.run(&service.config.data), entrance::check(&service), count(&service));
 }
 
 async fn count(service: &DmuxService) {
@@ -265,6 +267,8 @@ fn add_report(all: &mut StatusReport, peer: &Peer, theirs: StatusReport) {
 fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
     let (unreachable, others): (Vec<_>, Vec<_>) =
         of_gateways.into_iter().partition(|finding| finding.kind() == Kind::GatewayUnreachable);
+    let (of_entrance, others): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|finding| finding.kind() == Kind::Entrance);
     all.extend(others);
 
     // Each gateway misses one that is down. One of them is enough, and none if the cause is known.
@@ -273,7 +277,20 @@ fn merged(mut all: Findings, of_gateways: Vec<Finding>) -> Vec<Finding> {
             all.extend(vec![finding]);
         }
     }
+
+    // Those checks pass any gateway and member, so their silence points to the site's router only if these work.
+    if !all.counts().into_keys().any(may_fail_clients) {
+        all.extend(of_entrance);
+    }
     all.into_list()
+}
+
+/// Whether a finding of this kind can be why a client gets no answer.
+fn may_fail_clients(kind: Kind) -> bool {
+    let of_gateways = [Kind::ControllerSilent, Kind::SwitchDown, Kind::SwitchRefuses, Kind::TableFull, Kind::Port];
+    let of_routes = [Kind::NextHop, Kind::NotAnnounced, Kind::NoGateway, Kind::GatewayUnreachable, Kind::Tunnel];
+    let of_groups = [Kind::NoMember, Kind::MemberFailing, Kind::GroupUnserved];
+    of_gateways.contains(&kind) || of_routes.contains(&kind) || of_groups.contains(&kind)
 }
 
 /// The critical findings about the clients of a gateway that announces, for simulated clusters.
@@ -310,4 +327,23 @@ struct Peer {
 
 fn node_name(names: &GatewayNames, node: NodeId, gateway: Option<GatewayId>) -> String {
     gateway.map_or_else(|| format!("node {node}"), |gateway| names.name(gateway))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kinds_after_merge(kinds: [Kind; 2]) -> Vec<Kind> {
+        let mut of_gateways = Findings::default();
+        for kind in kinds {
+            of_gateways.add(Severity::Warning, kind, None, || Problem::new(kind.to_string(), String::new()));
+        }
+        merged(Findings::default(), of_gateways.into_list()).iter().map(Finding::kind).collect()
+    }
+
+    #[test]
+    fn the_entrance_is_blamed_only_if_nothing_else_explains_its_silence() {
+        assert_eq!(kinds_after_merge([Kind::Entrance, Kind::MemberFailing]), [Kind::MemberFailing]);
+        assert!(kinds_after_merge([Kind::Entrance, Kind::Certificate]).contains(&Kind::Entrance));
+    }
 }

@@ -10,6 +10,7 @@ use super::{AgentState, Facts, Failure, Promise, Queues, Verdict, is_cut_off};
 use crate::actor::evidence::{Sign, TunnelEvidence};
 use crate::api::status::clients::{Offer, Supply};
 use crate::disk::WriteTest;
+use crate::entrance::{Passage, Route};
 use crate::internal::path_checks::tunnels::Tunnel;
 use crate::model::{Destination, GroupAddress};
 use crate::problem::Problem;
@@ -39,6 +40,7 @@ impl Facts<'_> {
             Promise::Uplink(hop) => self.uplink(hop),
             Promise::Announcement(state) => announcement(state),
             Promise::Entrance => Verdict::Unchecked("the routes and firewalls between clients and gateways"),
+            Promise::EntranceFromSite(route, passage) => entrance(route, passage),
             Promise::Path(to) => self.path(to),
             Promise::Tunnel(tunnel) => self.tunnel(tunnel),
             Promise::Protocol(offer) => self.protocol(offer),
@@ -223,6 +225,23 @@ fn announcement(state: AnnouncementState) -> Verdict {
         AnnouncementState::Announced => Verdict::Working { evidence: "the prefixes are announced", age: None },
         AnnouncementState::Draining | AnnouncementState::Withdrawn => Verdict::Failing(None),
         _ => Verdict::NotSeen(None),
+    }
+}
+
+fn entrance(Route { from, to }: Route, passage: Passage) -> Verdict {
+    match passage {
+        Passage::Answered(age) => {
+            by_age(Sign::Seen { what: "the gateway's machine has got an answer as a client", age }, FRESH_FOR)
+        }
+        Passage::Awaited => Verdict::NotSeen(None),
+        // Only a warning, because a firewall may admit the real clients.
+        Passage::Blocked => failing(
+            Severity::Warning,
+            Kind::Entrance,
+            format!("its machine ({from}) gets no answer as a client of {to}"),
+            "let the site's router and firewall pass that, both ways; if only other clients may, set `site.check_entrance = false`"
+                .to_owned(),
+        ),
     }
 }
 

@@ -25,6 +25,7 @@ use super::clients::{Offer, Offers};
 use crate::actor::evidence::{Evidence, Sign};
 use crate::api::names::GatewayNames;
 use crate::disk::WriteTest;
+use crate::entrance::{Passage, Route};
 use crate::internal::path_checks::tunnels::Tunnel;
 use crate::model::{Destination, GroupAddress};
 use crate::problem::Problem;
@@ -58,6 +59,8 @@ pub(super) struct Facts<'a> {
     pub has_metalinks: bool,
     pub queues: Queues,
     pub announcement: AnnouncementState,
+    /// The checks that its machine makes as a client.
+    pub entrance: Vec<(Route, Passage)>,
     /// `None` if the gateway has none.
     pub agent: Option<AgentState>,
     pub disk: WriteTest,
@@ -101,8 +104,10 @@ pub(super) enum Promise<'a> {
     Queues,
     Uplink(&'a v1::NextHop),
     Announcement(AnnouncementState),
-    /// The packets of clients arrive.
+    /// The packets of clients arrive, wherever they come from.
     Entrance,
+    /// Those of this machine do, through the site's router.
+    EntranceFromSite(Route, Passage),
     /// UDP passes between this switch and another gateway's.
     Path(GatewayId),
     Tunnel(Tunnel),
@@ -124,6 +129,7 @@ impl<'a> Promise<'a> {
         if facts.announcement != AnnouncementState::NotConfigured {
             all.push(Self::Announcement(facts.announcement));
         }
+        all.extend(facts.entrance.iter().map(|&(route, passage)| Self::EntranceFromSite(route, passage)));
         all.extend(facts.agent.map(Self::Agent));
         all.extend(facts.next_hops.iter().map(Self::Uplink));
         all.extend(facts.site.access_links.iter().map(Self::Lan));
@@ -143,7 +149,7 @@ impl<'a> Promise<'a> {
             Self::Queues => PromiseKind::Queues,
             Self::Uplink(_) => PromiseKind::Uplink,
             Self::Announcement(_) => PromiseKind::Announcement,
-            Self::Entrance => PromiseKind::Entrance,
+            Self::Entrance | Self::EntranceFromSite(..) => PromiseKind::Entrance,
             Self::Path(_) => PromiseKind::Path,
             Self::Tunnel(_) => PromiseKind::Tunnel,
             Self::Protocol(_) => PromiseKind::Protocol,
@@ -165,6 +171,7 @@ impl<'a> Promise<'a> {
             | Self::Servers
             | Self::Agent(_)
             | Self::Disk => String::new(),
+            Self::EntranceFromSite(route, _) => route.to.to_string(),
             Self::Uplink(hop) if hop.ipv6 => format!("{} (IPv6)", hop.name),
             Self::Uplink(hop) => hop.name.clone(),
             Self::Path(to) => format!("to {}", names.name(to)),
@@ -182,7 +189,7 @@ impl<'a> Promise<'a> {
     fn needs_switch(self) -> bool {
         match self {
             Self::Queues | Self::Uplink(_) | Self::Path(_) | Self::Tunnel(_) => true,
-            Self::Protocol(_) | Self::Group(_) | Self::Lan(_) => true,
+            Self::Protocol(_) | Self::Group(_) | Self::Lan(_) | Self::EntranceFromSite(..) => true,
             Self::CpuPort | Self::Announcement(_) | Self::Entrance | Self::Servers | Self::Agent(_) | Self::Disk => {
                 false
             }

@@ -7,6 +7,7 @@ use crate::actor::evidence::{Sign, TunnelEvidence};
 use crate::api::status::clients::Supply;
 use crate::api::status::findings::Findings;
 use crate::config::ConfigBuilder;
+use crate::entrance::Target;
 use crate::internal::path_checks::tunnels::Encapsulation;
 use crate::model::Model;
 
@@ -71,6 +72,7 @@ fn judged(
         has_metalinks: false,
         queues: Queues::InOrder,
         announcement: AnnouncementState::Announced,
+        entrance: Vec::new(),
         agent: Some(AgentState::Reporting(Duration::ZERO)),
         disk: WriteTest { succeeded_ago: Some(Duration::ZERO), ..WriteTest::default() },
         is_disk_failing: false,
@@ -181,4 +183,12 @@ fn a_lan_without_a_link_is_critical_only_with_metalinks() {
     };
     assert_eq!(severity(true), Severity::Critical);
     assert_eq!(severity(false), Severity::Warning);
+}
+
+#[test]
+fn a_blocked_entrance_is_a_warning_with_both_ends() {
+    let route = Route { from: [10, 0, 1, 10].into(), to: Target::Group(web().address.into()) };
+    let finding = only_finding(judged(|_| {}, |facts| facts.entrance.push((route, Passage::Blocked))));
+    assert_eq!((finding.kind(), finding.severity()), (FindingKind::Entrance, Severity::Warning));
+    assert_eq!(finding.cause, "berlin: its machine (10.0.1.10) gets no answer as a client of 198.51.100.20:80/tcp");
 }

@@ -94,7 +94,9 @@ impl Block {
             ("members", _) | (_, "members") => &["member 10.1.2.2", "(10.1.2.2:51700)"],
             ("IPvN routers", _) | (_, "IPvN routers") => &["has no live router"],
             ("site's router", _) | (_, "site's router") => &["BGP", "BFD"],
-            ("any", "anycast prefix") => &["has no live router", "has no members", "get no answer"],
+            ("any", "anycast prefix") if self.protocol == "TCP" => &["client of 198.51.100.20:7/tcp"],
+            ("any", "IPv6 prefix") if self.protocol == "TCP" => &["client of [2001:db8::20]:7/tcp"],
+            ("any", "anycast prefix") => &["has no live router", "has no members", ":51700/udp"],
             ("any", "any") => &["next hop"],
             _ if self.ports.is_empty() => return vec![format!("{} ", self.protocol)],
             _ => return vec![self.ports.to_owned(), "cluster port".to_owned()],
@@ -218,9 +220,11 @@ impl Breakage<Network> for Fault {
 
     fn blind_spot(&self) -> Option<&'static str> {
         match self {
-            Self::Blocked(Block { from: "any", to: "anycast prefix" | "IPv6 prefix", .. }) => {
-                Some("the routes and firewalls between clients and gateways")
-            }
+            // A check of these would reach a server or a router as a client's datagram.
+            Self::Blocked(
+                Block { to: "anycast prefix", protocol: "UDP", ports: "the group's", .. }
+                | Block { to: "IPv6 prefix", protocol: "UDP", .. },
+            ) => Some("the routes and firewalls between clients and gateways"),
             // The default check of a UDP member has no question that a gateway could repeat.
             Self::Blocked(Block { to: "members", protocol: "UDP", .. }) => Some("members that take no checks"),
             // Nothing tells a gateway that a protocol should have a router, until it has had one.
@@ -232,7 +236,6 @@ impl Breakage<Network> for Fault {
             Self::Blocked(Block { from: "IPvN routers", .. } | Block { to: "IPvN routers", .. }) => {
                 Some("clients ask for protocol 41")
             }
-            Self::Frozen(daemon) if daemon.name == "the server" => Some("the servers' programs"),
             _ => None,
         }
     }

@@ -26,6 +26,16 @@ fn an_upstream_router_that_has_never_answered_is_named() {
     });
 }
 
+#[test]
+#[ignore = "needs nft and bird"]
+fn a_firewall_in_front_of_a_group_is_named() {
+    sabotage(Network::new, Moment::BeforeTheFirstStart, |_| {
+        let mut blocks = faults::blocks();
+        blocks.retain(|fault| fault.to_string() == "TCP (the group's) from any to IPv6 prefix is blocked");
+        blocks
+    });
+}
+
 at_both_moments! {
     Network::new, "long, needs nft and bird",
     blocked_packets: |_| faults::blocks(),

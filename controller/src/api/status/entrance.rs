@@ -1,0 +1,98 @@
+//! Chooses what this machine checks [as a client](crate::entrance), and runs those checks.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use dmux_wire::internal::twin;
+
+use super::has_gateways_of_up;
+use crate::actor::inbox::Input;
+use crate::api::backend;
+use crate::api::services::DmuxService;
+use crate::config::RoutingConfig;
+use crate::entrance::{Route, Target, is_redirected, source_beside, source_to};
+use crate::internal::Ipv6View;
+use crate::internal::model::filters::Service;
+use crate::model::{GroupAddress, Model};
+
+/// Pause between two rounds of checks.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of checked groups. Each check takes a socket, and a flow at a gateway.
+const MAX_GROUPS: usize = 32;
+/// Bits of an IPv6 address that name a host in its network.
+const INTERFACE_ID_BITS: u32 = 64;
+
+/// Runs until the controller stops.
+pub(super) async fn check(service: &DmuxService) {
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let routes = routes(service).await;
+        service.status.entrance.round(&routes).await;
+    }
+}
+
+async fn routes(service: &DmuxService) -> Vec<Route> {
+    let file = service.current.borrow().clone();
+    // The gateways of `dmux up` have no anycast prefix that a router knows.
+    if file.routing.skips_entrance_checks || service.store.read(|r| has_gateways_of_up(r)) {
+        return Vec::new();
+    }
+    let place = Place::of(&file.routing);
+    if place.ipv4_sources.is_empty() {
+        return Vec::new();
+    }
+
+    let served = backend::actor(&service.inputs, |reply| Input::ServedTcpGroups { most: MAX_GROUPS, reply });
+    let groups = served.await.unwrap_or_default();
+    let candidates = service.state.read(|model| candidates(model, &groups));
+
+    let mut routes = Vec::new();
+    for (to, group) in candidates {
+        let Some(from) = source_to(to.address()).filter(|from| place.is_beside_gateway(*from)) else { continue };
+        let denial = group.and_then(|group| service.state.read(|model| model.denied_by(Service::Group(group), from)));
+        if denial.is_none() && !is_redirected(to.address()) {
+            routes.push(Route { from, to });
+        }
+    }
+    routes
+}
+
+/// The targets, each with its group if it has one.
+fn candidates(model: &Model, groups: &[GroupAddress]) -> Vec<(Target, Option<GroupAddress>)> {
+    let mut all = vec![(Target::Registration(model.config().registration), None)];
+    // The members may be joined machines, whose idle traffic has to stay low.
+    if model.issuers().next().is_some() {
+        return all;
+    }
+
+    for &group in groups {
+        if !twin::HIDDEN.contains(*group.address.ip()) {
+            all.push((Target::Group(group.address.into()), Some(group)));
+        }
+        if let Some(address) = Ipv6View(model).given().get(group.address.ip()) {
+            all.push((Target::Group(SocketAddr::from((*address, group.address.port()))), Some(group)));
+        }
+    }
+    all
+}
+
+/// Where this machine is attached to the gateway's uplinks. Only from there does it stand for a client: a management network
+/// need not reach the services.
+struct Place<'a> {
+    /// Its addresses in the networks of the gateway's next hops.
+    ipv4_sources: Vec<IpAddr>,
+    routing: &'a RoutingConfig,
+}
+
+impl<'a> Place<'a> {
+    fn of(routing: &'a RoutingConfig) -> Self {
+        let ipv4_sources = routing.next_hop_addresses.values().filter_map(|hop| source_beside(*hop)).collect();
+        Self { ipv4_sources, routing }
+    }
+
+    fn is_beside_gateway(&self, source: IpAddr) -> bool {
+        let IpAddr::V6(source) = source else { return self.ipv4_sources.contains(&source) };
+        let mut of_gateway = self.routing.ipv6.iter().flat_map(|site| &site.addresses);
+        of_gateway.any(|address| address.to_bits() >> INTERFACE_ID_BITS == source.to_bits() >> INTERFACE_ID_BITS)
+    }
+}
